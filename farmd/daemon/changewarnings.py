@@ -3,13 +3,8 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
-from farmd.base.errors import ConfigError, Refused
 from farmd.cluster.engine.fingerprint import needing_new_engine
 from farmd.config.farmconfig import FarmConfig, given_up
-from farmd.config.tomltext import tables
-from farmd.daemon.inforce import parse_here
 from farmd.daemon.misfits import delivery_warning, services_warning
 from farmd.daemon.voterchange import too_few_votes
 from farmd.joining import founding
@@ -56,22 +51,10 @@ def weights_warning(now: FarmConfig, after: FarmConfig, view: View | None) -> st
     )
 
 
-def undo_warning(applied: ClusterFiles, basis: ClusterFiles, new: ClusterFiles, farm_toml: Path) -> str:
-    """Says how the timed undo of `new` differs from `basis`. `applied` are the files of the newest revision.
-
-    Refused if the names and addresses that stay make the undo invalid, or if the undo could miss a new name.
-    """
-    text, undone = "", new.undone_to(applied)
-    old, now = ({one["name"] for one in tables(files.farm_toml)["member"]} for files in (undone, new))
-    if old - now and now - old:
-        cause = f"its undo cannot tell whether {min(now - old)} is a new name of {min(old - now)}"
-        raise Refused("this change", cause, "Apply the change of members without --confirm")
-    if undone.farm_toml != applied.farm_toml:
-        try:
-            parse_here(undone, farm_toml)
-        except ConfigError as error:
-            cause = f"its undo keeps the new addresses and names, and would not be valid: {error.cause}"
-            raise Refused("this change", cause, "First apply only those, without --confirm") from error
+def undo_warning(applied: ClusterFiles, basis: ClusterFiles, new: ClusterFiles) -> str:
+    """Says how the timed undo of `new` differs from `basis`. `applied` are the files of the newest revision."""
+    text = ""
+    if new.undone_to(applied).farm_toml != applied.farm_toml:
         text += "\n\nThe servers keep their new addresses and names, also if nobody confirms this change"
     if basis != applied:
         text += "\n\nIf nobody confirms this change, farmd also undoes what was only reloaded before it"

@@ -19,7 +19,7 @@ from farmd.cluster.engine.fingerprint import check_change
 from farmd.cluster.protocol.binary import read_roll
 from farmd.config.farmconfig import FarmConfig
 from farmd.config.storeplace import part_of
-from farmd.daemon import packages
+from farmd.daemon import applychecks, packages
 from farmd.daemon.apirequest import Body
 from farmd.daemon.changeround import LOCK, NEWEST, TAKE
 from farmd.daemon.changewarnings import undo_warning, warnings, weights_warning
@@ -215,7 +215,8 @@ class ConfigurationApi(Part):
             files, why = self._proposed(body, old, view)
             changes = self._changes(old.files, files, view) if files != old.files else ""
             if confirm_s:
-                changes += undo_warning(self._keeper.newest().files, old.files, files, self._keeper.farm_toml)
+                applychecks.check_undo(self._keeper.newest().files, files, self._keeper.farm_toml)
+                changes += undo_warning(self._keeper.newest().files, old.files, files)
             return files, why
 
         is_verdict = body.value("confirm", bool, default=False) or body.optional("revision", int) is not None

@@ -14,6 +14,7 @@ import pytest
 from farmd.base.errors import Refused
 from farmd.cli.configuration import _before_last_change
 from farmd.daemon.apirequest import Body
+from farmd.daemon.applychecks import check_undo
 from farmd.daemon.changewarnings import undo_warning, warnings, weights_warning
 from farmd.model.nodes import NodeId
 from farmd.revisions.files import ClusterFiles, StoredFile
@@ -82,7 +83,8 @@ def test_an_undo_keeps_a_new_address_and_nothing_else(tmp_path: Path, more: tupl
     moved = old.files.farm_toml.replace("192.0.2.12", "192.0.2.22")
     new = old.next(replace(old.files, farm_toml=moved.replace(*more)), "", "ops", "a test", 60)
     assert new.taken_back(old).files.farm_toml == moved
-    assert "keep their new addresses" in undo_warning(old.files, old.files, new.files, keeper.farm_toml)
+    assert "keep their new addresses" in undo_warning(old.files, old.files, new.files)
+    check_undo(old.files, new.files, keeper.farm_toml)
 
 
 @pytest.mark.parametrize("more", [("", ""), ("192.0.2.12", "192.0.2.22")])
@@ -102,9 +104,10 @@ def test_a_new_name_is_refused_if_the_undo_cannot_tell_whose_it_is(tmp_path: Pat
     keeper = Cluster(tmp_path).keepers["node0"]
     old = keeper.newest().files
     text = old.farm_toml.replace("node1", "web1").replace("number = 1", "number = 7")
-    assert "and names" in undo_warning(old, old, replace(old, farm_toml=text), keeper.farm_toml)
+    assert "and names" in undo_warning(old, old, replace(old, farm_toml=text))
+    check_undo(old, replace(old, farm_toml=text), keeper.farm_toml)
     with pytest.raises(Refused, match="whether web1 is a new name of node1"):
-        undo_warning(old, old, replace(old, farm_toml=text.replace("192.0.2.12", "192.0.2.22")), keeper.farm_toml)
+        check_undo(old, replace(old, farm_toml=text.replace("192.0.2.12", "192.0.2.22")), keeper.farm_toml)
 
 
 def test_diff_names_a_server_that_has_loaded_other_files(tmp_path: Path) -> None:

@@ -1,0 +1,30 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Refuses valid files because of the way in which a person applies them. `farmctl diff` still shows such a change."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from farmd.base.errors import ConfigError, Refused
+from farmd.config.tomltext import tables
+from farmd.daemon.inforce import parse_here
+from farmd.revisions.files import ClusterFiles
+
+
+def check_undo(applied: ClusterFiles, new: ClusterFiles, farm_toml: Path) -> None:
+    """Refused if the timed undo from `new` to `applied` could miss a new name, or would not be valid."""
+    undone = new.undone_to(applied)
+    old, now = _names(undone), _names(new)
+    if old - now and now - old:
+        cause = f"its undo cannot tell whether {min(now - old)} is a new name of {min(old - now)}"
+        raise Refused("this change", cause, "Apply the change of members without --confirm")
+    if undone.farm_toml != applied.farm_toml:
+        try:
+            parse_here(undone, farm_toml)
+        except ConfigError as error:
+            cause = f"its undo keeps the new addresses and names, and would not be valid: {error.cause}"
+            raise Refused("this change", cause, "First apply only those, without --confirm") from error
+
+
+def _names(files: ClusterFiles) -> set[str]:
+    return {one["name"] for one in tables(files.farm_toml)["member"]}
