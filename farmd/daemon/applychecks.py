@@ -7,8 +7,17 @@ from pathlib import Path
 
 from farmd.base.errors import ConfigError, Refused
 from farmd.config.tomltext import tables
+from farmd.daemon.apirequest import Body
+from farmd.daemon.configuration import ConfigurationKeeper
 from farmd.daemon.inforce import parse_here
+from farmd.daemon.refusals import refuse_new_port
 from farmd.revisions.files import ClusterFiles
+
+
+def check_edit(order: Body, old: ClusterFiles, new: ClusterFiles, keeper: ConfigurationKeeper) -> None:
+    """Refused if this `order` must not apply the files `new`, which a person has written."""
+    if not order.value("confirm_s", int, default=0) and new.farm_toml != old.farm_toml:
+        refuse_new_port(parse_here(old, keeper.farm_toml), parse_here(new, keeper.farm_toml))
 
 
 def check_undo(applied: ClusterFiles, new: ClusterFiles, farm_toml: Path) -> None:

@@ -7,12 +7,11 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
-from pathlib import Path
 from typing import Any
 
 from starlette.requests import Request
 
-from farmd.base.errors import BadRequest, FarmError, KernelError, Refused, writing
+from farmd.base.errors import BadRequest, FarmError, KernelError, Refused
 from farmd.base.phrases import listed
 from farmd.cluster.engine.configstore import ConfigStore
 from farmd.cluster.engine.fingerprint import check_change
@@ -29,6 +28,7 @@ from farmd.daemon.inforce import check_attachment, check_key, check_node_table, 
 from farmd.daemon.mirrorcontent import MirrorContent
 from farmd.daemon.part import ApiPath, Part, PartStatus
 from farmd.daemon.refusals import refuse_dark_weights
+from farmd.daemon.thirdvote import make_store_folder
 from farmd.host import claims, interfaces
 from farmd.joining import certificates, farmtext
 from farmd.model.answers import Operation, ProblemData
@@ -214,6 +214,8 @@ class ConfigurationApi(Part):
             nonlocal changes
             files, why = self._proposed(body, old, view)
             changes = self._changes(old.files, files, view) if files != old.files else ""
+            if _asked(body) in ([], ["farm_toml"]):
+                applychecks.check_edit(body, old.files, files, self._keeper)
             if confirm_s:
                 applychecks.check_undo(self._keeper.newest().files, files, self._keeper.farm_toml)
                 changes += undo_warning(self._keeper.newest().files, old.files, files)
@@ -298,8 +300,7 @@ class ConfigurationApi(Part):
         if body.optional("based_on", int) not in (None, newest.number):
             raise overtaken(newest)
         files = newest.files
-        given = {name: body.values.get(name) for name in _CHANGES}
-        match [name for name, value in given.items() if value is not None and value is not False]:
+        match _asked(body):
             case [] | ["farm_toml"]:
                 if (text := body.optional("farm_toml", str)) is None:
                     edited, changed = self._keeper.here()
@@ -329,7 +330,7 @@ class ConfigurationApi(Part):
                 place = body.value("third_vote", str)
                 if place:
                     place = part_of(place, self._config.third_vote)
-                    _make_folder(place)
+                    make_store_folder(place)
                 keys = folder.read(self._config).keys  # With the store's credentials.
                 voted = farmtext.with_third_vote(files.farm_toml, place)
                 return replace(files, farm_toml=voted, keys=keys), f"the third vote is {place or 'gone'}"
@@ -376,6 +377,10 @@ class ConfigurationApi(Part):
         return {"revision": packed, "why_unfit": await asyncio.to_thread(self._why_unfit)}
 
 
+def _asked(body: Body) -> list[str]:
+    return [name for name in _CHANGES if (value := body.values.get(name)) is not None and value is not False]
+
+
 def _unconfirmed(left_s: float) -> ProblemData:
     """The problem that a change waits `left_s` more seconds for its confirmation. Below 0, its undo is due."""
     if left_s < -_UNDO_S:
@@ -385,13 +390,6 @@ def _unconfirmed(left_s: float) -> ProblemData:
     text = f"farmd undoes the last change of the configuration in {max(0, round(left_s))} s"
     step = "Keep it with `farmctl confirm`, or take it back now with `farmctl rollback`"
     return ProblemData(severity="warning", text=text, next_step=step, order="confirm")
-
-
-def _make_folder(place: str) -> None:
-    """Make the folder of a `file:` store. This is done only once: later, a missing folder means a missing disk."""
-    if place.startswith("file:"):
-        with writing(place, "Mount it, or name another folder"):
-            Path(place.removeprefix("file:")).mkdir(mode=0o700, exist_ok=True)
 
 
 def _said(revision: Revision, text: str, changes: str) -> dict[str, Any]:

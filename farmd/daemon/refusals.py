@@ -191,6 +191,17 @@ def refuse_dark_restart(config: ClusterConfig, names: Sequence[str], heard: Coll
         raise Refused("this change", cause, step)
 
 
+def refuse_new_port(before: ClusterConfig, after: ClusterConfig) -> None:
+    """Refuse another heartbeat port. Call it for a change that farmd would not undo by itself."""
+    if after.port != before.port and len(after.members) > 1:
+        cause = f"if a firewall blocks UDP port {after.port} between the servers, nobody would serve any more"
+        step = (
+            "Open that port on all servers, and run `farmctl apply --confirm 60`. "
+            "Run `farmctl confirm` only if `farmctl status` then shows that all nodes serve"
+        )
+        raise Refused("the new heartbeat port", cause, step)
+
+
 def _step(config: FarmConfig, report: EngineReport, group: Group, target: NodeId) -> str:
     """What a person can do so that a node other than `target` serves `group`."""
     if any(module.name == group.name and module.pair is not None for module in config.modules):

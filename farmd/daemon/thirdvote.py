@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Self
 
 from farmd.base.clock import boot_ns
-from farmd.base.errors import BadRequest, FarmError, PeerError, Refused, reason_and_file
+from farmd.base.errors import BadRequest, FarmError, PeerError, Refused, reason_and_file, writing
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.base.waiting import in_loose_thread, is_set_within
 from farmd.cluster.engine.keyfile import read_key_file
@@ -150,6 +150,13 @@ class VoteKeeper(Part):
 
 def _register(config: FarmConfig) -> str:
     return f"{config.farm}-third-vote"
+
+
+def make_store_folder(place: str) -> None:
+    """Make the folder of a `file:` store. This is done only once: later, a missing folder means a missing disk."""
+    if place.startswith("file:"):
+        with writing(place, "Mount it, or name another folder"):
+            Path(place.removeprefix("file:")).mkdir(mode=0o700, exist_ok=True)
 
 
 async def try_store(before: FarmConfig, after: FarmConfig, files: ClusterFiles) -> None:

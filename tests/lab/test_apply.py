@@ -86,6 +86,13 @@ def test_a_mistake_is_named_and_changes_nothing(farm: Farm) -> None:
 
 
 def test_a_change_that_nobody_confirms_takes_itself_back(farm: Farm) -> None:
+    """The change has a new heartbeat port, which the firewalls block."""
+    firewall = "table inet closed { chain input { type filter hook input priority 0; udp dport 4900 drop; }; }"
+    for node in NODES:
+        assert farm.lab.exec(node, ["nft", firewall]).returncode == 0
+    rewrite(farm, ["node2"], replaced("[farm]\n", "[farm]\nport = 4900\n"))
+    for verb in ("apply", "reload"):
+        assert "Open that port on all servers" in ctl(farm, "node2", verb).stderr
     with_port(farm, "node2", 8002)
     assert ctl(farm, "node2", "apply", "--confirm", "5").returncode == 0
 

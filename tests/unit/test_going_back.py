@@ -7,7 +7,7 @@ import asyncio
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
 
@@ -20,6 +20,7 @@ from farmd.model.nodes import NodeId
 from farmd.revisions.files import ClusterFiles, StoredFile
 from tests.unit import farms
 from tests.unit.test_configuration import Cluster, api_of
+from tests.unit.test_risky_changes import started
 
 
 @pytest.fixture
@@ -127,3 +128,20 @@ def test_a_new_heartbeat_port_comes_with_a_warning_of_firewalls() -> None:
     now = farms.config()
     assert "If a firewall blocks UDP port 4900" in warnings(now, replace(now, port=4900))
     assert not warnings(now, now)
+
+
+def order(cluster: Cluster, **body: Any) -> int:
+    """Order a change by the API of node0. Returns the revision's number."""
+    with patch.object(Body, "read", AsyncMock(return_value=Body(body))):
+        request = Mock(**{"state.caller.name": "ops"})
+        return int(asyncio.run(api_of(cluster.keepers["node0"])._change(request))["revision"])
+
+
+def test_a_new_heartbeat_port_needs_a_timed_undo_but_the_way_back_does_not(tmp_path: Path) -> None:
+    cluster = started(tmp_path)
+    text = cluster.files("node0").farm_toml.replace("[farm]", "[farm]\nport = 4900")
+    with pytest.raises(Refused, match=r"UDP port 4900 .* `farmctl apply --confirm 60`"):
+        order(cluster, farm_toml=text)
+    assert order(cluster, farm_toml=text, confirm_s=60) == 1
+    assert order(cluster, confirm=True) == 2
+    assert order(cluster, revision=0) == 3
