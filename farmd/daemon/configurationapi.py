@@ -23,7 +23,7 @@ from farmd.daemon.apirequest import Body
 from farmd.daemon.changeround import LOCK, NEWEST, TAKE
 from farmd.daemon.changewarnings import undo_warning, warnings, weights_warning
 from farmd.daemon.configuration import ConfigurationKeeper
-from farmd.daemon.filechanges import MODULE_TOML, back_to, with_module, without_weights
+from farmd.daemon.filechanges import MODULE_TOML, back_to, with_module, without_member
 from farmd.daemon.inforce import check_attachment, check_key, check_node_table, check_numbers, check_roles, parse_here
 from farmd.daemon.mirrorcontent import MirrorContent
 from farmd.daemon.part import ApiPath, Part, PartStatus
@@ -311,7 +311,8 @@ class ConfigurationApi(Part):
                 return changed, summary(files, changed) or "nothing is changed"
             case ["revision"]:
                 number = body.value("revision", int)
-                return back_to(number, self._keeper.archive.find(number).files, files)
+                since = [one.revision.files for one in self._keeper.archive.all() if one.revision.number > number]
+                return back_to(number, self._keeper.archive.find(number).files, files, since)
             case ["confirm"] if newest.is_undo:
                 step = f"To have it again, run `farmctl rollback {newest.number - 1}`"
                 raise Refused("the change", f"{newest.why}, so farmd has undone it, except for new keys", step)
@@ -323,9 +324,7 @@ class ConfigurationApi(Part):
                     if module.pair is not None and member in module.pair.nodes:
                         step = f"Remove that module first. Or, if {member} is lost, run `farmctl replace {member}`"
                         raise Refused(f"node {member}", f"module {module.name} has a copy of its data there", step)
-                without = farmtext.without_member(files.farm_toml, member)
-                modules = without_weights(files.modules, {member})
-                return replace(files, farm_toml=without, modules=modules), f"{member} is removed"
+                return without_member(files, member), f"{member} is removed"
             case ["third_vote"]:
                 place = body.value("third_vote", str)
                 if place:

@@ -3,25 +3,32 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 
 from farmd.base.errors import Refused
 from farmd.config.farmconfig import FarmConfig
 from farmd.config.modulefolder import check_name, without_replaced_rules
 from farmd.joining import farmtext
-from farmd.revisions.files import ClusterFiles, StoredFile
+from farmd.revisions.files import ClusterFiles, StoredFile, same_members
 
 MODULE_TOML = "/module.toml"
 
 
-def back_to(number: int, old: ClusterFiles, files: ClusterFiles) -> tuple[ClusterFiles, str]:
-    """The files `old` of revision `number`, with today's members and keys. Refused if only those differ."""
-    earlier = files.with_those_of(old)
-    # A rollback must not add or remove a server, or look for a replaced server at its old address.
-    text = farmtext.with_servers_of(earlier.farm_toml, files.farm_toml)
-    modules = without_weights(earlier.modules, farmtext.gone(earlier.farm_toml, files.farm_toml))
-    back = replace(earlier, farm_toml=text, modules=modules)
+def back_to(
+    number: int, old: ClusterFiles, files: ClusterFiles, since: Iterable[ClusterFiles] = ()
+) -> tuple[ClusterFiles, str]:
+    """The files `old` of revision `number`, with today's members and keys. Refused if only those differ.
+
+    That is the timed undo, except that it adds and removes no server. The later revisions `since` show whether a server
+    was renamed, or was removed before a new server got its number.
+    """
+    back = earlier = files.with_those_of(old)
+    stayed = [{was["name"] for was, _ in same_members(old.farm_toml, one.farm_toml)} for one in (*since, files)]
+    for name in farmtext.gone(old.farm_toml, files.farm_toml) - set.intersection(*stayed):
+        back = without_member(back, name)
+    back = files.undone_to(back)
+    back = replace(back, farm_toml=farmtext.with_servers_of(back.farm_toml, files.farm_toml))
     if back == files and back != earlier:
         cause = "it differs only in servers or their addresses, and a rollback leaves those as they are"
         step = "Correct an address in farm.toml, and run `farmctl apply`. `farmctl remove NODE` takes a server out"
@@ -51,11 +58,11 @@ def with_module(
     return replace(files, modules=changed), f"module {module} is {what}"
 
 
-def without_weights(modules: Mapping[str, StoredFile], gone: Collection[str]) -> dict[str, StoredFile]:
-    """Each module.toml without the weights of servers that are no longer members."""
-    changed = dict(modules)
-    for path, file in modules.items():
-        for name in gone if path.endswith(MODULE_TOML) else ():
-            text = farmtext.without_weight(changed[path].data.decode(errors="surrogateescape"), name)
-            changed[path] = replace(file, data=text.encode(errors="surrogateescape"))
-    return changed
+def without_member(files: ClusterFiles, name: str) -> ClusterFiles:
+    """`files` without the member `name`, its vote and its weights. NotFound without such a member."""
+    modules = dict(files.modules)
+    for path, file in files.modules.items():
+        if path.endswith(MODULE_TOML):
+            text = farmtext.without_weight(file.data.decode(errors="surrogateescape"), name)
+            modules[path] = replace(file, data=text.encode(errors="surrogateescape"))
+    return replace(files, farm_toml=farmtext.without_member(files.farm_toml, name), modules=modules)

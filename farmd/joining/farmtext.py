@@ -98,15 +98,10 @@ def _without_voter(name: str, found: re.Match[str]) -> str:
 
 
 def with_servers_of(text: str, now: str) -> str:
-    """The older farm.toml `text` with the members of `now`.
-
-    A member that both have keeps its table from `text`, unless its number or addresses have changed.
-    """
+    """The older farm.toml `text`, with the table from `now` of each member that is new or has another number."""
     old, new = _members(text), _members(now)
     for name, table in old.items():
-        if name not in new:
-            text = without_member(text, name)
-        elif _place(table) != _place(new[name]):
+        if name in new and _number(table) != _number(new[name]):
             text = text.replace(table, new[name])
     for name, table in new.items():
         if name not in old:
@@ -124,9 +119,8 @@ def _members(text: str) -> dict[str, str]:
     return {str(tables(table)["member"][0].get("name")): table for table in _MEMBER.findall(text)}
 
 
-def _place(table: str) -> tuple[object, object]:
-    member = tables(table)["member"][0]
-    return member.get("number"), member.get("addresses")
+def _number(table: str) -> object:
+    return tables(table)["member"][0].get("number")
 
 
 def with_address(text: str, name: str, address: str) -> str:

@@ -22,6 +22,9 @@ _OWN_TABLE = re.compile(r"(?ms)^\[node\][^\n]*\n.*?(?=^\s*\[|\Z)")
 FARM_TOML, FARM_KEY, AUTHORITY, AUTHORITY_KEY = "farm.toml", "farm.key", "ca.pem", "ca.key"
 KEYS = (FARM_KEY, AUTHORITY, AUTHORITY_KEY, CREDENTIALS)
 
+MemberPairs = list[tuple[Mapping[str, Any], Mapping[str, Any]]]
+"""The older and the newer `[[member]]` table of each server."""
+
 
 @dataclass(frozen=True, slots=True)
 class StoredFile:
@@ -50,8 +53,9 @@ class ClusterFiles:
 
         A person may have deleted the old addresses. A name is also in `[node]`, which no revision changes.
         """
-        text, modules = _with_addresses_of(earlier.farm_toml, self.farm_toml), dict(earlier.modules)
-        for old, new in _renamed(text, self.farm_toml):
+        pairs = same_members(earlier.farm_toml, self.farm_toml)
+        text, modules = _with_addresses(earlier.farm_toml, pairs), dict(earlier.modules)
+        for old, new in ((was["name"], now["name"]) for was, now in pairs if was["name"] != now["name"]):
             text = _with_name(text, old, new)
             for path, file in modules.items():
                 if path.partition("/")[2] == "module.toml":
@@ -81,6 +85,19 @@ def with_own(farm_toml: str, here: str) -> str:
     """`farm_toml` with the `[node]` table of the text `here`."""
     own = "".join(found[0].rstrip() + "\n" for found in _OWN_TABLE.finditer(here))
     return f"{shared(farm_toml)}\n{own}" if own else shared(farm_toml)
+
+
+def same_members(older: str, newer: str) -> MemberPairs:
+    """The servers that two farm.toml both have. A server is known by its name, else its number, else its addresses."""
+    old, new = (list(tables(text).get("member", ())) for text in (older, newer))
+    pairs: MemberPairs = []
+    for key in ("name", "number", "addresses"):
+        for was in list(old):
+            if now := next((one for one in new if key in was and one.get(key) == was[key]), None):
+                pairs.append((was, now))
+                old.remove(was)
+                new.remove(now)
+    return pairs
 
 
 def edited(old: ClusterFiles, new: ClusterFiles) -> list[str]:
@@ -148,25 +165,15 @@ def _inside(path: str) -> str:
     return path
 
 
-def _with_addresses_of(text: str, now: str) -> str:
-    """The farm.toml `text` with the addresses that its members have in `now`, also under another name or number."""
-    present, moved = tables(now).get("member", ()), {}
-    for old in tables(text).get("member", ()):
-        same = (one for key in ("name", "number") for one in present if key in old and one.get(key) == old[key])
-        if (addresses := next(same, old)["addresses"]) != old["addresses"]:
-            moved[old["addresses"][0]] = addresses
+def _with_addresses(text: str, pairs: MemberPairs) -> str:
+    """The older farm.toml `text` with the addresses that its members have now."""
+    moved = {old["addresses"][0]: new["addresses"] for old, new in pairs if old["addresses"] != new["addresses"]}
 
     def move(found: re.Match[str]) -> str:
         new = next((moved[word] for word in re.split("[\"']", found[2]) if word in moved), None)
         return found[0] if new is None else found[1] + json.dumps(new)
 
     return re.sub(r"""(addresses["']?\s*=\s*)(\[[^]]*\])""", move, text)
-
-
-def _renamed(text: str, now: str) -> list[tuple[str, str]]:
-    """The old and the new name of each member of `text` whose addresses have another name in `now`."""
-    old, new = ({tuple(one["addresses"]): one["name"] for one in tables(it).get("member", ())} for it in (text, now))
-    return [(name, new[place]) for place, name in old.items() if new.get(place, name) != name]
 
 
 def _with_name(text: str, old: str, new: str) -> str:

@@ -16,6 +16,7 @@ from farmd.cli.configuration import _before_last_change
 from farmd.daemon.apirequest import Body
 from farmd.daemon.applychecks import check_undo
 from farmd.daemon.changewarnings import undo_warning, warnings, weights_warning
+from farmd.daemon.filechanges import back_to
 from farmd.model.nodes import NodeId
 from farmd.revisions.files import ClusterFiles, StoredFile
 from tests.unit import farms
@@ -89,7 +90,7 @@ def test_an_undo_keeps_a_new_address_and_nothing_else(tmp_path: Path, more: tupl
 
 
 @pytest.mark.parametrize("more", [("", ""), ("192.0.2.12", "192.0.2.22")])
-def test_an_undo_keeps_a_new_name_wherever_it_means_the_member(tmp_path: Path, more: tuple[str, str]) -> None:
+def test_undo_and_rollback_keep_a_new_name_where_it_means_the_member(tmp_path: Path, more: tuple[str, str]) -> None:
     first = Cluster(tmp_path).keepers["node0"].newest().files
 
     def files(name: str, weight: int, edit: tuple[str, str] = more) -> ClusterFiles:
@@ -99,6 +100,7 @@ def test_an_undo_keeps_a_new_name_wherever_it_means_the_member(tmp_path: Path, m
         return replace(first, farm_toml=text.replace(*edit), modules={"db/module.toml": StoredFile(module.encode())})
 
     assert files("web1", 9).undone_to(files("node1", 5, ("", ""))) == files("web1", 5)
+    assert back_to(1, files("node1", 5, ("", "")), files("web1", 9))[0] == files("web1", 5)
 
 
 def test_a_new_name_is_refused_if_the_undo_cannot_tell_whose_it_is(tmp_path: Path) -> None:
@@ -145,3 +147,15 @@ def test_a_new_heartbeat_port_needs_a_timed_undo_but_the_way_back_does_not(tmp_p
     assert order(cluster, farm_toml=text, confirm_s=60) == 1
     assert order(cluster, confirm=True) == 2
     assert order(cluster, revision=0) == 3
+
+
+def test_a_rollback_gives_a_new_server_nothing_of_the_removed_one_whose_number_it_has(tmp_path: Path) -> None:
+    cluster = started(tmp_path)
+    text = cluster.files("node0").farm_toml
+    order(cluster, farm_toml=f"# first\n{text}weight = 0\n")
+    order(cluster, remove="node2")
+    cluster.away.add("web2")
+    order(cluster, farm_toml=text.replace("node2", "web2"))
+    order(cluster, revision=1)
+    back = cluster.files("node0").farm_toml
+    assert ("# first" in back, "web2" in back, "weight" in back) == (True, True, False)

@@ -18,11 +18,12 @@ from farmd.config import farmfile
 from farmd.config.farmconfig import FarmConfig, Profile
 from farmd.config.storeplace import part_of
 from farmd.daemon.admission import newcomer
+from farmd.daemon.filechanges import back_to
 from farmd.joining import caller, certificates, echo, farmtext, founding
 from farmd.joining.farmtext import NewMember
 from farmd.joining.token import JoinToken, fingerprint
 from farmd.model.nodes import Role
-from farmd.revisions.files import shared
+from farmd.revisions.files import ClusterFiles, shared
 
 FIRST = NewMember("node1", 0, "192.0.2.11")
 SECOND = NewMember("node2", 1, "192.0.2.12")
@@ -166,7 +167,7 @@ def test_an_older_file_keeps_the_servers_of_now() -> None:
     now = farmtext.with_member(farmtext.with_address(one, "node1", "192.0.2.99"), THIRD)
     weighed = older.replace('name = "node2"', 'name = "node2"\nweight = 50')
 
-    back = read(farmtext.with_servers_of(older, now))
+    back = read(back_to(1, ClusterFiles(older, {}), ClusterFiles(now, {}))[0].farm_toml)
 
     assert [rule.port for rule in back.rules] == [81]
     assert back.members == read(now).members
