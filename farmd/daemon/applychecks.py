@@ -6,16 +6,29 @@ from __future__ import annotations
 from pathlib import Path
 
 from farmd.base.errors import ConfigError, Refused
+from farmd.base.phrases import listed
 from farmd.config.tomltext import tables
 from farmd.daemon.apirequest import Body
 from farmd.daemon.configuration import ConfigurationKeeper
 from farmd.daemon.inforce import parse_here
 from farmd.daemon.refusals import refuse_new_port
 from farmd.revisions.files import ClusterFiles
+from farmd.revisions.folder import edits_aside
+from farmd.revisions.rekeying import former_members
 
 
 def check_edit(order: Body, old: ClusterFiles, new: ClusterFiles, keeper: ConfigurationKeeper) -> None:
     """Refused if this `order` must not apply the files `new`, which a person has written."""
+    if new == old and order.optional("farm_toml", str) is None and (aside := edits_aside(keeper.farm_toml)):
+        cause = f"it was NOT applied: farmd had put it aside as {aside[0]}, and `farmctl events` says why"
+        step = "If you mean that edit, copy it back and apply again; otherwise delete it"
+        raise Refused(f"the last edit of {aside[0].stem}", cause, step)
+    if (added := _names(new) - _names(old)) and not order.value("alone", bool, default=False):
+        former = former_members((one.revision.files for one in keeper.archive.all()), old)
+        if back := sorted(added.intersection(former)):
+            cause = f"it names {listed(back)}, which an earlier change has taken out of the cluster"
+            step = "Take that [[member]] out, and run `farmctl rekey`. To have the server back instead, add --alone"
+            raise Refused("farm.toml", cause, step)
     if not order.value("confirm_s", int, default=0) and new.farm_toml != old.farm_toml:
         refuse_new_port(parse_here(old, keeper.farm_toml), parse_here(new, keeper.farm_toml))
 

@@ -18,6 +18,7 @@ from farmd.daemon.applychecks import check_undo
 from farmd.daemon.changewarnings import undo_warning, warnings, weights_warning
 from farmd.daemon.filechanges import back_to
 from farmd.model.nodes import NodeId
+from farmd.revisions import folder
 from farmd.revisions.files import ClusterFiles, StoredFile
 from tests.unit import farms
 from tests.unit.test_configuration import Cluster, api_of
@@ -159,3 +160,24 @@ def test_a_rollback_gives_a_new_server_nothing_of_the_removed_one_whose_number_i
     order(cluster, revision=1)
     back = cluster.files("node0").farm_toml
     assert ("# first" in back, "web2" in back, "weight" in back) == (True, True, False)
+
+
+def test_apply_fails_while_the_edit_lies_aside(tmp_path: Path) -> None:
+    cluster = started(tmp_path)
+    keeper = cluster.keepers["node0"]
+    keeper.archive.set_used(folder.snapshot(keeper.here()[0]))
+    keeper.farm_toml.write_text(f"a mistake\n{keeper.farm_toml.read_text()}")
+    folder.go_back(keeper.farm_toml, keeper.archive)
+    with pytest.raises(Refused, match="was NOT applied"):
+        order(cluster)
+    keeper.farm_toml.with_name(folder.EDITED).unlink()
+    assert order(cluster) == 1
+
+
+def test_a_stale_file_does_not_bring_back_a_removed_server_that_still_has_the_keys(tmp_path: Path) -> None:
+    cluster = started(tmp_path)
+    stale = cluster.files("node0").farm_toml
+    order(cluster, remove="node2")
+    with pytest.raises(Refused, match="it names node2, which an earlier change has taken out"):
+        order(cluster, farm_toml=stale)
+    assert order(cluster, farm_toml=stale, alone=True) == 2
