@@ -35,13 +35,7 @@ from farmd.daemon.misfits import lacking_flood, unknown_services
 from farmd.daemon.modulehost import ModuleHost
 from farmd.daemon.orderkeeper import OrderKeeper
 from farmd.daemon.portwatch import PortWatch
-from farmd.daemon.refusals import (
-    refuse_busy_witness,
-    refuse_dark_restart,
-    refuse_dark_weights,
-    refuse_new_port,
-    refuse_renumbered,
-)
+from farmd.daemon.refusals import refuse_busy_witness, refuse_dark_restart, refuse_dark_weights, refuse_renumbered
 from farmd.daemon.registers import Registers
 from farmd.daemon.registerwatch import RegisterWatch
 from farmd.daemon.server import Daemon, Ending
@@ -57,7 +51,6 @@ from farmd.model.answers import ProblemData
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import SILENT, NodeId, Role
 from farmd.model.view import ConfigId, View
-from farmd.revisions.files import AUTHORITY
 
 if TYPE_CHECKING:
     from farmd.metrics.server import MetricsServer
@@ -241,9 +234,6 @@ class LocalFarm:
         if len(there) > 1 and not newest.ring.speaks_with(self._configs.newest.ring):
             cause = "the other nodes still use the old key, so this node would drop out and reset its connections"
             raise Refused(str(newest.config.key_file), cause, KEY_BACK)
-        # Without an authority the servers take no orders from each other, so only a reload can change the port.
-        if len(there) > 1 and newest.id != self._configs.newest.id and newest.config.path.with_name(AUTHORITY).exists():
-            refuse_new_port(self._config, newest.config)
         if needs_engine := fingerprint(newest.config) != fingerprint(self._config):
             refuse_dark_restart(self._config, [self._config.me.name], there)
         if needs_engine and there.get(self._config.me.id):
