@@ -189,12 +189,34 @@ def test_what_was_written_without_a_cover_is_compared_also_if_the_cover_is_back(
         assert one.status()["last_resync"]["plan"] == plan
 
 
-def test_writes_below_the_unmounted_cover_of_a_stopped_mirror_are_not_discarded_unasked() -> None:
+def _boot(node: MirrorNode) -> None:
+    node.uncover()
+    distrust_uncovered_copies(node.state, at_boot=True)
+    assert [error for _, error in cover_all(node.state)] == [None]
+
+
+def test_the_mirrors_own_writes_raise_no_alarm_after_a_reboot() -> None:
+    with TwoNodes("mco") as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        (one.data / "table").write_text("commit")
+        one.ctl("stop")
+        _boot(one)
+        one.ctl("start")
+        two.wait("without a doubt", lambda status: "promote either node" in status["why"], 20)
+        two.ctl("promote")
+        equal(nodes)
+
+
+@pytest.mark.parametrize("reboots", [False, True])
+def test_writes_below_the_unmounted_cover_of_a_stopped_mirror_are_not_discarded_unasked(reboots: bool) -> None:
     with TwoNodes("mcw") as nodes:
         one, two = nodes.nodes
         begin(nodes)
         one.ctl("stop")
         _below(one.places["data"], "printf commit >table").wait()
+        if reboots:
+            _boot(one)
         one.ctl("start")
         two.wait("told of it", lambda status: "to keep what they wrote" in status["why"], 20)
         assert "would be lost" in two.refused("promote")

@@ -61,7 +61,8 @@ BYPASSED = "bypassed"
 
 The flag is set if `inuse.users` finds a backing directory in use, or if `farmctl mirror cover`, which runs at boot,
 cannot cover a directory. Removing farmd's package sets it, too (`leftbehind`). So does a cover that somebody has
-removed (`note_unmounted_covers`, and `keep_covered` in the agent).
+removed (`note_unmounted_covers`, and `keep_covered` in the agent), or a file that was written after the agent's stop
+(`farmd.mirror.node.absence`).
 `FlagFile.detail` holds the directory's path, if that is known.
 The flag stays set until this copy is promoted, or a resync has overwritten it.
 """

@@ -20,10 +20,10 @@ from farmd.base.line import LineServer
 from farmd.config.mirrorfile import SOCKET, WANTED, load
 from farmd.mirror.datapath.covers import close_copies_on_failure
 from farmd.mirror.datapath.directories import set_watched
-from farmd.mirror.node import shutdown
+from farmd.mirror.node import absence, shutdown
 from farmd.mirror.node.addresses import AddressWatch
 from farmd.mirror.node.agent import Agent
-from farmd.mirror.node.agentfiles import AgentFiles
+from farmd.mirror.node.agentfiles import AgentFiles, core_settings
 from farmd.mirror.node.calls import ORDER_S, AgentCalls
 from farmd.mirror.node.hangingdisk import watch_for_hanging_disk
 from farmd.mirror.protocol.commands import MirrorEventType, PublishEvent
@@ -32,6 +32,7 @@ from farmd.mirror.protocol.orders import Stop
 
 async def _run(folder: Path) -> None:
     config = load(folder)
+    wall_offset_ns = core_settings(config).wall_offset_ns
     agent = Agent(config, folder, AgentFiles(config, folder))
     with close_copies_on_failure(folder):
         # Prepare before the socket opens: farmd shows an agent's last error only if that agent has never answered.
@@ -60,6 +61,7 @@ async def _run(folder: Path) -> None:
         # disk: if the server reboots before another agent has checked the covers, the next resync compares everything.
         set_watched(folder, is_watched=False)
     await running
+    absence.note_stop(folder, wall_offset_ns)
 
 
 async def _stop_by_signal(agent: Agent) -> None:

@@ -33,7 +33,7 @@ from farmd.base.tasks import Tasks
 from farmd.config.mirrorfile import MirrorConfig
 from farmd.mirror.connection.peer import MirrorPeer
 from farmd.mirror.datapath import covers
-from farmd.mirror.node import arbiters, disk
+from farmd.mirror.node import absence, arbiters, disk
 from farmd.mirror.node.agentfiles import AgentFiles, core_settings
 from farmd.mirror.node.child import SpareChild
 from farmd.mirror.node.comparisons import Comparisons
@@ -248,6 +248,7 @@ class Agent:
 
     async def _recover(self) -> None:
         """At the start: sync the copy, and tell the core whether the activity log can be trusted."""
+        await asyncio.to_thread(absence.note_writes_since_stop, self.config, self.folder)
         with contextlib.suppress(OSError):
             await asyncio.to_thread(self.journal.sync)
         if self.journal.is_untrusted:

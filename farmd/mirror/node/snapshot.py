@@ -262,7 +262,7 @@ def _not_restored(subject: str, error: OSError) -> FarmError:
     return FarmError(subject, cause, "Fix that, then promote again: the snapshot is kept")
 
 
-def _walk(root: Path) -> Iterator[tuple[str, os.stat_result]]:
+def walk(root: Path) -> Iterator[tuple[str, os.stat_result]]:
     """Every name below `root`, always in the same order, a folder before what is in it. Raises OSError."""
     folders = [""]
     while folders:
@@ -279,7 +279,7 @@ def _fingerprint(places: list[Path]) -> bytes:
     """A digest of all names in `places`. Reads no contents: every change of a file sets its ctime. Raises OSError."""
     digest = hashlib.blake2b()
     for place in places:
-        for path, about in itertools.chain([("", place.lstat())], _walk(place)):
+        for path, about in itertools.chain([("", place.lstat())], walk(place)):
             facts = about.st_ino, about.st_mode, about.st_size, about.st_mtime_ns, about.st_ctime_ns
             digest.update(os.fsencode(f"{path}\0{facts}"))
     return digest.digest()
@@ -292,7 +292,7 @@ def _clear_names(source: Path, target: Path) -> None:
     at. So nothing outside `target` is touched. The folders that stay are root's alone until cp has filled them.
     """
     shut_out_others(target)
-    for path, about in _walk(source):
+    for path, about in walk(source):
         with suppress(FileNotFoundError):
             if not stat.S_ISDIR((target / path).lstat().st_mode):
                 (target / path).unlink()
@@ -339,7 +339,7 @@ def _prepare_files(source: Path, place: Path) -> None:
 
     cp does not copy this flag, and two files share blocks only if they agree in it.
     """
-    for path, about in _walk(source):
+    for path, about in walk(source):
         target = place / path
         if stat.S_ISDIR(about.st_mode):
             target.mkdir(mode=0o700, exist_ok=True)

@@ -1,0 +1,53 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Finds out from the files' times whether programs have written to the copy while no agent ran.
+
+The mounts cannot show that: a reboot forgets an unmounted cover, and a disk that is mounted late is usually harmless.
+Only an agent that has stopped in order notes the time. So a crash or a power cut never raises an alarm here.
+"""
+
+from __future__ import annotations
+
+import itertools
+import time
+from contextlib import suppress
+from pathlib import Path
+
+from farmd.base.clock import boot_ns
+from farmd.config.mirrorfile import MirrorConfig
+from farmd.mirror.datapath import covers
+from farmd.mirror.datapath.copystate import MUST_COMPARE_ALL
+from farmd.mirror.datapath.flagfile import FlagFile
+from farmd.mirror.node.snapshot import walk
+
+_STOPPED_AT = "stopped-at"
+"""This flag is set from an agent's orderly stop to the next start. Its detail is the time of the stop, in ns."""
+
+
+def note_stop(folder: Path, wall_offset_ns: int) -> None:
+    """Note the time after which the mirror has not changed the copy.
+
+    `wall_offset_ns` is the wall clock minus `boot_ns` at the agent's start. If the clock was set back since, the old
+    clock counts: the mirror's own writes must not look newer than the stop.
+    """
+    with suppress(OSError):  # A bad disk must not make the stop fail.
+        FlagFile(folder / _STOPPED_AT).set(b"%d" % max(time.time_ns(), boot_ns() + wall_offset_ns))
+
+
+def note_writes_since_stop(config: MirrorConfig, folder: Path) -> None:
+    """Before the agent changes the copy: set the flag BYPASSED if a file is newer than the last stop. Raises OSError.
+
+    The search may visit every name. So it runs only if the copy is in doubt already (MUST_COMPARE_ALL).
+    """
+    stop = FlagFile(folder / _STOPPED_AT)
+    if (stopped_ns := stop.detail) and FlagFile(folder / MUST_COMPARE_ALL).is_set:
+        for each in config.directories:
+            with suppress(OSError):  # The resync reports what cannot be read.
+                if _was_written(covers.backing(folder, each), int(stopped_ns)):
+                    covers.note_bypass(folder, each.path)
+    stop.clear()
+
+
+def _was_written(place: Path, since_ns: int) -> bool:
+    """A write sets both times. `chown` sets only the ctime, and programs may date an mtime ahead."""
+    names = itertools.chain([("", place.lstat())], walk(place))
+    return any(min(about.st_mtime_ns, about.st_ctime_ns) > since_ns for _, about in names)
