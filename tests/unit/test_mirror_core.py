@@ -1064,6 +1064,23 @@ def test_status_says_to_look_at_the_files_of_a_blank_peer_that_was_primary_last(
     assert why.index("First look at its files") < why.index("promote this node") < why.index("--give-up")
 
 
+@pytest.mark.parametrize(
+    ("last", "tally", "order", "is_granted"),
+    [
+        (TWO, 0, Promote(), False),
+        (TWO, 0, Promote(Accept.STALE), True),
+        (TWO, 0, Promote(by_person=False), True),
+        (TWO, 1, Promote(), True),  # A person has given that copy up.
+        (ONE, 0, Promote(), True),
+    ],
+)
+def test_a_person_must_accept_the_loss_of_the_files_of_a_last_primary_that_was_set_up_anew(
+    last: NodeId, tally: int, order: Promote, is_granted: bool
+) -> None:
+    node = _beside(replace(GIVEN_UP, tally=tally), replace(RECORD, history=(_era(G1, last),)))
+    assert (ClaimRegister in _kinds(node.handle(0, Ordered(order)))) == is_granted
+
+
 def test_a_node_does_not_call_a_connected_peer_unheard_that_was_set_up_anew() -> None:
     node = _node(settings=replace(SETTINGS, by_operator=True))
     node.handle(0, PeerConnected(1))

@@ -99,15 +99,22 @@ def _refusal(state: MirrorState, order: Promote) -> Refused | None:
 def _refusal_for_touched_peer(state: MirrorState, order: Promote) -> Refused | None:
     """Refuse to discard what programs may have written to the peer's copy. No arbiter knows of such writes.
 
-    This function does not refuse in two cases:
+    A last primary that was set up anew has forgotten such writes, so a person must look at its files. A module does
+    not wait for that: the disk is usually just new. A copy that a person has given up keeps its tally.
+
+    Beside a touched copy, this function does not refuse in two cases:
 
     - farmd restarts a module by itself, and this node was the last primary. A stray write on the standby must not keep
       the module down.
     - This copy is stale. `refusals.denied` then gives the stronger reason: acknowledged writes would be lost.
     """
+    theirs = state.peer_hello
+    served_last = any(era.node == state.settings.me for era in state.record.history[-1:])
+    if order.by_person and not served_last and theirs is not None and theirs.generation == BLANK and not theirs.tally:
+        return refusals.out_of_touch(state)
     if state.touched_peer is None or state.newer_peer is not None:
         return None
-    is_restart = not order.by_person and state.record.history[-1].node == state.settings.me
+    is_restart = not order.by_person and served_last
     return None if is_restart else refusals.peer_touched(state)
 
 

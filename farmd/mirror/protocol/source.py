@@ -113,6 +113,8 @@ def begin_resync(state: MirrorState, now_ns: int, theirs: Hello) -> None:
         text += ": it was restored to an earlier moment, so everything is compared"
     elif theirs.touched:
         text += ": this discards what programs may have written there without the mirror"
+    elif theirs.generation == BLANK:
+        text += ": its copy is new or was given up, so this replaces any files that it has"
     state.publish(MirrorEventType.RESYNC_STARTED, text, plan=str(plan))
 
 
