@@ -643,7 +643,7 @@ def test_a_mirror_that_is_removed_leaves_an_ordinary_directory() -> None:
         assert not is_covered(two.places["data"])
 
 
-def test_removing_the_package_warns_of_a_half_synced_copy(tmp_path: Path) -> None:
+def test_removing_the_package_warns_of_a_half_synced_copy_and_of_the_only_current_one(tmp_path: Path) -> None:
     mirrors, me = tmp_path / "var/lib/farmd/mirrors", NodeId(1)
     for name in ("mixed", "whole"):
         (mirrors / name).mkdir(parents=True)
@@ -659,7 +659,8 @@ def test_removing_the_package_warns_of_a_half_synced_copy(tmp_path: Path) -> Non
 
     done = subprocess.run(["sh", "-c", script, "prerm", "remove"], capture_output=True, text=True, check=True)
 
-    (warning,) = done.stderr.splitlines()
+    warning, other = done.stderr.splitlines()
+    assert "/srv/whole from programs. Warning: this may be the only current copy" in other
     assert "no longer hides /srv/mixed from programs. Warning: this copy is half-synced" in warning
 
 

@@ -224,7 +224,8 @@ def test_a_removal_warns_of_a_copy_that_may_be_old_or_damaged(
         (folder / "record").write_bytes(encode_slot(record, 0))
         return check_removal(load(folder), folder, force=False)
 
-    assert warnings(replace(whole, peer_stale=True)) == ""
+    assert warnings(replace(whole, was_primary=True)) == ""
+    assert "the only current copy" in warnings(replace(whole, peer_stale=True))
     assert "this copy lacks" in warnings(whole)
     (folder / BEFORE).write_bytes(encode_slot(whole, 0))  # The resync has changed nothing yet.
     assert warnings(replace(whole, consistent=False)) == warnings(whole)

@@ -93,7 +93,12 @@ def check_removal(config: MirrorConfig, folder: Path, *, force: bool) -> str:
     said = []
     if is_mixed:
         said.append(f"Warning: {_HALF_SYNCED}")
-    elif not (record.was_primary or record.peer_stale):
+    elif record.peer_stale:
+        said.append(
+            "Warning: this may be the only current copy, because the other node was not in sync with it. "
+            "Save these files before you set the mirror up again: a resync may overwrite them"
+        )
+    elif not record.was_primary:
         said.append("If the other node has been primary without this one, this copy lacks what was written there")
     if FlagFile(folder / UNTRUSTED).is_set:
         said.append("Warning: the disk of this copy has failed a read or a write, so files may be damaged")
