@@ -89,7 +89,8 @@ class RecordFile:
 def refuse_read_only(config: MirrorConfig, folder: Path, *, peer_is_primary: bool = False) -> None:
     """Raise Refused if the file system of a replicated directory takes no changes, as ext4 does after an error.
 
-    `peer_is_primary`: the peer is connected, and is primary.
+    If `peer_is_primary`, the refusal names that as its cause, because the core would refuse anyway. It still says how
+    to repair the file system.
     """
     for each in config.directories:
         place = backing(folder, each)

@@ -20,6 +20,7 @@ from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorState, PeerSy
 def why_no_resync(state: MirrorState) -> str:
     """The reason against a resync of the peer's copy; "" if there is none. `is_resync_forced` overrules it."""
     peer, theirs = state.peer_name, state.peer_hello
+    where = f"Run `farmctl mirror status NAME` on {peer}: the line `copy here` says where its files are"
     if state.disk_failed:
         mixed = (
             f". The copy of {peer} is half-synced. If {peer} has a snapshot, `promote --accept stale` restores it. "
@@ -27,8 +28,7 @@ def why_no_resync(state: MirrorState) -> str:
         )
         return (
             f"the disk of this copy failed, so no resync to {peer} begins by itself. If a file cannot be read here, "
-            f"and has not changed since the copies were in sync, replace it with that of {peer}: `status` there shows "
-            "where that copy is, in the line `copy here`. "
+            f"and has not changed since the copies were in sync, replace it with the same file from {peer}. {where}. "
             "When the files here are intact, run `farmctl mirror resync NAME` here, and then `swap`. "
             f"Else save the newer files that can be read here, stop this node, and promote {peer} with --accept stale"
         ) + mixed * (theirs is not None and not theirs.consistent and theirs.generation != BLANK)
@@ -42,8 +42,7 @@ def why_no_resync(state: MirrorState) -> str:
             "programs have changed since the copies were in sync. "
             "If the files here are right, run `farmctl mirror resync NAME` here. "
             f"If a file of {peer} is right, first save it outside the mirror, and copy the saved file over the one "
-            "here: `status` there shows where that copy is, "
-            "in the line `copy here`. That copy lacks what programs have written since the copies were in sync"
+            f"here. {where}. Those files lack what programs have written since the copies were in sync"
         )
     if theirs is not None and theirs.hangs:
         return f"the disk of {peer} hangs. A resync begins by itself when that disk answers again"
@@ -83,8 +82,8 @@ def begin_resync(state: MirrorState, now_ns: int, theirs: Hello) -> None:
     state.is_disputed &= not _has_no_lasting_generation(theirs)
     if theirs.generation == BLANK and record.claim is None and not _is_first_resync(record):
         # The peer's copy was given up, or the peer is new. The register may still name the old copy's generation, and
-        # would then deny this node's next claim to go on alone. Only this node has a copy, so this node may claim
-        # whatever the register holds. The resync ends only when that is granted: see `finish_resync`.
+        # would then deny this node's next claim to go on alone. Only this node has a copy, so it forces its claim:
+        # the register need not hold its generation. The resync ends only when that is granted: see `finish_resync`.
         claims.claim_by_force(state, now_ns, ClaimReason.ALONE)
     known = theirs.generation in record.bases or theirs.generation == record.generation
     mine = state.hello()
@@ -100,8 +99,8 @@ def begin_resync(state: MirrorState, now_ns: int, theirs: Hello) -> None:
         state.persist(bases=frozenset({base, theirs.generation} - {BLANK}))
         state.log_usable, state.is_resync_forced = True, False
     if theirs.tally is not None and theirs.tally > record.tally:
-        # The primary raises its tally only when both tallies are equal, and a target does not take a lower tally. So
-        # this node takes the peer's tally.
+        # Take the peer's higher tally, because a target never lowers its own. While the tallies are unequal, the
+        # activity log can forget nothing (`tally._next_step`).
         state.persist(tally=theirs.tally)
     plan = Plan.LOG if by_log else Plan.COMPARE
     state.peer_sync = PeerSync.ASKED

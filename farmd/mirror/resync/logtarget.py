@@ -231,7 +231,8 @@ class LogResyncTarget:
         fd, offset, length = self._file[0], int(meta["o"]), int(meta["l"])
         if offset < 0 or not 0 < length < (1 << 63) - offset:
             raise ValueError("a hole's offset or length is out of range")
-        with beneath.SuppressGone(errno.ENXIO):  # ENXIO: no data from `offset` on, so keep preallocated space
+        # ENXIO: the file has no data from `offset` on. Punch no hole then: that would free preallocated space.
+        with beneath.SuppressGone(errno.ENXIO):
             if os.lseek(fd, offset, os.SEEK_DATA) < offset + length:
                 self._begin_change()
                 punch(fd, offset, length)
