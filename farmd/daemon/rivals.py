@@ -182,7 +182,8 @@ class Rivals:
             # Name no rivals if a view has just put another configuration in force: its delivery may differ.
             if found and self._engine.goes_by_our_config(await self._engine.report()):
                 for claim in sorted(found, key=str):
-                    if self.seen.see(claim):
+                    # The VIPs may have moved to the claim's MAC while this node waited for the engine.
+                    if claim[1] != self.config.virtual_mac and self.seen.see(claim):
                         self._tell("vip.claimed", self.sentence(claim))
 
     def sentence(self, claim: claims.Claim) -> str:

@@ -155,3 +155,21 @@ def test_the_farms_own_mac_is_no_longer_a_rival_once_this_node_has_moved_there()
         watch.seen.see((farms.VIP6, mac))
     watch.move(replace(config, virtual_mac=config.spare_mac))
     assert watch.seen.now() == ((farms.VIP6, b"rival!"),)
+
+
+@pytest.mark.parametrize("waits_for", ["ask", "report"])
+def test_a_claim_that_a_move_makes_true_meanwhile_names_no_rival(
+    monkeypatch: pytest.MonkeyPatch, waits_for: str
+) -> None:
+    config, engine = farms.config(), MagicMock(ask=AsyncMock(), report=AsyncMock())
+    assert config.spare_mac
+    moved = replace(config, virtual_mac=config.spare_mac)
+    watch = rivals.Rivals(config, [], engine, MagicMock())
+    getattr(engine, waits_for).side_effect = lambda *_, **__: watch.move(moved)
+    found = {(farms.VIP4, config.spare_mac), (farms.VIP4, b"rival!")}
+    monkeypatch.setattr(claims, "heard", lambda *_: (found, set()))
+    monkeypatch.setattr(rivals, "readable", AsyncMock(side_effect=[None, EOFError]))
+    monkeypatch.setattr(rivals, "_MOVE_S", -1.0)  # No claim stays in doubt.
+    with pytest.raises(EOFError):
+        asyncio.run(watch._hear())
+    assert watch.seen.now() == ((farms.VIP4, b"rival!"),)
