@@ -68,7 +68,13 @@ def hindered_problems(config: FarmConfig, report: EngineReport) -> Iterator[Prob
 
 
 def _unattended(config: FarmConfig, report: EngineReport) -> Iterator[ProblemData]:
-    """Nodes without a farmd, in a farm that has no shared group whose problems would name them."""
+    """Nodes without a farmd, in a farm that has no shared group whose problems would name them.
+
+    This node has a farmd. So its own engine says UNATTENDED only if it cannot write to the filter.
+    """
+    if hindrance_of(report, config.me.id, 0) is Hindrance.UNATTENDED:
+        text = f"{config.me.name} serves no clients: its filter was lost, and the new filter waits for a new engine"
+        yield ProblemData(severity="error", text=text, next_step="Wait a minute; then see `journalctl -u farm-engine`")
     for member in () if shared_groups(config) else config.nodes:
         if member != config.me and hindrance_of(report, member.id, 0) is Hindrance.UNATTENDED:
             text = f"farmd does not run on {member.name}, or hangs: nobody starts or watches modules there"

@@ -28,6 +28,11 @@ def newest(pin_dir: Path) -> Path:
     return folder(pin_dir) if folder(pin_dir).is_dir() else pin_dir
 
 
+def is_alone(pin_dir: Path) -> bool:
+    """Whether a filter waits although the old filter's pins are gone. Then nothing accepts until it is in place."""
+    return folder(pin_dir).is_dir() and not (pin_dir / "planes").exists()
+
+
 def number_of(pins: Path) -> int:
     """The kernel's number of the planes map in `pins`. Raises FileNotFoundError or KernelError."""
     with Map.get(pins / "planes") as planes:

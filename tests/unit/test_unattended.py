@@ -20,17 +20,22 @@ from farmd.base.line import Line
 from farmd.cluster.engine import process as engine_room
 from farmd.cluster.engine import unattended
 from farmd.cluster.engine.announcer import Whereabouts
+from farmd.cluster.engine.configstore import EngineStart
+from farmd.cluster.engine.filtercontrols import FilterControls
 from farmd.cluster.engine.process import Engine
 from farmd.cluster.engine.transport import Transport
 from farmd.cluster.protocol.commands import NodeStatus
 from farmd.config.farmconfig import FarmConfig
+from farmd.config.keyring import KeyRing
+from farmd.daemon.hindered import hindered_problems
+from farmd.filter import waiting
 from farmd.host.routes import KernelWay
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import MemberState, NodeId
 from farmd.model.rules import MAX_VIPS
 from farmd.model.view import Roll
 from tests.unit import farms
-from tests.unit.test_daemon_engine import Filter, alone, engine_of, until
+from tests.unit.test_daemon_engine import Filter, alone, before, engine_of, until
 
 pytestmark = pytest.mark.timeout(60)
 
@@ -157,6 +162,37 @@ def test_it_serves_on_when_a_daemon_comes_back(tmp_path: Path) -> None:
         assert not task.done()
         task.cancel()
         await asyncio.gather(task, listener, return_exceptions=True)
+
+    asyncio.run(scene())
+
+
+@pytest.mark.parametrize("comes_late", [True, False])
+@pytest.mark.parametrize("is_lost", [True, False], ids=["pins are gone", "upgrade"])
+def test_only_the_heir_takes_clients_if_the_filter_was_lost(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_lost: bool, comes_late: bool
+) -> None:
+    monkeypatch.setattr(unattended, "DEPUTY_S", 1000.0)
+    waiting.folder(tmp_path).mkdir()
+    if not is_lost:
+        (tmp_path / "planes").touch()
+
+    async def scene() -> None:
+        config, ring, filter_ = alone(tmp_path), KeyRing.new(), Filter()
+        controls = FilterControls(filter_, is_displaced=lambda: waiting.is_alone(tmp_path))
+        start = EngineStart(roll=before(config))
+        engine = Engine(config, ring, controls, Transport(config), start)
+        task = asyncio.create_task(engine.run())
+        assert await until(filter_.accepts_everything)
+        if comes_late:
+            engine._unattended._begin()
+        engine._do("pulse", {})
+        assert gives_away(engine) is is_lost
+        assert ("filter was lost" in str([*hindered_problems(config, engine._report(boot_ns()))])) is is_lost
+        handover = engine._node.bequeath()
+        assert handover is not None
+        assert handover["hindrances"] == [], "the heir would never lift them"
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
 
     asyncio.run(scene())
 

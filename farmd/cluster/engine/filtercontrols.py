@@ -41,6 +41,8 @@ class FilterControls:
     is_unpinned: Callable[[int], bool] = lambda _: False
     """Whether the interface with this index has lost its filter's pin, and so its filter. To ask the link itself, the
     engine would have to wait for the kernel's lock on all interfaces, and might miss its lease."""
+    is_displaced: Callable[[], bool] = lambda: False
+    """Whether this filter is gone, and farmd has loaded a new one. Only the next engine can write to that one."""
 
     @classmethod
     def open(cls, config: FarmConfig) -> Self:
@@ -66,6 +68,7 @@ class FilterControls:
             put_in_place=partial(waiting.put_in_place, config.pin_dir, waiting.number_of(pin_dir)),
             nat=partial(watch_for_ever, config),
             is_unpinned=lambda ifindex: not links.link_pin(config.pin_dir, ifindex).exists(),
+            is_displaced=partial(waiting.is_alone, config.pin_dir),
         )
 
     @classmethod

@@ -11,6 +11,7 @@ Connections that NAT passes on go on meanwhile, too: a deputy looks at them in t
 
 Only a daemon puts a VIP back on this host. So if a VIP vanishes meanwhile, the engine does not wait for the daemon.
 The same holds if an interface loses its filter or gets another MAC address: only a daemon fixes that.
+If that daemon has to load a new filter, the clients stay away until the next engine writes to it.
 A daemon that talks may still be unable to look, as when it has no descriptors. So the engine always looks itself.
 
 Only a daemon undoes a change that nobody has confirmed. If it is late with that, the node steps aside (`lateundo`).
@@ -103,9 +104,9 @@ class Unattended:
         self._steps_aside = False
         self._is_alone = False
         self._given_away = False
-        """Whether all groups are given away; never while a daemon is there."""
+        """Whether all groups are given away; while a daemon is there, only if the filter is displaced."""
         self._deputy = Deputy(controls.nat)
-        self._is_unpinned = controls.is_unpinned
+        self._is_unpinned, self._is_displaced = controls.is_unpinned, controls.is_displaced
         self._silence: asyncio.TimerHandle | None = None
         self._look: asyncio.TimerHandle | None = None
         self._farewell: asyncio.TimerHandle | None = None
@@ -201,9 +202,9 @@ class Unattended:
         else:
             self._silence = asyncio.get_running_loop().call_later(GRACE_S - HANG_S, self._begin)
 
-    def _begin(self, besides: str = "") -> None:
+    def _begin(self, besides: str = "", cause: str = "farmd does not run here, or hangs") -> None:
         if not self._given_away:
-            text = f"farmd does not run here, or hangs{besides}: this node takes no new clients that others can serve"
+            text = f"{cause}{besides}: this node takes no new clients that others can serve"
             self._tell(Event(EventType.ENGINE_ORPHANED, text, {}))
             self._given_away = True
             self._say(True)
@@ -223,6 +224,9 @@ class Unattended:
         if what == "offer":
             self._undo_due_ns = arguments.get("undo_due_ns")  # A farmd of the previous release does not say it.
         self.watch()
+        if self._is_displaced():
+            self._begin(cause="the filter was lost, and the new filter waits for a new engine")
+            return
         if self._given_away:
             self._say(False)
             self._given_away = False

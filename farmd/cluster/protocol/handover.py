@@ -64,10 +64,8 @@ def bequeath(state: State) -> Handover | None:
         "contested": state.contested,
         "planes": [astuple(planes) for planes in state.planes],
         "tables": NO_CONFIG if state.tables is None else state.tables.config_id,
-        # The heir checks for missing listeners by itself.
-        "hindrances": [
-            [*key, count] for key, count in state.fitness.there.items() if key[1] is not Hindrance.NO_LISTENER
-        ],
+        # The heir checks for missing listeners and for a missing farmd by itself.
+        "hindrances": [[*key, count] for key, count in state.fitness.there.items() if key[1] is Hindrance.NOT_WELL],
         "peers": {
             node: {name: getattr(peer, name) for name in _PLAIN_OF_PEER}
             | {"last": _packed(peer.last), "supported_ballot": peer.supported_ballot}
