@@ -41,7 +41,8 @@ ArbiterOption = Annotated[
 AckOption = Annotated[
     str,
     typer.Option(
-        "--ack", help="What waits for the other node: strict: writes; barrier: only fsync and rename; async: nothing"
+        "--ack",
+        help="What waits for the other node: strict (write, fsync, rename), barrier (fsync, rename), async (nothing)",
     ),
 ]
 ExcludeOption = Annotated[

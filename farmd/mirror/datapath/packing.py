@@ -77,7 +77,7 @@ def unpack(backing: Path, folder: Path) -> None:
         replace_file(folder / UNPACKING, b"")
         try:
             shut_out_others(backing)
-            _remove_copies(backing, folder)  # The owner may have made a folder since the first look.
+            _remove_copies(backing, folder)  # Until now the owner of `backing` could still make directories in it.
             with without_links(backing) as target:
                 _copy(inside, target)
         except (FarmError, OSError):

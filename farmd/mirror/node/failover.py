@@ -102,7 +102,7 @@ class FailoverCheck:
             "do not share one arbiter: both mirror.toml must name the same one. A `file:` must be on shared storage"
         )
         if is_lacking and self._agent.config.has_module(self._agent.folder):  # farmd gives both nodes one arbiter.
-            lacks = f"has generation {mine}, but the arbiter has recorded {found}, as after a forced start"
+            lacks = f"has generation {mine}, but the arbiter has recorded {found}, which is different but not newer"
         self._note(arbiter, lacks if is_lacking else "")
         return register
 

@@ -102,8 +102,9 @@ class NodeJournal:
     def sync(self, *, ends_resync: bool = False) -> None:
         """Sync the copy to its disk. Raises OSError if that fails; the copy is untrusted from then on.
 
-        With `ends_resync` it also raises for an earlier failure that the resync has not fixed. Otherwise: 1. a resync
-        begins and trusts the page cache; 2. a slow sync from before it fails; 3. the resync ends and clears UNTRUSTED.
+        With `ends_resync` it also raises for an earlier failure that the resync has not fixed. Otherwise:
+        1. A slow sync begins. 2. A resync begins, and trusts the page cache. 3. The sync fails. 4. The resync ends,
+        and clears UNTRUSTED.
         """
         with self._syncing:
             try:

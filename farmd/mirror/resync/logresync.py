@@ -28,11 +28,11 @@ from farmd.mirror.resync.round import RoundSender, RoundWork
 from farmd.mirror.resync.steps import AFTER_FAILURE, ResyncStep, resync_steps
 
 _QUICK_S = 0.25
-"""If a round takes less than this many seconds and postpones no file, the last round follows."""
+"""If a round takes less than this many seconds and skips no file, the last round follows."""
 _FEW_BYTES, _FEW_EXTENTS = 32 << 20, 1024
 """If the log names no more than this, the resync may skip to its last round: see `LogResync.has_little`."""
 _SYNC_BYTES = 512 << 20
-"""If a round sent more than this and postponed no file, both nodes sync their disks, and the log forgets the data.
+"""If a round sent more than this and skipped no file, both nodes sync their disks, and the log forgets the data.
 
 After an interruption, the next resync then need not send that data again.
 """
