@@ -30,7 +30,7 @@ from farmd.config.farmconfig import FarmConfig, Member
 from farmd.config.keyring import KeyRing
 from farmd.config.positions import Mistake
 from farmd.config.tomltext import config_error, read_text
-from farmd.daemon.misfits import address_faults, raise_if_new
+from farmd.daemon.misfits import address_faults, raise_if_new, refuse_wrong_card
 from farmd.daemon.refusals import refuse_dark_restart, refuse_renumbered
 from farmd.host import addresses, interfaces
 from farmd.joining.caller import only_heard
@@ -182,6 +182,7 @@ def check_node_table(edited: FarmConfig, now: FarmConfig) -> None:
 
     A mistake that `now` has, too, is ignored. A farm.toml that was copied from another server has these mistakes.
     Raises KernelError for an address that this server lacks, or that is unusable in its network.
+    Refused if the edit takes the filter off the card with a VIP's network.
     """
     there = [link.name for link in interfaces.every()]
     step = f"There are: {', '.join(sorted(there)) or 'none'}."
@@ -195,6 +196,7 @@ def check_node_table(edited: FarmConfig, now: FarmConfig) -> None:
         wrong.append(Mistake(("node", "name"), cause, f'Write name = "{now.me.name}".'))
     if wrong:
         raise config_error(wrong, read_text(edited.path), edited.path)
+    refuse_wrong_card(edited, now)
     raise_if_new(address_faults(edited), address_faults(now))
 
 
@@ -240,7 +242,7 @@ def _table_to_keep(files: ClusterFiles, farm_toml: Path, archive: RevisionArchiv
                 if in_farm is not None:
                     check_attachment(edited, now)
                 check_node_table(edited, now)
-            except ConfigError:
+            except (ConfigError, Refused):
                 return used.farm_toml
     return None
 

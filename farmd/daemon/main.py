@@ -36,7 +36,7 @@ from farmd.daemon.farm import LocalFarm, write_ahead
 from farmd.daemon.inforce import LocalConfigs, check_nobody_dropped, install, load_files, reloaded, with_interfaces
 from farmd.daemon.mirrornames import ServerNames
 from farmd.daemon.mirrors import Mirrors
-from farmd.daemon.misfits import address_faults, lacking_flood, mirrored_by_hand, unknown_services
+from farmd.daemon.misfits import address_faults, lacking_flood, mirrored_by_hand, refuse_wrong_card, unknown_services
 from farmd.daemon.openid import OpenIdDesk
 from farmd.daemon.people import People
 from farmd.daemon.planned import PlannedOrders
@@ -210,7 +210,7 @@ def _load(arguments: argparse.Namespace) -> tuple[KeyedConfig, ClusterFiles | No
 
 
 def _check_edit(archive: RevisionArchive, newest: KeyedConfig) -> None:
-    """Refused if `newest` would put this server in a farm of its own, or end another server's service."""
+    """Refused if `newest` would put this server in a farm of its own, or end a server's service."""
     config, used = newest.config, archive.used()
     with suppress(ConfigError):  # Another release of farmd wrote `used`.
         if used is None:
@@ -219,6 +219,7 @@ def _check_edit(archive: RevisionArchive, newest: KeyedConfig) -> None:
         if fingerprint(before) != fingerprint(config):
             cause = "it has an edit that nobody has applied. That edit would take this server out of its farm"
             raise Refused(str(config.path), cause, "If you mean it, make the edit again, and see `farmctl diff`")
+        refuse_wrong_card(config, before)
         # A stored text has passed these checks at an earlier reload.
         if (stored := ConfigStore(config.state_dir).find(newest.id, config)) is None:
             check_nobody_dropped(before, config)

@@ -7,12 +7,13 @@ import asyncio
 import os
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 from farmd.base.errors import FarmError, KernelError, Refused
 from farmd.config import mirrorfile
 from farmd.config.farmconfig import Delivery, FarmConfig
-from farmd.host import addresses, interfaces, systemd
+from farmd.host import addresses, interfaces, systemd, wrongcard
 from farmd.joining import founding, frames
 from farmd.mirror.datapath.copystate import has_generation
 
@@ -29,7 +30,7 @@ def raise_if_new(found: Iterable[FarmError], known: Iterable[FarmError]) -> None
 
 
 def address_faults(config: FarmConfig) -> Iterator[KernelError]:
-    """An error for each address that this server lacks, each reserved VIP, and each interface with a virtual MAC."""
+    """An error for each address that this server lacks, reserved or unfiltered VIP, and card with a virtual MAC."""
     there = addresses.places()
     for address in (one for one in config.me.addresses if one not in there):
         cause = f"{config.me.name} does not have it, so no node could reach it there"
@@ -38,6 +39,7 @@ def address_faults(config: FarmConfig) -> Iterator[KernelError]:
     for vip in config.vips if config.filters else ():
         if cause := founding.why_reserved(vip):
             yield KernelError(f"VIP {vip}", cause, "Give an address that a server could have")
+    yield from wrongcard.unfiltered(config).values()
     for link in interfaces.every() if config.delivery is Delivery.FLOOD else ():
         if link.mac in (config.virtual_mac, config.spare_mac):
             cause = (
@@ -46,6 +48,18 @@ def address_faults(config: FarmConfig) -> Iterator[KernelError]:
             )
             step = "Take one that differs from every host's in more than the last bit, or remove it from farm.toml"
             yield KernelError(f"virtual_mac {config.virtual_mac.hex(':')}", cause, step)
+
+
+def refuse_wrong_card(edited: FarmConfig, now: FarmConfig) -> None:
+    """Refused if the `interfaces` of `edited` miss a VIP's network, and those of `now` do not."""
+    if edited.interfaces == now.interfaces:
+        return
+    with suppress(KernelError):
+        interfaces.facts(interfaces.for_clients(now))  # farmd must not go back to a card that is gone.
+        known = wrongcard.unfiltered(replace(edited, interfaces=now.interfaces))
+        for vip, fault in wrongcard.unfiltered(edited).items():
+            if vip not in known:
+                raise Refused(fault.subject, f"with this edit of [node], {fault.cause}", fault.next_step)
 
 
 def mirrored_by_hand(config: FarmConfig) -> Iterator[Refused]:

@@ -14,7 +14,7 @@ from farmd.doctor import ask_farm, ask_health, ask_host, ask_link, behind_balanc
 from farmd.doctor.facts import VipFacts
 from farmd.doctor.finding import Finding, of_error, ok
 from farmd.filter import lonefence
-from farmd.host import conntrack, interfaces
+from farmd.host import conntrack, interfaces, wrongcard
 from farmd.host.addresses import places
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import Role
@@ -89,6 +89,7 @@ def _data_path(config: FarmConfig) -> Iterator[Finding]:
     """Interfaces and VIPs."""
     links, trouble = _interfaces(config)
     yield from trouble
+    yield from _guarded("link", lambda: [of_error("link", one) for one in wrongcard.unfiltered(config).values()])
     attached = False
     for each in links:
         facts, trouble = _try("link", partial(ask_link.ask, each, config.pin_dir))

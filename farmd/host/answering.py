@@ -20,7 +20,7 @@ from farmd.base.durable import replace_file
 from farmd.base.errors import reason
 from farmd.base.phrases import listed
 from farmd.config.farmconfig import FarmConfig
-from farmd.host import setup
+from farmd.host import setup, wrongcard
 from farmd.host.addresses import places
 from farmd.host.linkioctl import carrier_of, uses_arp
 from farmd.host.netlink import refused
@@ -124,6 +124,8 @@ class AnswerWatch:
     def _of_links(self, config: FarmConfig, ask: socket.socket) -> Iterator[AnswerFault]:
         if not config.filters:
             return  # A balancer outside may bring clients by a tunnel.
+        for error in wrongcard.unfiltered(config).values():  # Never sure: clients may come by the named card.
+            yield AnswerFault(f"{error.subject}: {error.cause}", error.next_step)
         names = config.interfaces
         arp = {name: uses_arp(name, ask) for name in names}
         self._had_arp |= {name for name in names if arp[name]}
