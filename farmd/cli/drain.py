@@ -12,6 +12,7 @@ import typer
 
 from farmd.base.errors import DaemonUnreachable, FarmError, NotFound, PeerError, Refused, TimedOut
 from farmd.base.phrases import listed
+from farmd.cli.configuration import patient_client
 from farmd.cli.options import NodeArgument, YesOption, agree
 from farmd.cli.output import duration, envelope, note, say, say_json
 from farmd.cli.session import Session, verb, wait_until
@@ -212,7 +213,7 @@ def reload(session: Session) -> None:
     farmd may have undone your edit already, for example because it could not start with it. Then this command fails,
     and names the file in which farmd has saved the edit, such as farm.toml.edited.
     """
-    answer = session.client().reload()
+    answer = patient_client(session).reload()
     if not answer.data["accepted"]:
         raise FarmError("reload", answer.data["text"], "")
     session.show(answer, answer.data["text"])

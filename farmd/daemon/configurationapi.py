@@ -11,7 +11,7 @@ from typing import Any
 
 from starlette.requests import Request
 
-from farmd.base.errors import BadRequest, FarmError, KernelError, Refused
+from farmd.base.errors import BadRequest, FarmError, Refused
 from farmd.base.phrases import listed
 from farmd.cluster.engine.configstore import ConfigStore
 from farmd.cluster.engine.fingerprint import check_change
@@ -26,14 +26,13 @@ from farmd.daemon.configuration import ConfigurationKeeper
 from farmd.daemon.filechanges import MODULE_TOML, back_to, with_module, without_member
 from farmd.daemon.inforce import check_attachment, check_key, check_node_table, check_numbers, check_roles, parse_here
 from farmd.daemon.mirrorcontent import MirrorContent
+from farmd.daemon.misfits import taken_vips
 from farmd.daemon.part import ApiPath, Part, PartStatus
 from farmd.daemon.refusals import refuse_dark_weights
 from farmd.daemon.thirdvote import make_store_folder
-from farmd.host import claims, interfaces
 from farmd.joining import certificates, farmtext
 from farmd.model.answers import Operation, ProblemData
 from farmd.model.callers import AccessRole
-from farmd.model.rules import Address
 from farmd.model.view import View
 from farmd.revisions import folder, rekeying
 from farmd.revisions.changelock import check_confirmed, overtaken
@@ -280,16 +279,8 @@ class ConfigurationApi(Part):
         refuse_dark_weights(self._config, after, view)
         check_roles(before, after)
         check_key(self._config, files, (newest.files, self._keeper.archive.used()))  # A reload may have brought a key.
-        new = tuple(vip for vip in after.vips if vip not in before.vips)
-        found: dict[Address, set[bytes]] = {}
-        if new and after.filters:
-            with suppress(KernelError):  # If the network cannot be asked now, `farmctl status` reports a rival later.
-                links = interfaces.facts(interfaces.for_clients(after))
-                found = claims.rivals(replace(after, vips=new), links)
-        for vip, macs in found.items():
-            if macs:
-                cause = f"another host has it: {', '.join(mac.hex(':') for mac in sorted(macs))}"
-                raise Refused(f"VIP {vip}", cause, "Give an address that no host has")
+        for fault in taken_vips(after, before):
+            raise fault
         return files, why
 
     def _wanted(self, body: Body, newest: Revision) -> tuple[ClusterFiles, str]:

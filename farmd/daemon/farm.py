@@ -31,7 +31,7 @@ from farmd.daemon.hostkeeper import HostKeeper
 from farmd.daemon.inforce import KEY_BACK, ConfigUndo, LocalConfigs, check_node_table, check_numbers, with_interfaces
 from farmd.daemon.lockout import Lockout
 from farmd.daemon.mirrormodule import keys_of
-from farmd.daemon.misfits import lacking_flood, unknown_services
+from farmd.daemon.misfits import host_faults, taken_vips
 from farmd.daemon.modulehost import ModuleHost
 from farmd.daemon.orderkeeper import OrderKeeper
 from farmd.daemon.portwatch import PortWatch
@@ -213,9 +213,12 @@ class LocalFarm:
         return None
 
     def edit_faults(self, edited: FarmConfig) -> list[FarmError]:
-        """Test services and switch for the configuration `edited`, as `farmctl apply` does. Call it in a thread."""
+        """The faults that `edited` adds on this host and its network, as `apply` finds them. Call it in a thread."""
+        now = self._config
         with suppress(FarmError):
-            return [*unknown_services(edited, self._config), *lacking_flood(edited, self._config)]
+            check_node_table(edited, now)  # If this fails, `check` says why, with the line in farm.toml.
+            known = set(map(str, host_faults(now, now)))
+            return [one for one in host_faults(edited, now) if str(one) not in known] or [*taken_vips(edited, now)]
         return []
 
     def check(self, newest: KeyedConfig, there: Mapping[NodeId, int], view: View | None = None) -> None:

@@ -36,7 +36,10 @@ from farmd.daemon.farm import LocalFarm, write_ahead
 from farmd.daemon.inforce import LocalConfigs, check_nobody_dropped, install, load_files, reloaded, with_interfaces
 from farmd.daemon.mirrornames import ServerNames
 from farmd.daemon.mirrors import Mirrors
-from farmd.daemon.misfits import address_faults, lacking_flood, mirrored_by_hand, refuse_wrong_card, unknown_services
+from farmd.daemon.misfits import (
+    host_faults,
+    refuse_wrong_card,
+)
 from farmd.daemon.openid import OpenIdDesk
 from farmd.daemon.people import People
 from farmd.daemon.planned import PlannedOrders
@@ -247,12 +250,10 @@ def _examine(config: FarmConfig, keeps_farmd_out: bool = True, now: FarmConfig |
     With `keeps_farmd_out`, only the interfaces are examined: farmd starts in spite of the other faults. The switch and
     the services are tested only for a change from `now`.
     """
-    found: list[FarmError] = [] if keeps_farmd_out else [*setup.obstacles(config).values(), *mirrored_by_hand(config)]
+    found: list[FarmError] = []
     try:
         if not keeps_farmd_out:
-            found += unknown_services(config, now or config)
-            found += address_faults(config)
-            found += lacking_flood(config, now or config)
+            found += host_faults(config, now or config)
         if config.me.role is Role.NODE:
             interfaces.facts(interfaces.for_clients(config))
     except KernelError as error:

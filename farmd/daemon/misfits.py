@@ -13,7 +13,8 @@ from pathlib import Path
 from farmd.base.errors import FarmError, KernelError, Refused
 from farmd.config import mirrorfile
 from farmd.config.farmconfig import Delivery, FarmConfig
-from farmd.host import addresses, interfaces, systemd, wrongcard
+from farmd.filter.routes import peer_macs
+from farmd.host import addresses, claims, interfaces, setup, systemd, wrongcard
 from farmd.joining import founding, frames
 from farmd.mirror.datapath.copystate import has_generation
 
@@ -27,6 +28,28 @@ def raise_if_new(found: Iterable[FarmError], known: Iterable[FarmError]) -> None
     for fault in found:
         if str(fault) not in old:
             raise fault
+
+
+def host_faults(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
+    """What `apply` and `reload` test on each server for a change from `now`. Call it in a thread."""
+    yield from setup.obstacles(config).values()
+    yield from mirrored_by_hand(config)
+    yield from unknown_services(config, now)
+    yield from address_faults(config)
+    yield from lacking_flood(config, now)
+
+
+def taken_vips(config: FarmConfig, now: FarmConfig) -> Iterator[Refused]:
+    """An error for each VIP that `now` lacks, and for which a host outside of the farm answers. Takes seconds."""
+    new = tuple(vip for vip in config.vips if vip not in now.vips)
+    if not (new and config.filters):
+        return
+    with suppress(KernelError):  # If the network cannot be asked now, `farmctl status` reports a rival later.
+        links = interfaces.facts(interfaces.for_clients(config))
+        for vip, macs in claims.rivals(replace(config, vips=new), links).items():
+            if others := macs - peer_macs(now):  # Nodes that have reloaded earlier may serve the VIP already.
+                cause = f"another host has it: {', '.join(mac.hex(':') for mac in sorted(others))}"
+                yield Refused(f"VIP {vip}", cause, "Give an address that no host has, or first take it off that host")
 
 
 def address_faults(config: FarmConfig) -> Iterator[KernelError]:

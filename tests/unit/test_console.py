@@ -701,8 +701,8 @@ def test_a_vip_that_another_host_has_is_refused(tmp_path: Path, monkeypatch: pyt
         asked.extend(config.vips)
         return {vip: {bytes(6)} if vip.packed[-1] == 213 else set() for vip in config.vips}
 
-    monkeypatch.setattr("farmd.daemon.configurationapi.interfaces.facts", lambda _: ())
-    monkeypatch.setattr("farmd.daemon.configurationapi.claims.rivals", rivals)
+    monkeypatch.setattr("farmd.host.interfaces.facts", lambda _: ())
+    monkeypatch.setattr("farmd.host.claims.rivals", rivals)
     text = keeper.newest().files.farm_toml
     site = Site(tmp_path, endpoints)
 

@@ -18,8 +18,8 @@ from tests.unit.test_userconfig import SHOP, package
 
 @pytest.fixture
 def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Site:
-    monkeypatch.setattr("farmd.daemon.configurationapi.interfaces.facts", lambda _: ())
-    monkeypatch.setattr("farmd.daemon.configurationapi.claims.rivals", lambda *_: {})
+    monkeypatch.setattr("farmd.host.interfaces.facts", lambda _: ())
+    monkeypatch.setattr("farmd.host.claims.rivals", lambda *_: {})
     keeper = Cluster(tmp_path, 1).keepers["node0"]
     return Site(tmp_path, ConfigurationApi(keeper, keeper.here()[0], is_in_force=True).endpoints)
 

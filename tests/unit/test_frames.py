@@ -15,6 +15,7 @@ from farmd.base.errors import KernelError, Refused
 from farmd.config import farmfile
 from farmd.config.farmconfig import Delivery, FarmConfig
 from farmd.daemon import main
+from farmd.daemon.farm import LocalFarm
 from farmd.daemon.inforce import check_node_table
 from farmd.host import interfaces
 from farmd.joining import farmtext, frames
@@ -70,6 +71,11 @@ class Network:
     def check_edit(self, edited: FarmConfig, now: FarmConfig) -> None:
         """As `farmctl diff` and `reload` do on the first server."""
         self._here.run(check_node_table, edited, now)
+
+    def reload_faults(self, edited: FarmConfig, now: FarmConfig) -> list[str]:
+        farm = object.__new__(LocalFarm)
+        farm._config = now
+        return [one.cause for one in self._here.run(farm.edit_faults, edited)]
 
     def own_mac(self) -> bytes:
         return self._here.run(interfaces.facts, ["eth0"])[0].mac
@@ -134,3 +140,11 @@ def test_a_server_objects_to_its_own_mac_as_the_virtual_one(network: Network, sp
     mac = bytes((*head, last ^ spare_bit))
 
     assert network.objections(replace(FLOOD, virtual_mac=mac), FLOOD) == [f"virtual_mac {mac.hex(':')}"]
+
+
+@pytest.mark.parametrize(("vip", "cause"), [(THERE, "another host has it"), (HERE, "it is configured on eth0")])
+def test_a_reload_refuses_a_new_vip_that_is_in_use(network: Network, vip: IPv4Address, cause: str) -> None:
+    wanted = replace(FLOOD, vips=(vip,))
+
+    assert [cause in one for one in network.reload_faults(wanted, FLOOD)] == [True]
+    assert network.reload_faults(wanted, wanted) == [], "other changes go on"
