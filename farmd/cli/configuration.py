@@ -73,7 +73,8 @@ def diff(session: Session, file: FileArgument = None) -> None:
         f"{name} has loaded other files, which `farmctl apply` here replaces. See `farmctl --node {name} diff`"
         for name in answer.data.get("differing", ())
     ]
-    session.show(answer, "\n\n".join(filter(None, [answer.data["difference"], *others])) or "nothing would change")
+    parts = [answer.data["difference"], answer.data.get("node_edit"), *others]
+    session.show(answer, "\n\n".join(filter(None, parts)) or "nothing would change")
 
 
 @verb(any_node=True)
@@ -218,7 +219,7 @@ def _fate(now: Mapping[str, Any], made: int, difference: str) -> str:
     if (newest := now["revision"])["number"] > made:
         return f"revision {newest['number']} has followed it already: {newest['why']}"
     if not newest["confirm_s"]:
-        return "nothing has changed, so there is nothing to confirm"
+        return "nothing that the servers share has changed, so there is nothing to confirm"
     left_s = now.get("confirm_left_s", newest["confirm_s"])  # An older farmd does not send this key.
     return f"in force; {_undoing(difference, max(0, math.floor(left_s or 0)))}"
 

@@ -21,7 +21,7 @@ from farmd.config.storeplace import part_of
 from farmd.daemon import applychecks, packages
 from farmd.daemon.apirequest import Body
 from farmd.daemon.changeround import LOCK, NEWEST, TAKE
-from farmd.daemon.changewarnings import undo_warning, warnings, weights_warning
+from farmd.daemon.changewarnings import node_warning, undo_warning, warnings, weights_warning
 from farmd.daemon.configuration import ConfigurationKeeper
 from farmd.daemon.filechanges import MODULE_TOML, back_to, with_module, without_member
 from farmd.daemon.inforce import check_attachment, check_key, check_node_table, check_numbers, check_roles, parse_here
@@ -206,12 +206,13 @@ class ConfigurationApi(Part):
         by = caller if " on " in caller else f"{caller} on {self._config.me.name}"
         alone = body.value("alone", bool, default=False)
         content = MirrorContent(*(body.value(name, str, default="") for name in _CONTENT))
-        changes, view = "", await self._view()
+        changes, after, view = "", self._config, await self._view()
 
         def make(old: Revision) -> tuple[ClusterFiles, str]:
             # Compute the difference now: farmd restarts right after the change, which could cut off a slow answer.
-            nonlocal changes
+            nonlocal changes, after
             files, why = self._proposed(body, old, view)
+            after = parse_here(files, self._keeper.farm_toml)
             changes = self._changes(old.files, files, view) if files != old.files else ""
             if _asked(body) in ([], ["farm_toml"]):
                 applychecks.check_edit(body, old.files, files, self._keeper)
@@ -224,8 +225,9 @@ class ConfigurationApi(Part):
         made = await self._keeper.change(
             make, by, alone=alone, is_verdict=is_verdict, confirm_s=confirm_s, content=content
         )
+        own = node_warning(self._config, after, is_taken=made.new != made.old)
         if made.new == made.old:
-            return _said(made.new, self._nothing_new(made.new), "")
+            return _said(made.new, self._nothing_new(made.new) + own, "")
         text = f"revision {made.new.number} is on all servers"
         members = view.members if view and not made.failures else ()
         serving = [one.name for one in self._config.nodes if one.name in made.later and one.id in members]
@@ -237,7 +239,7 @@ class ConfigurationApi(Part):
             text += f"; it goes {made.new.why}"
         if serving:  # The farm waits for each node of its view, and only a farmd can fetch the revision.
             text += f". If farmd is stopped on {listed(serving)}, start it: the change may wait for that"
-        return _said(made.new, text, changes) | {"later": made.later}
+        return _said(made.new, text + own, changes) | {"later": made.later}
 
     async def _compare(self, request: Request) -> Mapping[str, Any]:
         """Check what `_change` would make, and say what it changes. With `ask_all` the other servers check it, too."""
@@ -251,7 +253,9 @@ class ConfigurationApi(Part):
             await self._keeper.change(lambda _: (files, why), self._config.me.name, is_trial=True)
         changes = await asyncio.to_thread(self._changes, newest.files, files, view)
         more = {"files": edited(newest.files, files), "differing": await self._differing()}
-        return _said(newest, "this is what would change", changes) | more
+        after = await asyncio.to_thread(parse_here, files, self._keeper.farm_toml)
+        own = node_warning(self._config, after, is_taken=bool(changes)).strip()
+        return _said(newest, "this is what would change", changes) | more | {"node_edit": own}
 
     async def _differing(self) -> list[str]:
         """The other servers that have loaded a configuration that is neither in force nor this server's."""

@@ -1129,3 +1129,17 @@ def test_a_trial_changes_nothing_and_leaves_no_lock(cluster: Cluster) -> None:
     asyncio.run(cluster.change("node1", files, "ops", "a trial", is_trial=True))
     assert [keeper.newest().number for keeper in cluster.keepers.values()] == [0, 0, 0]
     assert asyncio.run(cluster.change("node2", files, "ops", "a change"))[0].number == 1
+
+
+def test_diff_and_apply_name_an_edit_of_the_own_table(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    keeper, request = cluster.keepers["node0"], AsyncMock()
+    request.state.caller.name = "ops"
+    asyncio.run(cluster.change("node0", cluster.with_vip("node0", "192.0.2.103"), "ops", "a VIP"))
+    api = api_of(keeper)
+    monkeypatch.setattr(Body, "read", AsyncMock(return_value=Body({})))
+    assert asyncio.run(api._compare(request))["node_edit"] == ""
+    for edit, fate in (('{}api_socket = "other.sock"\n', "is not in force"), ("# more\n{}", "comes into force")):
+        keeper.farm_toml.write_text(edit.format(keeper.farm_toml.read_text()))
+        said = f"[node] has changed on node0: api_socket. That {fate}"
+        assert said in asyncio.run(api._compare(request))["node_edit"]
+        assert said in asyncio.run(api._change(request))["text"]

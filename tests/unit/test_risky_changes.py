@@ -205,4 +205,6 @@ def test_apply_says_how_much_time_is_left(
 
 def test_apply_of_the_same_files_asks_for_no_confirmation() -> None:
     now = {"revision": {"number": 1, "confirm_s": 0}, "confirm_left_s": None}
-    assert configuration._fate(now, 1, "") == "nothing has changed, so there is nothing to confirm"
+    assert (
+        configuration._fate(now, 1, "") == "nothing that the servers share has changed, so there is nothing to confirm"
+    )
