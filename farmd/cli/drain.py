@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from farmd.base.errors import DaemonUnreachable, FarmError, NotFound, PeerError, Refused, TimedOut
-from farmd.base.phrases import listed
+from farmd.base.phrases import counted, listed
 from farmd.cli.configuration import patient_client
 from farmd.cli.options import NodeArgument, YesOption, agree
 from farmd.cli.output import duration, envelope, note, say, say_json
@@ -54,7 +54,7 @@ class DrainProgress:
         if self.connections is None:
             return f"{self.node}  {self.state.upper():<8}"
         left = " left" if self.state in (MemberState.DRAINING, MemberState.DRAINED) else ""
-        return f"{self.node}  {self.state.upper():<8}  {self.connections} connections{left}"
+        return f"{self.node}  {self.state.upper():<8}  {counted(self.connections, 'connection')}{left}"
 
 
 @verb(any_node=True)
@@ -258,9 +258,10 @@ def _wait(session: Session, client: Client, node: str, timeout_s: float | None, 
             )
         if timeout_s is not None and waited >= timeout_s:
             left = "an unknown number of" if current is None or current.connections is None else current.connections
+            are = "connection is" if left == 1 else "connections are"
             raise TimedOut(
                 f"drain of {node}",
-                f"{left} connections are left after {duration(timeout_s)}; the drain goes on",
+                f"{left} {are} left after {duration(timeout_s)}; the drain goes on",
                 f"Wait with `farmctl drain {node}`, or end it with `farmctl ready {node}`",
             )
         time.sleep(_POLL_S if timeout_s is None else min(_POLL_S, max(timeout_s - waited, 0)))

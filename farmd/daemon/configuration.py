@@ -283,6 +283,12 @@ class ConfigurationKeeper:
             return None
         return known.since_s + known.revision.confirm_s - time.time()
 
+    def is_undo_empty(self) -> bool:
+        """Whether the undo of the newest revision would leave all files as they are."""
+        newest = self.newest()
+        before = self.archive.before(newest)
+        return before is not None and newest.taken_back(before).files == newest.files
+
     async def _fetch(self, member: Member) -> None:
         with suppress(FarmError, LookupError, TypeError, ValueError):  # The peer is away or has another version.
             newest = await asyncio.to_thread(self.newest)

@@ -125,7 +125,7 @@ class ConfigurationApi(Part):
             text = f"farm.toml no longer has {listed(self._former)}, which may still know the cluster's keys"
             problems.append(ProblemData(severity="warning", text=text, next_step="Run `farmctl rekey`"))
         if (left_s := await asyncio.to_thread(self._keeper.confirm_left_s)) is not None:
-            problems.append(_unconfirmed(left_s))
+            problems.append(_unconfirmed(left_s, await asyncio.to_thread(self._keeper.is_undo_empty)))
         return PartStatus(problems=problems)
 
     def _find_former(self) -> list[str]:
@@ -375,7 +375,7 @@ def _asked(body: Body) -> list[str]:
     return [name for name in _CHANGES if (value := body.values.get(name)) is not None and value is not False]
 
 
-def _unconfirmed(left_s: float) -> ProblemData:
+def _unconfirmed(left_s: float, is_undo_empty: bool) -> ProblemData:
     """The problem that a change waits `left_s` more seconds for its confirmation. Below 0, its undo is due."""
     if left_s < -_UNDO_S:
         text = f"this server should have undone the unconfirmed change {round(-left_s)} s ago, and has not"
@@ -383,6 +383,9 @@ def _unconfirmed(left_s: float) -> ProblemData:
         return ProblemData(severity="error", text=text, next_step=step)
     text = f"farmd undoes the last change of the configuration in {max(0, round(left_s))} s"
     step = "Keep it with `farmctl confirm`, or take it back now with `farmctl rollback`"
+    if is_undo_empty:
+        text = f"the last change of the configuration waits {max(0, round(left_s))} s more for its confirmation"
+        step = "Run `farmctl confirm`: new names, addresses and keys stay in any case"
     return ProblemData(severity="warning", text=text, next_step=step, order="confirm")
 
 

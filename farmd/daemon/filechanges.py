@@ -30,8 +30,11 @@ def back_to(
     back = files.undone_to(back)
     back = replace(back, farm_toml=farmtext.with_servers_of(back.farm_toml, files.farm_toml))
     if back == files and back != earlier:
-        cause = "it differs only in servers or their addresses, and a rollback leaves those as they are"
-        step = "Correct an address in farm.toml, and run `farmctl apply`. `farmctl remove NODE` takes a server out"
+        cause = "it differs only in servers, their names or their addresses, and a rollback leaves those as they are"
+        step = (
+            "If the change waits for `farmctl confirm`, run that first. Correct a name or an address in farm.toml, "
+            "and run `farmctl apply`. `farmctl remove NODE` takes a server out"
+        )
         raise Refused(f"revision {number}", cause, step)
     if back == files and back != old:
         cause = "it differs only in its keys, and a rollback leaves those as they are"

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import DaemonUnreachable, FarmError, Refused, TimedOut
+from farmd.cli.drain import DrainProgress
 from farmd.cli.main import run
 from farmd.cli.members import _undrain_if_refused
 from farmd.cli.session import Session
@@ -288,3 +289,7 @@ def test_ready_alone_warns_of_a_copy_that_may_be_old_and_asks_at_a_terminal(
     said = " ".join(capsys.readouterr().err.split())
     assert ("module db" in said and "node2 wrote without node1 would be lost" in said) == (role != "primary")
     assert "elsewhere" not in said
+
+
+def test_the_last_connection_is_one() -> None:
+    assert str(DrainProgress("node2", "draining", 1)) == "node2  DRAINING  1 connection left"

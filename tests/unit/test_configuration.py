@@ -820,7 +820,7 @@ def test_nobody_is_told_that_new_keys_are_taken_back(tmp_path: Path) -> None:
 def test_a_rollback_says_that_it_leaves_an_address_as_it_is(tmp_path: Path) -> None:
     old = Cluster(tmp_path).files("node0")
     moved = replace(old, farm_toml=farmtext.with_address(old.farm_toml, "node2", "10.77.0.31"))
-    with pytest.raises(Refused, match="differs only in servers or their addresses"):
+    with pytest.raises(Refused, match="differs only in servers, their names or their addresses"):
         back_to(1, old, moved)
     more = replace(moved, farm_toml=f"{moved.farm_toml}\n# more\n")
     assert back_to(1, old, more) == (moved, "back to revision 1, but for the servers and their addresses")
@@ -1143,3 +1143,12 @@ def test_diff_and_apply_name_an_edit_of_the_own_table(cluster: Cluster, monkeypa
         said = f"[node] has changed on node0: api_socket. That {fate}"
         assert said in asyncio.run(api._compare(request))["node_edit"]
         assert said in asyncio.run(api._change(request))["text"]
+
+
+@pytest.mark.parametrize("more", ["", "# more\n"])
+def test_status_advises_no_rollback_of_a_mere_rename(cluster: Cluster, more: str) -> None:
+    keeper = cluster.keepers["node0"]
+    keeper.farm_toml.write_text(more + keeper.farm_toml.read_text().replace("node0", "web0"))
+    keeper.archive.add(keeper.newest().next(cluster.files("node0"), "2099-01-01T00:00:00.000Z", "ops", "a name", 60))
+    (problem,) = asyncio.run(api_of(keeper).show()).problems
+    assert ("rollback" in problem["next_step"], problem["order"]) == (bool(more), "confirm")
