@@ -345,7 +345,7 @@ class TakeoverMachine:
             self._wait(obstacle)
             return []
         if now_s - self._nobody_since_s < self._patience_s(seen) or now_s < self._retry_at_s:
-            self._wait(self._refusal or Obstacle(f"nobody serves it yet, and {self._peer} may have newer data"))
+            self._wait(self._refusal or Obstacle(f"{self._peer} may serve it, or may have newer data"))
             return []
         reason = f"{self._peer} is gone" if not seen.peer_in_view else "nobody serves it"
         reason = reason if seen.wanted else f"{self._peer} is chosen to run it, but lacks data that this copy has"

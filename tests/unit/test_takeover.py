@@ -435,3 +435,9 @@ def test_a_drain_waits_while_the_arbiter_would_not_promote_the_other_node() -> N
     node.machine.answered(node.now_s, Obstacle("the arbiter has failed again"))
     assert node.look(lacking) == [True]
     assert node.after(RETRY_S, SERVES, runs=True) == [False]
+
+
+def test_a_standby_that_is_cut_off_from_the_primary_does_not_claim_that_nobody_serves() -> None:
+    node = Node()
+    assert (node.look(), node.look(IDLE)) == ([], [])
+    assert node.machine.obstacle.why == "node2 may serve it, or may have newer data"
