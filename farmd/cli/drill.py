@@ -12,6 +12,7 @@ import typer
 
 from farmd.base.errors import FarmError
 from farmd.cli.options import agree
+from farmd.cli.output import note
 from farmd.cli.session import Session, verb
 
 _GOOD, _BAD = ("module.drilled", "module.trial_passed"), ("module.drill_failed", "module.trial_failed")
@@ -42,6 +43,16 @@ def drill(
     seen = client.events(-1, 1).data["events"]
     last = seen[-1]["id"] if seen else 0
     client.drill(module, standby=standby)
+    try:
+        _tell_result(session, module, last)
+    except KeyboardInterrupt:
+        note(f"farmctl: the drill goes on; `farmctl module log {module}` will show its result")
+        raise
+
+
+def _tell_result(session: Session, module: str, last: int) -> None:
+    """Wait for the drill's result among the events after `last`, and print it. Raises FarmError if the drill failed."""
+    client = session.client()
     while True:
         for event in client.events(last, wait_s=_WAIT_S).data["events"]:
             last = event["id"]

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -101,3 +102,12 @@ def test_a_drill_has_one_command(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["drill", "--help"]) == 0
     assert "rehearse a failover" in capsys.readouterr().out
     assert run(["module", "drill", "--help"]) == ExitCode.USAGE
+
+
+def test_an_interrupted_drill_says_that_it_goes_on(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    client = Mock(events=Mock(side_effect=[Mock(data={"events": []}), KeyboardInterrupt]))
+    monkeypatch.setattr(Session, "client", lambda _: client)
+    assert run(["drill", "db", "--yes"]) == ExitCode.INTERRUPTED
+    assert "the drill goes on; `farmctl module log db`" in capsys.readouterr().err
