@@ -142,7 +142,7 @@ def swap(session: Session, module: ModuleArgument, wait: WaitOption = 120) -> No
     Run this command on the primary. farmctl waits until the module is healthy on the other node.
 
     The swap is refused if farmd finds that the application could not start there, or that a firewall drops its port.
-    The swap fails if the application does not start there.
+    The swap fails if the application does not start there, or if that node fails meanwhile.
     """
     here = session.client()
     try:
@@ -175,29 +175,44 @@ def _other_node(session: Session, data: ModuleData) -> Client | None:
 
 def _arrived(here: Client, there: Client, module: str, wait_s: float) -> ModuleData:
     """Wait until the peer serves the module and this node is secondary. Returns the module here; raises FarmError."""
-    mine, theirs = here.module(module).data, there.module(module).data
-    peer, failure = mine["peer"], ""
+    first = here.module(module)
+    mine, me, peer = first.data, first.node, first.data["peer"]
+    failure = on_peer = ""
+    has_left = is_back = False
 
     def is_settled() -> bool:
-        nonlocal mine, theirs, failure
-        mine, theirs = here.module(module).data, there.module(module).data
+        nonlocal mine, on_peer, failure, has_left, is_back
+        try:
+            theirs = there.module(module).data
+            on_peer = f"there {condition(theirs)}"
+        except FarmError as error:
+            theirs, on_peer = None, f"{peer} cannot be asked ({error.cause})"
+        mine = here.module(module).data
+        has_left = has_left or mine["state"] == "SECOND"
+        # The module may leave and come back while farmctl waits for the answer of a dead peer.
+        is_back = mine["serving"] and (has_left or (theirs is None and mine["state"] == "ALONE"))
+        if theirs is None:
+            return is_back
         failure = start_failure(theirs)
         if failure:
             return mine["serving"] or bool(theirs.get("fails") or start_failure(mine))
-        return theirs["serving"] and (mine["state"], mine["readiness"]) == ("SECOND", "Ready")
+        return is_back or (theirs["serving"] and (mine["state"], mine["readiness"]) == ("SECOND", "Ready"))
 
     is_over = wait_until(is_settled, wait_s)
     if failure:
         now = "The module runs here again" if mine["serving"] else f"Here {condition(mine)}"
-        where = f"on {peer}. If it is in a replicated file, fix it on {theirs['peer']}"
+        where = f"on {peer}. If it is in a replicated file, fix it on {me}"
         step = f"{now}. Fix that {where}. Then run `farmctl --node {peer} module start {module}`"
         raise FarmError(f"module {module}", f"it did not start on {peer}: {failure}", step)
+    if is_back:
+        step = f"The module runs on {me}. See `farmctl status`, and swap again when both copies are in sync"
+        raise FarmError(f"module {module}", f"the swap to {peer} failed: {on_peer}", step)
     if not is_over and mine["state"] in ("PRIM", "ALONE"):
-        text = f"it is still on {theirs['peer']} after {wait_s:g} s: {condition(mine)}"
-        step = f"farmctl has not called the swap off. See `farmctl --node {theirs['peer']} module show {module}`"
+        text = f"it is still on {me} after {wait_s:g} s: {condition(mine)}"
+        step = f"farmctl has not called the swap off. See `farmctl --node {me} module show {module}`"
         raise TimedOut(f"module {module}", text, step)
     if not is_over:
-        text = f"it is not healthy on {peer} after {wait_s:g} s: there {condition(theirs)}; here {condition(mine)}"
+        text = f"it is not healthy on {peer} after {wait_s:g} s: {on_peer}; here {condition(mine)}"
         raise TimedOut(f"module {module}", text, f"See `farmctl --node {peer} module show {module}`")
     return mine
 

@@ -32,9 +32,9 @@ class NodeSays:
         self._said = said
 
     def module(self, _: str) -> Answer[Any]:
-        if not self._said:
+        if not self._said or "state" not in self._said[0]:
             raise PeerError("node2", "it takes no orders", "")
-        return Answer(self._said.pop(0) if self._said[1:] else self._said[0], "", "", (), {})
+        return Answer(self._said.pop(0) if self._said[1:] else self._said[0], "node1", "", (), {})
 
     def order_module(self, *_: object) -> Answer[Any]:
         return Answer({"text": "ordered"}, "", "", (), {})
@@ -78,6 +78,22 @@ def test_a_swap_fails_when_the_module_comes_back(monkeypatch: pytest.MonkeyPatch
     nodes_say(monkeypatch, [PRIM, *[SECOND] * 5, PRIM], [SECOND, STARTS, PRIM | {"serving": False}, GAVE_UP])
     with pytest.raises(FarmError, match=r"did not start on node2: .* ended with status 1. The module runs here again"):
         swap(SESSION, "db")
+
+
+@pytest.mark.parametrize(
+    ("here", "there", "cause"),
+    [
+        ([PRIM | {"state": "ALONE"}], [{}], "node2 cannot be asked"),
+        ([PRIM, STARTS, PRIM | {"state": "ALONE"}], [STARTS, {}], "node2 cannot be asked"),
+        ([PRIM, SECOND, PRIM], [STARTS, SECOND], "there db is SECOND"),
+    ],
+)
+def test_a_swap_to_a_node_that_fails_says_where_the_module_runs(
+    monkeypatch: pytest.MonkeyPatch, here: list[dict[str, Any]], there: list[dict[str, Any]], cause: str
+) -> None:
+    nodes_say(monkeypatch, [PRIM, *here], [SECOND, *there])
+    with pytest.raises(FarmError, match=f"the swap to node2 failed: {cause}.* The module runs on node1"):
+        swap(SESSION, "db", 2)
 
 
 def test_a_swap_that_takes_too_long_says_how_it_is_on_both_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
