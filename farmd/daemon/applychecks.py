@@ -7,6 +7,8 @@ from pathlib import Path
 
 from farmd.base.errors import ConfigError, Refused
 from farmd.base.phrases import listed
+from farmd.config.module import ModuleConfig
+from farmd.config.modulefolder import without_replaced_rules
 from farmd.config.tomltext import tables
 from farmd.daemon.apirequest import Body
 from farmd.daemon.configuration import ConfigurationKeeper
@@ -15,6 +17,7 @@ from farmd.daemon.refusals import refuse_new_port
 from farmd.revisions.files import ClusterFiles
 from farmd.revisions.folder import edits_aside
 from farmd.revisions.rekeying import former_members
+from farmd.revisions.revision import Revision
 
 
 def check_edit(order: Body, old: ClusterFiles, new: ClusterFiles, keeper: ConfigurationKeeper) -> None:
@@ -31,10 +34,27 @@ def check_edit(order: Body, old: ClusterFiles, new: ClusterFiles, keeper: Config
             raise Refused("farm.toml", cause, step)
     if not order.value("confirm_s", int, default=0) and new.farm_toml != old.farm_toml:
         refuse_new_port(parse_here(old, keeper.farm_toml), parse_here(new, keeper.farm_toml))
+    # `farmctl module remove` applies files, too. It has taken the rule out.
+    if name := _uncovers_rule(old, new, keeper.farm_toml):
+        cause = "without it, the [[rule]] for its port in farm.toml would send clients to two databases"
+        step = f"Take that rule out. Or put the module's old files back, and run `farmctl module remove {name}`"
+        raise Refused(f"module {name}", cause, step)
+
+
+def check_rollback(old: Revision, new: ClusterFiles, keeper: ConfigurationKeeper) -> None:
+    """Refused if going back from `old` to `new` takes a mirror module away, unless the timed undo would do that too."""
+    lost = [module.name for module in _lost_mirrors(old.files, new, keeper.farm_toml)]
+    if old.confirm_s and (before := keeper.archive.before(keeper.newest())):
+        undone = _lost_mirrors(old.files, old.files.undone_to(before.files), keeper.farm_toml) if lost else []
+        lost = [name for name in lost if all(module.name != name for module in undone)]
+    if lost:
+        cause = f"it would take module {lost[0]} away, and leave two copies of its data that know nothing of each other"
+        step = f"If you mean that, run `farmctl module remove {lost[0]}`: it says which server has all data"
+        raise Refused("rollback", cause, step)
 
 
 def check_undo(applied: ClusterFiles, new: ClusterFiles, farm_toml: Path) -> None:
-    """Refused if the timed undo from `new` to `applied` could miss a new name, or would not be valid."""
+    """Refused if the timed undo from `new` to `applied` could miss a new name, or would be invalid or unsafe."""
     undone = new.undone_to(applied)
     old, now = _names(undone), _names(new)
     if old - now and now - old:
@@ -46,6 +66,23 @@ def check_undo(applied: ClusterFiles, new: ClusterFiles, farm_toml: Path) -> Non
         except ConfigError as error:
             cause = f"its undo keeps the new addresses and names, and would not be valid: {error.cause}"
             raise Refused("this change", cause, "First apply only those, without --confirm") from error
+    if name := _uncovers_rule(new, undone, farm_toml):
+        cause = f"its undo would take module {name} away, and the [[rule]] for its port would then serve two databases"
+        raise Refused("this change", cause, "Add the module without --confirm")
+
+
+def _lost_mirrors(old: ClusterFiles, new: ClusterFiles, farm_toml: Path) -> list[ModuleConfig]:
+    """The modules that have mode `mirror` in `old`, and are gone or have another mode in `new`."""
+    if old.modules == new.modules:
+        return []
+    kept = {module.name for module in parse_here(new, farm_toml).modules if module.pair}
+    return [module for module in parse_here(old, farm_toml).modules if module.pair and module.name not in kept]
+
+
+def _uncovers_rule(old: ClusterFiles, new: ClusterFiles, farm_toml: Path) -> str:
+    """A mirror module that `new` takes away, although `new` has a rule whose place that module took; or ""."""
+    lost, text = _lost_mirrors(old, new, farm_toml), new.farm_toml
+    return next((one.name for one in lost if without_replaced_rules(text, lost, one.name) != text), "")
 
 
 def _names(files: ClusterFiles) -> set[str]:

@@ -216,6 +216,8 @@ class ConfigurationApi(Part):
             changes = self._changes(old.files, files, view) if files != old.files else ""
             if _asked(body) in ([], ["farm_toml"]):
                 applychecks.check_edit(body, old.files, files, self._keeper)
+            elif _asked(body) == ["revision"]:
+                applychecks.check_rollback(old, files, self._keeper)
             if confirm_s:
                 applychecks.check_undo(self._keeper.newest().files, files, self._keeper.farm_toml)
                 changes += undo_warning(self._keeper.newest().files, old.files, files)

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -13,6 +14,7 @@ import pytest
 
 from farmd.base.errors import Refused
 from farmd.cli.configuration import _before_last_change
+from farmd.config import modulestore
 from farmd.daemon.apirequest import Body
 from farmd.daemon.applychecks import check_undo
 from farmd.daemon.changewarnings import undo_warning, warnings, weights_warning
@@ -181,3 +183,45 @@ def test_a_stale_file_does_not_bring_back_a_removed_server_that_still_has_the_ke
     with pytest.raises(Refused, match="it names node2, which an earlier change has taken out"):
         order(cluster, farm_toml=stale)
     assert order(cluster, farm_toml=stale, alone=True) == 2
+
+
+def before_a_database(home: Path, port: int) -> tuple[Cluster, Path]:
+    """Revision 1 has a rule for `port`. node0 has the files of a mirror module for port 5432, which nobody applied."""
+    cluster = Cluster(home)
+    rule = f'[[rule]]\nname = "first"\nvip = "192.0.2.100"\nprotocol = "tcp"\nport = {port}\n'
+    order(cluster, farm_toml=cluster.files("node0").farm_toml + rule)
+    module = home / "node0/modules/db"
+    module.mkdir(parents=True)
+    pair = 'mode = "mirror"\nnodes = ["node0", "node1"]\ndirectories = ["/srv/db"]\nservices = ["db"]\n'
+    (module / "module.toml").write_text(f'{pair}[[vip]]\naddress = "192.0.2.100"\n[[rule]]\nport = 5432\n')
+    return cluster, module
+
+
+@pytest.mark.parametrize("port", [80, 5432])
+def test_a_rollback_takes_no_mirror_module_away(tmp_path: Path, port: int) -> None:
+    cluster, _ = before_a_database(tmp_path, port)
+    order(cluster)
+    for confirm_s in (0, 60):
+        made = order(cluster, farm_toml=f"# edited\n{cluster.files('node0').farm_toml}", confirm_s=confirm_s)
+        with pytest.raises(Refused, match="farmctl module remove db"):
+            order(cluster, revision=1)
+        assert order(cluster, revision=2) == made + 1
+
+
+def test_a_rollback_takes_an_unconfirmed_mirror_module_away(tmp_path: Path) -> None:
+    cluster, module = before_a_database(tmp_path, 80)
+    order(cluster, confirm_s=60)
+    assert (order(cluster, revision=1), (module / "module.toml").exists()) == (3, False)
+
+
+def test_neither_apply_nor_its_undo_leaves_a_rule_for_two_databases(tmp_path: Path) -> None:
+    cluster, module = before_a_database(tmp_path, 5432)
+    with pytest.raises(Refused, match="Add the module without --confirm"):
+        order(cluster, confirm_s=60)
+    order(cluster)
+    with_rule = cluster.files("node0").farm_toml
+    with modulestore.dropping_replaced_rules(cluster.keepers["node0"].farm_toml, "db"):
+        shutil.rmtree(module)
+        with pytest.raises(Refused, match=r"two databases.*farmctl module remove db"):
+            order(cluster, farm_toml=with_rule)
+        assert order(cluster) == 3
