@@ -271,6 +271,13 @@ def test_postgresql_starts_on_a_clone_while_the_primary_commits() -> None:
             told = result(nodes.two, want(nodes.two, trial_script(["postgresql"]), **asked))
             assert (told["good"], told["said"]) == (True, "1000")
             as_postgres(*psql, "INSERT INTO t SELECT now(), 0")
+        # The trial reads the real settings, but its query needs neither their port nor their permission.
+        (data / "postgresql.auto.conf").write_text("port = 5544\n")
+        (data / "admins").write_text("postgres\n")
+        for rules, is_good in (("local all all trsut\n", False), ("", False), ("local all @admins reject\n", True)):
+            (data / "pg_hba.conf").write_text(rules)
+            told = result(nodes.two, want(nodes.two, trial_script(["postgresql"])))
+            assert (told["good"], "pg_hba.conf" in told["said"]) == (is_good, not is_good), told
         # A copy that no server can start is found out before it is needed.
         nodes.one.ctl("verify")
         (data / "global/pg_control").write_bytes(bytes(8192))
