@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Whether a module of mode `mirror` could go on on its other server. Each of the two servers checks its own side.
 
-The primary looks for data outside of the mirror, such as a tablespace that was made later, and for an application that
-was updated but not restarted. The secondary checks whether the application could start there. So people learn of these
-faults before the first failover.
+The primary looks for data outside of the mirror, such as a tablespace that was made later, for mistakes in the
+application's settings, and for an application that was updated but not restarted. The secondary checks whether the
+application could start there. So people learn of these faults before the first failover.
 """
 
 from __future__ import annotations
@@ -33,6 +33,7 @@ from farmd.modules.takeover import CopyRole
 
 _LOOK_S = 3.0
 _ASK_S = 3.0
+_MISTAKES_S = 10
 _STANDBY_S = 2.5
 """Seconds for the look that the primary asks for before a swap. The primary waits `_ASK_S`."""
 _FOLLOWS_S = 1.0
@@ -41,6 +42,7 @@ _AGAIN_S, _MENDED_S = 300.0, 60.0
 """Seconds between checks; shorter while a problem is open."""
 _REPLACED = " (deleted)"
 """The kernel appends this to the path of a running program whose file was replaced."""
+_FIX_SETTINGS = "Fix that file on the primary, before the application restarts or moves"
 _SAME_USERS = (
     "Give the user the same uid on both servers: see `Both servers alike` in docs/modules.md of farmd's source"
 )
@@ -53,6 +55,8 @@ class PairFitness:
         self.problem: ProblemData | None = None
         self._held: list[str] = []
         """The folders outside of the mirror in which this server had data at the last look."""
+        self._mistake = ""
+        """What was wrong with the application's settings at the last look."""
         self._needs_links = bool(config.pair and config.pair.works_in) or any(one.speaks for one in config.checks)
         """A database needs what its links lead to. In a file share or a volume, any user may make a link."""
         self._config, self._mirrors, self._nodes, self._peer, self._tell = config, mirrors, nodes, peer, tell
@@ -128,6 +132,8 @@ class PairFitness:
         if self._held and self._needs_links:
             wrong, step = self._not_copied()
             raise Refused(f"module {name}", f"it {wrong}", step)
+        if self._mistake:
+            raise Refused(f"module {name}", f"it {self._mistake}", f"The module stays here. {_FIX_SETTINGS}")
         with suppress(BadRequest):  # An agent of an earlier release does not know this order.
             await self._mirrors.order(name, "check-swap", {})
         try:
@@ -158,8 +164,11 @@ class PairFitness:
             # Until a checkpoint, a recovery makes a dropped tablespace again, and fails without its folder.
             await ApplicationCheckpoint(self._config.services, lambda: None).write()
         wrong, step = self._not_copied() if self._held else self._not_here(lacking)
+        self._mistake = "" if wrong else await self._wrong_settings()
         if wrong:
             self._show(wrong, step, is_error=self._needs_links)
+        elif self._mistake:
+            self._show(self._mistake, _FIX_SETTINGS, is_error=True)
         else:
             self._show(*await self._outdated(), is_error=False)
 
@@ -194,6 +203,17 @@ class PairFitness:
             "If you wrote its module.toml, name these in `directories` instead"
         )
         return f"has data in {', '.join(self._held)}, and {self._peer} gets no copy of that data", step
+
+    async def _wrong_settings(self) -> str:
+        """What is wrong if the application's settings would fail its next start. "" also if it does not answer."""
+        script = catalogue.mistakes_script(self._config.services)
+        if not script or not systemd.present():
+            return ""
+        # Without `true` the journal shows a failed unit.
+        script = f"timeout {_MISTAKES_S} sh -c {shlex.quote(script)} || true"
+        argv = systemd.unconfined(["sh", "-c", script], "farmd checks a database's settings", Path("/"), ())
+        said = (await command.run(argv, "See `journalctl`", _MISTAKES_S + _ASK_S)).output.strip()
+        return said and f"would not start again: {'; '.join(said.splitlines())}"
 
     async def _outdated(self) -> tuple[str, str]:
         """Find a service whose program file was replaced. farmd may restart a service in the middle of an update."""

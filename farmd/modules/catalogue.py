@@ -76,6 +76,8 @@ class ReadyModule:
     """Mode `mirror`: a script that starts the application on a clone of its data, and asks it something."""
     checkpoint: str = ""
     """Mode `mirror`: a shell command after which little is left to write when the application ends."""
+    mistakes: str = ""
+    """Mode `mirror`: a shell command that prints what in the running application's settings would fail a start."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,6 +119,11 @@ def trial_script(services: Sequence[str]) -> str:
 def checkpoint_script(services: Sequence[str]) -> str:
     """The command that has one of these units write its memory to disk; "" if no entry has one."""
     return _script(services, lambda entry: entry.checkpoint)
+
+
+def mistakes_script(services: Sequence[str]) -> str:
+    """The command that prints why one of these units would not start again; "" if no entry has one."""
+    return _script(services, lambda entry: entry.mistakes)
 
 
 def is_database(unit: str) -> bool:
@@ -391,26 +398,5 @@ def _render(
 
 def _read(path: Path) -> ReadyModule:
     data = tables(read_text(path), path)
-    return ReadyModule(
-        name=path.stem,
-        title=data["title"],
-        units=tuple(data["units"]),
-        ports=tuple(data["ports"]),
-        affinity=data["affinity"],
-        udp_affinity=data.get("udp_affinity", ""),
-        instances=data.get("instances", ""),
-        only=tuple(data.get("only", ())),
-        mode=data.get("mode", "farm"),
-        also=tuple(data.get("also", ())),
-        exclude=tuple(data.get("exclude", ())),
-        usual=tuple(data.get("usual", ())),
-        settings_files=tuple(data.get("settings_files", ())),
-        speaks=data.get("speaks", ""),
-        opened_by=data.get("opened_by", ""),
-        settings=data.get("settings", {}),
-        settings_need=data.get("settings_need", ""),
-        settings_note=data.get("settings_note", ""),
-        start_s=data.get("start_s", 0.0),
-        trial=data.get("trial", ""),
-        checkpoint=data.get("checkpoint", ""),
-    )
+    data |= {key: tuple(value) for key, value in data.items() if isinstance(value, list)}
+    return ReadyModule(name=path.stem, **data)

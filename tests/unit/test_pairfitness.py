@@ -172,3 +172,19 @@ def test_the_error_about_a_dropped_tablespace_stays_until_a_checkpoint(monkeypat
         monkeypatch.setattr(datafolders, "ask", AsyncMock(return_value=[held, []]))
         asyncio.run(fitness._look(CopyRole.PRIMARY))
     assert (shown_at_checkpoints, fitness.problem) == ([True], None)
+
+
+def test_a_mistake_in_the_settings_is_an_error_and_refuses_a_swap(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(datafolders, "ask", AsyncMock(return_value=[[], []]))
+    monkeypatch.setattr(systemd, "present", lambda: True)
+    monkeypatch.setattr(systemd, "unconfined", lambda argv, *_: argv)
+    monkeypatch.setattr(catalogue, "mistakes_script", Mock(side_effect=["echo 'line 9'", "echo away >&2; exit 2"]))
+    nodes = AsyncMock(call=AsyncMock(return_value=Mock(data={"missing": ""})))
+    fitness = PairFitness(ModuleConfig("db", Path("db"), ModuleMode.MIRROR), AsyncMock(), nodes, "node2", Mock())
+
+    with pytest.raises(Refused, match="would not start again: line 9"):
+        asyncio.run(fitness.refuse_unfit_peer())
+    assert (fitness.problem and fitness.problem["severity"]) == "error"
+
+    asyncio.run(fitness.refuse_unfit_peer())
+    assert fitness.problem is None, "a database that does not answer may move"
