@@ -60,6 +60,7 @@ def mirror_problems(status: Mapping[str, Any], modules: Container[str] = ()) -> 
         return
     name = f"mirror {status['name']}"
     look = f"See `farmctl mirror status {status['name']}`"
+    is_secondary_full = status["role"] == "primary" and status.get("peer", {}).get("full")
     if status["role"] in ("stopped", "silent"):
         state = "does not run" if status["role"] == "stopped" else "is silent, but may still run"
         yield ProblemData(severity="error", text=f"{name} {state}: {status['why']}", next_step=look, order="look")
@@ -78,7 +79,7 @@ def mirror_problems(status: Mapping[str, Any], modules: Container[str] = ()) -> 
         yield ProblemData(severity="error", text=f"{name}: its image is full", next_step=step)
     elif status.get("trouble"):
         is_down = status.get("disk_hangs") or (status.get("has_failover_trouble") and not status["serving"])
-        severity = "error" if is_down else "warning"
+        severity = "error" if is_down or is_secondary_full else "warning"
         text = f"{name}: {status['trouble']}"
         if status.get("resync_halted"):
             text += f". It is not in sync: {status['why']}"
@@ -86,7 +87,7 @@ def mirror_problems(status: Mapping[str, Any], modules: Container[str] = ()) -> 
             text = f"{name} {_ONE_COPY}: {status['trouble']}"
         yield ProblemData(severity=severity, text=text, next_step=look, order="look")
     elif not status["in_sync"]:
-        severity = "warning" if status["serving"] else "error"
+        severity = "warning" if status["serving"] and not is_secondary_full else "error"
         text = f"{name} is not in sync: {status['why']}"
         if not status["serving"] and "promote" in status["why"].lower() and status["name"] not in modules:
             look = f"To promote a node, run `farmctl mirror promote {status['name']}` on it. {look}"

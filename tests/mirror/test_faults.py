@@ -421,6 +421,18 @@ def test_two_disks_that_are_full_at_once_are_the_applications_error_and_nothing_
         equal(nodes, one)
 
 
+def test_the_check_fails_while_the_primarys_disk_is_full() -> None:
+    with TwoNodes("ffc", disks={1: "192M", 2: "384M"}, disk=OrdinaryDisk) as nodes:
+        one = nodes.one
+        begin(nodes)
+        assert fill(one.data, "large") == errno.ENOSPC
+        assert one.wait("full", lambda status: status["full"])["in_sync"]
+        assert "is full, so writes may fail" in one.ctl("status", "--check", code=3)["trouble"]
+        (one.data / "large").unlink()
+        one.wait("with room", lambda status: not status["full"])
+        assert one.ctl("status", "--check")["trouble"] == ""
+
+
 def test_the_secondarys_full_disk_holds_applications_up_and_then_leaves_it_a_whole_copy() -> None:
     with TwoNodes("ffs", disks={1: "256M", 2: "64M"}, peer_timeout_s=2.0) as nodes:
         one, two = nodes.nodes

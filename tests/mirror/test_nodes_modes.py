@@ -291,6 +291,7 @@ def test_a_node_says_primary_only_when_its_image_is_mounted_and_says_when_that_i
 
         assert not one.status()["image_full"]
         _fill(one.data / "filler")
+        assert "the image is full" in one.ctl("status", "--check", code=3)["trouble"]
         assert "mirror m: its image is full" in [
             each["text"] for each in mirror_problems(one.status() | {"wanted": True})
         ]

@@ -37,6 +37,14 @@ def test_advice_to_promote_comes_with_its_command() -> None:
     assert "promote" not in problem["next_step"]
 
 
+@pytest.mark.parametrize("state", [{"in_sync": True, "trouble": "it is full"}, {"why": "it is full"}])
+def test_a_primary_is_not_healthy_while_the_secondarys_disk_is_full(state: dict[str, object]) -> None:
+    status = FALSE | {"name": "m", "role": "primary", "wanted": True, "serving": True} | state
+    for full, severity in ((True, "error"), (False, "warning")):
+        (problem,) = mirror_problems(status | {"peer": {"full": full}})
+        assert problem["severity"] == severity
+
+
 def test_the_advice_for_a_modules_split_brain_stops_the_application_first(tmp_path: Path) -> None:
     mirrors = Mirrors(tmp_path, MagicMock(), MagicMock())
     save(tmp_path / "m", MirrorConfig("m", "0" * 32, 1, (Directory("/srv"),), "192.0.2.1:7800", "192.0.2.2:7800"))

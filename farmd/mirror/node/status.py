@@ -162,10 +162,11 @@ def _troubles(agent: Agent, *, in_sync: bool, connected: bool) -> dict[str, Any]
     # While a promotion waits for the arbiter, `agent.trouble` already says that the arbiter is silent.
     of_failover = "" if agent.questions.error_while_claiming() else agent.failover.trouble()
     of_secondary = _secondarys_disk_trouble(agent, in_sync=in_sync)
-    troubles = of_disk or _trouble(agent, connected=connected), of_secondary, found, of_failover
+    of_room = _primarys_lack_of_room(agent)
+    troubles = of_disk or _trouble(agent, connected=connected), of_room, of_secondary, found, of_failover
     return {
         "trouble": ". Also, ".join(filter(None, troubles)),
-        "has_disk_trouble": bool(of_disk or of_secondary or found),
+        "has_disk_trouble": bool(of_disk or of_room or of_secondary or found),
         "has_failover_trouble": bool(of_failover),
         "disk_hangs": bool(agent.hanging_disk),
     }
@@ -205,6 +206,15 @@ def _disk_trouble(agent: Agent, *, in_sync: bool) -> str:
             f"Run `farmctl mirror swap {agent.config.name}`: this copy is then compared and repaired"
         )
     return _peers_hanging_disk(agent)
+
+
+def _primarys_lack_of_room(agent: Agent) -> str:
+    """On a primary, say that its disk or its image is full; else ""."""
+    if agent.core.phase is MirrorPhase.PRIMARY and agent.core.status().full:
+        return f"the disk of node {agent.config.node} is full, so writes may fail. Make room on that disk"
+    if is_image_full(agent.config, agent.files.image):
+        return f"the image is full, so writes may fail. Delete what is not needed in {agent.config.directory}"
+    return ""
 
 
 def _secondarys_disk_trouble(agent: Agent, *, in_sync: bool) -> str:
