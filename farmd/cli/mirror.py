@@ -239,6 +239,15 @@ def promote(
     ask_before_first(session, accept, f"mirror {name}", yes=yes)
     _order(session, name, "promote", {"accept": accept})
     warn(_namespace_warnings(_client(session).mirror(name).data))
+    _warn_of_dead_mounts()
+
+
+def _warn_of_dead_mounts() -> None:
+    from farmd.mirror.datapath.inuse import users_of_dead_mounts
+
+    if found := ", ".join(users_of_dead_mounts(within_s=5)):
+        step = "Restart those that use this mirror (`systemctl restart`, not `start`): their open files no longer work"
+        warn([f"these programs still hold files of a mount that has ended: {found}. {step}"])
 
 
 def _namespace_warnings(data: dict[str, Any]) -> list[str]:

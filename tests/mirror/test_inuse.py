@@ -221,6 +221,25 @@ def test_a_primary_whose_directory_is_remounted_read_only_steps_down(options: tu
             one.wait_in_sync()
 
 
+@pytest.mark.parametrize("how", ["kill -9", "umount -f"])
+def test_a_promotion_names_the_programs_that_stayed_in_the_dead_mount(how: str, tmp_path: Path) -> None:
+    with TwoNodes("mdm") as nodes:
+        one = nodes.one
+        begin(nodes)
+        place = one.places["data"]
+        with _program("os.chdir(data)", place, tmp_path) as stayed, _program("", place, tmp_path) as unrelated:
+            if how == "kill -9":
+                one.kill()
+                one.start()
+            else:
+                subprocess.run(["umount", "-f", place], check=False)
+            one.wait("waiting", lambda status: status["role"] == "waiting" and status["peer"]["connected"])
+            said = one.ctl("promote")["stderr"]
+            assert stayed in said
+            assert unrelated not in said
+            assert "Restart" in said
+
+
 def test_a_program_cannot_send_control_characters_to_roots_terminal_by_its_name(tmp_path: Path) -> None:
     (tmp_path / "comm").write_text("a\x1b[2J\nb\n")
     assert inuse._name(tmp_path).startswith("a?[2J?b (pid ")

@@ -7,9 +7,11 @@ able to write in spite of a cover.
 
 from __future__ import annotations
 
+import errno
 import os
 import re
 import struct
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -72,6 +74,30 @@ def users_of_device(device: str, own: Path, below: Path = Path("/")) -> list[str
         location = table.location(path)
         if location and location.device == device and path.is_relative_to(below) and not path.is_relative_to(own):
             found.append(name)
+    return found[:_MOST_NAMED]
+
+
+def users_of_dead_mounts(within_s: float) -> list[str]:
+    """The programs that hold files of a FUSE file system that has ended and is no longer mounted here.
+
+    The kernel does not tell whose file system that was. The search asks each file system that is in use but not
+    mounted here. One of them may hang, so the result is empty if the search takes longer than `within_s`.
+    """
+    skipped = {entry.mount.device for entry in MountTable().entries}
+
+    def counts(link: Path) -> bool:
+        if (device := _device_of(link)) not in skipped:
+            try:
+                os.statvfs(link)
+                skipped.add(device)
+            except OSError as error:
+                return error.errno == errno.ENOTCONN
+        return False
+
+    found: list[str] = []
+    search = threading.Thread(target=lambda: found.extend(_programs(_processes(), counts)), daemon=True)
+    search.start()
+    search.join(within_s)
     return found[:_MOST_NAMED]
 
 
