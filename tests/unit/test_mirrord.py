@@ -540,7 +540,8 @@ def test_a_refused_connection_is_told_on_both_nodes(tmp_path: Path, differs: str
         return called.trouble, calls.trouble
 
     called, calls = asyncio.run(troubles())
-    assert called.startswith("a connection from 127.0.0.1 was refused: ")
+    how = "was refused" if differs == "mirror" else "ended"  # With other keys it is the caller that refuses.
+    assert called.startswith(f"a connection from 127.0.0.1 {how}: ")
     assert not called.endswith(": ")
     assert "127.0.0.1" in calls
     assert "()" not in calls
@@ -549,7 +550,8 @@ def test_a_refused_connection_is_told_on_both_nodes(tmp_path: Path, differs: str
     assert events == []
 
 
-def test_a_peer_that_dies_while_it_calls_is_not_said_to_have_wrong_keys(tmp_path: Path) -> None:
+@pytest.mark.parametrize("resets", [False, True])
+def test_a_peer_that_dies_while_it_calls_is_not_said_to_have_wrong_keys(tmp_path: Path, *, resets: bool) -> None:
     """People would exchange keys at night because a server lost its power."""
     peer = MirrorPeer(_config(node=1, mirror=MIRROR.hex()), Keys(make(tmp_path / "a", "db")[0]), lambda _: None)
 
@@ -557,14 +559,18 @@ def test_a_peer_that_dies_while_it_calls_is_not_said_to_have_wrong_keys(tmp_path
         with socket.create_server(("127.0.0.1", 0)) as server:
             with socket.create_connection(server.getsockname()) as caller:
                 caller.sendall(struct.pack("<8sBB6x16sQ", b"FARMMIR1", 1, 2, MIRROR, 0))
-            called = server.accept()[0]
-            called.setblocking(False)
-            await peer._greeted(called)
+                caller.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", resets, 0))
+                called = server.accept()[0]
+                called.setblocking(False)
+                greeting = asyncio.create_task(peer._greeted(called))
+                await asyncio.sleep(0)  # The task reads the greeting, and then waits for TLS.
+            await greeting
         return peer.trouble
 
     told = asyncio.run(call_and_die())
     assert "the caller closed the connection" in told
     assert "key" not in told
+    assert "refused" not in told
     peer.trouble = "the peer closed the connection"
     assert asyncio.run(call_and_die()) == "the peer closed the connection"
 

@@ -265,11 +265,14 @@ class MirrorPeer:
                 self.on_socket(ConnectionKind(kind), token, sock)
         except (OSError, TimeoutError, ValueError, PeerError) as error:
             why = "it was silent" if isinstance(error, TimeoutError) else str(error) and reason(error)
+            # asyncio reports a caller's orderly close as an error without a text.
+            has_left = not why or (isinstance(error, OSError) and error.errno in (errno.ECONNRESET, errno.EPIPE))
             # Any program can connect. Only a caller that has sent `_MAGIC` may change the reason in the status.
             explains = self.control is None and data.startswith(_MAGIC)
-            # An error without a text means that the caller has disconnected. An earlier reason says more: keep it.
-            if explains and (why or not self.trouble):
-                self.trouble = f"a connection from {caller} was refused: {why or _BROKE_OFF}"
+            if explains and not has_left:
+                self.trouble = f"a connection from {caller} was refused: {why}"
+            elif explains and not self.trouble:  # An earlier reason says more: keep it.
+                self.trouble = f"a connection from {caller} ended: {_BROKE_OFF}"
             sock.close()
 
     async def _secured(self, sock: socket.socket, *, server: bool) -> Control:
