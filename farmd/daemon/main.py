@@ -36,10 +36,7 @@ from farmd.daemon.farm import LocalFarm, write_ahead
 from farmd.daemon.inforce import LocalConfigs, check_nobody_dropped, install, load_files, reloaded, with_interfaces
 from farmd.daemon.mirrornames import ServerNames
 from farmd.daemon.mirrors import Mirrors
-from farmd.daemon.misfits import (
-    host_faults,
-    refuse_wrong_card,
-)
+from farmd.daemon.misfits import host_faults, refuse_wrong_card
 from farmd.daemon.openid import OpenIdDesk
 from farmd.daemon.people import People
 from farmd.daemon.planned import PlannedOrders

@@ -108,7 +108,7 @@ class SecondarySide:
         """The core allows the primary to change this copy, and no snapshot is still being made."""
         self.on_failed_disk: Callable[[], None] = lambda: None
         """Called if the sync that `begin_stopping` has begun fails."""
-        self.disk_error = ""  # The I/O error with which the last resync failed here, for the status.
+        self.own_error = ""  # The error with which the last resync failed here, for the status.
         self._is_read_from_disk = False
         """A pass of this resync has read all of the copy past the page cache."""
         peer.handlers |= {"announce": self._expect, "names": self._take_names, "pace": self._pace}
@@ -306,8 +306,8 @@ class SecondarySide:
 
     def _distrust_if_failed(self, answer: Message) -> None:
         """Flag the copy if a resync has met a bad block or a lost write. The next resync reads it all from the disk."""
-        self.disk_error = error if os.strerror(errno.EIO) in (error := _own_error(answer)) else ""
-        if self.disk_error:
+        self.own_error = _own_error(answer)
+        if os.strerror(errno.EIO) in self.own_error:
             with suppress(OSError):  # the flag file may be on the failed disk
                 self._journal.distrust()
 

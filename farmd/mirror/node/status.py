@@ -4,7 +4,9 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import math
+import os
 import time
 from contextlib import suppress
 from dataclasses import asdict, replace
@@ -23,6 +25,8 @@ from farmd.mirror.resync.checksum import PHASES, PassProgress
 
 _COUNTERS_S = 0.5
 _SNAPSHOT_CHECK_S = 0.2
+_DISK_ERRORS = (errno.EIO, errno.EUCLEAN, errno.EBADMSG, errno.ENOMEM)
+"""How file systems report a bad disk. ext4 says ENOMEM for a block beyond the end of a disk that has shrunk."""
 _TRIES_FOR_ROOM = 3
 """The status reports a full target after this many resyncs in a row have failed on a full disk. After the first
 failure the target removes its snapshot, which may make room."""
@@ -239,9 +243,10 @@ def _secondarys_disk_trouble(agent: Agent, *, in_sync: bool) -> str:
 
 
 def _failed_resync(agent: Agent) -> str:
-    if not agent.secondary.disk_error or not _peer_may_serve(agent):
+    error = agent.secondary.own_error
+    if not any(os.strerror(code) in error for code in _DISK_ERRORS) or not _peer_may_serve(agent):
         return ""
-    return f"the last resync failed on this node's disk (see `dmesg`): {agent.secondary.disk_error}"
+    return f"the last resync failed on this node's disk (see `dmesg`): {error}"
 
 
 def _peers_hanging_disk(agent: Agent) -> str:

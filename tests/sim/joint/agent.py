@@ -186,7 +186,7 @@ class SimAgent(agent.Agent):
                 data_path_pid=0,
                 is_mounted=True,
             ),
-            secondary=SimpleNamespace(receiving=False, progress=None, disk_error=""),
+            secondary=SimpleNamespace(receiving=False, progress=None, own_error=""),
             snapshot=SimpleNamespace(
                 look=self._look_at_snapshot, check=_nothing, record=None, record_if_unchanged=None, lost=""
             ),
