@@ -35,7 +35,7 @@ def check_edit(order: Body, old: ClusterFiles, new: ClusterFiles, keeper: Config
     if not order.value("confirm_s", int, default=0) and new.farm_toml != old.farm_toml:
         refuse_new_port(parse_here(old, keeper.farm_toml), parse_here(new, keeper.farm_toml))
     # `farmctl module remove` applies files, too. It has taken the rule out.
-    if name := _uncovers_rule(old, new, keeper.farm_toml):
+    if name := _module_leaving_rule(old, new, keeper.farm_toml):
         cause = "without it, the [[rule]] for its port in farm.toml would send clients to two databases"
         step = f"Take that rule out. Or put the module's old files back, and run `farmctl module remove {name}`"
         raise Refused(f"module {name}", cause, step)
@@ -66,7 +66,7 @@ def check_undo(applied: ClusterFiles, new: ClusterFiles, farm_toml: Path) -> Non
         except ConfigError as error:
             cause = f"its undo keeps the new addresses and names, and would not be valid: {error.cause}"
             raise Refused("this change", cause, "First apply only those, without --confirm") from error
-    if name := _uncovers_rule(new, undone, farm_toml):
+    if name := _module_leaving_rule(new, undone, farm_toml):
         cause = f"its undo would take module {name} away, and the [[rule]] for its port would then serve two databases"
         raise Refused("this change", cause, "Add the module without --confirm")
 
@@ -79,8 +79,8 @@ def _lost_mirrors(old: ClusterFiles, new: ClusterFiles, farm_toml: Path) -> list
     return [module for module in parse_here(old, farm_toml).modules if module.pair and module.name not in kept]
 
 
-def _uncovers_rule(old: ClusterFiles, new: ClusterFiles, farm_toml: Path) -> str:
-    """A mirror module that `new` takes away, although `new` has a rule whose place that module took; or ""."""
+def _module_leaving_rule(old: ClusterFiles, new: ClusterFiles, farm_toml: Path) -> str:
+    """The name of a mirror module that `new` removes while farm.toml keeps a [[rule]] for its port; or ""."""
     lost, text = _lost_mirrors(old, new, farm_toml), new.farm_toml
     return next((one.name for one in lost if without_replaced_rules(text, lost, one.name) != text), "")
 

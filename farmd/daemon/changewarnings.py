@@ -51,13 +51,14 @@ def weights_warning(now: FarmConfig, after: FarmConfig, view: View | None) -> st
     )
 
 
-def node_warning(now: FarmConfig, after: FarmConfig, *, is_taken: bool) -> str:
-    """Names an edit of `[node]`, which no difference shows. `is_taken`: a new revision restarts farmd with it.
+def node_warning(now: FarmConfig, after: FarmConfig, *, is_applied: bool) -> str:
+    """Names the edited keys of `[node]`: the diff of the shared files omits that table.
 
+    `is_applied`: a new revision restarts farmd, which puts the edit in force.
     A new name shows in its `[[member]]`, and `check_attachment` refuses the other keys.
     """
     keys = [key for key in ("interfaces", "api_socket", "state_dir") if getattr(now, key) != getattr(after, key)]
-    fate = "That comes into force with this change, and no undo takes it back" if is_taken else "That is not in force"
+    fate = "That comes into force with this change, and no undo takes it back" if is_applied else "That is not in force"
     text = f"\n\n[node] has changed on {now.me.name}: {', '.join(keys)}. {fate}"
     return f"{text}\n`farmctl reload` on that server is the command for a change of [node]" if keys else ""
 

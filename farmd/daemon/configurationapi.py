@@ -227,7 +227,7 @@ class ConfigurationApi(Part):
         made = await self._keeper.change(
             make, by, alone=alone, is_verdict=is_verdict, confirm_s=confirm_s, content=content
         )
-        own = node_warning(self._config, after, is_taken=made.new != made.old)
+        own = node_warning(self._config, after, is_applied=made.new != made.old)
         if made.new == made.old:
             return _said(made.new, self._nothing_new(made.new) + own, "")
         text = f"revision {made.new.number} is on all servers"
@@ -256,7 +256,7 @@ class ConfigurationApi(Part):
         changes = await asyncio.to_thread(self._changes, newest.files, files, view)
         more = {"files": edited(newest.files, files), "differing": await self._differing()}
         after = await asyncio.to_thread(parse_here, files, self._keeper.farm_toml)
-        own = node_warning(self._config, after, is_taken=bool(changes)).strip()
+        own = node_warning(self._config, after, is_applied=bool(changes)).strip()
         return _said(newest, "this is what would change", changes) | more | {"node_edit": own}
 
     async def _differing(self) -> list[str]:

@@ -20,8 +20,8 @@ def back_to(
 ) -> tuple[ClusterFiles, str]:
     """The files `old` of revision `number`, with today's members and keys. Refused if only those differ.
 
-    That is the timed undo, except that it adds and removes no server. The later revisions `since` show whether a server
-    was renamed, or was removed before a new server got its number.
+    A rollback gives the same files as the timed undo (`undone_to`), but it neither adds nor removes a server.
+    The later revisions `since` show whether a server was renamed, or was removed before a new server got its number.
     """
     back = earlier = files.with_those_of(old)
     stayed = [{was["name"] for was, _ in same_members(old.farm_toml, one.farm_toml)} for one in (*since, files)]

@@ -53,7 +53,11 @@ def taken_vips(config: FarmConfig, now: FarmConfig) -> Iterator[Refused]:
 
 
 def address_faults(config: FarmConfig) -> Iterator[KernelError]:
-    """An error for each address that this server lacks, reserved or unfiltered VIP, and card with a virtual MAC."""
+    """An error for each address that does not fit this server.
+
+    These are: a member address that it lacks; a reserved VIP; a VIP whose network is only on cards without the filter;
+    a virtual MAC that one of its cards has.
+    """
     there = addresses.places()
     for address in (one for one in config.me.addresses if one not in there):
         cause = f"{config.me.name} does not have it, so no node could reach it there"

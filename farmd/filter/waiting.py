@@ -28,7 +28,7 @@ def newest(pin_dir: Path) -> Path:
     return folder(pin_dir) if folder(pin_dir).is_dir() else pin_dir
 
 
-def is_alone(pin_dir: Path) -> bool:
+def is_displaced(pin_dir: Path) -> bool:
     """Whether a filter waits although the old filter's pins are gone. Then nothing accepts until it is in place."""
     return folder(pin_dir).is_dir() and not (pin_dir / "planes").exists()
 

@@ -37,7 +37,7 @@ def unfiltered(config: FarmConfig) -> dict[Address, KernelError]:
     return {
         vip: KernelError(
             f"VIP {vip}",
-            f"{config.me.name} has its network on {card}, but the filter on {listed(named)}, "
+            f"{config.me.name} has this VIP's network on {card}, but the filter is on {listed(named)}, "
             f"so clients that come by {card} get no answer",
             f'Name "{card}" in `interfaces` below [node] in farm.toml on {config.me.name}, and run `farmctl reload`',
         )
@@ -46,6 +46,7 @@ def unfiltered(config: FarmConfig) -> dict[Address, KernelError]:
 
 
 def _homes(vips: tuple[Address, ...], named: tuple[str, ...]) -> dict[Address, str]:
+    """For each VIP whose network the cards `named` lack, a card that has that network."""
     names = dict(socket.if_nameindex())
     held = [(one, at) for one, at in with_networks() if at in names and not one.is_link_local and one.ip not in vips]
     filtered = {index for index, name in names.items() if name in named}

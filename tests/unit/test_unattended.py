@@ -178,7 +178,7 @@ def test_only_the_heir_takes_clients_if_the_filter_was_lost(
 
     async def scene() -> None:
         config, ring, filter_ = alone(tmp_path), KeyRing.new(), Filter()
-        controls = FilterControls(filter_, is_displaced=lambda: waiting.is_alone(tmp_path))
+        controls = FilterControls(filter_, is_displaced=lambda: waiting.is_displaced(tmp_path))
         start = EngineStart(roll=before(config))
         engine = Engine(config, ring, controls, Transport(config), start)
         task = asyncio.create_task(engine.run())

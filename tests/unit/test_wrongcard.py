@@ -25,7 +25,7 @@ from tests.unit.test_frames import TEXT
 
 pytestmark = pytest.mark.root
 
-BOTH = "node1 has its network on eth0, but the filter on eth1"
+BOTH = "node1 has this VIP's network on eth0, but the filter is on eth1"
 
 
 @pytest.fixture

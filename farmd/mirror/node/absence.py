@@ -2,7 +2,7 @@
 """Finds out from the files' times whether programs have written to the copy while no agent ran.
 
 The mounts cannot show that: a reboot forgets an unmounted cover, and a disk that is mounted late is usually harmless.
-Only an agent that has stopped in order notes the time. So a crash or a power cut never raises an alarm here.
+Only an agent that has stopped cleanly notes the time. So a crash or a power cut never raises an alarm here.
 """
 
 from __future__ import annotations
@@ -48,6 +48,9 @@ def note_writes_since_stop(config: MirrorConfig, folder: Path) -> None:
 
 
 def _was_written(place: Path, since_ns: int) -> bool:
-    """A write sets both times. `chown` sets only the ctime, and programs may date an mtime ahead."""
+    """Whether `place`, or a name below it, has both an mtime and a ctime after `since_ns`.
+
+    A write sets both times. `chown` sets only the ctime, and programs may date an mtime ahead.
+    """
     names = itertools.chain([("", place.lstat())], walk(place))
     return any(min(about.st_mtime_ns, about.st_ctime_ns) > since_ns for _, about in names)

@@ -99,10 +99,11 @@ def _refusal(state: MirrorState, order: Promote) -> Refused | None:
 def _refusal_for_touched_peer(state: MirrorState, order: Promote) -> Refused | None:
     """Refuse to discard what programs may have written to the peer's copy. No arbiter knows of such writes.
 
-    A last primary that was set up anew has forgotten such writes, so a person must look at its files. A module does
-    not wait for that: the disk is usually just new. A copy that a person has given up keeps its tally.
+    Also refuse a person's order if the peer was the last primary and has been set up anew: its files may be newer.
+    farmd's own order for a module passes, because the peer's disk is usually empty. A copy that was given up is blank,
+    too, but it still has a tally, and causes no refusal.
 
-    Beside a touched copy, this function does not refuse in two cases:
+    Even if the peer's copy is touched, this function does not refuse in two cases:
 
     - farmd restarts a module by itself, and this node was the last primary. A stray write on the standby must not keep
       the module down.
