@@ -82,8 +82,8 @@ class KeptProcess:
         """Watch the process until cancelled, and start it whenever it is wanted. Cancelling leaves it running."""
         now_s, pause_s = asyncio.get_running_loop().time, _PAUSE_S
         try:
-            if is_wanted() and self._has_run_since_boot() and await self._look() is None:
-                self._tell(MISSED, f"the process of {self._name} ended while no farmd watched it; starting another")
+            if is_wanted():
+                await self.tell_if_missed()
             while True:
                 began_s = now_s()
                 line = await self._look()
@@ -104,6 +104,11 @@ class KeptProcess:
                 pause_s = min(2 * pause_s, _LONGEST_PAUSE_S) if is_wanted() else _PAUSE_S
         finally:
             self.hang_up()
+
+    async def tell_if_missed(self) -> None:
+        """Tell `MISSED` if the last process did not end in order. Call this before the first start."""
+        if self._has_run_since_boot() and await self._look() is None:
+            self._tell(MISSED, f"the process of {self._name} ended while no farmd watched it; starting another")
 
     def _has_run_since_boot(self) -> bool:
         """Whether a process has made the socket since the boot. One that ends in order removes its socket."""

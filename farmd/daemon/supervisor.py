@@ -93,6 +93,8 @@ class EngineSupervisor:
     async def run(self) -> None:
         """Keep an engine until it leaves the farm on request."""
         try:
+            with suppress(FarmError):  # `try_to_start` reports a socket that cannot be used.
+                await self._process.tell_if_missed()
             while not self.leaving:
                 link = await self._process.try_to_start()
                 if link is None:

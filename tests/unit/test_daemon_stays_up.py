@@ -153,6 +153,18 @@ def test_an_engine_that_ends_for_ready_alone_is_not_called_lost(tmp_path: Path) 
         assert "engine.lost" not in said
 
 
+def test_farmd_says_at_its_start_that_the_last_engine_was_killed(tmp_path: Path) -> None:
+    config = write_farm(tmp_path, interface="eth0")
+
+    def events_until_both_are_killed() -> list[str]:
+        with Namespace() as namespace, farmd_in(namespace, config) as client:
+            until("it serves", lambda: serves(client))
+            return [event["type"] for event in client.events(after=0).data["events"]]
+
+    assert "engine.missed" not in events_until_both_are_killed()
+    assert events_until_both_are_killed().count("engine.missed") == 1
+
+
 def test_an_edit_that_nobody_has_applied_takes_no_server_out_of_its_farm(tmp_path: Path) -> None:
     """Something else starts its engine or farmd again."""
     config = write_farm(tmp_path, interface="eth0")
