@@ -73,6 +73,9 @@ def drain(
     The connections have an hour to end, or `drain_deadline_s` in farm.toml; then they are cut. Prints how many are
     left as their number falls.
 
+    If NODE's engine has died earlier, the count may include connections that other nodes have reset. On NODE,
+    `ss -K -t state established src VIP` ends them, and the living ones too.
+
     A database or a module of mode `light` moves to another node, which ends its connections at once. The command
     also waits until that node serves it.
     Ctrl-C ends only the waiting; `farmctl ready NODE` ends the drain. If no other node can serve any more, NODE gets
