@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import http.client
+import ssl
 import time
 from collections.abc import Mapping, Sequence
 from email.utils import formatdate, parsedate_to_datetime
@@ -106,7 +107,14 @@ def _compare_clocks(address: str, date: str | None) -> None:
 
 
 def unreachable(address: str, error: OSError | http.client.HTTPException) -> PeerError:
-    """With the command that opens the port."""
+    """Why a call to farm-web has failed: its certificate is not accepted, or its port does not answer."""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        cause = f"TCP port {PORT} answers, but this server does not accept its certificate ({error.verify_message})"
+        step = (
+            "The certificate is only for that server's first address in farm.toml: use that address. "
+            "If you did, compare the servers' clocks, and see `farmctl status` there"
+        )
+        return PeerError(f"server {address}", cause, step)
     opening = f"`nft insert rule inet filter input tcp dport {PORT} accept`"
     step = f"Check the address, see `systemctl status farm-web` there, and let the port through: {opening}"
     return PeerError(f"server {address}", f"TCP port {PORT} does not answer ({reason(error)})", step)

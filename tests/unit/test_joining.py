@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import http.client
 import socket
+import ssl
 import time
 from dataclasses import replace
 from email.utils import formatdate
@@ -218,3 +219,12 @@ def test_an_address_that_means_a_whole_network_is_no_vip(vip: str, monkeypatch: 
     assert founding.address_beside(ip_address("10.77.0.100")) == ip_address("10.77.0.11")
     with pytest.raises(Refused, match=r"broadcast address of 10\.77\.0\.0/24"):
         founding.address_beside(ip_address(vip))
+
+
+def test_a_certificate_for_another_address_is_not_called_a_closed_port() -> None:
+    error = ssl.SSLCertVerificationError()
+    error.verify_message = "IP address mismatch"
+    said = caller.unreachable("192.0.2.21", error)
+    assert said.cause.endswith("does not accept its certificate (IP address mismatch)")
+    assert "first address" in said.next_step
+    assert "let the port through" in caller.unreachable("192.0.2.21", ConnectionRefusedError()).next_step
