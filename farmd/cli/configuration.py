@@ -6,7 +6,7 @@ from __future__ import annotations
 import math
 import threading
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -29,6 +29,7 @@ _CHECK_S = 60.0
 _IN_FORCE_S = 60.0
 _VOTERS_S = 30.0
 _PROGRESS_S = 10.0
+_NO_MAJORITY = "this server has no majority of the voters"
 
 FileArgument = Annotated[
     Path | None, typer.Argument(metavar="FILE", readable=False, help="A farm.toml  [default: this server's own]")
@@ -152,13 +153,13 @@ def patient_client(session: Session) -> Client:
 
 
 @contextmanager
-def _progress(what: str) -> Iterator[None]:
-    """While the body runs, say now and then what it waits for."""
+def _progress(what: str, why: Callable[[], str] = lambda: "") -> Iterator[None]:
+    """While the body runs, say now and then what it waits for. The line ends with what `why` returns."""
     ended, began_s = threading.Event(), time.monotonic()
 
     def tell() -> None:
         while not ended.wait(_PROGRESS_S):
-            note(f"waiting for {what} ({time.monotonic() - began_s:.0f} s)")
+            note(f"waiting for {what} ({time.monotonic() - began_s:.0f} s){why()}")
 
     threading.Thread(target=tell, daemon=True).start()
     try:
@@ -246,11 +247,22 @@ def wait_in_force(session: Session, made: int) -> Mapping[str, Any]:
         number = now["revision"]["number"]  # It is lower if only the other servers could write the revision.
         return bool(number > made or (number == made and now["is_in_force"]))
 
-    with _progress(f"revision {made} to come into force"):
+    def why() -> str:
+        return f": {_NO_MAJORITY}; `farmctl status` says what to do" if _way_to_majority(session) else ""
+
+    with _progress(f"revision {made} to come into force", why):
         is_late = not wait_until(is_settled, _IN_FORCE_S)
     if is_late:
         raise not_in_force(session, "the configuration", f"revision {made} is not in force after {_IN_FORCE_S:.0f} s")
     return now
+
+
+def _way_to_majority(session: Session) -> str:
+    """What `farmctl status` advises if this server lacks a majority; otherwise ""."""
+    with suppress(FarmError):
+        problems = session.client().status().data["problems"]
+        return next((one["next_step"] for one in problems if one.get("order") == "alone"), "")
+    return ""
 
 
 def not_in_force(session: Session, subject: str, cause: str) -> TimedOut:
@@ -273,6 +285,8 @@ def not_in_force(session: Session, subject: str, cause: str) -> TimedOut:
     if mute:
         step = f"Run `systemctl start farmd` on {listed(mute)}: it then takes the revision by itself"
         return TimedOut(subject, f"{cause}: farmd does not answer on {listed(mute)}", step)
+    if step := _way_to_majority(session):
+        return TimedOut(subject, f"{cause}: {_NO_MAJORITY}", step)
     return TimedOut(subject, cause, "See in `farmctl status` which nodes do not have it yet")
 
 
