@@ -346,7 +346,7 @@ def _member_problems(
 ) -> Iterator[ProblemData]:
     """Why a member does not serve, as far as this node can tell.
 
-    `is_needed`: this node has no lease, so it must not advise removing the member.
+    `is_needed`: this node has no lease, so it must not advise removing the member, or waiting for it to join.
     """
     if member["state"] in (MemberState.FAILED, MemberState.UNSEEN):
         yield ProblemData(
@@ -354,6 +354,12 @@ def _member_problems(
             text=f"{member['name']} is {member['state']}",
             next_step=f"Check that {member['name']} is on and that farmd runs there, that its farm.toml has this "
             f"server's address, and that no firewall blocks UDP port {config.port} between the nodes",
+        )
+    if member["state"] == MemberState.JOINING and not member["self"] and not is_needed:
+        yield ProblemData(
+            severity="warning",
+            text=f"{member['name']} is joining",
+            next_step=f"Wait. If this lasts, run `farmctl status` on {member['name']}: it says what keeps it out",
         )
     if member["state"] == MemberState.LEFT:
         do_without = "" if is_needed else f". To do without it: farmctl remove {member['name']}"

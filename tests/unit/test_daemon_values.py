@@ -609,3 +609,11 @@ def test_a_decision_is_known_as_soon_as_its_event_is_there(tmp_path: Path) -> No
         assert len(log.of("db")) == count
     events.append("module.state", "db is UP", {"module": "db"})
     assert len(log.of("db")) == 2
+
+
+def test_status_sends_one_to_a_peer_that_is_joining() -> None:
+    report = farms.report(farms.view())
+    *others, third = report.peers
+    report = replace(report, peers=(*others, replace(third, state=MemberState.JOINING)))
+    assert "run `farmctl status` on node3" in str(problems(report))
+    assert "node3 is joining" not in str(problems(replace(report, deadline_ns=0)))
