@@ -202,11 +202,16 @@ def _load(arguments: argparse.Namespace) -> tuple[KeyedConfig, ClusterFiles | No
     except FarmError as error:
         with suppress(FarmError):
             if edit := folder.go_back(path, archive):
-                stop = "" if str(error).endswith((".", "?")) else "."
-                return *load_files(path), f"{error}{stop} {edit}"
+                return *load_files(path), _with_reason(error, edit)
         if newest is None:
             raise
     return newest, files, ""
+
+
+def _with_reason(error: FarmError, edit: str) -> str:
+    """The event for an edit that farmd has put aside: first why, then where the edit is."""
+    stop = "" if str(error).endswith((".", "?")) else "."
+    return f"{error}{stop} {edit}"
 
 
 def _check_edit(archive: RevisionArchive, newest: KeyedConfig) -> None:
@@ -236,8 +241,9 @@ def _undo_edit(config: FarmConfig, archive: RevisionArchive) -> str:
     """Go back to the files with which farmd last came up, if they fit this host and `config` does not."""
     used = archive.used()
     with suppress(FarmError):
-        if used and _examine(config) and not _examine(farmfile.parse(used.farm_toml, config.path)):
-            return folder.go_back(config.path, archive)
+        if used and (faults := _examine(config)) and not _examine(farmfile.parse(used.farm_toml, config.path)):
+            edit = folder.go_back(config.path, archive)
+            return _with_reason(faults[0], edit) if edit else ""
     return ""
 
 

@@ -31,6 +31,7 @@ from farmd.daemon.supervisor import EngineSupervisor
 from farmd.filter.control import purge
 from farmd.host.launch import PlainProcesses
 from farmd.revisions.files import with_own
+from farmd.revisions.folder import archive_of, note_used
 from tests.unit import farms
 from tests.unit.alone import write_farm
 from tests.unit.namespaces import Namespace
@@ -399,3 +400,17 @@ def test_ports_for_health_and_metrics_that_were_taken_are_tried_again(tmp_path: 
         assert "farm_" in namespace.shell(f"curl -s http://127.0.0.1:{ports['metrics']}/metrics")
         told = [event["type"] for event in client.events().data["events"]]
         assert (told.count("health.failed"), told.count("metrics.failed")) == (1, 1)
+
+
+def test_an_edit_that_is_put_aside_for_a_missing_interface_names_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    card = Mock()
+    card.name = "lo"
+    monkeypatch.setattr("farmd.host.interfaces.every", lambda: [card])
+    config = write_farm(tmp_path)
+    note_used(farmfile.load(config))
+    config.write_text(config.read_text().replace('["lo"]', '["eth99"]'))
+    told = main._undo_edit(farmfile.load(config), archive_of(config))
+    assert "eth99" in told
+    assert told.endswith(f"is kept as {config}.edited")
