@@ -428,6 +428,10 @@ def test_the_check_fails_while_the_primarys_disk_is_full() -> None:
         assert fill(one.data, "large") == errno.ENOSPC
         assert one.wait("full", lambda status: status["full"])["in_sync"]
         assert "is full, so writes may fail" in one.ctl("status", "--check", code=3)["trouble"]
+        one.ctl("demote")
+        assert "is full" in one.status()["trouble"], "a person now chooses the node to promote"
+        one.ctl("promote")
+        one.wait_in_sync()
         (one.data / "large").unlink()
         one.wait("with room", lambda status: not status["full"])
         assert one.ctl("status", "--check")["trouble"] == ""

@@ -156,6 +156,25 @@ def test_a_stale_copy_is_refused_and_a_split_is_shown_until_one_side_is_given_up
         equal(nodes)
 
 
+@pytest.mark.parametrize("arbiter", [None, "operator"], ids=["file", "operator"])
+def test_giving_up_the_newer_copy_warns_and_names_the_way_back(arbiter: str | None) -> None:
+    with TwoNodes("gnw", arbiter=arbiter) as nodes:
+        one, two = nodes.one, nodes.two
+        begin(nodes)
+        two.ctl("stop")
+        (one.data / "newer").write_text("acknowledged alone")
+        one.ctl("demote")
+        two.ctl("start")
+        one.wait("the newer copy", lambda status: status["newer"] == "this")
+        assert "NEWER" in one.ctl("resync", "--give-up")["text"]
+        two.wait("the only copy", lambda status: status["newer"] == "this")
+        assert "NEWER" not in two.ctl("resync", "--give-up")["text"]
+        one.ctl("promote", "--accept", "stale")
+        one.wait_in_sync()
+        assert (one.data / "newer").read_text() == "acknowledged alone"
+        equal(nodes)
+
+
 RESYNC_WAITS = """
 import asyncio, os
 from farmd.mirror.node.resync import Resync

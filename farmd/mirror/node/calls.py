@@ -20,6 +20,7 @@ from farmd.mirror.node.disk import refuse_read_only, why_shut_down
 from farmd.mirror.node.primary import FORCED_IDLE_WAIT_S, IDLE_WAIT_S
 from farmd.mirror.node.programs import who_uses
 from farmd.mirror.node.status import agent_status, may_restore_snapshot
+from farmd.mirror.protocol.generation import BLANK
 from farmd.mirror.protocol.orders import Accept, Demote, GiveUp, Order, Promote, ResyncOrder, Stop
 from farmd.mirror.protocol.state import MirrorPhase
 from farmd.mirror.resync.checksum import PassMode
@@ -136,6 +137,7 @@ class AgentCalls:
         was_primary, served = agent.core.phase is MirrorPhase.PRIMARY, bool(agent.primary.data_path_pid)
         if isinstance(order, ResyncOrder) and was_primary and (cause := why_shut_down(agent.config, agent.folder)):
             raise Refused(verb, f"{cause}, so this copy cannot be read", "`farmctl mirror status` says how to go on")
+        gives_up_newer = isinstance(order, GiveUp) and self._is_newer_of_two_copies()
         try:
             await agent.order(order, ORDER_S)
         except Refused:
@@ -147,7 +149,13 @@ class AgentCalls:
             agent.resync.forget_failures()
         if isinstance(order, Demote | Stop) and served and agent.hanging_disk and agent.stepped_down:
             return {"text": f"{_DONE[verb]}, without waiting for its disk: {_MAY_LACK}"}
+        if gives_up_newer:
+            return {"text": f"{_GIVEN_UP}.\n{_WAS_NEWER.format(agent.config.name)}"}
         return {"text": _GIVEN_UP if isinstance(order, GiveUp) else _DONE[verb]}
+
+    def _is_newer_of_two_copies(self) -> bool:
+        theirs = self._agent.peer.hello
+        return theirs is not None and theirs.generation != BLANK and self._agent.core.status().newer == "this"
 
     async def _refuse_if_nobody_would_serve(self, verb: str, body: Message) -> None:
         """Raise Refused if nobody would be primary after the order, because the peer's claim would fail.
@@ -263,6 +271,10 @@ _HANDOVER_REQUESTS = {"ask": "asks", "ask-if-idle": "asks-if-idle"}
 """For each of these orders, the message that asks the peer to hand over."""
 _MAY_LACK = "as after a crash, the last writes may be missing, except those that the mirror's `ack` mode promises"
 _GIVEN_UP = "this copy is given up; the other node overwrites it as soon as that node is primary"
+_WAS_NEWER = (
+    "Warning: this copy was the NEWER one. Its files are still here. To keep them, do not promote the other node: "
+    "run `farmctl mirror resync {0} --give-up` there too, and then `farmctl mirror promote {0} --accept stale` here"
+)
 _DONE = {
     "promote": "this node is primary; the directory can be written",
     "demote": "this node is no longer primary",

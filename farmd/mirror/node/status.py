@@ -166,7 +166,7 @@ def _troubles(agent: Agent, *, in_sync: bool, connected: bool) -> dict[str, Any]
     # While a promotion waits for the arbiter, `agent.trouble` already says that the arbiter is silent.
     of_failover = "" if agent.questions.error_while_claiming() else agent.failover.trouble()
     of_secondary = _secondarys_disk_trouble(agent, in_sync=in_sync)
-    of_room = _primarys_lack_of_room(agent)
+    of_room = _lack_of_room(agent)
     troubles = of_disk or _trouble(agent, connected=connected), of_room, of_secondary, found, of_failover
     return {
         "trouble": ". Also, ".join(filter(None, troubles)),
@@ -212,9 +212,10 @@ def _disk_trouble(agent: Agent, *, in_sync: bool) -> str:
     return _peers_hanging_disk(agent)
 
 
-def _primarys_lack_of_room(agent: Agent) -> str:
-    """On a primary, say that its disk or its image is full; else ""."""
-    if agent.core.phase is MirrorPhase.PRIMARY and agent.core.status().full:
+def _lack_of_room(agent: Agent) -> str:
+    """Say that the disk or the image is full, on a primary and on a node that a person might promote; else ""."""
+    is_candidate = agent.core.phase is MirrorPhase.WAITING and not _peer_may_serve(agent)
+    if (is_candidate or agent.core.phase is MirrorPhase.PRIMARY) and agent.core.status().full:
         return f"the disk of node {agent.config.node} is full, so writes may fail. Make room on that disk"
     if is_image_full(agent.config, agent.files.image):
         return f"the image is full, so writes may fail. Delete what is not needed in {agent.config.directory}"

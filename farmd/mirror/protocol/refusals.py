@@ -83,9 +83,9 @@ def out_of_touch(state: MirrorState) -> Refused:
     if state.peer_hello is not None:
         return Refused(
             "promote",
-            f"{peer} was set up from scratch, and may have served without this node before that",
-            f"First look at the files of {peer}: `status` there names their path. Usually its disk is new or empty: "
-            f"then promote this node with `--accept stale`. Only if {peer} has newer files, run {GIVE_UP} here, and "
+            f"{peer} was set up from scratch or gave up its copy, and may have served without this node before that",
+            f"First look at the files of {peer}: `status` there names their path. If its disk is new or empty, "
+            f"promote this node with `--accept stale`. Only if {peer} has newer files, run {GIVE_UP} here, and "
             f"promote {peer} with `--accept first`: that deletes this node's files. To keep this node's files "
             f"and overwrite those of {peer}, promote this node",
             Accept.STALE.word,
