@@ -242,7 +242,8 @@ def test_drops_show_in_native_mode(make_farm: MakeFarm, tmp_path: Path) -> None:
     assert {(event["flags"], event["reason"]) for event in here.of("verdict") if event["vport"] == 80} == {
         ("SYN", "accept-own")
     }
-    assert {event["detail"] for event in here.of("stack-drop")} == {"otherhost"}
+    # The stack also drops the neighbour advertisements that answer farmd's own search for rivals.
+    assert {event["detail"] for event in here.of("stack-drop") if event["protocol"] != "nd"} == {"otherhost"}
     assert {(event["flags"], event["verdict"], event["reason"]) for event in there.of("verdict") if event["vport"]} == {
         ("SYN", "drop", "drop-not-owner")
     }

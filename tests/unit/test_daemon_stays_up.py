@@ -25,6 +25,8 @@ from farmd.base.errors import FarmError
 from farmd.cli.errors import ExitCode
 from farmd.cli.main import run
 from farmd.client import Client
+from farmd.cluster.engine.configstore import ConfigStore
+from farmd.cluster.protocol.binary import read_roll
 from farmd.config import farmfile
 from farmd.daemon import main
 from farmd.daemon.supervisor import EngineSupervisor
@@ -268,6 +270,9 @@ def test_a_reload_does_not_end_a_server_whose_disk_takes_nothing_any_more(tmp_pa
     config, state = tmp_path / "farm.toml", tmp_path / "state"
     with farmd(tmp_path) as client:
         until("it serves", lambda: serves(client))
+        # A new farm writes a second roll just after its first lease. No view follows until that roll is on the disk.
+        store = ConfigStore(state)
+        until("the second roll is written", lambda: bool((text := store.roll()) and read_roll(text).since.counter > 1))
         engine, before = engine_of(config), client.status().data["config_hash"]
         subprocess.run(["mount", "--bind", "--read-only", state, state], check=True)
         try:
