@@ -19,7 +19,7 @@
 #define PATH_BYTES  32768u     // the longest path below the directory, its 0 included
 #define LINK_BYTES  4096u      // the longest text of a symbolic link, its 0 included
 #define NAME_BYTES  256u
-#define MOST_SWEEPS 3 // most listings of a directory that keeps changing
+#define MOST_SWEEPS 3 // a directory that keeps changing is listed at most this many times
 
 // A token bucket: threads wait while `allowed_bytes` is negative. Guarded by the run's lock.
 struct rate_limiter {

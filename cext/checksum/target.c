@@ -289,7 +289,7 @@ static int reconcile_folders(struct target *target)
 {
 	target->run.progress->phase = CHECKSUM_PHASE_CONTENTS;
 	// Files that this run writes have a ctime after the run began. They may go into the memo anyway, because
-	// make_durable() waits for SLACK_NS at the end.
+	// make_durable() waits for SLACK_NS (memo.h) at the end: a later change then gets another ctime.
 	target->memo.before_ns = INT64_MAX;
 	for (target->sweep = 0; target->sweep < MOST_SWEEPS; target->sweep++) {
 		do {

@@ -246,7 +246,7 @@ static int write_data(struct worker *worker, struct inode *inode, struct op *op,
 	int fd = *(int *)context, error;
 	size_t done;
 
-	// The kernel asks for the sync of a write with O_DSYNC or O_SYNC, unless the write is direct and asynchronous.
+	// After a write with O_DSYNC or O_SYNC the kernel sends an fsync, unless the write is direct and asynchronous.
 	// The request does not tell whether it is asynchronous. So every direct write with such a flag is synced here.
 	// Its reply waits for the sync's frame, not the data's.
 	if (in->flags & O_DIRECT && in->flags & O_DSYNC)

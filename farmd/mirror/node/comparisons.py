@@ -65,7 +65,7 @@ class Comparisons:
         self._ordered: Job | None = None
         """The verify for which `begin` awaits the core's answer."""
         self._repair_is_open = False
-        """A repair of the peer's copy has begun and is not complete. A failure leaves it set until the next verify."""
+        """A repair of the peer's copy is not complete. After a failed repair this stays True until the next verify."""
 
     async def begin(self, what: PassMode, timeout_s: float, *, connected: bool, repair: bool = False) -> Job:
         """Start a comparison. A verify begins when the core has allowed it.
@@ -176,8 +176,9 @@ class Comparisons:
         self._resync.last_verify.note(differences, not_compared, has_disk_errors=has_disk_errors)
         if differences or not_compared:
             # The checksum engine's *memo* lists the files that a comparison may skip while they are unchanged.
-            # The memo may list a damaged file as equal. If it stayed: 1. A comparison of everything skips that file.
-            # 2. At its end it clears `last_verify`, so the status no longer shows the difference.
+            # The memo may list a damaged file as equal. If the memo were kept:
+            # 1. A comparison of everything skips that file.
+            # 2. That comparison ends and clears `last_verify`, so the status no longer shows the difference.
             self._resync.delete_memos()
 
     async def _recheck_with_retries(

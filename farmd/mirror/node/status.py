@@ -155,7 +155,7 @@ def _how_to_choose(agent: Agent) -> str:
         "farmd cannot know which copy is right. First copy both versions of each differing file out of the mirror: "
         "`status` shows each copy in the line `copy here`. "
         f"Promote node {last}, which was primary last. "
-        f"If the other node's version is right, copy the saved file over that of node {last}. "
+        f"If the other node's version is right, copy that version into the mounted directory on node {last}. "
         f"Then run `farmctl mirror resync {agent.config.name}` on node {last}: it overwrites the other copy"
     )
 
@@ -303,7 +303,7 @@ def _snapshot_text(agent: Agent, phase: MirrorPhase) -> str:
         return f"; this copy's last consistent state ({kept.generation}) is kept: {step}"
     if agent.snapshot.record_if_unchanged is not None:
         return "; nothing has changed here yet, so this copy is still consistent"
-    only_one = "; until that ends there is only one consistent copy" if phase is MirrorPhase.TARGET else ""
+    only_one = "; until the resync ends there is only one consistent copy" if phase is MirrorPhase.TARGET else ""
     return only_one + (f"; {agent.snapshot.lost}" if agent.snapshot.lost else "")
 
 
