@@ -211,8 +211,7 @@ class ConfigurationApi(Part):
         def make(old: Revision) -> tuple[ClusterFiles, str]:
             # Compute the difference now: farmd restarts right after the change, which could cut off a slow answer.
             nonlocal changes, after
-            files, why = self._proposed(body, old, view)
-            after = parse_here(files, self._keeper.farm_toml)
+            files, why, after = self._proposed(body, old, view)
             changes = self._changes(old.files, files, view) if files != old.files else ""
             if _asked(body) in ([], ["farm_toml"]):
                 applychecks.check_edit(body, old.files, files, self._keeper)
@@ -250,12 +249,11 @@ class ConfigurationApi(Part):
         if body.values.keys() & {"remove", "module"} and body.values.keys().isdisjoint(_OF_MODULE):
             check_confirmed(newest)  # farmctl asks this before it drains the node, or stops the module.
         view = await self._view()
-        files, why = await asyncio.to_thread(self._proposed, body, newest, view)
+        files, why, after = await asyncio.to_thread(self._proposed, body, newest, view)
         if body.value("ask_all", bool, default=False):
             await self._keeper.change(lambda _: (files, why), self._config.me.name, is_trial=True)
         changes = await asyncio.to_thread(self._changes, newest.files, files, view)
         more = {"files": edited(newest.files, files), "differing": await self._differing()}
-        after = await asyncio.to_thread(parse_here, files, self._keeper.farm_toml)
         own = node_warning(self._config, after, is_applied=bool(changes)).strip()
         return _said(newest, "this is what would change", changes) | more | {"node_edit": own}
 
@@ -278,8 +276,8 @@ class ConfigurationApi(Part):
         check_numbers(before, after)
         return difference(old, new) + warnings(before, after) + weights_warning(self._config, after, view)
 
-    def _proposed(self, body: Body, newest: Revision, view: View | None) -> tuple[ClusterFiles, str]:
-        """As `_wanted`, but refused if the farm would stop serving, or another host has the address of a new VIP."""
+    def _proposed(self, body: Body, newest: Revision, view: View | None) -> tuple[ClusterFiles, str, FarmConfig]:
+        """As `_wanted`, plus the parsed files. Refused if the farm would not serve, or another host has a new VIP."""
         files, why = self._wanted(body, newest)
         after, before = (parse_here(one, self._keeper.farm_toml) for one in (files, newest.files))
         refuse_dark_weights(self._config, after, view)
@@ -287,7 +285,7 @@ class ConfigurationApi(Part):
         check_key(self._config, files, (newest.files, self._keeper.archive.used()))  # A reload may have brought a key.
         for fault in taken_vips(after, before):
             raise fault
-        return files, why
+        return files, why, after
 
     def _wanted(self, body: Body, newest: Revision) -> tuple[ClusterFiles, str]:
         """The files that `body` asks for, and the change in words.
