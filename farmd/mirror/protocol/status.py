@@ -179,8 +179,8 @@ def _whom_to_promote(state: MirrorState) -> str:
     if theirs.generation == BLANK and state.record.history[-1].node != state.settings.me:
         return (
             f"{peer} was primary last, and its copy is new or was given up. First look at its files: `status` there "
-            f"names their path. To overwrite them, promote this node. Only if they are newer, run {GIVE_UP} here, and "
-            f"promote {peer} with --accept first: that deletes this node's files"
+            "names their path. To overwrite them, promote this node with --accept stale. Only if they are newer, run "
+            f"{GIVE_UP} here, and promote {peer} with --accept first: that deletes this node's files"
         )
     is_equal = theirs.consistent and compare(state.hello(), theirs) is Relation.EQUAL
     # An open claim may have been granted. Then the arbiter denies the claim of the other node.
