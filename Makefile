@@ -20,7 +20,7 @@ help:
 	@echo "make check   style and types only"
 	@echo "make fuzz    the filter against its oracle, 10 million packets, and ten minutes of libFuzzer"
 	@echo "make kernels the packet tests that matter under Debian's own kernel, in QEMU (as root, ten minutes)"
-	@echo "make mirror  all tests of the mirror: real processes, four databases, faults, kills (as root, half an hour)"
+	@echo "make mirror  all tests of the mirror: real processes, four databases, faults, kills (as root, two hours)"
 	@echo "make console all pages in a real browser, with axe-core (as root)"
 	@echo "make servers whole Debian servers with systemd on this machine: package, reboots, power cuts (as root)"
 	@echo "make deb     the package for Debian 12, in dist/"
