@@ -959,10 +959,6 @@ def test_the_log_forgets_when_both_records_have_a_tally_that_is_two_higher() -> 
     assert node.handle(0, PeerSaid(1, replace(PEER, tally=2))) == [MayForget(1, 7)]
 
 
-def test_the_log_does_not_wait_for_a_peer_whose_release_keeps_no_tally() -> None:
-    assert _all_sent(_primary()).handle(0, DisksSynced(1, 7)) == [MayForget(1, 7)]
-
-
 # ---- a restored node ----
 
 AHEAD = replace(PEER, tally=2)
@@ -1061,7 +1057,7 @@ def test_a_stale_copy_is_not_said_to_have_all_data_beside_a_newer_half_synced_on
 def test_status_says_to_look_at_the_files_of_a_blank_peer_that_was_primary_last() -> None:
     why = _beside(GIVEN_UP, replace(RECORD, history=(_era(G1, TWO),))).status().why
 
-    assert why.index("First look at its files") < why.index("promote this node") < why.index("--give-up")
+    assert why.index("First look at its files") < why.index("this node with --accept stale") < why.index("--give-up")
 
 
 @pytest.mark.parametrize(

@@ -209,7 +209,7 @@ MESSAGES = st.one_of(
         primary=st.booleans(),
         claiming=st.booleans(),
         log_usable=st.booleans(),
-        tally=st.none() | st.integers(0, 1 << 62),
+        tally=st.integers(0, 1 << 62),
     ),
     st.builds(BecomeTarget, GENERATIONS, st.sampled_from(Plan), GENERATIONS),
     st.just(TargetReady()),

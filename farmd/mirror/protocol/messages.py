@@ -47,8 +47,8 @@ class Hello:
     """The node's activity log names everything in which its copy may differ."""
     full: bool = False
     """The node's disk has no room. A resync could overwrite half of the copy and then never end."""
-    tally: int | None = None
-    """See the module `tally`. None: the node runs an older release, which keeps no tally."""
+    tally: int = 0
+    """See the module `tally`."""
     hangs: bool = False
     """The node's disk hangs. The node does not become a target until the disk answers."""
     touched: bool = False
@@ -56,7 +56,7 @@ class Hello:
 
     def is_restored(self, other: Hello) -> bool:
         """Whether the sender is new or its server was restored: its tally is far behind the tally in `other`."""
-        return self.tally is not None and other.tally is not None and self.tally + RESTORED_GAP <= other.tally
+        return self.tally + RESTORED_GAP <= other.tally
 
 
 @dataclass(frozen=True, slots=True)
@@ -163,10 +163,10 @@ def _int(value: Any) -> int:
     return value
 
 
-def _tally(value: Any) -> int | None:
-    if value is not None and not 0 <= _int(value) < 1 << 63:
+def _tally(value: Any) -> int:
+    if not 0 <= _int(value) < 1 << 63:
         raise ValueError(f"{value!r} is not a tally")
-    return None if value is None else int(value)
+    return int(value)
 
 
 def _bool(value: Any) -> bool:

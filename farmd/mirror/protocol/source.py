@@ -98,7 +98,7 @@ def begin_resync(state: MirrorState, now_ns: int, theirs: Hello) -> None:
         state.out.append(MarkEverything())
         state.persist(bases=frozenset({base, theirs.generation} - {BLANK}))
         state.log_usable, state.is_resync_forced = True, False
-    if theirs.tally is not None and theirs.tally > record.tally:
+    if theirs.tally > record.tally:
         # Take the peer's higher tally, because a target never lowers its own. While the tallies are unequal, the
         # activity log can forget nothing (`tally._next_step`).
         state.persist(tally=theirs.tally)

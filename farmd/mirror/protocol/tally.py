@@ -33,21 +33,17 @@ def on_hello(state: MirrorState, theirs: Hello) -> None:
     """A target or secondary takes the primary's tally if that is higher. A primary goes on towards `tally_goal`."""
     if state.phase not in {MirrorPhase.TARGET, MirrorPhase.SECONDARY}:
         _next_step(state)
-    elif theirs.tally is not None and theirs.tally > state.record.tally:
+    elif theirs.tally > state.record.tally:
         state.persist(tally=theirs.tally)
 
 
 def _next_step(state: MirrorState) -> None:
-    """Raise this node's tally by one, once the peer has the same tally. If both are at the goal, let the log forget.
-
-    A peer that runs an older release of farmd may keep no tally: its `Hello.tally` is None. This node then does not
-    raise its own tally, and lets the log forget at once.
-    """
+    """Raise this node's tally by one, once the peer has the same tally. At the goal, let the log forget."""
     mine, theirs = state.record.tally, state.peer_hello
     if state.tally_goal is None or not state.is_primary or state.session is None or theirs is None:
         return
     if theirs.tally == mine < state.tally_goal:
         state.persist(tally=mine + 1)
-    elif theirs.tally in {mine, None}:
+    elif theirs.tally == mine:
         state.tally_goal = None
         state.out.append(MayForget(state.session, state.sync_number))

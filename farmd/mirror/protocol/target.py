@@ -31,8 +31,8 @@ def on_become_target(state: MirrorState, message: BecomeTarget) -> None:
     # If the peer's generation differs from this node's, the peer has served without this node.
     state.missed_no_writes &= message.generation == state.record.generation
     compared = {"generation": message.base, "history": ()} if message.plan is Plan.COMPARE else {}
-    tally = state.peer_hello.tally if state.peer_hello else None
-    state.persist(consistent=False, tally=max(state.record.tally, tally or 0), **compared)
+    tally = state.peer_hello.tally if state.peer_hello else 0
+    state.persist(consistent=False, tally=max(state.record.tally, tally), **compared)
     state.out.append(StartReceiving(state.session, before))
     state.send(TargetReady())
     state.publish(
