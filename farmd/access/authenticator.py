@@ -39,7 +39,7 @@ class Authenticator:
             return STRANGER if local is None else Caller(local, AccessRole.ADMIN), ""
         text = authorization.removeprefix(_SCHEME)
         if self._ring is None or text == authorization:
-            raise NotPermitted("your pass", "this server cannot check it", "Send `Authorization: Bearer PASS`")
+            raise NotPermitted("your access pass", "this server cannot check it", "Send `Authorization: Bearer PASS`")
         if text.startswith(_SESSION):
             account, _ = self.session(text)
             return Caller(account.name, account.role), ""

@@ -62,11 +62,11 @@ def read(ring: KeyRing, text: str, now_s: float) -> tuple[Caller, str]:
     claims = _opened(ring, "pass", text)
     if claims is None:
         step = "Log in again; between nodes: compare farm.key on both"
-        raise NotPermitted("your pass", "it was not made with this cluster's key", step)
+        raise NotPermitted("your access pass", "it was not made with this cluster's key", step)
     name, role, at_s, request = claims
     if abs(now_s - at_s) > VALID_S:
         raise NotPermitted(
-            "your pass",
+            "your access pass",
             f"it is {abs(now_s - at_s) / 3600:.1f} h old by this node's clock",
             "Log in again; between nodes: set their clocks (`timedatectl`)",
         )

@@ -103,7 +103,7 @@ class LoopingScript:
             self.set(ResourceState.DOWN)
         if self.good is None and time.monotonic() - self._heard_s > _SILENT_S:
             self.good = True
-            self.text += f"; it has said nothing for {_SILENT_S:.0f} s, so it does not count"
+            self.text += f"; it has reported no state for {_SILENT_S:.0f} s, so farmd treats it as passed"
             self._news()
 
     def _start(self) -> subprocess.Popen[bytes]:

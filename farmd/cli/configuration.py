@@ -213,7 +213,7 @@ def _order(client: Client, wanted: Mapping[str, Any]) -> Answer[dict[str, Any]]:
     changes = ""
     with suppress(FarmError):  # Probably the first order made that revision, and the lost answer had its warnings.
         changes = client.revision(made).data.get("with_warnings", "")
-    text = f"revision {made} has these files{'; it made the changes above' if changes else ''}"
+    text = f"your configuration is stored as revision {made}{'; it made the changes above' if changes else ''}"
     return replace(answer, data=answer.data | {"text": text, "difference": changes})
 
 

@@ -33,7 +33,7 @@ _ORDER_S = 60.0
 NameArgument = Annotated[str, typer.Argument(metavar="NAME", help="The mirror's name")]
 _FORCE_HELP = "Even if programs have files open there, or the disk hangs (the last writes may then be lost)"
 ForceOption = Annotated[bool, typer.Option("--force", help=_FORCE_HELP)]
-ForceStopOption = Annotated[bool, typer.Option("--force", help=f"{_FORCE_HELP}, or the primary cannot go on alone")]
+ForceStopOption = Annotated[bool, typer.Option("--force", help=f"{_FORCE_HELP}, or the primary would stop serving")]
 ArbiterOption = Annotated[
     str,
     typer.Option("--arbiter", help="operator, witness:HOST:PORT, file:/PATH, https://HOST/BUCKET, etcd://HOST:2379"),

@@ -199,11 +199,10 @@ def remove(
             if had:
                 then += "\nThe [[rule]] for its port is taken out of farm.toml: it would send clients to two databases"
             kept = modulestore.remove(config, module)
-            put_in_force(
-                session, config, f"module {module} is removed; its files are in {kept}{then}", module, is_removed=True
-            )
+            done = f"module {module} is removed; its settings and scripts are kept in {kept}{then}"
+            put_in_force(session, config, done, module, is_removed=True)
     except KeyboardInterrupt:
-        note(f"farmctl: {module} stays stopped if it is still there: farmctl module start {module} --node all")
+        note(f"farmctl: if {module} was not removed, start it again: farmctl module start {module} --node all")
         raise
 
 
@@ -255,8 +254,9 @@ def _out_of_image(copy: Mapping[str, Any]) -> str:
 
     place = copy["directory"]
     return (
-        f".\nEach server copies the files out of the image, and lists the mirror until then: `farmctl mirror status`."
-        f"\nIf {place} holds only {IMAGE_FILE} then, as on a full disk, run: mount -o loop {place}/{IMAGE_FILE} {place}"
+        f".\nEach server copies the files out of the image. It has finished when `farmctl mirror status` no longer "
+        f"lists the mirror.\nIf {place} then holds only {IMAGE_FILE}, for example because the disk was full, run: "
+        f"mount -o loop {place}/{IMAGE_FILE} {place}"
     )
 
 

@@ -17,6 +17,7 @@ from farmd.cli.errors import Unhealthy
 from farmd.cli.moduleshow import MODULE_HEADS, READINESS_COLOURS, module_cells, modules_table
 from farmd.cli.output import Style, age, duration, note, say, table
 from farmd.cli.session import Session, verb
+from farmd.model.hindrance import MEANINGS
 from farmd.model.nodes import MemberState, Role
 
 if TYPE_CHECKING:
@@ -161,11 +162,11 @@ def _hindered(member: MemberData) -> Iterator[str]:
     for share in member["groups"]:
         why = share.get("hindrance")
         if why and not share["effective_weight"]:
-            yield f"{member['name']} gets no new clients of group {share['group']} ({why})"
+            yield f"{member['name']} gets no new clients of group {share['group']} ({MEANINGS.get(why, why)})"
         elif why == "unattended":
             yield f"farmd does not run on {member['name']}, which keeps the clients of group {share['group']}"
         elif why and why != "recovering":
-            yield f"no server can serve all of group {share['group']} ({why})"
+            yield f"no server can serve all of group {share['group']} ({MEANINGS.get(why, why)})"
 
 
 def _modules(answer: Answer[FarmStatus], said: Said, style: Style) -> str:

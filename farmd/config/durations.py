@@ -28,5 +28,5 @@ def seconds(text: str, unit: str = "s") -> float:
         raise ValueError(f'is "{text[:40]}", more than ten years')
     steps = total / UNITS[unit]
     if abs(steps - round(steps)) > 1e-6:
-        raise ValueError(f'is "{text[:40]}", finer than its unit, {unit}')
+        raise ValueError(f'is "{text[:40]}", which is not a multiple of 1{unit}')
     return total

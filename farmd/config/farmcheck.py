@@ -212,10 +212,10 @@ def _groups(file: FarmFile, single: Collection[str]) -> Iterator[Mistake]:
     shared = sum(name not in single for name in groups)
     last: Path = ("group", len(file.group) - 1)
     if shared > MAX_SHARED_GROUPS:
-        cause = f'there are more than {MAX_SHARED_GROUPS} groups, with "{DEFAULT_GROUP}" and modules of mode "farm"'
+        cause = f'more than {MAX_SHARED_GROUPS} groups exist, counting "{DEFAULT_GROUP}" and modules of mode "farm"'
         yield Mistake(last, cause, "Let rules that move together share a group or a module.")
     elif len(groups) > MAX_GROUPS:
-        cause = f'there are more than {MAX_GROUPS} groups and modules with clients, or of mode "light"'
+        cause = f'more than {MAX_GROUPS} groups exist, counting each module that has clients or is of mode "light"'
         yield Mistake(last, cause, "Run some of them in a second farm.")
     nodes = {member.name: member.weight for member in file.member if member.role is Role.NODE}
     witnesses = {member.name for member in file.member if member.role is Role.WITNESS}

@@ -169,7 +169,8 @@ def _check_units(config: FarmConfig, name: str) -> None:
         }
         if shared and not apart:
             cause = f"{min(shared)} belongs to module {other.name}, and a stop of one would stop the other"
-            raise BadRequest(f"module {name}", cause, f"Give {other.name} the VIPs and rules of both")
+            step = f"Use one module: add these VIPs and rules with `farmctl module edit {other.name}`"
+            raise BadRequest(f"module {name}", cause, step)
 
 
 def _check_data(config: FarmConfig, name: str, current: Path) -> None:

@@ -89,7 +89,7 @@ def lost_in_toml(module: ModuleConfig) -> Iterator[str]:
         if check.services:
             yield f"if {check.resource} fails, all services are restarted, not only {', '.join(check.services)}"
     if module.runs_scripts and not module.strict_scripts:
-        yield "a start script that fails is a failure here: it need not call `safekit stop`"
+        yield "the module's start now fails if its start script fails: the script need not call `safekit stop`"
 
 
 def _pair(pair: PairConfig) -> dict[str, tuple[object, object]]:

@@ -146,7 +146,7 @@ class _Api:
                         "Run `farmctl doctor` there. If the file is good, wait, or run `farmctl rekey` on a server"
                     )
             if only and only != await _digest(request):  # The body is read only if the caller has a pass.
-                raise NotPermitted("your pass", "it is for another request", "Ask again")
+                raise NotPermitted("your access pass", "it is for another request", "Ask again")
             if not caller.role.may(path.role):
                 raise NotPermitted(f"{request.method} {request.url.path}", f"{caller.name} may not do that", step)
             request.state.caller = caller

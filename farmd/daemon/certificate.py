@@ -75,7 +75,7 @@ class ServerCertificate(Part):
                 "the certificate", f"it cannot be read: {error}", "Give PEM files without a password"
             ) from error
         if not fits:
-            raise BadRequest("the key", "it belongs to another certificate", "Give the key of the chain's first one")
+            raise BadRequest("the key", "it belongs to another certificate", "Give the first certificate's key")
         with writing(self._folder, "Make room there"):
             await asyncio.to_thread(founding.show, self._folder, {founding.NAMED_KEY: key, founding.NAMED: chain})
         return Operation(accepted=True, text="the console shows this certificate to browsers that use a host name")

@@ -47,7 +47,7 @@ def weights_warning(now: FarmConfig, after: FarmConfig, view: View | None) -> st
             if written not in (weight, wanted.get(group.name, {}).get(node.id)):
                 orders += f"\n  farmctl weight {node.name} {weight} --group {group.name}"
     return (
-        orders and f"\n\nThis replaces weights that no file has, so no undo restores them. To have them again:{orders}"
+        orders and f"\n\nThis replaces weights from `farmctl weight`. No undo restores them; these commands do:{orders}"
     )
 
 
@@ -67,7 +67,7 @@ def undo_warning(applied: ClusterFiles, basis: ClusterFiles, new: ClusterFiles) 
     """Says how the timed undo of `new` differs from `basis`. `applied` are the files of the newest revision."""
     text = ""
     if new.undone_to(applied).farm_toml != applied.farm_toml:
-        text += "\n\nThe servers keep their new addresses and names, also if nobody confirms this change"
+        text += "\n\nThe servers keep their new addresses and names, even if nobody confirms this change"
     if basis != applied:
-        text += "\n\nIf nobody confirms this change, farmd also undoes what was only reloaded before it"
+        text += "\n\nIf nobody confirms this change, farmd also undoes earlier edits that were reloaded, not applied"
     return text

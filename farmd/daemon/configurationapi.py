@@ -327,7 +327,7 @@ class ConfigurationApi(Part):
                     make_store_folder(place)
                 keys = folder.read(self._config).keys  # With the store's credentials.
                 voted = farmtext.with_third_vote(files.farm_toml, place)
-                return replace(files, farm_toml=voted, keys=keys), f"the third vote is {place or 'gone'}"
+                return replace(files, farm_toml=voted, keys=keys), f"the third vote is {place or 'removed'}"
             case ["keys"]:
                 step = KeyStep(body.value("keys", str))
                 return rekeying.after(step, files, self._make_authority), f"new keys: {step}"

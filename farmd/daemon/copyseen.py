@@ -52,7 +52,7 @@ def seen_of(status: Mapping[str, Any], why: str) -> CopySeen:
     obstacle = None
     if role is CopyRole.IDLE and status["generation"] == BLANK:
         order = f"Run {promote_order(status['name'], 'first')} on the server that has the right files"
-        obstacle = Obstacle("it has no content until you say which server has the right files", order)
+        obstacle = Obstacle("it does not start until you say which server has the right files", order)
     elif role is CopyRole.IDLE and (status["split"] or status["half_synced"] or not status["consistent"]):
         obstacle = Obstacle(why, _way_out(status))
     elif role is CopyRole.IDLE and status.get("disk_hangs"):

@@ -40,7 +40,7 @@ def back_to(
         cause = "it differs only in its keys, and a rollback leaves those as they are"
         raise Refused(f"revision {number}", cause, "To undo an earlier change, name a revision of `farmctl history`")
     kept = ["the keys"] * (earlier != old) + ["the servers and their addresses"] * (back != earlier)
-    return back, f"back to revision {number}" + (f", but for {', '.join(kept)}" if kept else "")
+    return back, f"back to revision {number}" + (f", except for {', '.join(kept)}" if kept else "")
 
 
 def with_module(

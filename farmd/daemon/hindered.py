@@ -11,7 +11,7 @@ from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import FarmConfig, Member
 from farmd.daemon.health import named, shared_groups
 from farmd.model.answers import ProblemData
-from farmd.model.hindrance import Hindrance
+from farmd.model.hindrance import MEANINGS, Hindrance
 from farmd.model.nodes import NodeId
 from farmd.model.rules import Rule
 
@@ -20,7 +20,6 @@ START = (
     "If not, start it: `systemctl --failed` and `journalctl -u UNIT` say why it has ended"
 )
 START_FARMD = "Run `systemctl start farmd` on {}"
-_WHY = {Hindrance.NOT_WELL: "its module is not healthy there", Hindrance.UNATTENDED: "farmd does not run there"}
 
 
 def hindrance_of(report: EngineReport, node: NodeId, group: int) -> Hindrance:
@@ -57,8 +56,7 @@ def hindered_problems(config: FarmConfig, report: EngineReport) -> Iterator[Prob
                 continue
             if serves and said is Hindrance.NO_LISTENER and group.index in missing:
                 continue  # This node lacks a listener, too, which is reported above.
-            why = _WHY.get(said, "nothing listens there")
-            what = f"{member.name} cannot serve new clients of group {group.name}: {why}"
+            what = f"{member.name} cannot serve new clients of group {group.name}: {MEANINGS[said.word]}"
             if serves and said is Hindrance.NO_LISTENER:
                 what = f"a port of group {group.name} has no listener on {member.name}"
             step = f"See `farmctl status` on {member.name}"
@@ -98,7 +96,7 @@ def _dark_pairs(config: FarmConfig, report: EngineReport) -> Iterator[ProblemDat
         there = [one for one in config.nodes if one.name in module.pair.nodes and one.id in view.members]
         if not there or any(hindrance_of(report, one.id, group) is not Hindrance.NOT_WELL for one in there):
             step = f"See `farmctl status` on {listed([one.name for one in there] or module.pair.nodes)}"
-            text = f"nobody serves {name}, which runs on {listed(module.pair.nodes)}"
+            text = f"nobody serves {name}; its servers are {listed(module.pair.nodes)}"
             yield ProblemData(severity="error", text=text, next_step=step, module=name)
 
 

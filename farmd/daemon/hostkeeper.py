@@ -47,8 +47,8 @@ _LOOK_S = 1.0
 _TRIES = 3
 """Repairs in one check: a program that removes one VIP removes the next VIP a moment later."""
 _DEAF = (
-    "frames for the virtual MAC do not reach this node: "
-    "farmd runs on no other node, a host has sent from that address, or the switch does not flood"
+    "frames for the virtual MAC do not reach this node. Possible causes: "
+    "farmd is stopped on all other nodes; another host has sent from that address; the switch does not flood"
 )
 _HEAR_AGAIN = (
     "First run `systemctl status farmd` on the other nodes: their farmd sends these frames. Go on only if it runs. "

@@ -62,7 +62,7 @@ _RETRY_ALONE_S = 10.0
 """When the other node has been gone for this long, this node starts a module again that it had given up."""
 _ASK_S = 1.5
 """A question to the other node's farmd ends after this long: a takeover may be due."""
-_MANUAL = "{peer} was primary last, and its takeover is manual"
+_MANUAL = '{peer} was primary last, and the module has takeover = "manual"'
 
 
 class MirrorModule:

@@ -73,7 +73,7 @@ def address_faults(config: FarmConfig) -> Iterator[KernelError]:
                 f"{link.name} of {config.me.name} has the address {link.mac.hex(':')}, "
                 "so switches would bring all clients there"
             )
-            step = "Take one that differs from every host's in more than the last bit, or remove it from farm.toml"
+            step = "Remove virtual_mac from farm.toml, or let it differ from each host's MAC beyond the last bit"
             yield KernelError(f"virtual_mac {config.virtual_mac.hex(':')}", cause, step)
 
 

@@ -176,9 +176,8 @@ class Daemon:
             if self.farm is not None:
                 if newest is None:
                     cause = "it names no farm any more, and this server is in one"
-                    raise Refused(
-                        str(self._config_path), cause, "To take it out run `farmctl leave`, then move the file away"
-                    )
+                    step = "To take this server out of the farm, run `farmctl leave`, then move the file away"
+                    raise Refused(str(self._config_path), cause, step)
                 self.farm.check(newest, there or {}, view)
             if self._is_read_only():
                 raise self._read_only("Make it writable, then reload again")

@@ -276,7 +276,7 @@ def _problems(
         mend = "Bring the peer or the link to it back, or add a witness and use profile exclusive"
         yield ProblemData(
             severity="warning",
-            text=f"{config.me.name} serves alone; if only the link broke, so does the other server (exclusive=false)",
+            text=f"{config.me.name} serves alone; if only the link broke, the other server serves, too",
             next_step="Wait: the other server is back, and is let in soon" if is_back else mend,
         )
     waiting = () if report.view is None else report.view.departures.waiting & report.view.members

@@ -215,7 +215,7 @@ class Marks:
     def check(self, held: StoredValue) -> None:
         """Raises Refused if the record was written with keys that this server never had."""
         if self._of(held) not in {"", self.now, *self.others, *self.former}:
-            step = "Let it join again: see `farmctl replace`. If both servers say so, delete the record in the store"
+            step = "Let it join again: see `farmctl replace`. If both servers say so, delete the vote in the store"
             raise Refused("this server", "the cluster has newer keys, so this server is out and gets no vote", step)
 
     def is_old(self, held: StoredValue) -> bool:

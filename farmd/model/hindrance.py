@@ -23,3 +23,12 @@ class Hindrance(IntEnum):
     def word(self) -> str:
         """For JSON."""
         return self.name.lower().replace("_", "-")
+
+
+MEANINGS = {
+    Hindrance.RECOVERING.word: "it has only just recovered",
+    Hindrance.NO_LISTENER.word: "nothing listens there",
+    Hindrance.NOT_WELL.word: "its module is not healthy there",
+    Hindrance.UNATTENDED.word: "farmd does not run there",
+}
+"""What each `Hindrance.word` means, for messages."""

@@ -168,7 +168,7 @@ class ApplicationRunner:
             place = await datafolders.works_elsewhere((await systemd.show(unit)).main_pid, pair.works_in)
             if not place:
                 return
-        cause = f"it works in {place}, and {pair.works_in} is replicated"
+        cause = f"it uses the directory {place} instead of the replicated {pair.works_in}"
         raise FarmError(unit, cause, "Give it the same settings as on the other server")
 
     async def _run(self, call: ScriptCall, row: Transition, only: Sequence[str]) -> str:

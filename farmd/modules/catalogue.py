@@ -370,7 +370,7 @@ async def _name_check(vip: Address, notes: list[str]) -> str:
         async with asyncio.timeout(_LOOK_S):
             await DnsCheck(_OWN_NAME, "127.0.0.1", 53, None).look()
     except (CheckFailed, TimeoutError):
-        notes.append(f'it does not know {_OWN_NAME}: add a check such as dns = "www.example.com@{vip}"')
+        notes.append(f'the server does not resolve {_OWN_NAME}: add a check such as dns = "www.example.com@{vip}"')
         return ""
     return f'dns = "{_OWN_NAME}@{vip}"'
 

@@ -416,5 +416,5 @@ _WORDS = {
     MirrorVerb.PROMOTE: "take over",
     MirrorVerb.DEMOTE: "stop being primary",
     MirrorVerb.SWAP: "hand over",
-    MirrorVerb.PEER_GONE: "let go of the other node",
+    MirrorVerb.PEER_GONE: "tell its mirror that the other node is gone",
 }

@@ -85,7 +85,7 @@ def check_majority(voters: Voters, agreed: Collection[NodeId]) -> None:
     cause = f"only {here} of {len(voters)} voters in farm.toml can be reached, and the others may be changing it too"
     step = (
         "Bring them back; or add --alone: if both sides change it, the later change wins everywhere. "
-        "If farm.toml names servers that never existed, delete them there and run `farmctl apply --alone`"
+        "If farm.toml names servers that never existed, delete their [[member]] tables and run `farmctl apply --alone`"
     )
     raise Refused("the configuration", cause, step)
 

@@ -59,7 +59,7 @@ def after_start(text: str, teller: str) -> str:
 # -- a module ---------------------------------------------------------------------------------------------------------
 
 _OUTCOMES = {
-    "module.gave_up": "was stopped for good, after too many failures",
+    "module.gave_up": "was left stopped after too many failures",
     "module.stopped": "was stopped",
     "module.left_ill": "is left running, after too many failures",
     "module.failed": "could not start",

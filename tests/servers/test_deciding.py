@@ -267,7 +267,7 @@ def test_a_manual_takeover_waits_for_a_person(lab: Lab, tmp_path: Path) -> None:
     with configured(lab, 'takeover = "manual"'):
         node = primary(lab)
         with counting(lab, tmp_path) as told, without_power(lab, node):
-            wait_said(lab, other(node), f"{node} was primary last, and its takeover is manual", "module prim db")
+            wait_said(lab, other(node), f"{node} was primary last, and the module has takeover", "module prim db")
             stays_out(lab, other(node))
             must(lab, other(node), "farmctl", "module", "prim", "db")
             go_on(lab, told)

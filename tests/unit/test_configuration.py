@@ -811,7 +811,7 @@ def test_nobody_is_told_that_new_keys_are_taken_back(tmp_path: Path) -> None:
     more = replace(new, farm_toml=f"{new.farm_toml}\n# more\n")
     with pytest.raises(Refused, match="differs only in its keys"):
         back_to(1, old, new)
-    assert back_to(1, old, more) == (new, "back to revision 1, but for the keys")
+    assert back_to(1, old, more) == (new, "back to revision 1, except for the keys")
     assert back_to(1, new, more) == (new, "back to revision 1")
     assert _undoing(difference(old, more), 15).startswith("the new farm.key will stay in any case; any other change")
     assert _undoing(difference(new, more), 15).startswith("it is taken back in 15 s")
@@ -823,7 +823,7 @@ def test_a_rollback_says_that_it_leaves_an_address_as_it_is(tmp_path: Path) -> N
     with pytest.raises(Refused, match="differs only in servers, their names or their addresses"):
         back_to(1, old, moved)
     more = replace(moved, farm_toml=f"{moved.farm_toml}\n# more\n")
-    assert back_to(1, old, more) == (moved, "back to revision 1, but for the servers and their addresses")
+    assert back_to(1, old, more) == (moved, "back to revision 1, except for the servers and their addresses")
 
 
 def test_apply_takes_no_interface_that_this_server_lacks(tmp_path: Path) -> None:

@@ -329,7 +329,7 @@ def test_status_says_when_exclusion_cannot_be_promised() -> None:
 
     status = farm_status(config, farms.report(farms.view(), exclusive=False), NOW_NS, LocalFacts(()))
 
-    assert any("exclusive=false" in problem["text"] for problem in status["problems"])
+    assert any("the other server serves, too" in problem["text"] for problem in status["problems"])
 
 
 def test_two_servers_are_told_what_happens_when_one_fails() -> None:
@@ -569,10 +569,10 @@ def test_a_check_that_only_warns_is_a_problem_while_clients_are_served() -> None
 
 def test_a_module_that_waits_names_the_order_that_helps_and_its_only_server_is_missed() -> None:
     shop = module("shop", wanted=True)
-    shop["waits_for"] = "it has no content until you say which server has the right files"
+    shop["waits_for"] = "it does not start until you say which server has the right files"
     shop["way_out"] = "Run `farmctl module prim shop` there"
     (found,) = module_problems([shop])
-    assert found["text"].endswith(": it has no content until you say which server has the right files")
+    assert found["text"].endswith(": it does not start until you say which server has the right files")
     assert found["next_step"] == "Run `farmctl module prim shop` there"
     (found,) = module_problems([{**shop, "way_out": "", "fails": True}])
     assert found["next_step"].startswith("Fix that here")  # Else people would wait for ever.

@@ -50,7 +50,7 @@ def test_who_serves_its_clients_now() -> None:
     assert shown["members"][0]["groups"][0].get("hindrance") == "no-listener"
     assert shown["members"][0]["groups"][0]["effective_weight"] == 0
     assert shown["members"][0]["groups"][1]["effective_weight"] == 100
-    assert "node1 gets no new clients of group default (no-listener)" in unhealthy(shown)
+    assert "node1 gets no new clients of group default (nothing listens there)" in unhealthy(shown)
 
 
 def test_what_the_others_say_of_it() -> None:
@@ -75,7 +75,7 @@ def test_a_node_that_recovers() -> None:
     (problem,) = (one for one in waits["problems"] if "serve group" in one["text"])
     assert problem["text"] == "node2 can serve group default again, and gets its clients back soon"
     assert problem["next_step"] == "Wait 3 s. Only a node that has failed repeatedly waits longer, at most 60 s"
-    assert "node2 gets no new clients of group default (recovering)" in unhealthy(waits)
+    assert "node2 gets no new clients of group default (it has only just recovered)" in unhealthy(waits)
 
     serves = status(report(dict.fromkeys(farms.NODES, (Hindrance.RECOVERING,)), {}))
     assert not [one for one in serves["problems"] if "group" in one["text"]]
@@ -91,7 +91,7 @@ def test_an_application_that_is_dead_everywhere_is_one_problem() -> None:
     assert problem["text"] == (
         f"nothing listens on web and web6 on node1, node2 and node3 since {since} UTC: new clients are refused"
     )
-    assert unhealthy(shown)[1:] == ["no server can serve all of group default (no-listener)"]
+    assert unhealthy(shown)[1:] == ["no server can serve all of group default (nothing listens there)"]
     for owner in farms.NODES:
         assert refusal(farms.config(), told, farms.config().rules[0], owner).endswith("so the client is refused; ")
 
@@ -156,7 +156,7 @@ def test_a_server_without_the_database_says_that_nobody_serves_it() -> None:
         shown = farm_status(config, replace(told, view=view, peers=peers), boot_ns(), LocalFacts(()))
         return [one["text"] for one in shown["problems"] if "nobody serves" in one["text"]]
 
-    assert dark(Hindrance.NONE) == ["nobody serves heavy, which runs on node2 and node3"]
+    assert dark(Hindrance.NONE) == ["nobody serves heavy; its servers are node2 and node3"]
     assert dark(Hindrance.NOT_WELL) == []  # Somebody stopped it on the one that is there.
 
 

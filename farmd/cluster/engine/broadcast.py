@@ -63,8 +63,8 @@ class Thefts:
             return ()
         since_ns = max([now_ns - _DETOUR_NS - _SOON_NS, *(peer.since_ns for peer in peers)])
         return tuple(
-            f"frames for {name(peer.node)} seem to go to another host, which sends from its MAC address, or says that "
-            "it has its address. Find out which port of the switch that host is at. If the cause was only a loose "
+            f"frames for {name(peer.node)} seem to go to another host, which uses that server's MAC address or "
+            "IP address. Find out which port of the switch that host is at. If the cause was only a loose "
             "cable or a busy server, this warning ends after about ten seconds"
             for peer in peers
             if self._again_ns.get(peer.node, since_ns) > since_ns and now_ns - (peer.last_heard_ns or 0) < _SOON_NS

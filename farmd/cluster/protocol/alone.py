@@ -42,7 +42,7 @@ def step(state: State, now_ns: int, inbox: Inbox) -> None:
     if state.alone and not allowed:  # Also while it leaves: the other node may have the vote from now on.
         state.alone = False
         close(state, now_ns)
-        third = "the third vote" if state.settings.third_vote else "the gateway's word"
+        third = "the third vote" if state.settings.third_vote else "an answer from the gateway"
         state.tell(EventType.ALONE_ENDED, f"without {third} this node serves nothing", exclusive=True)
         return
     if state.leaving:

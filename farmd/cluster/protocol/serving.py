@@ -337,7 +337,7 @@ def expire(state: State, now_ns: int) -> None:
         close_lease(state)
         state.lost |= served
         if served and not is_planned:
-            text = "lease lost: this node serves nothing; a new view now ends its connections in others' buckets"
+            text = "lease lost: this node serves nothing; if the view changes meanwhile, it loses its held connections"
             state.tell(EventType.LEASE_LOST, text, epoch=state.view.epoch)
 
 
@@ -359,7 +359,7 @@ def close_lease(state: State) -> None:
 def end_alone(state: State) -> None:
     """Go back to serving by a majority's consent only."""
     state.alone = False
-    state.tell(EventType.ALONE_ENDED, "the farm is exclusive again", exclusive=True)
+    state.tell(EventType.ALONE_ENDED, "this node no longer serves alone: it needs a majority again", exclusive=True)
 
 
 def write(state: State, now_ns: int, planes: tuple[Planes, ...]) -> None:
