@@ -2,9 +2,9 @@
 // What this side remembers of the last run, so that a quick pass need not read all contents.
 //
 // A memo is a list of stamps. A stamp is a keyed 128-bit hash of a path and of everything that the kernel changes
-// when the inode changes: inode number, birth time, ctime, mtime, size, mode, owner, link count, device. If *both*
-// sides have a name's stamp in memos with the same id, the name was equal then and is unchanged since: both copies
-// are equal now. Nothing else counts as proof. In particular, an equal mtime does not.
+// when the inode changes: inode number, birth time, ctime, mtime, size, mode, owner, link count, and a device file's
+// major and minor. If *both* sides have a name's stamp in memos with the same id, the name was equal then and is
+// unchanged since: both copies are equal now. Nothing else counts as proof. In particular, an equal mtime does not.
 // To *note* a name is to add its stamp to the memo.
 //
 // A copying pass writes a *partial* memo. If the pass succeeds and no name was unreadable, it *commits* that memo,

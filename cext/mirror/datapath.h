@@ -61,7 +61,7 @@ struct inode {
 	// A descriptor that stays open; O_PATH unless `is_open`. -1: the inode is opened by handle when needed. Once
 	// adopt() has set it, the descriptor's number never changes.
 	atomic_int kept_fd;
-	atomic_int uses; // counts reads and writes, and orders nothing. After many, inode_open() keeps the file open
+	atomic_int uses; // how often inode_open() opened the file; after many times it stays open. Orders nothing
 	// `kept_fd` can read and write. inode_open() stores this flag after `kept_fd`, and loads it before `kept_fd`.
 	atomic_bool is_open;
 	_Atomic uint32_t mode;	 // for clear_setid_bits(). The kernel serialises changes of an inode's mode
@@ -167,6 +167,7 @@ struct mirror {
 	pthread_rwlock_t changes_lock;
 
 	// Guards the fields below, except the atomics, `ack_bytes`, `ack_have` and `events`.
+	// After a stream has ended, close_stream() uses `transport`, `sender_on` and `ack_thread_on` without this lock.
 	pthread_mutex_t stream_lock;
 	// These wake peer_sender(), mirror_await_acks(), and the changes that wait for a thaw.
 	pthread_cond_t stream_wake, idle_wake, thaw_wake;

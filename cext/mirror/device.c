@@ -201,8 +201,8 @@ static void dispatch(struct worker *worker, char *request, size_t size)
 {
 	worker->in = (struct fuse_in_header *)request;
 	worker->body = request + sizeof(*worker->in);
-	// Request and reply share one buffer. The reply may overwrite a write's data, but the request's names lie
-	// before the reply.
+	// Request and reply share one buffer. The reply begins behind any names in the request, so a handler can
+	// still read those while it builds the reply. The reply may overwrite the data of a write request.
 	worker->reply_buffer = worker->memory + 3 * PAGE;
 	request[size] = 0;
 	serve(worker);

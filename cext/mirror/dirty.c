@@ -157,7 +157,8 @@ int dirty_report(struct mirror *fs, int kind, struct inode *inode, uint64_t offs
 	return refuse_if_stopping(fs);
 }
 
-// An excluded name changes, and with it the time of its directory. Reports that time, so that a resync sends it.
+// An excluded name changes, and with it the time of its directory. While the peer is away, this reports that time, so
+// that a resync sends it.
 static void report_directory_times(struct mirror *fs, struct inode *dir)
 {
 	HOLD_LOCK(&fs->stream_lock);
@@ -241,8 +242,8 @@ static bool is_small_at(struct mirror *fs, struct inode *dir, const char *name)
 }
 
 // A file above 1 MiB is reported before it is removed. Else: 1. A program removes it and writes another of the same
-// name and size, which the peer gets. 2. A power loss brings the old file back here. 3. A resync compares only the
-// sizes.
+// name and size, which the peer gets. 2. A power loss brings the old file back here. 3. The log names only the
+// directory, so a resync compares only the sizes of the two files, and takes them for equal.
 //
 // A resync addresses a file by one name. If a program removes that name during the resync, the resync may skip the
 // file, or write another file's contents into it. So while the peer is away, a file that loses one of several names is

@@ -211,7 +211,7 @@ class MirrorFileSystem:
         self._check(self._lib.mirror_refuse(self._fs), "refuse changes", "The peer is still there: detach it first.")
 
     def detach(self) -> None:
-        """Treat the peer as lost: changes wait until `go_alone` or `refuse`."""
+        """Treat the peer as lost: changes wait until `go_alone`, `refuse` or the next `attach`."""
         self._lib.mirror_detach(self._fs)
 
     def freeze(self) -> None:

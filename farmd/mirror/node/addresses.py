@@ -33,7 +33,8 @@ _NOT_PRIMARY = (MirrorPhase.WAITING, MirrorPhase.CLAIMING, MirrorPhase.TARGET, M
 class AddressWatch:
     """Reads the node's `mirror.toml` every two seconds, and makes the agent use the addresses in it.
 
-    Each time it also tells `FailoverCheck` to send this node's faults to the peer, and to read the register if due.
+    Each time it also tells `FailoverCheck` to send this node's faults to the peer.
+    It has the register read when that is due, but only while the peer is connected or this node goes on alone.
     """
 
     def __init__(self, agent: Agent, folder: Path) -> None:

@@ -92,7 +92,7 @@ class AgentCalls:
         manages the module here: the application may have ended already, and nobody would start it again.
         """
         with contextlib.suppress(FarmError):  # If the swap is refused, the peer asks again.
-            # `force` does not wait for programs. With `lossless` the swap is still refused while the disk hangs.
+            # `force` waits only briefly for programs. With `lossless` the swap is still refused while the disk hangs.
             await self._carry_out("swap", {"force": force, "lossless": True})
 
     async def _carry_out(self, verb: str, body: Message) -> Message:
@@ -161,7 +161,7 @@ class AgentCalls:
         """Raise Refused if nobody would be primary after the order, because the peer's claim would fail.
 
         Only `swap` on a primary and `stop` on a secondary are checked. A `stop` passes if it has `force` or
-        `for_removal`. farmd sets `for_removal` when it removes a module.
+        `for_removal`. farmd sets `for_removal` when it removes a module. A `swap` passes while this disk hangs.
         """
         agent, is_overruled = self._agent, body.get("force") or body.get("for_removal")
         # Check during a resync, too: the resync may end before the core gets the order.
@@ -251,7 +251,7 @@ class AgentCalls:
                     raise BadRequest("accept", f"there is no {word.lower()!r}", f"Give one of {known}")
                 return Promote(Accept[word], by_person=not body.get("by_itself"))
             case "demote" | "swap" | "stop":
-                # `force` means two things: do not wait for programs, and go on although the disk hangs.
+                # `force` means two things: go on although programs use the files, and go on although the disk hangs.
                 # With `lossless` it means only the first. `_hand_over` sets `lossless`, and so does farmd when it
                 # orders a swap or demote for a module.
                 force = bool(body.get("force")) and not body.get("lossless")

@@ -335,9 +335,10 @@ def share_tree(source: Path, place: Path, *, or_copy: bool = False) -> None:
 
 
 def _prepare_files(source: Path, place: Path) -> None:
-    """On Btrfs, create each file in `place` whose flag `chattr +C` differs from that of its folder, and set the flag.
+    """On Btrfs, make sure that each file in `place` will have the same flag `chattr +C` as its original in `source`.
 
-    cp does not copy this flag, and two files share blocks only if they agree in it.
+    Two files share blocks only if they agree in this flag. cp does not copy it: a new file inherits it from its folder.
+    Where the inherited flag would be wrong, this creates the file empty, and sets or clears the flag.
     """
     for path, about in walk(source):
         target = place / path

@@ -8,7 +8,7 @@ The clone is made in *rounds*: each round copies what has changed since the prev
 the agent pauses the primary's stream of changes. FOLDER is the mirror's folder:
 
     FOLDER/trial-wanted   what to do, written by farmd
-    FOLDER/trial-running  that file, renamed while the trial runs. After a crash the next run only removes the clones
+    FOLDER/trial-running  that file, renamed while the trial runs. After a crash that trial is not repeated
     FOLDER/trial-result   the result
     FOLDER/trial.log      what the application wrote
 """

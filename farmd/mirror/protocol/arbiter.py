@@ -42,8 +42,8 @@ class Claim:
     """A request to change the register from `expected` to `new`.
 
     The node makes the claim durable before it sends it. So if the register changes and the node crashes before it hears
-    of that, it still knows that `new` is its own generation. A primary, or a node that is being promoted, repeats an
-    open claim unchanged. Any other node only reads the register.
+    of that, it still knows that `new` is its own generation. A primary that is not resigning, or a node that is being
+    promoted, repeats an open claim unchanged. Any other node only reads the register.
     """
 
     expected: Generation

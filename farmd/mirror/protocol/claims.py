@@ -2,11 +2,12 @@
 """Claims the arbiter's register: to become primary, or to go on without the peer.
 
 A node writes a claim into its record before it sends the claim. While the claim is in the record, it is *open*: the
-register may have changed or not. The node makes no other claim then. A primary, or a node that is being promoted,
-repeats it unchanged. Any other node, as after a restart, only reads the register.
+register may have changed or not. The node makes no other claim then. A node *wants the register* while it is being
+promoted, or is primary and has not begun to resign. Such a node repeats its open claim unchanged. Any other node, as
+after a restart, only reads the register.
 
-A denial closes the claim. A grant closes it when the node begins the claimed generation. If the node is neither primary
-nor being promoted when the grant arrives, it begins no generation, and the claim stays open until its next promotion.
+A denial closes the claim. A grant closes it when the node begins the claimed generation. If the node does not want the
+register when the grant arrives, it begins no generation, and the claim stays open until its next promotion.
 A forced claim is the exception: when it is granted, the node begins the generation whatever its role is (`_granted`).
 
 A node also drops its claim without an answer: when the peer's `Hello` shows that the claim is outdated or that the peer
@@ -53,8 +54,7 @@ def ask_arbiter(state: MirrorState, now_ns: int) -> None:
     if _wants_register(state):
         state.out.append(ClaimRegister(state.record.claim, ordered=state.promotion is not None))
     else:
-        # A node that is not being promoted must only read the register. Sending its old claim again could succeed and
-        # lock out the peer, whose copy may be newer.
+        # Sending the old claim again could succeed and lock out the peer, whose copy may be newer.
         state.out.append(ReadRegister())
 
 
@@ -99,7 +99,7 @@ def _denied_to_primary(state: MirrorState, now_ns: int, claim: Claim, register: 
 def on_register(state: MirrorState, now_ns: int, register: Register) -> None:
     """The arbiter told what its register holds. If the register has changed, that shows how the open claim ended.
 
-    A primary, or a node that is being promoted, waits for the answer to its claim instead. If it did not wait: 1. the
+    A node that wants the register waits for the answer to its claim instead. If it did not wait: 1. the
     node reads the register, then claims it, and the claim is granted; 2. the older reading arrives before the grant,
     and the node takes that reading for a denial.
     """
