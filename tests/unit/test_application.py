@@ -153,7 +153,7 @@ def test_an_application_with_other_data_than_those_replicated_does_not_serve(
     monkeypatch.setattr(application, "_LOOKS_S", (0.0, 0.0))
     (tmp_path / "link").symlink_to(Path.cwd())
     start = next(one for one in TRANSITIONS if one.source is ModuleState.WAIT and one.target is ModuleState.PRIM)
-    wrong = f"db works in {Path.cwd()}, and {tmp_path} is replicated"
+    wrong = f"db uses the directory {Path.cwd()} instead of the replicated {tmp_path}"
     for place, trouble in ((tmp_path / "link", ""), (tmp_path, wrong)):
         pair = PairConfig(("node1", "node2"), (str(place),), works_in=str(place))
         config = ModuleConfig("db", Path("db"), ModuleMode.MIRROR, services=("db",), pair=pair)

@@ -227,7 +227,7 @@ def test_limits_of_voters_witnesses_and_groups() -> None:
     assert problems(eight)[0].startswith("3:1: there are 8 voters, more than 7")
     assert "there are 8 witnesses" in problems(members(1, 8))[0]
     groups = "".join(f'[[group]]\nname = "g{number}"\n' for number in range(17))
-    assert "there are more than 17 groups" in problems(GOOD + groups)[0]
+    assert "more than 17 groups exist" in problems(GOOD + groups)[0]
 
 
 def test_all_problems_are_reported_at_once_in_the_files_order() -> None:

@@ -156,7 +156,7 @@ class TestLease:
         assert play.lease() == 0
         assert play.own() == play.held() == 0
         (lost,) = (event for event in play.events() if event.type is EventType.LEASE_LOST)
-        assert "ends its connections" in lost.text
+        assert "loses its held connections" in lost.text
         assert play.node.status(play.now_ns).phase is Phase.WAITING
 
     def test_it_is_regained_under_the_same_view(self) -> None:

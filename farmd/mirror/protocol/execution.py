@@ -93,10 +93,10 @@ def _refusal(state: MirrorState, order: Promote) -> Refused | None:
     if order.accept >= Accept.STALE:
         return None
     refusal = _refusal_by_own_register(state) if state.settings.by_operator else None
-    return refusal or (refusals.differs(state) if order.differs else _refusal_for_touched_peer(state, order))
+    return refusal or (refusals.differs(state) if order.differs else _refusal_for_peers_files(state, order))
 
 
-def _refusal_for_touched_peer(state: MirrorState, order: Promote) -> Refused | None:
+def _refusal_for_peers_files(state: MirrorState, order: Promote) -> Refused | None:
     """Refuse to discard what programs may have written to the peer's copy. No arbiter knows of such writes.
 
     Also refuse a person's order if the peer was the last primary and has been set up anew: its files may be newer.

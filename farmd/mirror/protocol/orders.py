@@ -35,7 +35,7 @@ class Promote:
     differs: bool = False
     """A verify has found that this copy differs from the last primary's. `Accept.STALE` overrules that."""
     by_person: bool = True
-    """False: farmd gave this order by itself, to start a module. See `execution._refusal_for_touched_peer`."""
+    """False: farmd gave this order by itself, to start a module. See `execution._refusal_for_peers_files`."""
 
 
 @dataclass(frozen=True, slots=True)
