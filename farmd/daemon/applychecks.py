@@ -34,11 +34,6 @@ def check_edit(order: Body, old: ClusterFiles, new: ClusterFiles, keeper: Config
             raise Refused("farm.toml", cause, step)
     if not order.value("confirm_s", int, default=0) and new.farm_toml != old.farm_toml:
         refuse_new_port(parse_here(old, keeper.farm_toml), parse_here(new, keeper.farm_toml))
-    # `farmctl module remove` applies files, too. It has taken the rule out.
-    if name := _module_leaving_rule(old, new, keeper.farm_toml):
-        cause = "without it, the [[rule]] for its port in farm.toml would send clients to two databases"
-        step = f"Take that rule out. Or put the module's old files back, and run `farmctl module remove {name}`"
-        raise Refused(f"module {name}", cause, step)
 
 
 def check_rollback(old: Revision, new: ClusterFiles, keeper: ConfigurationKeeper) -> None:

@@ -23,6 +23,7 @@ from farmd.daemon.departure import Departure
 from farmd.daemon.explain import explain
 from farmd.daemon.health import shared_groups
 from farmd.daemon.inforce import LocalConfigs, after_undo
+from farmd.daemon.mirroredports import with_two_writers
 from farmd.daemon.refusals import refuse_dark_drain, refuse_dark_leave, refuse_dark_zero
 from farmd.daemon.requesting import carry_out
 from farmd.daemon.serverbackend import ServerBackend
@@ -81,7 +82,9 @@ class DaemonBackend(ServerBackend):
     async def status(self) -> FarmStatus:
         """The farm as this node sees it."""
         report = await self._engine.report()
-        return await self._with_parts(farm_status(self._config, report, boot_ns(), self._facts()))
+        status = await self._with_parts(farm_status(self._config, report, boot_ns(), self._facts()))
+        status["problems"] = await asyncio.to_thread(with_two_writers, self._config, status["problems"])
+        return status
 
     async def counters(self) -> Counters:
         """Packets by rule and reason; none on a witness."""

@@ -19,6 +19,7 @@ START = (
     "If the service runs, let it listen on the VIP or on all addresses: `ss -lntup` shows where it listens. "
     "If not, start it: `systemctl --failed` and `journalctl -u UNIT` say why it has ended"
 )
+START_ELSEWHERE = "Start the application on the other nodes"
 START_FARMD = "Run `systemctl start farmd` on {}"
 
 
@@ -102,9 +103,7 @@ def _dark_pairs(config: FarmConfig, report: EngineReport) -> Iterator[ProblemDat
 
 def _called_back(name: str, group: str) -> ProblemData:
     text = f"{name} is drained, but still gets new clients of group {group}, because no other node can serve them"
-    step = (
-        f"Start the application on the other nodes, give one a weight above 0, or end the drain: `farmctl ready {name}`"
-    )
+    step = f"{START_ELSEWHERE}, give one a weight above 0, or end the drain: `farmctl ready {name}`"
     return ProblemData(severity="warning", text=text, next_step=step, module=group, node=name, order="ready")
 
 

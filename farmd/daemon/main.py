@@ -34,6 +34,7 @@ from farmd.daemon.detours import before_vips
 from farmd.daemon.errands import Errands
 from farmd.daemon.farm import LocalFarm, write_ahead
 from farmd.daemon.inforce import LocalConfigs, check_nobody_dropped, install, load_files, reloaded, with_interfaces
+from farmd.daemon.mirroredports import note_ports
 from farmd.daemon.mirrornames import ServerNames
 from farmd.daemon.mirrors import Mirrors
 from farmd.daemon.misfits import host_faults, refuse_wrong_card
@@ -150,8 +151,7 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
             folder.note_used(config, files)  # Else the next start would take these files for an unapplied edit.
     else:
         configs = LocalConfigs.make(newest)
-        waits = configs.waits
-        config = configs.current.config
+        waits, config = configs.waits, configs.current.config
         filter_: Filter | None = None
         facts: tuple[InterfaceFacts, ...] = ()
         try:
@@ -168,6 +168,7 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
             raise
         daemon.farm = LocalFarm(configs, config, filter_, facts, daemon, nodes)
         folder.note_used(newest.config, files)
+        note_ports(newest.config)
         keeper.reloaded = reloaded(configs, keeper.archive, files)
         keeper.heard = daemon.farm.heard
     daemon.add(ConfigurationApi(keeper, newest.config, daemon.why_held_up, is_in_force=not waits, view=daemon.view))

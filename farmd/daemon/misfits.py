@@ -13,6 +13,7 @@ from pathlib import Path
 from farmd.base.errors import FarmError, KernelError, Refused
 from farmd.config import mirrorfile
 from farmd.config.farmconfig import Delivery, FarmConfig
+from farmd.daemon.mirroredports import two_writers
 from farmd.filter.routes import peer_macs
 from farmd.host import addresses, claims, interfaces, setup, systemd, wrongcard
 from farmd.joining import founding, frames
@@ -34,6 +35,7 @@ def host_faults(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
     """What `apply` and `reload` test on each server for a change from `now`. Call it in a thread."""
     yield from setup.obstacles(config).values()
     yield from mirrored_by_hand(config)
+    yield from two_writers(config)
     yield from unknown_services(config, now)
     yield from address_faults(config)
     yield from lacking_flood(config, now)

@@ -36,6 +36,7 @@ from farmd.daemon.configuration import ConfigurationKeeper
 from farmd.daemon.configurationapi import ConfigurationApi
 from farmd.daemon.filechanges import back_to
 from farmd.daemon.mirrorcontent import MirrorContent
+from farmd.daemon.mirroredports import two_writers
 from farmd.joining import farmtext
 from farmd.joining.token import JoinToken
 from farmd.mirror.protocol.generation import Generation
@@ -103,11 +104,12 @@ class Cluster:
         def tell(kind: str, text: str, data: Mapping[str, Any] | None = None) -> None:
             self.events.append((kind, text))
 
-        def examine(config: FarmConfig, is_agreed: bool) -> list[KernelError]:
+        def examine(config: FarmConfig, is_agreed: bool) -> list[FarmError]:
             lacks = [f"VIP {vip}" for vip in config.vips if vip in self.impossible and not is_agreed]
             if config.me.addresses[0] != ip_address(f"192.0.2.{config.me.id + 11}"):
                 lacks.append(f"address {config.me.addresses[0]}")
-            return [KernelError(what, "no interface has it", "Correct farm.toml") for what in lacks]
+            rules = () if is_agreed else two_writers(replace(config, state_dir=home / "state"))
+            return [*rules, *(KernelError(what, "no interface has it", "Correct farm.toml") for what in lacks)]
 
         return ConfigurationKeeper(farm_toml, home / "state", tell, lambda: None, ask, examine)
 

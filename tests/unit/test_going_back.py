@@ -19,6 +19,7 @@ from farmd.daemon.apirequest import Body
 from farmd.daemon.applychecks import check_undo
 from farmd.daemon.changewarnings import undo_warning, warnings, weights_warning
 from farmd.daemon.filechanges import back_to
+from farmd.daemon.mirroredports import note_ports
 from farmd.model.nodes import NodeId
 from farmd.revisions import folder
 from farmd.revisions.files import ClusterFiles, StoredFile
@@ -219,6 +220,7 @@ def test_neither_apply_nor_its_undo_leaves_a_rule_for_two_databases(tmp_path: Pa
     with pytest.raises(Refused, match="Add the module without --confirm"):
         order(cluster, confirm_s=60)
     order(cluster)
+    note_ports(replace(cluster.keepers["node0"].here()[0], state_dir=tmp_path / "node0/state"))
     with_rule = cluster.files("node0").farm_toml
     with modulestore.dropping_replaced_rules(cluster.keepers["node0"].farm_toml, "db"):
         shutil.rmtree(module)
