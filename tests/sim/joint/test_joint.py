@@ -32,6 +32,16 @@ def test_whatever_happens_it_serves_again_by_itself_and_nothing_is_lost() -> Non
     assert differences(PAIR_TRANSITIONS, states) == []
 
 
+@pytest.mark.parametrize(("third", "within_s"), [(Third.WITNESS, 6), (Third.STORE, 1.5)])
+@pytest.mark.parametrize("source", [0, 1])
+def test_a_one_way_cut_stops_commits_no_longer_than_the_docs_say(third: Third, within_s: float, source: int) -> None:
+    with formed(0, third) as history:
+        sender = history.world.pair[source]
+        history.world.network.cut.add((sender.host.id, sender.other.host.id))
+        history.wait(0.2)  # For commits that were under way.
+        history.commits(*history.world.pair, within_s=within_s - 0.2)
+
+
 @pytest.mark.parametrize("seed", [25, 187, 602])
 def test_a_view_that_voters_have_forgotten_lets_no_old_database_answer(seed: int) -> None:
     """The long form found that defect in these storms."""
