@@ -129,6 +129,8 @@ def test_a_promotion_tells_where_its_time_went() -> None:
     for command in (do.Persist, do.Persist, do.StartServing, do.SendToPeer):
         with took.part(command):
             pass
+    took.begin(second := Promote())
+    took.end(second, Refused("promote", "this node is being promoted already", "Wait"))
     took.end(order, None)
     assert took.last is not None
     assert set(took.last) == {"total", "record", "mount"}
@@ -136,4 +138,6 @@ def test_a_promotion_tells_where_its_time_went() -> None:
     told = took.last
     took.begin(order)
     took.end(order, Refused("promote", "this copy is stale", "Promote the other"))
+    took.begin(order)
+    took.end(order, None)  # The node is primary already.
     assert took.last == told

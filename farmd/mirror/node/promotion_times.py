@@ -28,21 +28,22 @@ class PromotionTimes:
     """
 
     def __init__(self) -> None:
-        self._began: float | None = None
+        self._order: Order | None = None
+        self._began = 0.0
         self._parts: dict[str, float] = {}
         self.last: dict[str, float] | None = None
 
     def begin(self, order: Order) -> None:
-        """Start the clock if `order` is an order to promote."""
-        if isinstance(order, Promote):
-            self._began, self._parts = time.perf_counter(), {}
+        """Start the clock if `order` is an order to promote, and no promotion is under way."""
+        if isinstance(order, Promote) and self._order is None:
+            self._order, self._began, self._parts = order, time.perf_counter(), {}
 
     def end(self, order: Order, error: FarmError | None) -> None:
         """The order is carried out, or refused with `error`. `last` keeps the times of a successful promotion."""
-        if isinstance(order, Promote) and self._began is not None:
+        if order is self._order:
             total = (time.perf_counter() - self._began) * 1000
-            self._began = None
-            if error is None:
+            self._order = None
+            if error is None and "mount" in self._parts:  # A node that was primary already mounts nothing.
                 self.last = {name: round(ms, 1) for name, ms in {"total": total, **self._parts}.items()}
 
     @contextmanager
@@ -52,5 +53,5 @@ class PromotionTimes:
         try:
             yield
         finally:
-            if name is not None and self._began is not None:
+            if name is not None and self._order is not None:
                 self._parts[name] = self._parts.get(name, 0.0) + (time.perf_counter() - began) * 1000
