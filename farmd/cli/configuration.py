@@ -287,7 +287,7 @@ def not_in_force(session: Session, subject: str, cause: str) -> TimedOut:
         return TimedOut(subject, f"{cause}: farmd does not answer on {listed(mute)}", step)
     if step := _way_to_majority(session):
         return TimedOut(subject, f"{cause}: {_NO_MAJORITY}", step)
-    return TimedOut(subject, cause, "See in `farmctl status` which nodes do not have it yet")
+    return TimedOut(subject, cause, "See in `farmctl status` which nodes it waits for")
 
 
 def wait_for_voters(session: Session, done: str, most_s: float = math.inf) -> None:

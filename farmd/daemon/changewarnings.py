@@ -16,8 +16,8 @@ def warnings(before: FarmConfig, after: FarmConfig) -> str:
     """The warnings that `farmctl diff`, `apply` and `reload` share."""
     text = delivery_warning(before, after) + services_warning(before, after)
     if after.port != before.port:
-        text += f"\n\nIf a firewall blocks UDP port {after.port} between the servers, nobody serves after this change"
-        text += "\nfarmd does not test that. `farmctl apply --confirm 60` takes the change back by itself"
+        fate = "the farm may stop serving" if needing_new_engine(before, after) else "this change waits"
+        text += f"\n\nIf a firewall blocks UDP port {after.port} between the servers, {fate}"
     if (few := too_few_votes(after)) and few["order"] == "voters" and few != too_few_votes(before):
         text += f"\n\nWarning: {few['text']}\n{few['next_step']}"
     if again := needing_new_engine(before, after):

@@ -126,6 +126,8 @@ class LocalConfigs:
         }
         if self.undo is not None and not self.undo.is_installed and self.newest.config.me.role is Role.NODE:
             offer["undo_due_ns"] = self.undo.due_ns  # See `lateundo`. A witness has no clients to give away.
+        if self.undo is not None and self.undo.is_installed:
+            offer["undo"] = True
         return offer
 
 

@@ -9,6 +9,7 @@ from dataclasses import replace
 from farmd.base.errors import Refused
 from farmd.base.phrases import listed
 from farmd.cluster.engine.engineconfig import has_third_vote
+from farmd.cluster.engine.fingerprint import needing_new_engine
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import ClusterConfig, FarmConfig, Member, Profile
 from farmd.daemon.hindered import hindrance_of
@@ -191,14 +192,11 @@ def refuse_dark_restart(config: ClusterConfig, names: Sequence[str], heard: Coll
         raise Refused("this change", cause, step)
 
 
-def refuse_new_port(before: ClusterConfig, after: ClusterConfig) -> None:
-    """Refuse another heartbeat port. Call it for a change that farmd would not undo by itself."""
-    if after.port != before.port and len(after.members) > 1:
+def refuse_new_port(before: FarmConfig, after: FarmConfig) -> None:
+    """Refuse another heartbeat port for new engines: they know only that port, so they cannot try it first."""
+    if after.port != before.port and len(after.members) > 1 and needing_new_engine(before, after):
         cause = f"if a firewall blocks UDP port {after.port} between the servers, nobody would serve any more"
-        step = (
-            "Open that port on all servers, and run `farmctl apply --confirm 60`. "
-            "Run `farmctl confirm` only if `farmctl status` then shows that all nodes serve"
-        )
+        step = "Change `port` with a `farmctl apply` of its own: farmd then tests the port first"
         raise Refused("the new heartbeat port", cause, step)
 
 

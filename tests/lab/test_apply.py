@@ -91,7 +91,6 @@ def test_a_change_that_nobody_confirms_takes_itself_back(farm: Farm) -> None:
     for node in NODES:
         assert farm.lab.exec(node, ["nft", firewall]).returncode == 0
     rewrite(farm, ["node2"], replaced("[farm]\n", "[farm]\nport = 4900\n"))
-    assert "Open that port on all servers" in ctl(farm, "node2", "apply").stderr
     with_port(farm, "node2", 8002)
     assert ctl(farm, "node2", "apply", "--confirm", "5").returncode == 0
 

@@ -48,7 +48,6 @@ CHANGES: dict[str, Edit] = {
     "a group": in_a_group,
     "a port": with_a_port,
     "the timing": replaced('timing = "default"', 'timing = "fast"'),
-    "the port": replaced("[farm]\n", "[farm]\nport = 4900\n"),
     "the voters": replaced("[farm]\n", '[farm]\nvoters = ["node1"]\n'),
 }
 
@@ -74,6 +73,19 @@ def test_nobody_notices_a_reload_of(farm: Farm, what: str) -> None:
     rewrite(farm, NODES, CHANGES[what])
     with nobody_notices(farm):
         reload(farm, NODES)
+
+
+def test_nobody_notices_a_new_port_that_one_firewall_blocks_for_a_while(farm: Farm) -> None:
+    def misses(node: str, silent: str) -> bool:
+        return any(f"from {silent} on UDP port 4900" in one["text"] for one in farm.status(node)["problems"])
+
+    firewall = "table inet closed { chain input { type filter hook input priority 0; udp dport 4900 drop; }; }"
+    assert farm.lab.exec("node3", ["nft", firewall]).returncode == 0
+    rewrite(farm, NODES, replaced("[farm]\n", "[farm]\nport = 4900\n"))
+    with nobody_notices(farm):
+        reload(farm, NODES)
+        farm.wait("both sides say so", lambda: misses("node1", "node3") and misses("node3", "node1 and node2"))
+        assert farm.lab.exec("node3", ["nft", "delete table inet closed"]).returncode == 0
 
 
 def test_nobody_notices_another_delivery(farm: Farm) -> None:

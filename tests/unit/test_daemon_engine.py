@@ -127,7 +127,7 @@ def test_an_engine_can_name_a_member_that_came_after_its_start(tmp_path: Path, m
 
     async def scene() -> None:
         engine = engine_of(config, Filter(), transport)
-        engine._offer(1, [grown], ring.render())
+        engine._offer(1, {"terms": [grown.encode()], "keys": ring.render()})
         assert (engine._receiver._name(newcomer.id), engine._receiver._name(NodeId(9))) == ("node6", "node 9")
 
     asyncio.run(scene())

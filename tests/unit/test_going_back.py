@@ -143,14 +143,13 @@ def order(cluster: Cluster, **body: Any) -> int:
         return int(asyncio.run(api_of(cluster.keepers["node0"])._change(request))["revision"])
 
 
-def test_a_new_heartbeat_port_needs_a_timed_undo_but_the_way_back_does_not(tmp_path: Path) -> None:
+def test_a_new_heartbeat_port_is_refused_only_together_with_a_new_engine(tmp_path: Path) -> None:
     cluster = started(tmp_path)
     text = cluster.files("node0").farm_toml.replace("[farm]", "[farm]\nport = 4900")
-    with pytest.raises(Refused, match=r"UDP port 4900 .* `farmctl apply --confirm 60`"):
-        order(cluster, farm_toml=text)
-    assert order(cluster, farm_toml=text, confirm_s=60) == 1
-    assert order(cluster, confirm=True) == 2
-    assert order(cluster, revision=0) == 3
+    with pytest.raises(Refused, match=r"UDP port 4900 .* `farmctl apply` of its own"):
+        order(cluster, farm_toml=f'{text}role = "witness"\n')
+    assert order(cluster, farm_toml=text) == 1
+    assert order(cluster, revision=0) == 2
 
 
 def test_a_rollback_gives_a_new_server_nothing_of_the_removed_one_whose_number_it_has(tmp_path: Path) -> None:

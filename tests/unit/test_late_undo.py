@@ -112,6 +112,7 @@ def test_farmd_tells_its_engine_when_the_undo_is_due_and_knows_when_it_is_stuck(
 
     asyncio.run(keeper._finish())
     assert "undo_due_ns" not in configs().offer()
+    assert "undo" in configs().offer()
     later_ns = boot_ns() + 2 * LATE_NS
     assert (configs().is_undo_stuck(boot_ns()), configs().is_undo_stuck(later_ns)) == (False, True)
 

@@ -137,7 +137,8 @@ class EngineStart:
     """What an engine starts with. The daemon sends it the present state (`offer`) as soon as it is connected."""
 
     configs: tuple[EngineConfig, ...] = ()
-    """What farm.toml says, and behind it the configuration that was in force last if that is another one."""
+    """What farm.toml says, and behind it the configuration that was in force last if that is another one.
+    If their ports differ, the order is reversed: the new port has not passed its trial (`offers`)."""
     roll: Roll | None = None
     """The voters' roll on this node's disk."""
 
@@ -152,6 +153,8 @@ class EngineStart:
         known = [one for one in (newest, older) if one is not None and (tables is None or tables.has(one.id))]
         text = shelf.roll()
         configs = [one.engine_config for one in known]
+        if older is not None and older.config.port != newest.config.port:
+            configs.reverse()
         if configs:
             orders = shelf.orders(configs[0].settings.config_id)
             configs[0] = replace(configs[0], settings=replace(configs[0].settings, orders=orders))

@@ -16,7 +16,7 @@ import secrets
 import signal
 import sys
 import traceback
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -30,10 +30,11 @@ from farmd.cluster.engine.alarm import Alarm
 from farmd.cluster.engine.announcer import Announcer, Whereabouts
 from farmd.cluster.engine.configstore import EngineStart, KeyedConfig
 from farmd.cluster.engine.directed import Directed
-from farmd.cluster.engine.engineconfig import UNWRITTEN, VOTE_WANTED, Endpoints, EngineConfig, name_in
+from farmd.cluster.engine.engineconfig import UNWRITTEN, VOTE_WANTED, EngineConfig, name_in
 from farmd.cluster.engine.filtercontrols import FilterControls, FilterWriter
 from farmd.cluster.engine.fingerprint import fingerprint
 from farmd.cluster.engine.listenerguard import ListenerGuard
+from farmd.cluster.engine.offers import Offers
 from farmd.cluster.engine.orders import request_of
 from farmd.cluster.engine.realtime import go_realtime
 from farmd.cluster.engine.receiver import Receiver
@@ -107,8 +108,15 @@ class Engine:
         names = service_interfaces(config)
         self._service = ServiceWatch(names, transport.ask, config, now, lambda: self._node.view)
         name = partial(name_in, self._configs.values())
+        self._offers = Offers(self._node, self._configs, transport, self._channel, self._notice_stall, self._execute)
         self._receiver = Receiver(
-            transport, self._channel, name, self._notice_stall, self._deliver, self._service.heard
+            transport,
+            self._channel,
+            name,
+            self._notice_stall,
+            self._deliver,
+            self._service.heard,
+            self._offers.answered,
         )
         self._directed = None
         if controls.planes is not None and controls.routes is not None:
@@ -127,14 +135,6 @@ class Engine:
         self._unattended = Unattended(
             self._server, self._node, config.me.id, self._configs, self._hinder, self._leave, self._tell, controls
         )
-        self._update_peers()
-
-    def _update_peers(self) -> None:
-        """Bind sockets and set the peers by the usable configurations. Voters that these do not name stay peers."""
-        self._transport.bind(now := self._endpoints())
-        earlier = tuple(config.endpoints for config in self._configs.values())
-        self._transport.send_to(now, earlier, self._node.config_status.voters)
-        self._channel.listen_to(self._transport.members)
 
     async def run(self) -> None:
         """Serve until the core halts. Raises what went wrong if something did, with the filter closed."""
@@ -319,10 +319,10 @@ class Engine:
             case "written":
                 self._execute(self._node.remembered(now, read_roll(arguments["roll"])))
             case "withdraw":
-                self._execute(self._node.withdraw(now))
+                self._execute(self._offers.withdraw(now))
                 return {"file": self._node.config_status.tables}
             case "offer":
-                self._offer(now, [*map(EngineConfig.decode, arguments["terms"])], arguments["keys"])
+                self._offer(now, arguments)
             case "vote":
                 if "until_ns" in arguments:
                     self._execute(self._node.vote(now, arguments["until_ns"]))
@@ -350,21 +350,16 @@ class Engine:
             self._transport.close()  # The heir needs the port.
         return handover
 
-    def _offer(self, now: int, known: Sequence[EngineConfig], keys: str) -> None:
+    def _offer(self, now: int, offer: dict[str, Any]) -> None:
         """farm.toml or the key file has changed. Raises KernelError if a port or an address cannot be had."""
-        self._transport.bind([*(config.endpoints for config in known), *self._endpoints()])
-        self._channel.rekey(KeyRing.parse(keys, self._config.key_file))
-        self._configs.update((config.settings.config_id, config) for config in known)
-        commands = self._node.offer(now, *(config.settings for config in known))
-        self._update_peers()
+        known = [*map(EngineConfig.decode, offer["terms"])]
+        ring = KeyRing.parse(offer["keys"], self._config.key_file)
+        commands = self._offers.offer(now, known, is_undo="undo" in offer)
+        self._channel.rekey(ring)
         self._receiver.listen()
         if self._directed is not None:
             self._directed.prepare(known)
         self._execute(commands)
-
-    def _endpoints(self) -> list[Endpoints]:
-        """The endpoints of the configurations that this node could use."""
-        return [one.endpoints for key, one in self._configs.items() if key in self._node.config_status.config_ids]
 
     def _is_current(self, arguments: dict[str, Any]) -> bool:
         """Whether the daemon looked at its sockets under the view of now."""
@@ -388,7 +383,7 @@ class Engine:
             founded=status.founded,
             voters=status.voters,
             is_asking=status.is_asking,
-            warnings=self._warnings + self._receiver.warnings(status.peers),
+            warnings=self._warnings + self._offers.warnings() + self._receiver.warnings(status.peers),
             missing={} if self._listeners is None else dict(self._listeners.missing),
             dropped={str(why): count for why, count in self._channel.counters.items()}
             | {"send-errors": self._transport.send_errors},

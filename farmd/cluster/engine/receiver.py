@@ -72,10 +72,12 @@ class Receiver:
         begin: Callable[[], object],
         deliver: Callable[[int, Opened], None],
         heard: Callable[[int, int], None],
+        answered: Callable[[NodeId, int], None] = lambda *_: None,
     ) -> None:
         """`begin` is called before a socket is read, `deliver` with the time and a message.
 
         `heard` gets the time and the place of the network that a peer was heard on.
+        `answered` gets a peer that has answered a challenge, and the port from which it did.
         """
         self._transport = transport
         self._channel = channel
@@ -83,6 +85,7 @@ class Receiver:
         self._begin = begin
         self._deliver = deliver
         self._heard = heard
+        self._answered = answered
         self._budget = Budget(boot_ns())
         self._warnings: dict[str, int] = {}
         """Each warning, and when there was last a reason for it."""
@@ -170,6 +173,8 @@ class Receiver:
     def _refuse(self, own: socket.socket, source: Address, datagram: bytes, dropped: Dropped) -> None:
         if dropped.reply is not None:
             self._transport.reply(own, source, dropped.reply)
+        if dropped.reason is DropReason.ANSWER:
+            self._answered(sender_of(datagram), source[1])
         if dropped.reason in _STRANGE:
             self._stranger, self._rubbish_ns = source[0], boot_ns()
         if dropped.reason is DropReason.OVERTAKEN:

@@ -156,6 +156,12 @@ class Transport:
                 if peer in self._astray:
                     self._frames.send(own.getsockname(), address, datagram)
 
+    def send_at(self, datagram: bytes, to: NodeId, port: int) -> None:
+        """Send to one peer over every network, but only to its port `port`."""
+        for own, address in self._routes.get(to, ()):
+            if address[1] == port:
+                self._send(own, address, datagram)
+
     def reply(self, own: socket.socket, address: Address, datagram: bytes) -> None:
         """Send to where a datagram came from."""
         self._send(own, address, datagram)

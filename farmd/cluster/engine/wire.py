@@ -220,6 +220,12 @@ class Channel:
             for number, at in enumerate(starts, start=1)
         ]
 
+    def probe(self, node: NodeId) -> bytes | None:
+        """A challenge that only tests the way to `node` and back. None if `node` was never heard."""
+        if (session := self._sessions.get(node)) is None:
+            return None
+        return self._seal(Frame.CHALLENGE, _CHALLENGE.pack(node, session.boot, self._nonce()))
+
     def open(self, datagram: bytes, now_ns: int, at_source: frozenset[NodeId] | None = None) -> Opened | Dropped:
         """What a received datagram says. Never raises, whatever the bytes.
 

@@ -1,0 +1,126 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Gives farmd's configurations to the sockets and to the core. One with another heartbeat port is on *trial* first.
+
+During the trial the core knows the new configuration, but asks for the one that it uses. The engine challenges the
+other members on the new port. An answer proves that datagrams pass there in both directions.
+
+A member that is away must answer, too. If it came back behind a blocked port it would hear nobody, and with the profile
+`available` it would serve beside the other node.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+from farmd.base.phrases import listed
+from farmd.cluster.engine.engineconfig import Endpoints, EngineConfig
+from farmd.cluster.engine.transport import Transport
+from farmd.cluster.engine.wire import Channel
+from farmd.cluster.protocol.commands import Command
+from farmd.cluster.protocol.core import Node
+from farmd.model.nodes import NodeId
+from farmd.model.view import ConfigId
+
+_ASK_S = 0.05
+"""Between two challenges. Each uses a sequence number up, and a flooded peer admits only the next few numbers."""
+
+
+@dataclass(slots=True)
+class _Trial:
+    known: Sequence[EngineConfig]
+    """What farmd has offered. The first has the new port."""
+    silent: list[NodeId]
+    """The members that have not answered. The first is challenged next."""
+    is_undo: bool
+
+
+class Offers:
+    """The configurations of one engine, and the trial of a new port."""
+
+    def __init__(
+        self,
+        node: Node,
+        configs: dict[ConfigId, EngineConfig],
+        transport: Transport,
+        channel: Channel,
+        begin: Callable[[], int],
+        execute: Callable[[list[Command]], None],
+    ) -> None:
+        """Opens the sockets for `configs`; `offer` adds to that dictionary. Raises KernelError.
+
+        When a trial ends, `begin` gives the time for the core, and `execute` gets the core's commands.
+        """
+        self._node, self._configs = node, configs
+        self._begin, self._execute = begin, execute
+        self._transport, self._channel = transport, channel
+        self._trial: _Trial | None = None
+        self._update_peers()
+
+    def offer(self, now_ns: int, known: Sequence[EngineConfig], *, is_undo: bool = False) -> list[Command]:
+        """See `Node.offer`. Raises KernelError if a port or an address cannot be had; then nothing has changed.
+
+        `is_undo`: a majority of the voters ends the trial, because the unconfirmed change may have broken a server.
+        """
+        self._transport.bind([*(config.endpoints for config in known), *self._endpoints()])
+        self._configs.update((config.settings.config_id, config) for config in known)
+        new, used = known[0], self._configs.get(self._node.config_status.tables, known[-1])
+        others = (new.settings.everyone & used.settings.everyone) - {new.settings.me}
+        self._trial = None
+        if others and new.endpoints.port != used.endpoints.port:
+            self._trial = _Trial(known, sorted(others), is_undo)
+            asyncio.get_running_loop().call_soon(self._try, self._trial)
+            known = [used, *known]
+        commands = self._node.offer(now_ns, *(config.settings for config in known))
+        self._update_peers()
+        return commands
+
+    def withdraw(self, now_ns: int) -> list[Command]:
+        """See `Node.withdraw`. It ends a trial, because farmd overwrites the tables of that configuration."""
+        self._trial = None
+        return self._node.withdraw(now_ns)
+
+    def answered(self, node: NodeId, port: int) -> None:
+        """`node` has answered a challenge from its port `port`."""
+        if (trial := self._trial) is not None and port == trial.known[0].endpoints.port and node in trial.silent:
+            trial.silent.remove(node)
+
+    def warnings(self) -> tuple[str, ...]:
+        """Which members a trial waits for."""
+        if self._trial is None or not self._trial.silent:
+            return ()
+        settings, port = self._trial.known[0].settings, self._trial.known[0].endpoints.port
+        me, silent = settings.name(settings.me), listed([settings.name(node) for node in sorted(self._trial.silent)])
+        return (
+            f"the new farm.toml is not in force: {me} gets no answer from {silent} on UDP port {port}. "
+            "Open that port in all firewalls, and check that each server runs and has that farm.toml. "
+            "The change then goes on by itself. "
+            "To give it up, run `farmctl rollback`; if you only reloaded it, write the old `port` and reload again",
+        )
+
+    def _try(self, trial: _Trial) -> None:
+        """End the trial if it has succeeded, or if a view has decided already. Otherwise challenge the next member."""
+        if trial is not self._trial:
+            return
+        new, status = trial.known[0], self._node.config_status
+        is_enough = trial.is_undo and self._node.view.roll.quorum(status.voters.difference(trial.silent))
+        if not trial.silent or is_enough or status.tables == new.settings.config_id:
+            self._trial = None
+            self._execute(self._node.offer(self._begin(), *(config.settings for config in trial.known)))
+            return
+        trial.silent.append(node := trial.silent.pop(0))
+        if datagram := self._channel.probe(node):
+            self._transport.send_at(datagram, node, new.endpoints.port)
+        asyncio.get_running_loop().call_later(_ASK_S, self._try, trial)
+
+    def _update_peers(self) -> None:
+        """Bind sockets and set the peers by the usable configurations. Voters that these do not name stay peers."""
+        self._transport.bind(now := self._endpoints())
+        earlier = tuple(config.endpoints for config in self._configs.values())
+        self._transport.send_to(now, earlier, self._node.config_status.voters)
+        self._channel.listen_to(self._transport.members)
+
+    def _endpoints(self) -> list[Endpoints]:
+        """The endpoints of the configurations that this node could use."""
+        return [one.endpoints for key, one in self._configs.items() if key in self._node.config_status.config_ids]

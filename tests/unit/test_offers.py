@@ -1,0 +1,64 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The trial of a new heartbeat port."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from pathlib import Path
+from unittest.mock import Mock, patch
+
+import pytest
+
+from farmd.cluster.engine.configstore import ConfigStore, EngineStart, KeyedConfig
+from farmd.cluster.engine.offers import Offers
+from farmd.cluster.protocol.state import ConfigStatus
+from farmd.config.keyring import KeyRing
+from farmd.model.nodes import NodeId
+from farmd.model.view import NO_BALLOT, Roll
+from tests.unit import farms
+
+
+def old_and_new(folder: Path) -> tuple[KeyedConfig, KeyedConfig]:
+    config, ring = replace(farms.config(), state_dir=folder), KeyRing.new()
+    return KeyedConfig(config, ring), KeyedConfig(replace(config, port=4900), ring)
+
+
+@pytest.mark.parametrize(
+    ("answers", "case", "port"),
+    [
+        ({1: 4900, 2: 4900}, "", 4900),
+        ({1: 4900, 2: 4804}, "", 4804),
+        ({1: 4900, 2: 4900}, "withdrawn", 4804),
+        ({1: 4900}, "undo", 4900),
+        ({}, "undo", 4804),
+        ({}, "in force", 4900),
+    ],
+)
+def test_the_core_asks_for_a_new_port_only_after_its_trial(
+    tmp_path: Path, answers: dict[NodeId, int], case: str, port: int
+) -> None:
+    old, new = old_and_new(tmp_path)
+    configs, voters = {old.id: old.engine_config}, old.config.voters
+    roll = Roll(NO_BALLOT, (voters,))
+    core = Mock(config_status=ConfigStatus(configs.keys(), old.id, voters, None), view=Mock(roll=roll))
+    offers = Offers(core, configs, Mock(), Mock(), Mock(), Mock())
+    with patch.object(asyncio, "get_running_loop") as loop:
+        offers.offer(0, [new.engine_config, old.engine_config], is_undo=case == "undo")
+        for answer in answers.items():
+            offers.answered(*answer)
+        if case == "withdrawn":
+            offers.withdraw(0)
+        if case == "in force":
+            core.config_status = core.config_status._replace(tables=new.id)
+        step, trial = loop().call_soon.call_args.args
+        step(trial)
+    assert configs[core.offer.call_args.args[1].config_id].endpoints.port == port
+
+
+def test_an_engine_that_starts_during_a_trial_begins_with_the_old_port(tmp_path: Path) -> None:
+    old, new = old_and_new(tmp_path)
+    store = ConfigStore(tmp_path)
+    store.keep(old)
+    store.put_in_force(old.id, new.id)
+    assert [one.endpoints.port for one in EngineStart.read(new, None).configs] == [4804, 4900]
