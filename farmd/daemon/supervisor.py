@@ -82,6 +82,8 @@ class EngineSupervisor:
         self._waits_until_s = time.monotonic() + _FIRST_S
         self._writing: asyncio.Task[None] | None = None
         self._disk = asyncio.Lock()
+        self._not_kept = ""
+        """Why the last write of the roll failed. farmd tries again each second, but tells each cause once."""
         self.glance = SharedAnswer(self.report, 0.0).get
         """`report`, with one answer shared by simultaneous callers: dozens of modules ask twice a second."""
         self.before_roll: Callable[[str | None, str], Awaitable[bool]] | None = None
@@ -168,11 +170,14 @@ class EngineSupervisor:
         except OSError as error:
             if self._configs.store.has_roll:
                 cause = f"the new list of voters cannot be written, so this node keeps the old one: {reason(error)}"
-                self._tell("voters.not-kept", cause)
+                if cause != self._not_kept:
+                    self._not_kept = cause
+                    self._tell("voters.not-kept", cause)
                 await asyncio.sleep(_RESTART_PAUSE_S)
                 return
             # No older roll is on disk, so a restart would begin as this start did. Serving matters more than saving.
             self._tell("voters.not-kept", f"the list of voters is kept in memory only: {reason(error)}")
+        self._not_kept = ""
         await self.ask("written", roll=text)
 
     async def go_on_alone(self) -> None:

@@ -309,6 +309,17 @@ def test_the_engine_is_not_told_that_a_roll_is_written_while_the_disk_has_the_ol
     assert store.roll() == text
 
 
+def test_a_disk_that_refuses_the_roll_is_told_once_for_each_outage(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(supervisor, "_RESTART_PAUSE_S", 0.0)
+    configs, tell, error = Mock(), Mock(), OSError(errno.EROFS, "Read-only file system")
+    configs.store.write_roll.side_effect = [error, error, error, None, error, error]
+    keeper = supervisor.EngineSupervisor(configs, farm(PAIR), lambda _: None, tell, PlainProcesses())
+    monkeypatch.setattr(keeper, "ask", AsyncMock())
+    for _ in range(6):
+        asyncio.run(keeper._write_roll(roll_text(first_roll(ALL))))
+    assert [call.args[0] for call in tell.call_args_list] == ["voters.not-kept"] * 2
+
+
 def test_an_engine_that_is_slow_to_answer_is_not_replaced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """It serves: on a busy server, and where another one has just left, nobody else may."""
     monkeypatch.setattr(supervisor, "_RESTART_PAUSE_S", 0.0)
