@@ -126,6 +126,10 @@ class Client:
         """Make farmd read farm.toml again. farmd refuses an invalid file, and then changes nothing."""
         return self._call("POST", "/v1/reload", "Operation", {})
 
+    def reloaded(self) -> Answer[Operation]:
+        """`accepted` is False while farmd is about to restart, as it does for a reload."""
+        return self._call("GET", "/v1/reload", "Operation")
+
     def invite(self, replaced: str = "", *, alone: bool = False) -> Answer[dict[str, Any]]:
         """A token that lets one server into the cluster, and the address that this new server must call.
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from farmd.base.errors import DaemonUnreachable, FarmError, NotFound, PeerError, Refused, TimedOut
+from farmd.base.errors import BadRequest, DaemonUnreachable, FarmError, NotFound, PeerError, Refused, TimedOut
 from farmd.base.phrases import counted, listed
 from farmd.cli.configuration import patient_client
 from farmd.cli.options import NodeArgument, YesOption, agree
@@ -28,6 +28,8 @@ _LEAVE_MORE_S = 120.0
 """A leave may take this much longer than `--within`: modules move, and other nodes leave first."""
 _RESTART_S = 20.0
 """A leave waits this long for a farmd that starts again."""
+_RELOAD_S = 60.0
+"""A reload waits this long for the next farmd."""
 _AWAY = SILENT | {MemberState.JOINING}
 
 
@@ -211,15 +213,32 @@ def reload(session: Session) -> None:
 
     For any other change run `farmctl apply` instead, which sends the files to all nodes. If you only reload such a
     change, it comes into force when every node has the same files. Until then `farmctl status` names the nodes that
-    lack them. A file with a mistake changes nothing.
+    lack them. A file with a mistake changes nothing. If farmd restarts at once, this command waits until it answers.
 
     farmd may have undone your edit already, for example because it could not start with it. Then this command fails,
     and names the file in which farmd has saved the edit, such as farm.toml.edited.
     """
-    answer = patient_client(session).reload()
+    client = patient_client(session)
+    answer = client.reload()
+    if not wait_until(lambda: _has_reloaded(client), _RELOAD_S):
+        cause = f"farm.toml is valid, but farmd has not started with it after {duration(_RELOAD_S)}"
+        raise TimedOut("reload", cause, "See `farmctl status` and `journalctl -u farmd` on that server")
     if not answer.data["accepted"]:
         raise FarmError("reload", answer.data["text"], "")
     session.show(answer, answer.data["text"])
+
+
+def _has_reloaded(client: Client) -> bool:
+    """Whether no restart of farmd is left to wait for. The next farmd inherits the socket, unless that has moved."""
+    try:
+        return client.reloaded().data["accepted"]
+    except BadRequest:
+        return True  # An earlier release does not know the question.
+    except DaemonUnreachable:
+        if client.path.exists():
+            raise
+        note(f"farmctl: {client.path} is gone. If you have changed `api_socket`, name the new one with --socket")
+        return True
 
 
 def _wait(session: Session, client: Client, node: str, timeout_s: float | None, groups: set[str]) -> None:

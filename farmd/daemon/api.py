@@ -95,6 +95,7 @@ def build(
         ApiPath("/v1/members/{member}/ready", "Operation", api.ready, "POST", control),
         ApiPath("/v1/members/{member}/weight", "Operation", api.set_weight, "POST", control),
         ApiPath("/v1/reload", "Operation", api.reload, "POST"),
+        ApiPath("/v1/reload", "Operation", lambda _: backend.reloaded()),
         ApiPath("/v1/leave", "Operation", api.leave, "POST"),
         *more,
     ]

@@ -201,6 +201,16 @@ class LocalFarm:
             return {peer.id: next(iter(peer.config_ids), None) for peer in peers if peer.state not in SILENT}
         return {}
 
+    async def is_change_due(self) -> bool:
+        """Whether a view is about to put our new farm.toml in force: the farm serves, and all live members have it."""
+        if self._configs.waits:
+            with suppress(FarmError):
+                report, newest = await self._engine.report(), self._configs.newest.id
+                there = [peer for peer in report.peers if peer.state not in SILENT]
+                serves = report.deadline_ns > report.at_ns or any(peer.leased for peer in there)
+                return serves and all(peer.config_ids[:1] == (newest,) for peer in there)
+        return False
+
     def warnings(self, edited: FarmConfig, view: View | None) -> str:
         """What `farmctl apply` would warn of for the configuration `edited`."""
         return warnings(self._config, edited) + weights_warning(self._config, edited, view)

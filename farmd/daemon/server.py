@@ -192,6 +192,12 @@ class Daemon:
         if newest is None or self.farm is None or not await self.farm.stage(newest):
             self.start_again()
 
+    async def restarts_soon(self) -> bool:
+        """Whether a reload is under way. One that waits for other servers does not count: it may wait for ever."""
+        if self._reload is not None and not self._reload.done():
+            return True
+        return (self.farm is not None and await self.farm.is_change_due()) or self._ending is Ending.RELOAD
+
     def start_again(self) -> None:
         """End soon, and become the next daemon, with the configuration as it is then."""
         if self.farm is not None and self.farm.is_leaving:

@@ -58,6 +58,11 @@ class ServerBackend:
             text=". ".join([*lost, f"The files that are in place were reloaded{warned}"]) if lost else valid,
         )
 
+    async def reloaded(self) -> Operation:
+        """`accepted` is False while this farmd is about to restart."""
+        restarts = await self._daemon.restarts_soon()
+        return Operation(accepted=not restarts, text="farmd is about to restart" if restarts else "farmd runs")
+
     async def status(self) -> FarmStatus:
         """The status of a server without a farm: only its parts."""
         nothing = FarmStatus(

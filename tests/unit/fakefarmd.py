@@ -178,6 +178,9 @@ class FakeFarmd(ServerBackend):
         self.asked.append(("reload",))
         return Operation(accepted=True, text="farm.toml is valid and put in force")
 
+    async def reloaded(self) -> Operation:
+        return Operation(accepted=True, text="farmd runs")
+
     async def leave(self, force: bool, within_s: int) -> Operation:
         self.asked.append(("leave", force, within_s))
         return Operation(accepted=True, text="node1 hands its buckets over and stops")

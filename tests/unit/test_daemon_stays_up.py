@@ -209,6 +209,7 @@ def test_an_edit_while_farmd_starts_again_is_put_aside_and_the_reload_holds(
         config.write_text(config.read_text().replace("port = 81\n", "port = 82\n"))
         assert run(["--socket", str(client.path), "reload"]) == ExitCode.OK
         assert capsys.readouterr().out.startswith("farm.toml is valid")
+        assert [rule["port"] for rule in client.status().data["rules"]] == [82], "the next farmd answers"
 
 
 def test_a_reload_counts_the_connections_afresh_before_it_takes_another_number(tmp_path: Path) -> None:
