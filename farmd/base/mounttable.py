@@ -57,6 +57,7 @@ class MountTable:
     """The mounts of a process at one moment. `entries` has the latest mount last."""
 
     def __init__(self, process: Path = Path("/proc/self")) -> None:
+        self.process = process
         self.entries = [_entry(line.split(b" ")) for line in lines_of(process / "mountinfo")]
         self._by_number = {each.number: each for each in self.entries}
 

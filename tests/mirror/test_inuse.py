@@ -29,6 +29,12 @@ def stay(): print("holds", flush=True); time.sleep(300)
 def apart(flag, do): threading.Thread(target=lambda: (c.unshare(flag), do(), stay())).start(); time.sleep(300)
 def contain(source): c.unshare(0x20000); sh(f"mount --make-rprivate /; mount --bind '{source}' {other}")
 upper = f"upperdir={data}/sub,workdir={data}/work"
+def overlay(): sh(f"mount -t overlay -o 'lowerdir=/usr/share,{upper}' x {other}")
+def rootless():
+    assert c.unshare(0x10020000) == 0
+    for name, text in ("setgroups", b"deny"), ("uid_map", b"0 0 1"), ("gid_map", b"0 0 1"):
+        os.write(os.open(f"/proc/self/{name}", os.O_WRONLY), text)
+def hide(place): sh(f"mount -t tmpfs x '{place}' && mkdir '{place}/sub' '{place}/work'")
 def map_file(): fd = os.open(f"{data}/file", os.O_RDWR); c.mmap(None, 4096, 3, 1, fd, 0); os.close(fd)
 """
 _PROGRAMS = {
@@ -46,8 +52,15 @@ _PROGRAMS = {
         "os.makedirs(other + data); other = repr(other + data); contain(data)"
     ),
     "an overlay": "contain(other); sh(f\"mount -t overlay -o 'lowerdir=/etc,{upper}' x {other}\")",
+    "a rootless overlay": "rootless(); overlay()",
+    "an overlay as its root": "rootless(); overlay(); os.chroot(other)",
+    "an overlay whose upper directory is hidden": "rootless(); overlay(); hide(data)",
+    "a hidden overlay": "rootless(); overlay(); hide(other)",
+    "a part of an overlay": "rootless(); overlay(); sh(f'mount --bind {other}/doc {other}')",
 }
 _HARMLESS = {
+    "an overlay on other files at the same path": "rootless(); hide(data); overlay()",
+    "an overlay on other files that had the same path": "rootless(); hide(data); overlay(); sh(f'umount -l {data!r}')",
     "a file that a link leads to": "os.open(f'{data}/other/file', os.O_RDWR | os.O_CREAT)",
     "a read-only volume": "contain(data); sh(f'mount -o remount,bind,ro {other}'); os.chdir(other)",
     "a mount of the folder above": "contain(f'{data}/..')",

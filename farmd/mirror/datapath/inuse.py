@@ -17,10 +17,11 @@ from contextlib import suppress
 from pathlib import Path
 
 from farmd.base import libc
-from farmd.base.mounttable import DirectoryLocation, MountTable, lines_of, unescaped
+from farmd.base.mounttable import DirectoryLocation, MountEntry, MountTable, lines_of, unescaped
 
 _MOST_NAMED = 10
 _AT_FDCWD, _DONT_SYNC, _STATX_BYTES, _DEVICE_AT = -100, 0x4000, 256, 136
+_STATX_BTIME, _BIRTH = 0x800, slice(80, 92)
 _KCMP, _KCMP_FILES = {"x86_64": 312, "aarch64": 272}.get(os.uname().machine, -1), 2
 _MAP_OF_A_FILE = re.compile(rb"^0*([0-9a-f]+)-0*([0-9a-f]+) \S+ \S+ (\S+ [1-9]\d*) ", re.MULTILINE)
 
@@ -54,8 +55,9 @@ def users(directory: Path, ignored: str, path_under_cover: Path | None = None) -
 
     found = _programs(processes, counts)
     tables = [("", table), *_other_tables(processes)]
-    for name, path in _held_by_kernel(tables):
-        if (below := inside(path)) is not None and os.path.lexists(real / below):
+    for name, path, root in _held_by_kernel(tables):
+        below = inside(path)
+        if below is not None and os.path.lexists(real / below) and not (root and _has_other_upper(root, real / below)):
             found.append(name)
     if path_under_cover:
         found += _other_writable_mounts(tables, directory, home, ignored)
@@ -70,7 +72,7 @@ def users_of_device(device: str, own: Path, below: Path = Path("/")) -> list[str
     """
     table = MountTable()
     found = _programs(_processes(), lambda link: _device_of(link) == device and link.readlink().is_relative_to(below))
-    for name, path in _held_by_kernel([("", table)]):
+    for name, path, _ in _held_by_kernel([("", table)]):
         location = table.location(path)
         if location and location.device == device and path.is_relative_to(below) and not path.is_relative_to(own):
             found.append(name)
@@ -167,13 +169,15 @@ def _share_descriptors(thread: int, other: int) -> bool:
 
 
 def _device_of(link: Path) -> str:
-    """The device of the file that `link` leads to. Raises OSError.
+    """The device of the file that `link` leads to. Raises OSError."""
+    return "{}:{}".format(*struct.unpack_from("=II", _statx(link), _DEVICE_AT))
 
-    Uses only the kernel's cache, because the disk below a mirror may hang or fail.
-    """
+
+def _statx(link: Path, mask: int = 0) -> bytes:
+    """Uses only the kernel's cache, because the disk below a mirror may hang or fail. Raises OSError."""
     answer = libc.buffer(_STATX_BYTES)
-    libc.call("statx", _AT_FDCWD, os.fsencode(link), _DONT_SYNC, 0, answer)
-    return "{}:{}".format(*struct.unpack_from("=II", answer, _DEVICE_AT))
+    libc.call("statx", _AT_FDCWD, os.fsencode(link), _DONT_SYNC, mask, answer)
+    return answer.raw
 
 
 def _is_reached_otherwise(link: Path, target: Path, real: Path) -> bool:
@@ -195,27 +199,47 @@ def _is_reached_otherwise(link: Path, target: Path, real: Path) -> bool:
 # ---- the kernel ----
 
 
-def _held_by_kernel(tables: list[tuple[str, MountTable]]) -> Iterator[tuple[str, Path]]:
-    """Each loop device, swap file and overlay: its description for people, and the path that the kernel writes to."""
+def _held_by_kernel(tables: list[tuple[str, MountTable]]) -> Iterator[tuple[str, Path, Path | None]]:
+    """Each loop device, swap file and overlay: its description for people, and the path that the kernel writes to.
+
+    The third value is a path to an overlay's root, if there is one.
+    """
     for file in Path("/sys/block").glob("loop*/loop/backing_file"):
         with suppress(OSError):  # it was detached meanwhile
             path = Path(os.fsdecode(file.read_bytes().removesuffix(b"\n")))
-            yield f"the loop device /dev/{file.parts[3]} on {path}", path
+            yield f"the loop device /dev/{file.parts[3]} on {path}", path, None
     with suppress(FileNotFoundError):  # a kernel without swap
         for line in lines_of(Path("/proc/swaps"))[1:]:
             path = unescaped(line.partition(b" ")[0])
-            yield f"the swap file {path}", path
+            yield f"the swap file {path}", path, None
     # Several namespaces may list the same overlay. `reversed` lets the first table that lists it give its name.
     overlays = {
-        entry.mount.device: (f"the overlay at {entry.path}{whose}", entry.options)
+        entry.mount.device: (f"the overlay at {entry.path}{whose}", table, entry)
         for whose, table in reversed(tables)
         for entry in table.entries
         if entry.mount.kind == "overlay"
     }
-    for name, options in overlays.values():
-        for key, _, value in (option.partition("=") for option in options):
+    for name, table, entry in overlays.values():
+        for key, _, value in (option.partition("=") for option in entry.options):
             if key == "upperdir":
-                yield name, unescaped(os.fsencode(value))
+                yield name, unescaped(os.fsencode(value)), _path_to_root(table, entry)
+
+
+def _path_to_root(table: MountTable, entry: MountEntry) -> Path | None:
+    """Where this process reaches the root of a file system. None: its mount is hidden, or shows only a part of it."""
+    is_shown = entry.root == Path("/") and table.way_to(entry.path)[-1:] == [entry]
+    return table.process / f"root{entry.path}" if is_shown else None
+
+
+def _has_other_upper(root: Path, place: Path) -> bool:
+    """Whether it is certain that `place` is not the upper directory of the overlay at `root`.
+
+    `upperdir=` is only the text that somebody gave, perhaps in a namespace where that path led to other files. But
+    an overlay's root has the birth time of its upper directory.
+    """
+    with suppress(OSError):
+        return _statx(root, _STATX_BTIME)[_BIRTH] != _statx(place, _STATX_BTIME)[_BIRTH]
+    return False
 
 
 def _other_tables(processes: list[Path]) -> Iterator[tuple[str, MountTable]]:
