@@ -50,11 +50,12 @@ class KeptProcess:
         tell: Callable[[str, str], None],
         next_step: str,
         check: Callable[[], None] = lambda: None,
+        why_slow: Callable[[], str] = lambda: "",
     ) -> None:
         """`name` is the process's name in messages. `next_step` says what people can do when it does not run.
 
         `tell` gets `found`, `started`, `lost`, `hangs`, `failed` or `MISSED`, and a sentence. `check` runs before each
-        start, and raises FarmError if the process could not work.
+        start, and raises FarmError if the process could not work. `why_slow` names what may have delayed a start.
         """
         self.trouble = ""
         """Why the process does not run although it is wanted."""
@@ -68,6 +69,7 @@ class KeptProcess:
         self._tell = tell
         self._next_step = next_step
         self._check = check
+        self._why_slow = why_slow
         self._line: Line | None = None
         self._tasks: list[asyncio.Task[None]] = []
         self._is_new = asyncio.Event()
@@ -163,7 +165,10 @@ class KeptProcess:
         # End the slow process, or it would come up later beside the next one.
         await self._launcher.end(self._program)
         waited_s, self._patience_s = self._patience_s, min(2 * self._patience_s, _LONGEST_START_S)
-        raise TimedOut(self._name, f"it does not answer after {waited_s:g} s", see_log)
+        cause = f"it does not answer after {waited_s:g} s"
+        if why := await asyncio.to_thread(self._why_slow):
+            cause += f"; the next try gets {self._patience_s:g} s. {why}"
+        raise TimedOut(self._name, cause, see_log)
 
     async def ask(self, what: str, *, within_s: float, **arguments: object) -> Message:
         """As `Line.ask`. Raises DaemonUnreachable if the process does not run."""

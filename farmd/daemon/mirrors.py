@@ -39,6 +39,7 @@ from farmd.mirror.connection.keys import Keys
 from farmd.mirror.datapath.copystate import check_removal
 from farmd.mirror.datapath.covers import refuse_if_cover_moved
 from farmd.mirror.datapath.directories import lock
+from farmd.mirror.datapath.inuse import why_slow
 from farmd.mirror.datapath.removal import KEEPS_IMAGE, delete
 from farmd.model.answers import ProblemData
 from farmd.stories.book import UNWATCHED
@@ -313,8 +314,7 @@ class Mirrors(Part):
 
     async def status(self, name: str, within_s: float = _STATUS_S) -> Mapping[str, Any]:
         """The agent's status. `role` is `stopped` if no agent runs, `silent` if it does not answer; see `why` then."""
-        wanted = self._is_wanted(name)
-        process = self._process(name)
+        wanted, process = self._is_wanted(name), self._process(name)
         try:
             told = (await process.ask("status", within_s=within_s))["data"]
         except DaemonUnreachable:
@@ -403,6 +403,7 @@ class Mirrors(Part):
                 partial(self._hear_process, name),
                 f"Start it with `farmctl mirror start {name}`",
                 lambda: _check_keys(self._config(name)),
+                why_slow=why_slow,
             )
         return self._processes[name]
 

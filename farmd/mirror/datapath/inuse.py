@@ -12,6 +12,7 @@ import os
 import re
 import struct
 import threading
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -20,6 +21,7 @@ from farmd.base import libc
 from farmd.base.mounttable import DirectoryLocation, MountEntry, MountTable, lines_of, unescaped
 
 _MOST_NAMED = 10
+_MANY_DESCRIPTORS = 100_000
 _AT_FDCWD, _DONT_SYNC, _STATX_BYTES, _DEVICE_AT = -100, 0x4000, 256, 136
 _STATX_BTIME, _BIRTH = 0x800, slice(80, 92)
 _KCMP, _KCMP_FILES = {"x86_64": 312, "aarch64": 272}.get(os.uname().machine, -1), 2
@@ -40,8 +42,6 @@ def users(directory: Path, ignored: str, path_under_cover: Path | None = None) -
     processes, home = [each for each in _processes() if each not in own], table.location(real.resolve())
 
     def counts(link: Path) -> bool:
-        if _device_of(link) != device:
-            return False
         target = link.readlink()
         if target.is_relative_to(directory):
             # In another mount namespace this path may show other files, such as a clone on the same disk.
@@ -53,7 +53,7 @@ def users(directory: Path, ignored: str, path_under_cover: Path | None = None) -
             return path.relative_to(directory)
         return _inside(table.location(path), home)
 
-    found = _programs(processes, counts)
+    found = _programs(processes, lambda link: _device_of(link) == device and counts(Path(link)))
     tables = [("", table), *_other_tables(processes)]
     for name, path, root in _held_by_kernel(tables):
         below = inside(path)
@@ -71,7 +71,11 @@ def users_of_device(device: str, own: Path, below: Path = Path("/")) -> list[str
     With the default `below` it also finds programs that stayed after `umount -l`.
     """
     table = MountTable()
-    found = _programs(_processes(), lambda link: _device_of(link) == device and link.readlink().is_relative_to(below))
+
+    def counts(link: str) -> bool:
+        return _device_of(link) == device and Path(link).readlink().is_relative_to(below)
+
+    found = _programs(_processes(), counts)
     for name, path, _ in _held_by_kernel([("", table)]):
         location = table.location(path)
         if location and location.device == device and path.is_relative_to(below) and not path.is_relative_to(own):
@@ -87,7 +91,7 @@ def users_of_dead_mounts(within_s: float) -> list[str]:
     """
     skipped = {entry.mount.device for entry in MountTable().entries}
 
-    def counts(link: Path) -> bool:
+    def counts(link: str) -> bool:
         if (device := _device_of(link)) not in skipped:
             try:
                 os.statvfs(link)
@@ -101,6 +105,24 @@ def users_of_dead_mounts(within_s: float) -> list[str]:
     search.start()
     search.join(within_s)
     return found[:_MOST_NAMED]
+
+
+def why_slow() -> str:
+    """Name the user who has so many descriptors that a search takes long, and the next step; "" if there is none."""
+    by_user = defaultdict[int, Counter[str]](Counter)
+    for process in _processes():
+        with suppress(OSError):  # it has ended meanwhile
+            fields = dict(re.findall(rb"\n(Uid|FDSize):\t(\d+)", (process / "status").read_bytes()))
+            # Before Linux 6.2 the folder has no size. FDSize is the room for descriptors, so it is too large.
+            by_user[int(fields[b"Uid"])][_name(process)] = (process / "fd").stat().st_size or int(fields[b"FDSize"])
+    user = max(by_user, key=lambda each: by_user[each].total(), default=0)
+    if (total := by_user[user].total()) < _MANY_DESCRIPTORS:
+        return ""
+    most = ", ".join(name for name, _ in by_user[user].most_common(3))
+    return (
+        f"The mirror checks every open file of this server, and user {user} has up to {total:,}. These processes "
+        f"have the most: {most}. End that user's processes if they are not needed (`ps -U {user}`)"
+    )
 
 
 # ---- programs ----
@@ -124,11 +146,12 @@ def _name(process: Path) -> str:
     return f"{''.join(each if each.isprintable() else '?' for each in name)} (pid {process.name})"
 
 
-def _programs(processes: list[Path], counts: Callable[[Path], bool]) -> list[str]:
-    def surely_counts(link: Path) -> bool:
-        with suppress(OSError):  # it was closed meanwhile, or its file system has failed
+def _programs(processes: list[Path], counts: Callable[[str], bool]) -> list[str]:
+    def surely_counts(link: str) -> bool:
+        try:
             return counts(link)
-        return False
+        except OSError:  # it was closed meanwhile, or its file system has failed
+            return False
 
     found: list[str] = []
     for process in processes:
@@ -138,24 +161,25 @@ def _programs(processes: list[Path], counts: Callable[[Path], bool]) -> list[str
     return found
 
 
-def _links(process: Path) -> Iterator[Path]:
+def _links(process: Path) -> Iterator[str]:
     """The links in /proc to all files that a process holds. Its memory maps include its own executable.
 
     A thread may have descriptors and a working directory of its own, and may outlive the first thread.
+    The links are strings: there may be millions, and a `Path` costs as much as the system call.
     """
     last, maps = 0, b""
     for number in [int(each.name) for each in (process / "task").iterdir()]:
         thread = Path(f"/proc/{number}")  # This folder has `map_files`; the thread's folder below `task` has none.
-        yield from (thread / "cwd", thread / "root")
+        yield from (f"{thread}/cwd", f"{thread}/root")
         if not _share_descriptors(last, number):
             with suppress(OSError):  # it has ended meanwhile
-                yield from (thread / "fd").iterdir()
+                yield from [each.path for each in os.scandir(thread / "fd")]
                 last = number
         if not maps:
             with suppress(OSError):
                 maps = (thread / "maps").read_bytes()
                 ranges = {file: b"%s-%s" % (begin, end) for begin, end, file in _MAP_OF_A_FILE.findall(maps)}
-                yield from (thread / "map_files" / each.decode() for each in ranges.values())
+                yield from (f"{thread}/map_files/{each.decode()}" for each in ranges.values())
 
 
 def _share_descriptors(thread: int, other: int) -> bool:
@@ -168,12 +192,12 @@ def _share_descriptors(thread: int, other: int) -> bool:
     return False
 
 
-def _device_of(link: Path) -> str:
+def _device_of(link: Path | str) -> str:
     """The device of the file that `link` leads to. Raises OSError."""
     return "{}:{}".format(*struct.unpack_from("=II", _statx(link), _DEVICE_AT))
 
 
-def _statx(link: Path, mask: int = 0) -> bytes:
+def _statx(link: Path | str, mask: int = 0) -> bytes:
     """Uses only the kernel's cache, because the disk below a mirror may hang or fail. Raises OSError."""
     answer = libc.buffer(_STATX_BYTES)
     libc.call("statx", _AT_FDCWD, os.fsencode(link), _DONT_SYNC, mask, answer)
