@@ -21,7 +21,7 @@ from unittest.mock import AsyncMock, MagicMock, Mock, patch
 
 import pytest
 
-from farmd.base.errors import FarmError, KernelError, PeerError, Refused
+from farmd.base.errors import FarmError, KernelError, PeerError, Refused, TimedOut
 from farmd.base.handles import scoped
 from farmd.base.line import Line
 from farmd.base.lineformat import Message
@@ -898,3 +898,35 @@ def test_a_resync_that_the_peer_fails_is_tried_less_and_less_often(tmp_path: Pat
         return [call.args[0] for call in sleep.call_args_list]
 
     assert asyncio.run(run()) == [1, 2, 4, 8, 16, 30, 30, 1, 2, 1]
+
+
+@pytest.mark.parametrize("verb", ["swap", "demote", "stop", "promote"])
+def test_only_an_automatic_order_begins_after_its_callers_time(
+    verb: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("farmd.mirror.node.calls.ORDER_S", 0)
+    monkeypatch.setattr(PrimarySide, "is_mounted", True)
+    monkeypatch.setattr(PrimarySide, "refuse_if_moved", AsyncMock())
+    monkeypatch.setattr(AgentCalls, "_prepared", AsyncMock(return_value=Promote()))
+    monkeypatch.setattr(Agent, "order", order := AsyncMock())
+
+    async def run() -> None:
+        calls = AgentCalls(_agent(tmp_path))
+        with pytest.raises(TimedOut, match="not begun" if verb == "promote" else "search for programs.*--force"):
+            await calls.answer("order", {"verb": verb, "body": {}})
+        assert order.call_count == 0
+        await calls.answer("order", {"verb": "promote", "body": {"by_itself": True}})
+        await calls._hand_over(force=False)
+        assert order.call_count == 2
+
+    asyncio.run(run())
+
+
+def test_an_unmount_by_force_warns_without_names_if_the_search_takes_long(tmp_path: Path) -> None:
+    async def run() -> None:
+        agent = _agent(tmp_path)
+        with patch("farmd.mirror.node.programs._NAMING_S", 0):
+            await agent._warn_of_cut_off()
+        assert "programs may still use" in agent.events[-1]["text"]
+
+    asyncio.run(run())

@@ -8,16 +8,19 @@ able to write in spite of a cover.
 from __future__ import annotations
 
 import errno
+import math
 import os
 import re
 import struct
 import threading
+import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
 from farmd.base import libc
+from farmd.base.errors import TimedOut
 from farmd.base.mounttable import DirectoryLocation, MountEntry, MountTable, lines_of, unescaped
 
 _MOST_NAMED = 10
@@ -64,15 +67,20 @@ def users(directory: Path, ignored: str, path_under_cover: Path | None = None) -
     return list(dict.fromkeys(found))[:_MOST_NAMED]
 
 
-def users_of_device(device: str, own: Path, below: Path = Path("/")) -> list[str]:
+def users_of_device(device: str, own: Path, below: Path = Path("/"), until_s: float = math.inf) -> list[str]:
     """As `users`, for a mounted file system (`Mount.device`). Never waits for its disk, which may hang.
 
     `own`: the mirror's folder; the loop device of its image does not count. `below`: only paths below it count.
     With the default `below` it also finds programs that stayed after `umount -l`.
+    Raises TimedOut if the search has not ended when `time.monotonic` passes `until_s`.
     """
     table = MountTable()
 
     def counts(link: str) -> bool:
+        if time.monotonic() > until_s:
+            cause = "the search for programs that use the directory took too long, so nothing was changed"
+            step = "Give the order again. --force skips the search: programs then get errors on their open files"
+            raise TimedOut("the order", ". ".join(filter(None, (cause, why_slow()))), step)
         return _device_of(link) == device and Path(link).readlink().is_relative_to(below)
 
     found = _programs(_processes(), counts)

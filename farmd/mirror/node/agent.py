@@ -42,7 +42,7 @@ from farmd.mirror.node.nodejournal import NodeJournal
 from farmd.mirror.node.noprimary import PrimaryWatch
 from farmd.mirror.node.oldapplication import OldApplication
 from farmd.mirror.node.primary import PrimarySide
-from farmd.mirror.node.programs import who_uses
+from farmd.mirror.node.programs import who_is_cut_off
 from farmd.mirror.node.promotion_times import PromotionTimes
 from farmd.mirror.node.questions import ArbiterQuestions
 from farmd.mirror.node.resync import Resync, SourceUnreadable
@@ -284,7 +284,7 @@ class Agent:
 
     async def _warn_of_cut_off(self) -> None:
         with contextlib.suppress(OSError, FarmError):  # The unmount must follow in any case.
-            if cause := await asyncio.to_thread(who_uses, self.config, self.folder.resolve(), self.files.image):
+            if cause := await asyncio.to_thread(who_is_cut_off, self.config, self.folder.resolve(), self.files.image):
                 text = f"{cause}. They get errors from now on, and lose what they have not written yet"
                 self.publish_event(do.PublishEvent(do.MirrorEventType.CUT_OFF, text, {}))
 

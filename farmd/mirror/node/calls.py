@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import time
 from dataclasses import replace
 from typing import Any
@@ -55,7 +56,9 @@ class AgentCalls:
         if what == "is-replaced":
             return {"data": await self._is_replaced()}
         if what == "order":
-            return {"data": await self._carry_out(arguments["verb"], arguments["body"])}
+            # For an automatic failover, late is better than never.
+            until_s = math.inf if arguments["body"].get("by_itself") else time.monotonic() + ORDER_S
+            return {"data": await self._carry_out(arguments["verb"], arguments["body"], until_s)}
         if what == "pause":
             await self._agent.secondary.pause(int(arguments["ms"]))
             return {}
@@ -95,7 +98,7 @@ class AgentCalls:
             # `force` waits only briefly for programs. With `lossless` the swap is still refused while the disk hangs.
             await self._carry_out("swap", {"force": force, "lossless": True})
 
-    async def _carry_out(self, verb: str, body: Message) -> Message:
+    async def _carry_out(self, verb: str, body: Message, until_s: float = math.inf) -> Message:
         if verb in ("swap", "verify", "diff"):
             await self._agent.primary.refuse_if_moved()  # The agent's own check runs only once a second.
         if verb in ("verify", "diff"):
@@ -120,9 +123,10 @@ class AgentCalls:
         if verb in _HANDOVER_REQUESTS:
             self._agent.peer.say({MESSAGE_NAME: _HANDOVER_REQUESTS[verb]})
             return {"text": _DONE[verb]}
-        return await self._give_to_core(verb, body)
+        return await self._give_to_core(verb, body, until_s)
 
-    async def _give_to_core(self, verb: str, body: Message) -> Message:
+    async def _give_to_core(self, verb: str, body: Message, until_s: float) -> Message:
+        """Check the order, and have the core carry it out. After `until_s` its caller is gone: raise TimedOut."""
         agent, order = self._agent, self._order(verb, body)
         if isinstance(order, Demote | Stop):
             await self._refuse_if_nobody_would_serve(verb, body)
@@ -130,13 +134,15 @@ class AgentCalls:
                 step = f"Try again when the disk answers. With --force this node does not wait for it: {_MAY_LACK}"
                 raise Refused(verb, agent.hanging_disk, step)
             if not body.get("force"):
-                await asyncio.to_thread(self._refuse_if_in_use, verb)
+                await asyncio.to_thread(self._refuse_if_in_use, verb, until_s)
             agent.primary.idle_wait_s = FORCED_IDLE_WAIT_S if body.get("force") else IDLE_WAIT_S
         if isinstance(order, Promote):
             order = await self._prepared(order)
         was_primary, served = agent.core.phase is MirrorPhase.PRIMARY, bool(agent.primary.data_path_pid)
         if isinstance(order, ResyncOrder) and was_primary and (cause := why_shut_down(agent.config, agent.folder)):
             raise Refused(verb, f"{cause}, so this copy cannot be read", "`farmctl mirror status` says how to go on")
+        if time.monotonic() > until_s:
+            raise TimedOut(verb, f"preparing it took over {ORDER_S:g} s, so it was not begun", "Give the order again")
         gives_up_newer = isinstance(order, GiveUp) and self._is_newer_of_two_copies()
         try:
             await agent.order(order, ORDER_S)
@@ -260,10 +266,10 @@ class AgentCalls:
                 return GiveUp() if body.get("give_up") else ResyncOrder()
         raise BadRequest(verb, "there is no such order", f"The orders are {', '.join(_DONE)}")
 
-    def _refuse_if_in_use(self, verb: str) -> None:
+    def _refuse_if_in_use(self, verb: str, until_s: float) -> None:
         """Raise Refused if programs or loop devices use the directory, which is about to be unmounted."""
-        agent = self._agent
-        if agent.primary.is_mounted and (cause := who_uses(agent.config, agent.folder.resolve(), agent.files.image)):
+        agent, folder = self._agent, self._agent.folder.resolve()
+        if agent.primary.is_mounted and (cause := who_uses(agent.config, folder, agent.files.image, until_s)):
             raise Refused(verb, cause, "Stop or detach them first; with --force they get errors on their open files")
 
 

@@ -235,6 +235,6 @@ class _Calls(AgentCalls):
         super().__init__(its)
         self._service = its.server.service
 
-    def _refuse_if_in_use(self, verb: str) -> None:
+    def _refuse_if_in_use(self, verb: str, until_s: float) -> None:
         if self._service.has_files:
             raise Refused(verb, "its files are in use", "Stop the application")
