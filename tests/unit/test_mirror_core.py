@@ -205,6 +205,20 @@ def test_a_half_synced_copy_names_its_connected_peer_as_the_one_to_promote() -> 
     assert "Promote node 2: it then brings" in _refusal(node.handle(0, Ordered(Promote())))
 
 
+@pytest.mark.parametrize("is_newer", [False, True])
+def test_a_half_synced_copy_does_not_advise_to_start_a_connected_peer_that_is_half_synced_too(is_newer: bool) -> None:
+    node, peer = _node(replace(RECORD, consistent=False)), replace(PEER, consistent=False)
+    if is_newer:
+        later = replace(PEER.history[-1], generation=Generation(9, 9))
+        peer = replace(peer, generation=later.generation, history=(*PEER.history, later))
+    node.handle(0, PeerConnected(1))
+    node.handle(0, PeerSaid(1, peer))
+
+    refusal = _refusal(node.handle(0, Ordered(Promote())))
+    assert ("see the status of node 2" in refusal, "Start" in refusal, "newer" in refusal) == (True, False, is_newer)
+    assert refusal.endswith("--accept inconsistent")
+
+
 def test_a_half_synced_copy_is_promoted_only_by_the_word_that_names_it() -> None:
     record = replace(RECORD, consistent=False)
 

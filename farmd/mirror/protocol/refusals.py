@@ -105,13 +105,16 @@ def half_synced(state: MirrorState, order: Promote) -> Refused:
     kept = "; its last consistent state is kept" if order.has_snapshot else ""
     peer = state.peer_name
     step = f"Start {peer} and let the resync end. Only if {peer} is lost for good, promote this node"
-    if state.peer_hello is not None and state.peer_hello.consistent:
-        step = f"Promote {peer}: it then brings this copy up to date. Only if you give its copy up, promote this node"
-    if state.has_stale_peer:
+    if state.peer_hello is not None and not state.peer_hello.consistent:
+        theirs = "has a newer copy, which is half-synced, too" if state.newer_peer else "has no consistent copy either"
+        step = f"First see the status of {peer}: it {theirs}. To go on with the copy here, promote this node"
+    elif state.has_stale_peer:
         step = (
             f"This copy has writes that {peer} lacks. To lose them, promote {peer} with --accept stale; "
             "to keep them, promote this node"
         )
+    elif state.peer_hello is not None:
+        step = f"Promote {peer}: it then brings this copy up to date. Only if you give its copy up, promote this node"
     return Refused(
         "promote",
         f"this copy is half-synced: {state.why_half_synced}, so its files may be a mixture of old and new{kept}",
