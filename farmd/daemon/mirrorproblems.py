@@ -25,7 +25,7 @@ def worded(name: str, text: str, *, has_module: bool) -> str:
     """Fit an agent's advice to the mirror `name`. The agent says "NAME", and knows nothing of modules."""
     for by_hand, instead in _FOR_MODULES if has_module else ():
         text = re.sub(by_hand, instead, text)
-    return re.sub("(resync|verify|diff) NAME", rf"\1 {name}", text)
+    return re.sub("(resync|verify|diff|status) NAME", rf"\1 {name}", text)
 
 
 def disk_advice(why: str) -> str:

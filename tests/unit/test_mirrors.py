@@ -21,6 +21,7 @@ from farmd.daemon.mirrornames import ServerNames
 from farmd.daemon.mirrorproblems import mirror_problems
 from farmd.daemon.mirrors import Mirrors
 from farmd.mirror.protocol import refusals
+from farmd.mirror.protocol.source import why_no_resync
 from farmd.mirror.protocol.status import _whom_to_promote, _why
 from farmd.model.nodes import NodeId, Role
 
@@ -203,3 +204,8 @@ def test_status_and_refusals_of_a_modules_mirror_point_to_the_modules_advice(tmp
     for text in said:
         is_by_hand = any(words in text.lower() for words in ("demote", "promote it", "promote node"))
         assert ("`farmctl status`" in text, is_by_hand) == (has_module, not has_module), text
+
+
+def test_the_advice_after_a_failed_disk_has_the_mirrors_name_in_each_command(tmp_path: Path) -> None:
+    why = Mirrors(tmp_path, MagicMock(), MagicMock())._named("db", why_no_resync(MagicMock(peer_hello=None)))
+    assert ("`farmctl mirror status db`" in why, "NAME" in why) == (True, False)
