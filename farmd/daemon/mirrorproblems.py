@@ -7,6 +7,7 @@ import re
 from collections.abc import Container, Iterator, Mapping
 from typing import Any
 
+from farmd.model import mirrorwarnings
 from farmd.model.answers import ProblemData
 
 _ONE_COPY = "has only one current copy, so no failover is possible"
@@ -34,8 +35,10 @@ def disk_advice(why: str) -> str:
     return "See `dmesg` and repair that disk. Until then only the other server can be primary" if is_disk else ""
 
 
-def cover_problems(status: Mapping[str, Any]) -> Iterator[ProblemData]:
-    """A directory without its cover is a problem even if the mirror is not meant to run."""
+def path_problems(status: Mapping[str, Any]) -> Iterator[ProblemData]:
+    """Places where programs write past the mirror. They are problems even if the mirror is not meant to run."""
+    if folders := status.get("outside"):
+        yield mirrorwarnings.outside(status["name"], folders)
     if trouble := status.get("cover_trouble"):
         step = "Stop the programs that use it, then run `farmctl mirror cover`"
         yield ProblemData(severity="error", text=f"mirror {status['name']}: {trouble}", next_step=step)
@@ -52,7 +55,7 @@ def module_split_advice(name: str) -> str:
 
 
 def mirror_problems(status: Mapping[str, Any], modules: Container[str] = ()) -> Iterator[ProblemData]:
-    """What a person should look at, beside `cover_problems`. Nothing if the mirror is not meant to run.
+    """What a person should look at, beside `path_problems`. Nothing if the mirror is not meant to run.
 
     `modules`: the names of the mirrors that belong to a module.
     """

@@ -28,12 +28,12 @@ from farmd.config.mirrorfile import FILE, IMAGE_FILE, SOCKET, WANTED, MirrorConf
 from farmd.daemon.apirequest import Body
 from farmd.daemon.eventlog import dated
 from farmd.daemon.keptprocess import MISSED, KeptProcess
+from farmd.daemon.mirrorlinks import OutsideData, with_real_paths
 from farmd.daemon.mirrornames import ServerNames
-from farmd.daemon.mirrorproblems import cover_problems, disk_advice, is_serving, mirror_problems, worded
+from farmd.daemon.mirrorproblems import disk_advice, is_serving, mirror_problems, path_problems, worded
 from farmd.daemon.part import ApiPath, Part, PartStatus, TellEvent
 from farmd.daemon.stoppedmirror import stopped_status
 from farmd.daemon.thirdvote import try_arbiter
-from farmd.host import datafolders
 from farmd.host.launch import LastingProcess, Launcher
 from farmd.mirror.connection.keys import Keys
 from farmd.mirror.datapath.copystate import check_removal
@@ -85,6 +85,7 @@ class Mirrors(Part):
         self._folder = folder
         self._launcher = launcher
         self._tell = tell
+        self._outside = OutsideData()
         self._processes: dict[str, KeptProcess] = {}
         self._advice: dict[str, Callable[[], None]] = {}
         """For each mirror, a function that publishes its event `mirror.signalled`. It is called only when farmd has
@@ -125,8 +126,9 @@ class Mirrors(Part):
     async def show(self) -> PartStatus:
         """Every mirror of this server, and its problems. A mirror that is not wanted can only lack a cover."""
         found = await asyncio.gather(*(self.status(name) for name in self._names()))
+        found = await asyncio.gather(*(self._outside.added_to(each, self.nodes) for each in found))
         skipped = {name for name, is_so in self.is_explained.items() if is_so()}
-        problems = [(each, one) for each in found for one in cover_problems(each)]
+        problems = [(each, one) for each in found for one in path_problems(each)]
         problems += ((it, one) for it in found if it["name"] not in skipped for one in mirror_problems(it, self.nodes))
         told = [{**one, "module": each["name"], **self._about(each, one)} for each, one in problems]
         brief = [{**each, "why": "it does not start"} if each["name"] in skipped else each for each in found]
@@ -137,7 +139,7 @@ class Mirrors(Part):
     async def ensure(self, config: MirrorConfig) -> None:
         """Create this mirror unless it exists already. Do not start it."""
         if not (self._folder / config.name / FILE).exists():
-            await asyncio.to_thread(self._make, await _with_real_paths(config))
+            await asyncio.to_thread(self._make, await with_real_paths(config))
 
     async def keep_running(self, config: MirrorConfig) -> None:
         """Start a mirror that exists, and keep it running from now on."""
@@ -411,10 +413,3 @@ class Mirrors(Part):
 def _check_keys(config: MirrorConfig) -> None:
     if config.keys:
         Keys(Path(config.keys)).check(config.node)
-
-
-async def _with_real_paths(config: MirrorConfig) -> MirrorConfig:
-    """Make missing directories, and return `config` with their real paths: links may differ between the servers."""
-    places = await datafolders.ask("make", *(each.path for each in config.directories))
-    found = zip(config.directories, places, strict=True)
-    return replace(config, directories=tuple(replace(each, path=path, own_mount=own) for each, (path, own) in found))

@@ -54,6 +54,8 @@ def daemon_and_mirrors(server: ServerConfig, *, is_in_farm: bool) -> Iterator[Fi
     try:
         for each in ask_farm.mirrors(server.api_socket):
             yield farm.mirror(each)
+            if folders := each.get("outside"):
+                yield farm.data_outside(each["name"], folders)
             if each["role"] != "stopped" and (mistake := ask_farm.mirror_mistake(server.state_dir, each["name"])):
                 yield farm.miswritten_mirror(each["name"], mistake)
     except FarmError as error:

@@ -9,6 +9,7 @@ import os
 from farmd.base.errors import DaemonUnreachable, FarmError
 from farmd.doctor.facts import KeyFacts, PeerFacts, PortFacts, VipFacts
 from farmd.doctor.finding import Finding, fail, of_error, ok, warn
+from farmd.model import mirrorwarnings
 from farmd.model.answers import MirrorData, ProblemData
 from farmd.model.nodes import ENGINE
 from farmd.model.rules import Address
@@ -166,6 +167,12 @@ def unasked_mirror(name: str) -> Finding:
 def miswritten_mirror(name: str, error: FarmError) -> Finding:
     """A mirror runs on with a mistake in its mirror.toml, so nobody would notice before the next boot."""
     return warn("mirror", f"mirror {name} would not start again: {error.subject}: {error.cause}", error.next_step)
+
+
+def data_outside(name: str, folders: list[str]) -> Finding:
+    """The copy of a mirror that is in sync is useless if the application also needs data outside of it."""
+    problem = mirrorwarnings.outside(name, folders)
+    return warn("mirror", problem["text"], problem["next_step"])
 
 
 def mirror(status: MirrorData) -> Finding:

@@ -171,7 +171,8 @@ def _links(folder: str) -> Iterator[str]:
                 yield entry.path
             elif entry.is_dir():
                 with may_be_gone():
-                    yield from (inner.path for inner in os.scandir(entry.path) if inner.is_symlink())
+                    # Close the folder first: the caller may hang at a link, and would keep a mirror in use.
+                    yield from [inner.path for inner in os.scandir(entry.path) if inner.is_symlink()]
 
 
 def _is_new(folder: str, found: Iterable[str]) -> bool:

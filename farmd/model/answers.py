@@ -207,9 +207,9 @@ class MirrorData(TypedDict):
     directory: str
     why: str
     wanted: bool  # Whether farmd keeps it running.
-    serving: bool
-    """Whether applications can use it, here or on the other node, as far as this one knows."""
+    serving: bool  # Whether applications can use it, here or on the other node, as far as this one knows.
     cover_trouble: NotRequired[str]  # Only if it does not run: a sentence that names directories without a cover.
+    outside: NotRequired[list[str]]  # Only on a primary without a module: unreplicated folders that links lead to.
 
 
 class ServiceData(TypedDict):

@@ -7,10 +7,13 @@ import os
 import signal
 import subprocess
 import sys
+import tempfile
 import time
 from pathlib import Path
 
+from farmd.config.farmconfig import ServerConfig
 from farmd.config.mirrorfile import WANTED, address, load
+from farmd.doctor.examine import daemon_and_mirrors
 from tests.mirror.nodes import DEADLINE_S, MirrorNode, TwoNodes, begin, equal
 
 
@@ -18,6 +21,27 @@ def _restart_farmd(node: MirrorNode) -> None:
     node.kill_farmd()
     node.start_farmd()
     node.wait_for_farmd()
+
+
+def _warnings(node: MirrorNode) -> list[str]:
+    """What both `status` and `doctor` warn of."""
+    problems = [each["text"] for each in node.api().status().data["problems"] if each["severity"] == "warning"]
+    found = daemon_and_mirrors(ServerConfig("server", node.run / "api.sock", node.run), is_in_farm=False)
+    return [each.text for each in found if each.level == "warn" and each.text in problems]
+
+
+def test_status_and_doctor_warn_of_a_tablespace_outside_of_the_mirror() -> None:
+    with TwoNodes("msl") as nodes, tempfile.TemporaryDirectory(dir="/var/lib") as space:
+        one = nodes.one
+        one.supervised = True
+        one.ctl("start")
+        begin(nodes)
+        Path(space, "table").write_text("rows")
+        (one.data / "pg_tblspc").mkdir()
+        (one.data / "pg_tblspc/16384").symlink_to(space)
+        text = f"mirror m has a link to {space}, and the other node gets no copy of the data there"
+        one.wait("warned", lambda _: _warnings(one) == [text])
+        one.ctl("swap")
 
 
 def test_mirrors_outlive_farmd_and_come_back_after_a_reboot() -> None:

@@ -16,10 +16,11 @@ from farmd.base.clock import utc_of_s, utc_text
 from farmd.base.errors import DaemonUnreachable, FarmError, Refused, TimedOut
 from farmd.config.farmconfig import Member, ServerConfig
 from farmd.config.mirrorfile import WANTED, Directory, MirrorConfig, save
-from farmd.daemon import main
+from farmd.daemon import main, mirrorlinks
 from farmd.daemon.mirrornames import ServerNames
 from farmd.daemon.mirrorproblems import mirror_problems
 from farmd.daemon.mirrors import Mirrors
+from farmd.host import datafolders
 from farmd.mirror.protocol import refusals
 from farmd.mirror.protocol.source import why_no_resync
 from farmd.mirror.protocol.status import _whom_to_promote, _why
@@ -209,3 +210,21 @@ def test_status_and_refusals_of_a_modules_mirror_point_to_the_modules_advice(tmp
 def test_the_advice_after_a_failed_disk_has_the_mirrors_name_in_each_command(tmp_path: Path) -> None:
     why = Mirrors(tmp_path, MagicMock(), MagicMock())._named("db", why_no_resync(MagicMock(peer_hello=None)))
     assert ("`farmctl mirror status db`" in why, "NAME" in why) == (True, False)
+
+
+def test_a_search_for_links_that_hangs_holds_no_status_up_and_gets_no_second(monkeypatch: pytest.MonkeyPatch) -> None:
+    status = {"name": "m", "role": "primary", "directories": [{"path": "/srv/db"}]}
+    outside, answers = mirrorlinks.OutsideData(), asyncio.Queue[tuple[list[str], list[str]]]()
+    monkeypatch.setattr(datafolders, "ask", ask := MagicMock(side_effect=lambda *_: answers.get()))
+    monkeypatch.setattr(mirrorlinks, "_WAIT_S", 0.01)
+    monkeypatch.setattr(mirrorlinks, "_AGAIN_S", 0.0)
+
+    async def look() -> None:
+        assert (await outside.added_to(status, ["m"]), ask.call_count) == (status, 0), "a module searches by itself"
+        assert ([await outside.added_to(status, []) for _ in range(3)], ask.call_count) == ([status] * 3, 1)
+        for folders in (["/srv/ts"], []):
+            answers.put_nowait((folders, []))
+            await asyncio.sleep(0)
+            assert (await outside.added_to(status, [])).get("outside", []) == folders
+
+    asyncio.run(asyncio.wait_for(look(), 10))
