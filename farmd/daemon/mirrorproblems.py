@@ -55,11 +55,13 @@ def module_split_advice(name: str) -> str:
 
 
 def mirror_problems(status: Mapping[str, Any], modules: Container[str] = ()) -> Iterator[ProblemData]:
-    """What a person should look at, beside `path_problems`. Nothing if the mirror is not meant to run.
+    """What a person should look at, beside `path_problems`.
 
     `modules`: the names of the mirrors that belong to a module.
     """
     if not status["wanted"]:
+        if status["role"] == "stopped" and status["name"] not in modules:
+            yield mirrorwarnings.stopped(status["name"])
         return
     name = f"mirror {status['name']}"
     look = f"See `farmctl mirror status {status['name']}`"

@@ -124,7 +124,7 @@ class Mirrors(Part):
             await asyncio.gather(*watching.values(), return_exceptions=True)
 
     async def show(self) -> PartStatus:
-        """Every mirror of this server, and its problems. A mirror that is not wanted can only lack a cover."""
+        """Every mirror of this server, and its problems."""
         found = await asyncio.gather(*(self.status(name) for name in self._names()))
         found = await asyncio.gather(*(self._outside.added_to(each, self.nodes) for each in found))
         skipped = {name for name, is_so in self.is_explained.items() if is_so()}

@@ -101,14 +101,16 @@ def closed_ports(config: ClusterConfig) -> list[ProblemData]:
 
 
 def mirrors(socket: Path) -> list[MirrorData]:
-    """The mirrors that should run on this server, or lack a cover. Raises FarmError if farmd does not answer.
+    """This server's mirrors, but no idle one of a stopped module. Raises FarmError if farmd does not answer.
 
-    A mirror is `wanted` only once it has started. So the mirror of a module that should run counts, too.
+    A mirror is `wanted` only once it has started. Here the mirror of a module that should run is `wanted`, too.
     """
     status = Client(socket).status().data
-    modules = {module["name"] for module in status.get("modules", []) if module["wanted"]}
+    modules = {module["name"]: module["wanted"] for module in status.get("modules", [])}
     found = status.get("mirrors", [])
-    return [mirror for mirror in found if mirror["wanted"] or mirror["name"] in modules or "cover_trouble" in mirror]
+    for each in found:
+        each["wanted"] |= modules.get(each["name"], False)
+    return [each for each in found if each["wanted"] or each["name"] not in modules or "cover_trouble" in each]
 
 
 def mirror_mistake(state_dir: Path, name: str) -> ConfigError | None:

@@ -50,7 +50,7 @@ def bare() -> Iterator[Finding]:
 
 
 def daemon_and_mirrors(server: ServerConfig, *, is_in_farm: bool) -> Iterator[Finding]:
-    """Findings for each mirror that should run on this server, or that farmd is needed and does not answer."""
+    """Findings for this server's mirrors, or that farmd is needed and does not answer."""
     try:
         for each in ask_farm.mirrors(server.api_socket):
             yield farm.mirror(each)

@@ -181,6 +181,9 @@ def mirror(status: MirrorData) -> Finding:
     if trouble := status.get("cover_trouble"):
         step = "Stop the programs that use it, then run `farmctl mirror cover`"
         return fail("mirror", f"{name}: {trouble}; {status['why']}", step)
+    if status["role"] == "stopped" and not status["wanted"]:
+        problem = mirrorwarnings.stopped(status["name"])
+        return warn("mirror", problem["text"], problem["next_step"])
     if not status["serving"]:
         return fail("mirror", f"{name}: {status['why']}", look)
     if not status["in_sync"]:

@@ -228,3 +228,10 @@ def test_a_search_for_links_that_hangs_holds_no_status_up_and_gets_no_second(mon
             assert (await outside.added_to(status, [])).get("outside", []) == folders
 
     asyncio.run(asyncio.wait_for(look(), 10))
+
+
+def test_a_stopped_mirror_is_a_warning_unless_a_module_runs_it() -> None:
+    status = {"name": "m", "role": "stopped", "wanted": False}
+    (problem,) = mirror_problems(status)
+    assert (problem["severity"], problem["next_step"]) == ("warning", "Run `farmctl mirror start m`")
+    assert list(mirror_problems(status, ["m"])) == []
