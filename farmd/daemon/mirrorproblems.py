@@ -99,6 +99,11 @@ def mirror_problems(status: Mapping[str, Any], modules: Container[str] = ()) -> 
         yield ProblemData(severity=severity, text=text, next_step=look, order="look")
 
 
+def awaits_peer(status: Mapping[str, Any]) -> bool:
+    """Whether this copy could be promoted, but the peer is primary or may be."""
+    return bool(status["role"] == "waiting" and status["consistent"] and status["peer"]["primary"] is not False)
+
+
 def is_serving(status: Mapping[str, Any]) -> bool:
     """Whether programs can write on one of the two nodes. A primary without its peer needs the arbiter's consent."""
     if status["role"] == "primary":

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import os
 import re
+import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -30,7 +31,7 @@ from farmd.daemon.eventlog import dated
 from farmd.daemon.keptprocess import MISSED, KeptProcess
 from farmd.daemon.mirrorlinks import OutsideData, with_real_paths
 from farmd.daemon.mirrornames import ServerNames
-from farmd.daemon.mirrorproblems import disk_advice, is_serving, mirror_problems, path_problems, worded
+from farmd.daemon.mirrorproblems import awaits_peer, disk_advice, is_serving, mirror_problems, path_problems, worded
 from farmd.daemon.part import ApiPath, Part, PartStatus, TellEvent
 from farmd.daemon.stoppedmirror import stopped_status
 from farmd.daemon.thirdvote import try_arbiter
@@ -52,6 +53,7 @@ _STATUS_S = 1.0
 """Seconds to wait for an agent's status. It is short, so that a hanging mirror does not delay `farmctl status`."""
 _SINGLE_STATUS_S = 10.0
 _START_S = 20.0
+_PEER_S = 1.5
 _STOP_S = 20.0
 _LOOK_S = 0.05
 _END_S = 1.0
@@ -234,9 +236,13 @@ class Mirrors(Part):
         return {"accepted": True, "text": f"mirror {name} {state}: {status['why']}"}
 
     async def _ready(self, name: str) -> Mapping[str, Any]:
-        """Wait until the agent knows its role, and return its status."""
+        """Wait until the agent knows its role, and return its status. A person also waits `_PEER_S` for the peer."""
         for _ in range(round(_START_S / _LOOK_S)):
             if (status := await self.status(name))["role"] not in ("starting", "silent"):
+                end_s = time.monotonic() + _PEER_S
+                while name not in self.nodes and awaits_peer(status) and time.monotonic() < end_s:
+                    await asyncio.sleep(_LOOK_S)
+                    status = await self.status(name)
                 return status
             await asyncio.sleep(_LOOK_S)
         raise TimedOut(f"mirror {name}", f"it is not ready after {_START_S:g} s", f"See `farmctl mirror status {name}`")

@@ -1119,3 +1119,9 @@ def test_a_primary_with_a_failed_disk_names_the_way_without_loss_first(is_consis
     why, steps = node.status().why, ("the same file from node 2", "mirror resync", "`swap`", "--accept stale")
     assert sorted(steps, key=why.index) == list(steps)
     assert ("half-synced" in why, "left as it is" in why) == (not is_consistent, False)
+
+
+def test_a_node_does_not_say_who_is_primary_before_its_peers_hello() -> None:
+    node = _node()
+    node.handle(0, PeerConnected(1))
+    assert node.status().why == "node 2 is connected, but has not said yet whether it is primary"

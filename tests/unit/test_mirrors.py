@@ -191,7 +191,7 @@ def test_status_and_refusals_of_a_modules_mirror_point_to_the_modules_advice(tmp
     register = MagicMock(generation=MagicMock(epoch=2))
     alone, connected = (MagicMock(peer_name="node 2", peer_hello=one, record=register) for one in (None, MagicMock()))
     said = []
-    for why in (_why(connected), _whom_to_promote(connected)):
+    for why in (_why(connected), _whom_to_promote(connected, connected.peer_hello)):
         process.ask.return_value = {"data": {"role": "waiting", "why": why}}
         said.append(asyncio.run(mirrors.status("m"))["why"])
     for state in (alone, connected):
@@ -235,3 +235,15 @@ def test_a_stopped_mirror_is_a_warning_unless_a_module_runs_it() -> None:
     (problem,) = mirror_problems(status)
     assert (problem["severity"], problem["next_step"]) == ("warning", "Run `farmctl mirror start m`")
     assert list(mirror_problems(status, ["m"])) == []
+
+
+@pytest.mark.parametrize(
+    ("has_module", "looks", "why"), [(False, 2, "in sync"), (False, 99, "alone"), (True, 2, "alone")]
+)
+def test_a_start_by_hand_waits_a_moment_for_the_peer(tmp_path: Path, has_module: bool, looks: int, why: str) -> None:
+    mirrors = Mirrors(tmp_path, MagicMock(), MagicMock())
+    mirrors.nodes = {"m": ("node1", "node2")} if has_module else {}
+    alone = {"data": {"role": "waiting", "consistent": True, "peer": {"primary": None}, "why": "alone"}}
+    said = [*[alone] * looks, {"data": {"role": "secondary", "why": "in sync"}}]
+    mirrors._processes["m"] = AsyncMock(ask=AsyncMock(side_effect=said))
+    assert asyncio.run(mirrors._ready("m"))["why"] == why

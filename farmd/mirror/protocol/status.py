@@ -9,6 +9,7 @@ from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.arbiter import Register
 from farmd.mirror.protocol.generation import BLANK, History, Relation, newer
 from farmd.mirror.protocol.handshake import compare
+from farmd.mirror.protocol.messages import Hello
 from farmd.mirror.protocol.orders import Promote
 from farmd.mirror.protocol.record import MirrorRecord
 from farmd.mirror.protocol.refusals import GIVE_UP, denied, half_synced, mend_the_disk, restored, touched_advice
@@ -119,12 +120,14 @@ def _why(state: MirrorState) -> str:
     if state.is_restored:
         refusal = restored(state)
         return f"{refusal.cause}. {refusal.next_step}"
+    if state.peer_hello is None:
+        return f"{peer} is connected, but has not said yet whether it is primary"
     if state.successor_awaits_arbiter:
         return (
             f"nobody is primary; {peer} was told to take over, and becomes primary as soon as the arbiter agrees. "
             f"If that takes long, see the status of {peer}"
         )
-    return f"nobody is primary; {_whom_to_promote(state)}"
+    return f"nobody is primary; {_whom_to_promote(state, state.peer_hello)}"
 
 
 def _why_half_synced(state: MirrorState) -> str:
@@ -159,19 +162,17 @@ def _how_to_fill(state: MirrorState) -> str:
     return f"see the status of {peer}, which {'is primary' if theirs.primary else 'has a copy'}"
 
 
-def _whom_to_promote(state: MirrorState) -> str:
-    peer, theirs = state.peer_name, state.peer_hello
+def _whom_to_promote(state: MirrorState, theirs: Hello) -> str:
+    peer = state.peer_name
     if _may_promote_either(state):
         return "promote either node"
     if (later := state.newer_peer) is not None and not later.consistent:
         return f"this copy is stale. {denied(state, Register(later.generation, later.node)).next_step}"
-    is_usable = theirs is not None and theirs.consistent and not (theirs.hangs or state.disk_hangs)
+    is_usable = theirs.consistent and not (theirs.hangs or state.disk_hangs)
     if is_usable and (state.is_touched or state.touched_peer):
         return ". ".join(touched_advice(state))
     if later is not None:
         return f"this copy is stale: promote {peer}"
-    if theirs is None:
-        return f"{peer} has not answered yet"
     if state.disk_hangs:
         return f"this node's disk hangs; {mend_the_disk(state)}"
     if theirs.hangs:
