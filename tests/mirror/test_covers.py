@@ -471,6 +471,7 @@ def test_a_primary_whose_directory_was_moved_so_steps_down_and_can_serve_again()
         finally:
             new.rename(old)
         one.wait("mended", lambda status: not status["barred"])
+        assert "its old name" not in one.status()["trouble"]
         assert is_covered(one.places["wal"])
         one.ctl("promote")
         (one.wal / "file").write_text("rows")
