@@ -10,7 +10,7 @@
 //   NAME_NEW         deletes what is here, recreates the name          reports it, and all below a directory
 //   NAME_BLOCKS      compares the blocks, and writes those that differ  compares the blocks
 //   NAME_META        sets owner, mode, time and attributes             reports it
-// (1) If the run is limited to a "path/" above this directory, it lists the directory.
+// (1) Both passes list the directory if it lies below a path in `only` (api.h) that ends with a slash.
 // A copying pass (CHECKSUM_COPY) also reports the differences that it repairs.
 #define _GNU_SOURCE
 #include <errno.h>

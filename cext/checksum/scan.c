@@ -38,7 +38,7 @@ static int examine_regular(struct scan *scan, int folder, const struct entry *en
 	if (fd < 0)
 		return skip(found, errno);
 	// After a *lost write* the page cache shows data that the disk failed to store. A copying pass that reads the
-	// cache would miss that difference, so it fails. A pass with `from_disk` finds and repairs the difference. It
+	// cache would miss that difference, so it fails. A copying pass with `from_disk` repairs the difference. It
 	// still calls lost_a_write(), which clears the file's error: otherwise a later pass would fail on that error.
 	if (scan->will_write && lost_a_write(fd) && !run->options->from_disk)
 		run_fail(run, EIO, "an earlier write to %s failed: %s", entry->name, strerror(EIO));

@@ -18,10 +18,12 @@ struct scan {
 	// inode_key() of files that scan_stamps() skips; may be NULL
 	const struct hashset *left_out;
 	// results
-	uint64_t inode;	       // of the directory
-	struct digest sum;     // the digest of names, metadata, attributes, and the contents of small files
-	uint64_t names;	       // how many names the directory has, without excluded ones
-	int needs_listing;     // list the directory whatever its digest: it has large files, hard links or errors
+	uint64_t inode;	   // of the directory
+	struct digest sum; // the digest of names, metadata, attributes, and the contents of small files
+	uint64_t names;	   // how many names the directory has, without excluded ones
+	// List the directory whatever its digest. It has a large file that the memo does not know, a file with several
+	// names, or an entry that is unreadable or changing.
+	int needs_listing;
 	struct buffer *stamps; // for the memo; the target adds them only if the directory is equal
 	// called for each subdirectory of `folder`; may be NULL
 	void (*on_child)(void *context, const char *folder, const char *name);

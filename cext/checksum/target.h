@@ -2,8 +2,8 @@
 // The target: the side that is made equal. A *copying pass* changes its tree; a *reporting pass* only says what
 // differs.
 // The target leads the run: compares directories by digest, asks for the lists of those that differ, then for the
-// blocks of files that may differ. One thread takes the source's answers and writes to the tree. Other threads read and
-// hash.
+// blocks of files that may differ. One thread takes the source's answers and writes to the tree. It also hashes the
+// small files of a listed directory. Other threads scan directories and hash blocks.
 // A *sweep* lists all directories that may differ. The next sweep lists again those directories that changed meanwhile.
 // The *memo* remembers which names were equal, so that the next run need not read their contents (memo.h).
 // In names, `folder` means any directory of the tree, not the mirror's folder.

@@ -30,7 +30,7 @@ enum mirror_event_kind {
 	// name the place more exactly, and no change waits for them.
 	MIRROR_EVENT_DATA,	      // bytes [offset, offset + length) of `handle`, rounded to 16 MiB (fine: 64 KiB)
 	MIRROR_EVENT_INODE,	      // attributes of `handle`
-	MIRROR_EVENT_NAMES,	      // names in the directory `handle`, and its files up to 1 MiB with one name
+	MIRROR_EVENT_NAMES,	      // names in the directory `handle`; also its files up to 1 MiB with st_nlink 1
 	MIRROR_EVENT_OVERFLOW,	      // events up to `number` were lost: anything may have changed
 	MIRROR_EVENT_CHECKPOINT,      // the changes reported up to event number `offset` are on both disks
 	MIRROR_EVENT_WHOLE,	      // all of the file `handle`; dirty.c says when
@@ -58,7 +58,8 @@ struct mirror_event {
 	uint64_t length;
 	int waits; // a change waits until this event is confirmed
 	struct mirror_handle handle;
-	struct mirror_handle parent; // if the file has a known name: its directory, and in `text` its name there
+	// For DATA, INODE and WHOLE, if the file has a known name: its directory. `text` is then its name there.
+	struct mirror_handle parent;
 	char text[256];
 };
 

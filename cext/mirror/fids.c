@@ -70,9 +70,9 @@ int fid_add(struct receiver *receiver, uint64_t fid, int part, int fd, bool writ
 	inode->fid = fid;
 	inode->type = st.st_mode & S_IFMT;
 	inode->fd = -1;
-	// An open descriptor keeps an unlinked file alive: a program on the primary may still have it open.
-	// A file made with O_TMPFILE vanishes if it is closed before it has a name.
-	// So the limit is 50 % higher for a file that has no name at this moment.
+	// Keeps up to `open_limit` descriptors open. Such a file survives its unlink, which matters if a program on the
+	// primary still has it open. The limit is 50 % higher for a file that has no name now (O_TMPFILE), because
+	// closing that file would delete it at once.
 	if (receiver->open_files < receiver->open_limit + (st.st_nlink ? 0 : receiver->open_limit / 2)) {
 		inode->fd = fd;
 		inode->writable = writable;

@@ -28,7 +28,7 @@ struct pending *peer_take_pending(struct mirror *fs)
 }
 
 // Answers the operations in the list. stream_lock must not be held: op_done() may call inode_forget(), which takes it.
-// This only frees a checkpoint's item; MIRROR_EVENT_CHECKPOINT comes from take_durable() alone.
+// An item without an operation, such as a checkpoint, is just freed. Only take_durable() reports a checkpoint as done.
 void peer_finish(struct mirror *fs, struct pending *list, int error)
 {
 	for (struct pending *pending = list, *next; pending; pending = next) {

@@ -91,8 +91,9 @@ void inode_forget(struct mirror *fs, struct inode *inode, uint64_t count)
 {
 	if (inode == fs->root)
 		return;
+	// If these are the inode's last look-ups, send its time first: once they are subtracted, it may be freed.
 	if (inode_subtract_lookups(fs, inode, 0) == count) // Subtracting 0 only reads the count.
-		times_send(fs, inode);			   // while the inode certainly exists
+		times_send(fs, inode);
 	HOLD_LOCK(&fs->stream_lock);
 	inode_subtract_lookups(fs, inode, count);
 	inode_retire(fs, inode);

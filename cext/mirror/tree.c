@@ -47,7 +47,7 @@ void tree_name(struct mirror *fs, struct inode *inode, struct inode *parent, con
 
 	if (before)
 		tree_unname(fs, before);
-	parent->refs++; // before tree_unname(), because `parent` may also be the inode's old parent
+	parent->refs++; // an inode that has a name holds a reference to its parent
 	tree_unname(fs, inode);
 	if (!copy) {
 		// No memory: the inode is left without a known name (unknown_names.c). It must not keep its old name,

@@ -136,7 +136,7 @@ class ActivityLog:
         self._lines: list[Line] = []
         """New lines for the journal."""
         self._written = Bitmap()
-        """What the journal will say when `_lines` have been written to it."""
+        """The marks that the journal will have when `_lines` are written. Its `last_seen` is not kept up to date."""
         self.wants_dump = False
         """The next write to the journal must be a dump (`take_dump`): new lines are not enough."""
         if bitmap is not None:

@@ -21,7 +21,9 @@ from farmd.mirror.datapath import beneath
 _ELSEWHERE = (errno.EXDEV,)
 """The path leads onto another mount."""
 _PATH_MAX = 4096
-"""`open_below` refuses a path of this length, and its error does not name the path."""
+"""`open_below` refuses a path of this many bytes or more.
+
+Its error does not name the path, so `_paths_of_inodes` checks the length first and raises an error that does."""
 _LINKS_OF_A_LEAF = 2
 """A directory without subdirectories has two links: its name, and its own `.`."""
 

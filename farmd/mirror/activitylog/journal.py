@@ -9,8 +9,8 @@ this one is three quarters full, or when the log needs a dump, as at each mount.
 
 The reader takes the newest half whose dump is intact, and applies its blocks up to the first bad one. No block is
 written twice in one edition, so a write that a crash interrupts spoils only its own block. No change relied on that
-block: the changes were still waiting for it. But if lines follow a bad block, the disk may have spoiled it later, after
-changes had relied on it. Then the journal counts as damaged.
+block: the changes were still waiting for it. But if lines that were appended after the dump follow a bad block, the
+disk may have spoiled that block later, after changes had relied on it. Then the journal counts as damaged.
 
 The writer must keep two promises. A change begins only when the block that names its extent is durable, *and all blocks
 before it*. A line that clears bits of an extent is written only when both disks have the same contents there.
@@ -100,7 +100,7 @@ def read(mirror: bytes, halves: Sequence[Half]) -> tuple[Bitmap, BlockPosition]:
     """The bitmap that the file holds, and the position after its last good block.
 
     After a crash that position may hold a torn block, so the writer must begin a new edition instead of appending.
-    Raises JournalDamaged if neither half has an intact dump of this mirror, or if lines follow a bad block.
+    Raises JournalDamaged if neither half has an intact dump of this mirror, or if appended lines follow a bad block.
     """
     editions = {_edition(mirror, half()): half for half in halves}
     for edition in sorted(editions, reverse=True):

@@ -59,10 +59,14 @@ _COVERED_IN = "covered-in"
 BYPASSED = "bypassed"
 """This flag in the mirror's folder says that programs may have written to this node's copy without the mirror.
 
-The flag is set if `inuse.users` finds a backing directory in use, or if `farmctl mirror cover`, which runs at boot,
-cannot cover a directory. Removing farmd's package sets it, too (`leftbehind`). So does a cover that somebody has
-removed (`note_unmounted_covers`, and `keep_covered` in the agent), or a file that was written after the agent's stop
-(`farmd.mirror.node.absence`).
+The flag is set in these cases:
+
+- `inuse.users` finds a backing directory in use;
+- `farmctl mirror cover`, which runs at boot, cannot cover a directory;
+- farmd's package is removed (`leftbehind`);
+- somebody has removed a cover (`note_unmounted_covers`, `PrimarySide.keep_covered`);
+- a starting agent finds a file that was written after the last agent's stop (`farmd.mirror.node.absence`).
+
 `FlagFile.detail` holds the directory's path, if that is known.
 The flag stays set until this copy is promoted, or a resync has overwritten it.
 """

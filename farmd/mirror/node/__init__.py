@@ -9,9 +9,9 @@ Words:
     mirror's folder    where the agent keeps `mirror.toml` and all that the node must remember; `folder` in the code.
                        In other phrases, such as "a folder above it", a folder is any directory
     backing directory  the real directory with this node's copy. A *cover* hides it from programs (`datapath.covers`)
-    touched            the copy was without its cover, so programs *may* have changed it
-    bypassed           a program, mount or device was *found* that used the copy without the mirror, or
-                       `farmctl mirror cover` (run at boot) has failed, or farmd's package or a cover was removed
+    bypassed           programs may have written to the copy without the mirror. The flag `covers.BYPASSED` keeps that
+                       on disk, and its docstring lists the causes
+    touched            the core's word for bypassed (the event `CopyTouched`)
     record             what the core must still know after a crash, such as the copy's generation
     journal            the file of the activity log
     stream             the connection that brings each change from the primary to the secondary

@@ -1,8 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Finds out from the files' times whether programs have written to the copy while no agent ran.
 
-The mounts cannot show that: a reboot forgets an unmounted cover, and a disk that is mounted late is usually harmless.
-Only an agent that has stopped cleanly notes the time. So a crash or a power cut never raises an alarm here.
+The table of mounts cannot show that. After a reboot it has no trace of a cover that somebody had unmounted. It does
+show a disk that was mounted over a cover late at boot, but usually no program has written to such a disk.
+
+Only an agent that stops cleanly notes the time of its stop. So a crash or a power cut never raises an alarm here.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ _STOPPED_AT = "stopped-at"
 
 
 def note_stop(folder: Path, wall_offset_ns: int) -> None:
-    """Note the time after which the mirror has not changed the copy.
+    """Note the time of the agent's stop. The mirror's own writes to the copy are all older.
 
     `wall_offset_ns` is the wall clock minus `boot_ns` at the agent's start. If the clock was set back since, the old
     clock counts: the mirror's own writes must not look newer than the stop.

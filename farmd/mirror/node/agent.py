@@ -91,7 +91,7 @@ class Agent:
         self._halted = self._is_log_usable = False
         self._mount_error: FarmError | None = None
         self.is_mounting = False
-        """The core has made this node primary, and applications cannot use the directories yet."""
+        """The core has made this node primary, and the mount has not succeeded yet. Stays True if the mount fails."""
 
         mirror, keys, root = bytes.fromhex(config.mirror), files.keys, files.root
         self.peer = MirrorPeer(config, keys, self.post)

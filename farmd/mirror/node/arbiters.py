@@ -73,7 +73,10 @@ class OperatorArbiter:
         return self._read()
 
     def note_own_generation(self, generation: Generation) -> None:
-        """Write the copy's generation into the register. A failed write is ignored: the record has the generation."""
+        """Write the copy's generation into the register, unless that has a higher epoch. BLANK empties the register.
+
+        A failed write is ignored: the record has the generation.
+        """
         before = self._read()
         after = own_register_after(before, generation, self._me)
         if after != before or self._unwritten is not None:

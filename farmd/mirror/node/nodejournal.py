@@ -56,7 +56,7 @@ class NodeJournal:
         self._syncing = threading.Lock()
         """One thread syncs at a time. Linux reports a failure only once, so the next thread must see UNTRUSTED set."""
         self._has_failed = False
-        """`distrust` has been called. This keeps the copy untrusted even if the flag UNTRUSTED could not be written."""
+        """True from `distrust` until `clear`. It keeps the copy untrusted even if UNTRUSTED could not be written."""
         self._has_failed_anew = False
         """The disk has failed a read or a write since the last call of `watch_disk` or `clear`."""
         if root >= 0:
@@ -179,7 +179,7 @@ class NodeJournal:
             return  # a damaged journal counts as "everything" already
         if not bitmap.everything:
             bitmap.everything = True
-            # If the single marks do not fit, "everything" must stay after the sync.
+            # `clear` returns False if the marks do not fit into the journal. Then "everything" stays after the sync.
             self.has_unsynced_data = clear(self.path, self.owner, bitmap)
 
     @property

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Carries out the `orders`, or refuses them with cause and next step.
 
-An order that is refused at once changes nothing. A promotion or a swap can also be refused after it has begun.
+An order that is refused at once changes nothing. A promotion can also be refused after it has begun, and so can an
+order to resign (see `resigning`).
 """
 
 from __future__ import annotations
@@ -101,9 +102,9 @@ def _refusal_for_peers_files(state: MirrorState, order: Promote) -> Refused | No
 
     Also refuse a person's order if the peer was the last primary and has been set up anew: its files may be newer.
     farmd's own order for a module passes, because the peer's disk is usually empty. A copy that was given up is blank,
-    too, but it still has a tally, and causes no refusal.
+    too, but it keeps its tally. This function takes it for a new copy only if that tally is 0.
 
-    Even if the peer's copy is touched, this function does not refuse in two cases:
+    In two cases this function does not refuse, although programs may have written to the peer's copy:
 
     - farmd restarts a module by itself, and this node was the last primary. A stray write on the standby must not keep
       the module down.

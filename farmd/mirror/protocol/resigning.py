@@ -185,7 +185,7 @@ def on_hello(state: MirrorState, hello: Hello) -> None:
 def on_flushed(state: MirrorState) -> None:
     """This copy is durable, so the primary resigns without its peer.
 
-    If the primary had gone on alone, only this node may be promoted next. If the primary lost its peer while it
+    If the primary had gone on alone, only this node may be promoted next. If the primary lost a peer in sync while it
     resigned, either node may be promoted.
     """
     if state.phase is not MirrorPhase.RESIGNING or state.resign_order is None:

@@ -222,9 +222,9 @@ class MirrorState:
 
     @property
     def is_restored(self) -> bool:
-        """This node's whole server was set back to an earlier state (rule 10 in `core`).
+        """This node is new, or its whole server was set back to an earlier state (rule 10 in `core`).
 
-        Its tally is then far behind that of a peer that has a copy, even a half-synced copy.
+        Its tally is then two or more behind that of a peer that has a copy, even a half-synced copy.
         """
         theirs = self.peer_hello or self.earlier_hello
         return theirs is not None and theirs.generation != BLANK and self.hello().is_restored(theirs)

@@ -27,7 +27,7 @@ MAX_DATA = 2 << 20
 CHUNK_BYTES = 1 << 20
 """A DATA frame has at most this many bytes of a file."""
 INLINE_BYTES = 4096
-"""A whole file up to this size is sent at once. For a larger one the primary first asks the target for digests."""
+"""`FileSender.send_whole` sends a file up to this size in one frame. For a larger file it first asks for digests."""
 
 _to_json = json.JSONEncoder(separators=(",", ":")).encode
 Meta = dict[str, Any]

@@ -34,7 +34,10 @@ from farmd.mirror.resync.contents import FileSender
 from farmd.mirror.resync.frames import FieldsOf, FrameSocket, MustCompareAll, Op, path_from
 
 SMALL_BYTES = 1 << 20
-"""The log's entry (*extent*) for a directory also covers its files up to this size, as in cext/mirror/dirty.c."""
+"""The log's entry (*extent*) for a directory also covers its files up to this size, if they have only one name.
+
+cext/mirror/dirty.c has the same limit.
+"""
 
 
 @dataclass(slots=True)
@@ -50,7 +53,7 @@ class RoundWork:
     unknown_names: set[bytes] = field(default_factory=set)
     """Handles of files that have more names than the resync knows."""
     kept: set[bytes] = field(default_factory=set)
-    """Paths in `paths` that have not changed. The target should have the file there, with most of its contents."""
+    """Paths that the search for `unknown_names` has added to `paths`. The target probably has the file there."""
 
     @property
     def empty(self) -> bool:
