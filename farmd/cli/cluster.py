@@ -159,7 +159,7 @@ def _is_member_already(session: Session, address: Address, port: int | None = No
     name, farm = config.me.name, config.farm
     if port is not None and not any(rule.vip == address and port in rule.ports for rule in config.rules):
         cause = f"cluster {farm}, which this server is in, serves other ports there"
-        step = f"Change them in {founding.FOLDER / FARM_TOML}, then run `farmctl apply`"
+        step = f"Add a [[rule]] for port {port} to {founding.FOLDER / FARM_TOML}, then run `farmctl apply`"
         raise Refused(f"{address}:{port}", cause, step)
     status = None
     with suppress(FarmError):  # farmd does not run.

@@ -224,7 +224,7 @@ def _rekey(session: Session, others: Sequence[MemberData], **how: Any) -> None:
     """
     # The only server left may still need the removed server's vote. With new keys it could no longer get that vote.
     if not others and not wait_until(lambda: session.client().configuration().data["is_settled"], _EVERYWHERE_S):
-        step = "Switch the removed server off, and run `farmctl ready NODE --alone` for this one"
+        step = "Switch the removed server off. Then run `farmctl ready NODE --alone` here, with this server's name"
         raise TimedOut("new keys", "this server still needs the vote of a server that was removed", step)
     names = _present(others)
     _wait_everywhere(session, names, session.client().configuration().data["revision"]["number"])

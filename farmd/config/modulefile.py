@@ -252,7 +252,7 @@ def _check_mistakes(file: ModuleFile) -> Iterator[Mistake]:
         if (check.phase is CheckPhase.BEFORE) != (
             check.action is ModuleAction.WAIT
         ) and check.action is not ModuleAction.NONE:
-            step = 'A check with when = "before" can only wait; one with when = "running" cannot.'
+            step = 'Use action = "wait" with when = "before", and another action with when = "running".'
             yield Mistake(("check", i, "action"), f'"{check.action}" does not fit when = "{check.phase}"', step)
         if check.resource in names:
             yield Mistake(("check", i), f"two checks are named {check.resource}", 'Add name = "..." to one of them.')

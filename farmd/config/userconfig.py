@@ -44,7 +44,7 @@ _ACTIONS = {
 _STANDBY = ("second", "sec")
 _NEVER = {ModuleMode.FARM: ("prim", *_STANDBY), ModuleMode.LIGHT: _STANDBY, ModuleMode.MIRROR: _STANDBY}
 """Roles that no node with the application has: what is for them never runs."""
-_CHAIN = 'Write smaller ones; for servers that wait for the first one to fail, mode="light".'
+_CHAIN = 'Write a power in that range. If the other servers should only wait for the first to fail, use mode="light".'
 _HANDLER = " For a handler of your own write a <custom> check, whose script calls `safekit restart`."
 
 

@@ -172,7 +172,7 @@ def newcomer(config: FarmConfig, asked: NewMember, replaced: Member | None) -> N
         if member != replaced and (member.name == name or address in map(str, member.addresses)):
             cause = f"{member.name} with {member.addresses[0]} is a member already"
             step = (
-                "Give it another name (`hostnamectl hostname NAME`) or address; "
+                "Give the new server another name (`hostnamectl hostname NAME`) or address; "
                 f"if {member.name} is lost, run `farmctl replace {member.name}` on a member"
             )
             raise Refused("the new server", cause, step)

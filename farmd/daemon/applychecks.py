@@ -53,14 +53,15 @@ def check_undo(applied: ClusterFiles, new: ClusterFiles, farm_toml: Path) -> Non
     undone = new.undone_to(applied)
     old, now = _names(undone), _names(new)
     if old - now and now - old:
-        cause = f"its undo cannot tell whether {min(now - old)} is a new name of {min(old - now)}"
+        cause = f"to undo it, farmd would have to know whether {min(now - old)} is a new name of {min(old - now)}"
         raise Refused("this change", cause, "Apply the change of members without --confirm")
     if undone.farm_toml != applied.farm_toml:
         try:
             parse_here(undone, farm_toml)
         except ConfigError as error:
             cause = f"its undo keeps the new addresses and names, and would not be valid: {error.cause}"
-            raise Refused("this change", cause, "First apply only those, without --confirm") from error
+            step = "First apply only the new addresses and names, without --confirm"
+            raise Refused("this change", cause, step) from error
     if name := _module_leaving_rule(new, undone, farm_toml):
         cause = f"its undo would take module {name} away, and the [[rule]] for its port would then serve two databases"
         raise Refused("this change", cause, "Add the module without --confirm")

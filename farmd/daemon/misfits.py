@@ -75,7 +75,10 @@ def address_faults(config: FarmConfig) -> Iterator[KernelError]:
                 f"{link.name} of {config.me.name} has the address {link.mac.hex(':')}, "
                 "so switches would bring all clients there"
             )
-            step = "Remove virtual_mac from farm.toml, or let it differ from each host's MAC beyond the last bit"
+            step = (
+                "Remove virtual_mac from farm.toml, or choose one that no host has. "
+                "farmd also uses that address with its last bit flipped, so no host may have that one either"
+            )
             yield KernelError(f"virtual_mac {config.virtual_mac.hex(':')}", cause, step)
 
 

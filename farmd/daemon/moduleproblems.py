@@ -40,7 +40,10 @@ def _untried(module: ModuleData) -> Iterator[ProblemData]:
     for check in module["checks"]:
         if check.get("untried") and check["state"] == "down":
             text = f"module {module['name']} has a new check {check['resource']} that has never passed: {check['text']}"
-            step = "Correct the check and run `farmctl apply`, or fix the cause. farmd acts on it once it has passed"
+            step = (
+                "Correct the check and run `farmctl apply`, or fix the cause. "
+                "farmd does not act on the failures of this check until it has passed once"
+            )
             yield _problem(module, "error", text, step, "look")
 
 

@@ -122,7 +122,7 @@ class PairFitness:
         `firewall` is what keeps clients out there. If farmd does not answer there, the application is not checked.
         """
         name, peer = self._config.name, self._peer
-        anyway = f"`farmctl module stop {name}` moves it without this check"
+        anyway = f"`farmctl module stop {name}` moves it without this check, but clients may then get no answer"
         if firewall:
             step = f"The module stays here. {firewall['next_step']}. {anyway}"
             raise Refused(f"module {name}", firewall["text"], step)

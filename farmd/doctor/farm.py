@@ -32,7 +32,7 @@ def vip_place(facts: VipFacts, attached: bool) -> Finding:
         return fail(
             "vip-place",
             f"{facts.address} is on lo, but no filter is attached, so this node answers every client",
-            "Start farmd, or remove the address: farmd --purge",
+            "Start farmd, or remove all VIPs from this server: farmd --purge",
         )
     if attached and not facts.on:
         return fail(

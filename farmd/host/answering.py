@@ -209,7 +209,7 @@ def forget(config: FarmConfig) -> None:
 
 
 def _or_forget(config: FarmConfig) -> str:
-    return f"; if that is intended, remove {config.run_dir / _FILE} and restart farmd"
+    return f"; if you removed the route on purpose, remove {config.run_dir / _FILE} and restart farmd"
 
 
 def _without_default_route(config: FarmConfig, version: int) -> AnswerFault:

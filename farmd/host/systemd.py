@@ -250,8 +250,9 @@ async def _job(verb: str, unit: str, timeout_s: float | None) -> None:
 
 async def _systemctl(*arguments: str, timeout_s: float | None = _CALL_S, checked: bool = True) -> str:
     call = f"systemctl {' '.join(arguments)}"
+    step = "On a server without systemd, give the module start and stop scripts instead of `services`"
     try:
-        end = await command.run(["systemctl", *arguments], "Name scripts instead of services", timeout_s)
+        end = await command.run(["systemctl", *arguments], step, timeout_s)
     except TimeoutError:
         raise TimedOut(f"`{call}`", f"it took longer than {timeout_s:g} s", "See `systemctl list-jobs`") from None
     if checked and end.trouble:

@@ -63,7 +63,8 @@ def check_free(vip: Address, own: Address) -> None:
     if macs := claims.claims([vip], link, own if own.version == 6 else None)[vip]:
         cause = f"a host answers for it already, with MAC address {', '.join(sorted(mac.hex(':') for mac in macs))}"
         step = (
-            "If it is a cluster's: `farmctl invite` there prints the line for this server. If not, use a free address"
+            "To join a cluster that has this VIP, run `farmctl invite` on one of its servers. "
+            "For a new cluster, use a free address"
         )
         raise Refused(f"VIP {vip}", cause, step)
 

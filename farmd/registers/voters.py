@@ -59,7 +59,7 @@ class VoterConnections:
             step = "Start the servers that are off, and make sure that these TCP ports are open between all servers"
             step += ". The disk of each voter must take writes"
             if len(self._lines) > 1:  # Else it is the witness of a mirror without a cluster.
-                step += ". If most are lost for good, have this one go on: `farmctl ready NODE --alone`"
+                step += ". If most voters are lost for good, run `farmctl ready NODE --alone` with this server's name"
             raise PeerError("the register", f"no majority answers ({why})", step) from None
         finally:
             asyncio.get_running_loop().call_later(_ROUND_S, _give_up, self._asked - before)

@@ -119,7 +119,10 @@ def _read(path: Path) -> list[DirectoryIdentity]:
     except FileNotFoundError:
         return []  # not written yet, or removed as the error below advises
     except (OSError, ValueError, TypeError) as error:
-        step = "Find out what happened to that disk; remove the file if this is still the same directory"
+        step = (
+            "Find out what happened to this file's disk. "
+            "Remove the file only if the mirrored directories were not replaced, and their usual disks are mounted"
+        )
         raise FarmError(str(path), f"it cannot be read: {reason(error)}", step) from error
 
 
