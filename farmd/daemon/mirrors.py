@@ -36,7 +36,7 @@ from farmd.daemon.part import ApiPath, Part, PartStatus, TellEvent
 from farmd.daemon.stoppedmirror import stopped_status
 from farmd.daemon.thirdvote import try_arbiter
 from farmd.host.launch import LastingProcess, Launcher
-from farmd.mirror.connection.keys import Keys
+from farmd.mirror.connection.keys import check_keys
 from farmd.mirror.datapath.copystate import check_removal
 from farmd.mirror.datapath.covers import refuse_if_cover_moved
 from farmd.mirror.datapath.directories import lock
@@ -188,7 +188,7 @@ class Mirrors(Part):
     def _make(self, config: MirrorConfig) -> None:
         """Everything is checked before anything is written."""
         folder = self._folder / config.name
-        _check_keys(config)
+        check_keys(config)
         if (folder / FILE).exists():
             save(folder, config)  # Raises, because the mirror exists already.
         if (refused := clash(config, self._folder)) is not None:
@@ -410,12 +410,7 @@ class Mirrors(Part):
                 lambda event: self._hear(name, event),
                 partial(self._hear_process, name),
                 f"Start it with `farmctl mirror start {name}`",
-                lambda: _check_keys(self._config(name)),
+                lambda: check_keys(self._config(name)),
                 why_slow=why_slow,
             )
         return self._processes[name]
-
-
-def _check_keys(config: MirrorConfig) -> None:
-    if config.keys:
-        Keys(Path(config.keys)).check(config.node)

@@ -17,6 +17,7 @@ from farmd.base.certificates import certificate
 from farmd.base.durable import sync_tree
 from farmd.base.errors import BadRequest, PeerError, Refused, reason
 from farmd.base.tls import mutual
+from farmd.config.mirrorfile import MirrorConfig
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
@@ -215,3 +216,9 @@ def make(folder: Path, name: str, authority_key: EllipticCurvePrivateKey | None 
             file.write(secret)
         made.append(target)
     return made
+
+
+def check_keys(config: MirrorConfig) -> None:
+    """Raise what `Keys.check` raises for this node's keys. A mirror without keys passes."""
+    if config.keys:
+        Keys(Path(config.keys)).check(config.node)
