@@ -41,3 +41,14 @@ def test_only_a_write_after_an_orderly_stop_raises_the_alarm(tmp_path: Path, cas
     note_writes_since_stop(CONFIG, tmp_path)
 
     assert FlagFile(tmp_path / BYPASSED).detail == (b"/srv/db" if case == "write" else b"")
+
+
+def test_the_first_stop_needs_no_room_on_the_disk(tmp_path: Path) -> None:
+    note_writes_since_stop(CONFIG, tmp_path)
+    (file,) = tmp_path.iterdir()
+    reserved = file.stat()
+
+    note_stop(tmp_path, 0)
+
+    assert FlagFile(file).is_set
+    assert (file.stat().st_ino, file.stat().st_size) == (reserved.st_ino, reserved.st_size)

@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """A *flag* is a warning about a node's copy. It must outlast a restart, even if the disk is full when it is set.
 
-The agent makes the file of each warning at its start, one block long. After that it is only overwritten, which needs
+The agent makes each flag file at its start, one block long. After that it is only overwritten, which needs
 neither a new inode nor a new block. Exactly one content means that the flag is clear. So a flag counts as set if its
 file is damaged, torn or unreadable, or is not a regular file. A flag without a file counts as clear.
 
-One flag is not a warning, and gets its file only when it is first set: `stopped-at` (`farmd.mirror.node.absence`).
+One flag is not a warning: `stopped-at` (`farmd.mirror.node.absence`).
 """
 
 from __future__ import annotations

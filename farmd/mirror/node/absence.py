@@ -47,6 +47,8 @@ def note_writes_since_stop(config: MirrorConfig, folder: Path) -> None:
                 if _was_written(covers.backing(folder, each), int(stopped_ns)):
                     covers.note_bypass(folder, each.path)
     stop.clear()
+    with suppress(OSError):  # The disk may be full at the next stop. If it is full now, the agent still starts.
+        stop.reserve()
 
 
 def _was_written(place: Path, since_ns: int) -> bool:
