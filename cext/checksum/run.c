@@ -100,7 +100,7 @@ void run_report(struct run *run, uint32_t finding, int code, const char *folder,
 		wrote = lseek(fd, 0, SEEK_CUR) < MOST_REPORT_BYTES ? writev(fd, parts, 2) : 0;
 	}
 	if (wrote != (ssize_t)(sizeof(head) + (size_t)length))
-		run_fail(run, ENOMEM, "out of memory for the list of differences");
+		run_fail(run, ENOMEM, "no room is left for the list of differences");
 }
 
 // Whether the caller may send or read `bytes` now. If so, subtracts them from `allowed_bytes`, which may become

@@ -96,7 +96,9 @@ struct mirror *mirror_start(const struct mirror_config *config, char *error, int
 		return NULL;
 	fs->events.fd = -1;
 	code = prepare(fs, config);
-	if (!code) {
+	if (code) {
+		snprintf(error, (size_t)error_size, "%s", strerror(-code));
+	} else {
 		code = inodes_start(fs);
 		if (code)
 			snprintf(error, (size_t)error_size, "%s: %s",

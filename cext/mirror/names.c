@@ -227,5 +227,5 @@ void do_readlink(struct worker *worker)
 	if (fd >= 0 && size < 0)
 		size = -errno;
 	inode_put(inode, fd);
-	reply(worker, size < 0 ? (int)size : 0, target, size < 0 ? 0 : (size_t)size);
+	reply(worker, size < 0 ? event_after_io(worker->fs, (int)size) : 0, target, size < 0 ? 0 : (size_t)size);
 }

@@ -221,18 +221,14 @@ class LogKeeper:
         poll = select.poll()
         poll.register(self.fs, select.POLLIN)
         poll.register(self._stop_read, select.POLLIN)
-        while not self._over.is_set():
-            ready = {fd for fd, _ in poll.poll()}
-            try:
+        try:
+            while not self._over.is_set() and self._stop_read not in dict(poll.poll()):
                 self._take_some()
-            except (OSError, FarmError) as error:
-                # This thread ends and confirms nothing more, so no change begins that the log does not name.
-                self._failed(f"{_UNWRITABLE}: {reason(error)}")
-                return
-            if self._stop_read in ready:
-                break
-        while self._take_some():
-            pass
+            while self._take_some():
+                pass
+        except (OSError, FarmError) as error:
+            # This thread ends and confirms nothing more, so no change begins that the log does not name.
+            self._failed(f"{_UNWRITABLE}: {reason(error)}")
 
     def _take_some(self) -> int:
         events = self.fs.events()
