@@ -118,6 +118,7 @@ class MirrorModule:
         keeper.hand_over = self._hand_over
         mirrors.on_news[mirror.name] = self.wake
         mirrors.nodes[mirror.name] = pair.nodes
+        mirrors.is_unwanted[mirror.name] = lambda: not self._seen.wanted and self._peer_said is Hindrance.NOT_WELL
 
     @property
     def peer(self) -> str:

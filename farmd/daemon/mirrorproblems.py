@@ -4,13 +4,14 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Container, Iterator, Mapping
+from collections.abc import Callable, Container, Iterator, Mapping
 from typing import Any
 
 from farmd.model import mirrorwarnings
 from farmd.model.answers import ProblemData
 
 _ONE_COPY = "has only one current copy, so no failover is possible"
+_STOPPED = "nobody serves its module, which is stopped on both servers"
 _FOR_MODULES = (
     (r"; choose which to give up, .*? there", "; `farmctl status` names the steps for its module"),
     (r"Choose the side to give up\. .*? are lost", "`farmctl status` names the steps for its module"),
@@ -27,6 +28,12 @@ def worded(name: str, text: str, *, has_module: bool) -> str:
     for by_hand, instead in _FOR_MODULES if has_module else ():
         text = re.sub(by_hand, instead, text)
     return re.sub("(resync|verify|diff|status) NAME", rf"\1 {name}", text)
+
+
+def with_stopped_module(status: Mapping[str, Any], is_stopped: Callable[[], bool] | None) -> dict[str, Any]:
+    """`status` without its advice to promote, if its module `is_stopped` on both servers: nothing would start."""
+    is_advice = status["why"].startswith(("nobody is primary; promote", "nobody is primary; do what"))
+    return {**status, "why": _STOPPED if is_advice and is_stopped and is_stopped() else status["why"]}
 
 
 def disk_advice(why: str) -> str:
@@ -91,6 +98,9 @@ def mirror_problems(status: Mapping[str, Any], modules: Container[str] = ()) -> 
         elif status["role"] == "primary" and status["serving"] and not status["in_sync"]:
             text = f"{name} {_ONE_COPY}: {status['trouble']}"
         yield ProblemData(severity=severity, text=text, next_step=look, order="look")
+    elif status.get("why") == _STOPPED:
+        step = f"Run `farmctl module start {status['name']}` on both servers"
+        yield ProblemData(severity="error", text=f"{name}: {_STOPPED}", next_step=step, order="look")
     elif not status["in_sync"]:
         severity = "warning" if status["serving"] and not is_secondary_full else "error"
         text = f"{name} is not in sync: {status['why']}"

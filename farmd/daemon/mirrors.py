@@ -26,6 +26,7 @@ from farmd.base.errors import DaemonUnreachable, FarmError, NotFound, TimedOut, 
 from farmd.base.lineformat import Message
 from farmd.base.waiting import to_next
 from farmd.config.mirrorfile import FILE, IMAGE_FILE, SOCKET, WANTED, MirrorConfig, as_data, clash, load, parse, save
+from farmd.daemon import mirrorproblems
 from farmd.daemon.apirequest import Body
 from farmd.daemon.eventlog import dated
 from farmd.daemon.keptprocess import MISSED, KeptProcess
@@ -99,6 +100,8 @@ class Mirrors(Part):
         self.servers = ServerNames()
         self.tells_found = True
         """Whether to publish `mirror.process.found` for an agent that ran already when this farmd started."""
+        self.is_unwanted: dict[str, Callable[[], bool]] = {}
+        """By mirror: whether its module is stopped on both servers."""
         self.is_explained: dict[str, Callable[[], bool]] = {}
         """For each mirror of a module: whether the module tells people now why the mirror does not start."""
 
@@ -129,6 +132,7 @@ class Mirrors(Part):
         """Every mirror of this server, and its problems."""
         found = await asyncio.gather(*(self.status(name) for name in self._names()))
         found = await asyncio.gather(*(self._outside.added_to(each, self.nodes) for each in found))
+        found = [mirrorproblems.with_stopped_module(each, self.is_unwanted.get(each["name"])) for each in found]
         skipped = {name for name, is_so in self.is_explained.items() if is_so()}
         problems = [(each, one) for each in found for one in path_problems(each)]
         problems += ((it, one) for it in found if it["name"] not in skipped for one in mirror_problems(it, self.nodes))

@@ -328,7 +328,9 @@ class ModuleHost(Part):
         return self._pairs[name]
 
     async def _order_pair(self, name: str, verb: str, cause: str, accept: str) -> Operation:
-        pair = self.pair(name)
+        pair, keeper = self.pair(name), self._keeper(name)
+        if verb == "prim" and keeper.has_begun and not keeper.machine.wanted:
+            raise Refused(f"module {name}", f"it is stopped on {self._me}", f"Run `farmctl module start {name}` there")
         if verb == "trial":
             self._trials[name].begin()
         else:

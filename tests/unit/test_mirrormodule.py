@@ -544,3 +544,30 @@ def test_a_swap_is_refused_only_while_the_standby_could_not_serve(monkeypatch: p
     set_fault("")
     asyncio.run(module.swap())
     assert (module._shall_leave, standby.fitness.problem) == (True, None)
+
+
+def test_prim_is_refused_while_the_module_is_stopped() -> None:
+    keeper, pair = MagicMock(), AsyncMock()
+    host = ModuleHost(farms.config(), AsyncMock(), MagicMock(), AsyncMock(), None, Path())
+    host._keepers, host._pairs, keeper.machine.wanted = {"db": keeper}, {"db": pair}, False
+    with pytest.raises(Refused, match=r"stopped on node1.*module start db"):
+        asyncio.run(host.order("db", "prim", ""))
+    keeper.machine.wanted = True
+    asyncio.run(host.order("db", "prim", ""))
+    pair.promote.assert_called_once()
+
+
+@pytest.mark.parametrize("there", [Hindrance.NOT_WELL, Hindrance.NONE])
+@pytest.mark.parametrize("advice", ["promote either node", "the copies differ"])
+def test_a_module_that_is_stopped_on_both_servers_needs_a_start_and_no_promotion(there: Hindrance, advice: str) -> None:
+    mirrors = AsyncMock(on_news={}, nodes={}, is_explained={}, is_unwanted={}, _about=lambda *_: {})
+    module = module_with(mirrors, MagicMock(), AsyncMock())
+    module._peer_said, name, why = there, module._mirror.name, f"nobody is primary; {advice}"
+    mirrors._names = lambda: [name]
+    mirrors._outside.added_to.return_value = STATUS | {"name": name, "wanted": True, "serving": False, "why": why}
+
+    shown = asyncio.run(Mirrors.show(mirrors))
+
+    (problem,), is_stopped = shown.problems, there is Hindrance.NOT_WELL and "promote" in advice
+    assert shown.data[0]["why"] == ("nobody serves its module, which is stopped on both servers" if is_stopped else why)
+    assert (problem["severity"], "module start" in problem["next_step"]) == ("error", is_stopped)
