@@ -42,7 +42,10 @@ _AGAIN_S, _MENDED_S = 300.0, 60.0
 """Seconds between checks; shorter while a problem is open."""
 _REPLACED = " (deleted)"
 """The kernel appends this to the path of a running program whose file was replaced."""
-_FIX_SETTINGS = "Fix that file on the primary, before the application restarts or moves"
+_FIX_SETTINGS = (
+    "Fix that file on the primary, before the application restarts or moves. "
+    "If the mistake is in `[settings]` of module.toml, fix it there and run `farmctl apply`"
+)
 _SAME_USERS = (
     "Give the user the same uid on both servers: see `Both servers alike` in docs/modules.md of farmd's source"
 )
@@ -209,8 +212,9 @@ class PairFitness:
         script = catalogue.mistakes_script(self._config.services)
         if not script or not systemd.present():
             return ""
+        words = ["sh", "-c", script, "sh", *catalogue.changed_options(self._config.unit_settings)]
         # Without `true` the journal shows a failed unit.
-        script = f"timeout {_MISTAKES_S} sh -c {shlex.quote(script)} || true"
+        script = f"timeout {_MISTAKES_S} {shlex.join(words)} || true"
         argv = systemd.unconfined(["sh", "-c", script], "farmd checks a database's settings", Path("/"), ())
         said = (await command.run(argv, "See `journalctl`", _MISTAKES_S + _ASK_S)).output.strip()
         return said and f"would not start again: {'; '.join(said.splitlines())}"

@@ -126,6 +126,17 @@ def mistakes_script(services: Sequence[str]) -> str:
     return _script(services, lambda entry: entry.mistakes)
 
 
+def changed_options(settings: Mapping[str, Mapping[str, str]]) -> list[str]:
+    """The arguments for `mistakes_script`: each plain `-c name=value` that a person has put into a database's start.
+
+    A ready module's own options are left out, because its command picks them by the application's version.
+    """
+    plain = re.compile(r"""\s-c\s+("?)([\w.]+=[\w.,:/*+-]+)\1(?=[\s;]|'?$)""")
+    unit = next((one for one in settings if mistakes_script([one])), "")
+    ours = {one for entry in entries() for _, one in plain.findall(entry.settings.get("ExecStart", ""))}
+    return [f"-c{one}" for _, one in plain.findall(settings.get(unit, {}).get("ExecStart", "")) if one not in ours]
+
+
 def is_database(unit: str) -> bool:
     """Whether `unit` is a database whose protocol farmd speaks. Those recover from their log after a kill."""
     return any(entry.speaks and _fits(entry, unit) for entry in entries())

@@ -9,6 +9,7 @@ import pytest
 
 from tests.servers.conftest import MakeServers
 from tests.servers.database import LISTEN, PACKAGES, add_module, form_farm, must, wait_listed
+from tests.servers.test_deciding import wait_said
 
 pytestmark = pytest.mark.lab
 
@@ -47,3 +48,24 @@ def test_only_settings_that_would_fail_a_start_refuse_a_swap(make_servers: MakeS
     assert "databases" in must(lab, "node1", "farmctl", "drill", "db", "--standby")
     must(lab, "node1", "farmctl", "module", "swap", "db")
     wait_listed(lab, "node2", "db", "PRIM  ")
+
+
+def test_status_names_a_typo_in_module_toml_and_a_stopped_module(make_servers: MakeServers, package: Path) -> None:
+    lab = make_servers(2, packages=PACKAGES)
+    form_farm(lab, package)
+    must(lab, "node1", "sh", "-c", f"{LISTEN}systemctl restart {_UNIT}")
+    add_module(lab, "postgresql", "db", "")
+    edit = "sed -i s/={}/={}/ /etc/farmd/modules/db/module.toml && farmctl apply"
+
+    must(lab, "node1", "sh", "-c", edit.format("1min", "1mni"))
+    wait_said(lab, "node1", "would not start again", "1mni")
+    must(lab, "node1", "sh", "-c", edit.format("1mni", "2min"))
+
+    for node in ("node2", "node1"):
+        must(lab, node, "farmctl", "module", "stop", "db")
+    for node in ("node2", "node1"):
+        wait_said(lab, node, "NOT HEALTHY: mirror db: nobody serves its module", "module start db` on both servers")
+        assert "module start db" in lab.server(node).run(["farmctl", "module", "prim", "db"]).stderr
+    for node in ("node1", "node2"):
+        must(lab, node, "farmctl", "module", "start", "db")
+    must(lab, "node1", "farmctl", "status", "--wait", "--wait-duration", "30")

@@ -188,3 +188,13 @@ def test_a_mistake_in_the_settings_is_an_error_and_refuses_a_swap(monkeypatch: p
 
     asyncio.run(fitness.refuse_unfit_peer())
     assert fitness.problem is None, "a database that does not answer may move"
+
+
+@pytest.mark.parametrize(
+    ("more", "tried"),
+    [("", []), ('-c a=1mni -c "b.c=*"', ["-ca=1mni", "-cb.c=*"]), ('-c a=1$$x -c "b=c d" -c e=/%i', [])],
+)
+def test_only_plain_options_that_a_person_has_changed_are_tried(more: str, tried: list[str]) -> None:
+    start = next(entry for entry in catalogue.entries() if entry.name == "postgresql").settings["ExecStart"]
+    settings = {"postgresql@15-main": {"ExecStart": start.replace("=1min", f"=1min {more}")}}
+    assert catalogue.changed_options(settings) == tried
