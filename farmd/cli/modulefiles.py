@@ -17,7 +17,8 @@ import typer
 from farmd.base.errors import BadRequest, ConfigError, DaemonUnreachable, FarmError, Refused, TimedOut
 from farmd.base.phrases import listed
 from farmd.base.places import DEFAULT_CONFIG
-from farmd.cli.configuration import change
+from farmd.cli.configuration import change, patient_client
+from farmd.cli.modulegone import without_farmd
 from farmd.cli.moduleready import add_ready, show_ready
 from farmd.cli.moduleshow import condition, require_started
 from farmd.cli.options import agree
@@ -142,7 +143,7 @@ def add(
     wanted = ReadyWishes(vip, service, tuple(port or ()), other, tuple(directory or ()), image)
     refuse_other_edits(session, config, name)
     folder = config.absolute().parent / MODULES / name
-    done, had_mirror = "replaced" if os.path.isdir(folder) else "added", _has_mirror(folder)
+    done, had_mirror = "replaced" if os.path.isdir(folder) else "added", has_mirror(folder)
     with modulestore.undone_if_refused(config, name):
         if not modulestore.is_source(source):
             add_ready(session, source, config, name, wanted, yes=yes, ask_all=_takes_orders(config))
@@ -157,13 +158,13 @@ def add(
         data_here = bool(wanted.other) and _takes_orders(config)
         if data_here:
             text += f"\nWhen {wanted.other} has a copy, see whether it works: farmctl drill {name} --standby"
-        if not data_here and not had_mirror and _has_mirror(folder):
+        if not data_here and not had_mirror and has_mirror(folder):
             text += f"\nThen, on the server with the data: farmctl module prim {name} --accept first"
             note("farmctl: a new mirror's application does not start until you say which server has the right files")
         put_in_force(session, config, text, name, data_here=data_here)
 
 
-def _has_mirror(folder: Path) -> bool:
+def has_mirror(folder: Path) -> bool:
     """Whether `folder` has a valid module of mode `mirror`."""
     from farmd.config.modulefolder import load_any
 
@@ -180,30 +181,59 @@ def remove(
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask")] = False,
     config: ConfigOption = DEFAULT_CONFIG,
 ) -> None:
-    """Stop a module and remove it from all servers. Its files are kept: `farmctl module undo` brings it back."""
+    """Stop a module and remove it from all servers. Its files are kept.
+
+    `farmctl module undo` brings it back. For mode mirror, use `farmctl module add` on the server with the data.
+    """
+    refuse_other_edits(session, config, module)
+    client, is_cluster = session.client(), _takes_orders(config)
+    trial = client.compare_configuration(module=module).data
+    if not trial["difference"]:  # The module was never applied, so there is nothing to stop.
+        _remove_here(session, config, module, "")
+        return
+    if not (folder := config.absolute().parent / "modules" / module).is_dir():
+        raise Refused(f"module {module}", f"{folder} is missing", "Copy that folder from another server first")
+    data, where = client.module(module).data, "all servers" if is_cluster else "this server"
+    if not yes and sys.stdin.isatty():
+        agree(f"This stops the application of {module} on {where}. Remove the module?")
+    if is_cluster:
+        refuse_without_majority(module, client.status().data["members"])
+        patient_client(session).compare_configuration(module=module, ask_all=True)
+    before, then = _my_copy(client, module), ""
+    without_farmd(data, before)  # What it can refuse now, it refuses while the application still runs.
+    start = f"farmctl module start {module}{' --node all' if is_cluster else ''}"
+    note(f"stopping {module} on {where}. If this command is cut short, repeat it, or go back with `{start}`")
+    try:
+        _stop(session, client, module, config)
+        then = without_farmd(data, _my_copy(client, module), where, before.get("role", ""))
+        if not is_cluster:
+            _remove_here(session, config, module, then)
+            return
+        change(session, is_quiet=True, module=module)  # farmd moves the folder, and only if the servers agree.
+    except (FarmError, KeyboardInterrupt):
+        note(f"farmctl: {module} was told to stop on {where}. If `farmctl module list` has it, start it: {start}")
+        if then:
+            note(f"If that list no longer has it, it is removed{then}")
+        raise
+    _wait(session, module, is_removed=True, patient=True)
+    session.tell("ModuleList", {"modules": []}, _removed(config, module, then, "farm.toml" in trial["files"]))
+
+
+def _remove_here(session: Session, config: Path, module: str, then: str) -> None:
+    """Take the module out of this server's files, and put them in force."""
     from farmd.config import modulestore
 
-    refuse_other_edits(session, config, module)
-    client, then = session.client(), ""
-    try:
-        # A dry run of the removal. It changes nothing if the module was never applied; then there is nothing to stop.
-        if client.compare_configuration(module=module).data["difference"]:
-            where = "all servers" if _takes_orders(config) else "this server"
-            then = without_farmd(client.module(module).data, _my_copy(client, module), where)
-            if _takes_orders(config):
-                refuse_without_majority(module, client.status().data["members"])
-            if not yes and sys.stdin.isatty():
-                agree(f"This stops the application of {module} on {where}. Remove the module?")
-            _stop(session, client, module, config)
-        with modulestore.undone_if_refused(config, module), modulestore.dropping_replaced_rules(config, module) as had:
-            if had:
-                then += "\nThe [[rule]] for its port is taken out of farm.toml: it would send clients to two databases"
-            kept = modulestore.remove(config, module)
-            done = f"module {module} is removed; its settings and scripts are kept in {kept}{then}"
-            put_in_force(session, config, done, module, is_removed=True)
-    except KeyboardInterrupt:
-        note(f"farmctl: if {module} was not removed, start it again: farmctl module start {module} --node all")
-        raise
+    with modulestore.undone_if_refused(config, module), modulestore.dropping_replaced_rules(config, module) as had:
+        modulestore.remove(config, module)
+        put_in_force(session, config, _removed(config, module, then, had), module, is_removed=True)
+
+
+def _removed(config: Path, module: str, then: str, had_rule: bool) -> str:
+    from farmd.config.modulestore import earlier
+
+    if had_rule:
+        then += "\nThe [[rule]] for its port is taken out of farm.toml: it would send clients to two databases"
+    return f"module {module} is removed; its settings and scripts are kept in {earlier(config, module)}{then}"
 
 
 def refuse_without_majority(module: str, members: Sequence[MemberData]) -> None:
@@ -218,59 +248,6 @@ def refuse_without_majority(module: str, members: Sequence[MemberData]) -> None:
 
 def _my_copy(client: Client, module: str) -> Mapping[str, Any]:
     return next((one for one in client.mirrors().data["mirrors"] if one["name"] == module), {})
-
-
-def without_farmd(module: ModuleData, copy: Mapping[str, Any], stopped_on: str = "all servers") -> str:
-    """The end of the message of `remove`: how to run the application without farmd, and where its data are.
-
-    `copy` is the status of its mirror here. Raises Refused if the other server may have newer data, and does not
-    answer: after the removal nothing would know which copy counts.
-    """
-    start = f"systemctl start {' '.join(module['services'])}"
-    stopped = f".\nIts application is stopped on {stopped_on}"
-    if module["mode"] != "mirror":
-        by_hand = f".\nTo go on without farmd, run this where it should run: {start}" if module["services"] else ""
-        return f"{stopped}. `farmctl module undo {module['name']}` brings the module back{by_hand}"
-    name, has_data = module["name"], copy.get("generation", "0") != "0"
-    if has_data and copy["role"] != "primary" and not copy["peer"]["connected"]:
-        step = f"Start that server. If it is lost for good, first run `farmctl module prim {name} --accept stale` here"
-        raise Refused(f"module {name}", "its other server does not answer, and may have newer data", step)
-    is_new = copy.get("generation") == "0" and copy["peer"].get("generation") in ("0", None)
-    then = _out_of_image(copy) if copy.get("image_bytes") and not is_new else ""
-    if has_data and not copy["peer"].get("connected"):
-        then += ".\nIts other server does not answer: you cannot add the module again until that server is back"
-    if not module["services"]:
-        return then + stopped
-    where = _newest(copy)
-    if is_new and (module.get("first_on") or copy["peer"]["connected"]):
-        where = f"{module.get('first_on') or 'the server that ran it before'}, as the other server never got a copy"
-    then += ".\nfarmd no longer overrides the settings of the application's systemd units"
-    then += ".\nClients reach the application at its server's address, not at the VIP"
-    return f"{then}.\nNeither server runs it any more. To go on without farmd, run this on {where}: {start}"
-
-
-def _out_of_image(copy: Mapping[str, Any]) -> str:
-    from farmd.config.mirrorfile import IMAGE_FILE
-
-    place = copy["directory"]
-    return (
-        f".\nEach server copies the files out of the image. It has finished when `farmctl mirror status` no longer "
-        f"lists the mirror.\nIf {place} then holds only {IMAGE_FILE}, for example because the disk was full, run: "
-        f"mount -o loop {place}/{IMAGE_FILE} {place}"
-    )
-
-
-def _newest(copy: Mapping[str, Any]) -> str:
-    """Which of a mirror's two servers has all data."""
-    is_primary = copy.get("role") == "primary" and not copy.get("split")
-    # A copy without a generation may hold anything: its application may have run without farmd.
-    newer = None if "0" in (copy.get("generation"), copy.get("peer", {}).get("generation")) else copy.get("newer")
-    return {
-        "neither": "one of them",
-        "this": "this server, as only this server has all data",
-        "peer": "the other server, as only that server has all data",
-        None: "the server that ran it last: the other server may lack data",
-    }["neither" if copy.get("in_sync") else "this" if is_primary else newer]
 
 
 def _stop(session: Session, client: Client, module: str, config: Path) -> None:
@@ -316,6 +293,11 @@ def put_in_force(
     except DaemonUnreachable as error:
         cause = f"its files are changed, but farmd does not run and cannot use them ({error.cause})"
         raise DaemonUnreachable(f"module {name}", cause, error.next_step) from None
+    except FarmError as error:
+        if error.code != FarmError.code:
+            raise
+        # Such as a full disk. Once a server has taken a change, farmd reports a failure with another code.
+        raise Refused(error.subject, error.cause, error.next_step) from None
     if data_here:
         wait_until(lambda: _runs(session.client(), name), _STOP_S)
     data = _wait(session, name, is_removed=is_removed, patient=not others)

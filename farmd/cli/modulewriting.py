@@ -13,13 +13,14 @@ from typing import Annotated
 
 import typer
 
-from farmd.base.errors import BadRequest, ConfigError, FarmError, NotFound, writing
+from farmd.base.errors import BadRequest, ConfigError, FarmError, NotFound, Refused, writing
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.cli.errors import tell
 from farmd.cli.modulefiles import (
     ConfigOption,
     SetOption,
     SourceArgument,
+    has_mirror,
     put_in_force,
     refuse_other_edits,
 )
@@ -90,11 +91,15 @@ def edit(
 
 @verb()
 def undo(session: Session, module: NameArgument, config: ConfigOption = DEFAULT_CONFIG) -> None:
-    """Undo a module's last change, or bring a removed module back."""
+    """Undo a module's last change, or bring a removed module back unless its mode is mirror."""
     from farmd.config import modulestore
 
     refuse_other_edits(session, config, module)
     before = modulestore.earlier(config, module)
+    if has_mirror(before) and not (config.absolute().parent / "modules" / module).is_dir():
+        cause = "bringing it back would stop its application, and farmd no longer knows which server has the right data"
+        step = f"Run `farmctl module add` on the server with the data. The module's old settings are in {before}"
+        raise Refused(f"module {module}", cause, step)
     with modulestore.undone_if_refused(config, module):
         modulestore.add(config, before, {}, module)
         put_in_force(session, config, f"module {module} is as it was before", module)

@@ -133,7 +133,8 @@ def verb(*, any_node: bool = False, **settings: Any) -> Callable[[V], V]:
 def on_all(session: Session, verb: Callable[[Session], None]) -> None:
     """Run `verb` for every member at once, and print the outputs in the order of the members.
 
-    Raises the first FarmError when all members are done. Further errors are printed.
+    Raises the first FarmError when all members are done. Further errors are printed. A member that lacks a module, as a
+    witness does, fails the command only if all members lack it.
     """
     from concurrent.futures import ThreadPoolExecutor
 
@@ -148,10 +149,16 @@ def on_all(session: Session, verb: Callable[[Session], None]) -> None:
             return pieces, None
 
     first: FarmError | None = None
+    lacking = 0
     with ThreadPoolExecutor(len(names)) as workers:
         for name, (pieces, error) in zip(names, workers.map(one, names), strict=True):
             note(session.style(f"-- {name}", "bold"))
             replay(pieces)
+            if isinstance(error, NotFound) and error.subject.startswith("module "):
+                lacking += 1
+                if lacking < len(names):
+                    note(f"{error.subject}: {error.cause}")
+                    continue
             if error is not None and first is not None:
                 note(f"farmctl: {error}")
             first = first or error

@@ -26,6 +26,14 @@ def check_edit(order: Body, old: ClusterFiles, new: ClusterFiles, keeper: Config
         cause = f"it was NOT applied: farmd had put it aside as {aside[0]}, and `farmctl events` says why"
         step = "If you mean that edit, copy it back and apply again; otherwise delete it"
         raise Refused(f"the last edit of {aside[0].stem}", cause, step)
+    if lost := _lost_mirrors(old, new, keeper.farm_toml):
+        name = lost[0].name
+        cause = f"it would end the mirror of module {name}, and leave two copies that know nothing of each other"
+        step = (
+            f"If modules/{name} is missing or edited here, copy it from another server. "
+            f"To end the mirror, then run `farmctl module remove {name}`: it says which server has all data"
+        )
+        raise Refused("this change", cause, step)
     if (added := _names(new) - _names(old)) and not order.value("alone", bool, default=False):
         former = former_members((one.revision.files for one in keeper.archive.all()), old)
         if back := sorted(added.intersection(former)):
@@ -37,7 +45,10 @@ def check_edit(order: Body, old: ClusterFiles, new: ClusterFiles, keeper: Config
 
 
 def check_rollback(old: Revision, new: ClusterFiles, keeper: ConfigurationKeeper) -> None:
-    """Refused if going back from `old` to `new` takes a mirror module away, unless the timed undo would do that too."""
+    """Refused if going back to `new` brings a mirror module back, or takes one away that the timed undo would keep."""
+    if back := _lost_mirrors(new, old.files, keeper.farm_toml):
+        cause = f"it would bring module {back[0].name} back, and farmd no longer knows which server has the right data"
+        raise Refused("rollback", cause, "Run `farmctl module add` on the server with the data")
     lost = [module.name for module in _lost_mirrors(old.files, new, keeper.farm_toml)]
     if old.confirm_s and (before := keeper.archive.before(keeper.newest())):
         undone = _lost_mirrors(old.files, old.files.undone_to(before.files), keeper.farm_toml) if lost else []

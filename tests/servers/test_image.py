@@ -63,7 +63,11 @@ def test_a_database_whose_image_became_read_only_on_a_full_disk_heals_when_there
 
 def test_a_removed_module_gives_its_files_back_on_both_servers(lab: Lab) -> None:
     sql(lab, "INSERT INTO old VALUES (0)")
-    assert "out of the image" in must(lab, database.primary(lab), "farmctl", "module", "remove", "db")
+    said = must(lab, database.other(database.primary(lab)), "farmctl", "module", "remove", "db")
+    assert "out of the image" in said
+    assert "run this on the other server" in said
+    for back in (["rollback"], ["module", "undo", "db"]):
+        assert "on the server with the data" in lab.server("node1").run(["farmctl", *back]).stderr
     for node in PAIR:
         must(lab, node, "timeout", "120", "sh", "-c", "while farmctl mirror status db; [ $? != 4 ]; do sleep 1; done")
         assert "farmd.image" not in must(lab, node, "ls", DATA)

@@ -8,13 +8,13 @@ import shutil
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
-from unittest.mock import AsyncMock, Mock, patch
+from unittest.mock import AsyncMock, MagicMock, Mock, patch
 
 import pytest
 
 from farmd.base.errors import Refused
 from farmd.cli.configuration import _before_last_change
-from farmd.config import modulestore
+from farmd.cli.modulewriting import undo
 from farmd.daemon.apirequest import Body
 from farmd.daemon.applychecks import check_undo
 from farmd.daemon.changewarnings import undo_warning, warnings, weights_warning
@@ -221,8 +221,32 @@ def test_neither_apply_nor_its_undo_leaves_a_rule_for_two_databases(tmp_path: Pa
     order(cluster)
     note_ports(replace(cluster.keepers["node0"].here()[0], state_dir=tmp_path / "node0/state"))
     with_rule = cluster.files("node0").farm_toml
-    with modulestore.dropping_replaced_rules(cluster.keepers["node0"].farm_toml, "db"):
-        shutil.rmtree(module)
-        with pytest.raises(Refused, match=r"two databases.*farmctl module remove db"):
-            order(cluster, farm_toml=with_rule)
-        assert order(cluster) == 3
+    assert (order(cluster, module="db"), module.exists()) == (3, False)
+    with pytest.raises(Refused, match=r"two databases.*farmctl module remove db"):
+        order(cluster, farm_toml=with_rule)
+
+
+def test_apply_takes_no_mirror_module_away(tmp_path: Path) -> None:
+    cluster, module = before_a_database(tmp_path, 80)
+    order(cluster)
+    shutil.rmtree(module)
+    with pytest.raises(Refused, match="farmctl module remove db"):
+        order(cluster)
+
+
+def test_a_module_whose_file_has_got_a_mistake_is_removed(tmp_path: Path) -> None:
+    cluster, module = before_a_database(tmp_path, 80)
+    order(cluster)
+    with patch(f"{__name__}.api_of", return_value=api_of(cluster.keepers["node0"])):  # farmd ran before the edit.
+        (module / "module.toml").write_text("a mistake")
+        assert (order(cluster, module="db"), module.exists()) == (3, False)
+
+
+def test_neither_rollback_nor_undo_brings_a_mirror_module_back(tmp_path: Path) -> None:
+    cluster, _ = before_a_database(tmp_path, 80)
+    order(cluster)
+    order(cluster, module="db")
+    with pytest.raises(Refused, match="module add` on the server with the data"):
+        order(cluster, revision=2)
+    with pytest.raises(Refused, match="module add` on the server with the data"):
+        undo(MagicMock(), "db", cluster.keepers["node0"].farm_toml)

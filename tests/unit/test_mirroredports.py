@@ -12,7 +12,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from farmd.base.errors import Refused
-from farmd.config import farmfile, modulestore
+from farmd.config import farmfile
 from farmd.config.farmconfig import FarmConfig
 from farmd.daemon.farm import LocalFarm
 from farmd.daemon.hindered import START, START_ELSEWHERE
@@ -37,9 +37,7 @@ def cluster(tmp_path: Path) -> Cluster:
 
 
 def test_a_rollback_brings_the_rule_back_only_after_a_person_has_allowed_it(cluster: Cluster, tmp_path: Path) -> None:
-    with modulestore.dropping_replaced_rules(tmp_path / "node0/farm.toml", "db"):
-        modulestore.remove(tmp_path / "node0/farm.toml", "db")
-        order(cluster)
+    order(cluster, module="db")
     file = tmp_path / "node0/state/mirrored-ports/db"
     with pytest.raises(Refused, match=f"two databases.*delete {file} "):
         order(cluster, revision=1)

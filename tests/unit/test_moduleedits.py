@@ -12,8 +12,11 @@ from unittest.mock import MagicMock
 import pytest
 import typer
 
-from farmd.base.errors import FarmError, Refused, error_of
-from farmd.cli.modulefiles import refuse_other_edits, refuse_without_majority, remove, without_farmd
+from farmd.base.errors import FarmError, NotFound, Refused, error_of
+from farmd.cli.modulefiles import put_in_force, refuse_other_edits, refuse_without_majority, remove
+from farmd.cli.modulegone import without_farmd
+from farmd.cli.session import Session, on_all
+from farmd.config import modulestore
 from farmd.revisions.files import AUTHORITY, ClusterFiles, StoredFile, edited
 
 BEFORE = ClusterFiles("[farm]\n", {}, {"web/module.toml": StoredFile(b"services = []\n")})
@@ -54,6 +57,18 @@ def test_a_module_with_a_mistake_can_be_removed(tmp_path: Path) -> None:
 DATABASE: Any = {"name": "db", "mode": "mirror", "services": ["postgresql@15-main"]}
 
 
+def server_with(name: str, home: Path, monkeypatch: pytest.MonkeyPatch) -> MagicMock:
+    """A session on a cluster's server that has this module. Its `change` stands for farmd, which removes it."""
+    (home / AUTHORITY).touch()
+    (home / "modules" / name).mkdir(parents=True)
+    server = MagicMock()
+    server.client().module().data = DATABASE | {"state": "STOP"}
+    server.change.side_effect = lambda *_, module, **__: modulestore.remove(home / "farm.toml", module)
+    monkeypatch.setattr("farmd.cli.modulefiles.change", server.change)
+    monkeypatch.setattr("farmd.cli.modulefiles.patient_client", lambda _: server.patient)
+    return server
+
+
 def copy(role: str, newer: str | None, *, in_sync: bool = False) -> dict[str, Any]:
     """A mirror's status; `newer` None: the peer does not answer."""
     return {"role": role, "generation": "7-a", "newer": newer, "in_sync": in_sync, "peer": {"connected": bool(newer)}}
@@ -62,8 +77,8 @@ def copy(role: str, newer: str | None, *, in_sync: bool = False) -> dict[str, An
 @pytest.mark.parametrize(
     ("status", "where"),
     [
-        (copy("secondary", "neither", in_sync=True), "one of them"),
-        (copy("waiting", "neither"), "one of them"),
+        (copy("secondary", "neither", in_sync=True), "the other server"),
+        (copy("waiting", "neither"), "the server that ran it last"),
         (copy("waiting", None) | {"generation": "0"}, "the server that ran it last"),
         ({"role": "stopped", "in_sync": False}, "the server that ran it last"),
         (copy("primary", None) | {"split": True}, "the server that ran it last"),
@@ -77,7 +92,8 @@ def copy(role: str, newer: str | None, *, in_sync: bool = False) -> dict[str, An
 def test_who_removes_a_database_reads_on_which_server_it_goes_on(status: dict[str, Any], where: str) -> None:
     said = without_farmd(DATABASE, status)
     assert f"run this on {where}" in said
-    assert said.endswith(": systemctl start postgresql@15-main")
+    assert "listen_addresses = '*'" in said
+    assert said.endswith(": systemctl enable --now postgresql@15-main")
 
 
 @pytest.mark.parametrize(
@@ -86,11 +102,8 @@ def test_who_removes_a_database_reads_on_which_server_it_goes_on(status: dict[st
 def test_a_removal_asks_at_a_terminal_and_says_how_to_start_the_application(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, has_terminal: bool, yes: bool, goes_on: bool
 ) -> None:
-    (tmp_path / AUTHORITY).touch()
-    (tmp_path / "modules/web").mkdir(parents=True)
-    server, put_in_force = MagicMock(), MagicMock()
+    server = server_with("web", tmp_path, monkeypatch)
     server.client().module().data = {"name": "web", "mode": "farm", "services": ["nginx"], "state": "STOP"}
-    monkeypatch.setattr("farmd.cli.modulefiles.put_in_force", put_in_force)
     monkeypatch.setattr("sys.stdin.isatty", lambda: has_terminal)
     monkeypatch.setattr("typer.confirm", lambda *_, **__: False)
 
@@ -100,8 +113,8 @@ def test_a_removal_asks_at_a_terminal_and_says_how_to_start_the_application(
     assert server.client().order_module.called == goes_on
     assert (tmp_path / "modules/web").exists() != goes_on
     if goes_on:
-        assert "is stopped on all servers" in put_in_force.call_args.args[2]
-        assert put_in_force.call_args.args[2].endswith(": systemctl start nginx")
+        assert "is stopped on all servers" in server.tell.call_args.args[2]
+        assert server.tell.call_args.args[2].endswith(": systemctl start nginx")
 
 
 def test_a_database_is_not_removed_where_nobody_knows_whether_its_copy_is_the_newest() -> None:
@@ -130,3 +143,67 @@ def test_a_module_is_not_stopped_for_a_removal_that_no_majority_can_agree_to() -
 def test_a_removal_without_the_secondary_warns_that_the_module_cannot_be_added_again() -> None:
     assert "cannot add the module again" in without_farmd(DATABASE, copy("primary", None))
     assert "cannot add the module again" not in without_farmd(DATABASE, copy("primary", "neither"))
+
+
+FULL = FarmError("node3", "No space left on device", "Make room")
+
+
+@pytest.mark.parametrize("is_late", [False, True])
+def test_a_failed_removal_keeps_the_files_and_says_what_it_has_stopped(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str], is_late: bool
+) -> None:
+    server = server_with("db", tmp_path, monkeypatch)
+    (server.change if is_late else server.patient.compare_configuration).side_effect = FULL
+    with pytest.raises(FarmError, match="No space"):
+        remove(server, "db", yes=True, config=tmp_path / "farm.toml")
+    assert (tmp_path / "modules/db").exists()
+    assert server.client().order_module.called == is_late
+    assert ("start it: farmctl module start db --node all" in capsys.readouterr().err) == is_late
+
+
+def test_a_full_disk_on_another_server_leaves_no_new_module(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    server, config = server_with("db", tmp_path, monkeypatch), tmp_path / "farm.toml"
+    server.change.side_effect = FULL
+
+    def add() -> None:
+        (tmp_path / "modules/web").mkdir()
+        put_in_force(server, config, "", "web")
+
+    with pytest.raises(FarmError, match="web is not added"), modulestore.undone_if_refused(config, "web"):
+        add()
+
+
+@pytest.mark.parametrize(
+    ("was", "newer", "where"),
+    [
+        ("primary", None, "this"),
+        ("primary", "peer", "the other"),
+        ("secondary", "neither", "the other"),
+        ("secondary", None, ""),
+    ],
+)
+def test_a_removal_judges_the_copies_after_the_stop(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, was: str, newer: str | None, where: str
+) -> None:
+    server = server_with("db", tmp_path, monkeypatch)
+    copies = copy(was, "neither", in_sync=True), copy("waiting", newer)
+    monkeypatch.setattr("farmd.cli.modulefiles._my_copy", lambda client, _: copies[client.order_module.called])
+    with nullcontext() if where else pytest.raises(Refused, match="may have newer data"):
+        remove(server, "db", yes=True, config=tmp_path / "farm.toml")
+    assert server.change.called == bool(where)
+    if where:
+        assert f"run this on {where} server" in server.tell.call_args.args[2]
+
+
+@pytest.mark.parametrize("has_it", ["node1", "node2", ""])
+def test_an_order_to_all_nodes_fails_only_if_all_lack_the_module(monkeypatch: pytest.MonkeyPatch, has_it: str) -> None:
+    client = MagicMock()
+    client.status().data = {"members": [{"name": "node1"}, {"name": "node2"}]}
+    monkeypatch.setattr(Session, "client", lambda _: client)
+
+    def start(there: Session) -> None:
+        if there.node != has_it:
+            raise error_of(NotFound.code, "module db", "there is no such module", "See the list")
+
+    with nullcontext() if has_it else pytest.raises(NotFound):
+        on_all(Session(Path()), start)
