@@ -7,6 +7,9 @@ from pathlib import Path
 
 from farmd.base.errors import ConfigError, Refused
 from farmd.base.phrases import listed
+from farmd.cluster.engine.configstore import ConfigStore
+from farmd.cluster.engine.fingerprint import needing_new_engine
+from farmd.config.farmconfig import FarmConfig
 from farmd.config.module import ModuleConfig
 from farmd.config.modulefolder import without_replaced_rules
 from farmd.config.tomltext import tables
@@ -40,8 +43,25 @@ def check_edit(order: Body, old: ClusterFiles, new: ClusterFiles, keeper: Config
             cause = f"it names {listed(back)}, which an earlier change has taken out of the cluster"
             step = "Take that [[member]] out, and run `farmctl rekey`. To have the server back instead, add --alone"
             raise Refused("farm.toml", cause, step)
-    if not order.value("confirm_s", int, default=0) and new.farm_toml != old.farm_toml:
-        refuse_new_port(parse_here(old, keeper.farm_toml), parse_here(new, keeper.farm_toml))
+    if new.farm_toml != old.farm_toml:
+        before, after = parse_here(old, keeper.farm_toml), parse_here(new, keeper.farm_toml)
+        if needing_new_engine(before, after):
+            _refuse_waiting_port(before)
+        if not order.value("confirm_s", int, default=0):
+            refuse_new_port(before, after)
+
+
+def _refuse_waiting_port(applied: FarmConfig) -> None:
+    """Refused if the port of `applied` is not in force. New engines would use it untested, also after a timed undo."""
+    store = ConfigStore(applied.state_dir)
+    used = store.find(store.in_force(), applied)
+    if used is not None and used.config.port != applied.port and not needing_new_engine(used.config, applied):
+        cause = f"it needs new engines, and the change to UDP port {applied.port} still waits"
+        step = (
+            "Take this edit out of farm.toml for now. `farmctl status` says what the port waits for. "
+            f"To give the port up, write `port = {used.config.port}` into farm.toml and run `farmctl apply`"
+        )
+        raise Refused("this change", cause, step)
 
 
 def check_rollback(old: Revision, new: ClusterFiles, keeper: ConfigurationKeeper) -> None:

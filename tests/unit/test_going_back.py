@@ -15,6 +15,7 @@ import pytest
 from farmd.base.errors import Refused
 from farmd.cli.configuration import _before_last_change
 from farmd.cli.modulewriting import undo
+from farmd.cluster.engine.configstore import ConfigStore, KeyedConfig
 from farmd.daemon.apirequest import Body
 from farmd.daemon.applychecks import check_undo
 from farmd.daemon.changewarnings import undo_warning, warnings, weights_warning
@@ -150,6 +151,23 @@ def test_a_new_heartbeat_port_is_refused_only_together_with_a_new_engine(tmp_pat
         order(cluster, farm_toml=f'{text}role = "witness"\n')
     assert order(cluster, farm_toml=text) == 1
     assert order(cluster, revision=0) == 2
+
+
+@pytest.mark.parametrize("confirm_s", [0, 60])
+def test_no_new_engine_is_ordered_while_a_port_waits(tmp_path: Path, confirm_s: int) -> None:
+    cluster = started(tmp_path)
+    path = cluster.keepers["node0"].farm_toml
+    path.write_text(f'{path.read_text()}state_dir = "{path.parent / "state"}"\n')
+    used, store = KeyedConfig.load(path), ConfigStore(path.parent / "state")
+    store.keep(used)
+    store.put_in_force(used.id, used.id)
+    old = cluster.files("node0").farm_toml
+    new = old.replace("[farm]", "[farm]\nport = 4900")
+    assert order(cluster, farm_toml=new) == 1
+    for text in (new, old):
+        with pytest.raises(Refused, match=r"4900 still waits.*`port = 4804`"):
+            order(cluster, farm_toml=f'{text}role = "witness"\n', confirm_s=confirm_s)
+    assert order(cluster, farm_toml=old) == 2
 
 
 def test_a_rollback_gives_a_new_server_nothing_of_the_removed_one_whose_number_it_has(tmp_path: Path) -> None:
