@@ -11,6 +11,8 @@ from dataclasses import replace
 from pathlib import Path
 
 from farmd.base.errors import FarmError, KernelError, Refused
+from farmd.cluster.engine.configstore import ConfigStore
+from farmd.cluster.engine.transport import is_taken
 from farmd.config import mirrorfile
 from farmd.config.farmconfig import Delivery, FarmConfig
 from farmd.daemon.mirroredports import two_writers
@@ -38,7 +40,16 @@ def host_faults(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
     yield from two_writers(config)
     yield from unknown_services(config, now)
     yield from address_faults(config)
+    yield from taken_port(config, now)
     yield from lacking_flood(config, now)
+
+
+def taken_port(config: FarmConfig, now: FarmConfig) -> Iterator[Refused]:
+    """An error if another program has the new heartbeat port. A port that our engine may have is not tested."""
+    is_new = config.port != now.port and config.port not in ConfigStore(now.state_dir).ports(now)
+    if is_new and is_taken(config.me.addresses, config.port):
+        step = "Choose another `port` in farm.toml, or stop that program: `ss -ulnp` names it"
+        yield Refused(f"UDP port {config.port}", f"another program on {config.me.name} uses it", step)
 
 
 def taken_vips(config: FarmConfig, now: FarmConfig) -> Iterator[Refused]:

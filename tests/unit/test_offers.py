@@ -4,16 +4,19 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock, patch
 
 import pytest
 
+from farmd.base.errors import KernelError
 from farmd.cluster.engine.configstore import ConfigStore, EngineStart, KeyedConfig
 from farmd.cluster.engine.offers import Offers
 from farmd.cluster.protocol.state import ConfigStatus
 from farmd.config.keyring import KeyRing
+from farmd.daemon.misfits import taken_port
 from farmd.model.nodes import NodeId
 from farmd.model.view import NO_BALLOT, Roll
 from tests.unit import farms
@@ -62,3 +65,37 @@ def test_an_engine_that_starts_during_a_trial_begins_with_the_old_port(tmp_path:
     store.keep(old)
     store.put_in_force(old.id, new.id)
     assert [one.endpoints.port for one in EngineStart.read(new, None).configs] == [4804, 4900]
+
+
+def test_a_taken_port_is_refused_and_keeps_no_engine_from_starting(tmp_path: Path) -> None:
+    old, _ = old_and_new(tmp_path)
+    with socket.socket(type=socket.SOCK_DGRAM) as other:
+        other.bind(("", 0))
+        new = KeyedConfig(replace(old.config, port=other.getsockname()[1]), old.ring)
+        assert [one.subject for one in taken_port(new.config, old.config)] == [f"UDP port {new.config.port}"]
+        start = EngineStart((old.engine_config, new.engine_config))
+        assert start.without_taken_port(new.config) == (EngineStart((old.engine_config,)), old.config)
+    assert start.without_taken_port(new.config) == (start, new.config)
+    assert not list(taken_port(new.config, old.config))
+
+
+def test_a_port_that_our_engine_may_have_is_not_refused(tmp_path: Path) -> None:
+    old, new = old_and_new(tmp_path)
+    ConfigStore(tmp_path).keep(old)
+    with patch("farmd.daemon.misfits.is_taken", return_value=True):
+        assert not list(taken_port(old.config, new.config))
+
+
+def test_an_engine_warns_of_a_taken_port_until_the_next_farm_toml(tmp_path: Path) -> None:
+    old, new = old_and_new(tmp_path)
+    configs, transport = {old.id: old.engine_config}, Mock()
+    core = Mock(config_status=ConfigStatus(configs.keys(), old.id, old.config.voters, None))
+    offers = Offers(core, configs, transport, Mock(), Mock(), Mock())
+    with patch.object(transport, "bind", side_effect=KernelError("port", "in use", "")), pytest.raises(KernelError):
+        offers.offer(0, [new.engine_config, old.engine_config])
+    offers.offer(0, [old.engine_config])
+    (warning,) = offers.warnings()
+    assert "cannot open UDP port 4900" in warning
+    assert "write `port = 4804`" in warning
+    offers.withdraw(0)
+    assert offers.warnings() == ()

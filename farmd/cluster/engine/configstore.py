@@ -16,6 +16,7 @@ from farmd.base.lack import may_be_gone
 from farmd.cluster.engine.engineconfig import EngineConfig
 from farmd.cluster.engine.fingerprint import fingerprint
 from farmd.cluster.engine.keyfile import read_key_file
+from farmd.cluster.engine.transport import is_taken
 from farmd.cluster.protocol.binary import read_roll
 from farmd.cluster.protocol.settings import Orders
 from farmd.config import farmfile
@@ -93,6 +94,14 @@ class ConfigStore:
             return None
         return known if known.id == config_id else None
 
+    def ports(self, newest: FarmConfig) -> set[int]:
+        """The heartbeat ports of all kept configurations. This server's engine may have each of them open."""
+        ports = set()
+        for path in self._folder.glob("*.json"):
+            with suppress(OSError, ValueError, LookupError, FarmError):
+                ports.add(with_agreed(newest, path.read_text()).port)
+        return ports
+
     def orders(self, newest: ConfigId) -> Orders:
         """What `write_orders` got last; without the weights if they were set under another configuration."""
         with suppress(OSError, ValueError, LookupError, TypeError):
@@ -159,3 +168,10 @@ class EngineStart:
             orders = shelf.orders(configs[0].settings.config_id)
             configs[0] = replace(configs[0], settings=replace(configs[0].settings, orders=orders))
         return cls(tuple(configs), None if text is None else read_roll(text))
+
+    def without_taken_port(self, newest: FarmConfig) -> tuple[Self, FarmConfig]:
+        """This start, and `newest` with the port to open first. A waiting port that a process holds is left out."""
+        port = self.configs[0].endpoints.port if self.configs else newest.port
+        if port != newest.port and is_taken(newest.me.addresses, newest.port):
+            return replace(self, configs=self.configs[:1]), replace(newest, port=port)
+        return self, newest

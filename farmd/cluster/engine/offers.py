@@ -14,6 +14,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
+from farmd.base.errors import KernelError
 from farmd.base.phrases import listed
 from farmd.cluster.engine.engineconfig import Endpoints, EngineConfig
 from farmd.cluster.engine.transport import Transport
@@ -23,6 +24,8 @@ from farmd.cluster.protocol.core import Node
 from farmd.model.nodes import NodeId
 from farmd.model.view import ConfigId
 
+PORT_WAITS = "the new farm.toml is not in force"
+"""Each warning of a waiting port begins with this."""
 _ASK_S = 0.05
 """Between two challenges. Each uses a sequence number up, and a flooded peer admits only the next few numbers."""
 
@@ -34,6 +37,7 @@ class _Trial:
     silent: list[NodeId]
     """The members that have not answered. The first is challenged next."""
     is_undo: bool
+    old_port: int
 
 
 class Offers:
@@ -56,6 +60,8 @@ class Offers:
         self._begin, self._execute = begin, execute
         self._transport, self._channel = transport, channel
         self._trial: _Trial | None = None
+        self._unbound: dict[ConfigId, str] = {}
+        """The warning for an offered configuration whose new port could not be opened."""
         self._update_peers()
 
     def offer(self, now_ns: int, known: Sequence[EngineConfig], *, is_undo: bool = False) -> list[Command]:
@@ -63,13 +69,13 @@ class Offers:
 
         `is_undo`: a majority of the voters ends the trial, because the unconfirmed change may have broken a server.
         """
-        self._transport.bind([*(config.endpoints for config in known), *self._endpoints()])
+        self._bind(known)
         self._configs.update((config.settings.config_id, config) for config in known)
         new, used = known[0], self._configs.get(self._node.config_status.tables, known[-1])
         others = (new.settings.everyone & used.settings.everyone) - {new.settings.me}
         self._trial = None
         if others and new.endpoints.port != used.endpoints.port:
-            self._trial = _Trial(known, sorted(others), is_undo)
+            self._trial = _Trial(known, sorted(others), is_undo, used.endpoints.port)
             asyncio.get_running_loop().call_soon(self._try, self._trial)
             known = [used, *known]
         commands = self._node.offer(now_ns, *(config.settings for config in known))
@@ -79,6 +85,7 @@ class Offers:
     def withdraw(self, now_ns: int) -> list[Command]:
         """See `Node.withdraw`. It ends a trial, because farmd overwrites the tables of that configuration."""
         self._trial = None
+        self._unbound.clear()
         return self._node.withdraw(now_ns)
 
     def answered(self, node: NodeId, port: int) -> None:
@@ -87,17 +94,31 @@ class Offers:
             trial.silent.remove(node)
 
     def warnings(self) -> tuple[str, ...]:
-        """Which members a trial waits for."""
+        """What a new port waits for."""
         if self._trial is None or not self._trial.silent:
-            return ()
+            return tuple(self._unbound.values())
         settings, port = self._trial.known[0].settings, self._trial.known[0].endpoints.port
         me, silent = settings.name(settings.me), listed([settings.name(node) for node in sorted(self._trial.silent)])
         return (
-            f"the new farm.toml is not in force: {me} gets no answer from {silent} on UDP port {port}. "
+            f"{PORT_WAITS}: {me} gets no answer from {silent} on UDP port {port}. "
             "Open that port in all firewalls, and check that each server runs and has that farm.toml. "
-            "The change then goes on by itself. "
-            "To give it up, run `farmctl rollback`; if you only reloaded it, write the old `port` and reload again",
+            f"The change then goes on by itself. {_way_back(self._trial.old_port)}",
         )
+
+    def _bind(self, known: Sequence[EngineConfig]) -> None:
+        """Open the sockets for `known`, too. Raises KernelError; farmd then offers only what is in force."""
+        new, port, old_port = known[0].settings, known[0].endpoints.port, known[-1].endpoints.port
+        try:
+            self._transport.bind([*(config.endpoints for config in known), *self._endpoints()])
+        except KernelError as error:
+            if port != old_port:
+                self._unbound[new.config_id] = (
+                    f"{PORT_WAITS}: {new.name(new.me)} cannot open UDP port {port} ({error.cause}). "
+                    "Stop the program that `ss -ulnp` shows for that port, then run `farmctl reload` on that server. "
+                    f"{_way_back(old_port)}"
+                )
+            raise
+        self._unbound.pop(new.config_id, None)
 
     def _try(self, trial: _Trial) -> None:
         """End the trial if it has succeeded, or if a view has decided already. Otherwise challenge the next member."""
@@ -124,3 +145,10 @@ class Offers:
     def _endpoints(self) -> list[Endpoints]:
         """The endpoints of the configurations that this node could use."""
         return [one.endpoints for key, one in self._configs.items() if key in self._node.config_status.config_ids]
+
+
+def _way_back(port: int) -> str:
+    return (
+        f"To give the change up, write `port = {port}` into farm.toml and run `farmctl apply`. "
+        "If you only reloaded the change, write that port and reload on the same servers"
+    )

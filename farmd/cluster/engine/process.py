@@ -404,6 +404,7 @@ def main() -> None:
         if arguments.heir is not None:
             go_realtime()
             handover = claim(arguments.heir)
+        start, config = start.without_taken_port(config)  # After `claim`: the old engine has closed its ports.
         transport = open_transport(config, newest.ring, start.roll, is_heir=handover is not None)
         asyncio.run(Engine(config, newest.ring, controls, transport, start, handover).run())
     except Exception as error:

@@ -10,8 +10,9 @@ without a querier, minutes after everything looked fine. The receiver's replay c
 
 from __future__ import annotations
 
+import errno
 import socket
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from collections.abc import Set as AbstractSet
 from typing import Any
 
@@ -193,6 +194,16 @@ class Transport:
             own.sendto(datagram, address)
         except OSError:
             self.send_errors += 1
+
+
+def is_taken(addresses: Iterable[object], port: int) -> bool:
+    """Whether a process has the UDP port `port` at one of `addresses`. That process may be an engine."""
+    try:
+        for address in addresses:
+            _open(str(address), port).close()
+    except KernelError as error:
+        return isinstance(error.__cause__, OSError) and error.__cause__.errno == errno.EADDRINUSE
+    return False
 
 
 def _open(address: str, port: int) -> socket.socket:
