@@ -8,6 +8,7 @@ from dataclasses import dataclass
 
 from farmd.base.clock import utc_of_boot_ns
 from farmd.base.phrases import listed
+from farmd.cluster.engine.offers import PORT_WAITS
 from farmd.cluster.engine.report import EngineReport, PeerReport
 from farmd.config.farmconfig import FarmConfig, Listen, Member, Profile
 from farmd.daemon.hindered import START_FARMD, hindered_problems, hindrance_of, is_standby
@@ -195,8 +196,7 @@ def _configuration_problems(config: FarmConfig, report: EngineReport, local: Loc
         yield ProblemData(
             severity="error",
             text=f"{me.name} has a different configuration than the one in force: it takes no new clients",
-            next_step=f"Copy farm.toml and the key file from {havers or 'a node that serves'}, "
-            "but keep this server's own [node] table. Then run `farmctl reload`",
+            next_step=_how_to_catch_up(report, havers),
         )
         return
     away = {peer.id for peer in report.peers if peer.state in (MemberState.FAILED, MemberState.LEFT)}
@@ -224,6 +224,16 @@ def _configuration_problems(config: FarmConfig, report: EngineReport, local: Loc
             text=f"farm.toml or the hash key of {', '.join(newer)} is not in force: other nodes have a different one",
             next_step=_how_to_spread(config, report, "" if local.is_applied else newer[0], older),
         )
+
+
+def _how_to_catch_up(report: EngineReport, havers: str) -> str:
+    """The next step for a node that lacks the configuration in force, which the nodes `havers` have."""
+    if any(warning.startswith(PORT_WAITS) for warning in report.warnings):
+        return "First finish the change of `port`, or give it up: see the warning about that port"
+    return (
+        f"Copy farm.toml and the key file from {havers or 'a node that serves'}, "
+        "but keep this server's own [node] table. Then run `farmctl reload`"
+    )
 
 
 def _stuck_undo(config: FarmConfig, report: EngineReport, late: Sequence[str]) -> ProblemData:

@@ -15,6 +15,7 @@ from scapy.layers.inet6 import ICMPv6EchoRequest, IPerror6, IPv6, IPv6ExtHdrFrag
 from scapy.layers.l2 import Ether
 
 from farmd.base.errors import BadRequest, NotFound
+from farmd.cluster.engine.offers import PORT_WAITS
 from farmd.cluster.engine.report import EngineReport, decode_report, encode_report
 from farmd.config.farmconfig import FarmConfig, Profile
 from farmd.config.module import ModuleConfig, ModuleMode, PairConfig
@@ -126,6 +127,11 @@ def test_a_node_with_another_configuration_than_the_one_in_force_says_so_first()
         "Copy farm.toml and the key file from node2, node3, "
         "but keep this server's own [node] table. Then run `farmctl reload`"
     )
+
+
+def test_a_node_that_has_only_a_waiting_port_is_not_told_to_copy_files() -> None:
+    report = farms.report(replace(farms.view(), config_id=ConfigId(1)), deadline_ns=0)
+    assert "First finish the change of `port`" in problems(replace(report, warnings=(PORT_WAITS,)))[0]
 
 
 def test_a_new_farm_toml_that_is_not_everywhere_is_told_on_every_node() -> None:
