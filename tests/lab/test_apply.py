@@ -86,13 +86,18 @@ def test_a_mistake_is_named_and_changes_nothing(farm: Farm) -> None:
 
 
 def test_a_change_that_nobody_confirms_takes_itself_back(farm: Farm) -> None:
-    """The change has a new heartbeat port, which the firewalls block."""
+    """The change has a new heartbeat port, which the firewalls block once it is in force. So nobody serves."""
     firewall = "table inet closed { chain input { type filter hook input priority 0; udp dport 4900 drop; }; }"
-    for node in NODES:
-        assert farm.lab.exec(node, ["nft", firewall]).returncode == 0
     rewrite(farm, ["node2"], replaced("[farm]\n", "[farm]\nport = 4900\n"))
     with_port(farm, "node2", 8002)
-    assert ctl(farm, "node2", "apply", "--confirm", "5").returncode == 0
+    assert ctl(farm, "node2", "apply", "--confirm", "15").returncode == 0
+    farm.wait("it is in force", lambda: all(8002 in ports(farm, node) for node in NODES), seconds=PATIENCE_S)
+    last = farm.last_event("node1")
+    for node in NODES:
+        assert farm.lab.exec(node, ["nft", firewall]).returncode == 0
+    farm.wait(
+        "node1 stops serving", lambda: any("lease lost" in one["text"] for one in farm.events("node1", after=last))
+    )
 
     def told(text: str) -> bool:
         return any(text in event["text"] for event in farm.events("node1"))
