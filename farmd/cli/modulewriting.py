@@ -91,7 +91,10 @@ def edit(
 
 @verb()
 def undo(session: Session, module: NameArgument, config: ConfigOption = DEFAULT_CONFIG) -> None:
-    """Undo a module's last change, or bring a removed module back unless its mode is mirror."""
+    """Undo a module's last change, or bring a removed module back.
+
+    To bring back a module of mode mirror, run `farmctl module add` on the server with the data.
+    """
     from farmd.config import modulestore
 
     refuse_other_edits(session, config, module)
