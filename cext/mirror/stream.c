@@ -56,6 +56,7 @@ static char *queue_room(struct mirror *fs, size_t size)
 	return last->data + last->size - size;
 }
 
+// Queues a frame of `total` bytes, except its first `sent` bytes.
 static void queue_rest(struct mirror *fs, const struct iovec *parts, int count, size_t sent, size_t total)
 {
 	char *at = queue_room(fs, total - sent);
@@ -150,7 +151,8 @@ static bool must_wait(const struct mirror *fs, enum wait_for wait)
 }
 
 // Makes `op` wait until the peer has acknowledged `pending`, or until it is decided how to go on without the peer.
-static void await(struct mirror *fs, struct pending *pending, struct op *op)
+// The calling thread does not wait: only the reply to the program does. `op` is NULL if no program waits.
+static void add_pending(struct mirror *fs, struct pending *pending, struct op *op)
 {
 	pending->since_ns = steady_ns();
 	pending->op = op;
@@ -173,7 +175,7 @@ static void expect_ack(struct mirror *fs, const struct change *change, uint32_t 
 	*pending = (struct pending){.seq = fs->seq, .bytes = bytes};
 	pending->checkpoint = change ? change->checkpoint : 0;
 	pending->durable = change && (change->wait == WAIT_SYNC || change->checkpoint);
-	await(fs, pending, waits ? change->op : NULL);
+	add_pending(fs, pending, waits ? change->op : NULL);
 	fs->lag_bytes += bytes;
 	fs->lag_frames++;
 }
@@ -336,7 +338,7 @@ void stream_change_locked(struct mirror *fs, struct change *change)
 		send_change(fs, change);
 	// Queue `op` only once. If send_change() has queued it and then lost the peer, `steps_left` is above 1.
 	if (fs->state == MIRROR_UNDECIDED && change->op && change->op->steps_left == 1)
-		await(fs, &change->op->pending, change->op);
+		add_pending(fs, &change->op->pending, change->op);
 	if (fs->state == MIRROR_REFUSING && change->op)
 		change->op->error = -EIO;
 }

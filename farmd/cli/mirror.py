@@ -36,7 +36,11 @@ ForceOption = Annotated[bool, typer.Option("--force", help=_FORCE_HELP)]
 ForceStopOption = Annotated[bool, typer.Option("--force", help=f"{_FORCE_HELP}, or the primary would stop serving")]
 ArbiterOption = Annotated[
     str,
-    typer.Option("--arbiter", help="operator, witness:HOST:PORT, file:/PATH, https://HOST/BUCKET, etcd://HOST:2379"),
+    typer.Option(
+        "--arbiter",
+        help="Who decides which copy counts: operator (a person), witness:HOST:PORT, file:/PATH, "
+        "https://HOST/BUCKET, etcd://HOST:2379",
+    ),
 ]
 AckOption = Annotated[
     str,
@@ -371,7 +375,7 @@ def _compare(session: Session, name: str, what: str, body: dict[str, Any] | None
     while True:
         data = client.mirror(name).data
         if (job := data.get("job")) is None:
-            cause = f"the mirror's process ended meanwhile ({data['why']})"
+            cause = f"the mirror's agent ended meanwhile ({data['why']})"
             raise FarmError(f"{what} of {name}", cause, f"Run `farmctl mirror start {name}`, then try again")
         if job["number"] != number or job["state"] != "running":
             break

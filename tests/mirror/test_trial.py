@@ -179,7 +179,9 @@ def test_the_owner_of_the_data_cannot_lead_a_trial_to_other_files(
         monkeypatch.setattr(trial, "backing", lambda *_: data)
         config: Any = SimpleNamespace(directories=[SimpleNamespace(path=str(data), image_bytes=0)])
         with suppress(FarmError, OSError):
-            trial._try(top, config, {"script": "#!/bin/sh\necho trial >file\n", "environment": {}, "within_s": 60})
+            trial._run_trial(
+                top, config, {"script": "#!/bin/sh\necho trial >file\n", "environment": {}, "within_s": 60}
+            )
 
         assert roots.read_text() == "untouched"
 

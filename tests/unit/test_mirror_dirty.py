@@ -24,8 +24,8 @@ from farmd.mirror.activitylog.extents import (
     EverythingMark,
     Extent,
     ExtentKind,
+    JournalLine,
     LastSeen,
-    Line,
     Mark,
     extent_of_name,
 )
@@ -55,7 +55,9 @@ def names(bitmap: Bitmap, extent: Extent, mask: int) -> bool:
 class DataPath:
     """The data path: tells extents once in a generation, and changes nothing before the journal has the lines."""
 
-    def __init__(self, rng: random.Random, log: ActivityLog, spoil: Callable[[Line], bool] = lambda _: False) -> None:
+    def __init__(
+        self, rng: random.Random, log: ActivityLog, spoil: Callable[[JournalLine], bool] = lambda _: False
+    ) -> None:
         self.rng, self.log, self.spoil = rng, log, spoil
         self.paired = False
         self.number = 0
@@ -97,11 +99,11 @@ class DataPath:
         if not self.paired and (extent.kind is ExtentKind.NAME or (False, extent, mask) not in self.reported):
             self.reported.add((False, extent, mask))
             self.event()
-            self.log.fine(extent, mask)
+            self.log.note_fine(extent, mask)
 
     def event(self) -> None:
         self.number += 1
-        self.log.reached(self.number)
+        self.log.begin_event(self.number)
 
     def change(self) -> None:
         extent = self.rng.choice([*LARGE, *WHOLE, *self.homes])
@@ -185,7 +187,7 @@ def test_whatever_differs_is_covered_at_every_write(seed: int) -> None:
 
 
 def test_a_line_that_is_not_written_is_noticed() -> None:
-    def forget(line: Line) -> bool:
+    def forget(line: JournalLine) -> bool:
         return isinstance(line, Mark) and line.extent.handle == b"large-0" and line.compare
 
     path = DataPath(random.Random(1), ActivityLog(Bounds()), forget)
@@ -213,13 +215,13 @@ def test_what_a_crash_left_is_suspect_and_exact_blocks_are_not() -> None:
 def test_too_much_becomes_everything_until_a_checkpoint() -> None:
     log = ActivityLog(Bounds(extents=3))
     for number in range(10):
-        log.reached(number)
+        log.begin_event(number)
         log.note_coarse(Extent(ExtentKind.INODE, b"file-%d" % number))
     assert log.everything
     assert log.wants_dump
     assert log.take_dump().everything
     assert log.take_dump().marks == {}
-    log.reached(20)
+    log.begin_event(20)
     log.attached()
     log.checkpointed(20)
     assert log.take_lines() == [EverythingMark(False)]

@@ -20,7 +20,7 @@ from farmd.mirror.activitylog.extents import (
     EverythingMark,
     Extent,
     ExtentKind,
-    Line,
+    JournalLine,
     Mark,
     touched,
 )
@@ -127,7 +127,7 @@ EXTENTS = st.builds(
 
 
 @st.composite
-def marks(draw: st.DrawFn) -> Line:
+def marks(draw: st.DrawFn) -> JournalLine:
     extent = draw(EXTENTS)
     hot = draw(st.booleans())
     return Mark(extent, extent.full_mask if hot else draw(st.integers(0, extent.full_mask)), hot)
@@ -136,7 +136,7 @@ def marks(draw: st.DrawFn) -> Line:
 LINES = st.lists(marks() | st.builds(EverythingMark, st.booleans()), max_size=40)
 
 
-def _applied(*batches: list[Line]) -> Bitmap:
+def _applied(*batches: list[JournalLine]) -> Bitmap:
     bitmap = Bitmap()
     for batch in batches:
         bitmap.apply(batch)
@@ -146,7 +146,7 @@ def _applied(*batches: list[Line]) -> Bitmap:
 @settings(max_examples=40, deadline=None)
 @given(LINES, st.lists(LINES, max_size=4), st.data())
 def test_every_prefix_of_the_writes_gives_a_cover_of_what_was_in_use(
-    dump: list[Line], batches: list[list[Line]], data: st.DataObject
+    dump: list[JournalLine], batches: list[list[JournalLine]], data: st.DataObject
 ) -> None:
     before = _applied(dump)
     blocks, place = journal.begin(MIRROR, 1, Bitmap())

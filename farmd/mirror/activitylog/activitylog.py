@@ -24,7 +24,16 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Protocol
 
-from farmd.mirror.activitylog.extents import Bitmap, EverythingMark, Extent, ExtentKind, LastSeen, Line, Mark, Place
+from farmd.mirror.activitylog.extents import (
+    Bitmap,
+    EverythingMark,
+    Extent,
+    ExtentKind,
+    JournalLine,
+    LastSeen,
+    Mark,
+    Place,
+)
 from farmd.model.transitions import ANY, Transitions
 
 _COARSE_IS_EXACT = frozenset({ExtentKind.INODE, ExtentKind.WHOLE, ExtentKind.NAME})
@@ -77,7 +86,7 @@ class Bounds:
 
 
 class JournalWriter(Protocol):
-    """The journal's file (`journalfile`). What a method writes is durable on return. False: no room for it."""
+    """The journal's file (`journalfile`). A write is durable on return. It returns False if the file has no room."""
 
     @property
     def wants_dump(self) -> bool:
@@ -86,7 +95,7 @@ class JournalWriter(Protocol):
     def begin(self, bitmap: Bitmap) -> bool:
         """Replace all lines by a *dump*: the fewest lines that give `bitmap`."""
 
-    def append(self, lines: Sequence[Line]) -> bool:
+    def append(self, lines: Sequence[JournalLine]) -> bool:
         """Add lines."""
 
 
@@ -127,13 +136,13 @@ class ActivityLog:
         """`_fine` and `_suspect` are as in `Batch`."""
         self._hot: set[Extent] = set()
         self._last_event: dict[Extent, int] = {}
-        """All extents in the log, with the last event that named each."""
-        self._unlogged: set[Extent] = set()
+        """All extents in the log, each with the number of the last event that named it."""
+        self._not_in_journal: set[Extent] = set()
         """Extents with fine events that the journal does not have yet."""
         self._sending = Batch()
         """The blocks that a resync has taken to send. They stay here until both disks have them."""
         self._last_seen: dict[bytes, Place] = {}
-        self._lines: list[Line] = []
+        self._lines: list[JournalLine] = []
         """New lines for the journal."""
         self._written = Bitmap()
         """The marks that the journal will have when `_lines` are written. Its `last_seen` is not kept up to date."""
@@ -155,13 +164,13 @@ class ActivityLog:
 
     # ---- events ----
 
-    def reached(self, number: int) -> None:
+    def begin_event(self, number: int) -> None:
         """Note that the calls that follow belong to the data path's event `number`."""
         self._number = max(number, self._number)
 
     def note_coarse(self, extent: Extent, where: Place | None = None) -> None:
         """Note that `extent` is about to change. The change waits until the journal has this event."""
-        if self._skips():
+        if self._ignores_event():
             return
         self._note(extent, where)
         self._hot.add(extent)
@@ -169,15 +178,15 @@ class ActivityLog:
             self._fine[extent] = 1
         mark = self._written.marks.get(extent)
         if mark is None or not mark.compare:
-            self._write(Mark(extent, self._marked_blocks(extent), True))
+            self._queue_line(Mark(extent, self._marked_blocks(extent), True))
 
-    def fine(self, extent: Extent, mask: int, where: Place | None = None) -> None:
+    def note_fine(self, extent: Extent, mask: int, where: Place | None = None) -> None:
         """Note a fine event: the blocks `mask` of `extent` change. The extent, or its directory, is hot already."""
-        if self._skips():
+        if self._ignores_event():
             return
         self._note(extent, where)
         self._fine[extent] = self._fine.get(extent, 0) | mask
-        self._unlogged.add(extent)
+        self._not_in_journal.add(extent)
 
     def mark_everything(self) -> None:
         """Forget all extents and say "everything" instead: the next resync must compare all of both copies."""
@@ -203,7 +212,7 @@ class ActivityLog:
         if self._everything is not None and self._everything <= number:
             self._everything = None
             self._has_unsynced_data = False
-            self._write(EverythingMark(False))
+            self._queue_line(EverythingMark(False))
         self._sending = Batch()
         for extent in [extent for extent, at in self._last_event.items() if at <= number]:
             self._drop(extent)
@@ -219,7 +228,7 @@ class ActivityLog:
     def received_is_synced(self) -> None:
         """What this node received as secondary is on its disk now."""
         if self._has_unsynced_data and self._everything is None:
-            self._write(EverythingMark(False))
+            self._queue_line(EverythingMark(False))
         self._has_unsynced_data = False
 
     # ---- a resync ----
@@ -259,12 +268,12 @@ class ActivityLog:
         """
         if self._paired:
             return
-        for extent in self._unlogged - self._hot:
+        for extent in self._not_in_journal - self._hot:
             self._update(extent)
         cooled, self._hot = self._hot, set()
         for extent in cooled:
             self._update(extent)
-        self._unlogged.clear()
+        self._not_in_journal.clear()
 
     def write_to(self, journal: JournalWriter) -> None:
         """Write the new lines, or a dump, to the journal. Then the waiting changes may begin. Raises OSError."""
@@ -282,7 +291,7 @@ class ActivityLog:
             self.mark_everything()
             raise
 
-    def take_lines(self) -> list[Line]:
+    def take_lines(self) -> list[JournalLine]:
         """Take the new lines for the journal, in their order."""
         lines, self._lines = self._lines, []
         return lines
@@ -318,7 +327,7 @@ class ActivityLog:
     @property
     def is_quiet(self) -> bool:
         """The journal has all fine events, and no extent waits for a checkpoint."""
-        return not self._unlogged and not (self._paired and (self._last_event or self.everything))
+        return not self._not_in_journal and not (self._paired and (self._last_event or self.everything))
 
     @property
     def has_many_hot_extents(self) -> bool:
@@ -345,7 +354,7 @@ class ActivityLog:
 
     # ---- inside ----
 
-    def _skips(self) -> bool:
+    def _ignores_event(self) -> bool:
         """Whether an event adds nothing, because the log says "everything" and the peer is away.
 
         If the log has too many extents, this method first makes it say "everything".
@@ -381,7 +390,7 @@ class ActivityLog:
         mark = Mark(extent, self._marked_blocks(extent), self._has_coarse_mark(extent))
         if mark.mask or mark.compare:
             if self._written.marks.get(extent) != mark:
-                self._write(mark)
+                self._queue_line(mark)
         else:
             self._drop(extent)
 
@@ -390,9 +399,9 @@ class ActivityLog:
         self._fine.pop(extent, None)
         self._suspect.pop(extent, None)
         self._hot.discard(extent)
-        self._unlogged.discard(extent)
+        self._not_in_journal.discard(extent)
         if extent in self._written.marks:
-            self._write(Mark(extent, 0, False))
+            self._queue_line(Mark(extent, 0, False))
         if not self._last_event:
             self._last_seen.clear()
 
@@ -400,11 +409,11 @@ class ActivityLog:
         self._fine, self._suspect, self._sending = {}, {}, Batch()
         self._hot.clear()
         self._last_event.clear()
-        self._unlogged.clear()
+        self._not_in_journal.clear()
         self._last_seen.clear()
         self._lines.clear()
 
-    def _write(self, line: Line) -> None:
-        """Only queue the line: `write_to` brings it to the journal."""
+    def _queue_line(self, line: JournalLine) -> None:
+        """`write_to` later brings the line to the journal."""
         self._lines.append(line)
         self._written.apply((line,))

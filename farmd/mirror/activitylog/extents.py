@@ -89,7 +89,7 @@ class LastSeen(NamedTuple):
     name: bytes
 
 
-Line = Mark | EverythingMark | LastSeen
+JournalLine = Mark | EverythingMark | LastSeen
 
 
 def extent_of_name(parent: bytes, name: bytes) -> Extent:
@@ -120,7 +120,7 @@ class Bitmap:
     last_seen: dict[bytes, Place] = field(default_factory=dict)
     """For each file's handle: the directory and name under which the file was last seen."""
 
-    def apply(self, lines: Iterable[Line]) -> None:
+    def apply(self, lines: Iterable[JournalLine]) -> None:
         """Apply lines of the journal in their order."""
         for line in lines:
             if isinstance(line, EverythingMark):
@@ -132,9 +132,9 @@ class Bitmap:
             else:
                 self.marks.pop(line.extent, None)
 
-    def lines(self) -> list[Line]:
+    def lines(self) -> list[JournalLine]:
         """The fewest lines that give this bitmap."""
-        first: list[Line] = [EverythingMark(True)] if self.everything else []
+        first: list[JournalLine] = [EverythingMark(True)] if self.everything else []
         used = {extent.handle for extent in self.marks}
         named = [LastSeen(handle, *self.last_seen[handle]) for handle in sorted(used & self.last_seen.keys())]
         return [*first, *named, *(self.marks[extent] for extent in sorted(self.marks))]

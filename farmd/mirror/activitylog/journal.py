@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The format of the journal, the activity log's file: two halves of fixed size, written in blocks of 4 KiB.
 
-The *bitmap* holds all marks of the log. A *line* is one binary entry of the journal (`extents.Line`). A *dump* is the
+The *bitmap* holds all marks of the log. A *line* is one binary entry of the journal (`JournalLine`). A *dump* is the
 whole bitmap, written as lines.
 
 A half holds one *edition*: a dump, then lines that change the bitmap. The next edition begins in the other half when
@@ -30,8 +30,8 @@ from farmd.mirror.activitylog.extents import (
     EverythingMark,
     Extent,
     ExtentKind,
+    JournalLine,
     LastSeen,
-    Line,
     Mark,
 )
 
@@ -83,7 +83,7 @@ def begin(mirror: bytes, edition: int, bitmap: Bitmap) -> tuple[list[Block], Blo
     return blocks, BlockPosition(edition, len(chunks), len(chunks))
 
 
-def append(mirror: bytes, position: BlockPosition, lines: Sequence[Line]) -> tuple[list[Block], BlockPosition]:
+def append(mirror: bytes, position: BlockPosition, lines: Sequence[JournalLine]) -> tuple[list[Block], BlockPosition]:
     """Blocks with `lines`, and the position after them."""
     blocks = []
     for chunk in _chunks(lines):
@@ -161,7 +161,7 @@ def _read_block(mirror: bytes, number: int, data: bytes) -> tuple[BlockPosition,
     return BlockPosition(edition, number + 1, dump_blocks), data[_HEAD.size : _HEAD.size + length]
 
 
-def _chunks(lines: Sequence[Line]) -> Iterator[bytes]:
+def _chunks(lines: Sequence[JournalLine]) -> Iterator[bytes]:
     chunk = b""
     for line in lines:
         packed = _pack(line)
@@ -173,7 +173,7 @@ def _chunks(lines: Sequence[Line]) -> Iterator[bytes]:
         yield chunk
 
 
-def _pack(line: Line) -> bytes:
+def _pack(line: JournalLine) -> bytes:
     if isinstance(line, EverythingMark):
         return _LINE.pack(_EVERYTHING, _OFF * (not line.on), 0, 0, 0)
     if isinstance(line, LastSeen):
@@ -189,7 +189,7 @@ def _pack(line: Line) -> bytes:
     )
 
 
-def _lines(chunk: bytes) -> Iterator[Line]:
+def _lines(chunk: bytes) -> Iterator[JournalLine]:
     at = 0
     while at < len(chunk):
         kind, flags, handle_bytes, mask_bytes, number = _LINE.unpack_from(chunk, at)

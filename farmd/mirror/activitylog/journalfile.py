@@ -13,14 +13,15 @@ from pathlib import Path
 from farmd.base.durable import write_all
 from farmd.base.slots import reserve
 from farmd.mirror.activitylog import journal
-from farmd.mirror.activitylog.extents import Bitmap, Line
+from farmd.mirror.activitylog.extents import Bitmap, JournalLine
 from farmd.mirror.activitylog.journal import JOURNAL_BLOCK_BYTES, Block, BlockPosition, JournalDamaged
 
 HALF_BYTES = 16 << 20
 _HALF_BLOCKS = HALF_BYTES // JOURNAL_BLOCK_BYTES
 _READ_BYTES = 16 * JOURNAL_BLOCK_BYTES
 _STEP_BITS = 28
-"""Random bits in the step between two editions' numbers. A number has 64 bits, so at least 2**35 editions fit."""
+"""Each new edition's number rises by a step with this many random bits: `JournalFile.begin` says why.
+The number has 64 bits, so at least 2**35 editions fit."""
 
 
 class JournalFile:
@@ -59,7 +60,7 @@ class JournalFile:
         edition = self._position.edition + 1 + 2 * secrets.randbits(_STEP_BITS)
         return self._write(*journal.begin(self._mirror, edition, bitmap), _HALF_BLOCKS // 2)
 
-    def append(self, lines: Sequence[Line]) -> bool:
+    def append(self, lines: Sequence[JournalLine]) -> bool:
         """Add lines. False: there is no room, and nothing was written; call `begin`."""
         return self._write(*journal.append(self._mirror, self._position, lines), _HALF_BLOCKS)
 

@@ -88,7 +88,7 @@ class LogKeeper:
         self._over = threading.Event()
         self._checkpointing = threading.Lock()
         self._checkpoint_ended = threading.Event()
-        self._covered: int | None = None
+        self._last_synced_event: int | None = None
         """The last event that the running checkpoint has brought to both disks. None: not yet, or the peer is lost."""
         self._stop_read, self._stop_write = os.pipe2(os.O_CLOEXEC)
         self._log.wants_dump = True
@@ -172,19 +172,19 @@ class LogKeeper:
         """
         with self._checkpointing:
             self._checkpoint_ended.clear()
-            self._covered = None
+            self._last_synced_event = None
             self.fs.checkpoint()
             while not self._checkpoint_ended.wait(1.0):
                 if self.fs.stats().state is not MountState.PAIRED:
                     break
-            self.await_tally(lambda: self._covered is not None)
-            self._forget_covered()
+            self.await_tally(lambda: self._last_synced_event is not None)
+            self._forget_synced()
 
-    def _forget_covered(self) -> None:
+    def _forget_synced(self) -> None:
         with self.changing_for("the checkpoint") as log:
-            if self._covered is None:
+            if self._last_synced_event is None:
                 raise KernelError("the checkpoint", "the peer was lost", SEE_LOG)
-            log.checkpointed(self._covered)
+            log.checkpointed(self._last_synced_event)
 
     @contextmanager
     def changing_for(self, what: str) -> Iterator[ActivityLog]:
@@ -235,7 +235,7 @@ class LogKeeper:
         for_agent: list[DataEvent] = []
         with self._lock:
             for event in events:
-                self._log.reached(event.number)
+                self._log.begin_event(event.number)
                 if not self._apply(event):
                     for_agent.append(event)
             self._log.write_to(self._file)
@@ -269,11 +269,11 @@ class LogKeeper:
             case EventKind.ATTACHED:
                 log.attached()
             case EventKind.CHECKPOINT:
-                self._covered = event.offset
+                self._last_synced_event = event.offset
                 self._checkpoint_ended.set()
             case EventKind.LOST:
                 log.peer_lost()
-                self._covered = None
+                self._last_synced_event = None
                 self._checkpoint_ended.set()
                 return False
             case _:
@@ -285,7 +285,7 @@ class LogKeeper:
             if event.waits:
                 self._log.note_coarse(extent, where)
             else:
-                self._log.fine(extent, mask, where)
+                self._log.note_fine(extent, mask, where)
 
     # ---- the thread that keeps the number of hot extents low ----
 

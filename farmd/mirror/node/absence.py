@@ -28,8 +28,8 @@ _STOPPED_AT = "stopped-at"
 def note_stop(folder: Path, wall_offset_ns: int) -> None:
     """Note the time of the agent's stop. The mirror's own writes to the copy are all older.
 
-    `wall_offset_ns` is the wall clock minus `boot_ns` at the agent's start. If the clock was set back since, the old
-    clock counts: the mirror's own writes must not look newer than the stop.
+    `wall_offset_ns` is the wall clock minus `boot_ns` at the agent's start. If the clock was set back since, this
+    notes the time that it would show otherwise. The mirror's own writes must not look newer than the stop.
     """
     with suppress(OSError):  # A bad disk must not make the stop fail.
         FlagFile(folder / _STOPPED_AT).set(b"%d" % max(time.time_ns(), boot_ns() + wall_offset_ns))

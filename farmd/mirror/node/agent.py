@@ -58,7 +58,7 @@ from farmd.mirror.protocol.state import MirrorPhase
 _S = 1_000_000_000
 _WATCH_S = 1.0
 """Seconds between two checks of `_watch_directories`."""
-_LATE_WRITE_ERROR = "it failed a read, or a write that it had accepted"
+_WHY_UNTRUSTED = "it failed a read, or a write that it had accepted"
 _log = logging.getLogger(__name__)
 
 
@@ -181,7 +181,7 @@ class Agent:
         commands = self.core.handle(boot_ns(), event)
         if self.journal.is_untrusted and not self.primary.is_mounted:
             # This copy's disk has failed. If the receiving process saw that, it has only left a flag file.
-            commands += self.core.handle(boot_ns(), on.DiskFailed(_LATE_WRITE_ERROR))
+            commands += self.core.handle(boot_ns(), on.DiskFailed(_WHY_UNTRUSTED))
         await self._carry_out_all(commands)
         await self.primary.go_on_alone()
 
@@ -291,7 +291,7 @@ class Agent:
     async def _watch_directories(self) -> None:
         while True:
             await asyncio.sleep(_WATCH_S)
-            if self.core.phase is not MirrorPhase.PRIMARY:  # Else the new cover could land on the mirror's own mount.
+            if self.core.phase is not MirrorPhase.PRIMARY:  # On a primary, a new cover could hide the mirror's mount.
                 with contextlib.suppress(FarmError, OSError):
                     for path in covers.renew_writable_covers(self.config, self.folder):
                         text = f"somebody made the cover of {path} writable; what was written there is not in the copy"
@@ -304,7 +304,7 @@ class Agent:
                         self.post(on.LocalFailure(f"somebody has remounted {path} read-only"))
 
     async def _sync_received(self) -> None:
-        """Sync what this node received before its promotion. Until then the journal says "compare everything"."""
+        """Sync what this node received before its promotion. Until then the journal says "everything"."""
         try:
             await asyncio.to_thread(self.journal.sync)
         except OSError:
@@ -314,7 +314,7 @@ class Agent:
         await self.primary.received_is_synced()
 
     def _post_disk_failed(self) -> None:
-        self.post(on.DiskFailed(_LATE_WRITE_ERROR))
+        self.post(on.DiskFailed(_WHY_UNTRUSTED))
 
     def _event_if_unchanged(self) -> on.CopyIsIntact | None:
         """Return CopyIsIntact if an interrupted resync has changed nothing, so that the copy is still consistent."""
@@ -388,7 +388,7 @@ class Agent:
         self.promotion_times.end(order, error)
         _, answer = self._orders.get(id(order), (order, None))
         if answer is None or answer.done():
-            return  # the agent gave this order to itself, or nobody waits any more
+            return  # The agent or the core gave this order itself, or the caller no longer waits.
         if error is not None:
             answer.set_exception(error)
         else:

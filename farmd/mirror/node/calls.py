@@ -56,7 +56,7 @@ class AgentCalls:
         if what == "is-replaced":
             return {"data": await self._is_replaced()}
         if what == "order":
-            # For an automatic failover, late is better than never.
+            # `by_itself`: farmd gave the order for a module. That order never expires: a late failover still helps.
             until_s = math.inf if arguments["body"].get("by_itself") else time.monotonic() + ORDER_S
             return {"data": await self._carry_out(arguments["verb"], arguments["body"], until_s)}
         if what == "pause":
@@ -295,4 +295,7 @@ _DONE = {
     "verify": "",
     "diff": "",
 }
-"""Each order, and the text that says it is done. `verify` and `diff` have no text: they are answered as they begin."""
+"""Each order, and the text that says it is done. `verify` and `diff` have no text: they are answered as they begin.
+
+The orders from `peer-gone` to `ask-if-idle` are not verbs of `farmctl mirror`. farmd gives them for a module.
+"""

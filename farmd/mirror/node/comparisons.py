@@ -32,7 +32,7 @@ from farmd.mirror.resync.recheck import is_unchanged_since, paths_to_recheck
 _NAMES_SHOWN = 500
 _RECHECK_TRIES = 3
 """How many tries a verify has to compare the differing names again. Under load the first try may take too long."""
-_ARRIVED_NS = 60 * 1_000_000_000
+_SURELY_APPLIED_NS = 60 * 1_000_000_000
 """A change that is this old counts as applied by the peer, in every `ack` mode."""
 
 
@@ -164,7 +164,7 @@ class Comparisons:
         A finding counts as a difference if its file has not changed lately. The others count as not compared: perhaps
         they were just being written, so they must not prevent a failover.
         """
-        root, since_ns = self._resync.root, began_ns - _ARRIVED_NS
+        root, since_ns = self._resync.root, began_ns - _SURELY_APPLIED_NS
         differences = await asyncio.to_thread(
             sum, (one.kind not in NOT_COMPARED and is_unchanged_since(root, one.path, since_ns) for one in found)
         )

@@ -55,6 +55,7 @@ class FailoverCheck:
         """Why the arbiter would not grant this node's claim; "" if nothing is known."""
         self._readings: dict[Arbiter, asyncio.Task[Register | None]] = {}
         self._questions = 0
+        """The number of the last question that `_ask` has sent to the peer."""
         self._heard: Message = {}
         """The peer's last message. It outlasts the connection: a promotion comes after the peer's death."""
         self._heard_in_session: int | None = None

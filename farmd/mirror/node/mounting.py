@@ -38,7 +38,7 @@ from farmd.mirror.resync.logresync import LogResync, LogResyncResult
 
 
 class Mounting:
-    """Serves one directory, from `mount` to `unmount`."""
+    """Serves the mirror's directories as one file system, from `mount` to `unmount`."""
 
     def __init__(self, send: Callable[[Message], None]) -> None:
         self._send = send

@@ -65,7 +65,7 @@ class PrimarySide:
         self._mounted = self._unmounting = False
         self._uncovered: set[str] = set()
         """Directories that were found uncovered. They stay in this set until the activity log says "everything"."""
-        self._is_touched = False
+        self._must_check_backing = False
         """A directory was uncovered, and programs may still work in the backing directory."""
         self._is_moved = False
         """The path of a directory does not lead to this node's copy."""
@@ -78,7 +78,7 @@ class PrimarySide:
         self.idle_wait_s = IDLE_WAIT_S
         """FORCED_IDLE_WAIT_S if the last order to resign had `force`; otherwise IDLE_WAIT_S."""
         self.last_stats: Message = {}
-        """What `stats` returned last. While the data path owes an answer, `unanswered_since_s` says since when."""
+        """What `stats` returned last. While `stats` gets no answer, `unanswered_since_s` says when it first asked."""
 
     @property
     def data_path_pid(self) -> int | None:
@@ -216,15 +216,15 @@ class PrimarySide:
             for path in sorted(self._uncovered):
                 self._post(CopyTouched(path))
             self._uncovered.clear()
-            self._is_touched = True
-        if not self._is_touched:
+            self._must_check_backing = True
+        if not self._must_check_backing:
             return
         try:
             await asyncio.to_thread(covers.refuse_if_inside, self._config, self._folder)
         except Refused as error:
             self._peer.barred = str(error)
             raise
-        self._is_touched, self._peer.barred = False, ""
+        self._must_check_backing, self._peer.barred = False, ""
 
     async def refuse_if_moved(self) -> None:
         """Raise Refused if a directory is not at its path. This node then steps down, and accepts no connection."""
@@ -240,7 +240,7 @@ class PrimarySide:
             if self._image is not None:
                 await asyncio.to_thread(self._image.drop)
             directories.clear(self._config, self._folder)
-        if self._is_moved and not self._is_touched:
+        if self._is_moved and not self._must_check_backing:
             self._peer.barred = ""
         self._is_moved = False
 

@@ -51,6 +51,7 @@ PROBE_BYTES = 8 << 20
 READ_FACTOR = 8
 """A throttled pass may read this many bytes for each byte that it may send: reading disturbs applications less."""
 _PATH_SHOWN = 200
+"""An error shows at most this many characters of a path."""
 NOT_COMPARED = (DifferenceKind.UNREADABLE, DifferenceKind.CHANGING)
 
 

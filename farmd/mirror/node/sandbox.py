@@ -37,13 +37,13 @@ from farmd.mirror.datapath.kernelmounts import bind, remount
 from farmd.mirror.datapath.native import library
 from farmd.mirror.resync.attributes import give_owner_and_mode
 
-_EMPTY = ("/tmp", "/var/tmp", "/run", "/var/log", "/dev/shm")
+_HIDDEN_FOLDERS = ("/tmp", "/var/tmp", "/run", "/var/log", "/dev/shm")
 _AT_FDCWD, _AT_RECURSIVE, _MOUNT_ATTR_RDONLY = -100, 0x8000, 1
 _SIOCSIFFLAGS, _IFF_UP = 0x8914, 1
 _TIMED_OUT = 124
 """The exit status of a script that ran too long, as with timeout(1)."""
 
-Place = tuple[str, int, int]
+CheckedPath = tuple[str, int, int]
 """A path, and the device and inode number of what it must lead to. A user may rename a folder on that path."""
 
 
@@ -55,7 +55,7 @@ class Sandbox:
     """A whole program, with its first line `#!...`. It runs in the first directory, as that directory's owner."""
     environment: Mapping[str, str]
     within_s: float
-    clones: Mapping[str, Place]
+    clones: Mapping[str, CheckedPath]
     """For each replicated directory, where its clone is: a folder, or the loop device of an image."""
 
 
@@ -86,7 +86,7 @@ def _set_up_mounts_and_loopback(sandbox: Sandbox) -> Path:
     clones = {Path(path): _open(*place) for path, place in sandbox.clones.items()}
     mount_attr = libc.buffer(struct.pack("=4Q", _MOUNT_ATTR_RDONLY, 0, 0, 0), 32)
     libc.call("mount_setattr", _AT_FDCWD, b"/", _AT_RECURSIVE, mount_attr, 32)
-    for folder in map(Path, _EMPTY):
+    for folder in map(Path, _HIDDEN_FOLDERS):
         if folder.is_dir() and not folder.is_symlink():
             _cover_with_tmpfs(folder)
     mounted = [_mount(clone, path) for path, clone in clones.items()]
@@ -111,7 +111,7 @@ def _mount(clone: int, path: Path) -> Path:
 
 
 def _open(path: str, device: int, inode: int) -> int:
-    """Open a `Place`. Raises OSError."""
+    """Open a `CheckedPath`. Raises OSError."""
     fd = os.open(path, os.O_PATH)
     about = os.fstat(fd)
     if (about.st_dev, about.st_ino) != (device, inode):

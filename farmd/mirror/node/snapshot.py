@@ -69,7 +69,8 @@ class CopySnapshot:
         self._next_look_s = 0.0
         self._is_damaged = False
         self.lost = ""
-        """Why this resync's snapshot failed, is damaged or was given up. Empty also if files cannot share blocks."""
+        """Why this resync's snapshot failed, is damaged or was given up.
+        Empty if none of these happened. A file system that cannot make snapshots does not count as a failure."""
         self.on_lost: Callable[[str], None] = lambda _: None
         """Called with each new reason in `lost`."""
 
@@ -289,7 +290,7 @@ def _clear_names(source: Path, target: Path) -> None:
     """Remove from `target` each name that `source` has, unless it is a folder in both. Raises OSError.
 
     If `target` has a symbolic link where `source` has a folder, the link is removed before any name below it is looked
-    at. So nothing outside `target` is touched. The folders that stay are root's alone until cp has filled them.
+    at. So nothing outside `target` is touched. Only root may enter the remaining folders until cp has filled them.
     """
     shut_out_others(target)
     for path, about in walk(source):

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Slows a resync, verify or diff down when applications' writes take too long.
 
-*Work* means one of these three, but not while it freezes changes (`Resync.may_be_throttled`).
+Here *work* means any of these three. Work that has frozen changes is not slowed down (`Resync.may_be_throttled`).
 The controller in `farmd.mirror.resync.pace` chooses the rate.
 """
 

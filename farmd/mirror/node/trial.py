@@ -39,14 +39,14 @@ from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.image import loop_on
 from farmd.mirror.datapath.native import MOST_PIECES
 from farmd.mirror.node.clone import DirectoryClone, ImageClone, check_room
-from farmd.mirror.node.sandbox import Place, Sandbox
+from farmd.mirror.node.sandbox import CheckedPath, Sandbox
 
 _CLONE, _INSIDE = "trial", "farmd-clone"
 _MOST_CHARACTERS = 300
 """The result has at most this many characters of the application's last line."""
 _MOST_ROUNDS, _SHORT_S = 8, 0.1
 """At most this many rounds run before the pause. A round shorter than `_SHORT_S` seconds is the last of them."""
-_PATIENT, _URGENT = 10, -15
+_EARLY_NICE, _LAST_NICE = 10, -15
 """Nice values for the early rounds, and for the last round, for which the primary's applications wait."""
 _PAUSE_S, _MOST_PAUSES = 0.8, 3
 """How many seconds the last round may pause the primary's applications, and how often it is tried."""
@@ -69,23 +69,23 @@ def main() -> None:
     lock = os.open(folder / "trial.lock", os.O_RDWR | os.O_CREAT, 0o600)
     fcntl.flock(lock, fcntl.LOCK_EX)  # The lock is held until this process ends.
     wanted, running = folder / TRIAL_WANTED, folder / TRIAL_RUNNING
-    _throw_away(config)
+    _remove_clones(config)
     result: Message | FarmError = FarmError("the trial", "it was interrupted", _AGAIN)
     if wanted.exists():
         wanted.rename(running)
         try:
-            result = _try(folder, config, json.loads(running.read_text()))
+            result = _run_trial(folder, config, json.loads(running.read_text()))
         except FarmError as error:
             result = error
         except OSError as error:
             result = KernelError("the trial", reason_and_file(error), _AGAIN)
-        _throw_away(config)
+        _remove_clones(config)
     if running.exists():
         replace_file(folder / TRIAL_RESULT, answer_line(1, result))
         running.unlink()
 
 
-def _try(folder: Path, config: MirrorConfig, wanted: Message) -> Message:
+def _run_trial(folder: Path, config: MirrorConfig, wanted: Message) -> Message:
     log = folder / "trial.log"
     with ExitStack() as held:
         clones = [
@@ -109,7 +109,7 @@ def _try(folder: Path, config: MirrorConfig, wanted: Message) -> Message:
     return {"good": told["status"] == 0, "seconds": told["seconds"], "said": said, "paused_ms": paused_ms}
 
 
-def _place_of(clone: DirectoryClone, devices: ExitStack) -> Place:
+def _place_of(clone: DirectoryClone, devices: ExitStack) -> CheckedPath:
     """What the sandbox mounts: the clone's folder, or a loop device on its image that lasts as long as `devices`."""
     path = clone.place
     if isinstance(clone, ImageClone):
@@ -152,13 +152,13 @@ async def _clone_one_moment(folder: Path, clones: list[DirectoryClone]) -> int:
     try:
         for _ in range(_MOST_ROUNDS):
             await pieces.fetch()
-            if await _round(clones, _PATIENT) < _SHORT_S:
+            if await _round(clones, _EARLY_NICE) < _SHORT_S:
                 break
         for _ in range(_MOST_PAUSES):
             began_s = time.monotonic()
             await line.ask("pause", ms=int(_PAUSE_S * 1000))
             await pieces.fetch()
-            await _round(clones, _URGENT)
+            await _round(clones, _LAST_NICE)
             took_s = time.monotonic() - began_s
             await line.ask("pause", ms=0)
             if took_s < _PAUSE_S:
@@ -184,7 +184,7 @@ async def _round(clones: list[DirectoryClone], nice: int) -> float:
     return time.monotonic() - began_s
 
 
-def _throw_away(config: MirrorConfig) -> None:
+def _remove_clones(config: MirrorConfig) -> None:
     for each in config.directories:
         remove_private(beside(each, _CLONE), _INSIDE)
 

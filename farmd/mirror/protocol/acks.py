@@ -12,7 +12,10 @@ from enum import StrEnum
 
 
 class AckMode(StrEnum):
-    """What must have happened before an operation returns, while the peer is in sync."""
+    """What must have happened before an operation returns, while the peer is in sync.
+
+    The strongest mode comes first. `farmd.mirror.node.failover` relies on that order.
+    """
 
     STRICT = "strict"
     """A write or rename returns when the peer has applied it and all before it; an fsync when both disks have them."""

@@ -21,11 +21,13 @@ from farmd.mirror.protocol.generation import BLANK, Generation
 from farmd.model.nodes import NodeId
 
 _FILE = struct.Struct("<8sH6xQQQB7x16s")
+"""Magic, version, epoch, tag, moves, holder, the mirror's identity."""
 _CRC = struct.Struct("<I")
 _MAGIC = b"FARMARBR"
 _VERSION = 1
 FILE_BYTES = _FILE.size + _CRC.size
 NOBODY = NodeId(255)
+"""The holder of an empty register."""
 
 
 class ClaimReason(StrEnum):

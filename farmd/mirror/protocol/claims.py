@@ -200,6 +200,7 @@ def on_disk_failed(state: MirrorState, cause: str, *, is_log: bool) -> None:
 
 
 def _granted(state: MirrorState, now_ns: int, claim: Claim) -> None:
+    """Begin the claimed generation, if this node still wants the register or has claimed it by force."""
     if state.phase is MirrorPhase.PRIMARY:
         state.begin_generation(now_ns, claim, Cause.ALONE)
         _go_on(state, now_ns)

@@ -36,10 +36,11 @@ class Persist:
 
 @dataclass(frozen=True, slots=True)
 class ClaimRegister:
-    """Send a claim to the arbiter. `ordered`: see `arbiter.decide_by_operator`. Event: ClaimAnswered, or none."""
+    """Send a claim to the arbiter. Event: ClaimAnswered, or none."""
 
     claim: Claim
     ordered: bool
+    """The claim carries out an order to promote, or the peer's handover: see `arbiter.decide_by_operator`."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -344,9 +344,9 @@ class MirrorCore:
                 MirrorEventType.PEER_REFUSED, "the peer is a node of another mirror, or has this node's own number"
             )
             state.out.append(Disconnect(state.session, "foreign mirror"))
-        self._note_split(result is HandshakeResult.SPLIT_BRAIN)
+        self._note_split_brain(result is HandshakeResult.SPLIT_BRAIN)
 
-    def _note_split(self, split: bool) -> None:
+    def _note_split_brain(self, split: bool) -> None:
         state = self._state
         if split and not state.split_brain and state.peer_hello is not None:
             mine, theirs = listed(state.record.history), listed(state.peer_hello.history)

@@ -34,7 +34,7 @@ class Generation:
 
 
 BLANK = Generation(0, 0)
-"""A copy that holds nothing of the mirror yet, or was given up."""
+"""The generation of a *blank* copy, which is new or was given up. Its files, if any, do not count."""
 
 
 class Cause(StrEnum):

@@ -19,17 +19,20 @@ from farmd.model.nodes import NodeId
 
 SLOT_BYTES = 4096
 MAX_BASES = 32
+"""The file keeps this many bases, those with the highest epochs. Losing a base only costs a full comparison."""
 _MAGIC = b"FARMMIRR"
 _VERSION = 1
 _HEAD = struct.Struct("<8sHHxxxxQ16sBB")
 """Magic, version, bytes of body, counter, mirror, node, flags."""
 _GENERATION = struct.Struct("<QQ")
 _ENTRY = struct.Struct("<QQBqB")
+"""An entry of the history: epoch, tag, node, time, cause."""
 _TALLY = struct.Struct("<Q")
 _CRC = struct.Struct("<I")
 _CONSISTENT, _WAS_PRIMARY, _PEER_STALE, _HAS_CLAIM, _FORCED, _ALONE = (1 << bit for bit in range(6))
 """The bits of `flags`."""
 _CAUSES = tuple(Cause)
+"""The file stores a cause as its index here. So a new member of `Cause` must come last."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +68,7 @@ class MirrorRecord:
 
     @property
     def is_blank(self) -> bool:
-        """The copy holds nothing of the mirror, and no claim is open."""
+        """The copy is new or was given up, and no claim is open."""
         return self.generation == BLANK and self.claim is None
 
     @property

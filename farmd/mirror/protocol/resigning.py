@@ -38,7 +38,7 @@ def on_order(state: MirrorState, now_ns: int, order: Demote | Stop) -> None:
         doing = "stepping down without waiting for its disk: a later order had --force"
         state.refuse(waiting, refusals.wrong_role("the earlier order", doing, "See `status` on this node."))
         state.resign_order = order
-        _leave_hanging_disk(state, now_ns)
+        _step_down_for_hanging_disk(state, now_ns)
     elif isinstance(order, Stop):
         _stop(state, now_ns, order)
     else:
@@ -87,7 +87,7 @@ def _halt(state: MirrorState, order: Stop) -> None:
 
 
 def _resign(state: MirrorState, now_ns: int, order: Demote | Stop) -> None:
-    """Stop serving. First wait for an outstanding `Consistent` or answer of the arbiter, `answer_ns` at most.
+    """Stop serving. If the peer owes a `Consistent`, or a claim is open, first wait for up to `answer_ns`.
 
     Without that wait: 1. the primary resigns; 2. the peer has all data, but has not recorded the current generation,
     and cannot be promoted.
@@ -98,7 +98,7 @@ def _resign(state: MirrorState, now_ns: int, order: Demote | Stop) -> None:
         state.resign_order, state.resign_at_ns = order, now_ns + state.settings.answer_ns
     waits = state.peer_sync is PeerSync.CONFIRMING or state.record.claim is not None
     if state.disk_hangs and order.force:
-        _leave_hanging_disk(state, now_ns)
+        _step_down_for_hanging_disk(state, now_ns)
     elif not state.disk_hangs and (not waits or now_ns >= state.resign_at_ns):
         state.phase = MirrorPhase.RESIGNING
         state.out.append(StopServing(when_idle=True))
@@ -120,10 +120,10 @@ def on_disk_hangs(state: MirrorState, now_ns: int, event: DiskHangs) -> None:
     else:
         is_due = event.is_overdue or state.resign_order.force
     if state.disk_hangs and is_due:
-        _leave_hanging_disk(state, now_ns)
+        _step_down_for_hanging_disk(state, now_ns)
 
 
-def _leave_hanging_disk(state: MirrorState, now_ns: int) -> None:
+def _step_down_for_hanging_disk(state: MirrorState, now_ns: int) -> None:
     """Step down, and then tell a peer in sync. The record stays as it is: it may be on the disk that hangs."""
     order, state.resign_order = state.resign_order, None
     wants_handover = order is None or (isinstance(order, Demote) and order.handover)

@@ -165,7 +165,7 @@ class MirrorState:
     disk_hangs: bool = False
     """A data path waits for this node's disk, and may still change the copy, also after this node has stepped down."""
     is_peer_unwritable: bool = False
-    """The peer last said that it cannot write to its file system. A primary then does not hand over by itself."""
+    """The peer has said that it cannot write to its file system. A primary then does not hand over by itself."""
     is_touched: bool = False
     """Programs may have changed this copy without the mirror. It has been neither promoted nor resynced since."""
     missed_no_writes: bool = False
@@ -339,7 +339,7 @@ class MirrorState:
         self.out.append(OrderDone(order))
 
     def refuse(self, order: Order, error: FarmError) -> None:
-        """Tell the agent that the order is refused."""
+        """Tell the agent that the order is refused. If the order is `resign_order`, it no longer waits."""
         if self.resign_order is order:
             self.resign_order = None
         self.out.append(OrderRefused(order, error))

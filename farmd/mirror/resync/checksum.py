@@ -183,7 +183,7 @@ _NEXT_STEPS = {
 
 
 class ChecksumRun:
-    """One end of one run. `source` and `target` block; other threads may call the other methods meanwhile."""
+    """One end of one run. `source` and `target` block. Other threads may then watch, limit or stop the run."""
 
     def __init__(self, options: Options) -> None:
         self._options = options

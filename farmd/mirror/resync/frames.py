@@ -35,13 +35,13 @@ _INVALID = (KeyError, TypeError, ValueError, RecursionError)
 
 WRITE_LESS = (
     "let programs write less for a while. For a mirror without a module you can also raise freeze_s in the primary's "
-    "mirror.toml; that counts after `stop`, `start` and `promote` there"
+    "mirror.toml; the new value applies after `stop`, `start` and `promote` there"
 )
 """The next step for the administrator if changes would have to stay frozen for longer than `freeze_s`."""
 
 
 class Op(IntEnum):
-    """The kinds of frames. The primary sends them, unless the text begins with "Target"."""
+    """The kinds of frames. The target sends BITMAP, ANSWER and FAILED. The primary sends all others, and one ANSWER."""
 
     BITMAP = 1
     """Target: what its own log names. The first frame of all."""

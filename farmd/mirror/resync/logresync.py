@@ -171,7 +171,7 @@ class LogResync:
             if missing:
                 cause = f"farmd cannot find the paths of {len(missing)} changed files"
                 raise MustCompareAll("the activity log", cause, "farmd will compare everything")
-            work.kept = paths - work.paths
+            work.found_by_search = paths - work.paths
             work.paths |= paths
             work.unknown_names.clear()
         self._mark(work.paths)

@@ -137,7 +137,7 @@ class Controller:
         return Controller(self.pace, rate, changes, syncs, low, to_ignore, why)
 
     def limited(self, ceiling_bytes_s: int) -> Controller:
-        """The administrator has changed the ceiling; 0: none."""
+        """Apply the administrator's present ceiling; 0: none."""
         pace = replace(self.pace, ceiling_bytes_s=ceiling_bytes_s)
         return replace(self, pace=pace, rate_bytes_s=_within(pace, self.rate_bytes_s))
 

@@ -9,7 +9,9 @@ from collections.abc import Iterable
 
 from farmd.mirror.resync.checksum import Difference, DifferenceKind
 
-_WHOLE = frozenset({DifferenceKind.MISSING, DifferenceKind.TYPE, DifferenceKind.CHANGING, DifferenceKind.UNREADABLE})
+_NOT_COMPARED_BELOW = frozenset(
+    {DifferenceKind.MISSING, DifferenceKind.TYPE, DifferenceKind.CHANGING, DifferenceKind.UNREADABLE}
+)
 """If a directory has one of these findings, the checksum engine has not compared what is below it."""
 
 
@@ -22,7 +24,7 @@ def paths_to_recheck(findings: Iterable[Difference], root_fd: int) -> tuple[byte
     paths = set[bytes]()
     for one in findings:
         paths.add(one.path)
-        if one.kind in _WHOLE:
+        if one.kind in _NOT_COMPARED_BELOW:
             paths.add(one.path + b"/")
         elif one.kind is DifferenceKind.META and one.path and _is_directory(root_fd, one.path):
             paths.add(one.path + b"/.")

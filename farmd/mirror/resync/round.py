@@ -52,7 +52,7 @@ class RoundWork:
     """Compare these byte ranges of each file, and send what differs."""
     unknown_names: set[bytes] = field(default_factory=set)
     """Handles of files that have more names than the resync knows."""
-    kept: set[bytes] = field(default_factory=set)
+    found_by_search: set[bytes] = field(default_factory=set)
     """Paths that the search for `unknown_names` has added to `paths`. The target probably has the file there."""
 
     @property
@@ -100,7 +100,7 @@ class RoundSender:
         """Send everything. Raises MustCompareAll, PeerError, OSError."""
         try:
             self._send_names(work)
-            self._send_linked(work.kept)
+            self._send_linked(work.found_by_search)
             self._send_contents(work)
             self._files.finish()
             for path in sorted(self._folders, reverse=True):
@@ -261,7 +261,7 @@ class RoundSender:
         if named is not None and not excludes(self._excluded, named):
             paths.add(named)
 
-    def _send_linked(self, kept: set[bytes]) -> None:
+    def _send_linked(self, found_by_search: set[bytes]) -> None:
         """Send each file with several names, if all of them are known. Otherwise leave it to the next round.
 
         The target needs all names. Otherwise: 1. on the target, `a` and `b` are links to one file, while on the primary
@@ -273,7 +273,7 @@ class RoundSender:
                 self.left.unknown_names.add(handle)
                 continue
             # Prefer a name that has not changed: the target should have most of the file's contents there already.
-            first = min(paths & kept or paths - self._changed or paths)
+            first = min(paths & found_by_search or paths - self._changed or paths)
             self._done |= paths
             self._link.send(Op.ALL_LINKS, {"p": first.hex(), "names": [path.hex() for path in sorted(paths)]})
             if not self._send_first_name(first):

@@ -226,7 +226,7 @@ class SimDataPath:
                 self._asked = self.tell(partial(log.note_coarse, whole))
             if self.state is not MountState.PAIRED and cell not in self._reported:
                 self._reported.add(cell)
-                self.tell(partial(log.fine, extent, bit))
+                self.tell(partial(log.note_fine, extent, bit))
         if NAME in op.cells:
             old = self.disk.content[NAME]
             op.versions[NAME] = new = self.host.world.ledger.new_version(old)
@@ -280,7 +280,7 @@ class SimDataPath:
     def _take_event(self) -> int:
         number, act = self._events.popleft()
         assert self.log is not None
-        self.log.reached(number)
+        self.log.begin_event(number)
         act()
         return number
 

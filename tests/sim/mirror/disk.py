@@ -7,7 +7,7 @@ import random
 from collections.abc import Iterable, Sequence
 
 from farmd.mirror.activitylog import journal
-from farmd.mirror.activitylog.extents import Bitmap, Extent, ExtentKind, Line, extent_of_name
+from farmd.mirror.activitylog.extents import Bitmap, Extent, ExtentKind, JournalLine, extent_of_name
 from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, decode_slots, encode_slot
 
 Cell = tuple[Extent, int]
@@ -151,7 +151,7 @@ class JournalFile:
                 self._put(block)
         return True
 
-    def append(self, lines: Sequence[Line]) -> bool:
+    def append(self, lines: Sequence[JournalLine]) -> bool:
         self._bitmap.apply(lines)
         if self._real:
             assert self._position is not None
@@ -160,7 +160,7 @@ class JournalFile:
                 self._put(block)
         return True
 
-    def tear(self, lines: list[Line], rng: random.Random) -> None:
+    def tear(self, lines: list[JournalLine], rng: random.Random) -> None:
         """A crash cuts an append."""
         if lines and self._real and self._position is not None:
             block = journal.append(MIRROR, self._position, lines)[0][0]

@@ -14,7 +14,7 @@ from tests.sim.patching import patched
 
 _CHANGES = (
     "note_coarse",
-    "fine",
+    "note_fine",
     "mark_everything",
     "peer_lost",
     "checkpointed",
