@@ -98,5 +98,5 @@ def _propose(session: Session, plan: PlanData, wanted: ReadyWishes, *, yes: bool
     for remark in remarks:
         note(f"farmctl: {remark}")
     if not yes:
-        question = f"{loses}. Lose them" if loses else "Add this module"
+        question = f"{loses}. Overwrite the data on {wanted.other}" if loses else "Add this module"
         agree(f"{question}?", default=not wanted.other)

@@ -6,7 +6,7 @@ from __future__ import annotations
 import os
 import shutil
 import tempfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -241,10 +241,14 @@ def earlier(farm_toml: Path, name: str) -> Path:
     return versions[-1]
 
 
-def removed_s(farm_toml: Path, directory: str) -> float | None:
-    """When a module that names this directory was last put aside, in seconds since 1970; None if none was."""
-    versions = (farm_toml.absolute().parent / MODULES / _OLD).glob("*/*/module.toml")
-    return max((one.parent.stat().st_ctime for one in versions if f'"{directory}"' in one.read_text()), default=None)
+def was_mirrored(farm_toml: Path, directories: Sequence[str]) -> bool:
+    """Whether a module that was put aside here has mirrored one of `directories`, or a part of one."""
+    mirrored: list[Path] = []
+    for version in (farm_toml.absolute().parent / MODULES / _OLD).glob("*/[0-9]*"):
+        with suppress(FarmError):  # A version with a mistake was never in force.
+            if pair := load_any(version).pair:
+                mirrored += map(Path, pair.directories)
+    return any(old.is_relative_to(new) or old in Path(new).parents for old in mirrored for new in directories)
 
 
 def keep(folder: Path, name: str) -> Path | None:

@@ -11,9 +11,8 @@ from starlette.requests import Request
 
 from farmd.base.errors import BadRequest, NotPermitted
 from farmd.daemon.apirequest import Body, Query
-from farmd.daemon.moduleplan import weigh_here
 from farmd.daemon.part import ApiPath
-from farmd.model.answers import ModuleFitnessData, Operation, OutputData, PlanData
+from farmd.model.answers import DirectoriesData, ModuleFitnessData, Operation, OutputData, PlanData
 from farmd.model.callers import AccessRole
 from farmd.model.resources import ResourceState
 from farmd.model.wishes import ReadyWishes
@@ -55,6 +54,9 @@ def paths(host: ModuleHost) -> tuple[ApiPath, ...]:
     async def plan(request: Request) -> PlanData:
         return await host.plan(_name(request), await _wishes(request))
 
+    async def weigh(request: Request) -> DirectoriesData:
+        return await host.weigh((await Body.read(request, {"directories"})).lines("directories"))
+
     async def output(request: Request) -> OutputData:
         query = Query(request, {"run", "offset"})
         return await host.output(
@@ -65,7 +67,7 @@ def paths(host: ModuleHost) -> tuple[ApiPath, ...]:
         ApiPath("/v1/modules/{module}/output", "ModuleOutput", output),
         ApiPath("/v1/catalogue", "ModuleCatalogue", lambda _: host.catalogue()),
         ApiPath("/v1/catalogue/{module}", "ModulePlan", plan, "POST", is_order=False),
-        ApiPath("/v1/directories", "Directories", weigh_here, "POST", AccessRole.ADMIN, is_order=False),
+        ApiPath("/v1/directories", "Directories", weigh, "POST", AccessRole.ADMIN, is_order=False),
         ApiPath("/v1/modules", "ModuleList", lambda _: host.modules()),
         ApiPath("/v1/modules/{module}", "Module", lambda request: host.module(_name(request))),
         ApiPath("/v1/modules/{module}/clients", "ModuleClients", lambda ask: host.clients(_name(ask)), least=ADMIN),

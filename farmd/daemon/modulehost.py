@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -35,6 +35,7 @@ from farmd.daemon.supervisor import EngineSupervisor
 from farmd.filter.control import Filter
 from farmd.model.answers import (
     CatalogueData,
+    DirectoriesData,
     ModuleClients,
     ModuleData,
     ModuleList,
@@ -367,6 +368,10 @@ class ModuleHost(Part):
     async def plan(self, name: str, wanted: ReadyWishes) -> PlanData:
         """What adding the ready module `name` would write."""
         return await moduleplan.plan(name, wanted, self._config, self._nodes)
+
+    async def weigh(self, directories: Sequence[str]) -> DirectoriesData:
+        """What `directories` hold here, for the plan of another server."""
+        return await moduleplan.weigh(directories, self._config.path)
 
     def _data(self, keeper: ModuleKeeper) -> ModuleData:
         data = data_of(keeper, self._decisions.of(keeper.config.name))

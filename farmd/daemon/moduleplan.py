@@ -11,8 +11,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass
-
-from starlette.requests import Request
+from pathlib import Path
 
 from farmd.base.errors import BadRequest, FarmError, Refused
 from farmd.base.knock import refusal
@@ -21,7 +20,6 @@ from farmd.config import modulestore
 from farmd.config.farmconfig import FarmConfig, Member
 from farmd.config.mirrorfile import size
 from farmd.config.modulepair import REGISTER_PORT, register_places
-from farmd.daemon.apirequest import Body
 from farmd.daemon.clusternodes import ClusterNodes
 from farmd.host import datafolders
 from farmd.joining.caller import PORT
@@ -36,8 +34,6 @@ _IMAGE_SPARE = 1.25
 """An image must be larger than its data by this factor, because ext4 needs room of its own."""
 _IMAGE_ROOM_BYTES = 256 << 20
 """A new image has at least so much room: a database begins new log files at once."""
-_CLOCKS_S = 2.0
-"""How much the clocks of two servers may differ."""
 _FRESH_BYTES = 64e6
 """Two new databases may differ by so much: PostgreSQL and MariaDB prepare log files ahead."""
 
@@ -48,7 +44,7 @@ class OtherData:
 
     note: str
     loses: str = ""
-    """Why the order is probably meant for the other server; "" if nothing speaks for that."""
+    """Why those data may be the better ones, so that a person must agree to their loss; or ""."""
 
 
 async def plan(name: str, wanted: ReadyWishes, config: FarmConfig, nodes: ClusterNodes) -> PlanData:
@@ -67,8 +63,7 @@ async def plan(name: str, wanted: ReadyWishes, config: FarmConfig, nodes: Cluste
         await refuse_unfit_image(wanted.image, found.directories[0])
     if wanted.other:
         await refuse_closed_ports(config, wanted.other, found.mirror_port)
-        removed_s = await asyncio.to_thread(modulestore.removed_s, config.path, found.directories[0])
-        there = await look_there(nodes, wanted.other, found.directories, removed_s=removed_s)
+        there = await look_there(nodes, wanted.other, found.directories, config.path)
         data["notes"].append(there.note)
         if problem := undecided(config, name, (config.me.name, wanted.other)):
             data["notes"].append(f"{problem['text']}. {problem['next_step']}")
@@ -114,44 +109,37 @@ async def refuse_unfit_image(image: str, directory: str) -> None:
         raise Refused(f"--image {image}", cause, "Make room on their disk")
 
 
-async def weigh_here(request: Request) -> DirectoriesData:
-    """Answer the question that `look_there` sends from the other server."""
-    return await weigh((await Body.read(request, {"directories"})).lines("directories"))
-
-
-async def weigh(directories: Sequence[str]) -> DirectoriesData:
+async def weigh(directories: Sequence[str], farm_toml: Path) -> DirectoriesData:
     """Size and origin of the data in `directories` on this server. With very many files, the size is too low."""
-    origin, written_us, is_used = await datafolders.ask("origin", *directories)
+    origin, is_used = await datafolders.ask("origin", *directories)
     size_bytes = int(await datafolders.ask("weigh", *directories))
-    return DirectoriesData(bytes=size_bytes, origin=origin, written_us=written_us, is_used=is_used)
+    was_mirrored = await asyncio.to_thread(modulestore.was_mirrored, farm_toml, directories)
+    return DirectoriesData(bytes=size_bytes, was_mirrored=was_mirrored, origin=origin, is_used=is_used)
 
 
-async def look_there(
-    nodes: ClusterNodes, other: str, directories: Sequence[str], *, removed_s: float | None = None
-) -> OtherData:
+async def look_there(nodes: ClusterNodes, other: str, directories: Sequence[str], farm_toml: Path) -> OtherData:
     """Compare the data on `other` with those of this server.
 
-    `removed_s`: when a module that mirrored them was removed. If None, data of one origin come from a cloned server.
+    After the removal of a mirror, only a person can choose between its copies. Sizes and times do not tell which is
+    better: a stale copy has the newest files as soon as somebody starts its database.
     """
+    doubt = f"a removed module has mirrored these data. Those on {other} may be newer than this server's"
     try:
         answer, found = await asyncio.gather(
             nodes.call(other, "POST", "/v1/directories", {"directories": "\n".join(directories)}, within_s=_WEIGH_S),
-            weigh(directories),
+            weigh(directories, farm_toml),
         )
     except FarmError as error:
-        return OtherData(
-            f"{other} loses what it has in these directories. farmd cannot find out how much: {error.cause}"
-        )
+        note = f"{other} loses what it has in these directories. farmd cannot find out how much: {error.cause}"
+        was_mirrored = await asyncio.to_thread(modulestore.was_mirrored, farm_toml, directories)
+        return OtherData(note, doubt if was_mirrored else "")
     there, here = int(answer.data["bytes"]), found["bytes"]
     if not there:
         return OtherData(f"{other} has nothing in these directories, and gets this server's {in_bytes(here)}")
     theirs, ours = in_bytes(there), in_bytes(here)
     note = f"{other} loses the {theirs} that it has in these directories, and gets this server's {ours}"
-    if removed_s is not None and found.get("origin") and found.get("origin") == answer.data.get("origin"):
-        has_written = answer.data.get("written_us", 0) / 1e6 > removed_s + _CLOCKS_S
-        if has_written or answer.data.get("is_used"):
-            loses = f"{other} has used its copy since the module was removed, and would lose the changes made there"
-            return OtherData(note, loses)
+    if found.get("was_mirrored") or answer.data.get("was_mirrored"):  # One of the two may be newly installed.
+        return OtherData(note, doubt)
     loses = f"{other} has more data there ({theirs}) than this server ({ours}), and would lose them"
     return OtherData(note, loses if there > here + _FRESH_BYTES else "")
 

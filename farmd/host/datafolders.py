@@ -147,10 +147,10 @@ def holds(folder: str, size_bytes: int) -> str:
     return ""
 
 
-def origin(folders: Sequence[str]) -> tuple[int, int, bool]:
-    """When the oldest and the newest file directly in `folders` were written, and whether a program works there.
+def origin(folders: Sequence[str]) -> tuple[int, bool]:
+    """For an earlier release: when the oldest file directly in `folders` was written; whether a program works there.
 
-    Times are in microseconds since 1970, 0 if there is no file. Copies of the same data have the same oldest time. For
+    The time is in microseconds since 1970, 0 if there is no file. Copies of the same data have the same time. For
     that, files dated to a whole second are ignored: they come from packages, and are alike on every server.
     """
     real = [Path(os.path.realpath(one)) for one in folders if os.path.isdir(one)]
@@ -160,7 +160,7 @@ def origin(folders: Sequence[str]) -> tuple[int, int, bool]:
         with may_be_gone():
             places.append(Path(os.readlink(link)))
     is_used = any(place.is_relative_to(one) for place in places for one in real)
-    return min((one for one in written if one % 1_000_000), default=0), max(written, default=0), is_used
+    return min((one for one in written if one % 1_000_000), default=0), is_used
 
 
 def _links(folder: str) -> Iterator[str]:

@@ -249,7 +249,7 @@ class PlanData(TypedDict):
     starts_in_seconds: NotRequired[float]
     """How long its application takes to start, without a recovery; 0 if that is not known."""
     loses: NotRequired[str]
-    """Mode `mirror`: the other server has more data than this one, and would lose them. The order may be a mistake."""
+    """Mode `mirror`: the other server may have the better data, and would lose them. The order may be a mistake."""
 
 
 class ModuleClients(TypedDict):
@@ -263,10 +263,11 @@ class DirectoriesData(TypedDict):
     """kind Directories: what some directories hold on the answering server."""
 
     bytes: int
+    was_mirrored: NotRequired[bool]
+    """A module that is now removed has mirrored them."""
     origin: NotRequired[int]
-    written_us: NotRequired[int]
     is_used: NotRequired[bool]
-    """These three: see `farmd.host.datafolders.origin`."""
+    """Only an earlier release reads these two: see `farmd.host.datafolders.origin`."""
 
 
 class DrillData(TypedDict):

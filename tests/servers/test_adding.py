@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl module add postgresql` for a database of 1 GiB that clients write to. `pytest -s` shows the times."""
+"""`farmctl module add postgresql` for a database of 1 GiB that clients write to, and after a removal.
+
+`pytest -s` shows the times.
+"""
 
 from __future__ import annotations
 
@@ -10,6 +13,9 @@ from pathlib import Path
 import pytest
 
 from farmd.lab.lab import Lab
+from farmd.lab.plan import VIP
+from farmd.model.nodes import Power
+from tests.promises import never
 from tests.servers import database
 from tests.servers.conftest import MakeServers
 from tests.servers.database import committing_clients, in_order, must, sql
@@ -58,3 +64,28 @@ def test_the_other_server_gets_all_rows_while_clients_write(
     must(lab, "node1", "farmctl", "module", "swap", "db")
     in_order(lab, "node2")
     assert sql(lab, count) == rows
+
+
+def test_a_stale_copy_does_not_replace_the_good_one_after_a_removal(make_servers: MakeServers, package: Path) -> None:
+    lab = make_servers(len(database.NODES), clients=1, packages=database.PACKAGES)
+    database.form_farm(lab, package)
+    must(lab, "node1", "sh", "-c", f"{database.LISTEN}systemctl restart postgresql@15-main")
+    database.add_module(lab, "postgresql", "db", "")
+    lab.power("node2", Power.OFF)
+    database.wait_state(lab, "node1", "ALONE (Ready)")
+    sql(lab, "CREATE TABLE late AS SELECT 7")
+    must(lab, "node1", "farmctl", "module", "remove", "db")
+    lab.power("node2", Power.ON)
+    must(lab, "node2", "timeout", "120", "sh", "-c", "while farmctl mirror status db; [ $? != 4 ]; do sleep 1; done")
+
+    add = f"farmctl module add postgresql --vip {VIP} --name db --with".split()
+    for node in ("node2", "node1"):
+        must(lab, node, "systemctl", "start", "postgresql@15-main")
+        done = lab.server(node).run([*add, database.other(node), "--yes"])
+        never(done.returncode == 0, "a copy was replaced unasked")
+        assert "may be newer" in done.stderr
+
+    done = lab.server("node1").run([*add, "node2"], text="y\n")
+    assert done.returncode == 0, done.stderr
+    in_order(lab, "node1")
+    assert sql(lab, "TABLE late") == "7\n"

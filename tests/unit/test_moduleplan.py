@@ -7,7 +7,6 @@ import asyncio
 import os
 import subprocess
 import sys
-import time
 from collections.abc import Mapping
 from contextlib import nullcontext
 from dataclasses import replace
@@ -20,7 +19,7 @@ import pytest
 
 from farmd.base.errors import BadRequest, PeerError, Refused
 from farmd.client import Answer
-from farmd.config import mirrorfile, modulestore
+from farmd.config import mirrorfile
 from farmd.config.farmconfig import Member
 from farmd.config.modulefolder import load_any
 from farmd.daemon import main, moduleplan
@@ -36,13 +35,17 @@ GB = 10**9
 class Other:
     """The server that shall get the second copy."""
 
-    def __init__(self, holds: int | None, *, is_used: bool = False, written_s: float = 0) -> None:
-        self._holds, self._said = holds, {"is_used": is_used, "written_us": int(written_s * 1e6)}
+    def __init__(self, holds: int | None, *, was_mirrored: bool = False) -> None:
+        self._holds, self._said = holds, {"was_mirrored": was_mirrored}
 
     async def call(self, node: str, method: str, path: str, body: Mapping[str, Any], *, within_s: float) -> Answer[Any]:
         if self._holds is None:
             raise PeerError(node, "it does not answer", "Start it")
-        return Answer({"bytes": self._holds, "origin": 7, **self._said}, node, "", (), {})
+        return Answer({"bytes": self._holds, **self._said}, node, "", (), {})
+
+
+def look_at(other: Other, home: Path) -> moduleplan.OtherData:
+    return asyncio.run(moduleplan.look_there(cast(ClusterNodes, other), "node2", ["/srv/db"], home / "farm.toml"))
 
 
 @pytest.mark.parametrize(
@@ -56,38 +59,39 @@ class Other:
     ],
 )
 def test_an_order_on_the_wrong_server_is_noticed(
-    monkeypatch: pytest.MonkeyPatch, there: int | None, here: int, note: str, loses: str
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, there: int | None, here: int, note: str, loses: str
 ) -> None:
-    async def weigh(directories: object) -> DirectoriesData:
+    async def weigh(directories: object, farm_toml: Path) -> DirectoriesData:
         return {"bytes": here}
 
     monkeypatch.setattr(moduleplan, "weigh", weigh)
-    found = asyncio.run(moduleplan.look_there(cast(ClusterNodes, Other(there)), "node2", ["/srv/db"]))
+    found = look_at(Other(there), tmp_path)
     assert note in found.note
     assert found.loses.startswith(loses)
     assert bool(found.loses) == bool(loses)
 
 
 @pytest.mark.parametrize(
-    ("was_mirrored", "origin", "is_used"),
-    [(True, 7, True), (True, 7, False), (True, 8, True), (False, 7, True)],
-    ids=["went on", "stopped", "another one", "a cloned server"],
+    ("version", "directory", "other", "asks"),
+    [
+        pytest.param("1", "/srv/db", Other(GB), True, id="untouched since"),
+        pytest.param("1", "/srv/db/log", Other(GB), True, id="a part of it"),
+        pytest.param("1", "/srv/db", Other(None), True, id="no answer"),
+        pytest.param("1", "/srv/db2", Other(GB, was_mirrored=True), True, id="only the other server knows"),
+        pytest.param("1", "/srv/db", Other(0), False, id="emptied"),
+        pytest.param("1", "/srv/db2", Other(GB), False, id="other data"),
+        pytest.param("refused", "/srv/db", Other(GB), False, id="never added"),
+    ],
 )
-def test_a_database_that_went_on_at_the_other_server_is_not_overwritten_unasked(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, was_mirrored: bool, origin: int, is_used: bool
+def test_the_other_copy_of_a_removed_mirror_is_not_overwritten_unasked(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, version: str, directory: str, other: Other, asks: bool
 ) -> None:
-    """1. Its module was removed. 2. It was started on node2. 3. The module is added again, on node1."""
-    monkeypatch.setattr(moduleplan, "weigh", AsyncMock(return_value={"bytes": GB, "origin": origin}))
-    other = cast(ClusterNodes, Other(GB, is_used=is_used))
-    if was_mirrored:
-        (tmp_path / "modules/.earlier/db/1").mkdir(parents=True)
-        (tmp_path / "modules/.earlier/db/1/module.toml").write_text('directories = ["/srv/db"]')
-    removed_s = modulestore.removed_s(tmp_path / "farm.toml", "/srv/db")
-    loses = asyncio.run(moduleplan.look_there(other, "node2", ["/srv/db"], removed_s=removed_s)).loses
-    assert loses.startswith("node2 has used its copy") is (was_mirrored and origin == 7 and is_used)
-    stopped_again = cast(ClusterNodes, Other(GB, written_s=time.time() + 60))
-    loses = asyncio.run(moduleplan.look_there(stopped_again, "node2", ["/srv/db"], removed_s=removed_s)).loses
-    assert loses.startswith("node2 has used its copy") is (was_mirrored and origin == 7)
+    monkeypatch.setattr(datafolders, "ask", AsyncMock(side_effect=[(7, True), GB]))
+    kept = tmp_path / "modules/.earlier/db" / version
+    kept.mkdir(parents=True)
+    pair = f'mode = "mirror"\nnodes = ["node1", "node2"]\ndirectories = ["{directory}"]\nservices = ["db"]\n'
+    (kept / "module.toml").write_text(f'{pair}[[vip]]\naddress = "192.0.2.100"\n[[rule]]\nport = 5432\n')
+    assert bool(look_at(other, tmp_path).loses) == asks
 
 
 @pytest.mark.parametrize(
@@ -117,9 +121,9 @@ def test_directories_are_weighed(tmp_path: Path) -> None:
     os.utime(tmp_path / "VERSION", ns=(0, 5_000_007_000))
     (tmp_path / "README").touch()
     os.utime(tmp_path / "README", ns=(0, 2_000_000_000))
-    assert datafolders.origin([str(tmp_path), str(tmp_path / "missing")])[::2] == (5_000_007, False)
+    assert datafolders.origin([str(tmp_path), str(tmp_path / "missing")]) == (5_000_007, False)
     program = subprocess.Popen(["sleep", "60"], cwd=tmp_path / "inner")
-    assert datafolders.origin([str(tmp_path)])[2]
+    assert datafolders.origin([str(tmp_path)])[1]
     program.kill()
     program.wait()
     assert 100_000 <= datafolders.weigh([str(tmp_path), str(tmp_path / "missing")]) < 200_000
