@@ -5,10 +5,11 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from farmd.base.errors import ConfigError, Refused
+from farmd.base.errors import ConfigError, NotFound, Refused
 from farmd.base.phrases import listed
 from farmd.cluster.engine.configstore import ConfigStore
 from farmd.cluster.engine.fingerprint import needing_new_engine
+from farmd.config import modulestore
 from farmd.config.farmconfig import FarmConfig
 from farmd.config.module import ModuleConfig
 from farmd.config.modulefolder import without_replaced_rules
@@ -17,7 +18,7 @@ from farmd.daemon.apirequest import Body
 from farmd.daemon.configuration import ConfigurationKeeper
 from farmd.daemon.inforce import parse_here
 from farmd.daemon.refusals import refuse_new_port
-from farmd.revisions.files import ClusterFiles
+from farmd.revisions.files import AUTHORITY, ClusterFiles
 from farmd.revisions.folder import edits_aside
 from farmd.revisions.rekeying import former_members
 from farmd.revisions.revision import Revision
@@ -30,13 +31,7 @@ def check_edit(order: Body, old: ClusterFiles, new: ClusterFiles, keeper: Config
         step = "If you mean that edit, copy it back and apply again; otherwise delete it"
         raise Refused(f"the last edit of {aside[0].stem}", cause, step)
     if lost := _lost_mirrors(old, new, keeper.farm_toml):
-        name = lost[0].name
-        cause = f"it would end the mirror of module {name}, and leave two copies that know nothing of each other"
-        step = (
-            f"If modules/{name} is missing or edited here, copy it from another server. "
-            f"To end the mirror, then run `farmctl module remove {name}`: it says which server has all data"
-        )
-        raise Refused("this change", cause, step)
+        raise _ends_mirror(lost[0].name)
     if (added := _names(new) - _names(old)) and not order.value("alone", bool, default=False):
         former = former_members((one.revision.files for one in keeper.archive.all()), old)
         if back := sorted(added.intersection(former)):
@@ -49,6 +44,43 @@ def check_edit(order: Body, old: ClusterFiles, new: ClusterFiles, keeper: Config
             _refuse_waiting_port(before)
         if not order.value("confirm_s", int, default=0):
             refuse_new_port(before, after)
+
+
+def check_reload(now: FarmConfig, accepted: FarmConfig, edited: FarmConfig, *, is_alone: bool) -> None:
+    """Refused if a reload of `edited` would end a mirror, or give new engines an untested port.
+
+    `now` is in force. `accepted` has passed its checks, and may still wait for a view.
+    `is_alone`: this server hears nobody. It may have missed both changes, and must be able to follow the others.
+    """
+    for name in sorted((_mirrors(now) & _mirrors(accepted)) - _mirrors(edited)):
+        if not _is_removed_by_reload(edited, name):
+            raise _ends_mirror(name)
+    if not is_alone and (edited.port != accepted.port or needing_new_engine(accepted, edited)):
+        refuse_new_port(now, edited)
+
+
+def _is_removed_by_reload(edited: FarmConfig, name: str) -> bool:
+    """In a farm that was set up by hand, `farmctl module remove` puts the module's files aside, and reloads."""
+    if (edited.path.parent / AUTHORITY).exists() or any(module.name == name for module in edited.modules):
+        return False
+    try:
+        modulestore.earlier(edited.path, name)
+    except NotFound:
+        return False
+    return True
+
+
+def _mirrors(config: FarmConfig) -> set[str]:
+    return {module.name for module in config.modules if module.pair}
+
+
+def _ends_mirror(name: str) -> Refused:
+    cause = f"it would end the mirror of module {name}, and leave two copies that know nothing of each other"
+    step = (
+        f"If modules/{name} is missing or edited here, copy it from another server. "
+        f"To end the mirror, then run `farmctl module remove {name}`: it says which server has all data"
+    )
+    return Refused("this change", cause, step)
 
 
 def _refuse_waiting_port(applied: FarmConfig) -> None:
@@ -102,7 +134,7 @@ def _lost_mirrors(old: ClusterFiles, new: ClusterFiles, farm_toml: Path) -> list
     """The modules that have mode `mirror` in `old`, and are gone or have another mode in `new`."""
     if old.modules == new.modules:
         return []
-    kept = {module.name for module in parse_here(new, farm_toml).modules if module.pair}
+    kept = _mirrors(parse_here(new, farm_toml))
     return [module for module in parse_here(old, farm_toml).modules if module.pair and module.name not in kept]
 
 

@@ -16,6 +16,7 @@ from farmd.cluster.engine.fingerprint import check_change, fingerprint
 from farmd.cluster.protocol.commands import EventType
 from farmd.config.farmconfig import Delivery, FarmConfig, Profile
 from farmd.daemon.applicationfence import ApplicationFence
+from farmd.daemon.applychecks import check_reload
 from farmd.daemon.backend import DaemonBackend
 from farmd.daemon.balancerfence import BalancerFence
 from farmd.daemon.changewarnings import warnings, weights_warning
@@ -244,6 +245,7 @@ class LocalFarm:
             check_numbers(self._config, newest.config)
             refuse_dark_weights(self._config, newest.config, view)
             refuse_busy_witness(self._config, newest.config, there, view)
+            check_reload(self._config, self._configs.newest.config, newest.config, is_alone=len(there) == 1)
         if len(there) > 1 and not newest.ring.speaks_with(self._configs.newest.ring):
             cause = "the other nodes still use the old key, so this node would drop out and reset its connections"
             raise Refused(str(newest.config.key_file), cause, KEY_BACK)

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import shutil
 import signal
 from dataclasses import replace
 from pathlib import Path
@@ -16,12 +17,14 @@ import pytest
 
 from farmd.base.errors import ConfigError, KernelError, Refused
 from farmd.cluster.engine.configstore import ConfigStore, KeyedConfig
+from farmd.config import modulestore
 from farmd.config.keyring import KeyRing
 from farmd.daemon import main, server
 from farmd.daemon.farm import LocalFarm
 from farmd.daemon.part import Part
 from farmd.model.nodes import MemberState
 from farmd.revisions import folder
+from farmd.revisions.files import AUTHORITY
 from farmd.revisions.revision import Revision
 from tests.unit import farms
 from tests.unit.alone import write_farm
@@ -118,6 +121,49 @@ def test_a_reload_throws_out_nobody_who_is_there(tmp_path: Path) -> None:
         daemon.reload()
 
     asyncio.run(apply())
+
+
+def farm_with(path: Path) -> Any:
+    known = KeyedConfig.load(path)
+    farm: Any = object.__new__(LocalFarm)
+    farm._config, farm._configs = known.config, SimpleNamespace(newest=known)
+    return farm
+
+
+def test_a_reload_ends_a_mirror_only_for_module_remove(tmp_path: Path) -> None:
+    path, module, there = write_farm(tmp_path, peers=PEERS), tmp_path / "modules/db", {0: 0, 1: 0}
+    module.mkdir(parents=True)
+    rest = 'services = ["db"]\n[[vip]]\naddress = "192.0.2.100"\n[[rule]]\nport = 5432\n'
+    pair = 'mode = "mirror"\nnodes = ["node2", "node3"]\ndirectories = ["/srv/db"]\n'
+    (module / "module.toml").write_text(pair + rest)
+    farm = farm_with(path)
+
+    def assert_refused() -> None:
+        with pytest.raises(Refused, match="farmctl module remove db"):
+            farm.check(KeyedConfig.load(path), there)
+
+    (module / "module.toml").write_text(rest)
+    assert_refused()
+    modulestore.remove(path, "db")
+    farm.check(KeyedConfig.load(path), there)
+    (tmp_path / AUTHORITY).touch()  # In such a cluster, `module remove` makes a revision.
+    assert_refused()
+    farm.check(KeyedConfig.load(path), {})
+    (tmp_path / AUTHORITY).unlink()
+    shutil.rmtree(tmp_path / "modules")
+    assert_refused()
+
+
+def test_a_reload_gives_new_engines_no_untested_port(tmp_path: Path) -> None:
+    farm, there = farm_with(write_farm(tmp_path, peers=PEERS)), {0: 0, 1: 0, 2: 0}
+    known = farm._configs.newest
+    port = replace(known, config=replace(known.config, port=4900))
+    both = replace(known, config=replace(port.config, pin_dir=tmp_path / "other"))
+    farm.check(port, there)
+    for accepted in (known, port):
+        farm._configs.newest = accepted
+        with pytest.raises(Refused, match="the new heartbeat port"):
+            farm.check(both, there)
 
 
 def test_a_reload_does_not_bring_a_node_back_that_is_just_leaving(tmp_path: Path) -> None:
