@@ -18,7 +18,7 @@ from farmd.base.errors import BadRequest, ConfigError, DaemonUnreachable, FarmEr
 from farmd.base.phrases import listed
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.cli.configuration import change, patient_client
-from farmd.cli.modulegone import without_farmd
+from farmd.cli.modulegone import server_with_data, without_farmd
 from farmd.cli.moduleready import add_ready, show_ready
 from farmd.cli.moduleshow import condition, require_started
 from farmd.cli.options import agree
@@ -193,7 +193,8 @@ def remove(
         return
     if not (folder := config.absolute().parent / "modules" / module).is_dir():
         raise Refused(f"module {module}", f"{folder} is missing", "Copy that folder from another server first")
-    data, where = client.module(module).data, "all servers" if is_cluster else "this server"
+    answer = client.module(module)
+    data, where = answer.data, "all servers" if is_cluster else "this server"
     if not yes and sys.stdin.isatty():
         agree(f"This stops the application of {module} on {where}. Remove the module?")
     if is_cluster:
@@ -205,7 +206,10 @@ def remove(
     note(f"stopping {module} on {where}. If this command is cut short, repeat it, or go back with `{start}`")
     try:
         _stop(session, client, module, config)
-        then = without_farmd(data, _my_copy(client, module), where, before.get("role", ""))
+        copy, was = _my_copy(client, module), before.get("role", "")
+        then = without_farmd(data, copy, where, was, answer.node)
+        if data["mode"] == "mirror":  # Say it now: the power may fail when the mirror has already forgotten it.
+            note(f"after the removal, use the data on {server_with_data(data, copy, was, answer.node)}")
         if not is_cluster:
             _remove_here(session, config, module, then)
             return

@@ -77,7 +77,7 @@ def test_a_stale_copy_does_not_replace_the_good_one_after_a_removal(make_servers
     lab.power("node2", Power.OFF)
     database.wait_state(lab, "node1", "ALONE (Ready)")
     sql(lab, "CREATE TABLE late AS SELECT 7")
-    must(lab, "node1", "farmctl", "module", "remove", "db")
+    assert "on node1, as the copy on node2 lacks" in must(lab, "node1", "farmctl", "module", "remove", "db")
     lab.power("node2", Power.ON)
     must(lab, "node2", "timeout", "120", "sh", "-c", "while farmctl mirror status db; [ $? != 4 ]; do sleep 1; done")
 

@@ -63,9 +63,10 @@ def test_a_database_whose_image_became_read_only_on_a_full_disk_heals_when_there
 
 def test_a_removed_module_gives_its_files_back_on_both_servers(lab: Lab) -> None:
     sql(lab, "INSERT INTO old VALUES (0)")
-    said = must(lab, database.other(database.primary(lab)), "farmctl", "module", "remove", "db")
+    primary = database.primary(lab)
+    said = must(lab, database.other(primary), "farmctl", "module", "remove", "db")
     assert "out of the image" in said
-    assert "run this on the other server" in said
+    assert f"run this on {primary}" in said
     for back in (["rollback"], ["module", "undo", "db"]):
         assert "on the server with the data" in lab.server("node1").run(["farmctl", *back]).stderr
     for node in PAIR:

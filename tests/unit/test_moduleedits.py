@@ -85,6 +85,7 @@ def copy(role: str, newer: str | None, *, in_sync: bool = False) -> dict[str, An
         (copy("waiting", "peer") | {"generation": "0", "peer": {"generation": "7-a"}}, "the server that ran it last"),
         (copy("waiting", "this") | {"peer": {"connected": True, "generation": "0"}}, "the server that ran it last"),
         (copy("primary", None), "this server"),
+        (copy("waiting", "neither") | {"node": 1, "history": [{"node": 2}]}, "the other server"),
         (copy("waiting", "this"), "this server"),
         (copy("waiting", "peer"), "the other server"),
     ],
@@ -143,6 +144,20 @@ def test_a_module_is_not_stopped_for_a_removal_that_no_majority_can_agree_to() -
 def test_a_removal_without_the_secondary_warns_that_the_module_cannot_be_added_again() -> None:
     assert "cannot add the module again" in without_farmd(DATABASE, copy("primary", None))
     assert "cannot add the module again" not in without_farmd(DATABASE, copy("primary", "neither"))
+
+
+@pytest.mark.parametrize("services", [[], ["db"]])
+def test_the_server_with_the_data_is_named_before_the_mirror_ends(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str], services: list[str]
+) -> None:
+    server = server_with("db", tmp_path, monkeypatch)
+    server.client().module().node = "node1"
+    server.client().module().data |= {"peer": "node2", "services": services}
+    server.client().mirrors().data = {"mirrors": [copy("primary", None) | {"name": "db"}]}
+    server.change.side_effect = SystemExit  # A power cut.
+    with pytest.raises(SystemExit):
+        remove(server, "db", yes=True, config=tmp_path / "farm.toml")
+    assert "use the data on node1, as the copy on node2 lacks" in capsys.readouterr().err
 
 
 FULL = FarmError("node3", "No space left on device", "Make room")
