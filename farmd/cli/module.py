@@ -75,7 +75,10 @@ def stop(session: Session, module: ModuleArgument, wait: WaitOption = 60) -> Non
 
     In mode mirror the other node takes it over. To stop it everywhere, stop it on the secondary first.
     """
+    before = session.client().module(module).data
     _order(session, module, "stop", "STOP", wait)
+    if before["state"] == "PRIM" and (peer := before.get("peer")):
+        note(f"farmctl: {module} moves to {peer}, unless it is stopped there or its takeover is manual")
 
 
 @verb(any_node=True)
