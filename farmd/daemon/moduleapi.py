@@ -54,9 +54,6 @@ def paths(host: ModuleHost) -> tuple[ApiPath, ...]:
     async def plan(request: Request) -> PlanData:
         return await host.plan(_name(request), await _wishes(request))
 
-    async def weigh(request: Request) -> DirectoriesData:
-        return await host.weigh((await Body.read(request, {"directories"})).lines("directories"))
-
     async def output(request: Request) -> OutputData:
         query = Query(request, {"run", "offset"})
         return await host.output(
@@ -67,7 +64,7 @@ def paths(host: ModuleHost) -> tuple[ApiPath, ...]:
         ApiPath("/v1/modules/{module}/output", "ModuleOutput", output),
         ApiPath("/v1/catalogue", "ModuleCatalogue", lambda _: host.catalogue()),
         ApiPath("/v1/catalogue/{module}", "ModulePlan", plan, "POST", is_order=False),
-        ApiPath("/v1/directories", "Directories", weigh, "POST", AccessRole.ADMIN, is_order=False),
+        ApiPath("/v1/directories", "Directories", lambda ask: _weigh(host, ask), "POST", ADMIN, is_order=False),
         ApiPath("/v1/modules", "ModuleList", lambda _: host.modules()),
         ApiPath("/v1/modules/{module}", "Module", lambda request: host.module(_name(request))),
         ApiPath("/v1/modules/{module}/clients", "ModuleClients", lambda ask: host.clients(_name(ask)), least=ADMIN),
@@ -81,6 +78,10 @@ def paths(host: ModuleHost) -> tuple[ApiPath, ...]:
 async def _fitness(host: ModuleHost, request: Request) -> ModuleFitnessData:
     pair = host.pair(_name(request))
     return ModuleFitnessData(missing=await (pair.fitness.as_standby() if pair.is_standby() else pair.fitness.missing()))
+
+
+async def _weigh(host: ModuleHost, request: Request) -> DirectoriesData:
+    return await host.weigh((await Body.read(request, {"directories"})).lines("directories"))
 
 
 async def _wishes(request: Request) -> ReadyWishes:

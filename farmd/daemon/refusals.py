@@ -196,7 +196,7 @@ def refuse_new_port(before: FarmConfig, after: FarmConfig) -> None:
     """Refuse another heartbeat port for new engines: they know only that port, so they cannot try it first."""
     if after.port != before.port and len(after.members) > 1 and needing_new_engine(before, after):
         cause = f"if a firewall blocks UDP port {after.port} between the servers, nobody would serve any more"
-        step = "Change `port` with a `farmctl apply` or `reload` of its own: farmd then tests the port first"
+        step = "Change `port` with a `farmctl reload` or `farmctl apply` of its own: farmd then tests the port first"
         raise Refused("the new heartbeat port", cause, step)
 
 

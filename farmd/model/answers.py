@@ -264,10 +264,9 @@ class DirectoriesData(TypedDict):
 
     bytes: int
     was_mirrored: NotRequired[bool]
-    """A module that is now removed has mirrored them."""
     origin: NotRequired[int]
     is_used: NotRequired[bool]
-    """Only an earlier release reads these two: see `farmd.host.datafolders.origin`."""
+    """Only an earlier release reads the last two: see `farmd.host.datafolders.origin`."""
 
 
 class DrillData(TypedDict):

@@ -71,9 +71,9 @@ def test_a_stale_copy_does_not_replace_the_good_one_after_a_removal(make_servers
     database.form_farm(lab, package)
     must(lab, "node1", "sh", "-c", f"{database.LISTEN}systemctl restart postgresql@15-main")
     database.add_module(lab, "postgresql", "db", "")
-    must(lab, "node1", "mv", "/etc/farmd/modules/db", "/root")
+    must(lab, "node1", "mv", "/etc/farmd/modules/db", "/var/tmp")
     assert "would end the mirror" in lab.server("node1").run(["farmctl", "reload"]).stderr
-    must(lab, "node1", "mv", "/root/db", "/etc/farmd/modules")
+    must(lab, "node1", "mv", "/var/tmp/db", "/etc/farmd/modules")
     lab.power("node2", Power.OFF)
     database.wait_state(lab, "node1", "ALONE (Ready)")
     sql(lab, "CREATE TABLE late AS SELECT 7")

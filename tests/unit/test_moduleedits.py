@@ -201,6 +201,7 @@ def test_a_removal_judges_the_copies_after_the_stop(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, was: str, newer: str | None, where: str
 ) -> None:
     server = server_with("db", tmp_path, monkeypatch)
+    server.client().module().node = "this server"
     copies = copy(was, "neither", in_sync=True), copy("waiting", newer)
     monkeypatch.setattr("farmd.cli.modulefiles._my_copy", lambda client, _: copies[client.order_module.called])
     with nullcontext() if where else pytest.raises(Refused, match="may have newer data"):
