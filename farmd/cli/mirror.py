@@ -233,6 +233,7 @@ def promote(
     name: NameArgument,
     accept: AcceptOption = "nothing",
     yes: YesOption = False,
+    force: Annotated[bool, typer.Option("--force", help="Begin a mirror empty, even if the peer has files")] = False,
 ) -> None:
     """Make this node primary, so that programs can use its directory.
 
@@ -241,7 +242,7 @@ def promote(
     For a new mirror, run it with `--accept first` on the node that has the files.
     """
     ask_before_first(session, accept, f"mirror {name}", yes=yes)
-    _order(session, name, "promote", {"accept": accept})
+    _order(session, name, "promote", {"accept": accept, "force": True} if force else {"accept": accept})
     warn(_namespace_warnings(_client(session).mirror(name).data))
     _warn_of_dead_mounts()
 

@@ -66,7 +66,7 @@ _FIELDS = {
     "swap": {"force"},
     "stop": {"force"},
     "remove": {"force"},
-    "promote": {"accept"},
+    "promote": {"accept", "force"},
     "resync": {"give_up", "rate_bytes_s"},
     "verify": {"repair"},
 }

@@ -356,7 +356,7 @@ def test_nodes_whose_directories_have_other_names_do_not_replicate() -> None:
         file = two.state / "m/mirror.toml"
         file.write_text(file.read_text().replace('name = "wal"', 'name = "log"'))
         two.ctl("start")
-        one.ctl("promote", "--accept", "first")
+        one.ctl("promote", "--accept", "first", "--force")
         status = one.wait("refused", lambda status: "not created alike" in status["trouble"])
         assert "the peer has the directories data, wal" in status["trouble"]
         assert (two.state / "m" / BACKING / "log/own").exists()

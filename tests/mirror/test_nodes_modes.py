@@ -83,7 +83,7 @@ def test_nodes_that_exclude_different_things_do_not_replicate() -> None:
         file = two.state / "m/mirror.toml"
         file.write_text(file.read_text().replace("*.tmp", "*.log"))
         two.ctl("start")
-        one.ctl("promote", "--accept", "first")
+        one.ctl("promote", "--accept", "first", "--force")
         status = one.wait("refused", lambda status: "not created alike" in status["trouble"])
         assert "*.log" in status["trouble"]
         assert (two.data / "own.log").exists()

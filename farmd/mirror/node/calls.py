@@ -137,7 +137,7 @@ class AgentCalls:
                 await asyncio.to_thread(self._refuse_if_in_use, verb, until_s)
             agent.primary.idle_wait_s = FORCED_IDLE_WAIT_S if body.get("force") else IDLE_WAIT_S
         if isinstance(order, Promote):
-            order = await self._prepared(order)
+            order = await self._prepared(order, force=bool(body.get("force")))
         was_primary, served = agent.core.phase is MirrorPhase.PRIMARY, bool(agent.primary.data_path_pid)
         if isinstance(order, ResyncOrder) and was_primary and (cause := why_shut_down(agent.config, agent.folder)):
             raise Refused(verb, f"{cause}, so this copy cannot be read", "`farmctl mirror status` says how to go on")
@@ -176,7 +176,7 @@ class AgentCalls:
         elif verb == "stop" and agent.core.phase is MirrorPhase.SECONDARY and not is_overruled:
             await agent.failover.refuse_stop()
 
-    async def _prepared(self, order: Promote) -> Promote:
+    async def _prepared(self, order: Promote, *, force: bool) -> Promote:
         """Do what a promotion needs before the core decides. Raises FarmError to refuse the promotion."""
         agent = self._agent
         if (silence := agent.questions.error_while_claiming()) is not None:
@@ -191,6 +191,9 @@ class AgentCalls:
         if order.accept is Accept.NOTHING and agent.core.record.consistent and not peer_is_primary:
             agent.failover.refuse_promotion()
         is_first = agent.core.record.is_blank and order.accept is not Accept.NOTHING and not agent.secondary.receiving
+        # A module may begin empty: its application then makes the first files.
+        if is_first and not (force or agent.config.has_module(agent.folder)):
+            await agent.failover.refuse_empty_content()
         if agent.config.image_bytes and is_first:
             await self._pack()
         if agent.core.record.half_synced:

@@ -10,7 +10,7 @@ at its arbiter, they do use the same register, because a generation has a random
 Settings and fault travel in the message `register`, which also says whether the sender's file system takes no changes
 (`_UNWRITABLE`). A node sends it when it connects, when its fault changes, and every two seconds
 (`AddressWatch`). If its field `asks` has a number, the peer reads the register at once, and replies with that number
-in `answers`.
+in `answers`. Before it replies, a peer with a blank copy also checks whether it has files (`has_files`).
 
 A peer of an earlier release names only its arbiter. The missing fields are no reason to refuse an order.
 """
@@ -27,6 +27,7 @@ from farmd.base.tasks import Tasks
 from farmd.mirror.connection.control import MESSAGE_NAME
 from farmd.mirror.node.arbiters import Arbiter, OperatorArbiter
 from farmd.mirror.node.disk import why_unwritable
+from farmd.mirror.node.firstcontent import has_files
 from farmd.mirror.protocol.acks import AckMode
 from farmd.mirror.protocol.arbiter import Register
 from farmd.mirror.protocol.events import PeerUnwritable
@@ -41,6 +42,8 @@ _UNWRITABLE = "is_unreachable"
 """The field that says that the file system takes no changes. Earlier releases know it by this name."""
 _READ_S = 5.0
 """A reading that takes longer counts as failed, as on a shared disk that hangs."""
+_CONNECT_S = 5.0
+"""Seconds for which the first promotion of an empty copy waits for the peer to connect."""
 _LOOK_S = 0.005
 _STRONGEST_FIRST = list(AckMode)
 _OPERATOR = "operator"
@@ -63,6 +66,8 @@ class FailoverCheck:
         """The number of the last question that the peer has answered."""
         self._is_unwritable = False
         """The last check has found that this node's file system takes no changes."""
+        self._has_files = False
+        """At the peer's last question, this copy was blank and had files."""
         agent.peer.handlers[_REGISTER] = self._hear
 
     # ---- reading and telling ----
@@ -119,6 +124,7 @@ class FailoverCheck:
             with suppress(OSError):  # If the check fails, as for lack of descriptors, its last result stands.
                 self._is_unwritable = bool(why_unwritable(config, agent.folder))
         more[_UNWRITABLE] = self._is_unwritable
+        more["has_files"] = self._has_files
         fields = {"place": config.arbiter, "ack": config.ack, "fault": self._fault, **more}
         agent.peer.say({MESSAGE_NAME: _REGISTER, **fields})
 
@@ -131,6 +137,8 @@ class FailoverCheck:
             self._tasks.start(self._answer(int(message["asks"])))
 
     async def _answer(self, question: int) -> None:
+        agent = self._agent
+        self._has_files = agent.core.record.is_blank and await asyncio.to_thread(has_files, agent.config, agent.folder)
         await self.read()
         self.tell_peer(answers=question)
 
@@ -214,6 +222,23 @@ class FailoverCheck:
         if self.peer_fault:
             cause = f"the primary would be unable to go on alone, and would step down: {self.peer_fault}"
             raise Refused("stop", cause, "Fix that first, or stop the primary first. --force stops this node anyway")
+
+    async def refuse_empty_content(self) -> None:
+        """Raise Refused if this copy is empty, and the peer's blank copy has files, or the peer cannot be asked."""
+        if await asyncio.to_thread(has_files, self._agent.config, self._agent.folder):
+            return
+        with suppress(TimeoutError):  # The peer may have started a moment ago.
+            async with asyncio.timeout(_CONNECT_S):
+                while not self.peer_arbiter:  # noqa: ASYNC110 - no event tells of the peer's first message
+                    await asyncio.sleep(_LOOK_S)
+        if not (await self._ask() and self.peer_arbiter):
+            found, step = "does not answer. It may have files", "Start the mirror there, and try again"
+        elif self._said("has_files"):
+            found, step = "has files", "Give this order there"
+        else:
+            return
+        cause = f"this copy has no files, and {self._peer} {found}, which this promotion would delete"
+        raise Refused("promote", cause, f"{step}. To begin with an empty mirror anyway, add --force")
 
     def refuse_promotion(self) -> None:
         """Raise Refused if this copy may lack writes of the peer, which was primary last.
