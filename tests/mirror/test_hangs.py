@@ -350,3 +350,19 @@ def test_a_slow_last_pass_gets_more_time_up_to_a_limit_and_programs_write_betwee
         assert len(list(one.data.iterdir())) >= 4
         delay.write_text("1")
         equal(nodes, one)
+
+
+def test_both_nodes_name_the_frozen_disk_of_the_secondary() -> None:
+    with TwoNodes("hfs", second="ext4", peer_timeout_s=2.0) as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        with frozen(two):
+            write(one.wal / "table", b"committed")
+            here = two.wait("naming its disk", lambda status: "disk hangs" in status["why"], 20)
+            assert str(two.places["wal"]) in here["trouble"]
+            there = one.wait("naming that disk", lambda status: "hangs" in status["why"])
+            assert "hangs" in there["trouble"]
+            two.wait("connected", lambda status: status["peer"]["connected"])
+        equal(nodes, one)
+        for node in nodes.nodes:
+            node.wait("rid of it", lambda status: not status["has_disk_trouble"])

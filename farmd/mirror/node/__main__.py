@@ -25,7 +25,7 @@ from farmd.mirror.node.addresses import AddressWatch
 from farmd.mirror.node.agent import Agent
 from farmd.mirror.node.agentfiles import AgentFiles, core_settings
 from farmd.mirror.node.calls import ORDER_S, AgentCalls
-from farmd.mirror.node.hangingdisk import watch_for_hanging_disk
+from farmd.mirror.node.hangingdisk import watch_for_hanging_disk, watch_for_hanging_receiver
 from farmd.mirror.protocol.commands import MirrorEventType, PublishEvent
 from farmd.mirror.protocol.orders import Stop
 
@@ -49,7 +49,7 @@ async def _run(folder: Path) -> None:
     server.missed.extend(shutdown.take_last_events(folder))
     await server.start()
     agent.on_event = server.publish
-    watching = AddressWatch(agent, folder).run(), watch_for_hanging_disk(agent)
+    watching = AddressWatch(agent, folder).run(), watch_for_hanging_disk(agent), watch_for_hanging_receiver(agent)
     watches = [asyncio.create_task(each) for each in watching]
     await ended.wait()
     for watch in watches:

@@ -68,6 +68,7 @@ class Agent:
     stepped_down = ""
     """Why this node has stepped down. The agent clears this text when the node has a role again."""
     hanging_disk = ""  # Which disk hangs now, in words for the status.
+    receiver_hang = ""  # The same, if the receiving process waits for that disk. The core does not hear of this.
 
     def __init__(self, config: MirrorConfig, folder: Path, files: AgentFiles) -> None:
         self.config = config

@@ -120,11 +120,12 @@ class FailoverCheck:
     def tell_peer(self, **more: int) -> None:
         """Send the message `register`: this node's settings and faults. `more` may have `asks` or `answers`."""
         agent, config = self._agent, self._agent.config
-        if not agent.hanging_disk:  # On a hanging disk the check would block.
+        if not (agent.hanging_disk or agent.receiver_hang):  # On a hanging disk the check would block.
             with suppress(OSError):  # If the check fails, as for lack of descriptors, its last result stands.
                 self._is_unwritable = bool(why_unwritable(config, agent.folder))
         more[_UNWRITABLE] = self._is_unwritable
         more["has_files"] = self._has_files
+        more["receiver_hangs"] = bool(agent.receiver_hang)
         fields = {"place": config.arbiter, "ack": config.ack, "fault": self._fault, **more}
         agent.peer.say({MESSAGE_NAME: _REGISTER, **fields})
 
@@ -183,6 +184,11 @@ class FailoverCheck:
     def is_peer_copy_unwritable(self) -> bool:
         """The peer says that its file system takes no changes: see `why_unwritable`."""
         return bool(self._said(_UNWRITABLE))
+
+    @property
+    def peer_receiver_hangs(self) -> bool:
+        """The peer says that its receiving process waits for a disk that hangs."""
+        return bool(self._said("receiver_hangs"))
 
     def trouble(self) -> str:
         """Why the loss of a node might end the service, lose writes or give two primaries; "" if nothing is known."""

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Notices that a primary's disk hangs. Such a disk reports no error, so both nodes still say "in sync".
+"""Notices that a node's disk hangs. Such a disk reports no error, so both nodes still say "in sync".
 
 The agent only looks at the data path's threads in /proc, so no write becomes slower. The status shows a hanging disk
 soon. The core hands over much later, because a disk may answer again: it may only be frozen for a snapshot, or
@@ -56,6 +56,21 @@ async def watch_for_hanging_disk(agent: Agent) -> None:
         if stuck or was_hanging:
             is_overdue = bool(waits.stuck(HANDOVER_PEER_TIMEOUTS * timeout_s))
             agent.post(DiskHangs(agent.hanging_disk, is_overdue))
+
+
+async def watch_for_hanging_receiver(agent: Agent) -> None:
+    """Keep `agent.receiver_hang` up to date, for the status of both nodes.
+
+    The core cannot report this hang: once the primary has gone on alone, the agent's loop waits for the receiving
+    process to end (`SecondarySide.stop`). So `FailoverCheck` tells the peer.
+    """
+    waits, limit_s = DiskWaits(), HANG_PEER_TIMEOUTS * agent.config.peer_timeout_s
+    while True:
+        await asyncio.sleep(1)
+        child = agent.secondary.last_child
+        waits.look(threads_of(child.pid) if child and not child.is_reaped else [])
+        stuck = waits.stuck(limit_s)
+        agent.receiver_hang = _cause(agent, stuck, limit_s) if stuck else ""
 
 
 def _cause(agent: Agent, stuck: set[str], limit_s: float) -> str:

@@ -74,16 +74,14 @@ class SecondarySide:
         snapshot: CopySnapshot,
     ) -> None:
         self._journal, self._snapshot = journal, snapshot
-        self._config, self._keys, self._receiver_folder, self._root = (
-            config,
-            files.keys,
-            files.receiver_folder,
-            files.root,
-        )
+        self._config, self._keys = config, files.keys
+        self._receiver_folder, self._root = files.receiver_folder, files.root
         self._take_child, self._say, self._drop_peer = take_child, peer.say, peer.drop
         self._expected: dict[int, Message] = {}
         self._unmatched: dict[int, tuple[ConnectionKind, socket.socket]] = {}
         self._child: ChildProcess | None = None
+        self.last_child: ChildProcess | None = None
+        """The newest child, also after it was told to end. It cannot end while it waits for a disk."""
         self._with_stream: ChildProcess | None = None
         """The child that got the last stream."""
         self._replaced: ChildProcess | None = None
@@ -248,7 +246,7 @@ class SecondarySide:
                     await child.end()
                     raise
                 child.on_event = lambda event: self._on_event(child, event)
-                self._child = child
+                self._child = self.last_child = child
             if changes and not self.receiving:  # `stop` ran meanwhile: nothing may be written any more
                 child, self._child = self._child, None
                 await child.end()

@@ -18,6 +18,7 @@ from farmd.mirror.datapath.kernelmounts import top
 from farmd.mirror.node.agent import Agent
 from farmd.mirror.node.disk import is_image_full, why_unwritable
 from farmd.mirror.node.hangingdisk import HANDOVER_PEER_TIMEOUTS, HANG_PEER_TIMEOUTS
+from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.generation import BLANK, Cause, History
 from farmd.mirror.protocol.state import MirrorPhase, PeerSync
 from farmd.mirror.protocol.status import MirrorStatus
@@ -47,6 +48,8 @@ async def agent_status(agent: Agent) -> dict[str, Any]:
     status, config = agent.core.status(), agent.config
     if status.phase is MirrorPhase.PRIMARY and agent.is_mounting:  # Callers assume that a primary is mounted.
         status = replace(status, phase=MirrorPhase.CLAIMING, why="it mounts its directories")
+    if agent.receiver_hang:  # The core hears of no new connection meanwhile.
+        status = replace(status, connected=agent.peer.control is not None)
     with suppress(TimeoutError):  # If the data path is busy, show its last counters instead of waiting.
         async with asyncio.timeout(_COUNTERS_S):
             await agent.primary.stats()
@@ -106,6 +109,10 @@ def _why(agent: Agent, status: MirrorStatus) -> str:
 
     The most serious case comes first. The first case that holds gives the sentence.
     """
+    if agent.receiver_hang:
+        return "this node's disk hangs, so this copy gets no changes"
+    if agent.failover.peer_receiver_hangs and status.gate is AckGate.ALONE and not status.resync_halted:
+        return f"serving alone; the disk of node {agent.config.other} hangs. A resync begins when that disk answers"
     if status.phase is MirrorPhase.SECONDARY and agent.resync.last_verify.doubts_this_copy(status.record.history):
         return "it gets every change, but the last verify found that this copy differs from the primary's"
     is_secondary = status.phase is MirrorPhase.SECONDARY and not agent.hanging_disk
@@ -196,6 +203,8 @@ def _disk_trouble(agent: Agent, *, in_sync: bool) -> str:
     """What is wrong with this node's disks now, or else that the peer's disk hangs; "" if nothing is known."""
     if agent.hanging_disk:
         return f"{agent.hanging_disk}. See `dmesg`. {_hanging_disk_advice(agent, in_sync=in_sync)}"
+    if agent.receiver_hang:
+        return f"{agent.receiver_hang}. See `dmesg`, and end any `fsfreeze`. This node goes on when that disk answers"
     if (unwritable := why_unwritable(agent.config, agent.folder)) or not agent.primary.is_mounted:
         return unwritable or _failed_resync(agent) or _peers_hanging_disk(agent)
     silent_s = time.monotonic() - agent.primary.last_stats.get("unanswered_since_s", math.inf)
@@ -252,7 +261,7 @@ def _failed_resync(agent: Agent) -> str:
 
 def _peers_hanging_disk(agent: Agent) -> str:
     hello = agent.peer.hello
-    if hello is None or not hello.hangs:
+    if not (agent.failover.peer_receiver_hangs or (hello is not None and hello.hangs)):
         return ""
     return f"the disk of node {agent.config.other} hangs. See `farmctl mirror status {agent.config.name}` there"
 
