@@ -29,11 +29,13 @@ def summary(data: dict[str, Any]) -> str:
         return "\n".join(lines)
     peer = data["peer"]
     arbiter = "a majority of the farm's voters" if data["arbiter"].startswith("voters:") else data["arbiter"]
+    # Only the primary measures the lag.
+    lag = f", {in_bytes(data['lag']['bytes'])} behind" if data["in_sync"] and data["role"] == "primary" else ""
     lines += [
         f"  generation  {data['generation']}",
         f"  peer        {peer['address']} {'connected' if peer['connected'] else 'not connected'}"
         + ("" if data["encrypted"] else ", not encrypted"),
-        f"  ack         {data['ack']}, {in_bytes(data['lag']['bytes'])} behind; arbiter {arbiter}",
+        f"  ack         {data['ack']}{lag}; arbiter {arbiter}",
     ]
     return "\n".join(lines + _work(data))
 
@@ -101,16 +103,20 @@ def _work(data: dict[str, Any]) -> list[str]:
     if data["dirty"]:
         marked = in_bytes(data["dirty"]["bytes"])
         files = counted(data["dirty"]["files"], "file or folder", "files or folders")
-        if data["dirty"]["more"]:
+        if data["dirty"]["more"] and not (data["dirty"]["bytes"] or data["dirty"]["files"]):
+            lines.append("  to send     not known yet; the resync will compare everything")
+        elif data["dirty"]["more"]:
             lines.append(f"  to send     at least {marked} in {files}; the resync will compare everything")
         else:
             lines.append(f"  to send     {files} may differ since the peer was lost")
-    if data["resync"]:
+    if data["role"] == "target":
+        lines.append(f"  resync      under way; `farmctl mirror status {data['name']}` on the primary shows how far")
+    elif data["resync"]:
         lines.append(f"  resync      {bar(data)}")
         if data["pace"]:
             rate = f"{in_bytes(data['pace']['rate_bytes_s'])}/s at most" if data["pace"]["rate_bytes_s"] else "no limit"
             lines.append(f"  pace        {rate}: {data['pace']['why']}")
-    elif data["last_resync"]:
+    elif data["last_resync"] and data["role"] == "primary":  # A node knows only the resyncs that it has sent.
         last = data["last_resync"]
         names = counted(last["names"], "file or folder", "files or folders")
         moved = f"{in_bytes(last['bytes_moved'])} in {names}, {duration(last['seconds'])}"

@@ -301,8 +301,14 @@ def test_the_summary_says_what_is_special() -> None:
         "exclude": [], "image_bytes": 20 << 30, "generation": "3-aa", "encrypted": False, "ack": "strict",
         "peer": {"address": "192.0.2.2:7800", "connected": True}, "lag": {"bytes": 4096}, "arbiter": "operator",
         "dirty": {"bytes": 65536, "files": 2, "more": True}, "resync": None, "last_resync": None, "trouble": "",
-        "split": False,
+        "split": False, "in_sync": True,
     }  # fmt: skip
+    assert "behind" not in summary(data | {"in_sync": False})
+    assert "not known yet" in summary(data | {"dirty": {"bytes": 0, "files": 0, "more": True}})
+    sent = data | {"last_resync": {"names": 1, "bytes_moved": 1, "seconds": 1}}
+    roles = ("primary", "target", "secondary")
+    assert ["last resync" in summary(sent | {"role": role}) for role in roles] == [True, False, False]
+    assert "on the primary shows how far" in summary(sent | {"role": "target"})
     text = summary(data)
     for part in ("PRIMARY", "an image of 21.5 GB", "not encrypted", "4.1 kB behind", "at least 65.5 kB in 2 files"):
         assert part in text
