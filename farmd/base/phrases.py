@@ -45,7 +45,8 @@ def with_node_name(node: str, text: str) -> str:
 
 def last_line(output: bytes) -> str:
     """What a program said last, mostly why it ended; "" if it said nothing."""
-    lines = output.decode(errors="replace").strip().splitlines()
+    # A power cut may leave zeros in a log, in place of its last lines.
+    lines = output.replace(b"\0", b"\n").decode(errors="replace").strip().splitlines()
     return lines[-1].strip() if lines else ""
 
 
