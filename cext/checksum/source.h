@@ -20,9 +20,11 @@ struct source {
 	struct memo memo;
 	struct channel channel;
 	struct pool walkers, servers; // walkers scan the tree; servers answer requests
-	uint64_t walk_left; // directories still to be walked. The thread that lowers it to 0 sends FRAME_SCANNED
-	uint32_t requests;  // counts the requests in the queue of `servers`; no other access depends on it
-	int started;	    // FRAME_START has come
+	// Directories still to be walked. The thread that lowers it to 0 sends FRAME_SCANNED. That decrement pairs with
+	// the other walkers' decrements, so FRAME_SCANNED follows all their frames.
+	uint64_t walk_left;
+	uint32_t requests; // counts the requests in the queue of `servers`; no other access depends on it
+	int started;	   // FRAME_START has come
 };
 
 // A hash of the entry's inode number, ctime and size.

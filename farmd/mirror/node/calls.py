@@ -30,7 +30,7 @@ ORDER_S = 40.0
 """Seconds for which a caller waits until the core has carried out an order."""
 _PACK_S = 20.0
 """Seconds that a promotion waits while the directory's files are copied into the image."""
-_MEET_S = 3.0
+_WAIT_FOR_PEER_S = 3.0
 """Seconds after the agent's start in which a person's promotion waits for the peer."""
 _LOOK_S = 0.05
 
@@ -41,7 +41,7 @@ class AgentCalls:
     def __init__(self, agent: Agent) -> None:
         self._agent = agent
         self._tasks = Tasks()
-        self._meet_by_s = time.monotonic() + _MEET_S
+        self._peer_deadline_s = time.monotonic() + _WAIT_FOR_PEER_S
         self._packing: asyncio.Task[None] | None = None
         agent.peer.handlers |= dict.fromkeys(_HANDOVER_REQUESTS.values(), self._on_handover_request)
 
@@ -226,7 +226,7 @@ class AgentCalls:
 
     async def _wait_for_first_hello(self) -> None:
         """Give a new agent time to connect: only the peer can say whether its copy is newer, or was uncovered."""
-        while time.monotonic() < self._meet_by_s:
+        while time.monotonic() < self._peer_deadline_s:
             if self._agent.peer.hello is not None:
                 return
             await asyncio.sleep(_LOOK_S)

@@ -113,7 +113,7 @@ def _refusal_for_peers_files(state: MirrorState, order: Promote) -> Refused | No
     theirs = state.peer_hello
     served_last = any(era.node == state.settings.me for era in state.record.history[-1:])
     if order.by_person and not served_last and theirs is not None and theirs.generation == BLANK and not theirs.tally:
-        return refusals.out_of_touch(state)
+        return refusals.peer_may_have_served(state)
     if state.touched_peer is None or state.newer_peer is not None:
         return None
     is_restart = not order.by_person and served_last
@@ -132,7 +132,7 @@ def _refusal_by_own_register(state: MirrorState) -> Refused | None:
     peer_has_copy = theirs is not None and theirs.generation != BLANK
     if state.missed_no_writes or record.peer_stale or peer_has_copy:
         return None
-    return refusals.out_of_touch(state)
+    return refusals.peer_may_have_served(state)
 
 
 # ---- resync, verify, giving up a copy ----

@@ -77,7 +77,7 @@ def restored(state: MirrorState) -> Refused:
     )
 
 
-def out_of_touch(state: MirrorState) -> Refused:
+def peer_may_have_served(state: MirrorState) -> Refused:
     """The peer may have been primary while this node was down."""
     peer = state.peer_name
     if state.peer_hello is not None:

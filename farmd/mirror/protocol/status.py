@@ -106,7 +106,7 @@ def _why(state: MirrorState) -> str:
     if state.record.half_synced:
         return _why_half_synced(state)
     if not state.record.consistent:
-        return f"this copy is new or was given up, so its files do not count; {_how_to_fill(state)}"
+        return f"this copy is new or was given up, so its files do not count; {_advice_for_blank_copy(state)}"
     also = f". Also, {touched_advice(state)[0]}" if state.is_touched or state.touched_peer else ""
     if state.session is None and (state.newer_peer or state.is_restored):
         return f"this copy is stale; {peer} has a newer one, and is not connected: start it, unless it runs{also}"
@@ -151,7 +151,7 @@ def _why_half_synced(state: MirrorState) -> str:
     return f"{why}; promote {peer}"
 
 
-def _how_to_fill(state: MirrorState) -> str:
+def _advice_for_blank_copy(state: MirrorState) -> str:
     """The next step for a blank copy."""
     peer, theirs = state.peer_name, state.peer_hello
     first = "promote the node with the right files with --accept first"
