@@ -101,7 +101,7 @@ def test_a_primary_that_promised_more_does_not_hinder_a_promotion() -> None:
 
 def test_a_check_that_fails_does_not_make_an_unwritable_copy_look_good(monkeypatch: pytest.MonkeyPatch) -> None:
     one, two = _pair()
-    two.hanging_disk = ""
+    two.hanging_disk = two.receiver_hang = ""
     monkeypatch.setattr("farmd.mirror.node.failover.why_unwritable", MagicMock(side_effect=["read-only", OSError]))
     two.failover.tell_peer()
     two.failover.tell_peer()

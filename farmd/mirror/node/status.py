@@ -45,11 +45,7 @@ async def agent_status(agent: Agent) -> dict[str, Any]:
     with suppress(TimeoutError):  # A slow check of the snapshot goes on, and a later status shows its result.
         async with asyncio.timeout(_SNAPSHOT_CHECK_S):
             await agent.snapshot.look()
-    status, config = agent.core.status(), agent.config
-    if status.phase is MirrorPhase.PRIMARY and agent.is_mounting:  # Callers assume that a primary is mounted.
-        status = replace(status, phase=MirrorPhase.CLAIMING, why="it mounts its directories")
-    if agent.receiver_hang:  # The core hears of no new connection meanwhile.
-        status = replace(status, connected=agent.peer.control is not None)
+    status, config = _core_status(agent), agent.config
     with suppress(TimeoutError):  # If the data path is busy, show its last counters instead of waiting.
         async with asyncio.timeout(_COUNTERS_S):
             await agent.primary.stats()
@@ -92,6 +88,16 @@ async def agent_status(agent: Agent) -> dict[str, Any]:
         "data_path_pid": agent.primary.data_path_pid,
         "events": list(agent.events)[-10:],
     }
+
+
+def _core_status(agent: Agent) -> MirrorStatus:
+    """The core's status, corrected by what only the agent knows."""
+    status = agent.core.status()
+    if status.phase is MirrorPhase.PRIMARY and agent.is_mounting:  # Callers assume that a primary is mounted.
+        status = replace(status, phase=MirrorPhase.CLAIMING, why="it mounts its directories")
+    if agent.receiver_hang:  # The core hears of no new connection meanwhile.
+        status = replace(status, connected=agent.peer.control is not None)
+    return status
 
 
 def may_restore_snapshot(agent: Agent) -> bool:
