@@ -131,7 +131,8 @@ class ConfigurationApi(Part):
     def _find_former(self) -> list[str]:
         with suppress(FarmError, LookupError, ValueError):  # No revision, or one of another version.
             known = [one.revision.files for one in self._keeper.archive.all()]
-            return rekeying.former_members(known, known[-1])
+            still_out = rekeying.former_members(known, self._keeper.basis().files)  # A reload makes no revision.
+            return [name for name in rekeying.former_members(known, known[-1]) if name in still_out]
         return []
 
     # -- for people -----------------------------------------------------------------------------------------------

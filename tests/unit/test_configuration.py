@@ -998,6 +998,10 @@ def test_members_that_would_take_the_majority_away_are_refused_and_each_refusal_
     (problem,) = asyncio.run(api.show()).problems
     assert problem["text"].endswith("has node3, node4 and node5, which may still know the cluster's keys")
 
+    keeper = cluster.keepers["node0"]
+    keeper.reloaded = {keeper.newest().rank: replace(keeper.newest().files, farm_toml=FARM_TOML + members(5))}
+    assert api._find_former() == ["node5"]
+
 
 def test_status_warns_until_the_last_step_of_a_change_of_keys(cluster: Cluster) -> None:
     config, files = cluster.keepers["node0"].here()
