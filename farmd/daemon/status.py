@@ -226,11 +226,15 @@ def _configuration_problems(config: FarmConfig, report: EngineReport, local: Loc
         )
 
 
+def _port_first(report: EngineReport) -> str:
+    """The next step for a node that has the new files, but waits for their heartbeat port; "" for any other node."""
+    waits = any(warning.startswith(PORT_WAITS) for warning in report.warnings)
+    return "First finish the change of `port`, or give it up: see the warning about that port" if waits else ""
+
+
 def _how_to_catch_up(report: EngineReport, havers: str) -> str:
     """The next step for a node that lacks the configuration in force, which the nodes `havers` have."""
-    if any(warning.startswith(PORT_WAITS) for warning in report.warnings):
-        return "First finish the change of `port`, or give it up: see the warning about that port"
-    return (
+    return _port_first(report) or (
         f"Copy farm.toml and the key file from {havers or 'a node that serves'}, "
         "but keep this server's own [node] table. Then run `farmctl reload`"
     )
@@ -259,6 +263,8 @@ def _how_to_spread(config: FarmConfig, report: EngineReport, source: str, older:
     """Advice on how the nodes `older` get the files of node `source`. `source` is "" if `apply` has sent the files."""
     if stopped := _without_farmd(config, report, older):
         return f"{START_FARMD.format(listed(stopped))}: it fetches what `farmctl apply` has changed"
+    if step := _port_first(report):
+        return step
     if not source:
         return f"The change is applied. If this lasts, see `farmctl status` on {listed(older) or 'the other nodes'}"
     copies = f"it copies farm.toml and the key to {', '.join(older) or 'all nodes'}"

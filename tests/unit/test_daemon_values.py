@@ -134,6 +134,12 @@ def test_a_node_that_has_only_a_waiting_port_is_not_told_to_copy_files() -> None
     assert "First finish the change of `port`" in problems(replace(report, warnings=(PORT_WAITS,)))[0]
 
 
+def test_a_node_that_waits_for_a_port_advises_no_second_apply() -> None:
+    """It still offers the old configuration, while a node that has had all answers offers the new one."""
+    report = with_files(farms.report(farms.view()), farms.FILE, ConfigId(1), farms.FILE)
+    assert "First finish the change of `port`" in problems(replace(report, warnings=(PORT_WAITS,)))[0]
+
+
 def test_a_new_farm_toml_that_is_not_everywhere_is_told_on_every_node() -> None:
     report = with_files(farms.report(farms.view()), farms.FILE, ConfigId(1), farms.FILE)
     assert problems(report) == [
