@@ -188,7 +188,9 @@ def _configuration_problems(config: FarmConfig, report: EngineReport, local: Loc
             yield ProblemData(
                 severity="error",
                 text=f"a new farm serves as soon as all its servers have started; not heard yet: {missing or 'none'}",
-                next_step="Start farmd there, or remove that server from farm.toml on the others and add it later",
+                next_step=f"If the farm runs already, add {me.name} there first: put its [[member]] into farm.toml on "
+                "a server that serves, and run `farmctl apply` there. If the farm is new, start farmd on all servers. "
+                "To begin without one, take it out of farm.toml on the others, and run `farmctl reload` on each",
             )
         return
     if _lacks_configuration(config, report):

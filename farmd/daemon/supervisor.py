@@ -76,6 +76,8 @@ class EngineSupervisor:
         self._on_event = on_event
         self._tell = tell
         self._maps_are_new = maps_are_new
+        self._is_first_engine = True
+        """False once this farmd has replaced an engine. The next reads farm.toml itself, and may find a later edit."""
         self._link: Line | None = None
         self._found = asyncio.Event()
         """Set when farmd has taken its first engine into use."""
@@ -242,7 +244,9 @@ class EngineSupervisor:
         try:
             report = await _report(link)
             reason = "it runs with another configuration"
-            if report.fingerprint == fingerprint(self._configs.newest.config):
+            if self._is_first_engine and waits_in_vain(report, self._configs.newest.config):
+                reason = "the new farm waits for a server that farm.toml no longer names"
+            elif report.fingerprint == fingerprint(self._configs.newest.config):
                 if not self._maps_are_new:
                     await self._instruct(link)
                     return True
@@ -257,6 +261,7 @@ class EngineSupervisor:
         except (FarmError, KeyError, TypeError, ValueError) as error:
             reason = f"it does not speak our version ({error})"
         self._maps_are_new = False  # The next engine opens the present maps.
+        self._is_first_engine = False
         self._tell("engine.replaced", f"{reason}: this engine leaves the farm, and a new engine joins")
         with suppress(FarmError):
             await link.ask("request", kind="leave")
@@ -300,6 +305,15 @@ class EngineSupervisor:
         finally:
             self._link = None
         return False
+
+
+def waits_in_vain(report: EngineReport, config: FarmConfig) -> bool:
+    """Whether the engine wants to found the farm with a member that `config` lacks. It chose them when it started.
+
+    Such an engine has no roll on disk, no view and no clients. So nothing is lost if a new engine takes its place.
+    """
+    is_new = not report.founded and report.view is None and not any(peer.leased for peer in report.peers)
+    return is_new and not report.voters.roll.voters <= {member.id for member in config.members}
 
 
 async def _report(link: Line) -> EngineReport:
