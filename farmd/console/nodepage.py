@@ -7,7 +7,7 @@ from typing import Any
 
 from farmd.console.board import Service, ServiceKind, Slab, Statement, services, slabs, state_of
 from farmd.console.copies import pair, pairs
-from farmd.console.overview import after_a_loss, dark, node_href, to_mend
+from farmd.console.overview import after_a_loss, dark, node_href, to_mend, unserved
 from farmd.console.seen import GONE, Seen
 from farmd.console.texts import count, moment, say, some
 from farmd.model.answers import MemberData
@@ -42,6 +42,8 @@ def _taken_over(seen: Seen) -> Statement:
     others = [one["name"] for one in seen.living if one["state"] == MemberState.UP and seen.has_lease(one["name"])]
     if not others:
         return Statement("copies1", "bad", say("nodepage.not_taken"))
+    if down := unserved(seen):
+        return Statement("down", "bad", say("nodepage.unserved", services=some(down)))
     return Statement("copies2" if len(others) > 1 else "copies1", "", say("nodepage.taken", nodes=some(others)))
 
 

@@ -140,12 +140,14 @@ def _drain(seen: Seen, member: MemberData, _: Mapping[str, str]) -> OrderQuestio
     name = member["name"]
     way = seen.api(name if name in seen.others else seen.asked)  # It knows what it can hand over.
     detail = say("order.drain_detail", connections=count("connection", member["connections"] or 0))
-    then_off = "order.drain_then_off" if seen.may_lose_one or not member["voter"] else "nodepage.leave_on_detail"
+    then_off = say("order.drain_then_off" if seen.may_lose_one or not member["voter"] else "nodepage.leave_on_detail")
+    if only_here := [one.name for one in pairs(seen) if one.primary == name and not one.is_safe]:
+        then_off = say("order.drain_only_copy", modules=", ".join(only_here))
     after = zip(seen.nodes, _shares(seen, {name: 0}), strict=True)
     then = tuple(Slab("busy", say("state.drains")) if one["name"] == name else slab for one, slab in after)
     return OrderQuestion(
         say("order.drain_title", node=name),
-        f"{detail} {say(then_off)}",
+        f"{detail} {then_off}",
         say("order.drain"),
         node_href(name),
         (Call("POST", f"{way}/members/{quote(name, safe='')}/drain"),),

@@ -40,12 +40,16 @@ def answers(seen: Seen) -> list[Statement]:
     return [_who_serves(seen), _is_data_safe(seen), _what_next(seen)]
 
 
+def unserved(seen: Seen) -> list[str]:
+    """The services whose clients nobody answers, without those that people have stopped."""
+    served = {one.title: slabs(seen, one) for one in services(seen) if one.kind is not ServiceKind.MIRROR}
+    return [name for name, cells in served.items() if not any(map(_answers, cells)) and not _is_stopped(cells)]
+
+
 def _who_serves(seen: Seen) -> Statement:
     if seen.living and not any(seen.has_lease(member["name"]) for member in seen.living):
         return dark(seen)
-    served = {one.title: slabs(seen, one) for one in services(seen) if one.kind is not ServiceKind.MIRROR}
-    down = [name for name, cells in served.items() if not any(map(_answers, cells)) and not _is_stopped(cells)]
-    if down:
+    if down := unserved(seen):
         says = say("overview.down", module=down[0]) if len(down) == 1 else say("overview.down_many", n=len(down))
         return Statement("down", "bad", says, say("overview.down_detail"))
     lost = [member for member in seen.nodes if member["state"] in (*GONE, MemberState.UNFIT)]
@@ -53,6 +57,7 @@ def _who_serves(seen: Seen) -> Statement:
     if lost:
         detail = say("overview.lost_detail", node=_names(lost), state=state_of(lost[0], seen.at))
         return Statement("served", "good", say("overview.still_running"), detail)
+    served = {one.title for one in services(seen) if one.kind is not ServiceKind.MIRROR}
     detail = say(
         "overview.running_detail", services=count("service", len(served)), servers=count("server", len(seen.living))
     )

@@ -376,7 +376,7 @@ def test_a_mirror_that_lacks_its_second_copy_is_the_second_answer(site: Site) ->
     async def story() -> None:
         await site.sign_in("monitor")
         page = words((await site.browse("GET", "/"))[1])
-        assert "No data lost, but a copy is missing db is on node1 only: node2 is away." in page
+        assert "A copy is missing db is on node1 only: node2 is away." in page
         assert (await site.browse("GET", "/mirrors/db"))[0] == 200
 
     run(story)

@@ -30,11 +30,11 @@ def answers(page: str) -> list[str]:
     ("scene", "path", "said"),
     [
         ("calm", "/", CALM),
-        ("dead", "/", ["Everything is still running", "No data lost, but a copy is missing", "Switch node1 on"]),
+        ("dead", "/", ["Everything is still running", "A copy is missing", "Switch node1 on"]),
         ("unsafe", "/", ["shopdb is down", "The newest data is on node2", "Switch node2 on"]),
-        ("dark", "/", ["node1 serves nobody", "No data lost, but a copy is missing", "Check on node2, node3, node4"]),
+        ("dark", "/", ["node1 serves nobody", "A copy is missing", "Check on node2, node3, node4"]),
         ("calm", "/modules/shopdb", ["node2 serves", "The data is safe on two servers", "Nothing to do"]),
-        ("dead", "/modules/shopdb", ["node2 serves", "No data lost, but a copy is missing", "Switch node1 on"]),
+        ("dead", "/modules/shopdb", ["node2 serves", "A copy is missing", "Switch node1 on"]),
         ("unsafe", "/modules/shopdb", ["Nobody serves it", "The newest data is on node2", "Switch node2 on"]),
         ("calm", "/nodes/node3", ["node3 serves", "If it fails, 3 others take over", "Nothing to do"]),
         (
@@ -50,6 +50,22 @@ def test_three_answers_come_first(tmp_path: Path, scene: str, path: str, said: l
         site = Stage(tmp_path, scene)
         await site.sign_in("monitor")
         assert answers((await site.browse("GET", path))[1]) == said
+
+    asyncio.run(story())
+
+
+@pytest.mark.parametrize(
+    ("scene", "path", "said"),
+    [
+        ("unsafe", "/nodes/node2", "Nobody serves shopdb"),
+        ("dead", "/order/drain?node=node2", "Leave it on afterwards: only this server has the newest data of shopdb"),
+    ],
+)
+def test_no_takeover_is_promised_without_a_current_copy(tmp_path: Path, scene: str, path: str, said: str) -> None:
+    async def story() -> None:
+        site = Stage(tmp_path, scene)
+        await site.sign_in("admin")
+        assert said in words((await site.browse("GET", path))[1])
 
     asyncio.run(story())
 
