@@ -98,6 +98,7 @@ class LocalFarm:
             configs, reach.recall(config), self._on_event, self._tell, daemon.launcher, maps_are_new=is_new
         )
         self._census = SocketCensus(config, self._hash_key, self._engine)
+        self._telling_filter: asyncio.Task[None] | None = None
         if config.me.role is Role.NODE:
             self._add_serving_parts(facts, nodes)
         daemon.add(CloneWatch(configs, daemon.tell))
@@ -290,7 +291,9 @@ class LocalFarm:
             write_ahead(newest, self._filter, self._interfaces(), self._config)
 
     async def end(self, ending: Ending) -> None:
-        """Close the health URLs, or leave their socket to the program that a reload starts."""
+        """Let the census finish. Close the health URLs, or leave their socket to the program that a reload starts."""
+        if self._telling_filter is not None:
+            await self._telling_filter
         if self._health is None:
             return
         if ending is Ending.RELOAD:
@@ -373,4 +376,7 @@ class LocalFarm:
             with suppress(OSError):  # If the disk refuses, that was already reported at the start.
                 configs.store.put_in_force(config_id, configs.newest.id)
         if config_id == configs.newest.id != configs.current.id:
+            if self._filter is not None:
+                telling = self._census.tell_filter(configs.newest.config, configs.newest.ring.hash_key)
+                self._telling_filter = asyncio.create_task(telling, name="last census")
             self._daemon.start_again()

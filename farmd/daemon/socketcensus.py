@@ -7,6 +7,7 @@ import asyncio
 from contextlib import suppress
 from operator import and_
 
+from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
 from farmd.base.waiting import is_set_within, to_next
 from farmd.cluster.engine.natwatch import NatWatch
@@ -69,6 +70,18 @@ class SocketCensus(Part):
         """Count now. `report` must be under our configuration. Raises FarmError, OSError, RuntimeError."""
         async with self._looking:
             return await asyncio.to_thread(self._look, report)
+
+    async def tell_filter(self, config: FarmConfig, hash_key: bytes) -> None:
+        """`config` has come into force, and buckets may move: tell the filter which connections NAT passes on here.
+
+        Otherwise they would stall until the next farmd has started and counted.
+        """
+        with suppress(FarmError, OSError, RuntimeError):
+            async with self._looking:
+                watch = self._nat.under(config, hash_key)
+                await asyncio.to_thread(watch.look, None, boot_ns())
+                if watch.finds:  # The filter now notes new connections itself, but some began during the first look.
+                    await asyncio.to_thread(watch.under(config, hash_key).look, None, boot_ns())
 
     async def _count(self, report: EngineReport) -> bool:
         await asyncio.to_thread(self._old.look, report)

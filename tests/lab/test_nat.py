@@ -9,6 +9,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
@@ -19,6 +20,7 @@ from farmd.lab import netns
 from farmd.lab.farm import Farm
 from farmd.lab.plan import PORT_BY_ADDRESS, VIP
 from tests.lab.conftest import MakeFarm
+from tests.lab.reloads import reload, replaced, rewrite, wait_in_force
 from tests.unit.namespaces import Namespace
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
@@ -178,6 +180,31 @@ def test_connections_stay_while_farmd_is_down(farm: Farm) -> None:
         farm.lab.kill_daemon("node1")
         drain(farm, "node1")
         assert answers(connection)
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [('"client-ip"', '"client-ip-port"'), ('[[member]]\nname = "node1"', '[[member]]\nweight = 10\nname = "node1"')],
+    ids=["affinity", "weight"],
+)
+def test_connections_do_not_wait_for_the_farmd_that_starts_after_a_change(farm: Farm, old: str, new: str) -> None:
+    def change() -> None:
+        before = farm.status("node1")["config_hash"]
+        rewrite(farm, NODES, replaced(old, new))
+        reload(farm, NODES)
+        wait_in_force(farm, NODES, before)
+
+    with ExitStack() as stack, ThreadPoolExecutor() as pool:
+        connections = [stack.enter_context(connect(farm, address)) for address in clients_of(farm, "node1")]
+        changed, longest_s = pool.submit(change), 0.0
+        while not changed.done():
+            began = time.monotonic()
+            assert all(map(answers, connections))
+            longest_s = max(longest_s, time.monotonic() - began)
+            time.sleep(0.02)
+        changed.result()
+    print(f"the longest pause: {longest_s:.2f} s")
+    assert longest_s < 1.2
 
 
 def test_who_lost_its_power_may_connect_again_from_the_same_port(farm: Farm) -> None:

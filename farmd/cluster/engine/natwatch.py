@@ -54,6 +54,15 @@ class NatWatch:
         """Group and bucket of each connection that the last `look` found."""
         return [place for ends, place in self._known.items() if ends not in self._ports]
 
+    def under(self, config: FarmConfig, hash_key: bytes) -> NatWatch:
+        """A watch for another configuration, which knows the ports and connections that this one has seen."""
+        watch = NatWatch(config, hash_key)
+        watch._known = dict(self._known)
+        for port in self._ports:
+            if (rule := watch._rules.find(port.vip, Protocol.TCP, port.vip_port)) is not None:
+                watch._ports[port] = rule.group, 0
+        return watch
+
     def count(self) -> list[tuple[int, int]]:
         """Group and bucket of each connection, while no bucket is in transition. Raises KernelError."""
         began = monotonic()
