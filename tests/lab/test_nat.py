@@ -196,15 +196,16 @@ def test_connections_do_not_wait_for_the_farmd_that_starts_after_a_change(farm: 
 
     with ExitStack() as stack, ThreadPoolExecutor() as pool:
         connections = [stack.enter_context(connect(farm, address)) for address in clients_of(farm, "node1")]
-        changed, longest_s = pool.submit(change), 0.0
+        changed, longest_s, ordered = pool.submit(change), 0.0, time.monotonic()
         while not changed.done():
             began = time.monotonic()
             assert all(map(answers, connections))
             longest_s = max(longest_s, time.monotonic() - began)
             time.sleep(0.02)
         changed.result()
-    print(f"the longest pause: {longest_s:.2f} s")
-    assert longest_s < 1.2
+        change_s = time.monotonic() - ordered
+    print(f"the longest pause: {longest_s:.2f} s of {change_s:.2f} s")
+    assert longest_s < change_s / 3, "farmd's start takes most of the time of a change"
 
 
 def test_who_lost_its_power_may_connect_again_from_the_same_port(farm: Farm) -> None:
