@@ -17,7 +17,7 @@ MOST_BYTES = 16 << 20
 """The longest answer that is accepted."""
 _PIECE = 1 << 16
 
-Connection = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+StreamPair = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +31,7 @@ class HttpAnswer:
 class HttpLine:
     """One connection for several requests, one at a time. After a timeout (`asyncio.timeout`) call `close`."""
 
-    def __init__(self, connection: Connection, cut_at: int = 0) -> None:
+    def __init__(self, connection: StreamPair, cut_at: int = 0) -> None:
         """`cut_at`: stop reading a body once it has more bytes than this. What was read is returned uncut."""
         self._reader, self._writer = connection
         self._http = h11.Connection(h11.CLIENT)
@@ -85,7 +85,7 @@ class HttpLine:
 
 
 async def exchange(
-    connection: Connection, method: str, target: str, headers: Mapping[str, str], body: bytes = b""
+    connection: StreamPair, method: str, target: str, headers: Mapping[str, str], body: bytes = b""
 ) -> HttpAnswer:
     """Make one request as `HttpLine.exchange` does, then close the connection."""
     line = HttpLine(connection)

@@ -38,7 +38,7 @@ _FAREWELL_S = 1.0
 _IF_IT_GOES_ON = "If this goes on, read `journalctl -u farmd` and restart farmd"
 _log = logging.getLogger(__name__)
 
-Answer = Callable[[str, Message], Message | Awaitable[Message]]
+CallHandler = Callable[[str, Message], Message | Awaitable[Message]]
 """Gets what is asked and its arguments. The caller gets a plain answer at once, an awaitable one when it is ready."""
 
 
@@ -172,7 +172,7 @@ class Line:
 class LineServer:
     """The end of the process that is called."""
 
-    def __init__(self, path: Path, answer: Answer) -> None:
+    def __init__(self, path: Path, answer: CallHandler) -> None:
         self._path = path
         self._answer = answer
         self._callers: dict[asyncio.StreamWriter, asyncio.Task[None] | None] = {}

@@ -20,7 +20,7 @@ from starlette.responses import Response
 from farmd.access import authenticator, passes
 from farmd.base import tls
 from farmd.base.errors import BadRequest, FarmError, NotFound, Refused, TimedOut
-from farmd.base.httpcall import Connection, HttpAnswer, HttpLine
+from farmd.base.httpcall import HttpAnswer, HttpLine, StreamPair
 from farmd.client import Answer, read_answer
 from farmd.cluster.engine.keyfile import read_key_file
 from farmd.config.farmconfig import FarmConfig, Member
@@ -213,7 +213,7 @@ class ClusterNodes(Part):
             line.close()
         return answer
 
-    async def _connect(self, member: Member) -> Connection:
+    async def _connect(self, member: Member) -> StreamPair:
         """Connect to the first address of `member` that answers. Its certificate always names its first address."""
         if member == self._config.me:
             return await asyncio.open_unix_connection(str(self._config.api_socket))

@@ -77,8 +77,8 @@ class Rivals:
         self._claim_ears: list[socket.socket] = []
         self._claims = select.epoll()
         """Readable when one of `_claim_ears` is. The kernel drops closed sockets from it."""
-        self.seen = Offenders[claims.Claim](_BELIEVED_S)
-        self._doubtful: dict[claims.Claim, float] = {}
+        self.seen = Offenders[claims.AddressClaim](_BELIEVED_S)
+        self._doubtful: dict[claims.AddressClaim, float] = {}
         """Claims that VIPs are at the virtual MAC that is not used now, and when they were heard first."""
         self._settled_s = 0.0
         """When all nodes will have followed the last move."""
@@ -153,7 +153,7 @@ class Rivals:
                 with suppress(FarmError):  # A reload of nftables removes our table, and networks may come later.
                     await asyncio.to_thread(sidedoors.close, self.config)
 
-    def _defend(self, stolen: Iterable[claims.Claim]) -> None:
+    def _defend(self, stolen: Iterable[claims.AddressClaim]) -> None:
         """Announce this server's own address again: another host claims it and gets its packets, heartbeats too."""
         for claim in sorted(stolen, key=str):
             if self.seen.see(claim):
@@ -163,7 +163,7 @@ class Rivals:
                 for name, frame in announcements(Whereabouts((address,), (interface_of(address),), None)):
                     wire.sendto(frame, (name, 0))
 
-    def _believe(self, found: set[claims.Claim]) -> set[claims.Claim]:
+    def _believe(self, found: set[claims.AddressClaim]) -> set[claims.AddressClaim]:
         """The claims that come from outside the farm.
 
         A claim for the spare virtual MAC counts only after `_MOVE_S`, because a peer may have moved there first.
@@ -177,7 +177,7 @@ class Rivals:
             del self._doubtful[claim]
         return {claim for claim in found if claim[1] != other} | {claim for claim in ripe if claim[1] == other}
 
-    async def _name_rivals(self, found: set[claims.Claim]) -> None:
+    async def _name_rivals(self, found: set[claims.AddressClaim]) -> None:
         with suppress(FarmError):
             # Name no rivals if a view has just put another configuration in force: its delivery may differ.
             if found and self._engine.goes_by_our_config(await self._engine.report()):
@@ -186,7 +186,7 @@ class Rivals:
                     if claim[1] != self.config.virtual_mac and self.seen.see(claim):
                         self._tell("vip.claimed", self.sentence(claim))
 
-    def sentence(self, claim: claims.Claim) -> str:
+    def sentence(self, claim: claims.AddressClaim) -> str:
         """The sentence that tells people about `claim`."""
         address, mac = claim
         if self._is_for_unused_mac(claim):
@@ -195,13 +195,13 @@ class Rivals:
             return f"another host has {address}, too, and takes clients: {mac.hex(':')}"
         return f"another host has this server's own address {address}: {mac.hex(':')}"
 
-    def next_step(self, claim: claims.Claim) -> str:
+    def next_step(self, claim: claims.AddressClaim) -> str:
         """What people can do about `claim`."""
         if self._is_for_unused_mac(claim):
             return "Check that farmd runs on every node. If it does, look for a host that forges such announcements"
         return "Find that host by its MAC address in the switch's table"
 
-    def _is_for_unused_mac(self, claim: claims.Claim) -> bool:
+    def _is_for_unused_mac(self, claim: claims.AddressClaim) -> bool:
         """Such a claim may be a node's: while its farmd is away, its engine does not learn that the VIPs have moved."""
         address, mac = claim
         return address in self.config.vips and mac == self.config.spare_mac

@@ -27,7 +27,7 @@ _ARP_SENDER_AT, _SOURCE_END_AT, _TARGET_END_AT = 28, 34, 74
 _AT_ONCE = 64
 """At most this many frames are read from a socket in one turn, in case of a flood."""
 
-Claim = tuple[Address, bytes]
+AddressClaim = tuple[Address, bytes]
 """A VIP, and the MAC address that some host announces for it."""
 
 
@@ -69,7 +69,9 @@ def _accept_one_of(addresses: Sequence[Address]) -> list[Instruction]:
     return program
 
 
-def heard(ears: Sequence[socket.socket], config: FarmConfig, own: Collection[bytes]) -> tuple[set[Claim], set[Claim]]:
+def heard(
+    ears: Sequence[socket.socket], config: FarmConfig, own: Collection[bytes]
+) -> tuple[set[AddressClaim], set[AddressClaim]]:
     """The claims heard since the last call: first those for VIPs, then those for this server's addresses.
 
     `own` are this server's MAC addresses. Of a flood only a part is read. In a directed farm the claims for VIPs
@@ -140,7 +142,7 @@ def _question(vip: Address, mac: bytes, source: IPv6Address | None) -> bytes:
     return neighbour.solicitation(mac, source, vip)
 
 
-def read_claim(frame: bytes, vips: Sequence[Address]) -> Claim | None:
+def read_claim(frame: bytes, vips: Sequence[Address]) -> AddressClaim | None:
     """Which VIP a frame announces, and at which MAC; None if it announces none of them."""
     for vip in vips:
         if isinstance(vip, IPv4Address) and neighbour.is_arp_from(frame, vip):

@@ -53,7 +53,7 @@ both addresses may pause every few seconds.
 _PLACE = "virtual-mac"
 """The file in `run_dir` that holds the virtual MAC in use. It matters only if that is the spare address."""
 
-Heard = tuple[bytes, bytes]
+MacPair = tuple[bytes, bytes]
 """A frame's destination and source MAC address."""
 
 
@@ -91,9 +91,9 @@ class Choice:
         self.best = best or usual
         self.has_lost = False
         """This node itself has found the usual address lost. What peers say does not count, or none would go back."""
-        self._rounds: deque[frozenset[Heard]] = deque(maxlen=_MISSED)
+        self._rounds: deque[frozenset[MacPair]] = deque(maxlen=_MISSED)
 
-    def end_round(self, heard: Collection[Heard], *, peer_has_lost: bool = False) -> bytes:
+    def end_round(self, heard: Collection[MacPair], *, peer_has_lost: bool = False) -> bytes:
         """Take the frames heard since the last call, and return the address to use now."""
         self._rounds.append(frozenset(heard))
         senders = {sender for _, sender in heard}
@@ -191,7 +191,7 @@ class Reach:
             wire.close()
         self._wires = []
 
-    def _read(self, wire: socket.socket) -> set[Heard]:
+    def _read(self, wire: socket.socket) -> set[MacPair]:
         found, strange = set(), 0
         with suppress(OSError):  # Nothing more is there, or the interface is gone.
             for _ in range(_AT_ONCE):
@@ -223,7 +223,7 @@ class Seals:
         self._key = key
         self._run = os.urandom(8)
         self._sent = 0
-        self._newest: dict[tuple[Heard, bytes], bytes] = {}
+        self._newest: dict[tuple[MacPair, bytes], bytes] = {}
         self.losers: set[bytes] = set()
         """The addresses of the nodes whose newest frame says that they have lost the usual address."""
 
@@ -243,7 +243,7 @@ class Seals:
         body = to + sender + ETH_P_FARM.to_bytes(2) + self._run + self._sent.to_bytes(8)
         return body + self._seal(body) + (self._loss(body) if has_lost else bytes(_LOSS_BYTES))
 
-    def open(self, frame: bytes) -> Heard | None:
+    def open(self, frame: bytes) -> MacPair | None:
         """The frame's destination and source. None if it is forged or replayed."""
         heard, number = (frame[:6], frame[6:12]), frame[_NUMBER]
         before = self._newest.get((heard, frame[_RUN]), b"")

@@ -37,7 +37,7 @@ class ClientPlaces:
         self._known: dict[tuple[object, ...], tuple[int, ClientPlace]] = {}
 
     def of(self, packet: Packet, rule: Rule | None) -> ClientPlace:
-        """Where the sender of a packet to a VIP belongs; an empty `Place` if the daemon does not answer."""
+        """Where the sender of a packet to a VIP belongs; an empty place if the daemon does not answer."""
         if rule is None and packet.protocol in _BY_ADDRESS:
             rule = self._steers_by_address(packet)
         if rule is None or rule.affinity is Affinity.PACKET_ID:  # a `Packet` does not tell its identification

@@ -14,7 +14,7 @@ from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 
 from farmd.base.envelope import envelope
-from farmd.base.httpcall import Connection, HttpAnswer, exchange
+from farmd.base.httpcall import HttpAnswer, StreamPair, exchange
 from farmd.model.answers import ErrorData
 
 _MOST_BYTES = 1 << 20
@@ -49,7 +49,7 @@ class Farmd:
         except OSError:
             return _silent(503, "unreachable", "it does not answer")
 
-    async def _connect(self) -> Connection:
+    async def _connect(self) -> StreamPair:
         """Connect to farmd, waiting for it if it restarts, as it does for each new configuration. Raises OSError."""
         until_s = time.monotonic() + _RESTART_S
         while True:

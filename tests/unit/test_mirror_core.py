@@ -23,12 +23,12 @@ from farmd.mirror.protocol.commands import (
     Checkpoint,
     ClaimRegister,
     ClearActivityLog,
-    Command,
     Disconnect,
     Flush,
     MarkEverything,
     MarkUnsyncedData,
     MayForget,
+    MirrorCommand,
     OrderDone,
     OrderRefused,
     Persist,
@@ -96,7 +96,7 @@ def _node(record: MirrorRecord | None = RECORD, settings: MirrorSettings = SETTI
     return node
 
 
-def _claim(commands: list[Command]) -> Claim:
+def _claim(commands: list[MirrorCommand]) -> Claim:
     return next(command.claim for command in commands if isinstance(command, ClaimRegister))
 
 
@@ -122,15 +122,15 @@ def _synced() -> MirrorCore:
     return node
 
 
-def _kinds(commands: list[Command]) -> list[type]:
+def _kinds(commands: list[MirrorCommand]) -> list[type]:
     return [type(command) for command in commands]
 
 
-def _said(commands: list[Command]) -> list[type]:
+def _said(commands: list[MirrorCommand]) -> list[type]:
     return [type(command.message) for command in commands if isinstance(command, SendToPeer)]
 
 
-def _refusal(commands: list[Command]) -> str:
+def _refusal(commands: list[MirrorCommand]) -> str:
     return str(next(command.error for command in commands if isinstance(command, OrderRefused)))
 
 
@@ -500,7 +500,7 @@ def test_a_stop_answers_the_swap_that_it_replaces() -> None:
     assert "swap: this node is being stopped" in _refusal(node.handle(0, Ordered(Stop())))
 
 
-def _resyncs(commands: list[Command]) -> bool:
+def _resyncs(commands: list[MirrorCommand]) -> bool:
     return BecomeTarget in _said(commands)
 
 
@@ -654,7 +654,7 @@ def test_a_stop_does_not_wait_for_ever_for_an_arbiter_that_is_gone() -> None:
     node.handle(0, PeerSaid(2, Consistent(_all_sent(node, session=2).record.generation)))
     node.handle(0, Ordered(Stop()))
 
-    now_ns, commands = 0, list[Command]()
+    now_ns, commands = 0, list[MirrorCommand]()
     while StopServing(when_idle=True) not in commands:
         now_ns = node.next_wakeup_ns()
         assert now_ns <= 2 * SETTINGS.answer_ns

@@ -7,7 +7,15 @@ from dataclasses import replace
 
 import pytest
 
-from farmd.mirror.protocol.events import CopiesDisputed, DiskSpace, Event, Ordered, PeerConnected, PeerLost, PeerSaid
+from farmd.mirror.protocol.events import (
+    CopiesDisputed,
+    DiskSpace,
+    MirrorInput,
+    Ordered,
+    PeerConnected,
+    PeerLost,
+    PeerSaid,
+)
 from farmd.mirror.protocol.generation import BLANK, Generation
 from farmd.mirror.protocol.messages import BecomeTarget
 from farmd.mirror.protocol.orders import ResyncOrder
@@ -26,7 +34,7 @@ FOUND = CopiesDisputed(True)
         ((FOUND, CopiesDisputed(False)), True),
     ],
 )
-def test_only_a_person_who_orders_it_after_the_finding_resyncs(events: tuple[Event, ...], begins: bool) -> None:
+def test_only_a_person_who_orders_it_after_the_finding_resyncs(events: tuple[MirrorInput, ...], begins: bool) -> None:
     node = _synced()
     for event in (*events, PeerLost(1), PeerConnected(2)):
         node.handle(0, event)

@@ -45,9 +45,9 @@ from farmd.mirror.node.worker import ChildLoop
 from farmd.mirror.protocol.arbiter import Claim, ClaimReason, Register, RegisterAnswer
 from farmd.mirror.protocol.commands import (
     ClaimRegister,
-    Command,
     Disconnect,
     MarkEverything,
+    MirrorCommand,
     MirrorEventType,
     OrderDone,
     PublishEvent,
@@ -60,7 +60,7 @@ from farmd.mirror.protocol.core import MirrorCore
 from farmd.mirror.protocol.events import (
     CheckpointEnded,
     ClaimAnswered,
-    Event,
+    MirrorInput,
     Ordered,
     PeerConnected,
     PeerSaid,
@@ -154,7 +154,7 @@ def test_a_peer_that_is_back_before_its_loss_is_handled_is_still_known_as_primar
 
 def test_nothing_of_one_connection_is_taken_for_a_part_of_the_next(tmp_path: Path) -> None:
     """The model's mutant `LATE_MESSAGES`: a late DONE made a half-synced copy look whole."""
-    ready, events, old, new = {"core": encode(TargetReady())}, list[Event](), _Connection(), _Connection()
+    ready, events, old, new = {"core": encode(TargetReady())}, list[MirrorInput](), _Connection(), _Connection()
 
     async def check() -> None:
         agent = _agent(tmp_path)
@@ -165,7 +165,7 @@ def test_nothing_of_one_connection_is_taken_for_a_part_of_the_next(tmp_path: Pat
         for connection in (old, new):
             connection.hear(ready)
         assert events[before:] == [PeerSaid(2, TargetReady())]
-        commands: list[Command] = [
+        commands: list[MirrorCommand] = [
             SendToPeer(1, TargetReady()),
             Disconnect(1, "the peer did not answer in time"),
             SendToPeer(2, TargetReady()),
@@ -256,7 +256,7 @@ def test_each_order_gets_its_own_descriptors_when_the_child_reads_many_at_once()
 
 def test_programs_that_keep_files_open_never_stop_a_planned_demotion(tmp_path: Path) -> None:
     """The last unmount without force may begin before the time is up, and fail after it."""
-    events: list[Event] = []
+    events: list[MirrorInput] = []
 
     async def do(verb: str, *, keep: bool, force: bool) -> Message:
         await asyncio.sleep(0.05)
@@ -278,7 +278,7 @@ def test_programs_that_keep_files_open_never_stop_a_planned_demotion(tmp_path: P
 @pytest.mark.root
 def test_the_last_checkpoint_waits_for_a_slow_disk(tmp_path: Path) -> None:
     """The directory is unmounted by then: to drop the peer would leave nobody primary."""
-    events: list[Event] = []
+    events: list[MirrorInput] = []
 
     async def check() -> None:
         side = _agent(tmp_path).primary

@@ -37,7 +37,7 @@ from farmd.mirror.node import disk
 from farmd.mirror.node.arbiters import OperatorArbiter, StoreArbiter
 from farmd.mirror.node.nodejournal import NodeJournal
 from farmd.mirror.protocol.arbiter import Claim, ClaimReason, Register, RegisterAnswer, encode_register
-from farmd.mirror.protocol.events import Event
+from farmd.mirror.protocol.events import MirrorInput
 from farmd.mirror.protocol.generation import BLANK, Generation
 from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord
 from farmd.mirror.resync.checksum import Options, PassMode
@@ -518,7 +518,7 @@ def test_a_mistake_with_keys_is_named_with_its_file(tmp_path: Path) -> None:
 def test_a_refused_connection_is_told_on_both_nodes(tmp_path: Path, differs: str) -> None:
     """Node 2 has keys of another keygen, or is of another mirror."""
 
-    events: list[Event] = []
+    events: list[MirrorInput] = []
     mirrors = {1: MIRROR.hex(), 2: (MIRROR[::-1] if differs == "mirror" else MIRROR).hex()}
 
     async def troubles() -> tuple[str, str]:

@@ -35,7 +35,7 @@ _EVERY_S = 1.0
 _SEARCHING_EVERY_S = 0.2
 """While some node is unknown: a farm that has just formed should not wait."""
 
-Send = Callable[[ClusterMessage, NodeId | None], None]
+MessageSender = Callable[[ClusterMessage, NodeId | None], None]
 
 
 class Directed:
@@ -48,7 +48,7 @@ class Directed:
         routes: KernelRoutes,
         interfaces: Sequence[str],
         ask: socket.socket,
-        send: Send,
+        send: MessageSender,
     ) -> None:
         """`interfaces` in the order of farm.toml; `ask`: any socket."""
         self._groups = len(config.groups)

@@ -17,7 +17,7 @@ from contextlib import suppress
 from farmd.base.clock import boot_ns
 from farmd.base.errors import PeerError
 from farmd.base.phrases import listed
-from farmd.cluster.engine.transport import Address, Transport
+from farmd.cluster.engine.transport import SocketAddress, Transport
 from farmd.cluster.engine.wire import Channel, Dropped, DropReason, Opened, sender_of
 from farmd.cluster.protocol.commands import PeerStatus
 from farmd.model.nodes import SILENT, MemberState, NodeId
@@ -170,7 +170,7 @@ class Receiver:
         standing = (text for text in recent if self._suspects.get(text) not in heard)
         return (*standing, *self._transport.thefts.warnings(now_ns, self._name, peers))
 
-    def _refuse(self, own: socket.socket, source: Address, datagram: bytes, dropped: Dropped) -> None:
+    def _refuse(self, own: socket.socket, source: SocketAddress, datagram: bytes, dropped: Dropped) -> None:
         if dropped.reply is not None:
             self._transport.reply(own, source, dropped.reply)
         if dropped.reason is DropReason.ANSWER:

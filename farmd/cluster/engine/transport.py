@@ -40,7 +40,7 @@ _IP_MTU_DISCOVER, _IP_PMTUDISC_OMIT = 10, 5
 _BACKLOG_LIMIT = 10_000
 """Datagrams thrown away at most after a stall, so that a flood cannot keep us from ever starting again."""
 
-Address = tuple[Any, ...]
+SocketAddress = tuple[Any, ...]
 """A socket address as the socket module has it: (host, port), and two more numbers for IPv6."""
 
 
@@ -63,7 +63,7 @@ class Transport:
         self._sockets: dict[tuple[str, int], tuple[int, socket.socket]] = {}
         """By address and port: the heartbeat network's place, and the socket."""
         self._left: list[socket.socket] = []
-        self._routes: dict[NodeId, tuple[tuple[socket.socket, Address], ...]] = {}
+        self._routes: dict[NodeId, tuple[tuple[socket.socket, SocketAddress], ...]] = {}
         self._nodes_at: dict[str, frozenset[NodeId]] = {}
         self.bind([Endpoints(config.port, {self._me: tuple(map(str, config.me.addresses))})])
 
@@ -98,7 +98,7 @@ class Transport:
         Addresses of the latter are in `earlier`. Call `bind(now)` before.
         """
         named = {node for one in now for node in one.addresses}
-        ways: dict[NodeId, dict[tuple[int, str, int], tuple[socket.socket, Address]]] = {}
+        ways: dict[NodeId, dict[tuple[int, str, int], tuple[socket.socket, SocketAddress]]] = {}
         for one in (*now, *earlier):
             for node in one.addresses.keys() - {self._me}:
                 if one in now or node in needed - named:
@@ -130,7 +130,7 @@ class Transport:
             else:
                 accept_numbered(own, numbers)
 
-    def nodes_at(self, source: Address) -> frozenset[NodeId]:
+    def nodes_at(self, source: SocketAddress) -> frozenset[NodeId]:
         """The members with this address."""
         return self._nodes_at.get(source[0], frozenset())
 
@@ -163,11 +163,11 @@ class Transport:
             if address[1] == port:
                 self._send(own, address, datagram)
 
-    def reply(self, own: socket.socket, address: Address, datagram: bytes) -> None:
+    def reply(self, own: socket.socket, address: SocketAddress, datagram: bytes) -> None:
         """Send to where a datagram came from."""
         self._send(own, address, datagram)
 
-    def receive(self, own: socket.socket, limit: int) -> Iterator[tuple[bytes, Address]]:
+    def receive(self, own: socket.socket, limit: int) -> Iterator[tuple[bytes, SocketAddress]]:
         """Up to `limit` waiting datagrams of one socket, each with its source."""
         for _ in range(limit):
             try:
@@ -189,7 +189,7 @@ class Transport:
         for own in (*self.sockets, *self.take_unbound(), self.ask):
             own.close()
 
-    def _send(self, own: socket.socket, address: Address, datagram: bytes) -> None:
+    def _send(self, own: socket.socket, address: SocketAddress, datagram: bytes) -> None:
         try:
             own.sendto(datagram, address)
         except OSError:

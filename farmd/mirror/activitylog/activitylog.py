@@ -32,7 +32,7 @@ from farmd.mirror.activitylog.extents import (
     JournalLine,
     LastSeen,
     Mark,
-    Place,
+    NameInFolder,
 )
 from farmd.model.transitions import ANY, Transitions
 
@@ -107,7 +107,7 @@ class Batch:
     """These blocks changed: send them."""
     suspect: dict[Extent, int] = field(default_factory=dict)
     """These blocks may or may not have changed: compare them, and send those that differ."""
-    last_seen: dict[bytes, Place] = field(default_factory=dict)
+    last_seen: dict[bytes, NameInFolder] = field(default_factory=dict)
     """For each file's handle: the directory and name under which the file was last seen."""
 
     def add(self, other: Batch) -> None:
@@ -141,7 +141,7 @@ class ActivityLog:
         """Extents with fine events that the journal does not have yet."""
         self._sending = Batch()
         """The blocks that a resync has taken to send. They stay here until both disks have them."""
-        self._last_seen: dict[bytes, Place] = {}
+        self._last_seen: dict[bytes, NameInFolder] = {}
         self._lines: list[JournalLine] = []
         """New lines for the journal."""
         self._written = Bitmap()
@@ -168,7 +168,7 @@ class ActivityLog:
         """Note that the calls that follow belong to the data path's event `number`."""
         self._number = max(number, self._number)
 
-    def note_coarse(self, extent: Extent, where: Place | None = None) -> None:
+    def note_coarse(self, extent: Extent, where: NameInFolder | None = None) -> None:
         """Note that `extent` is about to change. The change waits until the journal has this event."""
         if self._ignores_event():
             return
@@ -180,7 +180,7 @@ class ActivityLog:
         if mark is None or not mark.compare:
             self._queue_line(Mark(extent, self._marked_blocks(extent), True))
 
-    def note_fine(self, extent: Extent, mask: int, where: Place | None = None) -> None:
+    def note_fine(self, extent: Extent, mask: int, where: NameInFolder | None = None) -> None:
         """Note a fine event: the blocks `mask` of `extent` change. The extent, or its directory, is hot already."""
         if self._ignores_event():
             return
@@ -334,7 +334,7 @@ class ActivityLog:
         """Over 3/4 of `Bounds.hot` extents are hot: time for a checkpoint, or for `cool` while the peer is away."""
         return len(self._hot) > self._bounds.hot * 3 // 4
 
-    def named(self) -> tuple[list[Extent], dict[bytes, Place]]:
+    def named(self) -> tuple[list[Extent], dict[bytes, NameInFolder]]:
         """All extents in the log, and where their files were last seen."""
         return list(self._last_event), dict(self._last_seen)
 
@@ -367,7 +367,7 @@ class ActivityLog:
             return not self._paired
         return False
 
-    def _note(self, extent: Extent, where: Place | None) -> None:
+    def _note(self, extent: Extent, where: NameInFolder | None) -> None:
         self._last_event[extent] = self._number
         if where is not None and self._last_seen.get(extent.handle) != where:
             self._last_seen[extent.handle] = where

@@ -59,7 +59,7 @@ class Extent(NamedTuple):
         return self.handle[1:end], self.handle[end:]
 
 
-Place = tuple[bytes, bytes]
+NameInFolder = tuple[bytes, bytes]
 """Where a file was last seen: the handle of its directory, and its name there."""
 
 
@@ -117,7 +117,7 @@ class Bitmap:
     marks: dict[Extent, Mark] = field(default_factory=dict)
     everything: bool = False
     """All files may differ, whatever `marks` says."""
-    last_seen: dict[bytes, Place] = field(default_factory=dict)
+    last_seen: dict[bytes, NameInFolder] = field(default_factory=dict)
     """For each file's handle: the directory and name under which the file was last seen."""
 
     def apply(self, lines: Iterable[JournalLine]) -> None:

@@ -15,7 +15,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
 from farmd.base import handles
-from farmd.mirror.activitylog.extents import Extent, ExtentKind, Place, extent_of_name
+from farmd.mirror.activitylog.extents import Extent, ExtentKind, NameInFolder, extent_of_name
 from farmd.mirror.datapath import beneath
 
 _ELSEWHERE = (errno.EXDEV,)
@@ -44,7 +44,7 @@ class FoundInode:
 class InodePaths:
     """Finds paths. An object remembers the paths of directories, so use it for one round of a resync at most."""
 
-    def __init__(self, root: int, last_seen: dict[bytes, Place]) -> None:
+    def __init__(self, root: int, last_seen: dict[bytes, NameInFolder]) -> None:
         self._root, self._last_seen = root, last_seen
         self._prefix = handles.path_of(root).rstrip(b"/")
         """The root's path without a final slash. It is empty if the mirror has several directories: their common root
@@ -155,7 +155,7 @@ def extents_of_names(root: int, paths: Iterable[bytes]) -> Iterator[Extent]:
             yield extent_of_name(beneath.handle_of(fd, beneath.part_of(root, folder)), name)
 
 
-def hides_unreadable(root: int, extents: Iterable[Extent], last_seen: Mapping[bytes, Place]) -> bool:
+def hides_unreadable(root: int, extents: Iterable[Extent], last_seen: Mapping[bytes, NameInFolder]) -> bool:
     """Whether an inode that the log names only seems to be gone, because the disk cannot read it.
 
     Asked by handle, the kernel says ESTALE both for a deleted inode and for an unreadable inode. Asked by name, the

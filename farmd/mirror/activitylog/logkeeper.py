@@ -30,7 +30,15 @@ from pathlib import Path
 
 from farmd.base.errors import FarmError, KernelError, reason
 from farmd.mirror.activitylog.activitylog import ActivityLog, Batch, Bounds
-from farmd.mirror.activitylog.extents import BLOCK_BYTES, Bitmap, Extent, ExtentKind, Place, extent_of_name, touched
+from farmd.mirror.activitylog.extents import (
+    BLOCK_BYTES,
+    Bitmap,
+    Extent,
+    ExtentKind,
+    NameInFolder,
+    extent_of_name,
+    touched,
+)
 from farmd.mirror.activitylog.journalfile import open_for_writing
 from farmd.mirror.datapath.filesystem import SEE_LOG, DataEvent, EventKind, MirrorFileSystem, MountState
 
@@ -132,7 +140,7 @@ class LogKeeper:
             blocks, files = self._log.counts()
             return {"dirty_bytes": blocks * BLOCK_BYTES, "dirty_files": files, "dirty_more": self._log.everything}
 
-    def named(self) -> tuple[list[Extent], dict[bytes, Place]]:
+    def named(self) -> tuple[list[Extent], dict[bytes, NameInFolder]]:
         """See `ActivityLog.named`."""
         with self._lock:
             return self._log.named()
@@ -280,7 +288,7 @@ class LogKeeper:
                 return False
         return True
 
-    def _mark(self, event: DataEvent, extents: dict[Extent, int], where: Place | None) -> None:
+    def _mark(self, event: DataEvent, extents: dict[Extent, int], where: NameInFolder | None) -> None:
         for extent, mask in extents.items():
             if event.waits:
                 self._log.note_coarse(extent, where)

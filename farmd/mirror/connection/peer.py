@@ -71,7 +71,7 @@ class MirrorPeer:
     Messages of an earlier session are ignored.
     """
 
-    def __init__(self, config: MirrorConfig, keys: Keys | None, post: Callable[[on.Event], None]) -> None:
+    def __init__(self, config: MirrorConfig, keys: Keys | None, post: Callable[[on.MirrorInput], None]) -> None:
         """`post` gets PeerConnected, PeerSaid and PeerLost, for the core."""
         self.config, self._keys, self._post = config, keys, post
         self._mirror = bytes.fromhex(config.mirror)

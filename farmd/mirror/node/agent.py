@@ -78,9 +78,9 @@ class Agent:
         self.on_event: Callable[[dict[str, Any]], None] = lambda _: None
         self.promotion_times = PromotionTimes()
         self.trouble = ""  # What went wrong last, in words for the status.
-        self._queue: asyncio.Queue[on.Event] = asyncio.Queue()
+        self._queue: asyncio.Queue[on.MirrorInput] = asyncio.Queue()
         self.post = self._queue.put_nowait
-        self._urgent: on.Event | None = None
+        self._urgent: on.MirrorInput | None = None
         """The event CopyIsIntact that StopReceiving may cause. The core gets it before the events in the queue.
         Otherwise an order to promote could come first, and the core would refuse an unchanged copy as half-synced."""
         self._orders: dict[int, tuple[Order, asyncio.Future[None]]] = {}
@@ -186,7 +186,7 @@ class Agent:
         await self._carry_out_all(commands)
         await self.primary.go_on_alone()
 
-    async def _carry_out_all(self, commands: Sequence[do.Command]) -> None:
+    async def _carry_out_all(self, commands: Sequence[do.MirrorCommand]) -> None:
         self.is_mounting |= do.StartServing() in commands
         for command in commands:
             _log.debug("%s", command)
@@ -194,7 +194,7 @@ class Agent:
                 with self.promotion_times.part(type(command)):
                     await self._carry_out(command)
 
-    async def _carry_out(self, command: do.Command) -> None:
+    async def _carry_out(self, command: do.MirrorCommand) -> None:
         """Do what the core commands, or start a task that does it."""
         match command:
             case do.Recover():

@@ -53,7 +53,7 @@ class Comparisons:
         self,
         resync: Resync,
         primary: PrimarySide,
-        post: Callable[[on.Event], None],
+        post: Callable[[on.MirrorInput], None],
         tasks: Tasks,
         order: Callable[[Order, float], Awaitable[None]],
         epoch: Callable[[], int],

@@ -10,7 +10,7 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from farmd.mirror.protocol.commands import MirrorEventType, PublishEvent
-from farmd.mirror.protocol.events import Event, PeerLost, PeerSaid
+from farmd.mirror.protocol.events import MirrorInput, PeerLost, PeerSaid
 from farmd.mirror.protocol.messages import Hello, Resigned
 from farmd.mirror.protocol.state import MirrorPhase
 
@@ -28,7 +28,7 @@ class PrimaryWatch:
         self._news = ""
         """The part of the event's text that says what became of the primary. It is kept until the phase is WAITING."""
 
-    def note(self, event: Event | None) -> None:
+    def note(self, event: MirrorInput | None) -> None:
         """Call this after the core has handled `event`."""
         said = event.message if isinstance(event, PeerSaid) else None
         if self._agent.core.phase is MirrorPhase.PRIMARY:

@@ -29,8 +29,8 @@ from farmd.mirror.protocol.events import (
     CopyTouched,
     DiskFailed,
     DisksSynced,
-    Event,
     LocalFailure,
+    MirrorInput,
     PeerSlow,
     ServingEnded,
 )
@@ -53,7 +53,7 @@ class PrimarySide:
         folder: Path,
         files: AgentFiles,
         take_child: Callable[[], Awaitable[ChildProcess]],
-        post: Callable[[Event], None],
+        post: Callable[[MirrorInput], None],
         peer: MirrorPeer,
         journal: NodeJournal,
     ) -> None:

@@ -242,7 +242,7 @@ class StopAgent:
     """End the agent."""
 
 
-Command = (
+MirrorCommand = (
     Recover
     | Persist
     | ClaimRegister

@@ -65,7 +65,7 @@ from dataclasses import replace
 from farmd.base.phrases import counted
 from farmd.mirror.protocol import claims, execution, resigning, source, tally, target
 from farmd.mirror.protocol.acks import AckGate
-from farmd.mirror.protocol.commands import Command, Connect, Disconnect, MirrorEventType, Recover, StopAgent
+from farmd.mirror.protocol.commands import Connect, Disconnect, MirrorCommand, MirrorEventType, Recover, StopAgent
 from farmd.mirror.protocol.events import (
     CheckpointEnded,
     ClaimAnswered,
@@ -76,9 +76,9 @@ from farmd.mirror.protocol.events import (
     DiskHangs,
     DiskSpace,
     DisksSynced,
-    Event,
     Flushed,
     LocalFailure,
+    MirrorInput,
     Ordered,
     PeerConnected,
     PeerLost,
@@ -112,7 +112,7 @@ class MirrorCore:
         self._state = MirrorState(settings, record, draw_tag)
         self._state.out.append(Recover())
 
-    def handle(self, now_ns: int, event: Event) -> list[Command]:
+    def handle(self, now_ns: int, event: MirrorInput) -> list[MirrorCommand]:
         """Something has happened: returns what the agent must do about it."""
         state = self._state
         if state.phase is MirrorPhase.STOPPED or self._is_late(event):
@@ -156,7 +156,7 @@ class MirrorCore:
                 self._on_news_of_copy(now_ns, event)
         return self._commands(now_ns)
 
-    def tick(self, now_ns: int) -> list[Command]:
+    def tick(self, now_ns: int) -> list[MirrorCommand]:
         """Time has passed. Call this at or after `next_wakeup_ns`."""
         state = self._state
         if state.phase is MirrorPhase.STOPPED:
@@ -200,12 +200,12 @@ class MirrorCore:
 
     # ---- events ----
 
-    def _is_late(self, event: Event) -> bool:
+    def _is_late(self, event: MirrorInput) -> bool:
         """Whether the event belongs to an earlier connection."""
         session = self._state.session
         return not isinstance(event, PeerConnected) and getattr(event, "session", session) != session
 
-    def _on_news_of_copy(self, now_ns: int, event: Event) -> None:
+    def _on_news_of_copy(self, now_ns: int, event: MirrorInput) -> None:
         """Something has happened to this node's copy, or to its disk."""
         match event:
             case LocalFailure():
@@ -355,7 +355,7 @@ class MirrorCore:
         if state.peer_hello is not None:
             state.split_brain = split
 
-    def _commands(self, now_ns: int) -> list[Command]:
+    def _commands(self, now_ns: int) -> list[MirrorCommand]:
         """Finish an event or a tick, and return the collected commands. StopAgent comes last.
 
         Before that, go on with an order to resign that was waiting, and send this node's `Hello` if it has changed.

@@ -178,7 +178,7 @@ class PeerUnwritable:
     is_unwritable: bool
 
 
-Event = (
+MirrorInput = (
     Recovered
     | Ordered
     | PeerConnected

@@ -12,8 +12,8 @@ from farmd.base.errors import FarmError
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.arbiter import Claim, Register
 from farmd.mirror.protocol.commands import (
-    Command,
     Flush,
+    MirrorCommand,
     MirrorEventType,
     OrderDone,
     OrderRefused,
@@ -131,7 +131,7 @@ class MirrorState:
     """The record is durable once the agent has carried out the commands in `out`."""
     draw_tag: Callable[[], int]
     """Returns 64 random bits, not 0: the tag of a generation that this node begins."""
-    out: list[Command] = field(default_factory=list)
+    out: list[MirrorCommand] = field(default_factory=list)
     """The commands for the event that is being handled, in order."""
     phase: MirrorPhase = MirrorPhase.STARTING
     gate: AckGate = AckGate.CLOSED

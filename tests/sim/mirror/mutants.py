@@ -16,7 +16,7 @@ from farmd.mirror.protocol.acks import AckGate, AckMode
 from farmd.mirror.protocol.arbiter import Claim, ClaimReason, Register, RegisterAnswer
 from farmd.mirror.protocol.commands import ClearActivityLog, Flush, Persist, StartReceiving
 from farmd.mirror.protocol.core import MirrorCore
-from farmd.mirror.protocol.events import Event, PeerSaid
+from farmd.mirror.protocol.events import MirrorInput, PeerSaid
 from farmd.mirror.protocol.generation import Cause, Generation
 from farmd.mirror.protocol.messages import BecomeTarget, Done
 from farmd.mirror.protocol.orders import Promote
@@ -234,7 +234,7 @@ def _only_what_is_made(removed: int, made: int) -> list[int]:
 _is_late = MirrorCore._is_late
 
 
-def _messages_count(self: MirrorCore, event: Event) -> bool:
+def _messages_count(self: MirrorCore, event: MirrorInput) -> bool:
     return not isinstance(event, PeerSaid) and _is_late(self, event)
 
 

@@ -12,9 +12,17 @@ from farmd.mirror.activitylog.extents import Bitmap
 from farmd.mirror.datapath.filesystem import MountState
 from farmd.mirror.protocol.acks import AckMode
 from farmd.mirror.protocol.arbiter import Register, RegisterAnswer, decide, decide_by_operator, own_register_after
-from farmd.mirror.protocol.commands import ClaimRegister, Command, OrderDone, OrderRefused, Persist, ReadRegister
+from farmd.mirror.protocol.commands import ClaimRegister, MirrorCommand, OrderDone, OrderRefused, Persist, ReadRegister
 from farmd.mirror.protocol.core import MirrorCore
-from farmd.mirror.protocol.events import ClaimAnswered, Event, Ordered, PeerConnected, PeerLost, PeerSaid, RegisterRead
+from farmd.mirror.protocol.events import (
+    ClaimAnswered,
+    MirrorInput,
+    Ordered,
+    PeerConnected,
+    PeerLost,
+    PeerSaid,
+    RegisterRead,
+)
 from farmd.mirror.protocol.generation import Relation, relation
 from farmd.mirror.protocol.messages import MirrorMessage
 from farmd.mirror.protocol.orders import Order, Promote
@@ -43,7 +51,7 @@ class LossHandled:
     """The core has handled the loss of the peer: suspended I/O may return, if the gate says so."""
 
 
-Step = Command | FlushEnd | LossHandled
+Step = MirrorCommand | FlushEnd | LossHandled
 """What a node's agent does in one step."""
 
 
@@ -59,7 +67,7 @@ class Host:
     core: MirrorCore | None = None
     data_path: SimDataPath | None = None
     commands: deque[Step] = field(default_factory=deque)
-    inbox: deque[Event] = field(default_factory=deque)
+    inbox: deque[MirrorInput] = field(default_factory=deque)
     boot: int = 0
     connects: bool = False
     arbiter: bool = True
@@ -80,7 +88,7 @@ class Host:
     """Messages of earlier sessions that were not delivered yet."""
     answers: list[OrderDone | OrderRefused] = field(default_factory=list)
 
-    def tell(self, event: Event) -> None:
+    def tell(self, event: MirrorInput) -> None:
         self.inbox.append(event)
 
     def note_repair(self, begins: bool) -> None:
@@ -120,7 +128,7 @@ class World:
         self.session: Session | None = None
         self.sessions = 0
         self.requests: deque[tuple[Host, int, ClaimRegister | ReadRegister]] = deque()
-        self.replies: deque[tuple[Host, int, Event]] = deque()
+        self.replies: deque[tuple[Host, int, MirrorInput]] = deque()
         seeded = rng.choice((0, 1))
         self.hosts = {
             NodeId(number): Host(
@@ -140,7 +148,7 @@ class World:
         """Messages of earlier sessions do not arrive for now."""
         self.hold_readings = False
         """Answers to readings of the register are held back, in `held`."""
-        self.held: list[tuple[Host, int, Event]] = []
+        self.held: list[tuple[Host, int, MirrorInput]] = []
         self.rotten = False
         """A block has changed by itself, and no verify has found it yet."""
         self.last: tuple[Host, Step] | None = None
@@ -285,7 +293,7 @@ class World:
     def arbitrate(self) -> None:
         if self.requests:
             host, boot, request = self._any_of(self.requests)
-            event: Event
+            event: MirrorInput
             if isinstance(request, ClaimRegister):
                 event = ClaimAnswered(request.claim, self._decided(host, request))
             else:
