@@ -90,7 +90,7 @@ def test_a_change_that_nobody_confirms_takes_itself_back(farm: Farm) -> None:
     firewall = "table inet closed { chain input { type filter hook input priority 0; udp dport 4900 drop; }; }"
     rewrite(farm, ["node2"], replaced("[farm]\n", "[farm]\nport = 4900\n"))
     with_port(farm, "node2", 8002)
-    assert ctl(farm, "node2", "apply", "--confirm", "15").returncode == 0
+    assert ctl(farm, "node2", "apply", "--confirm", "45").returncode == 0  # Each farmd must restart within that time.
     farm.wait("it is in force", lambda: all(8002 in ports(farm, node) for node in NODES), seconds=PATIENCE_S)
     last = farm.last_event("node1")
     for node in NODES:
