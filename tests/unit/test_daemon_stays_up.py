@@ -281,6 +281,7 @@ def test_a_reload_does_not_end_a_server_whose_disk_takes_nothing_any_more(tmp_pa
             client.reload()
             until("farmd starts again", lambda: process_with("--config", str(config), "--as-ordered") is not None)
             until("the next one serves", lambda: serves(client))
+            client.timeout_s = 60  # farmd starts once more when a new file comes into force.
             until("the file is in force", lambda: (client.status().data["config_hash"] == before) == (port == 80))
             assert engine_of(config) == engine
         finally:
