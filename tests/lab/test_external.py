@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import json
-import shutil
 import signal
 import subprocess
 import threading
@@ -14,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from farmd.config import modulestore
 from farmd.config.farmconfig import Delivery
 from farmd.filter.kernel import xdp_presence
 from farmd.host import interfaces
@@ -262,7 +262,7 @@ def test_the_kernel_fences_a_database_whose_daemons_hang(make_farm: MakeFarm, tm
     finally:
         group.remove()
     for node, home in homes.items():
-        shutil.rmtree(home / "modules/db")
+        modulestore.remove(home / "farm.toml", "db")  # As `module remove` does: a reload refuses a deleted folder.
         lab.api(node).reload()
     farm.wait("the fence is gone", lambda: not any(map(fence_of, NODES)), seconds=60)
 
