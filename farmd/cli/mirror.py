@@ -17,7 +17,7 @@ from farmd.base.places import DEFAULT_STATE_DIR
 from farmd.cli.errors import Unhealthy
 from farmd.cli.mirrordirs import directories_of
 from farmd.cli.mirrorshow import bar, findings, next_steps, step_after_verify, summary
-from farmd.cli.options import AcceptOption, YesOption, ask_before_first, family
+from farmd.cli.options import AcceptOption, EmptyOption, YesOption, ask_before_first, family, promotion
 from farmd.cli.output import note, say, say_json, warn
 from farmd.cli.session import Session, verb, wait_until
 from farmd.config.mirrorfile import MirrorConfig, as_text, check, size
@@ -233,7 +233,7 @@ def promote(
     name: NameArgument,
     accept: AcceptOption = "nothing",
     yes: YesOption = False,
-    force: Annotated[bool, typer.Option("--force", help="Begin a mirror empty, even if the peer has files")] = False,
+    force: EmptyOption = False,
 ) -> None:
     """Make this node primary, so that programs can use its directory.
 
@@ -242,7 +242,7 @@ def promote(
     For a new mirror, run it with `--accept first` on the node that has the files.
     """
     ask_before_first(session, accept, f"mirror {name}", yes=yes)
-    _order(session, name, "promote", {"accept": accept, "force": True} if force else {"accept": accept})
+    _order(session, name, "promote", promotion(accept, force=force))
     warn(_namespace_warnings(_client(session).mirror(name).data))
     _warn_of_dead_mounts()
 

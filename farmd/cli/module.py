@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import time
 from dataclasses import replace
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -14,7 +14,7 @@ from farmd.cli.elsewhere import primary_of
 from farmd.cli.modulefiles import PROMOTION_S, add, check, remove
 from farmd.cli.moduleshow import condition, modules_table, require_started, start_failure
 from farmd.cli.modulewriting import convert, edit, new, package, undo
-from farmd.cli.options import AcceptOption, YesOption, ask_before_first, family
+from farmd.cli.options import AcceptOption, EmptyOption, YesOption, ask_before_first, family, promotion
 from farmd.cli.output import local_clock, note, say, say_json, table
 from farmd.cli.session import Session, verb, wait_until
 from farmd.cli.status import list_modules
@@ -227,6 +227,7 @@ def prim(
     accept: AcceptOption = "",
     wait: WaitOption = 60,
     yes: YesOption = False,
+    force: EmptyOption = False,
 ) -> None:
     """Mode mirror: run the module on this node now. farmd does that by itself when it is safe.
 
@@ -234,7 +235,7 @@ def prim(
     replaced.
     """
     ask_before_first(session, accept, f"module {module}", yes=yes)
-    _order(session, module, "prim", "Ready", wait, accept)
+    _order(session, module, "prim", "Ready", wait, promotion(accept, force=force) if accept else None)
 
 
 @verb(any_node=True)
@@ -284,9 +285,11 @@ def _patient(session: Session) -> Session:
     return replace(session, timeout_s=max(session.timeout_s, PROMOTION_S))
 
 
-def _order(session: Session, module: str, verb_: str, target: str, wait_s: float, accept: str = "") -> None:
+def _order(
+    session: Session, module: str, verb_: str, target: str, wait_s: float, body: dict[str, Any] | None = None
+) -> None:
     patient = _patient(session) if verb_ in ("swap", "prim") else session
-    answer = patient.client().order_module(module, verb_, {"accept": accept} if accept else None)
+    answer = patient.client().order_module(module, verb_, body)
     data = _wait(session, module, target, wait_s, ends_early=True) if wait_s else None
     if data is not None and target != "STOP":
         require_started(data)

@@ -42,6 +42,7 @@ AcceptOption = Annotated[
         "half-synced copy",
     ),
 ]
+EmptyOption = Annotated[bool, typer.Option("--force", help="Begin a mirror empty, even if the peer has files")]
 YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation")]
 
 
@@ -85,6 +86,11 @@ def ask_before_first(session: Session, accept: str, what: str, *, yes: bool) -> 
     if accept == "first" and not yes and sys.stdin.isatty():
         here = session.node or platform.node()
         agree(f"{here}'s files of {what} replace the other server's. Go on?")
+
+
+def promotion(accept: str, *, force: bool) -> dict[str, Any]:
+    """The body of an order that promotes a node. It has `force` only if needed: an earlier release refuses that."""
+    return {"accept": accept, "force": True} if force else {"accept": accept}
 
 
 def agree(question: str, *, default: bool = False) -> None:

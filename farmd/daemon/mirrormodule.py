@@ -225,21 +225,22 @@ class MirrorModule:
             self.wake()
         return can
 
-    async def promote(self, accept: str) -> None:
-        """A person wants this node to be primary, and accepts a loss. Raises FarmError with what would be lost."""
+    async def promote(self, accept: str, *, force: bool = False) -> None:
+        """A person wants this node to be primary, and accepts a loss. Raises FarmError with what would be lost.
+
+        With `force`, an empty copy may replace the peer's files.
+        """
         try:
-            await self._order_promote(accept)
+            status = await self._mirrors.status(self._mirror.name)
+            if accept == "first" and status.get("generation") == status.get("peer", {}).get("generation") == BLANK:
+                accept = "stale"  # Both copies are new, but the register may remember a removed module of this name.
+            body = {"accept": accept, "force": force} if accept else {}
+            await self._mirrors.order(self._mirror.name, MirrorVerb.PROMOTE, body)
         except DaemonUnreachable as error:
             step = "If it was added just now, run this again in a moment. Otherwise see `farmctl mirror status`"
             cause = f"its mirror cannot be asked: {error.cause}"
             raise Refused(f"module {self._keeper.config.name}", cause, step) from error
         self.wake()
-
-    async def _order_promote(self, accept: str) -> None:
-        status = await self._mirrors.status(self._mirror.name)
-        if accept == "first" and status.get("generation") == status.get("peer", {}).get("generation") == BLANK:
-            accept = "stale"  # Both copies are new, but the register may remember a removed module of this name.
-        await self._mirrors.order(self._mirror.name, MirrorVerb.PROMOTE, {"accept": accept} if accept else {})
 
     async def _step(self) -> bool:
         """Ask the machine once, and carry out its commands. Returns whether one of them was a `DirectMirror`."""
@@ -396,7 +397,7 @@ class MirrorModule:
             self.wake()
             return Obstacle("its files are copied into the image")
         try:
-            await self.promote("first")
+            await self.promote("first", force=True)  # The person has agreed to the plan of `module add`.
         except FarmError as error:
             give_up = f"{error.next_step}. To give up, run `farmctl module remove {self._keeper.config.name}`"
             why = f"its files here cannot be the first copy yet: {error.cause}"

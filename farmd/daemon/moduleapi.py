@@ -28,12 +28,13 @@ def paths(host: ModuleHost) -> tuple[ApiPath, ...]:
     """All paths of modules."""
 
     async def order(request: Request) -> Operation:
-        body = await Body.read(request, {"cause", "accept"})
+        body = await Body.read(request, {"cause", "accept", "force"})
         verb, accept = str(request.path_params["verb"]), body.value("accept", str, default="")
         if accept and not request.state.caller.role.may(AccessRole.ADMIN):
             step = f"Leave --accept out, or log in as somebody with the role {AccessRole.ADMIN}"
             raise NotPermitted(f"--accept {accept}", "it can lose data, so only an administrator may use it", step)
-        return await host.order(_name(request), verb, body.value("cause", str, default=""), accept)
+        cause, force = body.value("cause", str, default=""), body.value("force", bool, default=False)
+        return await host.order(_name(request), verb, cause, accept, force=force)
 
     async def set_resource(request: Request) -> Operation:
         body = await Body.read(request, {"resource", "state"})

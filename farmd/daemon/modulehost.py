@@ -298,11 +298,11 @@ class ModuleHost(Part):
         """The clients that have a connection to the module on this node."""
         return await clients_here(self._config, self._keeper(name).config.name)
 
-    async def order(self, name: str, verb: str, cause: str, accept: str = "") -> Operation:
+    async def order(self, name: str, verb: str, cause: str, accept: str = "", *, force: bool = False) -> Operation:
         """Carry out any order for a module. A stop or restart with a `cause` counts as a failure of the module."""
         keeper = self._keeper(name)
         if verb in _PAIR_ORDERS:
-            return await self._order_pair(name, verb, cause, accept)
+            return await self._order_pair(name, verb, cause, accept, force=force)
         if verb in _SWITCHES:
             self._tell(name, f"module.{verb}", _SWITCHES[verb])
             what, _, policy = verb.partition("-")
@@ -328,14 +328,14 @@ class ModuleHost(Part):
             )
         return self._pairs[name]
 
-    async def _order_pair(self, name: str, verb: str, cause: str, accept: str) -> Operation:
+    async def _order_pair(self, name: str, verb: str, cause: str, accept: str, *, force: bool) -> Operation:
         pair, keeper = self.pair(name), self._keeper(name)
         if verb == "prim" and keeper.has_begun and not keeper.machine.wanted:
             raise Refused(f"module {name}", f"it is stopped on {self._me}", f"Run `farmctl module start {name}` there")
         if verb == "trial":
             self._trials[name].begin()
         else:
-            await (pair.swap() if verb == "swap" else pair.promote(accept))
+            await (pair.swap() if verb == "swap" else pair.promote(accept, force=force))
         self._teller(name)(f"module.{verb}_requested", f"{_PAIR_ORDERS[verb]}: {cause or 'somebody ordered it'}", cause)
         return Operation(accepted=True, text=f"{name} {_PAIR_ORDERS[verb]}")
 

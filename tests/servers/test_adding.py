@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl module add postgresql` for a database of 1 GiB that clients write to, and after a removal.
+"""`farmctl module add postgresql` for a database of 1 GiB that clients write to; mistakes at a mirror's beginning.
 
 `pytest -s` shows the times.
 """
@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.plan import VIP
 from farmd.model.nodes import Power
@@ -94,3 +95,21 @@ def test_a_stale_copy_does_not_replace_the_good_one_after_a_removal(make_servers
     assert "db moves to node2" in lab.server("node1").run(["farmctl", "module", "stop", "db"]).stderr
     database.wait_state(lab, "node2", database.SERVES)
     assert sql(lab, "TABLE late") == "7\n"
+
+
+def test_an_empty_server_does_not_become_the_first_primary(make_servers: MakeServers, package: Path) -> None:
+    lab = make_servers(len(database.NODES), clients=1)
+    database.form_farm(lab, package)
+    must(lab, "node1", "sh", "-c", "mkdir /srv/files /root/files; echo rows > /srv/files/table")
+    pair = 'mode = "mirror"\nnodes = ["node1", "node2"]\ndirectories = ["/srv/files"]\n'
+    lab.server("node1").path("/root/files/module.toml").write_text(pair)
+    must(lab, "node1", "farmctl", "module", "add", "/root/files")
+    first = ["farmctl", "module", "prim", "files", "--accept", "first"]
+
+    def is_refused() -> bool:  # While the mirrors start, it is refused for other reasons.
+        done = lab.server("node2").run(first)
+        never(done.returncode == 0, "an empty copy replaced the files")
+        return "has files, which this promotion would delete" in done.stderr
+
+    Farm(lab).wait("node2 knows of the files", is_refused, seconds=90)
+    assert "rows" in must(lab, "node1", "sh", "-c", f"{' '.join(first)} && cat /srv/files/table")

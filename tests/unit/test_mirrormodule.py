@@ -394,6 +394,17 @@ def test_both_nodes_say_how_the_first_copy_gets_into_its_image(tmp_path: Path) -
     assert module._machine.obstacle.way_out == "Make room. To give up, run `farmctl module remove heavy`"
 
 
+def test_only_module_add_begins_with_an_empty_copy_unasked(tmp_path: Path) -> None:
+    mirrors, keeper = AsyncMock(on_news={}), MagicMock(first_mark=tmp_path / "first")
+    mirrors.status.return_value = STATUS
+    module = module_with(mirrors, keeper, AsyncMock(), AsyncMock())
+
+    asyncio.run(module.promote("first"))
+    asyncio.run(module._promote_first(is_image=False))
+
+    assert [call.args[2]["force"] for call in mirrors.order.call_args_list] == [False, True]
+
+
 def test_a_swap_to_a_server_that_is_off_says_so() -> None:
     mirrors = AsyncMock(on_news={})
     mirrors.status.return_value = STATUS | {"role": "primary", "why": "", "peer": {"connected": False, "primary": None}}

@@ -191,8 +191,7 @@ class AgentCalls:
         if order.accept is Accept.NOTHING and agent.core.record.consistent and not peer_is_primary:
             agent.failover.refuse_promotion()
         is_first = agent.core.record.is_blank and order.accept is not Accept.NOTHING and not agent.secondary.receiving
-        # A module may begin empty: its application then makes the first files.
-        if is_first and not (force or agent.config.has_module(agent.folder)):
+        if is_first and not force:
             await agent.failover.refuse_empty_content()
         if agent.config.image_bytes and is_first:
             await self._pack()
