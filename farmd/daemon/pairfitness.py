@@ -34,6 +34,7 @@ from farmd.modules.takeover import CopyRole
 _LOOK_S = 3.0
 _ASK_S = 3.0
 _MISTAKES_S = 10
+"""Seconds for the search for mistakes in the application's settings. A swap waits equally long for its look."""
 _STANDBY_S = 2.5
 """Seconds for the look that the primary asks for before a swap. The primary waits `_ASK_S`."""
 _FOLLOWS_S = 1.0
@@ -130,7 +131,7 @@ class PairFitness:
             step = f"The module stays here. {firewall['next_step']}. {anyway}"
             raise Refused(f"module {name}", firewall["text"], step)
         with suppress(FarmError, OSError):  # Then the last look counts: a disk that hangs is a reason to swap.
-            async with asyncio.timeout(_ASK_S):
+            async with asyncio.timeout(_MISTAKES_S):
                 await self._look(CopyRole.PRIMARY)
         if self._held and self._needs_links:
             wrong, step = self._not_copied()

@@ -175,10 +175,12 @@ def test_the_error_about_a_dropped_tablespace_stays_until_a_checkpoint(monkeypat
 
 
 def test_a_mistake_in_the_settings_is_an_error_and_refuses_a_swap(monkeypatch: pytest.MonkeyPatch) -> None:
+    late = "sleep 0.3; echo 'line 9'"  # A busy database takes longer than a peer may take for an answer.
+    monkeypatch.setattr("farmd.daemon.pairfitness._ASK_S", 0.2)
     monkeypatch.setattr(datafolders, "ask", AsyncMock(return_value=[[], []]))
     monkeypatch.setattr(systemd, "present", lambda: True)
     monkeypatch.setattr(systemd, "unconfined", lambda argv, *_: argv)
-    monkeypatch.setattr(catalogue, "mistakes_script", Mock(side_effect=["echo 'line 9'", "echo away >&2; exit 2"]))
+    monkeypatch.setattr(catalogue, "mistakes_script", Mock(side_effect=[late, "echo away >&2; exit 2"]))
     nodes = AsyncMock(call=AsyncMock(return_value=Mock(data={"missing": ""})))
     fitness = PairFitness(ModuleConfig("db", Path("db"), ModuleMode.MIRROR), AsyncMock(), nodes, "node2", Mock())
 
