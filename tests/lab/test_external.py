@@ -13,7 +13,6 @@ from pathlib import Path
 
 import pytest
 
-from farmd.config import modulestore
 from farmd.config.farmconfig import Delivery
 from farmd.filter.kernel import xdp_presence
 from farmd.host import interfaces
@@ -26,6 +25,7 @@ from farmd.model.rules import Address
 from tests.lab.balanced import health, requests, used_by_balancer
 from tests.lab.conftest import MakeFarm
 from tests.lab.traffic import PATIENCE_S, curl
+from tests.unit.fakefarmd import farmctl
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 
@@ -222,7 +222,7 @@ def test_changing_to_a_filter_and_back(balanced: Farm) -> None:
 
 def test_the_kernel_fences_a_database_whose_daemons_hang(make_farm: MakeFarm, tmp_path: Path) -> None:
     """The nodes of this lab share their files, so no real database can run: a program stands in its control group."""
-    farm = make_farm(delivery=Delivery.EXTERNAL, clients=1)
+    farm = make_farm(delivery=Delivery.EXTERNAL, clients=1, console=True)
     lab, homes = farm.lab, {node: farm.lab.plan.home(farm.lab.plan.host(node)) for node in sorted(NODES)}
 
     def fence_of(node: str) -> str:
@@ -261,9 +261,9 @@ def test_the_kernel_fences_a_database_whose_daemons_hang(make_farm: MakeFarm, tm
         farm.wait("it is heard again", lambda: is_heard(group), seconds=60)
     finally:
         group.remove()
-    for node, home in homes.items():
-        modulestore.remove(home / "farm.toml", "db")  # As `module remove` does: a reload refuses a deleted folder.
-        lab.api(node).reload()
+    where = ["--config", str(homes["node1"] / "farm.toml"), "--socket", str(lab.api("node1").path)]
+    removed = farmctl("module", "remove", "db", "--yes", *where)
+    assert removed.returncode == 0, removed.stderr
     farm.wait("the fence is gone", lambda: not any(map(fence_of, NODES)), seconds=60)
 
 

@@ -100,10 +100,10 @@ def test_a_stale_copy_does_not_replace_the_good_one_after_a_removal(make_servers
 def test_an_empty_server_does_not_become_the_first_primary(make_servers: MakeServers, package: Path) -> None:
     lab = make_servers(len(database.NODES), clients=1)
     database.form_farm(lab, package)
-    must(lab, "node1", "sh", "-c", "mkdir /srv/files /root/files; echo rows > /srv/files/table")
+    must(lab, "node1", "sh", "-c", "mkdir /srv/files /var/tmp/files; echo rows > /srv/files/table")
     pair = 'mode = "mirror"\nnodes = ["node1", "node2"]\ndirectories = ["/srv/files"]\n'
-    lab.server("node1").path("/root/files/module.toml").write_text(pair)
-    must(lab, "node1", "farmctl", "module", "add", "/root/files")
+    lab.server("node1").path("/var/tmp/files/module.toml").write_text(pair)
+    must(lab, "node1", "farmctl", "module", "add", "/var/tmp/files")
     first = ["farmctl", "module", "prim", "files", "--accept", "first"]
 
     def is_refused() -> bool:  # While the mirrors start, it is refused for other reasons.
