@@ -30,14 +30,14 @@ _ANSWER_S = 15.0
 """A farmd that starts again answers within this time."""
 _STEPS = ("add", "use", "drop")
 
-ForceOption = Annotated[
+ForceKeysOption = Annotated[
     bool,
     typer.Option("--force", help="Even if other servers are off: those do not get the new keys, and must join again"),
 ]
 
 
 @verb()
-def remove(session: Session, node: NodeArgument, force: ForceOption = False, alone: AloneOption = False) -> None:
+def remove(session: Session, node: NodeArgument, force: ForceKeysOption = False, alone: AloneOption = False) -> None:
     """Take NODE out of the cluster for good.
 
     NODE may be off, or stolen. If NODE runs, its connections first get a minute to end. Then the cluster gets new keys,
@@ -73,7 +73,7 @@ def remove(session: Session, node: NodeArgument, force: ForceOption = False, alo
 
 
 @verb()
-def replace(session: Session, node: NodeArgument, force: ForceOption = False, alone: AloneOption = False) -> None:
+def replace(session: Session, node: NodeArgument, force: ForceKeysOption = False, alone: AloneOption = False) -> None:
     """Let a new server take the place of NODE, which is lost.
 
     The new server gets NODE's name, number and share of the clients. The cluster gets new keys, so that NODE stays out
@@ -99,7 +99,7 @@ def _answers(session: Session, node: str) -> bool:
 
 
 @verb()
-def rekey(session: Session, force: ForceOption = False, alone: AloneOption = False) -> None:
+def rekey(session: Session, force: ForceKeysOption = False, alone: AloneOption = False) -> None:
     """Give the cluster new keys. Clients are served meanwhile."""
     _, others = _members(session, "")
     _check_away(others, force)

@@ -30,7 +30,7 @@ _POLL_S = 0.2
 _START_S = 20.0
 _ORDER_S = 60.0
 
-NameArgument = Annotated[str, typer.Argument(metavar="NAME", help="The mirror's name")]
+MirrorArgument = Annotated[str, typer.Argument(metavar="NAME", help="The mirror's name")]
 _FORCE_HELP = "Even if programs have files open there, or the disk hangs (the last writes may then be lost)"
 ForceOption = Annotated[bool, typer.Option("--force", help=_FORCE_HELP)]
 ForceStopOption = Annotated[bool, typer.Option("--force", help=f"{_FORCE_HELP}, or the primary would stop serving")]
@@ -58,7 +58,7 @@ ExcludeOption = Annotated[
 @verb()
 def keygen(
     session: Session,
-    name: NameArgument,
+    name: MirrorArgument,
     out: Annotated[Path, typer.Option("--out", help="A folder that does not exist yet")],
 ) -> None:
     """Make keys for a new mirror: for both nodes, and for a witness.
@@ -79,7 +79,7 @@ def keygen(
 @verb()
 def create(
     session: Session,
-    name: NameArgument,
+    name: MirrorArgument,
     directory: Annotated[
         list[str],
         typer.Option("--directory", metavar="[NAME=]PATH", help="What to replicate; it must exist; repeatable"),
@@ -131,7 +131,7 @@ def create(
 
 
 @verb()
-def start(session: Session, name: NameArgument) -> None:
+def start(session: Session, name: MirrorArgument) -> None:
     """Run this node's part of the mirror from now on.
 
     It starts again after every reboot. The node becomes secondary by itself. It becomes primary only when you run
@@ -168,7 +168,7 @@ def cover(
 @verb()
 def remove(
     session: Session,
-    name: NameArgument,
+    name: MirrorArgument,
     force: Annotated[bool, typer.Option("--force", help="Even if this copy is half-synced")] = False,
 ) -> None:
     """Forget this node's part of a stopped mirror. Its directories become ordinary ones again, with their files.
@@ -180,7 +180,7 @@ def remove(
 
 
 @verb()
-def stop(session: Session, name: NameArgument, force: ForceStopOption = False) -> None:
+def stop(session: Session, name: MirrorArgument, force: ForceStopOption = False) -> None:
     """Stop this node's part of the mirror.
 
     A primary first flushes all writes to its disk. If the copies are in sync, the other node flushes them too. A
@@ -230,7 +230,7 @@ def status(
 @verb()
 def promote(
     session: Session,
-    name: NameArgument,
+    name: MirrorArgument,
     accept: AcceptOption = "nothing",
     yes: YesOption = False,
     force: Annotated[bool, typer.Option("--force", help="Begin a mirror empty, even if the peer has files")] = False,
@@ -262,13 +262,13 @@ def _namespace_warnings(data: dict[str, Any]) -> list[str]:
 
 
 @verb()
-def demote(session: Session, name: NameArgument, force: ForceOption = False) -> None:
+def demote(session: Session, name: MirrorArgument, force: ForceOption = False) -> None:
     """Stop being primary. Afterwards neither node is primary, and no program can use the directory."""
     _order(session, name, "demote", {"force": force})
 
 
 @verb(any_node=True)
-def swap(session: Session, name: NameArgument, force: ForceOption = False) -> None:
+def swap(session: Session, name: MirrorArgument, force: ForceOption = False) -> None:
     """On the primary: make the other node primary instead.
 
     Nothing is lost, unless this node's disk hangs and you give --force.
@@ -285,7 +285,7 @@ def swap(session: Session, name: NameArgument, force: ForceOption = False) -> No
 @verb(any_node=True)
 def resync(
     session: Session,
-    name: NameArgument,
+    name: MirrorArgument,
     give_up: Annotated[
         bool,
         typer.Option(
@@ -346,7 +346,7 @@ def resync(
 @verb(any_node=True)
 def verify(
     session: Session,
-    name: NameArgument,
+    name: MirrorArgument,
     repair: Annotated[bool, typer.Option("--repair", help="Send the other node the files that differ")] = False,
 ) -> None:
     """On the primary: name the files that differ.
@@ -365,7 +365,7 @@ def verify(
 
 
 @verb()
-def diff(session: Session, name: NameArgument) -> None:
+def diff(session: Session, name: MirrorArgument) -> None:
     """Name the files that differ; estimate the time of a resync."""
     _compare(session, name, "diff")
 

@@ -27,12 +27,12 @@ from farmd.cli.modulefiles import (
 from farmd.cli.output import note
 from farmd.cli.session import Session, verb
 
-NameArgument = Annotated[str, typer.Argument(metavar="MODULE", help="A module's name")]
+ModuleNameArgument = Annotated[str, typer.Argument(metavar="MODULE", help="A module's name")]
 _EDITORS = ("sensible-editor", "nano", "vi")
 
 
 @verb()
-def new(session: Session, name: NameArgument) -> None:
+def new(session: Session, name: ModuleNameArgument) -> None:
     """Make a folder with a first module.toml. Fill it in, then run `farmctl module add` with it."""
     from farmd.config.modulefile import MODULE_FILE
     from farmd.config.modulefolder import check_name
@@ -51,7 +51,7 @@ def new(session: Session, name: NameArgument) -> None:
 
 @verb()
 def edit(
-    session: Session, module: NameArgument, settings: SetOption = None, config: ConfigOption = DEFAULT_CONFIG
+    session: Session, module: ModuleNameArgument, settings: SetOption = None, config: ConfigOption = DEFAULT_CONFIG
 ) -> None:
     """Change a module in your editor.
 
@@ -90,7 +90,7 @@ def edit(
 
 
 @verb()
-def undo(session: Session, module: NameArgument, config: ConfigOption = DEFAULT_CONFIG) -> None:
+def undo(session: Session, module: ModuleNameArgument, config: ConfigOption = DEFAULT_CONFIG) -> None:
     """Undo a module's last change, or bring a removed module back.
 
     To bring back a module of mode mirror, run `farmctl module add` on the server with the data.
@@ -130,7 +130,7 @@ def convert(session: Session, source: SourceArgument, settings: SetOption = None
 @verb()
 def package(
     session: Session,
-    module: NameArgument,
+    module: ModuleNameArgument,
     output: Annotated[Path | None, typer.Option("--output", "-o", help="The file  [default: MODULE.safe]")] = None,
     config: ConfigOption = DEFAULT_CONFIG,
 ) -> None:

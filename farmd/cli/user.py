@@ -13,7 +13,7 @@ from farmd.cli.output import note, say, say_json, table
 from farmd.cli.session import Session, verb
 from farmd.model.callers import AccessRole
 
-NameArgument = Annotated[str, typer.Argument(metavar="NAME", help="The name of a person or a program")]
+UserArgument = Annotated[str, typer.Argument(metavar="NAME", help="The name of a person or a program")]
 RoleOption = Annotated[
     AccessRole | None,
     typer.Option(
@@ -35,13 +35,13 @@ def list_users(session: Session) -> None:
 
 
 @verb(any_node=True)
-def add(session: Session, name: NameArgument, role: RoleOption = AccessRole.ADMIN) -> None:
+def add(session: Session, name: UserArgument, role: RoleOption = AccessRole.ADMIN) -> None:
     """Let a person use the console and the API of all nodes. Asks for a password, or makes one if you type none."""
     _with_password(session, name, role=role)
 
 
 @verb(any_node=True)
-def password(session: Session, name: NameArgument) -> None:
+def password(session: Session, name: UserArgument) -> None:
     """Give a person another password. All sessions of that person end."""
     _with_password(session, name)
 
@@ -49,7 +49,7 @@ def password(session: Session, name: NameArgument) -> None:
 @verb(any_node=True)
 def role(
     session: Session,
-    name: NameArgument,
+    name: UserArgument,
     role: Annotated[AccessRole, typer.Argument(metavar="ROLE", help="nobody, monitor, control or admin")],
 ) -> None:
     """Give a person or a program another role. The new role applies at once."""
@@ -57,14 +57,14 @@ def role(
 
 
 @verb(any_node=True)
-def token(session: Session, name: NameArgument, role: RoleOption = AccessRole.MONITOR) -> None:
+def token(session: Session, name: UserArgument, role: RoleOption = AccessRole.MONITOR) -> None:
     """Make a token with which a program may use the API. It is shown only now, and replaces an older one."""
     answer = session.client().set_user(name, role=role, token=True)
     session.show(answer, f"Authorization: Bearer {answer.data['token']}")
 
 
 @verb(any_node=True)
-def remove(session: Session, name: NameArgument) -> None:
+def remove(session: Session, name: UserArgument) -> None:
     """Take the access of a person or a program away, on all nodes. Their open sessions end."""
     answer = session.client().remove_user(name)
     session.show(answer, answer.data["text"])

@@ -229,14 +229,22 @@ def test_modules_are_short() -> None:
     assert {name: count for name, count in lines.items() if count > MAX_LINES} == {}
 
 
-def test_class_names_are_unique() -> None:
-    """A search for a name, or a line of a stack trace, leads to one class."""
+def _types(path: Path) -> Iterator[tuple[str, int]]:
+    """The classes and type aliases of a file, with their lines. An alias is a global that is named like a class."""
+    yield from ((node.name, node.lineno) for node in NODES[path] if isinstance(node, ast.ClassDef))
+    for node in TREES[path].body:
+        if isinstance(node, ast.Assign | ast.AnnAssign) and "TypeVar(" not in ast.unparse(node):
+            yield from ((name, node.lineno) for name in _made_by(node) if re.match(r"_?[A-Z]\w*[a-z]", name))
+
+
+def test_names_of_classes_and_type_aliases_are_unique() -> None:
+    """A search for a name, or a line of a stack trace, leads to one type."""
     homes: dict[str, list[str]] = {}
     for path in PACKAGE:
-        for node in NODES[path]:
-            if isinstance(node, ast.ClassDef):
-                homes.setdefault(node.name, []).append(f"{_shown(path)}:{node.lineno}")
+        for name, line in _types(path):
+            homes.setdefault(name, []).append(f"{_shown(path)}:{line}")
 
+    assert homes.keys() >= {"FarmConfig", "NodeId", "MakeFiles"}, "the search finds each kind of type"
     assert {name: places for name, places in homes.items() if len(places) > 1} == {}
 
 
