@@ -256,10 +256,11 @@ class DaemonBackend(ServerBackend):
         return Operation(accepted=True, text=f"{self.name} {doing} {when}{still}")
 
     def _facts(self) -> LocalFacts:
-        current, newest = self._configs.current.id, self._configs.newest.id
+        current, newest = self._configs.current, self._configs.newest
+        new_port = 0 if newest.config.port == current.config.port else newest.config.port
         problems = (*disk_problems(self._config.state_dir), *self._problems, *self.departure.problems())
-        is_undo_stuck = self._configs.is_undo_stuck(boot_ns())
-        return LocalFacts(self._filters(), problems, current, newest, self._daemon.is_applied, is_undo_stuck)
+        is_applied, is_undo_stuck = self._daemon.is_applied, self._configs.is_undo_stuck(boot_ns())
+        return LocalFacts(self._filters(), problems, current.id, newest.id, is_applied, is_undo_stuck, new_port)
 
     def _filters(self) -> tuple[FilterData, ...]:
         if self._filter is None:

@@ -8,7 +8,6 @@ from dataclasses import dataclass
 
 from farmd.base.clock import utc_of_boot_ns
 from farmd.base.phrases import listed
-from farmd.cluster.engine.offers import PORT_WAITS
 from farmd.cluster.engine.report import EngineReport, PeerReport
 from farmd.config.farmconfig import FarmConfig, Listen, Member, Profile
 from farmd.daemon.hindered import START_FARMD, hindered_problems, hindrance_of, is_standby
@@ -50,6 +49,8 @@ class LocalFacts:
     """See `Daemon.is_applied`."""
     is_undo_stuck: bool = False
     """See `LocalConfigs.is_undo_stuck`."""
+    new_port: int = 0
+    """The heartbeat port of `newest`; 0 if the daemon uses that port already."""
 
 
 def farm_status(config: FarmConfig, report: EngineReport, now_ns: int, local: LocalFacts) -> FarmStatus:
@@ -171,10 +172,9 @@ def _shares(config: FarmConfig, report: EngineReport, member: Member, *, is_out:
         yield share
 
 
-def _lacks_configuration(config: FarmConfig, report: EngineReport) -> bool:
-    """Whether a configuration is in force that this node does not have."""
-    own = next((peer.config_ids for peer in report.peers if peer.id == config.me.id), ())
-    return report.view is not None and report.view.config_id not in own
+def _offered(config: FarmConfig, report: EngineReport) -> tuple[ConfigId, ...]:
+    """The configurations that this node could use. One with a new port is missing until all have answered on it."""
+    return next((peer.config_ids for peer in report.peers if peer.id == config.me.id), ())
 
 
 def _configuration_problems(config: FarmConfig, report: EngineReport, local: LocalFacts) -> Iterator[ProblemData]:
@@ -193,12 +193,14 @@ def _configuration_problems(config: FarmConfig, report: EngineReport, local: Loc
                 "To begin without one, take it out of farm.toml on the others, and run `farmctl reload` on each",
             )
         return
-    if _lacks_configuration(config, report):
+    if view.config_id not in _offered(config, report):
         havers = ", ".join(names[node] for node, known in files.items() if view.config_id in known and node in names)
         yield ProblemData(
             severity="error",
             text=f"{me.name} has a different configuration than the one in force: it takes no new clients",
-            next_step=_how_to_catch_up(report, havers),
+            next_step=_port_first(config, report, local)
+            or f"Copy farm.toml and the key file from {havers or 'a node that serves'}, "
+            "but keep this server's own [node] table. Then run `farmctl reload`",
         )
         return
     away = {peer.id for peer in report.peers if peer.state in (MemberState.FAILED, MemberState.LEFT)}
@@ -221,25 +223,13 @@ def _configuration_problems(config: FarmConfig, report: EngineReport, local: Loc
             # A witness is not a member of the view. But if it leads the votes, it too must have the undo.
             yield _stuck_undo(config, report, older or [name for name in names.values() if name not in newer])
             return
-        yield ProblemData(
-            severity="warning",
-            text=f"farm.toml or the hash key of {', '.join(newer)} is not in force: other nodes have a different one",
-            next_step=_how_to_spread(config, report, "" if local.is_applied else newer[0], older),
-        )
+        yield _not_in_force(config, report, local, newer, older)
 
 
-def _port_first(report: EngineReport) -> str:
-    """The next step for a node that has the new files, but waits for their heartbeat port; "" for any other node."""
-    waits = any(warning.startswith(PORT_WAITS) for warning in report.warnings)
+def _port_first(config: FarmConfig, report: EngineReport, local: LocalFacts) -> str:
+    """The next step while this node's engine tries a new heartbeat port, or cannot open it; "" otherwise."""
+    waits = local.new_port and local.newest not in _offered(config, report)
     return "First finish the change of `port`, or give it up: see the warning about that port" if waits else ""
-
-
-def _how_to_catch_up(report: EngineReport, havers: str) -> str:
-    """The next step for a node that lacks the configuration in force, which the nodes `havers` have."""
-    return _port_first(report) or (
-        f"Copy farm.toml and the key file from {havers or 'a node that serves'}, "
-        "but keep this server's own [node] table. Then run `farmctl reload`"
-    )
 
 
 def _stuck_undo(config: FarmConfig, report: EngineReport, late: Sequence[str]) -> ProblemData:
@@ -261,17 +251,27 @@ def _without_farmd(config: FarmConfig, report: EngineReport, names: Sequence[str
     return [name for name in names if name in unattended]
 
 
-def _how_to_spread(config: FarmConfig, report: EngineReport, source: str, older: Sequence[str]) -> str:
-    """Advice on how the nodes `older` get the files of node `source`. `source` is "" if `apply` has sent the files."""
+def _not_in_force(
+    config: FarmConfig, report: EngineReport, local: LocalFacts, newer: Sequence[str], older: Sequence[str]
+) -> ProblemData:
+    """The problem that the nodes `newer` offer a new configuration, and the nodes `older` do not."""
+    why, step = "other nodes have a different one", _port_first(config, report, local)
     if stopped := _without_farmd(config, report, older):
-        return f"{START_FARMD.format(listed(stopped))}: it fetches what `farmctl apply` has changed"
-    if step := _port_first(report):
-        return step
-    if not source:
-        return f"The change is applied. If this lasts, see `farmctl status` on {listed(older) or 'the other nodes'}"
-    copies = f"it copies farm.toml and the key to {', '.join(older) or 'all nodes'}"
-    back = "To take the edit back instead, correct the file and run `farmctl reload` on each server that has read it"
-    return f"Run `farmctl apply` on {source}; {copies}. If you have done that, see `farmctl status` on those. {back}"
+        step = f"{START_FARMD.format(listed(stopped))}: it fetches what `farmctl apply` has changed"
+    elif step or (local.new_port and older):  # A node that has answered on the new port has a file with that port.
+        why = f"not all servers answer each other on UDP port {local.new_port}"
+        passed = f"All servers have answered {config.me.name} on that port"
+        step = step or f"{passed}. See `farmctl status` on {listed(older)}: it says what is missing"
+    elif local.is_applied:
+        step = f"The change is applied. If this lasts, see `farmctl status` on {listed(older) or 'the other nodes'}"
+    else:
+        step = (
+            f"Run `farmctl apply` on {newer[0]}; it copies farm.toml and the key to {', '.join(older) or 'all nodes'}. "
+            "If you have done that, see `farmctl status` on those. "
+            "To take the edit back instead, correct the file and run `farmctl reload` on each server that has read it"
+        )
+    text = f"farm.toml or the hash key of {', '.join(newer)} is not in force: {why}"
+    return ProblemData(severity="warning", text=text, next_step=step)
 
 
 def _problems(
@@ -335,7 +335,7 @@ def _without_lease(config: FarmConfig, report: EngineReport, members: Sequence[M
     if serving and not (is_in and away):  # A peer that serves alone does not send its view: ours is old then.
         if any(peer.id == config.me.id and peer.state is MemberState.UNFIT for peer in report.peers):
             return f"Fix what keeps clients from reaching this node: only then can {listed(serving)} let it in", ""
-        if _lacks_configuration(config, report):
+        if report.view is not None and report.view.config_id not in _offered(config, report):
             return f"Give this node the configuration that is in force: only then can {listed(serving)} let it in", ""
         longest_s = config.timing.hold_down_max_ns // 1_000_000_000
         step = f"Wait: {listed(serving)} will let this node in within {longest_s} s. Recent failures add to the wait"

@@ -88,6 +88,21 @@ def test_nobody_notices_a_new_port_that_one_firewall_blocks_for_a_while(farm: Fa
         assert farm.lab.exec("node3", ["nft", "delete table inet closed"]).returncode == 0
 
 
+def test_a_node_that_has_all_answers_on_a_new_port_names_those_that_wait(farm: Farm) -> None:
+    def steps() -> str:
+        return " ".join(one["next_step"] for one in farm.status("node1")["problems"])
+
+    rule = "ip saddr 10.77.0.12 udp dport 4901 drop"
+    firewall = f"table inet closed {{ chain input {{ type filter hook input priority 0; {rule}; }}; }}"
+    assert farm.lab.exec("node3", ["nft", firewall]).returncode == 0
+    rewrite(farm, NODES, lambda text: text.replace("port = 4900\n", "").replace("[farm]\n", "[farm]\nport = 4901\n"))
+    with nobody_notices(farm):
+        reload(farm, NODES)
+        farm.wait("node1 says so", lambda: "on that port. See `farmctl status` on node2 and node3" in steps())
+        assert "farmctl apply" not in steps()
+        assert farm.lab.exec("node3", ["nft", "delete table inet closed"]).returncode == 0
+
+
 def test_nobody_notices_another_delivery(farm: Farm) -> None:
     """Neighbours know the virtual MAC, then one node, then the virtual MAC again, or still that node."""
     nodes = {farm.lab.plan.host(node).links[0].mac for node in NODES}

@@ -15,7 +15,6 @@ from scapy.layers.inet6 import ICMPv6EchoRequest, IPerror6, IPv6, IPv6ExtHdrFrag
 from scapy.layers.l2 import Ether
 
 from farmd.base.errors import BadRequest, NotFound
-from farmd.cluster.engine.offers import PORT_WAITS
 from farmd.cluster.engine.report import EngineReport, decode_report, encode_report
 from farmd.config.farmconfig import FarmConfig, Profile
 from farmd.config.module import ModuleConfig, ModuleMode, PairConfig
@@ -129,15 +128,36 @@ def test_a_node_with_another_configuration_than_the_one_in_force_says_so_first()
     )
 
 
+def first_with_new_port(report: EngineReport, *, is_applied: bool = False) -> str:
+    """The first problem of node1, whose farm.toml is configuration 2 and has another heartbeat port."""
+    local = LocalFacts((), newest=ConfigId(2), is_applied=is_applied, new_port=4900)
+    first = farm_status(farms.config(), report, NOW_NS, local)["problems"][0]
+    return f"{first['text']}. {first['next_step']}"
+
+
 def test_a_node_that_has_only_a_waiting_port_is_not_told_to_copy_files() -> None:
     report = farms.report(replace(farms.view(), config_id=ConfigId(1)), deadline_ns=0)
-    assert "First finish the change of `port`" in problems(replace(report, warnings=(PORT_WAITS,)))[0]
+    assert "First finish the change of `port`" in first_with_new_port(report)
 
 
 def test_a_node_that_waits_for_a_port_advises_no_second_apply() -> None:
     """It still offers the old configuration, while a node that has had all answers offers the new one."""
-    report = with_files(farms.report(farms.view()), farms.FILE, ConfigId(1), farms.FILE)
-    assert "First finish the change of `port`" in problems(replace(report, warnings=(PORT_WAITS,)))[0]
+    report = with_files(farms.report(farms.view()), farms.FILE, ConfigId(2), farms.FILE)
+    assert "First finish the change of `port`" in first_with_new_port(report)
+
+
+@pytest.mark.parametrize("is_applied", [False, True])
+def test_a_node_whose_new_port_has_passed_names_the_nodes_that_still_try_it(is_applied: bool) -> None:
+    report = with_files(farms.report(farms.view()), ConfigId(2), farms.FILE, farms.FILE)
+    assert first_with_new_port(report, is_applied=is_applied) == (
+        "farm.toml or the hash key of node1 is not in force: not all servers answer each other on UDP port 4900. "
+        "All servers have answered node1 on that port. See `farmctl status` on node2 and node3: it says what is missing"
+    )
+
+
+def test_different_files_with_one_new_port_need_an_apply() -> None:
+    report = with_files(farms.report(farms.view()), ConfigId(2), ConfigId(1), ConfigId(1))
+    assert "other nodes have a different one. Run `farmctl apply` on node1" in first_with_new_port(report)
 
 
 def test_a_new_farm_toml_that_is_not_everywhere_is_told_on_every_node() -> None:

@@ -24,7 +24,7 @@ from farmd.cluster.protocol.core import Node
 from farmd.model.nodes import NodeId
 from farmd.model.view import ConfigId
 
-PORT_WAITS = "the new farm.toml is not in force"
+_PORT_WAITS = "the new farm.toml is not in force"
 """Each warning of a waiting port begins with this."""
 _ASK_S = 0.05
 """Between two challenges. Each uses a sequence number up, and a flooded peer admits only the next few numbers."""
@@ -100,7 +100,7 @@ class Offers:
         settings, port = self._trial.known[0].settings, self._trial.known[0].endpoints.port
         me, silent = settings.name(settings.me), listed([settings.name(node) for node in sorted(self._trial.silent)])
         return (
-            f"{PORT_WAITS}: {me} gets no answer from {silent} on UDP port {port}. "
+            f"{_PORT_WAITS}: {me} gets no answer from {silent} on UDP port {port}. "
             "Open that port in all firewalls, and check that each server runs and has that farm.toml. "
             f"The change then goes on by itself. {_way_back(self._trial.old_port)}",
         )
@@ -113,7 +113,7 @@ class Offers:
         except KernelError as error:
             if port != old_port:
                 self._unbound[new.config_id] = (
-                    f"{PORT_WAITS}: {new.name(new.me)} cannot open UDP port {port} ({error.cause}). "
+                    f"{_PORT_WAITS}: {new.name(new.me)} cannot open UDP port {port} ({error.cause}). "
                     "Stop the program that `ss -ulnp` shows for that port, then run `farmctl reload` on that server. "
                     f"{_way_back(old_port)}"
                 )
