@@ -17,11 +17,12 @@ from farmd.config.tomltext import tables
 from farmd.daemon.apirequest import Body
 from farmd.daemon.configuration import ConfigurationKeeper
 from farmd.daemon.inforce import parse_here
-from farmd.daemon.refusals import refuse_new_port
 from farmd.revisions.files import AUTHORITY, ClusterFiles
 from farmd.revisions.folder import edits_aside
 from farmd.revisions.rekeying import former_members
 from farmd.revisions.revision import Revision
+
+_PORT_APART = "Change `port` with a `farmctl reload` or `farmctl apply` of its own: farmd then tests the port first"
 
 
 def check_edit(order: Body, old: ClusterFiles, new: ClusterFiles, keeper: ConfigurationKeeper) -> None:
@@ -42,8 +43,8 @@ def check_edit(order: Body, old: ClusterFiles, new: ClusterFiles, keeper: Config
         before, after = parse_here(old, keeper.farm_toml), parse_here(new, keeper.farm_toml)
         if needing_new_engine(before, after):
             _refuse_waiting_port(before)
-        if not order.value("confirm_s", int, default=0):
-            refuse_new_port(before, after)
+            if not order.value("confirm_s", int, default=0):
+                _refuse_new_port(before, after)
 
 
 def check_reload(now: FarmConfig, accepted: FarmConfig, edited: FarmConfig, *, is_alone: bool) -> None:
@@ -55,8 +56,9 @@ def check_reload(now: FarmConfig, accepted: FarmConfig, edited: FarmConfig, *, i
     for name in sorted((_mirrors(now) & _mirrors(accepted)) - _mirrors(edited)):
         if not _is_removed_by_reload(edited, name):
             raise _ends_mirror(name)
-    if not is_alone and (edited.port != accepted.port or needing_new_engine(accepted, edited)):
-        refuse_new_port(now, edited)
+    is_accepted = edited.port == accepted.port and not needing_new_engine(accepted, edited)
+    if not (is_alone or is_accepted) and needing_new_engine(now, edited):
+        _refuse_new_port(now, edited)
 
 
 def _is_removed_by_reload(edited: FarmConfig, name: str) -> bool:
@@ -83,15 +85,30 @@ def _ends_mirror(name: str) -> Refused:
     return Refused("this change", cause, step)
 
 
-def _refuse_waiting_port(applied: FarmConfig) -> None:
-    """Refused if the port of `applied` is not in force. New engines would use it untested, also after a timed undo."""
+def _refuse_new_port(
+    used: FarmConfig, after: FarmConfig, subject: str = "the new heartbeat port", step: str = _PORT_APART
+) -> None:
+    """Refused if `after`, which needs new engines, has another port than `used`. They cannot try that port first."""
+    if after.port != used.port and len(after.members) > 1:
+        cause = f"if a firewall blocks UDP port {after.port} between the servers, nobody would serve any more"
+        raise Refused(subject, cause, step)
+
+
+def _in_force(applied: FarmConfig) -> FarmConfig:
+    """The configuration that was in force last on this server; `applied` if that is unknown."""
     store = ConfigStore(applied.state_dir)
     used = store.find(store.in_force(), applied)
-    if used is not None and used.config.port != applied.port and not needing_new_engine(used.config, applied):
+    return applied if used is None else used.config
+
+
+def _refuse_waiting_port(applied: FarmConfig) -> None:
+    """Refused if the port of `applied` is not in force. New engines would use it untested, also after a timed undo."""
+    used = _in_force(applied)
+    if used.port != applied.port and not needing_new_engine(used, applied):
         cause = f"it needs new engines, and the change to UDP port {applied.port} still waits"
         step = (
             "Take this edit out of farm.toml for now. `farmctl status` says what the port waits for. "
-            f"To give the port up, write `port = {used.config.port}` into farm.toml and run `farmctl apply`"
+            f"To give the port up, write `port = {used.port}` into farm.toml and run `farmctl apply`"
         )
         raise Refused("this change", cause, step)
 

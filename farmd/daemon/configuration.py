@@ -30,7 +30,7 @@ from farmd.config.farmconfig import FarmConfig, Member
 from farmd.daemon.changeround import NEWEST, AskServer, ChangeRound
 from farmd.daemon.inforce import HeardNodes, check_agreed, check_members, check_roll, install, parse_here
 from farmd.daemon.mirrorcontent import NO_CONTENT, MirrorContent, check_content, check_new_pairs, new_mirrors
-from farmd.daemon.misfits import raise_if_new, refuse_former_mirrors
+from farmd.daemon.misfits import new_faults, refuse_former_mirrors
 from farmd.daemon.part import TellEvent
 from farmd.daemon.thirdvote import try_store
 from farmd.joining import farmtext
@@ -362,7 +362,8 @@ class ConfigurationKeeper:
             known: Collection[FarmError] = ()
             with suppress(FarmError):
                 known = self._examine(self.newest_config(), is_agreed)
-            raise_if_new(found, known)
+            for fault in new_faults(found, known):
+                raise fault
         return config
 
     def _begin(self, *, is_in_force: bool = False) -> None:

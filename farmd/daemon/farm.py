@@ -32,7 +32,7 @@ from farmd.daemon.hostkeeper import HostKeeper
 from farmd.daemon.inforce import KEY_BACK, ConfigUndo, LocalConfigs, check_node_table, check_numbers, with_interfaces
 from farmd.daemon.lockout import Lockout
 from farmd.daemon.mirrormodule import keys_of
-from farmd.daemon.misfits import host_faults, taken_vips
+from farmd.daemon.misfits import host_faults, new_faults, taken_vips
 from farmd.daemon.modulehost import ModuleHost
 from farmd.daemon.orderkeeper import OrderKeeper
 from farmd.daemon.portwatch import PortWatch
@@ -229,8 +229,7 @@ class LocalFarm:
         now = self._config
         with suppress(FarmError):
             check_node_table(edited, now)  # If this fails, `check` says why, with the line in farm.toml.
-            known = set(map(str, host_faults(now, now)))
-            return [one for one in host_faults(edited, now) if str(one) not in known] or [*taken_vips(edited, now)]
+            return [*new_faults(host_faults(edited, now), host_faults(now, now))] or [*taken_vips(edited, now)]
         return []
 
     def check(self, newest: KeyedConfig, there: Mapping[NodeId, int], view: View | None = None) -> None:

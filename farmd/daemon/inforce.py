@@ -30,7 +30,7 @@ from farmd.config.farmconfig import FarmConfig, Member
 from farmd.config.keyring import KeyRing
 from farmd.config.positions import Mistake
 from farmd.config.tomltext import config_error, read_text
-from farmd.daemon.misfits import address_faults, raise_if_new, refuse_wrong_card
+from farmd.daemon.misfits import address_faults, new_faults, refuse_wrong_card
 from farmd.daemon.refusals import refuse_dark_restart, refuse_renumbered
 from farmd.host import addresses, interfaces
 from farmd.joining.caller import only_heard
@@ -199,7 +199,8 @@ def check_node_table(edited: FarmConfig, now: FarmConfig) -> None:
     if wrong:
         raise config_error(wrong, read_text(edited.path), edited.path)
     refuse_wrong_card(edited, now)
-    raise_if_new(address_faults(edited), address_faults(now))
+    for fault in new_faults(address_faults(edited), address_faults(now)):
+        raise fault
 
 
 def check_attachment(edited: FarmConfig, now: FarmConfig) -> None:

@@ -25,12 +25,10 @@ _SYSTEMD_S = 2.0
 """How long a change waits for systemd to say whether it knows a unit."""
 
 
-def raise_if_new(found: Iterable[FarmError], known: Iterable[FarmError]) -> None:
-    """Raise the first fault that is not `known`. A fault of the present configuration must not block every change."""
+def new_faults(found: Iterable[FarmError], known: Iterable[FarmError]) -> Iterator[FarmError]:
+    """The faults that are not `known`. A fault of the present configuration must not block every change."""
     old = set(map(str, known))
-    for fault in found:
-        if str(fault) not in old:
-            raise fault
+    return (fault for fault in found if str(fault) not in old)
 
 
 def host_faults(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:

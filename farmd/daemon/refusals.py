@@ -9,7 +9,6 @@ from dataclasses import replace
 from farmd.base.errors import Refused
 from farmd.base.phrases import listed
 from farmd.cluster.engine.engineconfig import has_third_vote
-from farmd.cluster.engine.fingerprint import needing_new_engine
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import ClusterConfig, FarmConfig, Member, Profile
 from farmd.daemon.hindered import hindrance_of
@@ -190,14 +189,6 @@ def refuse_dark_restart(config: ClusterConfig, names: Sequence[str], heard: Coll
         cause = f"{listed(names)} would leave the farm and join again, and without {away} nobody would serve meanwhile"
         step = f"Bring {away} back first. To accept that pause, use `farmctl apply` or `rollback` with --alone"
         raise Refused("this change", cause, step)
-
-
-def refuse_new_port(before: FarmConfig, after: FarmConfig) -> None:
-    """Refuse another heartbeat port for new engines: they know only that port, so they cannot try it first."""
-    if after.port != before.port and len(after.members) > 1 and needing_new_engine(before, after):
-        cause = f"if a firewall blocks UDP port {after.port} between the servers, nobody would serve any more"
-        step = "Change `port` with a `farmctl reload` or `farmctl apply` of its own: farmd then tests the port first"
-        raise Refused("the new heartbeat port", cause, step)
 
 
 def _step(config: FarmConfig, report: EngineReport, group: Group, target: NodeId) -> str:
