@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from pathlib import Path
 
 from farmd.base.errors import ConfigError, NotFound, Refused
@@ -17,6 +18,8 @@ from farmd.config.tomltext import tables
 from farmd.daemon.apirequest import Body
 from farmd.daemon.configuration import ConfigurationKeeper
 from farmd.daemon.inforce import parse_here
+from farmd.model.nodes import NodeId
+from farmd.revisions.changelock import has_majority
 from farmd.revisions.files import AUTHORITY, ClusterFiles
 from farmd.revisions.folder import edits_aside
 from farmd.revisions.rekeying import former_members
@@ -113,19 +116,33 @@ def _refuse_waiting_port(applied: FarmConfig) -> None:
         raise Refused("this change", cause, step)
 
 
-def check_rollback(old: Revision, new: ClusterFiles, keeper: ConfigurationKeeper) -> None:
-    """Refused if going back to `new` brings a mirror module back, or takes one away that the timed undo would keep."""
+def check_rollback(old: Revision, new: ClusterFiles, keeper: ConfigurationKeeper, heard: Collection[NodeId]) -> None:
+    """Refused if going back to `new` brings a mirror module back, or takes one away that the timed undo would keep.
+
+    Also refused if it gives new engines an untested port. `heard` are the members whose heartbeats come.
+    """
     if back := _lost_mirrors(new, old.files, keeper.farm_toml):
         cause = f"it would bring module {back[0].name} back, and farmd no longer knows which server has the right data"
         raise Refused("rollback", cause, "Run `farmctl module add` on the server with the data")
-    lost = [module.name for module in _lost_mirrors(old.files, new, keeper.farm_toml)]
-    if old.confirm_s and (before := keeper.archive.before(keeper.newest())):
-        undone = _lost_mirrors(old.files, old.files.undone_to(before.files), keeper.farm_toml) if lost else []
-        lost = [name for name in lost if all(module.name != name for module in undone)]
+    last = keeper.archive.before(keeper.newest()) if old.confirm_s else None
+    undone = old.files if last is None else old.files.undone_to(last.files)
+    if lost := [module.name for module in _lost_mirrors(old.files, new, keeper.farm_toml)]:
+        anyway = {module.name for module in _lost_mirrors(old.files, undone, keeper.farm_toml)}
+        lost = [name for name in lost if name not in anyway]
     if lost:
         cause = f"it would take module {lost[0]} away, and leave two copies of its data that know nothing of each other"
         step = f"If you mean that, run `farmctl module remove {lost[0]}`: it says which server has all data"
         raise Refused("rollback", cause, step)
+    before, after = (parse_here(files, keeper.farm_toml) for files in (old.files, new))
+    if not (needing_new_engine(before, after) and has_majority(before.voters, heard)):
+        return  # Without a majority the farm may be dark already, and this rollback may be the way out.
+    timed = parse_here(undone, keeper.farm_toml)
+    if timed.port != after.port or not needing_new_engine(before, timed):  # Otherwise the undo takes the same risk.
+        step = (
+            f"This revision needs new engines, which cannot test the port. First write `port = {after.port}` into "
+            "farm.toml, and run `farmctl apply`. When that is in force, run `farmctl rollback REVISION`"
+        )
+        _refuse_new_port(_in_force(before), after, "rollback", step)
 
 
 def check_undo(applied: ClusterFiles, new: ClusterFiles, farm_toml: Path) -> None:

@@ -208,6 +208,7 @@ class ConfigurationApi(Part):
         alone = body.value("alone", bool, default=False)
         content = MirrorContent(*(body.value(name, str, default="") for name in _CONTENT))
         changes, after, view = "", self._config, await self._view()
+        heard = await self._keeper.heard() if _asked(body) == ["revision"] else {}
 
         def make(old: Revision) -> tuple[ClusterFiles, str]:
             # Compute the difference now: farmd restarts right after the change, which could cut off a slow answer.
@@ -217,7 +218,7 @@ class ConfigurationApi(Part):
             if _asked(body) in ([], ["farm_toml"]):
                 applychecks.check_edit(body, old.files, files, self._keeper)
             elif _asked(body) == ["revision"]:
-                applychecks.check_rollback(old, files, self._keeper)
+                applychecks.check_rollback(old, files, self._keeper, heard)
             if confirm_s:
                 applychecks.check_undo(self._keeper.newest().files, files, self._keeper.farm_toml)
                 changes += undo_warning(self._keeper.newest().files, old.files, files)

@@ -153,14 +153,81 @@ def test_a_new_heartbeat_port_is_refused_only_together_with_a_new_engine(tmp_pat
     assert order(cluster, revision=0) == 2
 
 
-@pytest.mark.parametrize("confirm_s", [0, 60])
-def test_no_new_engine_is_ordered_while_a_port_waits(tmp_path: Path, confirm_s: int) -> None:
-    cluster = started(tmp_path)
-    path = cluster.keepers["node0"].farm_toml
-    path.write_text(f'{path.read_text()}state_dir = "{path.parent / "state"}"\n')
-    used, store = KeyedConfig.load(path), ConfigStore(path.parent / "state")
+def serving(home: Path) -> Cluster:
+    """node0 hears all servers, and knows that its files are in force."""
+    cluster = started(home)
+    keeper = cluster.keepers["node0"]
+    keeper.farm_toml.write_text(f'{keeper.farm_toml.read_text()}state_dir = "{home / "node0/state"}"\n')
+    keeper.heard = AsyncMock(return_value=dict.fromkeys(range(3)))
+    put_in_force(cluster)
+    return cluster
+
+
+def put_in_force(cluster: Cluster) -> None:
+    used = KeyedConfig.load(cluster.keepers["node0"].farm_toml)
+    store = ConfigStore(used.config.state_dir)
     store.keep(used)
     store.put_in_force(used.id, used.id)
+
+
+def with_port_and_witness(home: Path) -> Cluster:
+    """Revision 1 has both changes, and waits for its confirmation."""
+    cluster = serving(home)
+    text = cluster.files("node0").farm_toml.replace("[farm]", "[farm]\nport = 4900")
+    order(cluster, farm_toml=f'{text}role = "witness"\n', confirm_s=60)
+    return cluster
+
+
+@pytest.mark.parametrize("alone", [False, True])
+def test_a_rollback_gives_new_engines_a_port_only_when_that_is_in_force(tmp_path: Path, alone: bool) -> None:
+    cluster = with_port_and_witness(tmp_path)
+    put_in_force(cluster)
+    order(cluster, confirm=True)
+
+    def assert_refused() -> None:
+        with pytest.raises(Refused, match=r"blocks UDP port 4804.*`port = 4804`.*`farmctl rollback REVISION`"):
+            order(cluster, revision=0, alone=alone)
+
+    assert_refused()
+    order(cluster, farm_toml=cluster.files("node0").farm_toml.replace("4900", "4804"))
+    assert_refused()
+    put_in_force(cluster)
+    assert order(cluster, revision=0) == 4
+
+
+@pytest.mark.parametrize("case", ["unconfirmed", "never in force", "no majority is heard", "no engine answers"])
+def test_a_rollback_takes_back_a_port_and_new_engines_that_may_have_darkened_a_farm(tmp_path: Path, case: str) -> None:
+    cluster = with_port_and_witness(tmp_path)
+    if case != "never in force":
+        put_in_force(cluster)
+    if case != "unconfirmed":
+        order(cluster, confirm=True)
+    if case.startswith("no "):
+        cluster.keepers["node0"].heard = AsyncMock(return_value={0: None} if "majority" in case else {})
+    order(cluster, revision=0)
+    assert [one.here()[0].port for one in cluster.keepers.values()] == [4804] * 3
+
+
+def test_the_timed_undo_takes_back_a_port_and_new_engines(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = with_port_and_witness(tmp_path)
+    put_in_force(cluster)
+    monkeypatch.setattr("farmd.daemon.configuration.time.time", lambda: 4e9)
+    asyncio.run(cluster.catch_up())
+    assert [one.here()[0].port for one in cluster.keepers.values()] == [4804] * 3
+
+
+def test_another_unconfirmed_change_lets_no_rollback_give_new_engines_an_untested_port(tmp_path: Path) -> None:
+    cluster = with_port_and_witness(tmp_path)
+    put_in_force(cluster)
+    order(cluster, confirm=True)
+    order(cluster, farm_toml=f"# edited\n{cluster.files('node0').farm_toml}", confirm_s=60)
+    with pytest.raises(Refused, match="blocks UDP port 4804"):
+        order(cluster, revision=0)
+
+
+@pytest.mark.parametrize("confirm_s", [0, 60])
+def test_no_new_engine_is_ordered_while_a_port_waits(tmp_path: Path, confirm_s: int) -> None:
+    cluster = serving(tmp_path)
     old = cluster.files("node0").farm_toml
     new = old.replace("[farm]", "[farm]\nport = 4900")
     assert order(cluster, farm_toml=new) == 1
