@@ -4,23 +4,26 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
-from farmd.base.errors import ConfigError, NotFound, Refused
+from farmd.base.errors import ConfigError, FarmError, NotFound, Refused
 from farmd.base.phrases import listed
 from farmd.cluster.engine.configstore import ConfigStore
 from farmd.cluster.engine.fingerprint import needing_new_engine
 from farmd.config import modulestore
 from farmd.config.farmconfig import FarmConfig
 from farmd.config.module import ModuleConfig
-from farmd.config.modulefolder import without_replaced_rules
+from farmd.config.modulefolder import MODULES, without_replaced_rules
 from farmd.config.tomltext import tables
 from farmd.daemon.apirequest import Body
 from farmd.daemon.configuration import ConfigurationKeeper
 from farmd.daemon.inforce import parse_here
 from farmd.model.nodes import NodeId
+from farmd.revisions.archive import RevisionArchive
 from farmd.revisions.changelock import has_majority
-from farmd.revisions.files import AUTHORITY, ClusterFiles
+from farmd.revisions.files import AUTHORITY, ClusterFiles, shared
 from farmd.revisions.folder import edits_aside
 from farmd.revisions.rekeying import former_members
 from farmd.revisions.revision import Revision
@@ -64,12 +67,38 @@ def check_reload(now: FarmConfig, accepted: FarmConfig, edited: FarmConfig, *, i
         _refuse_new_port(now, edited)
 
 
+def check_start(archive: RevisionArchive, edited: FarmConfig, files: ClusterFiles | None) -> None:
+    """Refused if a start with `files` would end a mirror that farmd last came up with, and that nobody has removed.
+
+    `edited` is their parsed form.
+    """
+    used, newest, path = archive.used(), archive.newest(), edited.path
+    if used is None or files is None or files.modules == used.modules:
+        return
+    lost: set[str] = set()
+    with suppress(FarmError):  # Another release wrote those files, or the disk could not take them back either.
+        gone = _mirrors(parse_here(replace(used, farm_toml=shared(used.farm_toml)), path)) - _mirrors(edited)
+        if gone and newest is not None:  # A revision that takes a mirror away puts its files aside.
+            applied = _mirrors(parse_here(newest.revision.files, path))
+            gone = {name for name in gone if name in applied or not _is_put_aside(path, name)}
+        lost = {name for name in gone if not _is_removed_by_reload(edited, name)}
+    if lost:
+        cause = f"it has an edit that nobody has applied. That edit would end the mirror of module {min(lost)}"
+        step = f"If you mean that, run `farmctl module remove {min(lost)}`: it says which server has all data"
+        raise Refused(str(path.with_name(MODULES)), cause, step)
+
+
 def _is_removed_by_reload(edited: FarmConfig, name: str) -> bool:
     """In a farm that was set up by hand, `farmctl module remove` puts the module's files aside, and reloads."""
     if (edited.path.parent / AUTHORITY).exists() or any(module.name == name for module in edited.modules):
         return False
+    return _is_put_aside(edited.path, name)
+
+
+def _is_put_aside(farm_toml: Path, name: str) -> bool:
+    """Whether an earlier version of the module is kept."""
     try:
-        modulestore.earlier(edited.path, name)
+        modulestore.earlier(farm_toml, name)
     except NotFound:
         return False
     return True

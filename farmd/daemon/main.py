@@ -26,6 +26,7 @@ from farmd.config import excerpt, farmfile
 from farmd.config.farmconfig import FarmConfig, Member, ServerConfig
 from farmd.config.keyring import KeyRing
 from farmd.daemon.admission import ClusterAdmission
+from farmd.daemon.applychecks import check_start
 from farmd.daemon.certificate import ServerCertificate
 from farmd.daemon.clusternodes import ClusterNodes
 from farmd.daemon.configuration import ConfigurationKeeper
@@ -178,9 +179,9 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
 def _load(arguments: argparse.Namespace) -> tuple[KeyedConfig, ClusterFiles | None, str]:
     """Load the configuration, with the files that it came from. Raises ConfigError.
 
-    If the files hold an edit that is invalid or would take this server out of its farm, go back to the files with which
-    farmd last came up. The returned text then says what was done with the edit. Files that a reload has just checked
-    are no such edit; if somebody has edited them since, they are the files to go back to.
+    If the files hold an edit that is invalid, would take this server out of its farm or would end a mirror, go back to
+    the files with which farmd last came up. The returned text then says what was done with the edit. Files that a
+    reload has just checked are no such edit; if somebody has edited them since, they are the files to go back to.
     """
     path: Path = arguments.config
     archive = folder.archive_of(path)
@@ -200,6 +201,7 @@ def _load(arguments: argparse.Namespace) -> tuple[KeyedConfig, ClusterFiles | No
         if newest is None:
             newest, files = load_files(path)
         _check_edit(archive, newest)
+        check_start(archive, newest.config, files)
     except FarmError as error:
         with suppress(FarmError):
             if edit := folder.go_back(path, archive):

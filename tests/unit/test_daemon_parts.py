@@ -130,19 +130,68 @@ def farm_with(path: Path) -> Any:
     return farm
 
 
-def test_a_reload_ends_a_mirror_only_for_module_remove(tmp_path: Path) -> None:
-    path, module, there = write_farm(tmp_path, peers=PEERS), tmp_path / "modules/db", {0: 0, 1: 0}
+UNMIRRORED = 'services = ["db"]\n[[vip]]\naddress = "192.0.2.100"\n[[rule]]\nport = 5432\n'
+MIRRORED = f'mode = "mirror"\nnodes = ["node2", "node3"]\ndirectories = ["/srv/db"]\n{UNMIRRORED}'
+
+
+def with_mirror(home: Path) -> tuple[Path, Path]:
+    """farm.toml and the folder of a mirror module. farmd has come up with them."""
+    path, module = write_farm(home, peers=PEERS), home / "modules/db"
     module.mkdir(parents=True)
-    rest = 'services = ["db"]\n[[vip]]\naddress = "192.0.2.100"\n[[rule]]\nport = 5432\n'
-    pair = 'mode = "mirror"\nnodes = ["node2", "node3"]\ndirectories = ["/srv/db"]\n'
-    (module / "module.toml").write_text(pair + rest)
+    (module / "module.toml").write_text(MIRRORED)
+    folder.note_used(KeyedConfig.load(path).config)
+    return path, module
+
+
+@pytest.mark.parametrize("edit", ["deleted", "moved aside", "another mode"])
+def test_a_restart_ends_no_mirror_by_an_edit_that_was_not_applied(tmp_path: Path, edit: str) -> None:
+    """A module that was ever changed has an earlier version, as after "moved aside". `FormerMirrors` would end it."""
+    path, module = with_mirror(tmp_path)
+    if edit == "deleted":
+        shutil.rmtree(module)
+    elif edit == "another mode":
+        (module / "module.toml").write_text(UNMIRRORED)
+    else:
+        (tmp_path / AUTHORITY).touch()
+        files = folder.read(KeyedConfig.load(path).config)
+        folder.archive_of(path).add(Revision(1, "2026-01-01T00:00:00.000Z", "ops", "module db is changed", files))
+        main._load(argparse.Namespace(config=path, as_ordered=False))
+        modulestore.remove(path, "db")
+
+    newest, _, told = main._load(argparse.Namespace(config=path, as_ordered=False))
+
+    assert [one.name for one in newest.config.modules if one.pair] == ["db"]
+    assert (module / "module.toml").read_text() == MIRRORED
+    assert ("would end the mirror of module db" in told, "farmd has restored" in told) == (True, True)
+
+
+@pytest.mark.parametrize("is_applied", [False, True])
+def test_a_restart_brings_no_removed_mirror_module_back(tmp_path: Path, is_applied: bool) -> None:
+    """farmd ended before the removal was in force, and somebody has made a harmless edit since."""
+    path, module = with_mirror(tmp_path)
+    if is_applied:
+        (tmp_path / AUTHORITY).touch()
+        files = replace(folder.read(KeyedConfig.load(path).config), modules={})
+        folder.archive_of(path).add(Revision(1, "2026-01-01T00:00:00.000Z", "ops", "module db is removed", files))
+        folder.finish(path, folder.archive_of(path))
+    else:
+        modulestore.remove(path, "db")
+    path.write_text(f"# edited\n{path.read_text()}")
+
+    newest, _, told = main._load(argparse.Namespace(config=path, as_ordered=False))
+
+    assert (newest.config.modules, module.exists(), told) == ((), False, "")
+
+
+def test_a_reload_ends_a_mirror_only_for_module_remove(tmp_path: Path) -> None:
+    (path, module), there = with_mirror(tmp_path), {0: 0, 1: 0}
     farm = farm_with(path)
 
     def assert_refused() -> None:
         with pytest.raises(Refused, match="farmctl module remove db"):
             farm.check(KeyedConfig.load(path), there)
 
-    (module / "module.toml").write_text(rest)
+    (module / "module.toml").write_text(UNMIRRORED)
     assert_refused()
     modulestore.remove(path, "db")
     farm.check(KeyedConfig.load(path), there)
