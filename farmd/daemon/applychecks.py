@@ -3,25 +3,32 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
+from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
-from farmd.base.errors import ConfigError, NotFound, Refused
+from farmd.base.errors import ConfigError, FarmError, NotFound, Refused
 from farmd.base.phrases import listed
 from farmd.cluster.engine.configstore import ConfigStore
 from farmd.cluster.engine.fingerprint import needing_new_engine
 from farmd.config import modulestore
 from farmd.config.farmconfig import FarmConfig
 from farmd.config.module import ModuleConfig
-from farmd.config.modulefolder import without_replaced_rules
+from farmd.config.modulefolder import MODULES, without_replaced_rules
 from farmd.config.tomltext import tables
 from farmd.daemon.apirequest import Body
 from farmd.daemon.configuration import ConfigurationKeeper
 from farmd.daemon.inforce import parse_here
-from farmd.daemon.refusals import refuse_new_port
-from farmd.revisions.files import AUTHORITY, ClusterFiles
+from farmd.model.nodes import NodeId
+from farmd.revisions.archive import RevisionArchive
+from farmd.revisions.changelock import has_majority
+from farmd.revisions.files import AUTHORITY, ClusterFiles, shared
 from farmd.revisions.folder import edits_aside
 from farmd.revisions.rekeying import former_members
 from farmd.revisions.revision import Revision
+
+_PORT_APART = "Change `port` with a `farmctl reload` or `farmctl apply` of its own: farmd then tests the port first"
 
 
 def check_edit(order: Body, old: ClusterFiles, new: ClusterFiles, keeper: ConfigurationKeeper) -> None:
@@ -42,8 +49,8 @@ def check_edit(order: Body, old: ClusterFiles, new: ClusterFiles, keeper: Config
         before, after = parse_here(old, keeper.farm_toml), parse_here(new, keeper.farm_toml)
         if needing_new_engine(before, after):
             _refuse_waiting_port(before)
-        if not order.value("confirm_s", int, default=0):
-            refuse_new_port(before, after)
+            if not order.value("confirm_s", int, default=0):
+                _refuse_new_port(before, after)
 
 
 def check_reload(now: FarmConfig, accepted: FarmConfig, edited: FarmConfig, *, is_alone: bool) -> None:
@@ -55,16 +62,43 @@ def check_reload(now: FarmConfig, accepted: FarmConfig, edited: FarmConfig, *, i
     for name in sorted((_mirrors(now) & _mirrors(accepted)) - _mirrors(edited)):
         if not _is_removed_by_reload(edited, name):
             raise _ends_mirror(name)
-    if not is_alone and (edited.port != accepted.port or needing_new_engine(accepted, edited)):
-        refuse_new_port(now, edited)
+    is_accepted = edited.port == accepted.port and not needing_new_engine(accepted, edited)
+    if not (is_alone or is_accepted) and needing_new_engine(now, edited):
+        _refuse_new_port(now, edited)
+
+
+def check_start(archive: RevisionArchive, edited: FarmConfig, files: ClusterFiles | None) -> None:
+    """Refused if a start with `files` would end a mirror that farmd last came up with, and that nobody has removed.
+
+    `edited` is their parsed form.
+    """
+    used, newest, path = archive.used(), archive.newest(), edited.path
+    if used is None or files is None or files.modules == used.modules:
+        return
+    lost: set[str] = set()
+    with suppress(FarmError):  # Another release wrote those files, or the disk could not take them back either.
+        gone = _mirrors(parse_here(replace(used, farm_toml=shared(used.farm_toml)), path)) - _mirrors(edited)
+        if gone and newest is not None:  # A revision that takes a mirror away puts its files aside.
+            applied = _mirrors(parse_here(newest.revision.files, path))
+            gone = {name for name in gone if name in applied or not _is_put_aside(path, name)}
+        lost = {name for name in gone if not _is_removed_by_reload(edited, name)}
+    if lost:
+        cause = f"it has an edit that nobody has applied. That edit would end the mirror of module {min(lost)}"
+        step = f"If you mean that, run `farmctl module remove {min(lost)}`: it says which server has all data"
+        raise Refused(str(path.with_name(MODULES)), cause, step)
 
 
 def _is_removed_by_reload(edited: FarmConfig, name: str) -> bool:
     """In a farm that was set up by hand, `farmctl module remove` puts the module's files aside, and reloads."""
     if (edited.path.parent / AUTHORITY).exists() or any(module.name == name for module in edited.modules):
         return False
+    return _is_put_aside(edited.path, name)
+
+
+def _is_put_aside(farm_toml: Path, name: str) -> bool:
+    """Whether an earlier version of the module is kept."""
     try:
-        modulestore.earlier(edited.path, name)
+        modulestore.earlier(farm_toml, name)
     except NotFound:
         return False
     return True
@@ -83,32 +117,61 @@ def _ends_mirror(name: str) -> Refused:
     return Refused("this change", cause, step)
 
 
-def _refuse_waiting_port(applied: FarmConfig) -> None:
-    """Refused if the port of `applied` is not in force. New engines would use it untested, also after a timed undo."""
+def _refuse_new_port(
+    used: FarmConfig, after: FarmConfig, subject: str = "the new heartbeat port", step: str = _PORT_APART
+) -> None:
+    """Refused if `after`, which needs new engines, has another port than `used`. They cannot try that port first."""
+    if after.port != used.port and len(after.members) > 1:
+        cause = f"if a firewall blocks UDP port {after.port} between the servers, nobody would serve any more"
+        raise Refused(subject, cause, step)
+
+
+def _in_force(applied: FarmConfig) -> FarmConfig:
+    """The configuration that was in force last on this server; `applied` if that is unknown."""
     store = ConfigStore(applied.state_dir)
     used = store.find(store.in_force(), applied)
-    if used is not None and used.config.port != applied.port and not needing_new_engine(used.config, applied):
+    return applied if used is None else used.config
+
+
+def _refuse_waiting_port(applied: FarmConfig) -> None:
+    """Refused if the port of `applied` is not in force. New engines would use it untested, also after a timed undo."""
+    used = _in_force(applied)
+    if used.port != applied.port and not needing_new_engine(used, applied):
         cause = f"it needs new engines, and the change to UDP port {applied.port} still waits"
         step = (
             "Take this edit out of farm.toml for now. `farmctl status` says what the port waits for. "
-            f"To give the port up, write `port = {used.config.port}` into farm.toml and run `farmctl apply`"
+            f"To give the port up, write `port = {used.port}` into farm.toml and run `farmctl apply`"
         )
         raise Refused("this change", cause, step)
 
 
-def check_rollback(old: Revision, new: ClusterFiles, keeper: ConfigurationKeeper) -> None:
-    """Refused if going back to `new` brings a mirror module back, or takes one away that the timed undo would keep."""
+def check_rollback(old: Revision, new: ClusterFiles, keeper: ConfigurationKeeper, heard: Collection[NodeId]) -> None:
+    """Refused if going back to `new` brings a mirror module back, or takes one away that the timed undo would keep.
+
+    Also refused if it gives new engines an untested port. `heard` are the members whose heartbeats come.
+    """
     if back := _lost_mirrors(new, old.files, keeper.farm_toml):
         cause = f"it would bring module {back[0].name} back, and farmd no longer knows which server has the right data"
         raise Refused("rollback", cause, "Run `farmctl module add` on the server with the data")
-    lost = [module.name for module in _lost_mirrors(old.files, new, keeper.farm_toml)]
-    if old.confirm_s and (before := keeper.archive.before(keeper.newest())):
-        undone = _lost_mirrors(old.files, old.files.undone_to(before.files), keeper.farm_toml) if lost else []
-        lost = [name for name in lost if all(module.name != name for module in undone)]
+    last = keeper.archive.before(keeper.newest()) if old.confirm_s else None
+    undone = old.files if last is None else old.files.undone_to(last.files)
+    if lost := [module.name for module in _lost_mirrors(old.files, new, keeper.farm_toml)]:
+        anyway = {module.name for module in _lost_mirrors(old.files, undone, keeper.farm_toml)}
+        lost = [name for name in lost if name not in anyway]
     if lost:
         cause = f"it would take module {lost[0]} away, and leave two copies of its data that know nothing of each other"
         step = f"If you mean that, run `farmctl module remove {lost[0]}`: it says which server has all data"
         raise Refused("rollback", cause, step)
+    before, after = (parse_here(files, keeper.farm_toml) for files in (old.files, new))
+    if not (needing_new_engine(before, after) and has_majority(before.voters, heard)):
+        return  # Without a majority the farm may be dark already, and this rollback may be the way out.
+    timed = parse_here(undone, keeper.farm_toml)
+    if timed.port != after.port or not needing_new_engine(before, timed):  # Otherwise the undo takes the same risk.
+        step = (
+            f"This revision needs new engines, which cannot test the port. First write `port = {after.port}` into "
+            "farm.toml, and run `farmctl apply`. When that is in force, run `farmctl rollback REVISION`"
+        )
+        _refuse_new_port(_in_force(before), after, "rollback", step)
 
 
 def check_undo(applied: ClusterFiles, new: ClusterFiles, farm_toml: Path) -> None:
