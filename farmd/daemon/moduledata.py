@@ -46,4 +46,5 @@ def data_of(keeper: ModuleKeeper, decided: list[DecisionData]) -> ModuleData:
         decisions=decided,
         paused=keeper.is_paused,
         at_boot=keeper.at_boot,
+        takeover="manual" if config.pair and not config.pair.by_itself else "auto",
     )

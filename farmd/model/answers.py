@@ -181,8 +181,8 @@ class ModuleData(TypedDict):
     paused: NotRequired[bool]
     settings: NotRequired[dict[str, str]]
     """Only for a single module of mode mirror: a digest of each file that must be the same on its other node."""
-    at_boot: NotRequired[str]
-    """Whether it starts with this server: on, off, or auto, as it was before."""
+    at_boot: NotRequired[str]  # Whether it starts with this server: on, off, or auto, as it was before.
+    takeover: NotRequired[str]  # `manual`: only a person moves it to its other node. Else `auto`.
 
 
 class ModuleFitnessData(TypedDict):

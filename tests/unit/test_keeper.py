@@ -688,6 +688,15 @@ def test_a_slow_application_gets_through_its_start_if_no_other_node_can_run_it(
     asyncio.run(story())
 
 
+@pytest.mark.parametrize("takeover", ["auto", "manual"])
+def test_the_api_says_whether_a_takeover_needs_a_person(make: Callable[[str], ModuleKeeper], takeover: str) -> None:
+    async def story() -> None:
+        keeper = make(f'mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]\ntakeover = "{takeover}"')
+        assert data_of(keeper, [])["takeover"] == takeover
+
+    asyncio.run(story())
+
+
 def test_a_started_application_is_shown_as_ready_only_when_it_answers(
     make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch
 ) -> None:
