@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from urllib.parse import quote
 
-from farmd.console.copies import mirrors, pair
+from farmd.console.copies import CopyPair, mirrors, pair
 from farmd.console.seen import GONE, Seen, share
 from farmd.console.texts import count, moment, say
 from farmd.model.answers import MemberData, MirrorData, ModuleData, RuleData
@@ -96,14 +96,17 @@ def slabs(seen: Seen, service: Service) -> list[Slab]:
 
 
 def _slab(seen: Seen, service: Service, member: MemberData) -> Slab:
-    if service.kind is ServiceKind.MIRROR:
-        found = dict(mirrors(seen, service.name)).get(member["name"])
-        return Slab("") if found is None else _of_mirror(found)
+    copies = None if service.kind is ServiceKind.RULES else pair(seen, service.name)
+    if copies is not None and member["name"] not in (*copies.servers, *copies.told):
+        return Slab("")
     if member["state"] in GONE:
-        if service.kind is ServiceKind.MODULE and not _was_there(seen, service.name, member["name"]):
+        if service.kind is ServiceKind.MODULE and _is_light(seen, service.name):
             return Slab("")
         since = say("state.since", at=moment(member["since"], seen.at)) if member["since"] else ""
         return Slab("gone", say("state.silent"), since)
+    if service.kind is ServiceKind.MIRROR and copies is not None:
+        found = dict(mirrors(seen, service.name)).get(member["name"])
+        return Slab("") if found is None else _of_mirror(found, copies)
     if service.kind is ServiceKind.MODULE:
         module = seen.module(service.name, member["name"])
         if module is None:
@@ -111,9 +114,9 @@ def _slab(seen: Seen, service: Service, member: MemberData) -> Slab:
             return Slab("") if seen.of(member["name"]) is not None else _of_share(member, service.name)
         if module["wanted"] and not seen.has_lease(member["name"]):
             return Slab("waits", say("state.no_clients"), say("state.no_majority"))
-        if (copies := pair(seen, service.name)) is not None and copies.is_new:
+        if copies is not None and copies.is_new:
             return Slab("waits", say("state.waits"), say("data.no_data_yet"))
-        if (own := _of_module(module)) is not None:
+        if (own := _of_module(module, copies)) is not None:
             return own
         if share(member, service.name) is None:  # It has no address for clients.
             return Slab("serves", say("state.runs"))
@@ -122,13 +125,10 @@ def _slab(seen: Seen, service: Service, member: MemberData) -> Slab:
     return _of_share(member, service.name)
 
 
-def _was_there(seen: Seen, module: str, node: str) -> bool:
-    """Whether a silent server had a part in a module, as far as the others know."""
-    modes = {one["mode"] for said in seen.everybody() for one in said.get("modules", []) if one["name"] == module}
-    if "mirror" in modes:
-        copies = pair(seen, module)
-        return copies is None or copies.silent == node
-    return "light" not in modes
+def _is_light(seen: Seen, module: str) -> bool:
+    """Whether a module runs on one server at a time. The others do not know whether a silent server had it."""
+    modules = (one for said in seen.everybody() for one in said.get("modules", []))
+    return any(one["name"] == module and one["mode"] == "light" for one in modules)
 
 
 def _of_share(member: MemberData, group: str) -> Slab:
@@ -145,7 +145,7 @@ def _of_share(member: MemberData, group: str) -> Slab:
     return Slab("waits", say("state.no_clients"), part.get("hindrance", "").replace("-", " "))
 
 
-def _of_module(module: ModuleData) -> Slab | None:
+def _of_module(module: ModuleData, copies: CopyPair | None) -> Slab | None:
     """What its own state says; None if it is healthy and shares clients with others."""
     state, readiness = module["state"], module["readiness"]
     if state == "STOP":
@@ -157,8 +157,8 @@ def _of_module(module: ModuleData) -> Slab | None:
     if readiness == "NotReady":
         bad = next((check["text"] for check in module["checks"] if check["state"] != "up"), "")
         return Slab("waits", say("state.no_clients"), bad)
-    if state == "SECOND":
-        return Slab("ready", say("state.ready"), say("state.every_write"))
+    if state == "SECOND":  # The standby of a light module has no copy.
+        return Slab("ready", say("state.ready"), "" if copies is None else copies.second_has)
     if state == "PRIM":
         return Slab("serves", say("state.serves"), say("state.primary"))
     if state == "ALONE":
@@ -171,16 +171,18 @@ def _of_module(module: ModuleData) -> Slab | None:
     return None
 
 
-def _of_mirror(mirror: MirrorData) -> Slab:
+def _of_mirror(mirror: MirrorData, copies: CopyPair) -> Slab:
     role, in_sync = mirror["role"], mirror["in_sync"]
     if role == "primary":
+        if not mirror["serving"]:
+            return Slab("waits", say("state.waits"), mirror["why"])
         if in_sync:
             return Slab("serves", say("state.serves"), say("state.primary"))
         return Slab("serves", say("state.alone"), say("state.only_copy"))
     if role == "stopped":
-        return Slab("", say("state.stopped"))
+        return Slab("", say("state.stopped"), mirror["why"] if mirror["wanted"] else "")
     if in_sync:
-        return Slab("ready", say("state.ready"), say("state.every_write"))
+        return Slab("ready", say("state.ready"), copies.second_has)
     return Slab("waits", say("state.waits"), mirror["why"])
 
 

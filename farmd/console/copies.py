@@ -9,7 +9,7 @@ from typing import Any, cast
 
 from farmd.base.phrases import with_node_name
 from farmd.console.seen import GONE, Seen
-from farmd.console.texts import say
+from farmd.console.texts import say, some
 from farmd.model.answers import MirrorData
 
 
@@ -19,13 +19,21 @@ class CopyPair:
 
     name: str
     told: Mapping[str, Mapping[str, Any]]
-    silent: str
-    """The other server, if it does not answer; empty if it does, or is not known."""
+    servers: tuple[str, ...]
+    """Both servers, as far as they are known."""
+    away: tuple[str, ...]
+    """Those of them that nobody hears."""
+
+    @property
+    def silent(self) -> str:
+        """The servers that are away, for a sentence; empty if there is none."""
+        return some(self.away)
 
     @property
     def primary(self) -> str:
-        """The node where programs use the data; empty if there is none."""
-        return next((node for node, copy in self.told.items() if copy["role"] == "primary"), "")
+        """The node where programs use the data; empty if there is none. A replaced primary may still claim the role."""
+        claims = [node for node, copy in self.told.items() if copy["role"] == "primary"]
+        return max(claims, key=lambda node: self.told[node]["serving"], default="")
 
     @property
     def second(self) -> str:
@@ -33,9 +41,21 @@ class CopyPair:
         return next((node for node in self.told if node != self.primary), self.silent)
 
     @property
-    def is_safe(self) -> bool:
-        """Whether every write is on both servers."""
+    def in_sync(self) -> bool:
+        """Whether the second copy follows the primary. `ack` says how closely."""
         return bool(self.primary) and bool(self.told[self.primary]["in_sync"])
+
+    @property
+    def ack(self) -> str:
+        """When a write returns: `strict`, `barrier` or `async`. If the servers differ, the one that promises less."""
+        modes = {copy.get("ack") for copy in self.told.values()}
+        return next((mode for mode in ("async", "barrier") if mode in modes), "strict")
+
+    @property
+    def second_has(self) -> str:
+        """What can be said of a copy that calls itself in sync, such as `has every write`."""
+        is_left_behind = not self.in_sync and bool(self.primary or self.away)
+        return say(f"state.has_{'async' if is_left_behind else self.ack}")
 
     @property
     def differences(self) -> int:
@@ -55,13 +75,21 @@ class CopyPair:
         """The silent server that alone has the newest data; empty if there is none."""
         roles = {copy["role"] for copy in self.told.values()}
         is_old = not any(copy.get("consistent", True) for copy in self.told.values())
-        return self.silent if is_old and not roles & {"primary", "secondary"} else ""
+        return self.silent if self.told and is_old and not roles & {"primary", "secondary"} else ""
 
     @property
     def holder(self) -> str:
-        """A server that has all data."""
-        whole = (node for node, copy in self.told.items() if copy["in_sync"] or copy.get("consistent", False))
-        return self.primary or next(whole, next(iter(self.told)))
+        """The server that is known to have the newest data; empty if none is. A consistent copy may be stale."""
+        if any(copy.get("split") for copy in self.told.values()):
+            return ""
+        serving = [node for node, copy in self.told.items() if copy["role"] == "primary" and copy["serving"]]
+        newest = serving or [node for node, copy in self.told.items() if copy.get("newer") == "this"]
+        return newest[0] if len(newest) == 1 else ""
+
+    @property
+    def speaker(self) -> str:
+        """The server whose word about the mirror counts most; empty if neither answers."""
+        return self.holder or self.primary or next(iter(self.told), "")
 
     @property
     def catches_up(self) -> bool:
@@ -71,7 +99,7 @@ class CopyPair:
     @property
     def resync(self) -> Mapping[str, Any] | None:
         """How the other copy catches up, if it does. Copies that are only compared say the same of themselves."""
-        if self.is_safe:
+        if self.in_sync:
             return None
         found = (copy.get("resync") for copy in self.told.values())
         return next((one for one in found if one and "share" in one), None)
@@ -83,7 +111,7 @@ class CopyPair:
             return progress(resync)
         if self.silent:
             return say("data.silent", node=self.silent)
-        return with_node_name(self.holder, self.named(str(self.told[self.holder]["why"])))
+        return self.speaker and with_node_name(self.speaker, self.named(str(self.told[self.speaker]["why"])))
 
     def named(self, text: str) -> str:
         """`text` of a mirror with the servers' names for its `node 1` and `node 2`."""
@@ -112,14 +140,17 @@ def mirrors(seen: Seen, name: str) -> Iterator[tuple[str, MirrorData]]:
 def pair(seen: Seen, name: str) -> CopyPair | None:
     """The mirror `name`; None if nobody speaks of one."""
     told = {node: cast(Mapping[str, Any], copy) for node, copy in mirrors(seen, name)}
-    if not told:
-        return None
-    places = {str(copy.get("peer", {}).get("address", "")).rpartition(":")[0].strip("[]") for copy in told.values()}
-    away = (one["name"] for one in seen.nodes if one["state"] in GONE and one.get("address") in places)
-    return CopyPair(name, told, next(away, ""))
+    servers = seen.status.get("pairs", {}).get(name)
+    if servers is None:  # Only the two servers of a mirror without a module know each other.
+        peers = (str(copy.get("peer", {}).get("address", "")) for copy in told.values())
+        places = {peer.rpartition(":")[0].strip("[]") for peer in peers}
+        servers = [one["name"] for one in seen.nodes if one["name"] in told or one.get("address") in places]
+    away = (one["name"] for one in seen.nodes if one["state"] in GONE and one["name"] in servers)
+    return CopyPair(name, told, tuple(servers), tuple(away)) if servers else None
 
 
 def pairs(seen: Seen) -> list[CopyPair]:
     """All mirrors of the cluster, by name."""
-    names = sorted({one["name"] for said in seen.everybody() for one in said.get("mirrors", [])})
+    told = {one["name"] for said in seen.everybody() for one in said.get("mirrors", [])}
+    names = sorted(told.union(seen.status.get("pairs", ())))
     return [found for name in names if (found := pair(seen, name)) is not None]

@@ -5,9 +5,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from farmd.console.board import Service, ServiceKind, Slab, Statement, services, slabs, state_of
-from farmd.console.copies import pair, pairs
-from farmd.console.overview import after_a_loss, dark, node_href, to_mend, unserved
+from farmd.console.board import Slab, Statement, services, slabs, state_of
+from farmd.console.copies import pairs
+from farmd.console.fates import at_risk, fates
+from farmd.console.overview import after_a_loss, dark, no_spare_vote, node_href, to_mend, unserved
 from farmd.console.seen import GONE, Seen
 from farmd.console.texts import count, moment, say, some
 from farmd.model.answers import MemberData
@@ -47,14 +48,22 @@ def _taken_over(seen: Seen) -> Statement:
     return Statement("copies2" if len(others) > 1 else "copies1", "", say("nodepage.taken", nodes=some(others)))
 
 
+def _is_needed(seen: Seen, member: MemberData) -> bool:
+    """Whether the other servers would have too few votes without it."""
+    return seen.needs_vote_of(member) and any(one != member for one in seen.living)
+
+
 def _if_it_fails(seen: Seen, member: MemberData) -> Statement:
-    if member["voter"] and member["state"] not in GONE and len(seen.living) > 1 and not seen.may_lose_one:
-        present, whole, needed = seen.votes
-        detail = say("overview.none_may_fail_detail", present=present, all=whole, needed=needed)
-        return Statement("copies1", "warn", say("nodepage.if_fails_dark"), detail)
+    if _is_needed(seen, member):
+        return Statement("copies1", "warn", say("nodepage.if_fails_dark"), no_spare_vote(seen))
+    if member["role"] == Role.WITNESS:
+        return Statement("copies2", "good", say("nodepage.if_fails_witness"))
     others = [one["name"] for one in seen.living if one != member and one["state"] == MemberState.UP]
     if not others:
         return Statement("copies1", "warn", say("nodepage.if_fails_none"))
+    if names := at_risk(seen).get(member["name"]):
+        says = say("nodepage.if_fails_some", services=some(names))
+        return Statement("copies1", "warn", says, say("nodepage.if_fails_some_detail"))
     if len(others) == 1:
         return Statement(
             "copies2", "good", say("nodepage.if_fails_one", node=others[0]), say("nodepage.if_fails_detail")
@@ -73,7 +82,7 @@ def _next(seen: Seen, member: MemberData) -> Statement:
         if seen.only_says_lost(problem):
             continue  # That is said on the other server's page.
         return to_mend(seen, name, problem, node_href(name))
-    if member["voter"] and len(seen.living) > 1 and not seen.may_lose_one:
+    if _is_needed(seen, member):
         return Statement("next", "", say("nodepage.leave_on"), say("nodepage.leave_on_detail"))
     here = next((one.name for one in pairs(seen) if one.primary == name), "")
     if here and state in (MemberState.DRAINED, MemberState.DRAINING):
@@ -96,28 +105,9 @@ def runs(seen: Seen, member: MemberData) -> list[dict[str, Any]]:
     for service in services(seen):
         slab: Slab = slabs(seen, service)[place]
         if slab.word:
-            found.append({"service": service, "slab": slab, "fails": _without(seen, service, member["name"], slab)})
+            fate = fates(seen, service).get(member["name"])
+            found.append({"service": service, "slab": slab, "fails": "" if fate is None else fate.says})
     return found
-
-
-def _without(seen: Seen, service: Service, name: str, slab: Slab) -> str:
-    """What becomes of a service if this server fails."""
-    if slab.state not in ("serves", "ready"):
-        return ""
-    cells = zip((one["name"] for one in seen.nodes), slabs(seen, service), strict=True)
-    others = {node: cell.state for node, cell in cells if node != name}
-    if (copies := pair(seen, service.name)) is not None:
-        standby = next((node for node, state in others.items() if state == "ready"), "")
-        if service.kind is ServiceKind.MIRROR:
-            standby = ""  # Only a person promotes the other copy.
-        if slab.state == "ready":
-            return say("nodepage.stays_alone", node=copies.primary)
-        return say("nodepage.other_takes", node=standby) if standby else say("nodepage.stops")
-    if "serves" in others.values():
-        return say("nodepage.others_take")
-    if service.kind is ServiceKind.MODULE:  # One of mode light: its files are on all servers.
-        return say("nodepage.other_runs") if len(seen.living) > 1 else say("nodepage.stops")
-    return say("nodepage.nobody_takes")
 
 
 def contact(seen: Seen, member: MemberData) -> list[tuple[str, str, bool]]:

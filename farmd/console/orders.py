@@ -12,6 +12,7 @@ from urllib.parse import quote
 from farmd.base.errors import BadRequest, FarmError, NotFound, Refused, error_of, option_to
 from farmd.console.board import Slab, services, slabs
 from farmd.console.copies import CopyPair, pair, pairs
+from farmd.console.fates import moves_by_itself
 from farmd.console.overview import node_href
 from farmd.console.seen import GONE, Seen, share
 from farmd.console.texts import count, say
@@ -141,7 +142,7 @@ def _drain(seen: Seen, member: MemberData, _: Mapping[str, str]) -> OrderQuestio
     way = seen.api(name if name in seen.others else seen.asked)  # It knows what it can hand over.
     detail = say("order.drain_detail", connections=count("connection", member["connections"] or 0))
     then_off = say("order.drain_then_off" if seen.may_lose_one or not member["voter"] else "nodepage.leave_on_detail")
-    if only_here := [one.name for one in pairs(seen) if one.primary == name and not one.is_safe]:
+    if only_here := [one.name for one in pairs(seen) if one.primary == name and not one.in_sync]:
         then_off = say("order.drain_only_copy", modules=", ".join(only_here))
     after = zip(seen.nodes, _shares(seen, {name: 0}), strict=True)
     then = tuple(Slab("busy", say("state.drains")) if one["name"] == name else slab for one, slab in after)
@@ -162,8 +163,8 @@ def _moves(seen: Seen, node: str) -> Iterator[str]:
     """What a drain means for the two copies of each mirror on `node`."""
     for copies in pairs(seen):
         other = next((one for one in copies.told if one != node), "")
-        if copies.is_safe and other and node in copies.told:
-            if copies.primary == node and seen.module(copies.name, node) is None:
+        if copies.in_sync and other and node in copies.told:
+            if copies.primary == node and not moves_by_itself(seen, copies.name, other):
                 yield say("order.drain_stays", module=copies.name)
                 continue
             if copies.primary == node:
@@ -218,7 +219,7 @@ def _remove_node(seen: Seen, member: MemberData, _: Mapping[str, str]) -> OrderQ
         step = f"Open the console of {' or '.join(one['name'] for one in others) or 'another server'}"
         raise Refused(f"node {name}", "a server cannot remove itself", step)
     is_gone = member["state"] in GONE
-    also = [say("removal.copy", module=one.name, node=name) for one in pairs(seen) if name in (*one.told, one.silent)]
+    also = [say("removal.copy", module=one.name, node=name) for one in pairs(seen) if name in one.servers]
     away = [one["name"] for one in others if one["state"] in GONE]
     also += [say("removal.away", nodes=", ".join(away))] if away else []
     if alone := is_gone and seen.votes[0] < seen.votes[2]:
@@ -309,7 +310,7 @@ def _mirror(seen: Seen, what: str, name: str, node: str) -> OrderQuestion:
 def _compare(seen: Seen, what: str, name: str, given: Mapping[str, str]) -> OrderQuestion:
     """Whether the two copies of a mirror are equal; `mend` makes them so."""
     copies = pair(seen, name)
-    if copies is None or not copies.is_safe:
+    if copies is None or not copies.in_sync:
         raise BadRequest(
             f"data of {name}", "one of the two copies lacks data now", "Wait until both servers have all data"
         )

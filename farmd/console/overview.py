@@ -9,8 +9,9 @@ from typing import Any
 from urllib.parse import quote
 
 from farmd.base.phrases import with_node_name
-from farmd.console.board import ServiceKind, Slab, Statement, services, slabs, state_of
-from farmd.console.copies import CopyPair, pairs
+from farmd.console.board import Service, ServiceKind, Slab, Statement, services, slabs, state_of
+from farmd.console.copies import CopyPair, pair, pairs
+from farmd.console.fates import at_risk
 from farmd.console.seen import GONE, Seen
 from farmd.console.texts import count, ended, say, some
 from farmd.model.answers import MemberData, ProblemData
@@ -42,8 +43,7 @@ def answers(seen: Seen) -> list[Statement]:
 
 def unserved(seen: Seen) -> list[str]:
     """The services whose clients nobody answers, without those that people have stopped."""
-    served = {one.title: slabs(seen, one) for one in services(seen) if one.kind is not ServiceKind.MIRROR}
-    return [name for name, cells in served.items() if not any(map(_answers, cells)) and not _is_stopped(cells)]
+    return [one.title for one in services(seen) if not (_is_served(seen, one) or _is_stopped(seen, one))]
 
 
 def _who_serves(seen: Seen) -> Statement:
@@ -54,13 +54,15 @@ def _who_serves(seen: Seen) -> Statement:
         return Statement("down", "bad", says, say("overview.down_detail"))
     lost = [member for member in seen.nodes if member["state"] in (*GONE, MemberState.UNFIT)]
     lost = [member for member in lost if member["state"] != MemberState.LEFT]
+    stopped = [one.title for one in services(seen) if _is_stopped(seen, one)]
+    running = count("service", len(services(seen)) - len(stopped))
+    detail = say("overview.running_detail", services=running, servers=count("server", len(seen.living)))
+    if stopped:
+        says = say("overview.stopped" if len(stopped) == 1 else "overview.stopped_many", names=some(stopped))
+        return Statement("ready", "", says, say("overview.stopped_detail", running=detail))
     if lost:
         detail = say("overview.lost_detail", node=_names(lost), state=state_of(lost[0], seen.at))
         return Statement("served", "good", say("overview.still_running"), detail)
-    served = {one.title for one in services(seen) if one.kind is not ServiceKind.MIRROR}
-    detail = say(
-        "overview.running_detail", services=count("service", len(served)), servers=count("server", len(seen.living))
-    )
     return Statement("served", "good", say("overview.running"), detail)
 
 
@@ -71,52 +73,105 @@ def dark(seen: Seen) -> Statement:
     return Statement("down", "bad", say("overview.dark", node=seen.asked), detail)
 
 
-def _answers(cell: Slab) -> bool:
+def _is_served(seen: Seen, service: Service) -> bool:
     """Whether a server has clients of it. One that starts has none yet, and may start for minutes."""
-    return cell.state == "serves" or cell.word == say("state.drains")
+    if service.kind is ServiceKind.MIRROR and (copies := pair(seen, service.name)) is not None:
+        return any(copy["serving"] for node, copy in copies.told.items() if node == copies.primary or not copies.away)
+    return any(cell.state == "serves" or cell.word == say("state.drains") for cell in slabs(seen, service))
 
 
-def _is_stopped(cells: list[Slab]) -> bool:
-    """Whether people have stopped it everywhere: that is not a failure."""
-    return all(cell.word == say("state.stopped") and not cell.note for cell in cells)
+def _is_stopped(seen: Seen, service: Service) -> bool:
+    """Whether people have stopped it on each server that has it: that is not a failure."""
+    return {cell for cell in slabs(seen, service) if cell.word} == {Slab("", say("state.stopped"))}
 
 
 def _is_data_safe(seen: Seen) -> Statement:
     copies = [one for one in pairs(seen) if not one.is_new]
-    for one in copies:
-        if newest := one.newest_away:
-            detail = say("overview.newest_away_detail", name=one.name, node=newest)
-            return Statement("copies1", "bad", say("overview.newest_away", node=newest), detail)
-    for one in copies:
-        if not one.is_safe:
-            why = f": {one.why}" if one.why else ""
-            detail = say("overview.copy_missing_detail", name=one.name, node=one.holder, why=why)
-            return Statement("copies1", "warn", say("overview.copy_missing"), detail)
-    if wrong := next((one for one in copies if one.differences), None):
-        return differing(wrong)
-    if copies:
-        names = ", ".join(one.name for one in copies)
-        return Statement("copies2", "good", say("overview.safe"), say("overview.safe_detail", names=names))
+    if doubts := [found for one in copies if (found := doubt(seen, one) or _missing(one)) is not None]:
+        return min(doubts, key=lambda one: one.tone != "bad")
+    if not copies:
+        return _may_one_fail(seen)
+    if unknown := _unknown_data(seen):
+        return unknown
+    if lags := next((one for one in copies if one.ack == "async"), None):
+        return lagging(lags)
+    detail = "overview.safe_detail" if all(one.ack == "strict" for one in copies) else "overview.durable_detail"
+    return Statement("copies2", "good", say("overview.safe"), say(detail, names=", ".join(one.name for one in copies)))
+
+
+def doubt(seen: Seen, copies: CopyPair) -> Statement | None:
+    """What speaks against the data of a mirror, besides that a second copy is missing; None if nothing does."""
+    name = copies.name
+    if not copies.told:
+        detail = say("data.no_answer_detail", nodes=some(copies.servers))
+        return Statement("down", "bad", say("data.no_answer", name=name), detail)
+    if newest := copies.newest_away:
+        detail = say("overview.newest_away_detail", name=name, node=newest)
+        return Statement("copies1", "bad", say("overview.newest_away", node=newest), detail)
+    if not (copies.holder or copies.in_sync):
+        if copies.silent:
+            detail = say("data.maybe_away_detail", name=name, node=copies.speaker)
+            return Statement("copies1", "bad", say("data.maybe_away", node=copies.silent), detail)
+        if all(copy.get("newer") == "neither" for copy in copies.told.values()) and not copies.primary:
+            return Statement("copies2", "warn", say("data.unused", name=name), say("data.unused_detail"))
+        return Statement("copies1", "warn", say("data.unknown", name=name), ended(seen.sentence(copies.why)))
+    if not copies.in_sync:
+        return None
+    if copies.differences:
+        detail = say("data.differ_detail", names=count("name", copies.differences), node=copies.primary)
+        return Statement("copies1", "warn", say("data.differ", name=name), detail)
+    for node, copy in copies.told.items():
+        if copy.get("has_disk_trouble"):
+            detail = seen.sentence(with_node_name(node, copies.named(copy["trouble"])))
+            return Statement("copies1", "warn", say("data.trouble", name=name), ended(detail))
+    return None
+
+
+def lagging(copies: CopyPair) -> Statement:
+    """The copies are in sync, but writes do not wait for the second one."""
+    detail = say("module.data_safe_detail", node=copies.second, has=copies.second_has)
+    return Statement("copies2", "", say("data.lags", name=copies.name), detail)
+
+
+def _missing(copies: CopyPair) -> Statement | None:
+    if copies.in_sync:
+        return None
+    why = f": {copies.why}" if copies.why else ""
+    detail = say("overview.copy_missing_detail", name=copies.name, node=copies.holder, why=why)
+    return Statement("copies1", "warn", say("overview.copy_missing"), detail)
+
+
+def _unknown_data(seen: Seen) -> Statement | None:
+    """Two servers that do not answer may have a mirror without a module: no other server knows of that."""
+    if len(mute := [member for member in seen.nodes if seen.of(member["name"]) is None]) < 2:
+        return None
+    return Statement("copies1", "warn", say("overview.unknown", nodes=_names(mute)), say("overview.unknown_detail"))
+
+
+def no_spare_vote(seen: Seen) -> str:
+    """The votes, and what follows if one more is lost."""
+    present, whole, needed = seen.votes
+    return say("overview.none_may_fail_detail", present=present, all=whole, needed=needed)
+
+
+def _may_one_fail(seen: Seen) -> Statement:
+    """The second answer of a cluster without mirrors."""
     living = seen.living
     if seen.may_lose_one:
+        for node, names in at_risk(seen).items():
+            says = say("overview.at_risk", node=node, services=some(names))
+            return Statement("copies1", "warn", says, say("overview.at_risk_detail"))
         return Statement("copies2", "good", say("overview.any_may_fail"), say("overview.any_may_fail_detail"))
-    present, whole, needed = seen.votes
+    present, _, needed = seen.votes
     if len(living) > 1:
-        detail = say("overview.none_may_fail_detail", present=present, all=whole, needed=needed)
-        return Statement("copies1", "warn", say("overview.none_may_fail"), detail)
+        return Statement("copies1", "warn", say("overview.none_may_fail"), no_spare_vote(seen))
     if present < needed:
-        return Statement("copies1", "", say("overview.no_data"), say("module.no_data_detail"))
+        return _unknown_data(seen) or Statement("copies1", "", say("overview.no_data"), say("module.no_data_detail"))
     if len(seen.nodes) > 1 and living:
         detail = say("overview.one_left_detail", node=living[0]["name"])
         return Statement("copies1", "warn", say("overview.one_left"), detail)
     detail = say("overview.unprotected_detail", node=seen.asked)
     return Statement("copies1", "warn", say("overview.unprotected"), detail)
-
-
-def differing(copies: CopyPair) -> Statement:
-    """A comparison has found that the copies are not the same."""
-    detail = say("data.differ_detail", names=count("name", copies.differences), node=copies.primary)
-    return Statement("copies1", "warn", say("data.differ", name=copies.name), detail)
 
 
 def after_a_loss(seen: Seen) -> Statement | None:

@@ -116,7 +116,7 @@ async def service(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Page:
         "pair": None if copies is None else servicepage.halves(seen, one, copies),
         "data": [] if copies is None else servicepage.data_facts(seen, one, copies),
         "rules": rules,
-        "is_safe": copies is not None and copies.is_safe,
+        "in_sync": copies is not None and copies.in_sync,
         "is_stopped": is_stopped(seen, name),
         "compared": None if copies is None else comparison(copies),
         "takeovers": servicepage.takeovers(seen, one),

@@ -82,8 +82,9 @@ class Seen:
         return None if said is None else next((one for one in said.get("modules", []) if one["name"] == name), None)
 
     def module_names(self) -> list[str]:
-        """The names of all modules that any node has."""
-        return sorted({one["name"] for said in self.everybody() for one in said.get("modules", [])})
+        """The names of all modules that any node has, also if both servers of a mirror module are silent."""
+        told = {one["name"] for said in self.everybody() for one in said.get("modules", [])}
+        return sorted(told.union(self.status.get("pairs", ())))
 
     @property
     def farm_modules(self) -> set[str]:
@@ -101,13 +102,17 @@ class Seen:
 
     @property
     def votes(self) -> tuple[int, int, int]:
-        """Votes that are there, all, and how many a server needs to serve; with the store of the third vote."""
+        """Votes that are there, all, and how many a server needs to serve; with the store of the third vote.
+
+        The store's vote is there only if each server that answers reaches it: any of them may need it.
+        """
         voters = [member for member in self.status["members"] if member["voter"]]
         present = sum(member["state"] not in GONE for member in voters)
         store = self.third_vote
         whole = len(voters) + (store is not None)
         needed = 1 if self.status["profile"] == "available" else whole // 2 + 1
-        return present + (store is not None and store["answers"]), whole, needed
+        is_reached = all(one["answers"] for said in self.everybody() for one in said.get("third_vote", ()))
+        return present + (store is not None and is_reached), whole, needed
 
     @property
     def third_vote(self) -> ThirdVoteData | None:
@@ -119,6 +124,11 @@ class Seen:
         """Whether clients are served on whichever server fails next."""
         present, _, needed = self.votes
         return present > needed and len(self.living) > 1
+
+    def needs_vote_of(self, member: MemberData) -> bool:
+        """Whether all servers stop serving if this member, which is heard now, fails."""
+        present, _, needed = self.votes
+        return present - member["voter"] < needed
 
     def has_lease(self, node: str) -> bool:
         """Whether a node may serve at all, by its own word; a node that says nothing may."""

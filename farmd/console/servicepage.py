@@ -10,7 +10,8 @@ from farmd.console import storypage
 from farmd.console.board import Service, ServiceKind, Slab, Statement, slabs
 from farmd.console.charts import Curve, curve
 from farmd.console.copies import CopyPair, mirrors, pair, progress
-from farmd.console.overview import differing, to_mend, urgent
+from farmd.console.fates import fates
+from farmd.console.overview import doubt, lagging, no_spare_vote, to_mend, urgent
 from farmd.console.seen import GONE, Seen, share
 from farmd.console.texts import moment, say, some
 from farmd.model.answers import CheckData
@@ -26,7 +27,7 @@ def answers(seen: Seen, service: Service) -> list[Statement]:
         first = Statement("ready", "warn", say("data.nobody_yet"), say("data.nobody_yet_detail"))
         return [first, Statement("next", "", say("data.whose", name=service.title), say("data.whose_detail"))]
     cells = dict(zip((member["name"] for member in seen.nodes), slabs(seen, service), strict=True))
-    return [_who(seen, service, cells), _data(seen, service, cells), _next(seen, service)]
+    return [_who(seen, service, cells), _data(seen, service), _next(seen, service)]
 
 
 def _who(seen: Seen, service: Service, cells: dict[str, Slab]) -> Statement:
@@ -45,25 +46,24 @@ def _who(seen: Seen, service: Service, cells: dict[str, Slab]) -> Statement:
     return Statement("served", "good", says, detail)
 
 
-def _data(seen: Seen, service: Service, cells: dict[str, Slab]) -> Statement:
-    ready = [name for name, cell in cells.items() if cell.state == "ready"]
-    if (copies := pair(seen, service.name)) is not None and copies.differences:
-        return differing(copies)
-    if ready:
-        return Statement("copies2", "good", say("module.data_safe"), say("module.data_safe_detail", node=ready[0]))
-    if copies is not None:
-        if newest := copies.newest_away:
-            detail = say("overview.newest_away_detail", name=service.title, node=newest)
-            return Statement("copies1", "bad", say("overview.newest_away", node=newest), detail)
-        if copies.resync is not None and copies.primary:
-            return Statement(
-                "copies1", "warn", say("data.catches_up", node=copies.second), f"{progress(copies.resync)}."
-            )
-        detail = say("module.data_alone_detail", node=copies.holder, module=service.title)
-        if copies.why:
-            detail += f" {seen.sentence(copies.why)}."
-        return Statement("copies1", "warn", say("module.data_alone"), detail)
-    return Statement("copies2", "", say("module.no_data"), say("module.no_data_detail"))
+def _data(seen: Seen, service: Service) -> Statement:
+    if (copies := pair(seen, service.name)) is None:
+        return Statement("copies2", "", say("module.no_data"), say("module.no_data_detail"))
+    if (found := doubt(seen, copies)) is not None:
+        return found
+    if copies.in_sync:
+        if copies.ack == "async":
+            return lagging(copies)
+        # A problem may say that it has data outside of the mirror.
+        has_problem = any(one.get("module") == service.name for _, one in seen.problems())
+        detail = say("module.data_safe_detail", node=copies.second, has=copies.second_has)
+        return Statement("copies2", "good", say("module.data_mirrored" if has_problem else "module.data_safe"), detail)
+    if copies.resync is not None and copies.primary:
+        return Statement("copies1", "warn", say("data.catches_up", node=copies.second), f"{progress(copies.resync)}.")
+    detail = say("module.data_alone_detail", node=copies.holder, module=service.title)
+    if copies.why:
+        detail += f" {seen.sentence(copies.why)}."
+    return Statement("copies1", "warn", say("module.data_alone"), detail)
 
 
 def _next(seen: Seen, service: Service) -> Statement:
@@ -75,34 +75,45 @@ def _next(seen: Seen, service: Service) -> Statement:
     for node, problem in urgent(seen):
         if problem.get("module") == service.name:
             return to_mend(seen, node, problem, service.href)
-    if any(module["state"] == "PRIM" for one in seen.nodes if (module := seen.module(service.name, one["name"]))):
-        return Statement("done", "", say("overview.nothing_to_do"), say("module.rehearse", module=service.name))
-    if copies is not None and copies.catches_up:
-        return Statement("done", "", say("overview.nothing_to_do"), say("data.catches_up_detail"))
-    cells = list(zip(seen.nodes, slabs(seen, service), strict=True))
-    if lost := [one["name"] for one, cell in cells if cell.state == "gone"]:
-        detail = say("nodepage.switch_on_detail")
+    cells = zip(seen.nodes, slabs(seen, service), strict=True)
+    lost = [one["name"] for one, cell in cells if cell.state == "gone"]
+    is_tight = service.kind is not ServiceKind.MIRROR and len(seen.living) > 1 and not seen.may_lose_one
+    if lost := lost or [one["name"] for one in seen.status["members"] if is_tight and one["state"] in GONE]:
+        detail = no_spare_vote(seen) if is_tight else say("nodepage.switch_on_detail")
         if len(seen.living) == 1:
             detail = say("overview.one_left_detail", node=seen.living[0]["name"])
-        elif not seen.may_lose_one:
-            present, whole, needed = seen.votes
-            detail = say("overview.none_may_fail_detail", present=present, all=whole, needed=needed)
         return Statement("next", "", say("nodepage.switch_on", node=some(lost)), detail)
-    alone = next((one["name"] for one, cell in cells if cell.word == say("state.runs")), "")
-    detail = say("module.moves", node=alone) if alone else say("module.nothing_detail")
-    if service.kind is ServiceKind.MIRROR:
-        detail = say("module.by_hand")
+    detail = no_spare_vote(seen) if is_tight else _outlook(seen, service, copies)
     return Statement("done", "", say("overview.nothing_to_do"), detail)
+
+
+def _outlook(seen: Seen, service: Service, copies: CopyPair | None) -> str:
+    """What happens next without anybody's help, while the cluster has a vote to spare."""
+    if copies is not None and copies.catches_up:
+        return say("data.catches_up_detail")
+    if service.kind is ServiceKind.MIRROR:
+        return say("module.by_hand")
+    known = fates(seen, service)
+    for node, fate in known.items():
+        if not fate.goes_on:
+            return say("module.at_risk", node=node, fate=fate.says)
+    cells = zip(seen.nodes, slabs(seen, service), strict=True)
+    serving = [one["name"] for one, cell in cells if cell.state == "serves"]
+    if not serving:
+        return ""
+    if copies is not None:
+        return say("module.rehearse", module=service.name)
+    return say("module.moves", node=serving[0]) if len(serving) == 1 else say("module.nothing_detail")
 
 
 def halves(seen: Seen, service: Service, copies: CopyPair) -> dict[str, Any]:
     """The two copies side by side, the one that serves first, and the link between them."""
     cells = dict(zip((member["name"] for member in seen.nodes), slabs(seen, service), strict=True))
-    names = sorted({*copies.told, copies.silent} - {""}, key=lambda name: (name != copies.primary, name))
+    names = sorted({*copies.told, *copies.away}, key=lambda name: (name != copies.primary, name))
     resync, other = copies.resync, next((name for name in names if name != copies.primary), "")
-    if copies.is_safe:
-        state = "data.not_the_same" if copies.differences else "data.in_sync"
-        link = {"state": "ok", "top": say("data.every_write"), "bottom": say(state)}
+    if copies.in_sync:
+        state = "data.not_the_same" if copies.differences else "data.in_sync" if copies.ack == "strict" else ""
+        link = {"state": "ok", "top": say(f"data.link_{copies.ack}"), "bottom": state and say(state)}
     elif resync is not None:
         link = {"state": "busy", "top": say("data.catches_up", node=other), "bottom": progress(resync)}
     else:
@@ -115,7 +126,9 @@ def halves(seen: Seen, service: Service, copies: CopyPair) -> dict[str, Any]:
 
 def data_facts(seen: Seen, service: Service, copies: CopyPair) -> list[tuple[str, str]]:
     """What those want to know who look after the data."""
-    told = copies.told[copies.holder]
+    if not copies.told:
+        return []
+    told = copies.told[copies.speaker]
     paths = [one["path"] for one in told.get("directories", ())] or [told["directory"]]
     found = [(say("data.folder"), ", ".join(paths))]
     if "ack" in told:

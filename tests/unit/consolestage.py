@@ -60,6 +60,7 @@ class Cluster:
         self.said: dict[str, FarmStatus] = {name: self._status(name) for name in NODES}
         for name in NODES:
             self.have(name, "website", "farm", "UP", "Ready")
+            self.have(name, "report-job", "light", "SECOND", "Ready")
         self.have("node2", "shopdb", "mirror", "PRIM", "Ready")
         self.have("node1", "shopdb", "mirror", "SECOND", "Ready")
         self.have("node3", "nfs", "mirror", "PRIM", "Ready")
@@ -76,7 +77,8 @@ class Cluster:
         ]
         members = [self._member(number, name, node) for number, name in enumerate(NODES)]
         more = {"farm": "riverside", "members": members, "groups": list(_VIPS), "rules": rules, "modules": []}
-        return cast(FarmStatus, {**status, **more, "machine": [MACHINE]})
+        pairs = {name: list(nodes) for name, nodes in _PAIRS.items()}
+        return cast(FarmStatus, {**status, **more, "pairs": pairs, "machine": [MACHINE]})
 
     def _member(self, number: int, name: str, asked: str) -> MemberData:
         shares = {"website": 0.25, "shopdb": float(name == "node2"), "nfs": float(name == "node3")}

@@ -358,6 +358,10 @@ def test_an_order_says_its_price_and_another_sites_page_cannot_give_it(site: Sit
 def test_a_module_is_shown_by_its_state(site: Site, state: ModuleData, said: str) -> None:
     site.farm.current["modules"] = [state]
     site.farm.current["members"] = site.farm.current["members"][:1]
+    if state["mode"] == "mirror":
+        role = "primary" if state["state"] == "PRIM" else "secondary"
+        copy = MirrorData(name="shop", role=role, in_sync=True, directory="/srv", why="", wanted=True, serving=True)
+        site.farm.current["mirrors"] = [copy]
 
     async def story() -> None:
         await site.sign_in("monitor")

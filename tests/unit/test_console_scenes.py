@@ -32,7 +32,7 @@ def answers(page: str) -> list[str]:
         ("calm", "/", CALM),
         ("dead", "/", ["Everything is still running", "A copy is missing", "Switch node1 on"]),
         ("unsafe", "/", ["shopdb is down", "The newest data is on node2", "Switch node2 on"]),
-        ("dark", "/", ["node1 serves nobody", "A copy is missing", "Check on node2, node3, node4"]),
+        ("dark", "/", ["node1 serves nobody", "No server of nfs answers", "Check on node2, node3, node4"]),
         ("calm", "/modules/shopdb", ["node2 serves", "The data is safe on two servers", "Nothing to do"]),
         ("dead", "/modules/shopdb", ["node2 serves", "A copy is missing", "Switch node1 on"]),
         ("unsafe", "/modules/shopdb", ["Nobody serves it", "The newest data is on node2", "Switch node2 on"]),
