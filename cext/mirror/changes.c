@@ -56,7 +56,8 @@ bool change_run(struct worker *worker, const struct change_plan *plan)
 	if (!error && op->last_step)
 		error = op->last_step(worker, op);
 	// Python is told of EIO and EROFS, also after a change of names: both mean that the disk fails.
-	op_done(worker->fs, op, event_after_io(worker->fs, error));
+	// A mirror that stops gives the program EIO, too, but its disk is sound.
+	op_done(worker->fs, op, error == -ESHUTDOWN ? -EIO : event_after_io(worker->fs, error));
 	return true;
 }
 

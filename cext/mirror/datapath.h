@@ -334,7 +334,7 @@ void op_done(struct mirror *fs, struct op *op, int error);
 void reply(struct worker *worker, int error, const void *data, size_t size);
 
 // dirty.c: reports what a change may touch, and waits until the activity log has that.
-// Each returns 0, or -EIO if the mirror stops: then the change must not be made, and all later calls return -EIO, too.
+// Each returns 0, or -ESHUTDOWN if the mirror stops: then the change must not be made, and all later calls fail, too.
 // The caller holds changes_lock for reading, and must not hold stream_lock.
 int dirty_report(struct mirror *fs, int kind, struct inode *inode, uint64_t offset, uint64_t length);
 // Reports that `name` is about to be created, removed, or given to another file. `deep`: it names a directory before or

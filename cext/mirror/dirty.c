@@ -148,7 +148,7 @@ static uint64_t lock_and_report(struct mirror *fs, int kind, struct inode *inode
 // When the mirror stops, event_wait() returns although the event may not be durable. So no change may begin any more.
 static int refuse_if_stopping(struct mirror *fs)
 {
-	return atomic_load(&fs->stopping) ? -EIO : 0;
+	return atomic_load(&fs->stopping) ? -ESHUTDOWN : 0;
 }
 
 int dirty_report(struct mirror *fs, int kind, struct inode *inode, uint64_t offset, uint64_t length)

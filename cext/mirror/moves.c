@@ -62,7 +62,7 @@ static int add_name(struct worker *worker, struct inode *parent, struct op *op, 
 	struct inode *inode = context;
 
 	if (dirty_link(worker->fs, parent, name, inode))
-		return -EIO;
+		return -ESHUTDOWN;
 	return make_link(worker, parent, inode, name, op);
 }
 

@@ -141,7 +141,7 @@ static int make_entry(struct worker *worker, struct inode *parent, struct op *op
 	making->parent = parent;
 	making->fd = -1;
 	if (making->name && dirty_name(fs, making->parent, making->name, making->wire == WIRE_MKDIR))
-		return -EIO;
+		return -ESHUTDOWN;
 	making->dir = inode_get(fs, making->parent);
 	error = making->dir < 0 ? making->dir : make_inode(worker, making, op);
 	inode_put(making->parent, making->dir);

@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from farmd.mirror.activitylog import journalfile
-from farmd.mirror.datapath.filesystem import MirrorFileSystem, MountSettings
+from farmd.mirror.datapath.filesystem import EventKind, MirrorFileSystem, MountSettings
 from tests.checksum.rig import disk
 from tests.mirror.certificates import make_credentials
 from tests.mirror.pair import MIRROR, EngineError, EngineProcess, Pair, connected
@@ -321,9 +321,13 @@ def test_a_change_waits_until_its_event_is_confirmed(tmp_path: Path) -> None:
         fs.close()
 
 
-@pytest.mark.parametrize("command", ["mkdir new", "rmdir folder", "ln file other", "mv file folder"])
-def test_a_change_whose_second_event_is_never_confirmed_is_not_made(tmp_path: Path, command: str) -> None:
-    backing, mount = tmp_path / "backing", tmp_path / "mount"
+TWO_EVENTS = ["mkdir new", "rmdir folder", "ln file other", "mv file folder"]
+
+
+@contextmanager
+def waiting_for_second_event(folder: Path, command: str) -> Iterator[MirrorFileSystem]:
+    """A mount in which `command` waits until its second event is confirmed."""
+    backing, mount = folder / "backing", folder / "mount"
     (backing / "folder").mkdir(parents=True)
     (backing / "file").touch()
     mount.mkdir()
@@ -334,11 +338,28 @@ def test_a_change_whose_second_event_is_never_confirmed_is_not_made(tmp_path: Pa
             assert select.select([fs], [], [], 30)[0]
             fs.confirm(fs.events()[-1].number)
             assert select.select([fs], [], [], 30)[0]
+            yield fs
         finally:
             fs.unmount(force=True)
             fs.close()
-    assert sorted(path.name for path in backing.rglob("*")) == ["file", "folder"]
-    assert (backing / "file").exists()
+
+
+@pytest.mark.parametrize("command", TWO_EVENTS)
+def test_a_change_whose_second_event_is_never_confirmed_is_not_made(tmp_path: Path, command: str) -> None:
+    with waiting_for_second_event(tmp_path, command):
+        pass
+    assert sorted(path.name for path in (tmp_path / "backing").rglob("*")) == ["file", "folder"]
+    assert (tmp_path / "backing/file").exists()
+
+
+@pytest.mark.parametrize("command", TWO_EVENTS)
+def test_a_change_that_a_forced_unmount_ends_is_no_failure_of_the_disk(tmp_path: Path, command: str) -> None:
+    with waiting_for_second_event(tmp_path, command) as fs:
+        fs.unmount(force=True)
+        while select.select([fs], [], [], 0.5)[0]:
+            for event in fs.events():
+                assert event.kind is not EventKind.DISK_FAILED
+                fs.confirm(event.number)
 
 
 def test_the_mount_may_be_the_directory_itself() -> None:
