@@ -201,7 +201,7 @@ struct confine_config {
 // descriptor, which must stay open while the root is used, or -errno.
 int mirror_compose(const char *const *names, const int *directories, int count, char *error, int error_size);
 
-// Confines this process to a sandbox (confine.c). Call it while the process has one thread and before it applies
+// Confines this process to the cage (confine.c). Call it while the process has one thread and before it applies
 // anything that a peer sends. 0 or -errno; after a failure the process must end.
 int mirror_confine(const struct confine_config *config, char *error, int error_size);
 

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// The *cage* is the sandbox of the process that applies what the peer sends.
+// The *cage* confines the process that applies what the peer sends.
 // After mirror_confine() that process sees a file system of its own:
 // read-only bind mounts of what programs need, a small tmpfs for temporary files, and of /proc only what confine.py
 // names. Most of /proc would lead to the host's files. The process reaches the replicated directory and

@@ -37,8 +37,9 @@
 #define EVENT_RING	     16384
 #define MAX_SIZE	     ((1ull << 44) - 4096) // largest file, as on ext4: so both nodes' file systems can hold it
 
-#define INODE_BUCKETS (1 << 18)
-#define NAME_BUCKETS  (1 << 17)
+#define INODE_BUCKET_BITS 18
+#define INODE_BUCKETS	  (1 << INODE_BUCKET_BITS)
+#define NAME_BUCKETS	  (1 << 17)
 
 struct reported { // what events have reported of one inode
 	bool attributes, whole_file;

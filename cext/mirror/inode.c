@@ -50,12 +50,12 @@ int handle_of(int fd, int part, struct mirror_handle *handle)
 	return 0;
 }
 
-// If set, handle_open() uses these parts: the sandbox allows open_by_handle_at() only with their descriptors.
-static const struct parts *sandbox_parts;
+// If set, handle_open() uses these parts: the cage allows open_by_handle_at() only with their descriptors.
+static const struct parts *cage_parts;
 
 void handles_open_through(const struct parts *parts)
 {
-	sandbox_parts = parts;
+	cage_parts = parts;
 }
 
 int handle_open(const struct parts *parts, const struct mirror_handle *handle, int flags)
@@ -63,8 +63,8 @@ int handle_open(const struct parts *parts, const struct mirror_handle *handle, i
 	union kernel_handle wanted;
 	int part = handle_part(handle);
 
-	if (sandbox_parts)
-		parts = sandbox_parts;
+	if (cage_parts)
+		parts = cage_parts;
 	if (part > parts->count)
 		return -ESTALE;
 	wanted.head.handle_type = (int)(handle->type & ((1u << PART_SHIFT) - 1));
@@ -177,8 +177,7 @@ int inode_make(int dir, int op, const char *name, const char *target, uint32_t m
 {
 	int done = make(dir, op, name, target, mode, rdev, fd);
 
-	// Act as root again. Only root may use the blocks that ext4 reserves, and both nodes must run out of room at
-	// the same point.
+	// Act as root again, so that later writes may use ext4's reserved blocks, whoever made the last inode.
 	inode_act_as(0, 0, acting_umask);
 	return done;
 }

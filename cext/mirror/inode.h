@@ -27,7 +27,7 @@ static inline int or_errno(long value)
 int inode_lookup(int dir, const char *name, int flags);
 int handle_of(int fd, int part, struct mirror_handle *handle);
 int handle_open(const struct parts *parts, const struct mirror_handle *handle, int flags);
-// Makes every later handle_open() use these `parts` instead of its own argument. The sandbox (confine.c) needs this:
+// Makes every later handle_open() use these `parts` instead of its own argument. The cage (confine.c) needs this:
 // it allows open_by_handle_at() only with the directory descriptors of these `parts`.
 void handles_open_through(const struct parts *parts);
 // The part in which the inode is. 0 if the mirror has only one directory. In a mirror of several, 0 is their root.

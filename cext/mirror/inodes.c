@@ -19,7 +19,7 @@
 
 static uint64_t slot_of(uint64_t ino)
 {
-	return (ino * 0x9e3779b97f4a7c15u) >> 46;
+	return (ino * 0x9e3779b97f4a7c15u) >> (64 - INODE_BUCKET_BITS);
 }
 
 struct inode *inode_of(struct mirror *fs, uint64_t id)

@@ -29,7 +29,8 @@ enum wire_op {
 	WIRE_LINK,    // inode `other` gets a name in `fid`
 	WIRE_UNLINK,
 	WIRE_RMDIR,
-	WIRE_RENAME,   // the payload's first name, in `fid`, moves to its second, in `other`; mode: RENAME_*
+	WIRE_RENAME, // the payload's first name, in `fid`, moves to its second, in `other`; mode: RENAME_*
+	// The operations from here on change or sync the inode `fid`, and no name. apply_frame() relies on that.
 	WIRE_WRITE,    // data at offset
 	WIRE_TRUNCATE, // to length
 	WIRE_ALLOCATE, // fallocate: mode, offset, length

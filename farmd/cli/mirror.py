@@ -155,9 +155,9 @@ def cover(
     If a directory had no cover, its mirror's next resync compares everything. With `--at-boot` that holds only in
     two cases: the mirror or its agent had been stopped before the shutdown, or the agent never ran between two boots.
     """
-    from farmd.mirror.datapath.directories import cover_all, distrust_uncovered_copies
+    from farmd.mirror.datapath.directories import cover_all, flag_uncovered_copies
 
-    distrust_uncovered_copies(state.resolve(), at_boot=at_boot)
+    flag_uncovered_copies(state.resolve(), at_boot=at_boot)
     found = list(cover_all(state.resolve()))
     covered = [path for path, error in found if error is None]
     session.tell("Covers", {"paths": covered}, "\n".join(f"{path} is covered" for path in covered))

@@ -19,7 +19,7 @@ from farmd.daemon.serverbackend import ServerBackend
 from farmd.mirror.datapath import covers
 from farmd.mirror.datapath.copystate import MUST_COMPARE_ALL
 from farmd.mirror.datapath.covers import BACKING, NOTICE, cover, is_covered
-from farmd.mirror.datapath.directories import UNWATCHED, cover_all, distrust_uncovered_copies
+from farmd.mirror.datapath.directories import UNWATCHED, cover_all, flag_uncovered_copies
 from farmd.mirror.datapath.flagfile import FlagFile
 from farmd.mirror.datapath.kernelmounts import is_ours, layers, mounted_in
 from farmd.mirror.datapath.removal import remove
@@ -104,7 +104,7 @@ def test_a_program_that_was_seen_at_a_start_is_remembered_until_a_copy_is_chosen
         _cover(one)
         one.ctl("start")
         status = one.wait("asking", lambda status: "Promote this node to keep what they wrote" in status["why"], 20)
-        assert "mirror.mounted-again" in {event["type"] for event in status["events"]}
+        assert "mirror.uncovered" in {event["type"] for event in status["events"]}
         nodes.two.wait(
             "asking, too", lambda status: "Promote the peer (10.93.0.1) to keep what they wrote" in status["why"], 20
         )
@@ -181,7 +181,7 @@ def test_what_was_written_without_a_cover_is_compared_also_if_the_cover_is_back(
                 patch.setattr(mirrorfile, "WANTED", FILE)
             if how != "no real boot":
                 patch.setattr(covers, "boot_id", lambda: "the next boot")
-            distrust_uncovered_copies(two.state, at_boot=how != "by hand")
+            flag_uncovered_copies(two.state, at_boot=how != "by hand")
         assert FlagFile(two.state / "m" / covers.BYPASSED).is_set == (how == "no real boot")
         assert [error for _, error in cover_all(two.state)] == [None]
         two.ctl("start")
@@ -191,7 +191,7 @@ def test_what_was_written_without_a_cover_is_compared_also_if_the_cover_is_back(
 
 def _boot(node: MirrorNode) -> None:
     node.uncover()
-    distrust_uncovered_copies(node.state, at_boot=True)
+    flag_uncovered_copies(node.state, at_boot=True)
     assert [error for _, error in cover_all(node.state)] == [None]
 
 
@@ -248,7 +248,7 @@ def test_a_boot_costs_a_comparison_only_if_the_server_has_run_without_the_agent(
             with pytest.MonkeyPatch.context() as patch:
                 patch.setattr(mirrorfile, "WANTED", FILE)
                 patch.setattr(covers, "boot_id", lambda: "the next boot")
-                distrust_uncovered_copies(two.state, at_boot=True)
+                flag_uncovered_copies(two.state, at_boot=True)
             assert [error for _, error in cover_all(two.state)] == [None]
             return FlagFile(folder / MUST_COMPARE_ALL).is_set
 

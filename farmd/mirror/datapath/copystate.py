@@ -31,7 +31,7 @@ from the disk and made it equal.
 MUST_COMPARE_ALL = "repairing"
 """While this flag is set, the next resync must compare everything.
 
-`directories.distrust_uncovered_copies` sets it, and so does the agent in four cases:
+`directories.flag_uncovered_copies` sets it, and so does the agent in four cases:
 
 - during a repair, because the activity log does not name half-repaired files;
 - at its start, if programs may have written to this node's copy without the mirror: a directory has no cover now, or

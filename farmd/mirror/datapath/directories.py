@@ -70,7 +70,7 @@ def is_running(folder: Path) -> bool:
     return False
 
 
-def distrust_uncovered_copies(state: Path, *, at_boot: bool) -> None:
+def flag_uncovered_copies(state: Path, *, at_boot: bool) -> None:
     """Before covering: set MUST_COMPARE_ALL for each mirror in `state` whose copy programs could have written to.
 
     Otherwise: 1. somebody unmounts the cover of a stopped mirror, and a program writes there; 2. the directory is

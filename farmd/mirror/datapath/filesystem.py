@@ -25,7 +25,7 @@ from farmd.model.transitions import BEGIN, Transitions
 
 
 class MountState(StrEnum):
-    """What happens to the changes that applications make."""
+    """What happens to the changes that applications make. The order is that of the enum in cext/mirror/api.h."""
 
     ALONE = "alone"
     """They are made here only."""

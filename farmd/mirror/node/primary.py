@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a node does as primary: mounts the directory, and sets whether a write may return without the peer."""
+"""What a node does as primary: mounts the directory, and sets whether a write may return without the peer.
+
+In every role, `PrimarySide` also watches the directories' covers and paths (`watch`).
+"""
 
 from __future__ import annotations
 

@@ -203,8 +203,10 @@ class MirrorEventType(StrEnum):
     STOPPED = "mirror.stopped"
     SIGNALLED = "mirror.signalled"
     MOUNTED_AGAIN = "mirror.mounted-again"
-    """Somebody unmounted the directory or its cover, or made the cover writable. The *cover* hides the copy from
-    programs (`farmd.mirror.datapath.covers`). If the copy was uncovered, a primary steps down."""
+    """Somebody unmounted a primary's directory, or made a cover writable. Programs could not reach the copy."""
+    UNCOVERED = "mirror.uncovered"
+    """The *cover* that hides the copy from programs was missing (`farmd.mirror.datapath.covers`). A primary steps
+    down."""
     DISK_FAILED = "mirror.disk-failed"
     DISK_HANGS = "mirror.disk-hangs"
     DISK_ANSWERS = "mirror.disk-answers"

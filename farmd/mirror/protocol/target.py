@@ -30,6 +30,7 @@ def on_become_target(state: MirrorState, message: BecomeTarget) -> None:
     before = state.record if state.record.consistent else None
     # If the peer's generation differs from this node's, the peer has served without this node.
     state.missed_no_writes &= message.generation == state.record.generation
+    # A comparison of everything gives the target a temporary generation (rule 9 in `core`).
     compared = {"generation": message.base, "history": ()} if message.plan is Plan.COMPARE else {}
     tally = state.peer_hello.tally if state.peer_hello else 0
     state.persist(consistent=False, tally=max(state.record.tally, tally), **compared)
@@ -122,7 +123,7 @@ def on_touched(state: MirrorState, path: str) -> None:
     person has chosen which copy counts.
     """
     text = f"{path} was uncovered, so programs could write to the copy: everything is compared"
-    state.publish(MirrorEventType.MOUNTED_AGAIN, text, path=path)
+    state.publish(MirrorEventType.UNCOVERED, text, path=path)
     state.is_touched = True
     if state.is_primary:
         claims.step_down(state, f"{path} was uncovered, so programs could change this copy without the mirror")
