@@ -37,8 +37,9 @@
 #define EVENT_RING	     16384
 #define MAX_SIZE	     ((1ull << 44) - 4096) // largest file, as on ext4: so both nodes' file systems can hold it
 
-#define INODE_BUCKETS (1 << 18)
-#define NAME_BUCKETS  (1 << 17)
+#define INODE_BUCKET_BITS 18
+#define INODE_BUCKETS	  (1 << INODE_BUCKET_BITS)
+#define NAME_BUCKETS	  (1 << 17)
 
 struct reported { // what events have reported of one inode
 	bool attributes, whole_file;
@@ -334,7 +335,7 @@ void op_done(struct mirror *fs, struct op *op, int error);
 void reply(struct worker *worker, int error, const void *data, size_t size);
 
 // dirty.c: reports what a change may touch, and waits until the activity log has that.
-// Each returns 0, or -EIO if the mirror stops: then the change must not be made, and all later calls return -EIO, too.
+// Each returns 0, or -ESHUTDOWN if the mirror stops: then the change must not be made, and all later calls fail, too.
 // The caller holds changes_lock for reading, and must not hold stream_lock.
 int dirty_report(struct mirror *fs, int kind, struct inode *inode, uint64_t offset, uint64_t length);
 // Reports that `name` is about to be created, removed, or given to another file. `deep`: it names a directory before or
