@@ -317,10 +317,12 @@ class ConfigurationKeeper:
         try:
             await self.take(new)
         except FarmError as error:
-            me = (await asyncio.to_thread(self.here))[0].me.name
-            is_member = farmtext.has_member(new.files.farm_toml, me)
+            me = (await asyncio.to_thread(self.here))[0].me
+            is_member = farmtext.has_member(new.files.farm_toml, me.name)
             if not is_member:
-                self.exclusion = f"revision {new.number} of the configuration has no member {me}"
+                if (await self.heard()).get(member.id) is not None:
+                    return  # The peer sends heartbeats to this server: a reload has added it, and makes no revision.
+                self.exclusion = f"revision {new.number} of the configuration has no member {me.name}"
             text = f"this server cannot use revision {new.number}, which {member.name} has: {error}"
             self._note_unfit(new, error.cause if is_member else "", text)
 

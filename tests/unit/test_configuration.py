@@ -42,6 +42,7 @@ from farmd.joining.token import JoinToken
 from farmd.mirror.protocol.generation import Generation
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
 from farmd.model.nodes import BootId, NodeId
+from farmd.model.view import ConfigId
 from farmd.model.rules import Address
 from farmd.model.view import Ballot, Roll
 from farmd.registers.files import FolderStore
@@ -390,6 +391,13 @@ def test_a_removed_server_says_that_it_was_removed(cluster: Cluster) -> None:
     removed = cluster.keepers["node2"]
     removed.exclusion = ""  # As each answer of another server leaves it for a moment.
     assert api_of(removed)._why_unfit() == "", "the others would pass that on, also after it has joined again"
+
+    async def all_heard() -> dict[NodeId, ConfigId]:
+        return {NodeId(number): ConfigId(7) for number in range(3)}
+
+    removed.heard = all_heard
+    asyncio.run(removed.catch_up(removed.here()[0].members[:1]))
+    assert removed.exclusion == "", "a reload on the others has added it again"
 
 
 def test_the_history_says_what_was_changed(cluster: Cluster) -> None:
