@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from farmd.base.errors import FarmError
 from farmd.base.phrases import with_node_name
-from farmd.model.nodes import SILENT
+from farmd.model.nodes import SILENT, MemberState
 
 if TYPE_CHECKING:
     from farmd.cli.session import Session
@@ -24,11 +24,15 @@ if TYPE_CHECKING:
 _ASK_S = 2.0
 
 
+def _state_of(node: str, state: str) -> str:
+    return f"{node} has left" if state == MemberState.LEFT else f"{node} is {state}"
+
+
 def ask_pairs(session: Session, status: FarmStatus) -> Said:
     """Get the status of each other node that has a mirror module. Nodes without heartbeats are not asked."""
     named = {node for nodes in status.get("pairs", {}).values() for node in nodes}
     others = [one for one in status["members"] if one["name"] in named and not one["self"]]
-    said: dict[str, FarmStatus | str] = {one["name"]: f"{one['name']} is {one['state']}" for one in others}
+    said: dict[str, FarmStatus | str] = {one["name"]: _state_of(one["name"], one["state"]) for one in others}
     if not (heard := [one["name"] for one in others if one["state"] not in SILENT]):
         return said
 

@@ -24,7 +24,7 @@ from farmd.model.nodes import NodeId
 from farmd.revisions.archive import RevisionArchive
 from farmd.revisions.changelock import has_majority
 from farmd.revisions.files import AUTHORITY, ClusterFiles, shared
-from farmd.revisions.folder import edits_aside
+from farmd.revisions.folder import archive_of, edits_aside
 from farmd.revisions.rekeying import former_members
 from farmd.revisions.revision import Revision
 
@@ -86,6 +86,14 @@ def check_start(archive: RevisionArchive, edited: FarmConfig, files: ClusterFile
         cause = f"it has an edit that nobody has applied. That edit would end the mirror of module {min(lost)}"
         step = f"If you mean that, run `farmctl module remove {min(lost)}`: it says which server has all data"
         raise Refused(str(path.with_name(MODULES)), cause, step)
+
+
+def mirrors_of_cluster(farm_toml: Path) -> set[str]:
+    """The mirror modules of the newest revision. Empty in a farm that was set up by hand: a reload changes that one."""
+    with suppress(FarmError):
+        if (farm_toml.parent / AUTHORITY).exists() and (newest := archive_of(farm_toml).newest()):
+            return _mirrors(parse_here(newest.revision.files, farm_toml))
+    return set()
 
 
 def _is_removed_by_reload(edited: FarmConfig, name: str) -> bool:

@@ -16,6 +16,7 @@ from pathlib import Path
 from farmd.base.errors import FarmError, NotFound, TimedOut
 from farmd.config import modulestore
 from farmd.config.modulefolder import load_any
+from farmd.daemon.applychecks import mirrors_of_cluster
 from farmd.daemon.mirrors import Mirrors
 from farmd.host import systemd
 from farmd.modules import memory
@@ -38,13 +39,16 @@ class FormerMirrors:
         self._told: set[str] = set()
 
     def names(self) -> list[str]:
-        """Mirrors of modules that were removed. A module whose folder is merely missing does not count."""
+        """Mirrors of modules that were removed. A module whose folder is merely missing does not count.
+
+        That folder may be missing although an earlier version is kept, if a full disk has kept farmd from restoring it.
+        """
         found = []
         for name in set(self._mirrors.of_modules(self._keys)).difference(self._known):
             with suppress(NotFound):
                 modulestore.earlier(self._farm_toml, name)
                 found.append(name)
-        return found
+        return sorted(set(found) - mirrors_of_cluster(self._farm_toml)) if found else []
 
     async def drop(self) -> None:
         """End all former mirrors. A mirror that programs still use is tried again until they have ended."""

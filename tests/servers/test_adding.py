@@ -92,6 +92,10 @@ def test_a_stale_copy_does_not_replace_the_good_one_after_a_removal(make_servers
     done = lab.server("node1").run([*add, "node2"], text="y\n")
     assert done.returncode == 0, done.stderr
     in_order(lab, "node1")
+    # Now an earlier version of the module is kept, so a missing folder looks like a removal.
+    must(lab, "node1", "sh", "-c", "mv /etc/farmd/modules/db /var/tmp; systemctl restart farmd")
+    in_order(lab, "node1")
+    assert lab.server("node1").path("/etc/farmd/modules/db/module.toml").exists()
     assert "db moves to node2" in lab.server("node1").run(["farmctl", "module", "stop", "db"]).stderr
     database.wait_state(lab, "node2", database.SERVES)
     assert sql(lab, "TABLE late") == "7\n"

@@ -42,9 +42,8 @@ from farmd.joining.token import JoinToken
 from farmd.mirror.protocol.generation import Generation
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
 from farmd.model.nodes import BootId, NodeId
-from farmd.model.view import ConfigId
 from farmd.model.rules import Address
-from farmd.model.view import Ballot, Roll
+from farmd.model.view import Ballot, ConfigId, Roll
 from farmd.registers.files import FolderStore
 from farmd.revisions import folder
 from farmd.revisions.archive import RevisionArchive

@@ -11,7 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -21,6 +21,7 @@ from farmd.config import modulestore
 from farmd.config.keyring import KeyRing
 from farmd.daemon import main, server
 from farmd.daemon.farm import LocalFarm
+from farmd.daemon.formermirrors import FormerMirrors
 from farmd.daemon.part import Part
 from farmd.model.nodes import MemberState
 from farmd.revisions import folder
@@ -141,6 +142,22 @@ def with_mirror(home: Path) -> tuple[Path, Path]:
     (module / "module.toml").write_text(MIRRORED)
     folder.note_used(KeyedConfig.load(path).config)
     return path, module
+
+
+def test_a_mirror_ends_only_when_a_revision_has_removed_its_module(tmp_path: Path) -> None:
+    path, _ = with_mirror(tmp_path)
+    (tmp_path / AUTHORITY).touch()
+    former = FormerMirrors(Mock(of_modules=lambda _: ["db"]), tmp_path, (), path, tmp_path, Mock())
+
+    def apply(number: int) -> None:
+        files = folder.read(KeyedConfig.load(path).config)
+        folder.archive_of(path).add(Revision(number, "2026-01-01T00:00:00.000Z", "ops", "a change", files))
+
+    apply(1)
+    modulestore.remove(path, "db")
+    assert former.names() == []
+    apply(2)
+    assert former.names() == ["db"]
 
 
 @pytest.mark.parametrize("edit", ["deleted", "moved aside", "another mode"])
