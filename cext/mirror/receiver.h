@@ -18,6 +18,7 @@
 #define FID_BUCKETS  65536
 #define HELPERS	     2		 // threads that read and sync, besides the caller of threads_run()
 #define MOST_SYNCS   64		 // if more fsyncs are queued, the reader does the oldest before it reads on
+#define SYNC_LOCKS   64		 // see sync_in_turn() in syncs.c
 #define INTAKE_BYTES (320 << 10) // small enough to stay in the CPU's cache
 #define OPEN_FILES   65536	 // most inodes kept open; inode_open_limit() and fid_add() adjust this limit
 
@@ -61,6 +62,8 @@ struct receiver {
 	pthread_mutex_t send_lock; // acks come from several threads
 	atomic_uint acks_sent;	   // send_alive() stays quiet while this count rises; no other access depends on it
 	pthread_t alive;	   // runs send_alive()
+	pthread_mutex_t sync_locks[SYNC_LOCKS];
+	atomic_int sync_error; // errno of a sync that has failed; `sync_locks` orders this among the syncs of one file
 	// For threads.c and syncs.c, guarded by threads_lock:
 	pthread_mutex_t threads_lock;
 	pthread_cond_t threads_wake, end_wake; // `end_wake` wakes only the thread `alive`

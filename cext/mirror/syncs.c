@@ -45,9 +45,22 @@ static int sync_one(const struct receiver *receiver, const struct sync_job *job)
 	return done ? errno : 0;
 }
 
+// The syncs of one file run one after the other, and after a failure every sync fails. Else: 1. Two syncs share an open
+// file, and the kernel reports a lost write only to the first. 2. The second tells the primary that the write is
+// durable.
+static int sync_in_turn(struct receiver *receiver, const struct sync_job *job)
+{
+	HOLD_LOCK(&receiver->sync_locks[job->fid % SYNC_LOCKS]);
+	int code = sync_one(receiver, job);
+
+	if (code)
+		atomic_store(&receiver->sync_error, code);
+	return atomic_load(&receiver->sync_error);
+}
+
 void sync_finish(struct receiver *receiver, struct sync_job *job)
 {
-	int code = sync_one(receiver, job);
+	int code = sync_in_turn(receiver, job);
 
 	if (code)
 		distrust_copy(receiver);

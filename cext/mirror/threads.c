@@ -110,6 +110,8 @@ static void *help(void *context)
 int threads_start(struct receiver *receiver)
 {
 	pthread_mutex_init(&receiver->threads_lock, NULL);
+	for (int i = 0; i < SYNC_LOCKS; i++)
+		pthread_mutex_init(&receiver->sync_locks[i], NULL);
 	pthread_cond_init(&receiver->threads_wake, NULL);
 	steady_cond_init(&receiver->end_wake);
 	receiver->jobs_end = &receiver->jobs;

@@ -238,6 +238,21 @@ def test_an_asynchronous_write_waits_for_the_sync_that_it_asks_for(
         assert time.monotonic() - began >= LATE_S
 
 
+def test_a_write_is_not_durable_while_an_earlier_sync_of_its_file_may_still_fail(pair: Pair, mishaps: Mishaps) -> None:
+    """The earlier sync would take the kernel's only report of the error."""
+    pair.join()
+    (pair.mount / "file").write_bytes(bytes(4096))
+    with scoped(os.open(pair.mount / "file", os.O_RDWR | os.O_DIRECT | os.O_DSYNC)) as fd:
+        mishaps.order(pair.secondary, "fdatasync", LATE)
+        began = time.monotonic()
+        with _writing_asynchronously(fd) as first:
+            first(b"A")
+            mishaps.wait()
+            with _writing_asynchronously(fd) as second:
+                second(b"B")
+            assert time.monotonic() - began >= LATE_S
+
+
 @pytest.mark.parametrize(("flags", "syncs"), [(os.O_DSYNC, 1), (os.O_DIRECT, 0)])
 def test_other_writes_get_no_sync_of_their_own(pair: Pair, mishaps: Mishaps, flags: int, syncs: int) -> None:
     """The kernel asks for the sync of a write through the page cache. Image mode writes with O_DIRECT alone."""
