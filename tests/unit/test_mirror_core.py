@@ -1030,6 +1030,17 @@ def test_a_new_data_path_may_not_forget_by_the_number_of_the_old_one() -> None:
     assert MayForget not in _kinds(commands)
 
 
+def test_a_target_that_is_uncovered_during_its_last_flush_stays_half_synced() -> None:
+    node = _node()
+    node.handle(0, PeerConnected(1))
+    for message in (replace(PEER, primary=True), BecomeTarget(G1, Plan.LOG, G1), Done(G1, PEER.history)):
+        node.handle(0, PeerSaid(1, message))
+    node.handle(0, CopyTouched("/srv/db"))
+
+    assert ClearActivityLog not in _kinds(node.handle(0, Flushed(1)))
+    assert not node.record.consistent
+
+
 def test_an_uncovered_copy_is_not_just_blamed_on_a_resync() -> None:
     node = _node()
     node.handle(0, PeerConnected(1))

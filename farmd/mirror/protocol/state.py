@@ -87,8 +87,8 @@ ROLE_TRANSITIONS: Transitions = {
     (MirrorPhase.RESIGNING, MirrorPhase.WAITING): "copy is durable, or the node steps down",
     (MirrorPhase.WAITING, MirrorPhase.TARGET): "BecomeTarget",
     (MirrorPhase.TARGET, MirrorPhase.SECONDARY): "Done, and the copy is durable",
-    (MirrorPhase.TARGET, MirrorPhase.WAITING): "peer lost",
-    (MirrorPhase.SECONDARY, MirrorPhase.WAITING): "peer lost or resigned",
+    (MirrorPhase.TARGET, MirrorPhase.WAITING): "peer lost, or copy uncovered",
+    (MirrorPhase.SECONDARY, MirrorPhase.WAITING): "peer lost or resigned, or copy uncovered",
     (ANY, MirrorPhase.STOPPED): "stop (a primary resigns or steps down first)",
 }
 """`MirrorState.phase`. The simulator in `tests/sim/mirror` fails if the core makes any other transition."""

@@ -131,7 +131,7 @@ def on_touched(state: MirrorState, path: str) -> None:
         # The agent has made the log say "everything" already, but a resync that has ended since may have cleared it.
         state.out.append(MarkEverything())
         state.persist(consistent=False)
-        on_lost(state)
+    on_lost(state)  # A target stops at once, too: the end of its last flush would make it consistent.
     if state.session is not None:
         state.out.append(Disconnect(state.session, text))
 
