@@ -19,7 +19,8 @@ class Background:
         self.is_over = True
         """The last work has ended, so the next may begin.
 
-        The owner may also set this after it has aborted the work. `begin` then waits for that work's thread to end.
+        The owner may also set this after it has aborted the work. That work then reports no end, and `begin` waits for
+        its thread.
         """
 
     def begin(self, work: Callable[..., Message], *fds: int) -> None:
@@ -41,5 +42,7 @@ class Background:
 
     def _run(self, work: Callable[..., Message], *fds: int) -> None:
         ended = work(*fds)
-        self.is_over = True  # Set this before sending the event: the agent may then order the next job at once.
-        self._send(ended)
+        # Set this before sending the event: the agent may then order the next job at once.
+        was_aborted, self.is_over = self.is_over, True
+        if not was_aborted:  # The agent would take the event for the end of the next job.
+            self._send(ended)
