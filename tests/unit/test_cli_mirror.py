@@ -227,6 +227,7 @@ def test_a_removal_warns_of_a_copy_that_may_be_old_or_damaged(
     assert warnings(replace(whole, was_primary=True)) == ""
     assert "the only current copy" in warnings(replace(whole, peer_stale=True))
     assert "this copy lacks" in warnings(whole)
+    assert "this copy lacks" in warnings(replace(whole, peer_stale=True)), "as after a claim that was denied"
     (folder / BEFORE).write_bytes(encode_slot(whole, 0))  # The resync has changed nothing yet.
     assert warnings(replace(whole, consistent=False)) == warnings(whole)
     FlagFile(folder / UNTRUSTED).set()

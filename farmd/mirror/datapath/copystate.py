@@ -98,7 +98,7 @@ def check_removal(config: MirrorConfig, folder: Path, *, force: bool) -> str:
             "Warning: this may be the only current copy, because the other node was not in sync with it. "
             "Save these files before you set the mirror up again: a resync may overwrite them"
         )
-    elif not record.was_primary:
+    if not is_mixed and (record.peer_stale or not record.was_primary):  # A claim that was denied leaves `peer_stale`.
         said.append("If the other node has been primary without this one, this copy lacks what was written there")
     if FlagFile(folder / UNTRUSTED).is_set:
         said.append("Warning: the disk of this copy has failed a read or a write, so files may be damaged")

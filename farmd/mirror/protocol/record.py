@@ -56,7 +56,8 @@ class MirrorRecord:
     """Set at a promotion. Cleared when the node resigns, when a failed disk makes it hand over, and when its copy is
     resynced or given up."""
     peer_stale: bool = False
-    """The peer may lack writes that were acknowledged here."""
+    """The peer may lack writes that were acknowledged here. Set before each claim, so also if the claim is denied.
+    Cleared when a resync ends."""
     claim: Claim | None = None
     """The open claim: see `claims`."""
     bases: frozenset[Generation] = frozenset()
