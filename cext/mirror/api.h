@@ -101,8 +101,9 @@ struct mirror_tls_config {
 int mirror_excludes(const char *patterns, const char *path);
 // Mounts the file system and starts its threads. On failure NULL, and a sentence in `error`.
 struct mirror *mirror_start(const struct mirror_config *config, char *error, int error_size);
-// Unmounts. `force`: also while programs use files; their operations fail. 0 or -errno. After 0, call
-// mirror_free(). After an error the file system is still mounted, and goes on working.
+// Unmounts. `force`: also while programs use files; their operations fail. 0 or -errno. After 0 no change begins.
+// An attached peer may stay for a last mirror_checkpoint(); then call mirror_free(). After an error the file system is
+// still mounted, and goes on working.
 int mirror_stop(struct mirror *fs, int force);
 void mirror_free(struct mirror *fs);
 // Sends every change to the peer from now on. The peer's copy must be equal to this node's. `stream_id` must be new for
@@ -111,7 +112,7 @@ void mirror_free(struct mirror *fs);
 int mirror_attach(struct mirror *fs, int fd, struct mirror_tls *tls, uint64_t stream_id, uint64_t epoch);
 // Two ways out of the suspended I/O after the peer was lost. mirror_go_alone() lets the waiting changes return.
 // mirror_refuse() makes them fail, and all later changes of replicated files. That is final: from then on
-// mirror_attach() and mirror_go_alone() fail with ESHUTDOWN.
+// mirror_attach() and mirror_go_alone() fail with ESHUTDOWN. While a peer is attached, both ways out fail with EISCONN.
 int mirror_go_alone(struct mirror *fs);
 int mirror_refuse(struct mirror *fs);
 // Freezes changes: new ones wait, and this returns when none is under way. The tree then stands still until

@@ -5,7 +5,7 @@
 // names. Most of /proc would lead to the host's files. The process reaches the replicated directory and
 // `receiver_folder` only through descriptors that it already has. Their mounts are nosuid and noexec, and ".." does not
 // lead out of them. All mounts in the cage are nodev. The process loses its descriptors of other files, but keeps pipes
-// and sockets.
+// and sockets. By file handle it still reaches every file on the replicated directory's file system (see confine.py).
 // The process keeps the capabilities that it needs to create files with any owner, mode and attributes. One of them,
 // CAP_SYS_ADMIN, is there for attributes trusted.* and security.*, but allows much more, so a seccomp filter refuses
 // every system call that is not on a list (callfilter.c).

@@ -204,7 +204,8 @@ int dirty_link(struct mirror *fs, struct inode *dir, const char *name, struct in
 
 // `name` is about to be removed, or (`is_renamed`) to be the source or target of a rename. If it names a directory,
 // this only sets `*deep`. Any other file is reported as a whole if it has further names. A regular file is also
-// reported as a whole if it is above 1 MiB, or if `is_renamed`. 0 or -errno.
+// reported as a whole if it is above 1 MiB, or if `is_renamed`. For a small file that is only a fine event; its
+// directory's event is the coarse one. 0 or -errno.
 static int report_file_at(struct mirror *fs, struct inode *dir, const char *name, bool is_renamed, bool *deep)
 {
 	int at = inode_get(fs, dir), fd = at < 0 ? at : inode_lookup(at, name, O_PATH);

@@ -52,6 +52,7 @@ static int read_bio(BIO *bio, char *data, int size)
 }
 
 // Accepts OpenSSL's request to flush, but does nothing: tls_buffer_flush() decides when bytes are sent.
+// Must answer 0 to BIO_CTRL_EOF: tls_receive() relies on that to tell a closed connection from a protocol error.
 static long control_bio(BIO *bio, int what, long number, void *more)
 {
 	(void)bio, (void)number, (void)more;

@@ -67,16 +67,16 @@ class BindMounts:
         # MNT_EXPIRE marks an unused mount the first time (EAGAIN), and unmounts it the second time if it is still
         # unused. So the first round only asks, and the second one unmounts.
         gone: list[Path] = []
-        for asked in (False, True):
+        for is_second_round in (False, True):
             for path in self._sources:
                 if path in gone or not is_ours(path):
                     continue
-                if not asked:
+                if not is_second_round:
                     _unmark(path)
                 code = _unmount(path, _EXPIRE)
                 if code == 0:
                     gone.append(path)
-                elif asked or code != errno.EAGAIN:
+                elif is_second_round or code != errno.EAGAIN:
                     for each in gone:  # a program began to use `path` between the rounds: mount the others again
                         bind(self._sources[each], each)
                     return str(path)

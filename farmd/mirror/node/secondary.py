@@ -13,7 +13,8 @@ Messages between the two agents, besides those of the core. Each has its name un
                        asks       the sender wants to be primary (`asks-if-idle`: only if no program uses the files)
                        takes-over the farm no longer hears the primary's server, so the sender wants to be primary
     both ways          register   the sender's arbiter (`place`), the `AckMode` in its mirror.toml (`ack`), why its
-                                  claim would fail (`fault`), and whether its copy is unwritable (`is_unreachable`)
+                                  claim would fail (`fault`), and whether its copy is unwritable (`is_unreachable`);
+                                  `failover` has its further fields
                        old-application  whether a module's application may still run on the sender (`may_run`)
 
 A connection's `kind` is `stream`, `log_resync` or `checksum_pass`: see `ConnectionKind`. `farmctl mirror diff`

@@ -3,8 +3,9 @@
 
 The agent carries out the commands one by one, in their order, and may crash between any two. A command that is "durable
 on return" is on the disk before the next command begins. A command that names an event for its end
-(`farmd.mirror.protocol.events`) only starts work; the next command does not wait for it. Every other command has taken
-effect before the next begins. Safety rests on that: StopReceiving must have ended before StartServing begins.
+(`farmd.mirror.protocol.events`) only starts work; the next command does not wait for it. Recover and every command
+without such an event have taken effect before the next begins. Safety rests on that: StopReceiving must have ended
+before StartServing begins.
 
 A `session` is the number of a control connection to the peer. The agent skips a command for an earlier connection.
 """

@@ -111,7 +111,7 @@ def _refusal_for_peers_files(state: MirrorState, order: Promote) -> Refused | No
     - This copy is stale. `refusals.denied` then gives the stronger reason: acknowledged writes would be lost.
     """
     theirs = state.peer_hello
-    served_last = any(era.node == state.settings.me for era in state.record.history[-1:])
+    served_last = any(entry.node == state.settings.me for entry in state.record.history[-1:])
     if order.by_person and not served_last and theirs is not None and theirs.generation == BLANK and not theirs.tally:
         return refusals.peer_may_have_served(state)
     if state.touched_peer is None or state.newer_peer is not None:
