@@ -229,6 +229,22 @@ def test_a_tree_that_is_too_deep_for_the_log_is_compared(pair: LogPair, name: st
         pair.fail_back()
 
 
+def test_a_directory_in_which_only_the_target_makes_a_file_anew_keeps_its_time(pair: LogPair) -> None:
+    root = pair.mount
+    for folder in ("d1", "d2", "d3", "x"):
+        (root / folder).mkdir()
+    for file in ("d1/a", "x/y"):
+        (root / file).write_text(file)
+    os.link(root / "d1/a", root / "d3/b")
+    pair.fail_back()
+    pair.await_empty_log()
+    pair.part()
+    os.link(root / "d1/a", root / "d2/c")
+    subprocess.run(["ln", "-f", root / "x/y", root / "d3/b"], check=True)
+    pair.fail_back()
+    assert pair.differences() == []
+
+
 @pytest.mark.parametrize("crash", [False, True])
 def test_a_name_that_became_one_of_another_file_with_several(pair: LogPair, crash: bool) -> None:
     """The target still has the old file there, whose other name nobody speaks of."""

@@ -275,12 +275,12 @@ class RoundSender:
             # Prefer a name that has not changed: the target should have most of the file's contents there already.
             first = min(paths & found_by_search or paths - self._changed or paths)
             self._done |= paths
+            self._folders.update(map(os.path.dirname, paths))  # The target may make `first` anew, too.
             self._link.send(Op.ALL_LINKS, {"p": first.hex(), "names": [path.hex() for path in sorted(paths)]})
             if not self._send_first_name(first):
                 self.left.paths |= paths
                 continue
             for path in sorted(paths - {first}):
-                self._folders.add(os.path.dirname(path))
                 self._link.send(Op.LINK, {"p": path.hex(), "to": first.hex()})
 
     def _send_first_name(self, path: bytes) -> bool:
@@ -328,6 +328,7 @@ class RoundSender:
             else:
                 self.left.unknown_names.add(extents[0].handle)
         elif any(extent.kind is ExtentKind.WHOLE for extent in extents):
+            self._folders.add(os.path.dirname(found.path))  # A file that is made anew changes its directory's time.
             self._files.send_differing(found.path, [(0, found.st.st_size)], may_make_anew=has_one_name)
         else:
             suspect = ranges_of.of_masks(self._batch.suspect, extents, found.st.st_size)
