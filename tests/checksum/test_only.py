@@ -46,6 +46,12 @@ def test_what_a_whole_run_found_is_found_again_and_can_be_mended(pair: tuple[Pat
         assert verify(source, target) == set()
 
 
+def test_a_missing_file_is_found_again_only_once(pair: tuple[Path, Path]) -> None:
+    (pair[0] / "file").touch()
+    again = only(pair, (Difference(DifferenceKind.MISSING, b"file", 0),), PassMode.VERIFY).findings
+    assert [one.path for one in again].count(b"file") == 1
+
+
 def test_nothing_else_is_looked_at_or_changed(pair: tuple[Path, Path]) -> None:
     source, target = pair
     for name in ("named", "other"):

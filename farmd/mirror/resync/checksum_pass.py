@@ -38,7 +38,7 @@ class ChecksumPass(ChecksumRun):
                 # were equal: see `checksum`).
                 memo=options.memo if copies_all else None,
                 # With `from_disk` do not resume: an interrupted pass may have found data equal that never reached the
-                # disk.
+                # disk. For the same reason the caller must give `Reads.CONTENTS`.
                 resume=copies_all and not from_disk,
                 from_disk=from_disk or only or options.mode is PassMode.VERIFY,
             )

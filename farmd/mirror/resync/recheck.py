@@ -9,10 +9,10 @@ from collections.abc import Iterable
 
 from farmd.mirror.resync.checksum import Difference, DifferenceKind
 
-_NOT_COMPARED_BELOW = frozenset(
+_MAY_DIFFER_BELOW = frozenset(
     {DifferenceKind.MISSING, DifferenceKind.TYPE, DifferenceKind.CHANGING, DifferenceKind.UNREADABLE}
 )
-"""If a directory has one of these findings, the checksum engine has not compared what is below it."""
+"""If a directory has one of these findings, everything below it may differ, too."""
 
 
 def paths_to_recheck(findings: Iterable[Difference], root_fd: int) -> tuple[bytes, ...]:
@@ -24,9 +24,11 @@ def paths_to_recheck(findings: Iterable[Difference], root_fd: int) -> tuple[byte
     paths = set[bytes]()
     for one in findings:
         paths.add(one.path)
-        if one.kind in _NOT_COMPARED_BELOW:
+        if one.kind is DifferenceKind.MISSING and _type_of(root_fd, one.path) not in (stat.S_IFDIR, None):
+            continue  # With a slash after a file's name, the engine would compare its directory twice.
+        if one.kind in _MAY_DIFFER_BELOW:
             paths.add(one.path + b"/")
-        elif one.kind is DifferenceKind.META and one.path and _is_directory(root_fd, one.path):
+        elif one.kind is DifferenceKind.META and one.path and _type_of(root_fd, one.path) == stat.S_IFDIR:
             paths.add(one.path + b"/.")
     return tuple(sorted(paths))
 
@@ -45,8 +47,8 @@ def is_unchanged_since(root_fd: int, path: bytes, since_ns: int) -> bool:
             path = os.path.dirname(path)
 
 
-def _is_directory(root_fd: int, path: bytes) -> bool:
+def _type_of(root_fd: int, path: bytes) -> int | None:
     try:
-        return stat.S_ISDIR(os.stat(path, dir_fd=root_fd, follow_symlinks=False).st_mode)
+        return stat.S_IFMT(os.stat(path, dir_fd=root_fd, follow_symlinks=False).st_mode)
     except OSError:
-        return False
+        return None
