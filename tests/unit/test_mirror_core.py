@@ -9,6 +9,7 @@ from unittest.mock import ANY
 
 import pytest
 
+from farmd.mirror.protocol import refusals
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.arbiter import (
     Claim,
@@ -1077,6 +1078,12 @@ def test_a_stale_copy_is_not_said_to_have_all_data_beside_a_newer_half_synced_on
     node.handle(0, PeerSaid(1, replace(PEER, consistent=False, generation=generations[-1], history=history)))
 
     assert node.status().newer == newer
+
+
+def test_a_denied_node_says_to_look_at_the_files_of_its_blank_peer() -> None:
+    step = refusals.denied(_beside(GIVEN_UP, RECORD)._state, Register(G2, TWO)).next_step
+
+    assert step.index("First look at the files") < step.index("--accept stale") < step.index("--give-up")
 
 
 def test_status_says_to_look_at_the_files_of_a_blank_peer_that_was_primary_last() -> None:

@@ -43,7 +43,7 @@ def denied(state: MirrorState, register: Register) -> Refused:
             "to overwrite it, promote this node"
         )
     elif theirs is not None and theirs.generation == BLANK:
-        step = f"{peer} has no copy any more. If that copy was given up, or is lost for good, promote this node"
+        step = f"{peer} was set up from scratch or gave up its copy, but may still have the files. {_look_first(peer)}"
     elif theirs is not None:
         step = f"Promote {peer} instead. Only if you give its copy up, promote this node"
     else:
@@ -77,6 +77,16 @@ def restored(state: MirrorState) -> Refused:
     )
 
 
+def _look_first(peer: str) -> str:
+    """The next step beside a blank peer, whose directory may still have the newest files."""
+    return (
+        f"First look at the files of {peer}: `status` there names their path. If its disk is new or empty, "
+        f"promote this node with `--accept stale`. Only if {peer} has newer files, run {GIVE_UP} here, and "
+        f"promote {peer} with `--accept first`: that deletes this node's files. To keep this node's files "
+        f"and overwrite those of {peer}, promote this node"
+    )
+
+
 def peer_may_have_served(state: MirrorState) -> Refused:
     """The peer may have been primary while this node was down."""
     peer = state.peer_name
@@ -84,10 +94,7 @@ def peer_may_have_served(state: MirrorState) -> Refused:
         return Refused(
             "promote",
             f"{peer} was set up from scratch or gave up its copy, and may have served without this node before that",
-            f"First look at the files of {peer}: `status` there names their path. If its disk is new or empty, "
-            f"promote this node with `--accept stale`. Only if {peer} has newer files, run {GIVE_UP} here, and "
-            f"promote {peer} with `--accept first`: that deletes this node's files. To keep this node's files "
-            f"and overwrite those of {peer}, promote this node",
+            _look_first(peer),
             Accept.STALE.word,
         )
     return Refused(
