@@ -40,7 +40,7 @@ from farmd.mirror.node.disk import RECEIVER_FOLDER, RecordFile
 from farmd.mirror.node.primary import PrimarySide
 from farmd.mirror.node.resync import Resync, RunningWork, SourceUnreadable, TooManyFindings
 from farmd.mirror.node.snapshot import CopySnapshot
-from farmd.mirror.node.status import _trouble, _troubles
+from farmd.mirror.node.status import _trouble, _troubles, _why
 from farmd.mirror.node.worker import ChildLoop
 from farmd.mirror.protocol.arbiter import Claim, ClaimReason, Register, RegisterAnswer
 from farmd.mirror.protocol.commands import (
@@ -608,6 +608,19 @@ def test_a_verify_that_the_core_allows_after_its_order_timed_out_does_not_begin(
             await agent.comparisons.begin(PassMode.VERIFY, 0.01, connected=True)
         agent.comparisons.verify(Verify(1, False))
         assert agent.comparisons.job is None
+
+    asyncio.run(story())
+
+
+def test_a_target_whose_file_system_is_read_only_tells_of_no_progress(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("farmd.mirror.node.status.why_unwritable", lambda *_: "it is read-only")
+
+    async def story() -> None:
+        agent = _agent(tmp_path)
+        target = replace(agent.core.status(), phase=MirrorPhase.TARGET, connected=True)
+        assert "until its file system is repaired" in _why(agent, target)
 
     asyncio.run(story())
 

@@ -126,9 +126,9 @@ def _why(agent: Agent, status: MirrorStatus) -> str:
         return "in sync, but its file system takes no changes"
     if status.phase is MirrorPhase.SECONDARY and agent.failover.trouble():
         return "in sync, but not ready for a failover"
-    is_broken = status.phase is MirrorPhase.WAITING and not status.record.consistent
-    if is_broken and not status.connected and why_unwritable(agent.config, agent.folder):
-        # Each resync that fails ends the connection. The core's sentence would suggest that the peer is down.
+    is_dropped = status.phase is MirrorPhase.WAITING and not (status.record.consistent or status.connected)
+    if (is_dropped or status.phase is MirrorPhase.TARGET) and why_unwritable(agent.config, agent.folder):
+        # Each resync that fails ends the connection. The core would tell of progress, or of a peer that is down.
         return "this copy cannot be brought up to date until its file system is repaired"
     may_be_promoted = status.phase is MirrorPhase.WAITING and not (status.split_brain or _peer_may_serve(agent))
     doubt = _doubt(agent) if may_be_promoted and status.record.consistent else None
