@@ -196,6 +196,11 @@ static void send_move(struct mirror *fs, const struct move *move, struct op *op)
 	}
 	times_note(fs, move->from);
 	times_note(fs, move->to);
+	// XFS gives exchanged directories a new time. The kernel forgets neither inode before the rename is answered.
+	if (move->flags & RENAME_EXCHANGE && moved)
+		times_note(fs, moved);
+	if (move->flags & RENAME_EXCHANGE && target)
+		times_note(fs, target);
 }
 
 // Whether the move would change what is excluded.

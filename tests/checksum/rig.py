@@ -8,7 +8,7 @@ import socket
 import struct
 import subprocess
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -120,13 +120,13 @@ def before_frame(kind: int, number: int, action: Callable[[], object]) -> Callab
 
 
 @contextmanager
-def disk(folder: Path, megabytes: int) -> Iterator[Path]:
-    """A small ext4 of its own."""
+def disk(folder: Path, megabytes: int, mkfs: Sequence[str] = ("mkfs.ext4", "-I", "256")) -> Iterator[Path]:
+    """A small file system of its own."""
     image, mount = folder / "image", folder / "mount"
     mount.mkdir()
     with image.open("wb") as file:
         file.truncate(megabytes << 20)
-    subprocess.run(["mkfs.ext4", "-q", "-I", "256", str(image)], check=True)
+    subprocess.run([*mkfs, "-q", str(image)], check=True)
     subprocess.run(["mount", "-o", "loop,discard", str(image), str(mount)], check=True)
     try:
         yield mount

@@ -17,6 +17,7 @@ from pathlib import Path
 
 import pytest
 
+from farmd.base.durable import exchange
 from farmd.base.handles import scoped
 from farmd.mirror.datapath.native import excludes
 from tests.checksum.rig import disk
@@ -115,6 +116,21 @@ def test_the_longest_extended_attribute_reaches_the_copy() -> None:
         pair.await_acks()
 
         assert [os.getxattr(folder / "file", name) for folder in (pair.mount, pair.copy)] == [value, value]
+
+
+def test_directories_that_are_exchanged_have_the_same_time_in_the_copy(tmp_path: Path) -> None:
+    """XFS gives both a new modification time if their parents differ."""
+    with disk(tmp_path, 320, ["mkfs.xfs"]) as xfs, Pair(xfs) as pair:
+        pair.join()
+        one, other = pair.mount / "a/one", pair.mount / "b/other"
+        for folder in (one, other):
+            folder.mkdir(parents=True)
+        pair.await_acks()
+        pair.secondary.do("pause", ms=100)  # So the two nodes do not read the same tick of the clock.
+        exchange(one, other)
+        pair.await_acks()
+
+        assert differences(pair.backing, pair.copy) == []
 
 
 def test_times_of_every_year_that_a_file_system_has_reach_the_copy(pair: Pair) -> None:
