@@ -179,6 +179,13 @@ def test_of_two_nodes_that_claim_the_same_one_gets_it(tmp_path: Path) -> None:
     assert asyncio.run(one.claim(mine, ordered=False)).granted, "the first answer may have been lost"
 
 
+def test_nobody_is_told_to_delete_the_register_of_a_mirror_that_still_runs(tmp_path: Path) -> None:
+    (tmp_path / "register").write_bytes(encode_register(b"another mirror..", Register(G1, ONE, 1)))
+
+    with pytest.raises(FarmError, match=r"another mirror.*`arbiter` of its own"):
+        asyncio.run(StoreArbiter(FolderStore(tmp_path), "register", MIRROR, ONE).read())
+
+
 def test_the_operators_register_moves_by_an_order_and_follows_the_data(tmp_path: Path) -> None:
     arbiter = OperatorArbiter(tmp_path / "register", MIRROR, ONE)
     assert asyncio.run(arbiter.read()) == Register()

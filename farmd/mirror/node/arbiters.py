@@ -20,6 +20,7 @@ from farmd.mirror.connection.keys import WITNESS, Keys
 from farmd.mirror.node.disk import says_no_room
 from farmd.mirror.protocol.arbiter import (
     Claim,
+    ForeignRegister,
     Register,
     RegisterAnswer,
     decide,
@@ -151,6 +152,11 @@ class StoreArbiter:
                 "Find out what happened to it, then delete it where the arbiter keeps it. A running primary writes it "
                 "again; if nobody is primary, promote the right copy with --accept stale"
             )
+            if isinstance(error, ForeignRegister):
+                step = (
+                    "Give this mirror an `arbiter` of its own in mirror.toml on both nodes, and restart the mirror. "
+                    "Delete the register only if that other mirror was removed"
+                )
             raise FarmError(f"register {self._name}", f"it cannot be read: {error}", step) from error
 
 

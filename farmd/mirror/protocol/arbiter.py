@@ -119,6 +119,10 @@ def encode_register(mirror: bytes, register: Register) -> bytes:
     return body + _CRC.pack(zlib.crc32(body))
 
 
+class ForeignRegister(ValueError):
+    """A register is sound, but another mirror has written it."""
+
+
 def decode_register(mirror: bytes, data: bytes) -> Register:
     """Read the file of `mirror`'s register. Raises ValueError with the cause if the file cannot be trusted."""
     if len(data) != FILE_BYTES:
@@ -130,5 +134,5 @@ def decode_register(mirror: bytes, data: bytes) -> Register:
     if magic != _MAGIC or version != _VERSION:
         raise ValueError(f"it is not a register of version {_VERSION}")
     if owner != mirror:
-        raise ValueError("it belongs to another mirror")
+        raise ForeignRegister("it belongs to another mirror")
     return Register(Generation(epoch, tag), NodeId(holder), moves)
