@@ -35,6 +35,7 @@ from farmd.daemon.detours import before_vips
 from farmd.daemon.errands import Errands
 from farmd.daemon.farm import LocalFarm, write_ahead
 from farmd.daemon.inforce import LocalConfigs, check_nobody_dropped, install, load_files, reloaded, with_interfaces
+from farmd.daemon.lostfarm import LostFarm
 from farmd.daemon.mirroredports import note_ports
 from farmd.daemon.mirrornames import ServerNames
 from farmd.daemon.mirrors import Mirrors
@@ -282,6 +283,8 @@ def _daemon(
     mirrors.servers = ServerNames(server.name, members)
     mirrors.tells_found = not arguments.has_left_the_farm  # After a leave, farmd has only restarted itself.
     daemon.add(mirrors)
+    if nodes is None:
+        daemon.add(LostFarm(server, mirrors))
     return daemon
 
 

@@ -47,6 +47,9 @@ def check_new(folder: Path) -> None:
     """Raises unless we are root and this server is not in a cluster yet."""
     if os.geteuid() != 0:
         raise NotPermitted("this server", "only root may put it into a cluster", "Run the same command with sudo")
+    if not folder.is_dir():
+        step = "Install farmd's package. If it is installed, run `systemd-tmpfiles --create`, and restart farmd"
+        raise Refused(str(folder), "this folder is missing", step)
     if (folder / FARM_TOML).exists():
         anew = f"To start over: `farmctl leave`, then move {folder / FARM_TOML} away"
         step = f"See `farmctl status`; `farmctl invite` lets the next server in. {anew}"

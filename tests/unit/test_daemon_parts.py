@@ -18,11 +18,16 @@ import pytest
 from farmd.base.errors import ConfigError, KernelError, Refused
 from farmd.cluster.engine.configstore import ConfigStore, KeyedConfig
 from farmd.config import modulestore
+from farmd.config.farmconfig import ServerConfig
 from farmd.config.keyring import KeyRing
+from farmd.config.mirrorfile import Directory, MirrorConfig, save
 from farmd.daemon import main, server
 from farmd.daemon.farm import LocalFarm
 from farmd.daemon.formermirrors import FormerMirrors
+from farmd.daemon.lostfarm import LostFarm
+from farmd.daemon.mirrors import Mirrors
 from farmd.daemon.part import Part
+from farmd.joining import founding
 from farmd.model.nodes import MemberState
 from farmd.revisions import folder
 from farmd.revisions.files import AUTHORITY
@@ -380,3 +385,21 @@ def test_only_a_daemon_with_an_engine_says_that_it_serves_on(monkeypatch: pytest
     ended: Any = SimpleNamespace(run=run, stop=None, farm=farm, server=SimpleNamespace(name="node1"))
     asyncio.run(main._serve(ended))
     assert ["engine" in text for text in said] == [farm is not None]
+
+
+@pytest.mark.parametrize("keys", ["mirror-keys", "keys of a person"])
+def test_a_server_without_a_farm_is_not_healthy_while_it_has_a_modules_data(tmp_path: Path, keys: str) -> None:
+    places = ("192.0.2.1:7800", "192.0.2.2:7800")
+    mirror = MirrorConfig("db", "0" * 32, 1, (Directory("/srv"),), *places, keys=f"{tmp_path}/{keys}/node-1")
+    save(tmp_path / "mirrors/db", mirror)
+    lost = LostFarm(ServerConfig("node1", tmp_path / "api", tmp_path), Mirrors(tmp_path / "mirrors", Mock(), Mock()))
+
+    problems = asyncio.run(lost.show()).problems
+
+    assert [one["severity"] for one in problems] == (["error"] if keys == "mirror-keys" else [])
+
+
+def test_no_token_is_spent_on_a_server_without_farmds_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("os.geteuid", lambda: 0)
+    with pytest.raises(Refused, match="systemd-tmpfiles"):
+        founding.check_new(tmp_path / "gone")
