@@ -16,6 +16,7 @@ from farmd.config import modulestore
 from farmd.config.farmconfig import FarmConfig
 from farmd.config.module import ModuleConfig
 from farmd.config.modulefolder import MODULES, without_replaced_rules
+from farmd.config.modulepair import check_contents
 from farmd.config.tomltext import tables
 from farmd.daemon.apirequest import Body
 from farmd.daemon.configuration import ConfigurationKeeper
@@ -68,21 +69,25 @@ def check_reload(now: FarmConfig, accepted: FarmConfig, edited: FarmConfig, *, i
 
 
 def check_start(archive: RevisionArchive, edited: FarmConfig, files: ClusterFiles | None) -> None:
-    """Refused if a start with `files` would end a mirror that farmd last came up with, and that nobody has removed.
+    """Refused if a start with `files` would end or change a mirror that farmd last came up with, and no order has.
 
     `edited` is their parsed form.
     """
     used, newest, path = archive.used(), archive.newest(), edited.path
     if used is None or files is None or files.modules == used.modules:
         return
-    lost: set[str] = set()
-    with suppress(FarmError):  # Another release wrote those files, or the disk could not take them back either.
-        gone = _mirrors(parse_here(replace(used, farm_toml=shared(used.farm_toml)), path)) - _mirrors(edited)
-        if gone and newest is not None:  # A revision that takes a mirror away puts its files aside.
-            applied = _mirrors(parse_here(newest.revision.files, path))
-            gone = {name for name in gone if name in applied or not _is_put_aside(path, name)}
-        lost = {name for name in gone if not _is_removed_by_reload(edited, name)}
-    if lost:
+    try:
+        before = parse_here(replace(used, farm_toml=shared(used.farm_toml)), path)
+        applied = before if newest is None else parse_here(newest.revision.files, path)
+    except FarmError:  # Another release wrote those files, or the disk could not take them back either.
+        return
+    was, ordered = ({module.name: module.pair for module in each.modules} for each in (before, applied))
+    for module in edited.modules:
+        if module.pair != ordered.get(module.name):  # Else revisions have removed the module, and added it again.
+            check_contents(module.name, was.get(module.name), module.pair)
+    # A revision that takes a mirror away puts its files aside.
+    gone = (name for name in _mirrors(before) - _mirrors(edited) if ordered.get(name) or not _is_put_aside(path, name))
+    if lost := [name for name in gone if not _is_removed_by_reload(edited, name)]:
         cause = f"it has an edit that nobody has applied. That edit would end the mirror of module {min(lost)}"
         step = f"If you mean that, run `farmctl module remove {min(lost)}`: it says which server has all data"
         raise Refused(str(path.with_name(MODULES)), cause, step)

@@ -188,6 +188,20 @@ def test_a_restart_ends_no_mirror_by_an_edit_that_was_not_applied(tmp_path: Path
 
 
 @pytest.mark.parametrize("is_applied", [False, True])
+def test_a_restart_takes_other_directories_of_a_mirror_only_from_a_revision(tmp_path: Path, is_applied: bool) -> None:
+    """Else the edit is what later changes are compared with, and its undo is refused."""
+    path, module = with_mirror(tmp_path)
+    (module / "module.toml").write_text(edit := MIRRORED.replace("/srv/db", "/srv/other"))
+    if is_applied:
+        files = folder.read(KeyedConfig.load(path).config)
+        folder.archive_of(path).add(Revision(2, "2026-01-01T00:00:00.000Z", "ops", "module db is added", files))
+
+    main._load(argparse.Namespace(config=path, as_ordered=False))
+
+    assert (module / "module.toml").read_text() == (edit if is_applied else MIRRORED)
+
+
+@pytest.mark.parametrize("is_applied", [False, True])
 def test_a_restart_brings_no_removed_mirror_module_back(tmp_path: Path, is_applied: bool) -> None:
     """farmd ended before the removal was in force, and somebody has made a harmless edit since."""
     path, module = with_mirror(tmp_path)
