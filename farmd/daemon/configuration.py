@@ -382,7 +382,8 @@ class ConfigurationKeeper:
 
     def _install(self) -> bool:
         """Install the files of the newest revision. Returns False if they were installed already."""
-        return install(self.farm_toml, self.archive, partial(self._tell, "configuration.edited"))
+        tell = partial(self._tell, "configuration.edited")
+        return install(self.farm_toml, self.archive, tell, self.reloaded.values())
 
     def _take(self, new: Revision, begins: str = "") -> None:
         """Archive `new`, then install its files. After a power cut in between, `folder.finish` installs them."""

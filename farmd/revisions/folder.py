@@ -7,7 +7,7 @@ import math
 import os
 import re
 import tempfile
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -104,11 +104,16 @@ def archive_of(farm_toml: Path) -> RevisionArchive:
 
 
 def finish(
-    farm_toml: Path, archive: RevisionArchive, tell: Callable[[str], None] = lambda _: None, own: str | None = None
+    farm_toml: Path,
+    archive: RevisionArchive,
+    tell: Callable[[str], None] = lambda _: None,
+    own: str | None = None,
+    reloaded: Iterable[ClusterFiles] = (),
 ) -> bool:
     """Install the newest revision if that is still to do, as after a power cut. Returns whether it was.
 
-    An unapplied edit of farm.toml is saved first, and `tell` is told where. `own` and errors: see `put`.
+    An unapplied edit of farm.toml is saved first, and `tell` is told where. Files that a reload has put in force
+    (`reloaded`) are no such edit. `own` and errors: see `put`.
     """
     newest = archive.newest()
     if newest is None or archive.is_installed(newest.revision):
@@ -117,7 +122,7 @@ def finish(
     with suppress(FarmError):  # Files that do not parse count as an edit, too. A lost key does not.
         here = read(farmfile.load(farm_toml), archive.used())
     kept = farm_toml.with_name(EDITED)
-    known = [one.revision.files for one in archive.all()]
+    known = [*reloaded, *(one.revision.files for one in archive.all())]
     known += [replace(one, keys=newest.revision.files.keys) for one in known]  # A store's credentials come first.
     if is_edited := (own or here not in known) and farm_toml.exists():
         with writing(kept, "See `df`"):

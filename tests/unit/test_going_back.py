@@ -249,6 +249,18 @@ def test_a_rollback_gives_a_new_server_nothing_of_the_removed_one_whose_number_i
     assert ("# first" in back, "web2" in back, "weight" in back) == (True, True, False)
 
 
+def test_files_that_a_reload_has_put_in_force_are_not_put_aside_as_an_edit(tmp_path: Path) -> None:
+    cluster = started(tmp_path)
+    keeper = cluster.keepers["node1"]
+    reloaded = cluster.with_vip("node1", "192.0.2.103")
+    folder.put(reloaded, keeper.farm_toml)
+    keeper.reloaded = {keeper.newest().rank: reloaded}
+
+    order(cluster, farm_toml=f"# later\n{reloaded.farm_toml}")
+
+    assert ("# later" in keeper.farm_toml.read_text(), folder.edits_aside(keeper.farm_toml)) == (True, [])
+
+
 def test_apply_fails_while_the_edit_lies_aside(tmp_path: Path) -> None:
     cluster = started(tmp_path)
     keeper = cluster.keepers["node0"]
