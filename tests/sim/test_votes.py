@@ -15,7 +15,7 @@ from farmd.cluster.protocol.thirdvote import GrantVote, ThirdVote, VoteCommand, 
 from farmd.model.buckets import ALL_BUCKETS
 from farmd.model.nodes import NodeId
 from farmd.model.view import ConfigId
-from tests.sim.calm import status, wait
+from tests.sim.calm import give_up_the_others, status, wait
 from tests.sim.host import Service
 from tests.sim.votes import VotingWorld
 from tests.sim.world import MS, SECOND, Farm, Violation
@@ -210,6 +210,41 @@ def test_who_serves_alone_goes_by_a_new_configuration_at_once() -> None:
     world.boot(N0)
     wait(world, 8 * SECOND)
     assert world.whole()
+
+
+def with_another_store_on_one() -> Pair:
+    """The first server's farm.toml names another store, and the second server has never seen that file."""
+    world = pair()
+    world.file = replace(world.file, id=ConfigId(2))
+    world.give(N0, replace(world.settings(N0), store="file:/another"))
+    wait(world, SECOND)
+    return world
+
+
+def test_another_store_waits_for_the_peer() -> None:
+    """Otherwise each server would get the vote of its own store."""
+    world = with_another_store_on_one()
+    before = status(world, 0).view.config_id
+    world.power_off(N1)
+    wait(world, 15 * SECOND)
+    assert (status(world, 0).view.config_id, world.served()) == (before, 1.0)
+
+    world.give(N1, replace(world.settings(N1), store="file:/another"))
+    world.boot(N1)
+    wait(world, 8 * SECOND)
+    assert world.whole()
+    assert status(world, 0).view.config_id == ConfigId(2)
+
+
+def test_who_has_lost_peer_and_store_gets_another_store_when_a_person_gives_the_peer_up() -> None:
+    world = with_another_store_on_one()
+    world.store.away = {N0, N1}
+    world.power_off(N1)
+    wait(world, 3 * SECOND)
+    assert world.served() == 0.0
+    give_up_the_others(world, 0)
+    wait(world, 3 * SECOND)
+    assert (status(world, 0).view.config_id, world.served()) == (ConfigId(2), 1.0)
 
 
 @pytest.mark.parametrize("out", [N0, N1])

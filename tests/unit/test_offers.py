@@ -13,6 +13,7 @@ import pytest
 
 from farmd.base.errors import KernelError
 from farmd.cluster.engine.configstore import ConfigStore, EngineStart, KeyedConfig
+from farmd.cluster.engine.engineconfig import EngineConfig
 from farmd.cluster.engine.offers import Offers
 from farmd.cluster.protocol.state import ConfigStatus
 from farmd.config.keyring import KeyRing
@@ -65,6 +66,32 @@ def test_an_engine_that_starts_during_a_trial_begins_with_the_old_port(tmp_path:
     store.keep(old)
     store.put_in_force(old.id, new.id)
     assert [one.endpoints.port for one in EngineStart.read(new, None).configs] == [4804, 4900]
+
+
+def two_with(store: str, folder: Path, ring: KeyRing) -> KeyedConfig:
+    three = farms.config(folder)
+    two = replace(three, members=three.members[:2], voters=frozenset(farms.NODES[:2]), third_vote=store)
+    return KeyedConfig(two, ring)
+
+
+@pytest.mark.parametrize("store", ["file:/new", ""])
+def test_an_engine_that_starts_while_a_change_of_the_store_waits_begins_with_the_old_store(
+    tmp_path: Path, store: str
+) -> None:
+    """farmd asks the old store, and so does the peer. An engine that serves alone keeps what it began with."""
+    ring = KeyRing.new()
+    old, new = two_with("file:/old", tmp_path, ring), two_with(store, tmp_path, ring)
+    shelf = ConfigStore(old.config.state_dir)
+    shelf.keep(old)
+    shelf.put_in_force(old.id, new.id)
+    assert [one.settings.config_id for one in EngineStart.read(new, None).configs] == [old.id, new.id]
+
+
+def test_the_engine_is_told_the_store_but_understands_an_earlier_farmd(tmp_path: Path) -> None:
+    told = two_with("file:/votes", tmp_path, KeyRing.new()).engine_config.encode()
+    assert (told["third_vote"], EngineConfig.decode(told).settings.store) == (True, "file:/votes")
+    del told["store"]
+    assert EngineConfig.decode(told).settings.third_vote is True
 
 
 def test_a_taken_port_is_refused_and_keeps_no_engine_from_starting(tmp_path: Path) -> None:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Self
 from farmd.base.durable import replace_file
 from farmd.base.errors import FarmError
 from farmd.base.lack import may_be_gone
-from farmd.cluster.engine.engineconfig import EngineConfig
+from farmd.cluster.engine.engineconfig import EngineConfig, has_third_vote
 from farmd.cluster.engine.fingerprint import fingerprint
 from farmd.cluster.engine.keyfile import read_key_file
 from farmd.cluster.engine.transport import is_taken
@@ -147,7 +147,8 @@ class EngineStart:
 
     configs: tuple[EngineConfig, ...] = ()
     """What farm.toml says, and behind it the configuration that was in force last if that is another one.
-    If their ports differ, the order is reversed: the new port has not passed its trial (`offers`)."""
+    If their ports differ, the order is reversed: the new port has not passed its trial (`offers`).
+    So it is if farm.toml gives up the store of the third vote: the peer may still ask that store."""
     roll: Roll | None = None
     """The voters' roll on this node's disk."""
 
@@ -162,7 +163,7 @@ class EngineStart:
         known = [one for one in (newest, older) if one is not None and (tables is None or tables.has(one.id))]
         text = shelf.roll()
         configs = [one.engine_config for one in known]
-        if older is not None and older.config.port != newest.config.port:
+        if older is not None and _needs_peers(older.config, newest.config):
             configs.reverse()
         if configs:
             orders = shelf.orders(configs[0].settings.config_id)
@@ -175,3 +176,8 @@ class EngineStart:
         if port != newest.port and is_taken(newest.me.addresses, newest.port):
             return replace(self, configs=self.configs[:1]), replace(newest, port=port)
         return self, newest
+
+
+def _needs_peers(older: FarmConfig, newest: FarmConfig) -> bool:
+    """Whether an engine must not begin with `newest` by itself, because the other members may still go by `older`."""
+    return older.port != newest.port or (has_third_vote(older) and older.third_vote != newest.third_vote)

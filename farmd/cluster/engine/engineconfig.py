@@ -53,6 +53,7 @@ class EngineConfig:
             timing=config.timing,
             profile=config.profile,
             third_vote=has_third_vote(config),
+            store=config.third_vote if has_third_vote(config) else "",
             drain_deadline_ns=int(config.drain_deadline_s * 1e9),
             directed=config.delivery is Delivery.DIRECTED,
             config_id=config_id(config, hash_key),
@@ -77,6 +78,7 @@ class EngineConfig:
             "timing": astuple(settings.timing),
             "profile": settings.profile,
             "third_vote": settings.third_vote,
+            "store": settings.store,
             "drain_deadline_ns": settings.drain_deadline_ns,
             "directed": settings.directed,
             "file": settings.config_id,
@@ -102,6 +104,7 @@ class EngineConfig:
             timing=Timing(*data["timing"]),
             profile=Profile(data["profile"]),
             third_vote=data["third_vote"],
+            store=data.get("store", ""),  # The farmd of an earlier release does not send it.
             drain_deadline_ns=data["drain_deadline_ns"],
             directed=data["directed"],
             config_id=ConfigId(data["file"]),

@@ -117,9 +117,12 @@ def _is_out(state: State) -> bool:
 
 
 def _config_id(state: State) -> ConfigId:
-    """The configuration to serve by: the newest farm.toml, if it is ready and allows serving alone in the same way."""
-    newest = state.configs.get(state.newest)
-    if newest is None or not newest.may_be_alone or newest.third_vote is not state.settings.third_vote:
+    """The configuration to serve by: the newest farm.toml, if it is ready and allows serving alone in the same way.
+
+    Another store is another way: the peer still asks the old store, and would get its vote.
+    """
+    newest, now = state.configs.get(state.newest), state.settings
+    if newest is None or not newest.may_be_alone or (newest.third_vote, newest.store) != (now.third_vote, now.store):
         return state.view.config_id
     return state.newest if state.ready(state.newest) else state.view.config_id
 

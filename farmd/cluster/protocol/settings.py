@@ -45,6 +45,8 @@ class Settings:
     profile: Profile = Profile.EXCLUSIVE
     third_vote: bool = False
     """Two nodes that lose each other ask a store which of them goes on (`farmd.cluster.protocol.thirdvote`)."""
+    store: str = ""
+    """Which store that is. Empty without a third vote, and from the farmd of an earlier release."""
     drain_deadline_ns: int = 3_600_000_000_000
     """After this long, connections of moved buckets are no longer kept."""
     directed: bool = False
