@@ -5,14 +5,13 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from functools import cache
 from typing import TYPE_CHECKING, Any, get_type_hints
 
 from farmd.config.farmconfig import FarmConfig
 from farmd.model.placement import Placed
-from farmd.model.rules import ALL_PORTS, Affinity, Protocol
+from farmd.model.rules import Affinity
 from farmd.model.view import ConfigId
 
 if TYPE_CHECKING:
@@ -59,26 +58,14 @@ def placement(config: FarmConfig, hash_key: bytes) -> tuple[Placed, ...]:
     ways = {affinity: _digest(hash_key, affinity) for affinity in Affinity}
     found = [
         Placed(f"{rule.vip} {rule.protocol}", rule.ports[0], rule.ports[-1], rule.group, ways[rule.affinity])
-        for rule in config.rules
+        for rule in config.placing_rules()
     ]
     without_rule = (0, ways[Affinity.CLIENT_IP])
     for vip in config.vips:
         found.append(Placed(f"{vip} icmp", 0, 0, *without_rule))
         if not config.drop_without_rule:
             found.append(Placed(f"{vip} other", 0, 0, *without_rule))
-            for protocol in Protocol:
-                taken = [rule.ports for rule in config.rules if (rule.vip, rule.protocol) == (vip, protocol)]
-                found += [Placed(f"{vip} {protocol}", *gap, *without_rule) for gap in _gaps(taken)]
     return tuple(sorted(found))
-
-
-def _gaps(taken: Iterable[range]) -> Iterator[tuple[int, int]]:
-    """First and last of all ports between those that are taken."""
-    free = ALL_PORTS.start
-    for ports in (*sorted(taken, key=lambda ports: ports.start), range(ALL_PORTS.stop, ALL_PORTS.stop)):
-        if free < ports.start:
-            yield free, ports.start - 1
-        free = ports.stop
 
 
 def _digest(hash_key: bytes, parts: object) -> int:

@@ -7,14 +7,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from pathlib import Path
 
 from farmd.config.module import ModuleConfig
 from farmd.model.nodes import NodeId, Role
-from farmd.model.rules import Address, Group, Rule
+from farmd.model.rules import ALL_PORTS, NO_RULE, Address, Affinity, Group, Protocol, Rule
 
 MEMBERSHIP_PORT = 4804
 """UDP port of the membership protocol unless the file says otherwise."""
@@ -231,6 +231,19 @@ class ApplicationsConfig:
         """The VIPs that farmd puts on each host."""
         return tuple(vip for vip in self.vips if vip not in self.outside_vips)
 
+    def placing_rules(self) -> tuple[Rule, ...]:
+        """The rules by which the filter places all TCP and UDP that it accepts.
+
+        Without `drop_without_rule`, the ports that no rule names go by client-ip in group 0. Their index is `NO_RULE`.
+        """
+        found = list(self.rules)
+        for vip in () if self.drop_without_rule else self.vips:
+            for protocol in Protocol:
+                taken = [rule.ports for rule in self.rules if (rule.vip, rule.protocol) == (vip, protocol)]
+                for first, last in _gaps(taken):
+                    found.append(Rule(NO_RULE, "", vip, protocol, first, Affinity.CLIENT_IP, 0, last))
+        return tuple(found)
+
 
 @dataclass(frozen=True, kw_only=True)
 class FarmConfig(ClusterConfig, ApplicationsConfig):
@@ -277,3 +290,12 @@ def given_up(before: ApplicationsConfig, after: ApplicationsConfig) -> list[str]
         yield range(start, old.ports.stop)
 
     return [replace(old, port=gap[0], last_port=gap[-1]).served_at for old in before.rules for gap in gaps(old) if gap]
+
+
+def _gaps(taken: Iterable[range]) -> Iterator[tuple[int, int]]:
+    """First and last of all ports between those that are taken."""
+    free = ALL_PORTS.start
+    for ports in (*sorted(taken, key=lambda ports: ports.start), range(ALL_PORTS.stop, ALL_PORTS.stop)):
+        if free < ports.start:
+            yield free, ports.start - 1
+        free = ports.stop

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from farmd.host.sockets import Connection
 from farmd.model.planes import Planes
-from farmd.model.rules import Address, Affinity, Protocol, Rule, RuleBook
+from farmd.model.rules import NO_RULE, Address, Affinity, Protocol, Rule, RuleBook
 
 Hash = Callable[[bytes, Affinity, Address, int], int]
 """The type of `bucket_of`, which hashes a client into a bucket. It exists in `farmd.model` and in C."""
@@ -56,6 +56,8 @@ def take_census(
         rule = None if socket.lingering else book.find(socket.vip, Protocol.TCP, socket.vport)
         if rule is None:
             continue
+        if rule.index == NO_RULE and socket.client == socket.vip:
+            continue  # A program on this server calls the VIP. Its packets do not pass the filter.
         bit = 1 << bucket_of(key, rule.affinity, socket.client, socket.cport)
         if not claims[rule.group] & bit:
             continue  # While this node was lost, another node took the bucket over and reset the client.

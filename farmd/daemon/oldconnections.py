@@ -59,7 +59,7 @@ class OldConnections:
     def _end(self, found: list[sockets.Connection], passed_on: list[ClientConnection]) -> None:
         """End these connections, except those of fenced modules: this node may have the only copy of their data."""
         config = self._config
-        book = RuleBook([rule for rule in config.rules if rule.group not in config.fenced])
+        book = RuleBook([rule for rule in config.placing_rules() if rule.group not in config.fenced])
         # Spare programs and containers on this server: they bypass the filter, so no other node took them over.
         is_outside = linkstate.is_behind(interfaces.for_clients(config))
         sockets.end(one for one in found if book.find(one.vip, Protocol.TCP, one.vport) and is_outside(one.client))

@@ -37,6 +37,7 @@ class SocketCensus(Part):
     def __init__(self, config: FarmConfig, hash_key: bytes, engine: EngineSupervisor) -> None:
         self.name = "census"
         self._config = config
+        self._rules = config.placing_rules()
         self._hash_key = hash_key
         self._engine = engine
         self._nat = NatWatch(config, hash_key)
@@ -112,8 +113,8 @@ class SocketCensus(Part):
         if report.view is not None and any(plane.held | plane.fresh for plane in report.planes):
             self._nat.look(report.view.ballot, report.at_ns)
             noted = sessions_since(config.pin_dir, report.at_ns - _SESSION_NS)
-            heard = choose_sessions(noted, self._nat.found, config.rules, report.planes)
+            heard = choose_sessions(noted, self._nat.found, self._rules, report.planes)
         else:
             heard = self._nat.count()
         heard_all = report.at_ns - report.view_since_ns > _SESSION_NS
-        return take_census(found, config.rules, report.planes, self._hash_key, bucket_of, heard, heard_all=heard_all)
+        return take_census(found, self._rules, report.planes, self._hash_key, bucket_of, heard, heard_all=heard_all)

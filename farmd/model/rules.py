@@ -16,6 +16,8 @@ MAX_SHARED_GROUPS = 17
 """Groups that several nodes serve at once: the owners of all groups travel in one message."""
 MAX_VIPS = 256
 MAX_RULES = 1000
+NO_RULE = 0
+"""The index under which the filter counts traffic that no rule names."""
 
 
 @dataclass(frozen=True, slots=True)

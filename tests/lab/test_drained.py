@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import re
 import socket
 import time
 from collections.abc import Callable
@@ -18,8 +19,9 @@ from farmd.lab import netns
 from farmd.lab.connections import Connections
 from farmd.lab.farm import Farm
 from farmd.lab.netns import ProcessRole
-from farmd.lab.plan import PORT_BY_CONNECTION, VIP
+from farmd.lab.plan import PORT_BY_ADDRESS, PORT_BY_CONNECTION, VIP
 from tests.lab.conftest import MakeFarm
+from tests.lab.reloads import reload, replaced, rewrite, wait_in_force
 from tests.lab.test_faults import NODES, part_pid
 from tests.lab.traffic import PATIENCE_S
 
@@ -53,6 +55,26 @@ def test_connections_of_a_dead_node_are_reset_though_another_was_drained(make_fa
             # A node that does not know of the death resets them, too, but only after 6 s.
             farm.wait("all are reset", lambda: not connections.tally().open_by_node.get("node1"), seconds=5)
         assert older.tally().lost_except("node1") == 0
+
+
+def test_a_drain_keeps_connections_that_no_rule_names(make_farm: MakeFarm) -> None:
+    farm = make_farm()
+    before = farm.status("node1")["config_hash"]
+    rewrite(farm, NODES, replaced("[farm]\n", "[farm]\ndrop_without_rule = false\n"))
+    rewrite(farm, NODES, lambda text: re.sub(rf"\[\[rule]]\n(.+\n){{3}}port = {PORT_BY_ADDRESS}\n.+\n", "", text))
+    reload(farm, NODES)
+    wait_in_force(farm, NODES, before)
+    farm.wait_serving(NODES, seconds=PATIENCE_S)
+    with Connections(farm.lab.plan, 30, ports=(PORT_BY_ADDRESS,)) as connections:
+        opened = connections.tally()
+        node, count = max(opened.open_by_node.items(), key=lambda one: one[1])
+        farm.lab.api(node).drain(node)
+        farm.wait("it is drained", lambda: farm.buckets(node)[node] == 0)
+        farm.wait("they are counted", lambda: farm.connections(node)[node] == count)
+        asked = connections.tally().requests
+        farm.wait("they go on", lambda: connections.tally().requests > asked + 300)
+        since = connections.tally().since(opened)
+        assert since.whole, since
 
 
 def test_a_node_that_leaves_waits_for_its_connections(make_farm: MakeFarm) -> None:

@@ -4,12 +4,15 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from ipaddress import ip_address
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
 from farmd.daemon.oldconnections import OldConnections
+from farmd.host.sockets import Connection, SocketState
+from farmd.model.rules import ClientConnection
 from tests.unit import farms
 
 
@@ -47,3 +50,16 @@ def test_views_that_come_after_the_lease_is_back_end_none(
     old.regained(view.epoch - 2 + regained_later)
     old.look(farms.report(view))
     assert end.called == ends
+
+
+@pytest.mark.parametrize("drops", [False, True])
+def test_those_that_no_rule_names_end_if_the_filter_accepts_them(monkeypatch: pytest.MonkeyPatch, drops: bool) -> None:
+    client, ended = ip_address("203.0.113.7"), list[object]()
+    socket = Connection(farms.VIP4, 2222, client, 40000, SocketState.ESTABLISHED, bytes(8))
+    tracked = ClientConnection(client, 40001, farms.VIP4, 2223)
+    monkeypatch.setattr("farmd.host.interfaces.for_clients", lambda _: ())
+    monkeypatch.setattr("farmd.host.linkstate.is_behind", lambda _: lambda _: True)
+    monkeypatch.setattr("farmd.host.sockets.end", ended.extend)
+    monkeypatch.setattr("farmd.host.conntrack.forget", ended.append)
+    OldConnections(replace(farms.config(), drop_without_rule=drops))._end([socket], [tracked])
+    assert ended == ([] if drops else [socket, tracked])

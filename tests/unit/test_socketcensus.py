@@ -4,11 +4,22 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
+from ipaddress import ip_address
 from unittest.mock import AsyncMock, Mock, patch
 
+import pytest
+
+from farmd.cluster.engine.natwatch import NatWatch
 from farmd.daemon.connections import Census
 from farmd.daemon.socketcensus import SocketCensus
+from farmd.filter.hash import bucket_of
+from farmd.host.sockets import Connection, SocketState
+from farmd.model.planes import Planes
+from farmd.model.rules import Address, Affinity, ClientConnection
 from tests.unit import farms
+
+CLIENT = ip_address("203.0.113.7")
 
 
 def test_a_bucket_is_not_given_up_because_one_count_has_skipped_its_socket() -> None:
@@ -21,3 +32,36 @@ def test_a_bucket_is_not_given_up_because_one_count_has_skipped_its_socket() -> 
     assert [call.kwargs["planes"] for call in engine.ask.call_args_list if call.args == ("forget-held",)] == [
         ["1", "0"]
     ]
+
+
+def census_without_rule(client: Address, *, drops: bool = False, moved_s: int = 60) -> tuple[Census, int]:
+    """The census of one socket at a port that no rule names, and the plane of its bucket, which is held."""
+    held = 1 << bucket_of(farms.KEY, Affinity.CLIENT_IP, client, 0)
+    census = SocketCensus(replace(farms.config(), drop_without_rule=drops), farms.KEY, Mock())
+    report = Mock(view=None, planes=(Planes(held=held), Planes()), at_ns=moved_s * 10**9, view_since_ns=0)
+    found = [Connection(farms.VIP4, 2222, client, 40000, SocketState.ESTABLISHED, bytes(8))]
+    with patch("farmd.host.sockets.connections", return_value=found), patch.object(NatWatch, "count", return_value=[]):
+        return asyncio.run(census.take(report)), held
+
+
+def test_a_connection_that_no_rule_names_keeps_its_bucket_if_the_filter_accepts_it() -> None:
+    assert census_without_rule(CLIENT)[0] == Census(1, 1, (0, 0))
+    census, held = census_without_rule(CLIENT, drops=True)
+    assert census == Census(0, 0, (held, 0))
+
+
+def test_the_socket_by_which_a_program_here_calls_a_vip_keeps_no_bucket() -> None:
+    census, held = census_without_rule(farms.VIP4)
+    assert census == Census(0, 0, (held, 0))
+
+
+def test_udp_sessions_that_no_rule_names_get_time_to_be_heard() -> None:
+    assert census_without_rule(farms.VIP4, moved_s=1)[0] == Census(0, 0, (0, 0), is_complete=False)
+
+
+@pytest.mark.parametrize("drops", [False, True])
+def test_what_nat_passes_on_without_a_rule_counts_if_the_filter_accepts_it(drops: bool) -> None:
+    watch = NatWatch(replace(farms.config(), drop_without_rule=drops), farms.KEY)
+    tracked = {ClientConnection(CLIENT, 40000, farms.VIP4, 2222): False}
+    with patch("farmd.cluster.engine.natwatch.passed_on", return_value=tracked):
+        assert watch.count() == ([] if drops else [(0, bucket_of(farms.KEY, Affinity.CLIENT_IP, CLIENT, 0))])

@@ -35,7 +35,7 @@ class NatWatch:
     def __init__(self, config: FarmConfig, hash_key: bytes) -> None:
         self._config = config
         self._hash_key = hash_key
-        self._rules = RuleBook(config.rules)
+        self._rules = RuleBook(config.placing_rules())
         self._known: dict[ClientConnection, tuple[int, int]] = {}
         self._ports: dict[ClientConnection, tuple[int, int]] = {}
         """Each VIP and port on which NAT has ever passed a connection on, in the form that the filter is told."""
