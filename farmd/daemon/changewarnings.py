@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from farmd.cluster.engine.fingerprint import needing_new_engine
-from farmd.config.farmconfig import FarmConfig, given_up
+from farmd.config.farmconfig import Delivery, FarmConfig, given_up
 from farmd.daemon.misfits import delivery_warning, services_warning
 from farmd.daemon.voterchange import too_few_votes
 from farmd.joining import founding
@@ -20,6 +20,10 @@ def warnings(before: FarmConfig, after: FarmConfig) -> str:
         text += f"\n\nIf a firewall blocks UDP port {after.port} between the servers, {fate}"
     if (few := too_few_votes(after)) and few["order"] == "voters" and few != too_few_votes(before):
         text += f"\n\nWarning: {few['text']}\n{few['next_step']}"
+    if (only := _only_answerer(after)) and only != _only_answerer(before):
+        text += f"\n\nWarning: only {only} has a weight in group default. If it fails, nobody answers ARP or neighbour "
+        text += "discovery for any VIP, so the other groups lose their clients, too"
+        text += "\nGive a second node a weight in group default; 1 is enough"
     if again := needing_new_engine(before, after):
         names = ", ".join(again)
         text += f"\n\nThese nodes leave the farm and join again, so their connections are reset: {names}"
@@ -33,6 +37,18 @@ def warnings(before: FarmConfig, after: FarmConfig) -> str:
     if ended := given_up(before, after):
         text += f"\n\nNobody will serve this any more, and its connections end: {', '.join(ended)}"
     return text
+
+
+def _only_answerer(config: FarmConfig) -> str:
+    """The one node that tells neighbours where the VIPs are, if other nodes could serve a rule without it; else ""."""
+    answerers = [node for node in config.nodes if config.weights[0].get(node.id)]
+    if len(answerers) != 1 or config.delivery is Delivery.EXTERNAL:
+        return ""
+    others = [node.id for node in config.nodes if node not in answerers]
+    for group in {rule.group for rule in config.rules}:
+        if any(config.groups[group].name in config.single or config.weights[group].get(node) for node in others):
+            return answerers[0].name
+    return ""
 
 
 def weights_warning(now: FarmConfig, after: FarmConfig, view: View | None) -> str:

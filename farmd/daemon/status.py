@@ -319,11 +319,12 @@ def _dark_groups(config: FarmConfig, report: EngineReport) -> Iterator[ProblemDa
         weights = view.weights[group.index]
         is_ordered = all(node in view.drained or not weights[node] for node in view.members)
         if is_ordered and group.name not in modules and not any(view.weight(group.index, one) for one in view.members):
-            yield ProblemData(
-                severity="error",
-                text=f"no node takes new clients of group {group.name}: each is away, drained or has weight 0",
-                next_step="Run `farmctl ready NODE` or `farmctl weight NODE 100`",
-            )
+            text = f"no node takes new clients of group {group.name}: each is away, drained or has weight 0"
+            step = "Run `farmctl ready NODE` or `farmctl weight NODE 100`"
+            if group.index == 0 and config.filters:  # Only the owners of its buckets answer (ebpf/neighbour.h).
+                text += ". So nobody answers ARP or neighbour discovery for any VIP, and all groups lose their clients"
+                step = f"Run `farmctl ready NODE` or `farmctl weight NODE 100 --group {group.name}`"
+            yield ProblemData(severity="error", text=text, next_step=step)
 
 
 def _without_lease(config: FarmConfig, report: EngineReport, members: Sequence[MemberData]) -> tuple[str, str]:
