@@ -2,8 +2,10 @@
 """Keeps one engine running and the line to it open.
 
 An engine that already runs is taken over as it is. It outlives its daemon, so restarting farmd loses no packet. If the
-filter's maps are new, a new engine succeeds the old one (`farmd.cluster.engine.succession`). Only an engine with
-another configuration or version is asked to leave the farm, in the planned way, and replaced.
+filter's maps are new, a new engine succeeds the old one (`farmd.cluster.engine.succession`).
+
+An engine is asked to leave the farm and is replaced if its `fingerprint` differs, if farmd cannot understand it, if its
+heir fails, or if it waits in vain to found the farm. Any other change of the configuration comes into force by a view.
 """
 
 from __future__ import annotations
