@@ -46,7 +46,7 @@ class MirrorStarter:
             return
         self._due_s = time.monotonic() + _AGAIN_S
         try:
-            # Create the mirror before `clear` stops the application: if creating it fails, the application serves on.
+            # Create the mirror before `stop_strays`: if creating it fails, the application serves on.
             await self._mirrors.ensure(self._mirror)
             await self._checkpoint.write()
             await self._keeper.stop_strays()
