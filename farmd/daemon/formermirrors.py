@@ -1,9 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """Mirrors of modules that are out of the configuration. Their directories become ordinary ones, with their files.
 
-A person who removes a module stops it first. A module can also vanish while it runs, as when an unconfirmed change is
-taken back. farmd then stops the application, removes the mirror, and starts the application again on the server where
-it ran: taking a change back must leave the application running.
+`module remove` stops the module on the servers that answer. No server starts the application after that.
+
+A module can also vanish while it runs, when an unconfirmed change is taken back. That must leave the application
+running. So farmd stops it, removes the mirror, and starts it again. farmd does so only on a server where the
+application has run in this boot, and whose copy is still primary or was never touched.
 """
 
 from __future__ import annotations
@@ -13,14 +15,18 @@ from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 
+from farmd.base.clock import boot_id
 from farmd.base.errors import FarmError, NotFound, TimedOut
 from farmd.config import modulestore
 from farmd.config.modulefolder import load_any
 from farmd.daemon.applychecks import mirrors_of_cluster
 from farmd.daemon.mirrors import Mirrors
 from farmd.host import systemd
+from farmd.mirror.datapath.copystate import has_generation, read_record
 from farmd.modules import memory
 from farmd.modules.outside import TellAbout
+from farmd.revisions.files import AUTHORITY
+from farmd.revisions.folder import archive_of
 
 _DROP_S = 10.0
 """Seconds between two attempts to end a mirror."""
@@ -37,6 +43,8 @@ class FormerMirrors:
         self._mirrors, self._keys, self._known = mirrors, keys, known
         self._farm_toml, self._folder, self._tell = farm_toml, folder, tell
         self._told: set[str] = set()
+        self._tried: set[str] = set()
+        """An application is stopped for the first attempt only: its mirror may stay for days."""
 
     def names(self) -> list[str]:
         """Mirrors of modules that were removed. A module whose folder is merely missing does not count.
@@ -55,10 +63,8 @@ class FormerMirrors:
         while left := self.names():
             for name in left:
                 try:
-                    units = [] if name in self._told else await self._unstopped(name)
-                except TimedOut:
-                    continue  # The mirror's agent is busy; ask again in the next round.
-                try:
+                    units = [] if name in self._tried else await self._unstopped(name)
+                    self._tried.add(name)
                     await self._drop(name, units)
                 except FarmError as error:
                     if name not in self._told:
@@ -68,23 +74,41 @@ class FormerMirrors:
             await asyncio.sleep(_DROP_S)
 
     async def _unstopped(self, name: str) -> list[str]:
-        """The services of a module that nobody has stopped, if this server was the one that ran it."""
+        """The services that go on here without the mirror. Raises FarmError while nobody knows who is primary."""
         was = memory.load(self._folder / name)
         # `trouble`: farmd, not a person, stopped the module. Start its application, too: it may work without farmd.
-        if not (was.wanted or was.trouble):
-            return []
-        status = await self._mirrors.status(name)
-        if status["role"] == "silent":
-            raise TimedOut(f"mirror {name}", "it does not answer", "Wait: farmd asks it again")
-        history = status.get("history", [])
-        if history and history[-1]["node"] != status["node"]:
-            # The other server ran it. Forget the module now, or else: 1. `_drop` stops the mirror, whose status then
-            # has no history; 2. farmd is reloaded, asks again, and starts the application on this server, too.
-            memory.forget(self._folder / name)
-            return []
-        with suppress(FarmError):
-            return list(load_any(modulestore.earlier(self._farm_toml, name)).services)
+        is_stopped = was.wanted is False and not was.trouble
+        ran_here = boot_id() in (was.ran_in, was.displaced_in)
+        if ran_here and not is_stopped and self._is_taken_back(name) and await self._has_the_data(name, was):
+            with suppress(FarmError):
+                return list(load_any(modulestore.earlier(self._farm_toml, name)).services)
+        # Forget the module now, or else: 1. `_drop` stops the agent, which alone can ask the register; 2. farmd is
+        # reloaded, decides again, and starts the application on this server, too.
+        memory.forget(self._folder / name)
         return []
+
+    def _is_taken_back(self, name: str) -> bool:
+        """Whether the module went with a change that waited for `confirm`. `module remove` is refused meanwhile."""
+        archive = archive_of(self._farm_toml)
+        if not (self._farm_toml.parent / AUTHORITY).exists() or (newest := archive.newest()) is None:
+            return True  # In a hand-made cluster, `module remove` runs on each server, and stops the module there.
+        before = archive.before(newest.revision)
+        return bool(before and before.confirm_s and any(path.startswith(f"{name}/") for path in before.files.modules))
+
+    async def _has_the_data(self, name: str, was: memory.ModuleMemory) -> bool:
+        """Whether this copy is primary, or the mirror has never touched it. Raises FarmError if nobody knows."""
+        folder, record = self._mirrors.folder(name), None
+        with suppress(OSError):
+            record = read_record(folder / "record")
+        if record is None or not (record.consistent or record.half_synced):  # The copy is blank.
+            is_damaged = record is None and has_generation(folder)
+            return not (is_damaged or was.ran_in)  # If farmd has run the application on it, the copy was given up.
+        if not (record.consistent and record.history and record.history[-1].node == record.node):
+            return False
+        status = await self._mirrors.status(name)
+        if status["role"] == "stopped":
+            return not status["wanted"]  # Either `_drop` has stopped the agent before a reload, or the agent has died.
+        return not await self._mirrors.is_replaced(name)  # A primary that was cut off does not know it by itself.
 
     def _units(self, name: str) -> tuple[str, ...]:
         """The systemd units whose settings the module has overridden, also if it did not run on this server."""

@@ -28,7 +28,7 @@ def data_of(keeper: ModuleKeeper, decided: list[DecisionData]) -> ModuleData:
         serving=bool(keeper.serving),
         waits_for=missing.why,
         way_out=missing.way_out,
-        trouble=machine.trouble,
+        trouble=machine.trouble or keeper.unconfigured,
         fails=bool(machine.rests_for),
         restarts=machine.loops.count(time.monotonic()),
         services=list(config.services),

@@ -113,9 +113,10 @@ class ApplicationRunner:
             lines.append(f"echo 1 >{shlex.quote(str(scripts.group.path / 'cgroup.kill'))}")
         return "\n".join([*lines, ""])
 
-    async def end_services(self, units: Iterable[str]) -> list[str]:
-        """Stop those of `units` that run, and return their names. Raises FarmError."""
-        found = [unit for unit in units if (await systemd.show(unit)).runs]
+    async def end_services(self, units: Iterable[str], before: Callable[[], None] = lambda: None) -> list[str]:
+        """Stop those of `units` that run, and return their names. If any runs, call `before`. Raises FarmError."""
+        if found := [unit for unit in units if (await systemd.show(unit)).runs]:
+            before()
         for unit in reversed(found):
             await systemd.stop(unit, self._config.guard.script_s)
         return found

@@ -68,6 +68,8 @@ class ModuleKeeper:
         """`begin` has ended: the keeper knows whether the application runs, and whether it should run."""
         self.obstacle = ""
         """What keeps farmd from looking after the module."""
+        self.unconfigured = ""
+        """How `config` or `postconfig` of this version has failed; "" again when somebody starts or stops it."""
         self._far: Mapping[str, ResourceState] = {}
         """What failover rules ask about other nodes."""
         self._outside = outside
@@ -108,11 +110,13 @@ class ModuleKeeper:
         self.scripts.prepare()
         await self._application.prepare()
         await self.checks.begin()
-        if await self._configure():
+        self.unconfigured = await self._configure()
+        self._file.is_held = bool(self.unconfigured) and not self._file.may_run
+        if self._file.is_held:
+            self.machine.trouble = ""  # Else farmd might start a module again that it has given up.
+            self._settle()
+        else:
             await self._take_up()
-        else:  # Do not record the module as stopped: its next version may be better.
-            self._settle_share()
-            self.on_change()
         self.has_begun = True
         orders, self._orders = self._orders, []
         for order in orders:
@@ -121,8 +125,7 @@ class ModuleKeeper:
 
     async def _take_up(self) -> None:
         before = self._file.now
-        same_boot = self._file.is_of_this_boot
-        may_run = same_boot and before.wanted is not None and not before.rests
+        same_boot, may_run = self._file.is_of_this_boot, self._file.may_run
         if may_run:  # Another version of the module may have other services.
             await self._application.end_services(set(before.services) - set(self.config.services))
         if may_run and before.wanted and before.settled:
@@ -147,24 +150,24 @@ class ModuleKeeper:
         if "stop" not in (verb for verb, _ in self._orders):
             self._execute(self.machine.start())
 
-    async def _configure(self) -> bool:
-        """Run `config` and `postconfig` once for each new version of the module; False if one of them fails."""
+    async def _configure(self) -> str:
+        """Run `config` and `postconfig` once for each new version of the module; what has failed, if anything."""
         digest = memory.digest_of(self.config.folder)
         if digest == self._file.now.configured:
-            return True
+            return ""
         for script in ("config", "postconfig"):
             if self.scripts.has(script):
                 end = await self.scripts.run(script, [], self.config.guard.script_s)
                 if end.trouble:
-                    self.machine.trouble = f"is not configured: {end.trouble}"
-                    self._outside.tell("module.failed", self.machine.trouble, end.trouble)
-                    return False
+                    self._file.write(replace(self._file.now, configured="failed"))  # An undo is a new version, too.
+                    self._outside.tell("module.failed", text := f"is not configured: {end.trouble}", end.trouble)
+                    return text
         before = self._file.now
         if before.configured and before.trouble:  # The new version may fix it: begin as if it had just been added.
             before = replace(before, wanted=None, trouble="")
             self.machine.trouble = ""
         self._file.write(replace(before, configured=digest))
-        return True
+        return ""
 
     def end(self) -> None:
         """farmd ends: stop the checks, and leave the application as it is."""
@@ -203,6 +206,7 @@ class ModuleKeeper:
             self._execute(machine.fail(action, cause, time.monotonic()))
             return
         if verb in ("start", "stop"):
+            self.unconfigured, self._file.is_held = "", False
             self._execute(machine.start() if verb == "start" else machine.stop())
         else:
             self._execute(machine.order(ModuleAction(verb)))
@@ -252,7 +256,8 @@ class ModuleKeeper:
 
     async def stop_strays(self, but: Set[str] = frozenset()) -> None:
         """Stop services that run though they must not: the server started them, or a person. Raises FarmError."""
-        for unit in await self._application.end_services(one for one in self.config.services if one not in but):
+        units = (one for one in self.config.services if one not in but)
+        for unit in await self._application.end_services(units, self._file.note_displaced):
             self._outside.tell("module.stray", f"had to stop {unit}: it runs on one server at a time, by farmd's order")
 
     # -- what others see --------------------------------------------------------------------------------------------

@@ -41,7 +41,7 @@ class ModuleMemory:
     group: str = field(default_factory=lambda: secrets.token_hex(4))
     """The end of the control group's name."""
     configured: str = ""
-    """A digest of the module's files when the scripts `config` and `postconfig` last succeeded."""
+    """A digest of the module's files when the scripts `config` and `postconfig` last succeeded; or `failed`."""
     loops: tuple[float, ...] = ()
     """How many seconds ago each counted restart was."""
     trouble: str = ""
@@ -56,6 +56,10 @@ class ModuleMemory:
     """When the module's scripts last started or stopped the application, in UTC."""
     checks: Mapping[str, bool] | None = None
     """By a digest of each check, whether farmd acts on it (`farmd.modules.untried`). None: not recorded yet."""
+    ran_in: str = ""
+    """The last boot in which farmd has run the application here."""
+    displaced_in: str = ""
+    """The last boot in which farmd has stopped the application here, after somebody else had started it."""
 
 
 class MemoryFile:
@@ -64,6 +68,8 @@ class MemoryFile:
     def __init__(self, folder: Path, complain: Callable[[str], None]) -> None:
         """`complain` is told why the file could not be written."""
         self.now = load(folder)
+        self.is_held = False
+        """This version of the module cannot start. The file goes on saying what was wanted, for the next version."""
         self._folder = folder
         self._complain = complain
         self._disk = PatientWriter()
@@ -74,12 +80,19 @@ class MemoryFile:
         return self.now.boot == boot_id()
 
     @property
+    def may_run(self) -> bool:
+        """When the file was written, in this boot, the application ran, or scripts started or stopped it."""
+        return self.is_of_this_boot and self.now.wanted is not None and not self.now.rests
+
+    @property
     def unsettle_command(self) -> str:
         """A shell command after which the next farmd does not take the application for one that runs."""
         return f'sed -i \'s/"settled": true/"settled": false/\' {shlex.quote(str(self._folder))}/{_FILE}\n'
 
     def follow(self, machine: ModuleMachine, services: tuple[str, ...], since: str) -> None:
         """Write what `machine` says, if that is new."""
+        if self.is_held:
+            return
         was = self.now
         now = replace(
             was,
@@ -91,9 +104,15 @@ class MemoryFile:
             trouble=machine.trouble,
             services=services,
             since=since,
+            ran_in=boot_id() if machine.runs else was.ran_in,
         )
         if replace(now, loops=was.loops) != was or len(now.loops) != len(was.loops):  # The ages grow by themselves.
             self.write(now)
+
+    def note_displaced(self) -> None:
+        """farmd is about to stop an application that it has not started."""
+        if self.now.displaced_in != boot_id():
+            self.write(replace(self.now, displaced_in=boot_id()))
 
     def write(self, now: ModuleMemory) -> None:
         """Remember `now`, even if it cannot be written."""
@@ -143,6 +162,8 @@ def load(folder: Path) -> ModuleMemory:
             services=tuple(map(str, data.get("services", ()))),
             since=str(data.get("since", "")),
             checks=None if data.get("checks") is None else dict(data["checks"]),
+            ran_in=str(data.get("ran_in", "")),
+            displaced_in=str(data.get("displaced_in", "")),
         )
     return ModuleMemory()
 
@@ -161,6 +182,7 @@ def save(folder: Path, memory: ModuleMemory) -> None:
     """Write the module's file; durably if it says something new to the next boot. Raises FarmError."""
     text, before = json.dumps(asdict(memory)), load(folder)
     passing = replace(memory, settled=before.settled, rests=before.rests, loops=before.loops, since=before.since)
+    passing = replace(passing, ran_in=before.ran_in)
     with writing(folder / _FILE, MAKE_ROOM):
         if memory.wanted and passing == before and len(memory.loops) == len(before.loops):
             # No sync: it would delay a takeover. Until a reboot farmd reads the new file without a sync. If a power

@@ -4,17 +4,66 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
+from dataclasses import replace
 from pathlib import Path
-from typing import Any
 from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 
-from farmd.base.errors import Refused
+from farmd.base.clock import boot_id
+from farmd.base.errors import Refused, TimedOut
+from farmd.cluster.engine.configstore import KeyedConfig
 from farmd.daemon import formermirrors
+from farmd.mirror.protocol.generation import Cause, Generation, HistoryEntry
+from farmd.mirror.protocol.record import MirrorRecord, encode_slot
+from farmd.model.nodes import NodeId
 from farmd.modules import memory
+from farmd.revisions import folder
+from farmd.revisions.files import AUTHORITY
+from farmd.revisions.revision import Revision
+from tests.unit.test_daemon_parts import with_mirror
 
-RAN = memory.ModuleMemory(wanted=True)
+WAITED = memory.ModuleMemory(boot=boot_id(), wanted=True)
+RAN = replace(WAITED, ran_in=boot_id())
+DISPLACED = replace(WAITED, displaced_in=boot_id())
+BLANK = MirrorRecord(bytes(16), NodeId(1))
+HALF_COPIED = replace(BLANK, generation=Generation(0, 7))
+
+
+def _led_by(*nodes: int) -> MirrorRecord:
+    """The record of node 1 after these nodes were primary."""
+    history = tuple(
+        HistoryEntry(Generation(at, 7), NodeId(node), 0, next(iter(Cause))) for at, node in enumerate(nodes, 1)
+    )
+    return replace(BLANK, generation=history[-1].generation, consistent=True, history=history)
+
+
+def _mirrors(tmp_path: Path, record: MirrorRecord | None) -> AsyncMock:
+    """A server's mirrors: only `db`, whose agent runs and knows of no takeover."""
+    home, kept = tmp_path / "mirror", ["db"]
+    home.mkdir()
+    (home / "mirror.toml").touch()
+    if record is not None:
+        (home / "record").write_bytes(encode_slot(record, 0))
+    mirrors = AsyncMock(of_modules=lambda _: kept, folder=lambda _: home, kept=kept)
+    history = [{"node": one.node} for one in record.history] if record else []
+    mirrors.status.return_value = {"role": "primary", "wanted": True, "node": 1, "history": history}
+    mirrors.is_replaced.return_value = False
+    mirrors.drop.side_effect = lambda _: bool(kept.pop())
+    return mirrors
+
+
+def _run_farmd(mirrors: AsyncMock, tmp_path: Path) -> None:
+    former = formermirrors.FormerMirrors(mirrors, tmp_path, (), tmp_path / "farm.toml", tmp_path / "state", Mock())
+    asyncio.run(former.drop())
+
+
+@pytest.fixture
+def units(monkeypatch: pytest.MonkeyPatch) -> AsyncMock:
+    monkeypatch.setattr(formermirrors, "systemd", systemd := AsyncMock())
+    monkeypatch.setattr(formermirrors, "_DROP_S", 0.0)
+    return systemd
 
 
 def _module_was_removed(tmp_path: Path, before: memory.ModuleMemory) -> None:
@@ -26,17 +75,28 @@ def _module_was_removed(tmp_path: Path, before: memory.ModuleMemory) -> None:
 
 
 @pytest.mark.parametrize(
-    ("before", "history", "runs"),
+    ("before", "record", "runs"),
     [
-        (RAN, [], True),  # Its mirror had not begun: its directories are as they were.
-        (RAN, [{"node": 2}, {"node": 1}], True),
-        (RAN, [{"node": 1}, {"node": 2}], False),  # The other server has the newest data, and goes on.
-        (memory.ModuleMemory(wanted=False, trouble="failed 4 times"), [{"node": 1}], True),
-        (memory.ModuleMemory(wanted=False), [{"node": 1}], False),  # Somebody has stopped it.
+        (DISPLACED, BLANK, True),  # Its mirror had not begun: its directories are as they were.
+        (DISPLACED, None, True),
+        (replace(DISPLACED, wanted=None), BLANK, True),  # Its script `config` has failed.
+        (WAITED, BLANK, False),  # It never ran on this server.
+        (RAN, BLANK, False),  # Somebody has given this copy up.
+        (DISPLACED, HALF_COPIED, False),
+        (DISPLACED, _led_by(1), True),
+        (RAN, _led_by(2, 1), True),
+        (RAN, _led_by(1, 2), False),  # The other server has the newest data, and goes on.
+        (replace(RAN, ran_in="the boot before"), _led_by(1), False),
+        (replace(RAN, wanted=False, trouble="failed 4 times"), _led_by(1), True),
+        (replace(RAN, wanted=False), _led_by(1), False),  # Somebody has stopped it.
     ],
 )
 def test_an_application_that_nobody_has_stopped_goes_on_without_its_mirror(
-    before: memory.ModuleMemory, history: list[Any], runs: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    before: memory.ModuleMemory,
+    record: MirrorRecord | None,
+    runs: bool,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     done: list[str] = []
 
@@ -48,16 +108,14 @@ def test_an_application_that_nobody_has_stopped_goes_on_without_its_mirror(
     )
     monkeypatch.setattr(formermirrors, "_DROP_S", 0.0)
     _module_was_removed(tmp_path, before)
-    kept = ["db"]
-    mirrors = AsyncMock(of_modules=lambda _: kept)
-    mirrors.status.return_value = {"role": "primary", "node": 1, "history": history}
+    mirrors = _mirrors(tmp_path, record)
     refusals = [Refused("mirror db", "a shell is in it", "Leave it")]
 
     def drop(name: str) -> bool:
         done.append("drop")
         if refusals:
             raise refusals.pop()
-        kept.remove(name)
+        mirrors.kept.remove(name)
         return True
 
     mirrors.drop.side_effect = drop
@@ -84,27 +142,55 @@ def test_an_application_is_not_started_while_its_files_are_in_an_image(
     assert units.start.called == has_files
 
 
-@pytest.mark.parametrize("was_primary", [True, False])
+@pytest.mark.parametrize(("last", "is_replaced", "runs"), [(1, False, True), (2, True, False), (1, True, False)])
 def test_after_a_reload_during_the_removal_the_application_starts_where_it_ran(
-    was_primary: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    last: int, is_replaced: bool, runs: bool, tmp_path: Path, units: AsyncMock
 ) -> None:
-    monkeypatch.setattr(formermirrors, "systemd", units := AsyncMock())
-    monkeypatch.setattr(formermirrors, "_DROP_S", 0.0)
     _module_was_removed(tmp_path, RAN)
-    kept = ["db"]
-    mirrors = AsyncMock(of_modules=lambda _: kept)
-
-    def run_farmd() -> None:
-        former = formermirrors.FormerMirrors(mirrors, tmp_path, (), tmp_path / "farm.toml", tmp_path / "state", Mock())
-        asyncio.run(former.drop())
-
-    mirrors.status.return_value = {"role": "waiting", "node": 1, "history": [{"node": 1 if was_primary else 2}]}
-    mirrors.drop.side_effect = asyncio.CancelledError
+    mirrors = _mirrors(tmp_path, _led_by(last))
+    mirrors.is_replaced.return_value = is_replaced
+    drop, mirrors.drop.side_effect = mirrors.drop.side_effect, asyncio.CancelledError
     with pytest.raises(asyncio.CancelledError):
-        run_farmd()
+        _run_farmd(mirrors, tmp_path)
     assert not units.start.called
 
-    mirrors.status.return_value = {"role": "stopped", "node": 1}
-    mirrors.drop.side_effect = lambda _: bool(kept.pop())
-    run_farmd()
-    assert units.start.called == was_primary
+    mirrors.status.return_value = {"role": "stopped", "wanted": False, "node": 1}
+    mirrors.drop.side_effect = drop
+    _run_farmd(mirrors, tmp_path)
+    assert units.start.called == runs
+
+
+@pytest.mark.parametrize("is_replaced", [True, False])
+def test_a_primary_that_is_cut_off_waits_until_the_register_answers(
+    is_replaced: bool, tmp_path: Path, units: AsyncMock
+) -> None:
+    _module_was_removed(tmp_path, RAN)
+    mirrors = _mirrors(tmp_path, _led_by(1))
+    mirrors.is_replaced.side_effect = [TimedOut("mirror db", "no voter answers", "Wait"), is_replaced]
+    _run_farmd(mirrors, tmp_path)
+    assert units.start.called != is_replaced
+
+
+def test_a_copy_whose_agent_has_died_is_not_started(tmp_path: Path, units: AsyncMock) -> None:
+    _module_was_removed(tmp_path, RAN)
+    mirrors = _mirrors(tmp_path, _led_by(1))
+    mirrors.status.return_value = {"role": "stopped", "wanted": True, "node": 1}
+    _run_farmd(mirrors, tmp_path)
+    assert not units.start.called
+
+
+@pytest.mark.parametrize("confirm_s", [0, 60])
+def test_only_taking_back_an_unconfirmed_change_starts_the_application(
+    confirm_s: int, tmp_path: Path, units: AsyncMock
+) -> None:
+    """A server that did not answer has missed the stop of `module remove`."""
+    _module_was_removed(tmp_path, RAN)
+    path, module = with_mirror(tmp_path)
+    (tmp_path / AUTHORITY).touch()
+    files = folder.read(KeyedConfig.load(path).config)
+    shutil.rmtree(module)
+    added = Revision(1, "2026-01-01T00:00:00.000Z", "ops", "db is added", files, confirm_s=confirm_s)
+    for revision in (added, added.next(replace(files, modules={}), "2026-01-01T00:00:30.000Z", "ops", "db is gone")):
+        folder.archive_of(path).add(revision)
+    _run_farmd(_mirrors(tmp_path, _led_by(1)), tmp_path)
+    assert units.start.called == bool(confirm_s)

@@ -173,6 +173,73 @@ def test_a_corrected_module_starts_unless_a_person_has_stopped_it(
     assert ("nginx" in units.running) is runs
 
 
+MODES = {"farm": "", "light": 'mode = "light"', "mirror": 'mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]'}
+
+
+@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize("was", ["running", "rebooted", "stopped"])
+def test_after_the_undo_of_a_version_whose_config_fails_the_module_is_as_before(
+    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch, tmp_path: Path, mode: str, was: str
+) -> None:
+    units, script, ran = Units(monkeypatch), tmp_path / "web" / "bin" / "config", list[str]()
+    script.parent.mkdir()
+
+    async def run(_: ScriptRunner, name: str, arguments: list[str], timeout_s: float) -> ScriptEnd:
+        ran.append(script.read_text())
+        return ScriptEnd(name, int(ran[-1] == "bad"), 0.0, tmp_path / "log")
+
+    async def begin(version: str) -> ModuleKeeper:
+        script.write_text(version)
+        keeper = make(f'{MODES[mode]}\nservices = ["db"]')
+        await keeper.begin()
+        keeper.note_others(can=False)
+        keeper.allow(True, at_once=False)
+        await rest(keeper)
+        return keeper
+
+    async def story() -> None:
+        keeper = await begin("good")
+        if was == "stopped":
+            keeper.order("stop")
+        await end(keeper)
+        if was == "rebooted":
+            units.running.clear()
+            memory.save(tmp_path, replace(memory.load(tmp_path), boot="the boot before"))
+
+        keeper = await begin("bad")
+        assert data_of(keeper, [])["trouble"].startswith("is not configured: ")
+        assert [keeper.machine.wanted, keeper.machine.runs, "db" in units.running] == [was == "running"] * 3
+        await end(keeper)
+
+        keeper = await begin("good")
+        assert data_of(keeper, [])["trouble"] == ""
+        assert [keeper.machine.wanted, keeper.machine.runs, "db" in units.running] == [was != "stopped"] * 3
+        await end(keeper)
+
+    monkeypatch.setattr(ScriptRunner, "run", run)
+    asyncio.run(story())
+    assert ran == ["good", "bad", "good"]  # The failed script may have done half of its work.
+
+
+@pytest.mark.parametrize("running", [(), ("db",)])
+def test_farmd_remembers_in_which_boot_the_application_ran_here(
+    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch, tmp_path: Path, running: tuple[str, ...]
+) -> None:
+    Units(monkeypatch, *running)
+
+    async def story() -> None:
+        keeper = make(f'{MODES["mirror"]}\nservices = ["db"]')
+        await keeper.begin()
+        await rest(keeper)
+        await keeper.stop_strays()
+        assert (memory.load(tmp_path).displaced_in, memory.load(tmp_path).ran_in) == (boot_id() if running else "", "")
+        keeper.allow(True, at_once=False)
+        await end(keeper)
+
+    asyncio.run(story())
+    assert memory.load(tmp_path).ran_in == boot_id()
+
+
 def test_a_restart_of_farmd_does_not_change_since_when_a_module_runs(
     make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch
 ) -> None:
