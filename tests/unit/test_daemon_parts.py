@@ -151,7 +151,7 @@ def test_a_mirror_ends_only_when_a_revision_has_removed_its_module(tmp_path: Pat
 
     def apply(number: int) -> None:
         files = folder.read(KeyedConfig.load(path).config)
-        folder.archive_of(path).add(Revision(number, "2026-01-01T00:00:00.000Z", "ops", "a change", files))
+        folder.archive_of(path).add(Revision(number, f"2026-01-01T00:00:0{number}.000Z", "ops", "a change", files))
 
     apply(1)
     modulestore.remove(path, "db")
