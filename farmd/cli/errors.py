@@ -31,7 +31,7 @@ MEANING = {
     ExitCode.FAILED: "failed",
     ExitCode.USAGE: "wrong usage: nothing was done",
     ExitCode.UNHEALTHY: "not healthy: the farm (status --check, --wait), this server (doctor) or a mirror",
-    ExitCode.NOT_FOUND: "no such node, rule, group, module or lab",
+    ExitCode.NOT_FOUND: "no such node, module, mirror or other named thing",
     ExitCode.NOT_PERMITTED: "not permitted: run it as root, or as a member of the group farmd (as good as root)",
     ExitCode.UNREACHABLE: "farmd does not answer on the socket",
     ExitCode.TIMED_OUT: "no answer in time; what was ordered may still be done",

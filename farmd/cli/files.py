@@ -17,7 +17,10 @@ from farmd.cli.session import Session, verb
 if TYPE_CHECKING:
     from farmd.config.farmconfig import FarmConfig
 
-_IF_IT_RUNS = "A running farm refuses this key. To join it, copy its farm.key. To change its key, run `farmctl rekey`."
+_IF_IT_RUNS = (
+    "A running farm refuses this key. To add a server, run `farmctl invite`; if the farm was set up by hand, copy the "
+    "farm's farm.key. To change the farm's key, run `farmctl rekey`."
+)
 _KEY_MODE = 0o600
 
 

@@ -126,7 +126,7 @@ def _failures(status: FarmStatus) -> list[str]:
     dark = [each for each in status.get("mirrors", ()) if each["wanted"] and not each["serving"]]
     reasons = [f"mirror {each['name']}: {each['why']}" for each in dark]
     split = (each["name"] for each in status.get("mirrors", ()) if each["wanted"] and each.get("split"))
-    reasons += [f"mirror {name}: split brain, both sides have changes" for name in split]
+    reasons += [f"mirror {name}: split brain, both copies may have changes" for name in split]
     services = (*status.get("services", ()), *status.get("ports", ()))
     reasons += dict.fromkeys(each["why"] for each in services if not each["served"])
     if not status["farm"]:

@@ -115,7 +115,9 @@ class _TreeReader:
     def _start(self, name: str, attributes: dict[str, str]) -> None:
         self._count += 1
         if self._count > MAX_ELEMENTS or len(self._open) >= MAX_DEPTH:
-            raise self._mistake("there are too many elements", "Check that this is a userconfig.xml.")
+            raise self._mistake(
+                "there are too many elements, or they are nested too deeply", "Check that this is a userconfig.xml."
+            )
         parser = self.parser
         element = SafeElement(name, attributes, parser.CurrentLineNumber, parser.CurrentColumnNumber + 1)
         if self._open:

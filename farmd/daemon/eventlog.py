@@ -5,7 +5,8 @@ Two JSON lines files in the state folder: `events.jsonl` is appended to, one `wr
 `events.1.jsonl` (over the one before) when it holds `keep` lines; so `keep` to 2 x `keep` events are on disk. A
 killed process leaves whole lines; a power cut may tear the last ones, and what cannot be read is passed over. A disk
 that is full, read-only, not there yet or hangs never stops the daemon: events stay in memory, and are written when the
-disk accepts writes again.
+disk accepts writes again. One exception: if the folder cannot be read at the start, ids begin at 1. When it then
+appears with an older log, the events whose ids that log has already used are never written.
 """
 
 from __future__ import annotations

@@ -82,7 +82,7 @@ def mirror_problems(status: Mapping[str, Any], modules: Container[str] = ()) -> 
         step = f"Choose the side to give up. {demote}. Then {give_up}"
         if status["name"] in modules:
             step = module_split_advice(status["name"])
-        yield ProblemData(severity="error", text=f"{name}: split brain, both sides have changes", next_step=step)
+        yield ProblemData(severity="error", text=f"{name}: split brain, both copies may have changes", next_step=step)
     elif status.get("full"):
         yield ProblemData(severity="error", text=f"{name}: its disk has no room left", next_step="Make room on it")
     elif status.get("image_full"):

@@ -185,7 +185,7 @@ class Daemon:
             self.tell("config.rejected", str(error))
             raise
         self.checked = files
-        self.tell("config.accepted", "farm.toml is valid: what nodes share comes into force when all have it")
+        self.tell("config.accepted", "farm.toml is valid. Shared settings come into force when every node has them")
         self._reload = asyncio.create_task(self._go_over(newest), name="reload")
 
     async def _go_over(self, newest: KeyedConfig | None) -> None:

@@ -121,7 +121,7 @@ class PackageUpgrade(Part):
             about = "--description=farmd: another version is installed"
             await _run("systemd-run", "--collect", "--quiet", f"--unit={UNIT}", about, "--", *words)
         where = " on all servers" if everywhere else ""
-        self._tell("upgrade.begun", f"another version of farmd is being installed{where}, {digest[:12]}")
+        self._tell("upgrade.begun", f"another version of farmd is being installed{where} (SHA-256 {digest[:12]}...)")
         return {"version": (await _installed())[0], "state": "starting"}
 
     def _prepare_all(self, sha256: str) -> list[str]:

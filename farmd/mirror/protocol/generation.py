@@ -48,7 +48,8 @@ class Cause(StrEnum):
     FORCED = "forced"
     """A forced claim began the generation: the administrator overruled the register, or promoted a half-synced copy.
 
-    Or a primary claimed by force because its peer had no copy, and the grant came after that primary had left its role.
+    Also used in this case: 1. a primary's peer has no copy, so the primary claims by force; 2. it gives up its role;
+    3. the arbiter's grant arrives.
     """
 
 
