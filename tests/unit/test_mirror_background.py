@@ -3,10 +3,32 @@
 
 from __future__ import annotations
 
+import os
+import subprocess
+import sys
 import threading
 
 from farmd.base.lineformat import Message
 from farmd.mirror.node.background import Background
+
+THREAD_WITHOUT_MEMORY = """
+import threading
+from farmd.mirror.node import worker
+
+def fail(thread):
+    raise MemoryError
+
+threading.Thread._bootstrap = fail
+worker.ChildLoop.run = lambda _: threading.Thread().start()
+worker.socket.socket = lambda fileno: None
+worker.main()
+"""
+
+
+def test_a_child_ends_if_a_new_thread_has_no_memory_to_begin() -> None:
+    ended = subprocess.run([sys.executable, "-c", THREAD_WITHOUT_MEMORY, "--control", "0"], timeout=60, check=False)
+
+    assert ended.returncode == os.EX_OSERR
 
 
 def test_the_end_of_aborted_work_is_not_taken_for_the_end_of_the_next() -> None:

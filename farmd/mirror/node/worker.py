@@ -117,6 +117,13 @@ def _end_at_once(died: threading.ExceptHookArgs | None) -> None:
     os._exit(os.EX_SOFTWARE)
 
 
+def _end_without_memory(ignored: sys.UnraisableHookArgs) -> None:
+    """End the process if a new thread had no memory to begin. `Thread.start` would wait for that thread forever."""
+    if ignored.exc_type is MemoryError:
+        os._exit(os.EX_OSERR)
+    sys.__unraisablehook__(ignored)
+
+
 def main() -> None:
     """Run until the agent closes its socket or is gone."""
     parser = argparse.ArgumentParser(description=__doc__)
@@ -128,7 +135,7 @@ def main() -> None:
     os.chdir("/")
     _protect_process()
     library()  # Load it now. After an upgrade of the package, a later load would get another version.
-    threading.excepthook = _end_at_once
+    threading.excepthook, sys.unraisablehook = _end_at_once, _end_without_memory
     try:
         ChildLoop(socket.socket(fileno=arguments.control)).run()
     except BaseException:
