@@ -26,7 +26,7 @@ from farmd.base.errors import BadRequest, FarmError, reason, reason_and_file
 from farmd.base.lineformat import Message, answer_line
 from farmd.base.servicemanager import show_life
 from farmd.config.mirrorfile import address
-from farmd.mirror.connection.keys import Keys, check_name, node_name
+from farmd.mirror.connection.keys import WITNESS, Keys, check_name, node_name
 from farmd.mirror.protocol.arbiter import decode_register
 from farmd.registers.voter import CAN_VOTE, VoterAsk
 from farmd.registers.voterdisk import ALONE, VoterDisk
@@ -163,13 +163,15 @@ async def _run(listen: tuple[str, int], server: RegisterServer, keys: Keys) -> N
         watching.cancel()
 
 
-def _usable_keys(folder: Path) -> Keys:
-    """The keys in `folder`. Raises BadRequest if TLS cannot use them."""
+def _usable_keys(folder: Path, *, is_alone: bool) -> Keys:
+    """The keys in `folder`. Raises BadRequest if TLS cannot use them, or if a lone witness has got a node's keys."""
+    step = "Give the folder `witness` of `farmctl mirror keygen`, with ca.pem, node.pem and node.key in it"
     try:
         Keys(folder).server()
     except OSError as error:
-        step = "Give the folder `witness` of `farmctl mirror keygen`, with ca.pem, node.pem and node.key in it"
         raise BadRequest(f"keys in {folder}", f"they cannot be used ({reason(error)})", step) from error
+    if is_alone and WITNESS not in (names := Keys(folder).names()):
+        raise BadRequest(f"keys in {folder}", f"they are for {', '.join(names) or 'nobody'}", step)
     return Keys(folder)
 
 
@@ -182,7 +184,7 @@ def main() -> None:
     parser.add_argument("--alone", action="store_true", help="this server decides alone, as a mirror's witness")
     arguments = parser.parse_args()
     try:
-        keys = _usable_keys(arguments.keys)
+        keys = _usable_keys(arguments.keys, is_alone=arguments.alone)
         disk = VoterDisk(arguments.folder, ALONE if arguments.alone else None)
         with contextlib.suppress(KeyboardInterrupt):
             asyncio.run(_run(address(arguments.listen), RegisterServer(disk, only_nodes=arguments.alone), keys))

@@ -60,6 +60,8 @@ class VoterConnections:
             step += ". The disk of each voter must take writes"
             if len(self._lines) > 1:  # Else it is the witness of a mirror without a cluster.
                 step += ". If most voters are lost for good, run `farmctl ready NODE --alone` with this server's name"
+            elif self._lines[0].has_other_keys:
+                step = "Give the witness and both nodes their folders from the same `farmctl mirror keygen`"
             raise PeerError("the register", f"no majority answers ({why})", step) from None
         finally:
             asyncio.get_running_loop().call_later(_ROUND_S, _give_up, self._asked - before)
@@ -117,6 +119,8 @@ class _VoterConnection:
         self.voter, self.address = voter, f"{place[0]}:{place[1]}"
         self.trouble = ""
         """Why the last question has no answer."""
+        self.has_other_keys = False
+        """The last attempt to connect has failed at the voter's certificate."""
         self.standing = "answers"
         """What an error message says about this voter if the voter has answered the last question."""
         self._place, self._tls, self._server_name = place, tls, server_name
@@ -131,13 +135,14 @@ class _VoterConnection:
                 self.trouble = self.trouble or "no answer"
                 try:
                     answer = read_answer(ask, await self._talk(ask_data(ask)))
-                    self.trouble = ""
+                    self.trouble, self.has_other_keys = "", False
                     self.standing = "answers, but is new and does not count yet" if answer.forgot else "answers"
                     return self.voter, answer
                 except (OSError, FarmError, ValueError, LookupError, TypeError) as error:
                     await self.close()
                     if not was_open:  # Else the voter may have closed an idle connection: connect again.
                         self.trouble = error.cause if isinstance(error, FarmError) else reason(error)
+                        self.has_other_keys = isinstance(error, ssl.SSLCertVerificationError)
                         return self.voter, None
                 except asyncio.CancelledError:
                     self._hang_up()

@@ -230,6 +230,22 @@ def test_a_witness_keeps_what_it_granted_also_over_a_restart(tmp_path: Path) -> 
     assert (refused.granted, refused.register.generation, refused.register.holder) == (False, G1, ONE)
 
 
+def test_a_node_names_the_keys_if_its_witness_has_those_of_another_keygen(tmp_path: Path) -> None:
+    for folder in ("ours", "theirs"):
+        make(tmp_path / folder, "db")
+
+    async def ask() -> None:
+        async with _registers(tmp_path / "registers", tmp_path / "theirs") as place:
+            voters = VoterConnections({ONE: place}, Keys(tmp_path / "ours/node-1").client, WITNESS)
+            try:
+                await StoreArbiter(VotersStore(voters, asyncio.get_running_loop()), MIRROR.hex(), MIRROR, ONE).read()
+            finally:
+                await voters.close()
+
+    with pytest.raises(FarmError, match="from the same `farmctl mirror keygen`"):
+        asyncio.run(ask())
+
+
 def test_a_voters_disk_takes_only_names_of_registers(tmp_path: Path) -> None:
     with pytest.raises(ValueError, match="not the name of a register"):
         VoterDisk(tmp_path, ALONE).answer(VoterAsk("../../x"))

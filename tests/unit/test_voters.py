@@ -372,8 +372,10 @@ def test_a_server_goes_on_alone_only_without_a_majority(tmp_path: Path, monkeypa
     assert store.roll() == alone
 
 
-def test_a_witness_with_the_wrong_folder_of_keys_says_which_one_it_needs(tmp_path: Path) -> None:
-    words = ["--listen", "127.0.0.1:7901", "--folder", str(tmp_path / "registers"), "--keys", str(tmp_path), "--alone"]
+@pytest.mark.parametrize("wrong", ["keys", "keys/node-1"])
+def test_a_witness_with_the_wrong_folder_of_keys_says_which_one_it_needs(tmp_path: Path, wrong: str) -> None:
+    make(tmp_path / "keys", "db")
+    words = ["--listen", "127.0.0.1:7901", "--folder", str(tmp_path), "--keys", str(tmp_path / wrong), "--alone"]
     command = [sys.executable, "-m", "farmd.registers.server", *words]
 
     ended = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)

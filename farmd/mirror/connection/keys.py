@@ -56,7 +56,7 @@ class Keys:
             raise BadRequest(str(self.folder / KEY), cause, _COPY_AGAIN) from error
         if not self._is_signed():
             raise BadRequest(str(self.folder / AUTHORITY), f"it has not signed {CERTIFICATE}", _COPY_AGAIN)
-        names, wanted = self._names(), node_name(node)
+        names, wanted = self.names(), node_name(node)
         if wanted not in names:
             cause = f"they are for {', '.join(names) or 'nobody'}, and this is {wanted}"
             raise BadRequest(f"keys in {self.folder}", cause, f"Copy the folder node-{node} of `farmctl mirror keygen`")
@@ -73,7 +73,8 @@ class Keys:
                 return True
         return False
 
-    def _names(self) -> list[str]:
+    def names(self) -> list[str]:
+        """Whom the certificate is for. Raises OSError or ValueError."""
         from cryptography import x509
 
         certificate = x509.load_pem_x509_certificate((self.folder / CERTIFICATE).read_bytes())
