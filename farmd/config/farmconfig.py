@@ -279,17 +279,19 @@ class FarmConfig(ClusterConfig, ApplicationsConfig):
 
 
 def given_up(before: ApplicationsConfig, after: ApplicationsConfig) -> list[str]:
-    """What `before` serves and `after` does not, as `192.0.2.10:80/tcp`."""
+    """What `before` serves and `after` does not, as `192.0.2.10:80/tcp`. Ports without a rule count if they pass."""
+    served = sorted(after.placing_rules(), key=lambda rule: rule.port)
 
     def gaps(old: Rule) -> Iterator[range]:
         start = old.ports.start
-        for rule in sorted(after.rules, key=lambda rule: rule.port):
+        for rule in served:
             if (rule.vip, rule.protocol) == (old.vip, old.protocol):
                 yield range(start, min(rule.ports.start, old.ports.stop))
                 start = max(start, rule.ports.stop)
         yield range(start, old.ports.stop)
 
-    return [replace(old, port=gap[0], last_port=gap[-1]).served_at for old in before.rules for gap in gaps(old) if gap]
+    ended = ((old, gap) for old in before.placing_rules() for gap in gaps(old) if gap)
+    return [replace(old, port=gap[0], last_port=gap[-1]).served_at for old, gap in ended]
 
 
 def _gaps(taken: Iterable[range]) -> Iterator[tuple[int, int]]:

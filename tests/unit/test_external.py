@@ -117,6 +117,14 @@ def test_people_are_told_what_a_change_stops_to_serve() -> None:
     assert ended(replace(first, port=81, last_port=84)) == [f"{first.vip}:80/tcp", f"{first.vip}:85-89/tcp"]
 
 
+def test_a_port_without_a_rule_ends_only_when_such_ports_are_dropped() -> None:
+    strict = farms.config()
+    lax = replace(strict, drop_without_rule=False)
+
+    assert given_up(lax, replace(lax, rules=())) == given_up(strict, lax) == []
+    assert f"{strict.vips[0]}:0-79/tcp" in given_up(lax, strict)
+
+
 def test_a_node_that_cannot_load_the_fence_says_so(tmp_path: Path) -> None:
     database = ModuleConfig("db", Path(), ModuleMode.MIRROR, pair=PairConfig(("node1", "node2"), ("/srv",)))
     config = replace(read(EXTERNAL), pin_dir=tmp_path / "on-no-bpffs")
