@@ -246,7 +246,7 @@ class DaemonBackend(ServerBackend):
     async def leave(self, force: bool, within_s: int) -> Operation:
         """Begin to drain this node and to leave the farm. Waits only for `Departure.has_drained`, not for the end."""
         if not force:
-            refuse_dark_leave(self._config, await self._engine.report(), self._movable())
+            refuse_dark_leave(self._config, await self._engine.report(), self._movable(), self.departure.unreachable())
         self.departure.begin(within_s, force=force)
         when = f"when its last connection ends, in {within_s} s at the latest" if within_s else "at once"
         self._events.append("leave.requested", f"{self.name} leaves the farm {when}", {"within_seconds": within_s})

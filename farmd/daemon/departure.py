@@ -56,6 +56,8 @@ class Departure:
         movable: Callable[[], Collection[str]] = tuple,
     ) -> None:
         """`movable` returns the modules that run here, and move to another node when this node is drained."""
+        self.unreachable: Callable[[], str] = lambda: ""
+        """See `refuse_dark_leave`."""
         self._engine = engine
         self._movable = movable
         self._me = config.me.id
@@ -171,7 +173,7 @@ class Departure:
                 report = await self._engine.report()
             if self._is_taken_back(report):
                 return _WHY_READY
-            refuse_dark_leave(self._config, report, self._movable())
+            refuse_dark_leave(self._config, report, self._movable(), self.unreachable())
         except Refused as error:
             return error.cause
         except FarmError:

@@ -103,8 +103,10 @@ class LocalFarm:
             self._add_serving_parts(facts, nodes)
         daemon.add(CloneWatch(configs, daemon.tell))
         daemon.add(lockout := Lockout(config, self._engine, daemon.tell))
+        gateway = None
         if config.profile is Profile.AVAILABLE and config.gateway is not None:
-            daemon.add(GatewayWatch(config.gateway, lambda: self._interfaces()[0], config, self._engine, lockout))
+            gateway = GatewayWatch(config.gateway, lambda: self._interfaces()[0], config, self._engine, lockout)
+            daemon.add(gateway)
         keys = keys_of(config, configs.current.ring)
         self._modules = ModuleHost(config, self._engine, daemon, nodes, filter_, keys)
         daemon.add(self._modules)
@@ -126,6 +128,8 @@ class LocalFarm:
         self.backend = DaemonBackend(
             daemon, configs, config, self._engine, filter_, self._problems, self._modules.movable, nodes
         )
+        if watch := self._votes or gateway:
+            self.backend.departure.unreachable = watch.unreachable
         self._health: HealthServer | None = None
         self._metrics: MetricsServer | None = None
         self._tell_start()

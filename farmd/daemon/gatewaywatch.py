@@ -43,9 +43,13 @@ class GatewayWatch(Part):
         self._gateway, self._interface, self._me = gateway, facts().name, config.me
         self._misses = 0
 
+    def unreachable(self) -> str:
+        """Names the gateway if it does not answer; else ""."""
+        return f"the gateway {self._gateway}" if self._misses >= _MISSES else ""
+
     async def show(self) -> PartStatus:
         """A gateway that does not answer: a warning, or an error if this node serves nobody because of that."""
-        if self._misses < _MISSES:
+        if not self.unreachable():
             return PartStatus()
         me, silent = self._me.name, f"the gateway {self._gateway} does not answer on {self._interface}"
         step = f"Check `gateway` in farm.toml against `ip route`, then the router and the cable of {me}"

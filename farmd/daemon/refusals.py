@@ -83,9 +83,12 @@ def refuse_dark_zero(
         refuse_dark_undo(config, undone, view, replace(view, weights=tuple(map(bytes, tables))), action)
 
 
-def refuse_dark_leave(config: FarmConfig, report: EngineReport, movable: Collection[str] = ()) -> None:
+def refuse_dark_leave(
+    config: FarmConfig, report: EngineReport, movable: Collection[str] = (), unreachable: str = ""
+) -> None:
     """Refuse to let this node leave if too few voters would stay, or no node would serve a group.
 
+    `unreachable` names the store or gateway that a node needs to go on alone, if it does not answer.
     A farm that serves nobody already loses nothing, so then any node may leave.
 
     Raises:
@@ -95,7 +98,7 @@ def refuse_dark_leave(config: FarmConfig, report: EngineReport, movable: Collect
     serves = view is not None and report.deadline_ns > report.at_ns
     # A witness or an unfit node has no lease, but the lease of another node may depend on its vote.
     if serves or any(peer.leased and peer.state not in SILENT for peer in report.peers):
-        _refuse_minority(config, report)
+        _refuse_minority(config, report, unreachable)
     if view is None or not serves:
         return
     after = replace(view, members=view.members - {me.id})  # Once this node is gone, drained nodes may serve.
@@ -200,16 +203,22 @@ def _step(config: FarmConfig, report: EngineReport, group: Group, target: NodeId
         if view is not None and node.id in view.members - {target} and view.weights[group.index][node.id]:
             hindered.setdefault(hindrance_of(report, node.id, group.index), []).append(node.name)
     steps = [step.format(listed(hindered[why])) for why, step in _UNHINDER.items() if why in hindered]
+    if view and not any(view.weights[group.index][node.id] for node in config.nodes if node.id != target):
+        steps.append(f"First give another node a weight: `farmctl weight NODE 100 --group {group.name}`")
     return ". ".join(steps) or "First start another node, or give one clients again with `farmctl ready NODE`"
 
 
-def _refuse_minority(config: ClusterConfig, report: EngineReport) -> None:
+def _refuse_minority(config: ClusterConfig, report: EngineReport, unreachable: str) -> None:
     """Refuse if no majority of voters would stay. Profile `available` and the third vote need no majority."""
     me, majority = config.me, len(config.voters) // 2 + 1
     heard = {peer.id for peer in report.peers if peer.state not in SILENT} | {me.id}
     staying = config.voters & heard - {me.id}
-    one_is_enough = config.profile is Profile.AVAILABLE or has_third_vote(config)
-    if one_is_enough or me.id not in config.voters or len(staying) >= majority:
+    if me.id not in config.voters or len(staying) >= majority:
+        return
+    if unreachable:
+        cause = f"{unreachable} does not answer, so the other server could not go on alone, and nobody would serve"
+        raise Refused(f"leave of {me.name}", cause, "Fix that first (see `farmctl status`), or use --force")
+    if config.profile is Profile.AVAILABLE or has_third_vote(config):
         return
     silent = ", ".join(member.name for member in config.members if member.id in config.voters - heard)
     raise Refused(

@@ -66,6 +66,10 @@ class VoteKeeper(Part):
         """Wake up: the engine has begun or ceased to want the vote."""
         self._news.set()
 
+    def unreachable(self) -> str:
+        """Names the store if it does not answer; else ""."""
+        return "the store of the third vote" if self._trouble else ""
+
     async def show(self) -> PartStatus:
         """Whether the store answers. People must know that before a failover needs it."""
         data = (ThirdVoteData(store=self._config.third_vote, answers=not self._trouble),)

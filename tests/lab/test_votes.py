@@ -21,7 +21,8 @@ PATIENCE_S = 120
 
 def test_the_store_decides_who_goes_on(make_farm: MakeFarm, tmp_path: Path) -> None:
     farm = make_farm(nodes=2, console=True)
-    rewrite(farm, ["node1"], replaced("[farm]\n", f'[farm]\nthird_vote = "file:{tmp_path}"\n'))
+    (store := tmp_path / "store").mkdir()
+    rewrite(farm, ["node1"], replaced("[farm]\n", f'[farm]\nthird_vote = "file:{store}"\n'))
     applied = farmctl("--socket", str(farm.lab.api("node1").path), "apply")
     assert applied.returncode == 0, applied.stderr
     farm.wait_serving(NODES, seconds=PATIENCE_S)
@@ -44,3 +45,9 @@ def test_the_store_decides_who_goes_on(make_farm: MakeFarm, tmp_path: Path) -> N
         assert curl(farm, "client1", f"http://{VIP}:{PORT_BY_ADDRESS}/")
         farm.lab.link_up(lost)
         farm.wait_serving(NODES, seconds=PATIENCE_S)
+
+    store.rename(tmp_path / "gone")
+    farm.wait("node2 misses the store", lambda: "no third vote" in str(farm.status("node2")["problems"]), seconds=60)
+    left = farmctl("--socket", str(farm.lab.api("node2").path), "leave", "--within", "0")
+    assert "the store of the third vote does not answer" in left.stderr
+    farm.wait_serving(NODES, seconds=PATIENCE_S)

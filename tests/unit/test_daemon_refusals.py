@@ -77,7 +77,7 @@ def test_the_last_server_may_not_go() -> None:
     report = seen({})
     assert report.view is not None
     only = replace(report.view, weights=(weights_table({ONE: 100}),) * 2)
-    with pytest.raises(Refused, match="no other node would serve group default"):
+    with pytest.raises(Refused, match=r"no other node would serve group default.*weight NODE 100 --group default"):
         refuse_dark_leave(FARM, replace(report, view=only))
 
 
@@ -89,7 +89,9 @@ def test_drained_servers_take_the_clients_of_the_last_one_that_leaves() -> None:
 
 def test_two_of_the_profile_available_part_in_peace() -> None:
     farm = replace(FARM, profile=Profile.AVAILABLE, voters=frozenset({ONE, TWO}), members=FARM.members[:2])
-    refuse_dark_leave(farm, replace(seen({}), peers=seen({}).peers[:2]))
+    refuse_dark_leave(farm, report := replace(seen({}), peers=seen({}).peers[:2]))
+    with pytest.raises(Refused, match="the gateway does not answer, so the other server could not go on alone"):
+        refuse_dark_leave(farm, report, unreachable="the gateway")
 
 
 def test_a_dark_farm_holds_nobody() -> None:
