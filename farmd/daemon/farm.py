@@ -90,8 +90,7 @@ class LocalFarm:
         self._interfaces: Callable[[], Sequence[InterfaceFacts]] = lambda: facts
         """The interfaces as they are now: one may get another MAC address, or be made again."""
         self._problems: list[ProblemData] = []
-        self._events, self._tell = daemon.events, daemon.tell
-        self._staging = asyncio.Lock()
+        self._events, self._tell, self._staging = daemon.events, daemon.tell, asyncio.Lock()
         fence = filter_ or self._lone_fence()
         is_new = fence is not None and fence.fresh_maps
         self._engine = EngineSupervisor(
