@@ -102,7 +102,11 @@ class FormerMirrors:
             record = read_record(folder / "record")
         if record is None or not (record.consistent or record.half_synced):  # The copy is blank.
             is_damaged = record is None and has_generation(folder)
-            return not (is_damaged or was.ran_in)  # If farmd has run the application on it, the copy was given up.
+            if is_damaged or was.ran_in:  # If farmd has run the application on it, the copy was given up.
+                return False
+            # A person may have made the peer the first primary while the two agents had no connection.
+            is_running = (await self._mirrors.status(name))["role"] != "stopped"
+            return not (is_running and await self._mirrors.is_replaced(name, by_register=True))
         if not (record.consistent and record.history and record.history[-1].node == record.node):
             return False
         status = await self._mirrors.status(name)

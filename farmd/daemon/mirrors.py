@@ -154,8 +154,7 @@ class Mirrors(Part):
 
     async def update(self, config: MirrorConfig) -> None:
         """Save `config` if it has changed. A running agent adopts only new addresses and a new arbiter."""
-        old = self._config(config.name)
-        if old != (new := replace(config, directories=old.directories)):
+        if (old := self._config(config.name)) != (new := replace(config, directories=old.directories)):
             await asyncio.to_thread(save, self._folder / config.name, new, replace_it=True)
 
     def folder(self, name: str) -> Path:
@@ -318,9 +317,10 @@ class Mirrors(Part):
             raise error_of(error.code, error.subject, cause, step, error.accept) from error
         return {"accepted": True, **answer["data"]}
 
-    async def is_replaced(self, name: str) -> bool:
-        """Whether this copy is not primary, or the register shows a takeover. Raises FarmError without an answer."""
-        return bool((await self._process(name).ask("is-replaced", within_s=_REGISTER_S))["data"])
+    async def is_replaced(self, name: str, *, by_register: bool = False) -> bool:
+        """Whether the register shows a takeover or, unless `by_register`, this copy is no primary. Raises FarmError."""
+        said = await self._process(name).ask("is-replaced", within_s=_REGISTER_S, by_register=by_register)
+        return bool(said["data"])
 
     # ---- one mirror ----
 

@@ -160,12 +160,13 @@ def test_after_a_reload_during_the_removal_the_application_starts_where_it_ran(
     assert units.start.called == runs
 
 
+@pytest.mark.parametrize(("before", "record"), [(RAN, _led_by(1)), (DISPLACED, BLANK)])
 @pytest.mark.parametrize("is_replaced", [True, False])
-def test_a_primary_that_is_cut_off_waits_until_the_register_answers(
-    is_replaced: bool, tmp_path: Path, units: AsyncMock
+def test_a_server_that_is_cut_off_waits_until_the_register_answers(
+    before: memory.ModuleMemory, record: MirrorRecord, is_replaced: bool, tmp_path: Path, units: AsyncMock
 ) -> None:
-    _module_was_removed(tmp_path, RAN)
-    mirrors = _mirrors(tmp_path, _led_by(1))
+    _module_was_removed(tmp_path, before)
+    mirrors = _mirrors(tmp_path, record)
     mirrors.is_replaced.side_effect = [TimedOut("mirror db", "no voter answers", "Wait"), is_replaced]
     _run_farmd(mirrors, tmp_path)
     assert units.start.called != is_replaced

@@ -437,9 +437,10 @@ def test_a_node_hangs_up_when_the_register_says_that_its_peer_has_taken_over(
 ) -> None:
     async def check() -> None:
         agent = _agent(tmp_path)
-        agent.core._state.phase = MirrorPhase.PRIMARY
         register = Register(Generation(epoch, 7), NodeId(holder))
         agent.arbiter = cast(Arbiter, SimpleNamespace(read=AsyncMock(return_value=register)))
+        assert await AgentCalls(agent).answer("is-replaced", {"by_register": True}) == {"data": is_replaced}
+        agent.core._state.phase = MirrorPhase.PRIMARY
         agent.peer.control = connection = _Connection()
         assert await AgentCalls(agent).answer("is-replaced", {}) == {"data": is_replaced}
         assert bool(connection.lost) == is_replaced

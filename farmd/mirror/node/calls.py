@@ -54,7 +54,7 @@ class AgentCalls:
         if what == "status":
             return {"data": await agent_status(self._agent) | self._packing_status()}
         if what == "is-replaced":
-            return {"data": await self._is_replaced()}
+            return {"data": await (self._has_peer_claimed() if arguments.get("by_register") else self._is_replaced())}
         if what == "order":
             # `by_itself`: farmd gave the order for a module. That order never expires: a late failover still helps.
             until_s = math.inf if arguments["body"].get("by_itself") else time.monotonic() + ORDER_S
@@ -74,13 +74,16 @@ class AgentCalls:
 
         The register alone cannot tell: once the new primary has resynced this node, both have the same generation.
         """
+        if await self._has_peer_claimed():
+            self._agent.peer.drop("the arbiter says that the peer has taken over")
+            return True
+        return self._agent.core.phase is not MirrorPhase.PRIMARY
+
+    async def _has_peer_claimed(self) -> bool:
+        """Whether the register names a generation of the peer that is newer than this copy."""
         agent = self._agent
         register = await agent.arbiter.read()
-        is_newer = register.generation.epoch > agent.core.record.generation.epoch
-        if is_newer and register.holder != agent.config.node:
-            agent.peer.drop("the arbiter says that the peer has taken over")
-            return True
-        return agent.core.phase is not MirrorPhase.PRIMARY
+        return register.generation.epoch > agent.core.record.generation.epoch and register.holder != agent.config.node
 
     def _on_handover_request(self, question: Message) -> None:
         self._tasks.start(self._hand_over(force=question[MESSAGE_NAME] == "asks"))
