@@ -1080,6 +1080,12 @@ def test_a_stale_copy_is_not_said_to_have_all_data_beside_a_newer_half_synced_on
     assert node.status().newer == newer
 
 
+def test_a_denied_blank_node_says_to_connect_its_peer() -> None:
+    blank = _node(MirrorRecord(RECORD.mirror, RECORD.node))
+
+    assert "its port must be open" in refusals.denied(blank._state, Register(G2, TWO)).next_step
+
+
 def test_a_denied_node_says_to_look_at_the_files_of_its_blank_peer() -> None:
     step = refusals.denied(_beside(GIVEN_UP, RECORD)._state, Register(G2, TWO)).next_step
 

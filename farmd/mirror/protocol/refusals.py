@@ -46,6 +46,12 @@ def denied(state: MirrorState, register: Register) -> Refused:
         step = f"{peer} was set up from scratch or gave up its copy, but may still have the files. {_look_first(peer)}"
     elif theirs is not None:
         step = f"Promote {peer} instead. Only if you give its copy up, promote this node"
+    elif mine == BLANK:
+        step = (
+            f"Let {peer} connect, and try again: it must run, and its port must be open. If neither copy counts then, "
+            "the arbiter only remembers a removed mirror. "
+            f"To overwrite the files of {peer} unseen, promote this node"
+        )
     else:
         step = f"Start {peer} instead, and promote it. Only if it is lost for good, promote this node"
     return Refused(
