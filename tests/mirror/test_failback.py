@@ -518,6 +518,12 @@ def test_a_silent_target_does_not_hold_changes_back() -> None:
         assert pair.differences() == []
 
 
+def _sockets(pair: LogPair) -> set[str]:
+    """The sockets that the primary has open."""
+    targets = map(os.path.realpath, Path(f"/proc/{pair.primary.process.pid}/fd").iterdir())
+    return {target for target in targets if "socket:" in target}
+
+
 def test_a_failback_whose_peer_is_gone_can_be_ended() -> None:
     """In a round beside applications nobody waits for it but the next failback."""
     with LogPair() as pair:
@@ -527,10 +533,12 @@ def test_a_failback_whose_peer_is_gone_can_be_ended() -> None:
         pair.part()
         for path in made:
             path.write_bytes(os.urandom(1_000_000))
+        before = _sockets(pair)
         pair.begin_fail_back(_stop)
         time.sleep(0.5)
+        assert _sockets(pair) - before
         pair.primary.do("end-resync")
-        assert "connection of the resync broke" in pair.primary.wait_for("resync-failed", 20)["text"]
+        until("the resync has closed its sockets", lambda: _sockets(pair) <= before)
         pair.pair.secondary.process.send_signal(signal.SIGCONT)
         pair.fail_back()
         assert pair.differences() == []
