@@ -93,11 +93,12 @@ def check_start(archive: RevisionArchive, edited: FarmConfig, files: ClusterFile
         raise Refused(str(path.with_name(MODULES)), cause, step)
 
 
-def mirrors_of_cluster(farm_toml: Path) -> set[str]:
-    """The mirror modules of the newest revision. Empty in a farm that was set up by hand: a reload changes that one."""
+def applied_mirrors(farm_toml: Path) -> set[str]:
+    """This server's mirror modules in the newest revision. Empty in a hand-made farm: a reload changes that one."""
     with suppress(FarmError):
         if (farm_toml.parent / AUTHORITY).exists() and (newest := archive_of(farm_toml).newest()):
-            return _mirrors(parse_here(newest.revision.files, farm_toml))
+            applied = parse_here(newest.revision.files, farm_toml)
+            return {one.name for one in applied.modules if one.pair and applied.me.name in one.pair.nodes}
     return set()
 
 

@@ -19,7 +19,7 @@ from farmd.base.clock import boot_id
 from farmd.base.errors import FarmError, NotFound, TimedOut
 from farmd.config import modulestore
 from farmd.config.modulefolder import load_any
-from farmd.daemon.applychecks import mirrors_of_cluster
+from farmd.daemon.applychecks import applied_mirrors
 from farmd.daemon.mirrors import Mirrors
 from farmd.host import systemd
 from farmd.mirror.datapath.copystate import has_generation, read_record
@@ -56,7 +56,7 @@ class FormerMirrors:
             with suppress(NotFound):
                 modulestore.earlier(self._farm_toml, name)
                 found.append(name)
-        return sorted(set(found) - mirrors_of_cluster(self._farm_toml)) if found else []
+        return sorted(set(found) - applied_mirrors(self._farm_toml)) if found else []
 
     async def drop(self) -> None:
         """End all former mirrors. A mirror that programs still use is tried again until they have ended."""

@@ -150,7 +150,7 @@ def with_mirror(home: Path) -> tuple[Path, Path]:
 
 
 def test_a_mirror_ends_only_when_a_revision_has_removed_its_module(tmp_path: Path) -> None:
-    path, _ = with_mirror(tmp_path)
+    path, module = with_mirror(tmp_path)
     (tmp_path / AUTHORITY).touch()
     former = FormerMirrors(Mock(of_modules=lambda _: ["db"]), tmp_path, (), path, tmp_path, Mock())
 
@@ -158,11 +158,16 @@ def test_a_mirror_ends_only_when_a_revision_has_removed_its_module(tmp_path: Pat
         files = folder.read(KeyedConfig.load(path).config)
         folder.archive_of(path).add(Revision(number, f"2026-01-0{number}T00:00:00.000Z", "ops", "a change", files))
 
+    (module / "module.toml").write_text(MIRRORED.replace("node3", "node1"))
     apply(1)
     modulestore.remove(path, "db")
     assert former.names() == []
     apply(2)
     assert former.names() == ["db"]
+    module.mkdir()
+    (module / "module.toml").write_text(MIRRORED)
+    apply(3)
+    assert former.names() == ["db"], "the module of this name runs on two other servers now"
 
 
 @pytest.mark.parametrize("edit", ["deleted", "moved aside", "another mode"])
