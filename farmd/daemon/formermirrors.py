@@ -31,6 +31,10 @@ from farmd.revisions.folder import archive_of
 _DROP_S = 10.0
 """Seconds between two attempts to end a mirror."""
 _STOP_S = 60.0
+_UNDECIDED = (
+    ". farmd does not start its application here before it knows that the other server does not run it. If you know "
+    "that, run `farmctl mirror stop {}` here"
+)
 
 
 class FormerMirrors:
@@ -69,6 +73,8 @@ class FormerMirrors:
                 except FarmError as error:
                     if name not in self._told:
                         text = f"is no longer a module, but its mirror stays: {error}"
+                        if name not in self._tried:
+                            text += _UNDECIDED.format(name)
                         self._tell(name, "module.mirror_stays", text)
                     self._told.add(name)
             await asyncio.sleep(_DROP_S)

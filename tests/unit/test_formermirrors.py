@@ -54,9 +54,12 @@ def _mirrors(tmp_path: Path, record: MirrorRecord | None) -> AsyncMock:
     return mirrors
 
 
-def _run_farmd(mirrors: AsyncMock, tmp_path: Path) -> None:
-    former = formermirrors.FormerMirrors(mirrors, tmp_path, (), tmp_path / "farm.toml", tmp_path / "state", Mock())
+def _run_farmd(mirrors: AsyncMock, tmp_path: Path) -> Mock:
+    """Returns what has got the events."""
+    tell = Mock()
+    former = formermirrors.FormerMirrors(mirrors, tmp_path, (), tmp_path / "farm.toml", tmp_path / "state", tell)
     asyncio.run(former.drop())
+    return tell
 
 
 @pytest.fixture
@@ -168,8 +171,9 @@ def test_a_server_that_is_cut_off_waits_until_the_register_answers(
     _module_was_removed(tmp_path, before)
     mirrors = _mirrors(tmp_path, record)
     mirrors.is_replaced.side_effect = [TimedOut("mirror db", "no voter answers", "Wait"), is_replaced]
-    _run_farmd(mirrors, tmp_path)
+    told = _run_farmd(mirrors, tmp_path)
     assert units.start.called != is_replaced
+    assert "`farmctl mirror stop db`" in told.call_args_list[0].args[2]
 
 
 def test_a_copy_whose_agent_has_died_is_not_started(tmp_path: Path, units: AsyncMock) -> None:
