@@ -210,7 +210,8 @@ class ConfigurationKeeper:
             after = await asyncio.to_thread(self._check, new.files)
             await asyncio.to_thread(refuse_former_mirrors, self._state_dir, after.me.name, mirrors)
             if after.third_vote:
-                await try_store(await asyncio.to_thread(self.newest_config), after, new.files)
+                old = (await asyncio.to_thread(self.basis)).files
+                await try_store(await asyncio.to_thread(parse_here, old, self.farm_toml), after, old, new.files)
         except FarmError:
             self._lock.release(new.rank)
             raise
@@ -339,7 +340,7 @@ class ConfigurationKeeper:
         after = await asyncio.to_thread(self._check, new)
         before = await asyncio.to_thread(parse_here, old, self.farm_toml)
         check_change(before, after)
-        await try_store(before, after, new)
+        await try_store(before, after, old, new)
         if not alone:
             check_members(before, after)
             mirrors = new_mirrors(before, after, after.me)

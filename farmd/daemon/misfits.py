@@ -14,15 +14,18 @@ from farmd.base.errors import FarmError, KernelError, Refused
 from farmd.cluster.engine.configstore import ConfigStore
 from farmd.cluster.engine.transport import is_taken
 from farmd.config import mirrorfile
-from farmd.config.farmconfig import Delivery, FarmConfig
+from farmd.config.farmconfig import Delivery, FarmConfig, Profile
 from farmd.daemon.mirroredports import two_writers
 from farmd.filter.routes import peer_macs
 from farmd.host import addresses, claims, interfaces, setup, systemd, wrongcard
+from farmd.host.gateway import reachable
 from farmd.joining import founding, frames
 from farmd.mirror.datapath.copystate import has_generation
 
 _SYSTEMD_S = 2.0
 """How long a change waits for systemd to say whether it knows a unit."""
+_GATEWAY_S = 1.0
+"""How long a change waits for a new gateway to answer."""
 
 
 def new_faults(found: Iterable[FarmError], known: Iterable[FarmError]) -> Iterator[FarmError]:
@@ -40,6 +43,21 @@ def host_faults(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
     yield from address_faults(config)
     yield from taken_port(config, now)
     yield from lacking_flood(config, now)
+    yield from silent_gateway(config, now)
+
+
+def silent_gateway(config: FarmConfig, now: FarmConfig) -> Iterator[Refused]:
+    """An error if profile `available` gets a new gateway that does not answer. Call it in a thread.
+
+    A server that is alone would lose its lease by that change, and without a lease no undo comes into force.
+    """
+    if config.profile is not Profile.AVAILABLE or config.gateway is None or config.gateway == now.gateway:
+        return
+    link, me = interfaces.facts(interfaces.for_clients(config))[0], config.me
+    with suppress(OSError):  # This server lacks the means to ask, which says nothing about the gateway.
+        if not asyncio.run(reachable(config.gateway, link, _GATEWAY_S, me.addresses[0], config.shared_mac)):
+            cause = f"it does not answer on {link.name}, so {me.name} would not serve without the other server"
+            yield Refused(f"gateway {config.gateway}", cause, "Check `gateway` in farm.toml against `ip route`")
 
 
 def taken_port(config: FarmConfig, now: FarmConfig) -> Iterator[Refused]:

@@ -163,11 +163,15 @@ def make_store_folder(place: str) -> None:
             Path(place.removeprefix("file:")).mkdir(mode=0o700, exist_ok=True)
 
 
-async def try_store(before: FarmConfig, after: FarmConfig, files: ClusterFiles) -> None:
-    """Try the store that gets the third vote when `files` are in force. Refused if this server cannot rely on it."""
-    if after.third_vote in ("", before.third_vote):
+async def try_store(before: FarmConfig, after: FarmConfig, old: ClusterFiles, new: ClusterFiles) -> None:
+    """Try the store of the third vote if it or its credentials change. Refused if this server cannot rely on it.
+
+    `old` and `new` are the files of `before` and `after`.
+    """
+    login = new.keys.get(CREDENTIALS, "")
+    if not after.third_vote or (after.third_vote, login) == (before.third_vote, old.keys.get(CREDENTIALS, "")):
         return
-    credentials = parse_credentials(files.keys.get(CREDENTIALS, ""), Path(CREDENTIALS))
+    credentials = parse_credentials(login, Path(CREDENTIALS))
     await _refuse_unfit(after.third_vote, credentials, f"{after.farm}-trial-{after.me.id}", after.me.name)
 
 
