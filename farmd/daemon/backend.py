@@ -19,12 +19,12 @@ from farmd.base.phrases import listed
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import FarmConfig, Member
 from farmd.daemon.clusternodes import ClusterNodes
-from farmd.daemon.departure import Departure
+from farmd.daemon.departure import Departure, missed_by_peer
 from farmd.daemon.explain import explain
 from farmd.daemon.health import shared_groups
 from farmd.daemon.inforce import LocalConfigs, after_undo
 from farmd.daemon.mirroredports import with_two_writers
-from farmd.daemon.refusals import refuse_dark_drain, refuse_dark_leave, refuse_dark_zero
+from farmd.daemon.refusals import refuse_dark_drain, refuse_dark_leave, refuse_dark_share, refuse_dark_zero
 from farmd.daemon.requesting import carry_out
 from farmd.daemon.serverbackend import ServerBackend
 from farmd.daemon.status import LocalFacts, farm_status
@@ -206,6 +206,8 @@ class DaemonBackend(ServerBackend):
         report = await self._engine.report()
         if weight == 0:
             refuse(report)
+        else:
+            refuse_dark_share(self._config, report.view, target, groups)
         where = f" in group {group}" if group else ""
         text = f"weight {weight} for {member}{where}"
         self._events.append(
@@ -246,7 +248,9 @@ class DaemonBackend(ServerBackend):
     async def leave(self, force: bool, within_s: int) -> Operation:
         """Begin to drain this node and to leave the farm. Waits only for `Departure.has_drained`, not for the end."""
         if not force:
-            refuse_dark_leave(self._config, await self._engine.report(), self._movable(), self.departure.unreachable())
+            undone, report = await self.departure.undone(), await self._engine.report()
+            unreachable = self.departure.unreachable() or await missed_by_peer(self._config, report, self._nodes)
+            refuse_dark_leave(self._config, report, self._movable(), unreachable, undone)
         self.departure.begin(within_s, force=force)
         when = f"when its last connection ends, in {within_s} s at the latest" if within_s else "at once"
         self._events.append("leave.requested", f"{self.name} leaves the farm {when}", {"within_seconds": within_s})

@@ -11,8 +11,12 @@ from contextlib import suppress
 from farmd.base.clock import boot_id, boot_ns
 from farmd.base.durable import replace_file
 from farmd.base.errors import FarmError, Refused
+from farmd.base.waiting import in_loose_thread
+from farmd.cluster.engine.engineconfig import has_third_vote
 from farmd.cluster.engine.report import EngineReport
-from farmd.config.farmconfig import FarmConfig
+from farmd.config.farmconfig import FarmConfig, Profile
+from farmd.daemon.clusternodes import ClusterNodes
+from farmd.daemon.inforce import after_undo
 from farmd.daemon.part import TellEvent
 from farmd.daemon.refusals import refuse_dark_leave
 from farmd.daemon.requesting import carry_out
@@ -38,6 +42,24 @@ _RESTART_S = 30.0
 """A farmd that starts this long after the deadline drops the departure: it was started to bring its node back."""
 _HANDOVER_NS = 20_000_000_000
 """How long a module gets to move to another node, even if the order was to leave at once."""
+_PATIENCE_S = 1.0
+"""How long a leave waits for the disk, and for the other of two servers. Then it goes on without their answer."""
+
+
+async def missed_by_peer(config: FarmConfig, report: EngineReport, nodes: ClusterNodes) -> str:
+    """Names the store or gateway if the other of two servers says that it does not answer there; else ""."""
+    if config.profile is not Profile.AVAILABLE and not has_third_vote(config):
+        return ""
+    heard = {peer.id for peer in report.peers if peer.state not in SILENT}
+    for peer in (node for node in config.nodes if node != config.me and node.id in heard):
+        with suppress(FarmError):
+            status = (await nodes.call(peer.name, "GET", "/v1/status", within_s=_PATIENCE_S)).data
+            if not all(vote["answers"] for vote in status.get("third_vote", ())):
+                return f"for {peer.name}, the store of the third vote"
+            gateway = f"the gateway {config.gateway}"  # A status tells of the gateway only in words.
+            if any(f"{gateway} does not answer" in problem["text"] for problem in status["problems"]):
+                return f"for {peer.name}, {gateway}"
+    return ""
 
 
 class Departure:
@@ -89,6 +111,12 @@ class Departure:
         """Whether the view that names the departure drains this node. None: no view names it after the first try."""
         await self._has_looked.wait()
         return self._is_drained if self._is_agreed else None
+
+    async def undone(self) -> FarmConfig | None:
+        """See `after_undo`. None also if the disk fails or hangs: such a server must be able to leave."""
+        with suppress(FarmError, OSError):  # includes TimeoutError
+            return await asyncio.wait_for(in_loose_thread(lambda: after_undo(self._config)), _PATIENCE_S)
+        return None
 
     def resume(self) -> None:
         """Resume a departure that a restart of farmd has just interrupted."""
@@ -162,6 +190,7 @@ class Departure:
 
     async def _why_needed(self) -> str:
         """Why this node must stay now; "" if it may go."""
+        undone = await self.undone()
         try:
             view = (await self._engine.report()).view
             if view is not None and (others := view.departures.waiting & view.members - {self._me}):
@@ -173,7 +202,7 @@ class Departure:
                 report = await self._engine.report()
             if self._is_taken_back(report):
                 return _WHY_READY
-            refuse_dark_leave(self._config, report, self._movable(), self.unreachable())
+            refuse_dark_leave(self._config, report, self._movable(), self.unreachable(), undone)
         except Refused as error:
             return error.cause
         except FarmError:

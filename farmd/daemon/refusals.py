@@ -14,7 +14,7 @@ from farmd.config.farmconfig import ClusterConfig, FarmConfig, Member, Profile
 from farmd.daemon.hindered import hindrance_of
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import SILENT, NodeId
-from farmd.model.rules import Group
+from farmd.model.rules import Group, Rule
 from farmd.model.view import View, weights_table
 from farmd.revisions.changelock import has_majority
 
@@ -72,23 +72,36 @@ def refuse_dark_drain(
 def refuse_dark_zero(
     config: FarmConfig, report: EngineReport, target: Member, groups: Collection[int], undone: FarmConfig | None
 ) -> None:
-    """`refuse_dark_groups` and `refuse_dark_undo` for weight 0 in `groups`."""
+    """`refuse_dark_groups` and `refuse_dark_undo` for weight 0 in `groups`. It judges by the view with that weight."""
     action = f"give {target.name} weight 0"
     others = [group.name for group in config.groups if group.index not in groups]
-    refuse_dark_groups(config, report, target.id, action, others, force="")
-    if (view := report.view) is not None:
-        tables = [bytearray(table) for table in view.weights]
-        for group in groups:
-            tables[group][target.id] = 0
-        refuse_dark_undo(config, undone, view, replace(view, weights=tuple(map(bytes, tables))), action)
+    view = report.view and _with_weight(report.view, target.id, 0, groups)
+    refuse_dark_groups(config, replace(report, view=view), target.id, action, others, force="")
+    if report.view is not None and view is not None:
+        refuse_dark_undo(config, undone, report.view, view, action)
+
+
+def refuse_dark_share(config: FarmConfig, view: View | None, target: Member, groups: Collection[int]) -> None:
+    """Refuse to give `target` a weight above 0 in `groups`, if one of them would no longer be served.
+
+    A drained node serves while it alone has a weight. That ends when a second drained node gets one.
+    """
+    if view and (lost := _darkened(config, view, config, _with_weight(view, target.id, 1, groups))):
+        cause = f"no node would serve group {lost}, as all nodes with a weight would be drained"
+        raise Refused(f"a weight for {target.name}", cause, f"First run `farmctl ready {target.name}`")
 
 
 def refuse_dark_leave(
-    config: FarmConfig, report: EngineReport, movable: Collection[str] = (), unreachable: str = ""
+    config: FarmConfig,
+    report: EngineReport,
+    movable: Collection[str] = (),
+    unreachable: str = "",
+    undone: FarmConfig | None = None,
 ) -> None:
     """Refuse to let this node leave if too few voters would stay, or no node would serve a group.
 
     `unreachable` names the store or gateway that a node needs to go on alone, if it does not answer.
+    `undone`: see `refuse_dark_undo`.
     A farm that serves nobody already loses nothing, so then any node may leave.
 
     Raises:
@@ -109,31 +122,72 @@ def refuse_dark_leave(
                 f"no other node would serve group {group.name}, so its clients would get no answer",
                 _step(config, report, group, me.id) + ", or use --force",
             )
+    if undone is not None:  # This comes last, because a shutdown overrides this refusal, and no other.
+        staying = _recast(config, undone, replace(view, drained=view.drained_by_order))
+        if lost := _darkened(undone, staying, undone, _recast(config, undone, after)):
+            raise _unserved_after_undo(f"leave of {me.name}", lost, ", or use --force")
 
 
 def refuse_dark_weights(now: FarmConfig, after: FarmConfig, view: View | None) -> None:
-    """Refuse the configuration `after` if the last nodes that serve a group get weight 0, or are not nodes in it.
+    """Refuse the configuration `after` if no node would serve a group that is served, or that gets a served port.
 
     `view` is a view under the configuration `now`. Without one, nothing is refused.
     """
-    places = {group.name: group.index for group in after.groups if group.name not in after.single}
+    if view is not None and (lost := _darkened(now, view, after, _recast(now, after, view))):
+        raise Refused("this change", _unserved(lost), "See `farmctl status`, and first let another node serve")
+
+
+def _darkened(old: FarmConfig, before: View, new: FarmConfig, after: View) -> str:
+    """A group of `new` that nobody serves in `after`, though it or one of its ports is served in `before`; or "".
+
+    `before` is a view under `old`, and `after` under `new`. Groups whose module sets the weights do not count.
+    """
+    served = _served(before)
+    names = {group.name for group in old.groups if group.index in served}
+    live = [rule for rule in old.rules if rule.group in served]
+    heirs = {rule.group for rule in new.rules if any(_share_a_port(rule, other) for other in live)}
+    had_clients = (group for group in new.groups if group.name in names or group.index in heirs)
+    dark = set(range(len(after.weights))) - _served(after)
+    return next((group.name for group in had_clients if group.index in dark and group.name not in new.single), "")
+
+
+def _served(view: View) -> set[int]:
+    """The groups that a member of `view` serves."""
+    return {group for group in range(len(view.weights)) if any(view.weight(group, node) for node in view.members)}
+
+
+def _share_a_port(one: Rule, other: Rule) -> bool:
+    is_alike = (one.vip, one.protocol) == (other.vip, other.protocol)
+    return is_alike and (one.port in other.ports or other.port in one.ports)
+
+
+def _with_weight(view: View, target: NodeId, weight: int, groups: Collection[int]) -> View:
+    tables = [bytearray(table) for table in view.weights]
+    for group, table in enumerate(tables):
+        if group in groups:
+            table[target] = weight
+    return replace(view, weights=tuple(map(bytes, tables)))
+
+
+def _recast(now: FarmConfig, after: FarmConfig, view: View) -> View:
+    """`view`, which is under `now`, with the weights and hindrances that it would have under `after`.
+
+    A new group begins with the weights of farm.toml, but drains hold for it, too.
+    """
+    places = {group.name: group.index for group in now.groups}
     stay = {member.name for member in after.nodes}
     gone = {member.id: 0 for member in now.nodes if member.name not in stay}
-    for group in now.groups:
-        if view is None or group.name not in places:
-            continue
-        table, weights = bytearray(view.weights[group.index]), list(view.weights)
-        for node, weight in (gone | after.weights[places[group.name]]).items():
+    tables, hindered = [], []
+    for group in after.groups:
+        place = places.get(group.name)
+        table = bytearray(weights_table({}) if place is None else view.weights[place])
+        for node, weight in (gone | after.weights[group.index]).items():
             # Otherwise what `farmctl weight` has set stands.
-            if node in gone or weight != now.weights[group.index].get(node):
+            if place is None or node in gone or weight != now.weights[place].get(node):
                 table[node] = weight
-        weights[group.index] = bytes(table)
-        serves = [
-            any(one.weight(group.index, node) for node in view.members)
-            for one in (view, replace(view, weights=tuple(weights)))
-        ]
-        if serves == [True, False]:
-            raise _unserved(group.name)
+        tables.append(bytes(table))
+        hindered.append(view.hindered[place] if place is not None and view.hindered else frozenset())
+    return replace(view, weights=tuple(tables), hindered=tuple(hindered))
 
 
 def refuse_busy_witness(now: FarmConfig, after: FarmConfig, there: Mapping[NodeId, int], view: View | None) -> None:
@@ -148,9 +202,14 @@ def refuse_busy_witness(now: FarmConfig, after: FarmConfig, there: Mapping[NodeI
             raise Refused(str(after.path), cause, f"Run `farmctl drain {node.name}` first")
 
 
-def _unserved(group: str) -> Refused:
-    cause = f"no node would serve group {group}, as the others are drained, away or have weight 0"
-    return Refused("this change", cause, "See `farmctl status`, and first let another node serve")
+def _unserved(group: str) -> str:
+    return f"no node would serve group {group}, as the others are drained, away or have weight 0"
+
+
+def _unserved_after_undo(action: str, group: str, force: str = "") -> Refused:
+    """`packaging/bin/drain-before-shutdown` looks for the words "farmd undoes it"."""
+    cause = f"if nobody confirms the last change of the configuration, farmd undoes it. Then {_unserved(group)}"
+    return Refused(action, cause, f"First run `farmctl confirm`, or `farmctl rollback`{force}")
 
 
 def refuse_dark_undo(now: FarmConfig, undone: FarmConfig | None, before: View, after: View, action: str) -> None:
@@ -160,24 +219,9 @@ def refuse_dark_undo(now: FarmConfig, undone: FarmConfig | None, before: View, a
     """
     if undone is None:
         return
-    present = {group.name for group in now.groups}
-    try:
-        refuse_dark_weights(now, undone, after)
-        for group in undone.groups:
-            if group.name not in present and group.name not in undone.single:
-                # A group that comes back begins with the weights of farm.toml, but drains hold for it, too.
-                weights = undone.weights[group.index]
-                if _would_serve(before, weights) and not _would_serve(after, weights):
-                    raise _unserved(group.name)
-    except Refused as error:
-        cause = f"if nobody confirms the last change of the configuration, farmd undoes it. Then {error.cause}"
-        raise Refused(action, cause, "First run `farmctl confirm`, or `farmctl rollback`") from None
-
-
-def _would_serve(view: View, weights: Mapping[NodeId, int]) -> bool:
-    """Whether a member of `view` would serve a further group that has these `weights`."""
-    with_group = replace(view, weights=(weights_table(weights),), hindered=())
-    return any(with_group.weight(0, node) for node in view.members)
+    then = _recast(now, undone, after)
+    if lost := _darkened(now, after, undone, then) or _darkened(undone, _recast(now, undone, before), undone, then):
+        raise _unserved_after_undo(action, lost)
 
 
 def refuse_dark_restart(config: ClusterConfig, names: Sequence[str], heard: Collection[NodeId]) -> None:
