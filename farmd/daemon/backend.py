@@ -19,7 +19,7 @@ from farmd.base.phrases import listed
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import FarmConfig, Member
 from farmd.daemon.clusternodes import ClusterNodes
-from farmd.daemon.departure import Departure, missed_by_peer
+from farmd.daemon.departure import Departure
 from farmd.daemon.explain import explain
 from farmd.daemon.health import shared_groups
 from farmd.daemon.inforce import LocalConfigs, after_undo
@@ -78,6 +78,7 @@ class DaemonBackend(ServerBackend):
         self._movable = movable
         self._nodes = nodes
         self.departure = Departure(engine, config, daemon.tell, movable)
+        self.departure.nodes = nodes
 
     async def status(self) -> FarmStatus:
         """The farm as this node sees it."""
@@ -248,9 +249,8 @@ class DaemonBackend(ServerBackend):
     async def leave(self, force: bool, within_s: int) -> Operation:
         """Begin to drain this node and to leave the farm. Waits only for `Departure.has_drained`, not for the end."""
         if not force:
-            undone, report = await self.departure.undone(), await self._engine.report()
-            unreachable = self.departure.unreachable() or await missed_by_peer(self._config, report, self._nodes)
-            refuse_dark_leave(self._config, report, self._movable(), unreachable, undone)
+            undone, unreachable = await self.departure.undone(), await self.departure.unreachable()
+            refuse_dark_leave(self._config, await self._engine.report(), self._movable(), unreachable, undone)
         self.departure.begin(within_s, force=force)
         when = f"when its last connection ends, in {within_s} s at the latest" if within_s else "at once"
         self._events.append("leave.requested", f"{self.name} leaves the farm {when}", {"within_seconds": within_s})

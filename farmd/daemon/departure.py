@@ -46,12 +46,14 @@ _PATIENCE_S = 1.0
 """How long a leave waits for the disk, and for the other of two servers. Then it goes on without their answer."""
 
 
-async def missed_by_peer(config: FarmConfig, report: EngineReport, nodes: ClusterNodes) -> str:
-    """Names the store or gateway if the other of two servers says that it does not answer there; else ""."""
+async def missed_by_peer(config: FarmConfig, nodes: ClusterNodes) -> str | None:
+    """Names the store or gateway if the other of two servers says that it does not answer there; else "".
+
+    None if that server cannot be asked.
+    """
     if config.profile is not Profile.AVAILABLE and not has_third_vote(config):
         return ""
-    heard = {peer.id for peer in report.peers if peer.state not in SILENT}
-    for peer in (node for node in config.nodes if node != config.me and node.id in heard):
+    for peer in (node for node in config.nodes if node != config.me):
         with suppress(FarmError):
             status = (await nodes.call(peer.name, "GET", "/v1/status", within_s=_PATIENCE_S)).data
             if not all(vote["answers"] for vote in status.get("third_vote", ())):
@@ -59,7 +61,8 @@ async def missed_by_peer(config: FarmConfig, report: EngineReport, nodes: Cluste
             gateway = f"the gateway {config.gateway}"  # A status tells of the gateway only in words.
             if any(f"{gateway} does not answer" in problem["text"] for problem in status["problems"]):
                 return f"for {peer.name}, {gateway}"
-    return ""
+            return ""
+    return None
 
 
 class Departure:
@@ -78,8 +81,9 @@ class Departure:
         movable: Callable[[], Collection[str]] = tuple,
     ) -> None:
         """`movable` returns the modules that run here, and move to another node when this node is drained."""
-        self.unreachable: Callable[[], str] = lambda: ""
-        """See `refuse_dark_leave`."""
+        self.nodes: ClusterNodes | None = None
+        self.missed_here: Callable[[], str] = lambda: ""
+        """Names the store or gateway if it does not answer this server."""
         self._engine = engine
         self._movable = movable
         self._me = config.me.id
@@ -111,6 +115,11 @@ class Departure:
         """Whether the view that names the departure drains this node. None: no view names it after the first try."""
         await self._has_looked.wait()
         return self._is_drained if self._is_agreed else None
+
+    async def unreachable(self) -> str:
+        """See `refuse_dark_leave`. The server that stays needs the answer, so its word counts if it can be asked."""
+        said = None if self.nodes is None else await missed_by_peer(self._config, self.nodes)
+        return self.missed_here() if said is None else said
 
     async def undone(self) -> FarmConfig | None:
         """See `after_undo`. None also if the disk fails or hangs: such a server must be able to leave."""
@@ -190,7 +199,7 @@ class Departure:
 
     async def _why_needed(self) -> str:
         """Why this node must stay now; "" if it may go."""
-        undone = await self.undone()
+        undone, unreachable = await self.undone(), await self.unreachable()
         try:
             view = (await self._engine.report()).view
             if view is not None and (others := view.departures.waiting & view.members - {self._me}):
@@ -202,7 +211,7 @@ class Departure:
                 report = await self._engine.report()
             if self._is_taken_back(report):
                 return _WHY_READY
-            refuse_dark_leave(self._config, report, self._movable(), self.unreachable(), undone)
+            refuse_dark_leave(self._config, report, self._movable(), unreachable, undone)
         except Refused as error:
             return error.cause
         except FarmError:

@@ -128,7 +128,7 @@ class LocalFarm:
             daemon, configs, config, self._engine, filter_, self._problems, self._modules.movable, nodes
         )
         if watch := self._votes or gateway:
-            self.backend.departure.unreachable = watch.unreachable
+            self.backend.departure.missed_here = watch.unreachable
         self._health: HealthServer | None = None
         self._metrics: MetricsServer | None = None
         self._tell_start()

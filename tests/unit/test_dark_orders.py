@@ -177,3 +177,13 @@ def test_drained_nodes_that_serve_for_an_absent_one_need_its_weight(monkeypatch:
     backend, _ = backend_of(seen({THREE: MemberState.FAILED}, frozenset({ONE, TWO})), AsyncMock())
     with pytest.raises(Refused, match="no other node would serve group default"):
         asyncio.run(backend.set_weight("node3", 0, None))
+
+
+@pytest.mark.parametrize("is_asked", [True, False])
+def test_a_server_that_alone_misses_the_gateway_may_leave_if_its_peer_says_so(is_asked: bool) -> None:
+    """A reboot is the likely repair, and should give the clients away."""
+    answer = MagicMock(data={"problems": []}) if is_asked else Refused("node2", "it does not answer", "Wait")
+    backend, _ = backend_of(seen({}), AsyncMock(side_effect=[answer]), AVAILABLE)
+    backend.departure.missed_here = lambda: "the gateway"
+
+    assert asyncio.run(backend.departure.unreachable()) == ("" if is_asked else "the gateway")
