@@ -90,7 +90,9 @@ def test_nobody_notices_a_new_port_that_one_firewall_blocks_for_a_while(farm: Fa
 
 def test_a_node_that_has_all_answers_on_a_new_port_names_those_that_wait(farm: Farm) -> None:
     def steps() -> str:
-        return " ".join(one["next_step"] for one in farm.status("node1")["problems"])
+        """Earlier tests have left rules without a service. The advice for those names `apply`, too."""
+        problems = farm.status("node1")["problems"]
+        return " ".join(one["next_step"] for one in problems if "is not in force" in one["text"])
 
     rule = "ip saddr 10.77.0.12 udp dport 4901 drop"
     firewall = f"table inet closed {{ chain input {{ type filter hook input priority 0; {rule}; }}; }}"
