@@ -357,7 +357,8 @@ def verify(
     result = _compare(session, name, "verify", {"repair": repair})
     errors = result["counters"]["errors"] + result["counters"]["files_changing"]
     if errors or (result["differences"] and not repair):
-        differ = counted(result["differences"], "file differs", "files differ")
+        words = ("file was repaired", "files were repaired") if repair else ("file differs", "files differ")
+        differ = counted(result["differences"], *words)
         cause = f"{differ}, {errors} could not be compared"
         if bad := result.get("disk_errors"):
             cause += f"; the primary's disk cannot read {bad} of them"

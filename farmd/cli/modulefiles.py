@@ -183,7 +183,8 @@ def remove(
 ) -> None:
     """Stop a module and remove it from all servers. Its files are kept.
 
-    `farmctl module undo` brings it back. For mode mirror, use `farmctl module add` on the server with the data.
+    `farmctl module undo` brings it back. To bring back a module of mode mirror, run `farmctl module add` on the server
+    with the data instead.
     """
     refuse_other_edits(session, config, module)
     client, is_cluster = session.client(), _takes_orders(config)
@@ -217,7 +218,7 @@ def remove(
     except (FarmError, KeyboardInterrupt):
         note(f"farmctl: {module} was told to stop on {where}. If `farmctl module list` has it, start it: {start}")
         if then:
-            note(f"If that list no longer has it, it is removed{then}")
+            note(f"If that list no longer has {module}, the removal has succeeded{then}")
         raise
     _wait(session, module, is_removed=True, patient=True)
     session.tell("ModuleList", {"modules": []}, _removed(config, module, then, "farm.toml" in trial["files"]))

@@ -42,7 +42,7 @@ AcceptOption = Annotated[
         "half-synced copy",
     ),
 ]
-EmptyOption = Annotated[bool, typer.Option("--force", help="Begin a mirror empty, even if the peer has files")]
+EmptyOption = Annotated[bool, typer.Option("--force", help="Let an empty copy replace the peer's files")]
 YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation")]
 
 

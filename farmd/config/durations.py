@@ -14,7 +14,7 @@ _PART = re.compile(r"(\d{1,12}(?:\.\d{1,6})?)(ms|us|d|h|m|s)")
 def seconds(text: str, unit: str = "s") -> float:
     """`text` in seconds; a bare number counts in `unit`. Raises ValueError with a sentence's end: "is ...".
 
-    A value finer than `unit` is refused as SafeKit does, which would else round it to nothing.
+    A value that is not a whole multiple of `unit` is refused, not rounded.
     """
     given = text.strip()
     if re.fullmatch(r"\d{1,12}", given):

@@ -32,8 +32,8 @@ _DROP_S = 10.0
 """Seconds between two attempts to end a mirror."""
 _STOP_S = 60.0
 _UNDECIDED = (
-    ". farmd does not start its application here before it knows that the other server does not run it. If you know "
-    "that, run `farmctl mirror stop {}` here"
+    ". farmd does not start the application here, because the other server may run it. If you are sure that it does "
+    "not, run `farmctl mirror stop {}` here"
 )
 
 

@@ -139,7 +139,7 @@ async def _is_dropped(member: Member, port: int) -> bool:
 
 
 def _closed_port(node: str, port: int) -> ServiceData:
-    why = f"{node} lets no other server connect to tcp port {port}: its firewall may drop clients"
+    why = f"another server cannot connect to {node} on tcp port {port}: a firewall may drop clients, too"
     return ServiceData(rule=f"tcp port {port}", served=False, why=why, node=node)
 
 

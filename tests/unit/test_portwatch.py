@@ -76,7 +76,7 @@ def test_packets_that_are_dropped_are_told_once(monkeypatch: pytest.MonkeyPatch)
             one.setblocking(False)
             one.connect_ex(full.getsockname())
         (problem,) = problems_with(full.getsockname()[1], monkeypatch)
-    assert problem.startswith("node2 lets no other server connect to tcp port ")
+    assert problem.startswith("another server cannot connect to node2 on tcp port ")
 
 
 def test_a_port_that_answers_or_refuses_is_no_problem(monkeypatch: pytest.MonkeyPatch) -> None:
