@@ -184,7 +184,9 @@ def stop(session: Session, name: MirrorArgument, force: ForceStopOption = False)
     """Stop this node's part of the mirror.
 
     A primary first flushes all writes to its disk. If the copies are in sync, the other node flushes them too. A
-    secondary refuses to stop if the primary would be unable to go on without it; --force overrules that.
+    primary that waits for the arbiter, or is giving up its role already, stops as in a crash.
+
+    A secondary refuses to stop if the primary would be unable to go on without it; --force overrules that.
     """
     _order(session, name, "stop", {"force": force})
 

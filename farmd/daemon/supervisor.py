@@ -245,7 +245,7 @@ class EngineSupervisor:
         """Use this engine if it runs with our configuration. Else have it replaced, and return False: look again."""
         try:
             report = await _report(link)
-            reason = "it runs with another configuration"
+            reason = "the engine runs with another configuration"
             if self._is_first_engine and waits_in_vain(report, self._configs.newest.config):
                 reason = "the new farm waits for a server that farm.toml no longer names"
             elif report.fingerprint == fingerprint(self._configs.newest.config):
@@ -261,7 +261,7 @@ class EngineSupervisor:
             await asyncio.sleep(_RESTART_PAUSE_S)  # The server is busy. An engine that hangs is ended by `KeptProcess`.
             return False
         except (FarmError, KeyError, TypeError, ValueError) as error:
-            reason = f"it does not speak our version ({error})"
+            reason = f"farmd cannot talk to this version of the engine ({error})"
         self._maps_are_new = False  # The next engine opens the present maps.
         self._is_first_engine = False
         self._tell("engine.replaced", f"{reason}: this engine leaves the farm, and a new engine joins")

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """`python -m farmd.mirror.node FOLDER` runs a mirror's agent until an order or SIGTERM stops it.
 
-FOLDER holds the node's `mirror.toml`. A primary resigns before it stops. The log goes to standard error.
+FOLDER holds the node's `mirror.toml`. A primary first resigns, or steps down. The log goes to standard error.
 """
 
 from __future__ import annotations

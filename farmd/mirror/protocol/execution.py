@@ -82,7 +82,7 @@ def _refusal(state: MirrorState, order: Promote) -> Refused | None:
         if theirs is not None and theirs.generation != BLANK:
             return refusals.peer_has_data(state)
         # The register may still name a generation of a mirror that was removed. The administrator overrules the
-        # register with `--accept stale`. For a blank copy that is allowed only if the peer is blank, too.
+        # register with `--accept stale`. A blank copy may do so only if the peer is blank, too.
         may_begin = order.accept is Accept.FIRST or (order.accept is Accept.STALE and theirs is not None)
         return None if may_begin else refusals.blank(state)
     if order.accept is Accept.FIRST:
@@ -101,8 +101,8 @@ def _refusal_for_peers_files(state: MirrorState, order: Promote) -> Refused | No
     """Refuse to discard what programs may have written to the peer's copy. No arbiter knows of such writes.
 
     Also refuse a person's order if the peer was the last primary and has been set up anew: its files may be newer.
-    farmd's own order for a module passes, because the peer's disk is usually empty. A copy that was given up is blank,
-    too, but it keeps its tally. This function takes it for a new copy only if that tally is 0.
+    farmd's own order for a module passes, because the peer's disk is usually empty. The peer counts as set up anew if it
+    is blank and its tally is 0. A copy that was given up is blank, too, but keeps its tally.
 
     In two cases this function does not refuse, although programs may have written to the peer's copy:
 

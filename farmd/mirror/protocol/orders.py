@@ -77,7 +77,7 @@ class GiveUp:
 
 @dataclass(frozen=True, slots=True)
 class Stop:
-    """Stop this node's agent. A primary resigns first."""
+    """Stop this node's agent. A primary first resigns, or steps down (see `resigning`)."""
 
     force: bool = False
     """See `Demote`."""

@@ -3,6 +3,7 @@
 
 The primary first stops serving applications. Then it makes its copy durable, and the peer's copy if that is in sync.
 Then it resigns. If the peer is lost during a swap, the order is refused, and nobody is primary afterwards.
+A `stop` does not resign if I/O is suspended, or if the node is resigning already. The primary then steps down.
 
 A primary whose disk hangs cannot sync it, but the disk may answer again. So the agent refuses `demote`, `swap` and
 `stop` without `force`. Two kinds of orders get past that check: an order given before the agent noticed the hang, and
