@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Whether the voters could vote on a mirror module: its servers reach their registers, and their disks take writes.
+"""Whether each voter could vote on a mirror module: the module's servers reach it, and its disk takes writes.
 
 A mirror asks only for a majority. So it does not miss one voter until another one fails, and then it is too late.
 """

@@ -81,7 +81,10 @@ class CheckpointEnded:
 
 @dataclass(frozen=True, slots=True)
 class DisksSynced:
-    """Both disks have changes that the activity log still names. The log waits for MayForget with this number."""
+    """Some changes that the activity log still names are now durable on both disks.
+
+    The log forgets them after MayForget with this number.
+    """
 
     session: int
     number: int

@@ -101,8 +101,8 @@ def _refusal_for_peers_files(state: MirrorState, order: Promote) -> Refused | No
     """Refuse to discard what programs may have written to the peer's copy. No arbiter knows of such writes.
 
     Also refuse a person's order if the peer was the last primary and has been set up anew: its files may be newer.
-    farmd's own order for a module passes, because the peer's disk is usually empty. The peer counts as set up anew if it
-    is blank and its tally is 0. A copy that was given up is blank, too, but keeps its tally.
+    farmd's own order for a module passes, because the peer's disk is usually empty. The peer counts as set up anew if
+    it is blank and its tally is 0. A copy that was given up is blank, too, but keeps its tally.
 
     In two cases this function does not refuse, although programs may have written to the peer's copy:
 
