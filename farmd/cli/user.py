@@ -8,6 +8,7 @@ from typing import Annotated, Any
 
 import typer
 
+from farmd.base.errors import Refused
 from farmd.cli.options import family
 from farmd.cli.output import note, say, say_json, table
 from farmd.cli.session import Session, verb
@@ -35,14 +36,19 @@ def list_users(session: Session) -> None:
 
 
 @verb(any_node=True)
-def add(session: Session, name: UserArgument, role: RoleOption = AccessRole.ADMIN) -> None:
-    """Let a person use the console and the API of all nodes. Asks for a password, or makes one if you type none."""
-    _with_password(session, name, role=role)
+def add(session: Session, name: UserArgument, role: RoleOption = None) -> None:
+    """Let a person use the console and the API of all nodes. Asks for a password, or makes one if you type none.
+
+    Without --role, a new account is an admin, and an existing one keeps its role.
+    """
+    present = _present_role(session, name, is_program=False)
+    _with_password(session, name, role=role or present or AccessRole.ADMIN)
 
 
 @verb(any_node=True)
 def password(session: Session, name: UserArgument) -> None:
     """Give a person another password. All sessions of that person end."""
+    _present_role(session, name, is_program=False)
     _with_password(session, name)
 
 
@@ -50,16 +56,20 @@ def password(session: Session, name: UserArgument) -> None:
 def role(
     session: Session,
     name: UserArgument,
-    role: Annotated[AccessRole, typer.Argument(metavar="ROLE", help="nobody, monitor, control or admin")],
+    role: Annotated[AccessRole, typer.Argument(metavar="ROLE", help="monitor, control or admin")],
 ) -> None:
     """Give a person or a program another role. The new role applies at once."""
     session.show(session.client().set_user(name, role=role), f"{name} is {role} now")
 
 
 @verb(any_node=True)
-def token(session: Session, name: UserArgument, role: RoleOption = AccessRole.MONITOR) -> None:
-    """Make a token with which a program may use the API. It is shown only now, and replaces an older one."""
-    answer = session.client().set_user(name, role=role, token=True)
+def token(session: Session, name: UserArgument, role: RoleOption = None) -> None:
+    """Make a token with which a program may use the API. It is shown only now, and replaces an older one.
+
+    Without --role, a new account is a monitor, and an existing one keeps its role.
+    """
+    present = _present_role(session, name, is_program=True)
+    answer = session.client().set_user(name, role=role or present or AccessRole.MONITOR, token=True)
     session.show(answer, f"Authorization: Bearer {answer.data['token']}")
 
 
@@ -68,6 +78,16 @@ def remove(session: Session, name: UserArgument) -> None:
     """Take the access of a person or a program away, on all nodes. Their open sessions end."""
     answer = session.client().remove_user(name)
     session.show(answer, answer.data["text"])
+
+
+def _present_role(session: Session, name: str, *, is_program: bool) -> str:
+    """The role of this account; "" if it is new. Refused if it is of the other kind: an account has only one secret."""
+    account = next((one for one in session.client().users().data["users"] if one["name"] == name), None)
+    if account and account["program"] != is_program:
+        kind, secret = ("program", "token") if account["program"] else ("person", "password")
+        cause = f"it is the account of a {kind}, whose {secret} would stop working"
+        raise Refused(f"user {name}", cause, f"Choose another name, or first run `farmctl user remove {name}`")
+    return str(account["role"]) if account else ""
 
 
 def _with_password(session: Session, name: str, **settings: Any) -> None:
