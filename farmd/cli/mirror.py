@@ -184,9 +184,8 @@ def stop(session: Session, name: MirrorArgument, force: ForceStopOption = False)
     """Stop this node's part of the mirror.
 
     A primary first flushes all writes to its disk. If the copies are in sync, the other node flushes them too. A
-    primary that waits for the arbiter, or is giving up its role already, stops as in a crash.
-
-    A secondary refuses to stop if the primary would be unable to go on without it; --force overrules that.
+    primary that waits for the arbiter, or is giving up its role already, stops as in a crash. A secondary refuses to
+    stop if the primary would be unable to go on without it; --force overrules that.
     """
     _order(session, name, "stop", {"force": force})
 
@@ -360,8 +359,7 @@ def verify(
     errors = result["counters"]["errors"] + result["counters"]["files_changing"]
     if errors or (result["differences"] and not repair):
         words = ("file was repaired", "files were repaired") if repair else ("file differs", "files differ")
-        differ = counted(result["differences"], *words)
-        cause = f"{differ}, {errors} could not be compared"
+        cause = f"{counted(result['differences'], *words)}, {errors} could not be compared"
         if bad := result.get("disk_errors"):
             cause += f"; the primary's disk cannot read {bad} of them"
         raise Unhealthy(f"mirror {name}", cause, step_after_verify(name, result, repaired=repair))

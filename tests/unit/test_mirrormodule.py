@@ -529,7 +529,7 @@ def test_a_node_that_asks_for_a_handover_gives_a_cause_so_that_it_is_no_order() 
     assert daemon.tell.call_args.args[2] == {"module": "heavy", "cause": "node2 was not in the farm"}
 
 
-@pytest.mark.parametrize("reason", ["its firewall may drop clients", "my.cnf is not as on node1"])
+@pytest.mark.parametrize("reason", ["a firewall may drop clients, too", "my.cnf is not as on node1"])
 def test_a_swap_is_refused_only_while_the_standby_could_not_serve(monkeypatch: pytest.MonkeyPatch, reason: str) -> None:
     mirrors, keeper = AsyncMock(on_news={}), MagicMock()
     mirrors.status.return_value = STATUS | {"role": "primary", "in_sync": True, "why": ""}
