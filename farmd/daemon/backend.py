@@ -64,10 +64,9 @@ class DaemonBackend(ServerBackend):
         engine: EngineSupervisor,
         filter_: Filter | None,
         problems: list[ProblemData],
-        movable: Callable[[], frozenset[str]],
+        departure: Departure,
         nodes: ClusterNodes,
     ) -> None:
-        """`movable`: see `ModuleHost`."""
         super().__init__(daemon)
         self._configs = configs
         self._config = config
@@ -75,10 +74,9 @@ class DaemonBackend(ServerBackend):
         self._engine = engine
         self._filter = filter_
         self._problems = problems
-        self._movable = movable
+        self._movable = departure.movable
         self._nodes = nodes
-        self.departure = Departure(engine, config, daemon.tell, movable)
-        self.departure.nodes = nodes
+        self.departure = departure
 
     async def status(self) -> FarmStatus:
         """The farm as this node sees it."""

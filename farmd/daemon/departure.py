@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 
 from farmd.base.clock import boot_id, boot_ns
@@ -78,14 +78,17 @@ class Departure:
         engine: EngineSupervisor,
         config: FarmConfig,
         tell: TellEvent,
-        movable: Callable[[], Collection[str]] = tuple,
+        movable: Callable[[], frozenset[str]] = frozenset,
+        nodes: ClusterNodes | None = None,
+        missed_here: Callable[[], str] = lambda: "",
     ) -> None:
-        """`movable` returns the modules that run here, and move to another node when this node is drained."""
-        self.nodes: ClusterNodes | None = None
-        self.missed_here: Callable[[], str] = lambda: ""
-        """Names the store or gateway if it does not answer this server."""
+        """`movable` returns the modules that run here, and move to another node when this node is drained.
+
+        `missed_here` names the store or gateway if it does not answer this server.
+        """
+        self._nodes, self._missed_here = nodes, missed_here
         self._engine = engine
-        self._movable = movable
+        self.movable = movable
         self._me = config.me.id
         self._config, self._mark = config, config.state_dir / _MARK
         self._tell = tell
@@ -118,8 +121,8 @@ class Departure:
 
     async def unreachable(self) -> str:
         """See `refuse_dark_leave`. The server that stays needs the answer, so its word counts if it can be asked."""
-        said = None if self.nodes is None else await missed_by_peer(self._config, self.nodes)
-        return self.missed_here() if said is None else said
+        said = None if self._nodes is None else await missed_by_peer(self._config, self._nodes)
+        return self._missed_here() if said is None else said
 
     async def undone(self) -> FarmConfig | None:
         """See `after_undo`. None also if the disk fails or hangs: such a server must be able to leave."""
@@ -153,7 +156,7 @@ class Departure:
         if self._task is None or self._task.done() or (left_ns := self._left_ns()) <= 0:
             return
         name = self._config.me.name
-        when = "its modules have moved" if self._movable() else "its last connection ends"
+        when = "its modules have moved" if self.movable() else "its last connection ends"
         yield ProblemData(
             severity="warning",
             text=f"{name} leaves the farm when {when}, in {math.ceil(left_ns / 1e9)} s at the latest",
@@ -162,7 +165,7 @@ class Departure:
         )
 
     def _left_ns(self) -> int:
-        return (self._handed_over_ns if self._movable() else self._until_ns) - boot_ns()
+        return (self._handed_over_ns if self.movable() else self._until_ns) - boot_ns()
 
     async def _drain_and_leave(self) -> None:
         while True:
@@ -171,7 +174,7 @@ class Departure:
                 if self._is_taken_back(report):
                     self._stay(_WHY_READY)
                     return
-                if await self._is_free(report) and not self._movable():
+                if await self._is_free(report) and not self.movable():
                     break
                 self._has_looked.set()
             except FarmError:
@@ -211,7 +214,7 @@ class Departure:
                 report = await self._engine.report()
             if self._is_taken_back(report):
                 return _WHY_READY
-            refuse_dark_leave(self._config, report, self._movable(), unreachable, undone)
+            refuse_dark_leave(self._config, report, self.movable(), unreachable, undone)
         except Refused as error:
             return error.cause
         except FarmError:

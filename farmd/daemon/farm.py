@@ -23,6 +23,7 @@ from farmd.daemon.changewarnings import warnings, weights_warning
 from farmd.daemon.clones import CloneWatch
 from farmd.daemon.clusternodes import ClusterNodes
 from farmd.daemon.connectionhistory import ConnectionHistory
+from farmd.daemon.departure import Departure
 from farmd.daemon.drill import DrillDesk
 from farmd.daemon.eventlog import dated
 from farmd.daemon.gatewaywatch import GatewayWatch
@@ -41,6 +42,7 @@ from farmd.daemon.registers import Registers
 from farmd.daemon.registerwatch import RegisterWatch
 from farmd.daemon.server import Daemon, Ending
 from farmd.daemon.socketcensus import SocketCensus
+from farmd.daemon.storechange import StoreChange
 from farmd.daemon.storydesk import StoryDesk
 from farmd.daemon.supervisor import EngineSupervisor
 from farmd.daemon.thirdvote import VoteKeeper
@@ -122,13 +124,12 @@ class LocalFarm:
         daemon.add(self._orders)
         self._votes: VoteKeeper | None = None
         if configs.current.engine_config.settings.third_vote and config.me.role is Role.NODE:
-            self._votes = VoteKeeper(config, self._engine, lockout, self._modules.belong_elsewhere)
+            change = StoreChange(configs, self._engine.report)
+            self._votes = VoteKeeper(config, self._engine, lockout, change, self._modules.belong_elsewhere)
             daemon.add(self._votes)
-        self.backend = DaemonBackend(
-            daemon, configs, config, self._engine, filter_, self._problems, self._modules.movable, nodes
-        )
-        if watch := self._votes or gateway:
-            self.backend.departure.missed_here = watch.unreachable
+        missed_here = watch.unreachable if (watch := self._votes or gateway) else lambda: ""
+        departure = Departure(self._engine, config, daemon.tell, self._modules.movable, nodes, missed_here)
+        self.backend = DaemonBackend(daemon, configs, config, self._engine, filter_, self._problems, departure, nodes)
         self._health: HealthServer | None = None
         self._metrics: MetricsServer | None = None
         self._tell_start()

@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import json
+import secrets
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -24,6 +25,7 @@ from farmd.config.mirrorfile import MirrorConfig
 from farmd.config.storeplace import CREDENTIALS
 from farmd.daemon.lockout import Lockout
 from farmd.daemon.part import Part, PartStatus
+from farmd.daemon.storechange import StoreChange
 from farmd.daemon.supervisor import EngineSupervisor
 from farmd.model.answers import ProblemData, ThirdVoteData
 from farmd.model.nodes import NodeId
@@ -42,24 +44,33 @@ from farmd.revisions.files import FARM_KEY, ClusterFiles
 _POLL_S = 1.0
 """Seconds between questions to the engine when it tells nothing: a new engine may have started."""
 _ANSWER_S = 3.0
+_TRY_WRITE_NS = 600 * 10**9
+"""How often a server tries a write while it needs no vote. Seldom: S3 bills each write, and etcd keeps each one."""
 
 
 class VoteKeeper(Part):
     """Gets the third vote for this node's engine. Runs on both servers of a farm of two."""
 
     def __init__(
-        self, config: FarmConfig, engine: EngineSupervisor, lockout: Lockout, gives_way: Callable[[], bool]
+        self,
+        config: FarmConfig,
+        engine: EngineSupervisor,
+        lockout: Lockout,
+        change: StoreChange,
+        gives_way: Callable[[], bool],
     ) -> None:
         """`gives_way` says whether this server serves alone although the peer should."""
         self.name = "third_vote"
         self._gives_way = gives_way
         self._config = config
-        self._engine, self._lockout = engine, lockout
+        self._engine, self._lockout, self._change = engine, lockout, change
         self._register = _register(config)
         self._held = StoredValue()
         self._marks = Marks()
         self._news = asyncio.Event()
         self._trouble = ""
+        self._is_idle = False
+        self._next_write_ns = 0
         self._asking: asyncio.Task[VoteRecord | bool] | None = None
 
     def look(self) -> None:
@@ -74,7 +85,8 @@ class VoteKeeper(Part):
         """Whether the store answers. People must know that before a failover needs it."""
         data = (ThirdVoteData(store=self._config.third_vote, answers=not self._trouble),)
         if not self._trouble:
-            return PartStatus(data)
+            problem = await self._change.problem()
+            return PartStatus(data, () if problem is None else (problem,))
         text = f"no third vote: if the other server fails now, this one stops serving, too. {self._trouble}"
         step = "Fix that, or choose another store with `farmctl third-vote`"
         return PartStatus(data, (ProblemData(severity="error", text=text, next_step=step, order="third-vote"),))
@@ -97,7 +109,8 @@ class VoteKeeper(Part):
         """Get the vote for one engine. Returns when another engine has started."""
         voice = ThirdVote(self._config.me.id, self._config.timing.clock_error)
         first = await self._engine.ask("vote")
-        commands = voice.want(boot_ns(), first["wanted"] and await self._lockout.may_be_alone())
+        wanted = await self._asks(is_wanted=first["wanted"])
+        commands = voice.want(boot_ns(), wanted)
         while True:
             while commands:
                 next_ones: list[VoteCommand] = []
@@ -110,13 +123,18 @@ class VoteKeeper(Part):
             now = await self._engine.ask("vote")
             if now["boot"] != first["boot"]:
                 return
-            wanted = now["wanted"] and await self._lockout.may_be_alone()
+            wanted = await self._asks(is_wanted=now["wanted"])
             commands = voice.want(boot_ns(), wanted, gives_way=self._gives_way())
+
+    async def _asks(self, *, is_wanted: bool) -> bool:
+        """Whether to ask the store for the vote. `is_wanted`: the engine has lost its peer."""
+        self._is_idle = not is_wanted
+        return await self._change.may_ask() and is_wanted and await self._lockout.may_be_alone()
 
     async def _carry_out(self, store: RegisterStore, voice: ThirdVote, command: VoteCommand) -> list[VoteCommand]:
         """Carry out `command`, and return the commands that follow from the result."""
         if isinstance(command, GrantVote):
-            await self._engine.ask("vote", until_ns=command.until_ns)
+            await self._engine.ask("vote", until_ns=command.until_ns, store=self._config.third_vote)
             return []
         try:
             answer = await self._answer(store, command)
@@ -142,8 +160,16 @@ class VoteKeeper(Part):
             record = _record(self._held)
             if self._marks.is_old(self._held):  # Rewrite the record with the present keys' mark. The holder stays.
                 self._swap(store, replace(record, count=record.count + 1))
+            self._try_write(store)
             return _record(self._held)
         return _record(self._held) == command.old and self._swap(store, command.new)
+
+    def _try_write(self, store: RegisterStore) -> None:
+        """Write to a register of this server's own, if that is due: a full store still answers reads."""
+        if self._is_idle and boot_ns() >= self._next_write_ns:
+            name = f"{self._config.farm}-probe-{self._config.me.id}"
+            store.swap(name, store.read(name), secrets.token_hex().encode())
+            self._next_write_ns = boot_ns() + _TRY_WRITE_NS
 
     def _swap(self, store: RegisterStore, new: VoteRecord) -> bool:
         text = json.dumps({"holder": new.holder, "count": new.count, "keys": self._marks.now})

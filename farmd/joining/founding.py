@@ -37,6 +37,7 @@ _OF_ONE_CLUSTER = (
     "planned.json",
     "drills.json",
     "orders.json",
+    "agreed-store",
     "lowered.json",
     "departs",
 )

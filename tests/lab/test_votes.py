@@ -9,7 +9,7 @@ import pytest
 
 from farmd.lab.plan import PORT_BY_ADDRESS, VIP
 from tests.lab.conftest import MakeFarm
-from tests.lab.reloads import replaced, rewrite
+from tests.lab.reloads import replaced, rewrite, wait_in_force
 from tests.lab.traffic import curl, traffic
 from tests.unit.fakefarmd import farmctl
 
@@ -39,6 +39,12 @@ def test_the_store_decides_who_goes_on(make_farm: MakeFarm, tmp_path: Path) -> N
         assert all(farm.status(node)["exclusive"] for node in NODES)
         farm.lab.heal()
         farm.wait_serving(NODES, seconds=PATIENCE_S)
+    before = farm.status("node1")["config_hash"]
+    (store := tmp_path / "another").mkdir()
+    moved = farmctl("--socket", str(farm.lab.api("node1").path), "third-vote", f"file:{store}")
+    assert moved.returncode == 0, moved.stderr
+    wait_in_force(farm, NODES, before)
+    farm.wait_serving(NODES, seconds=PATIENCE_S)
     for lost, well in (NODES, reversed(NODES)):
         farm.lab.link_down(lost)
         farm.wait(f"{well} serves", lambda node=well: farm.status(node)["lease"]["valid"], seconds=10)  # type: ignore[misc]

@@ -14,6 +14,7 @@ from farmd.base.errors import PeerError, Refused
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import FarmConfig
 from farmd.daemon.backend import DaemonBackend
+from farmd.daemon.departure import Departure
 from farmd.daemon.refusals import refuse_dark_drain
 from farmd.model.nodes import MemberState, Role
 from farmd.model.view import weights_table
@@ -28,9 +29,9 @@ def backend_of(report: EngineReport, call: AsyncMock, config: FarmConfig = FARM)
     """node1's backend, whose calls to other nodes go to `call`; and what gets its orders to the engine."""
     engine = AsyncMock()
     engine.report.return_value = report
-    return DaemonBackend(
-        MagicMock(), MagicMock(), config, engine, None, [], frozenset, MagicMock(call=call)
-    ), engine.ask
+    nodes = MagicMock(call=call)
+    departure = Departure(engine, config, MagicMock(), nodes=nodes)
+    return DaemonBackend(MagicMock(), MagicMock(), config, engine, None, [], departure, nodes), engine.ask
 
 
 @pytest.mark.parametrize("node", ["node2", "node3"])

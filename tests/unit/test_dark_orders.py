@@ -184,6 +184,6 @@ def test_a_server_that_alone_misses_the_gateway_may_leave_if_its_peer_says_so(is
     """A reboot is the likely repair, and should give the clients away."""
     answer = MagicMock(data={"problems": []}) if is_asked else Refused("node2", "it does not answer", "Wait")
     backend, _ = backend_of(seen({}), AsyncMock(side_effect=[answer]), AVAILABLE)
-    backend.departure.missed_here = lambda: "the gateway"
+    backend.departure._missed_here = lambda: "the gateway"
 
     assert asyncio.run(backend.departure.unreachable()) == ("" if is_asked else "the gateway")

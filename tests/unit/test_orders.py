@@ -151,7 +151,7 @@ def test_a_leave_asks_the_engine_once_in_each_look_and_says_what_it_waits_for(tm
     modules: list[str] = []
 
     async def scene() -> None:
-        departure = Departure(cast(EngineSupervisor, engine), config, lambda *_: None, lambda: modules)
+        departure = Departure(cast(EngineSupervisor, engine), config, lambda *_: None, lambda: frozenset(modules))
         departure.begin(10)
         while not engine.asked:  # noqa: ASYNC110
             await asyncio.sleep(0)

@@ -9,20 +9,24 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
 from farmd.base.errors import BadRequest, PeerError, Refused
 from farmd.cluster.protocol.thirdvote import ReadVote, VoteRecord, WriteVote
+from farmd.config.farmconfig import FarmConfig
 from farmd.config.keyring import KeyRing
 from farmd.daemon import thirdvote
+from farmd.daemon.storechange import StoreChange
 from farmd.daemon.thirdvote import Marks, VoteKeeper
-from farmd.model.nodes import NodeId
-from farmd.registers.store import StoredValue
+from farmd.model.nodes import MemberState, NodeId
+from farmd.model.view import ConfigId
+from farmd.registers.store import StoredValue, no_answer
 from farmd.revisions.archive import RevisionArchive
 from farmd.revisions.files import FARM_KEY, ClusterFiles
 from farmd.revisions.revision import Revision
-from tests.unit.farms import config
+from tests.unit.farms import config, report, view
 
 
 class HangingStore:
@@ -37,6 +41,9 @@ class HangingStore:
         self.back.wait(30)
         return StoredValue()
 
+    def swap(self, *_: object) -> None:
+        pass
+
 
 class CalmEngine:
     """It has its peer."""
@@ -46,10 +53,20 @@ class CalmEngine:
 
 
 class Member:
-    """Nobody has locked this server out."""
+    """Nobody has locked this server out, and its store does not change."""
+
+    async def may_ask(self) -> bool:
+        return True
+
+    async def problem(self) -> None:
+        return None
 
     async def may_be_alone(self) -> bool:
         return True
+
+
+def keeper_of(farm: FarmConfig) -> VoteKeeper:
+    return VoteKeeper(farm, CalmEngine(), Member(), Member(), lambda: False)  # type: ignore[arg-type]
 
 
 def test_a_store_that_hangs_is_told_and_takes_one_thread(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -57,7 +74,7 @@ def test_a_store_that_hangs_is_told_and_takes_one_thread(tmp_path: Path, monkeyp
     monkeypatch.setattr(thirdvote, "open_store", lambda *_: store)
     monkeypatch.setattr(thirdvote, "_ANSWER_S", 0.05)
     (tmp_path / "farm.key").write_text(KeyRing.new().render())
-    keeper = VoteKeeper(replace(config(tmp_path), third_vote="file:/net/votes"), CalmEngine(), Member(), lambda: False)  # type: ignore[arg-type]
+    keeper = keeper_of(replace(config(tmp_path), third_vote="file:/net/votes"))
 
     async def story() -> None:
         running = asyncio.create_task(keeper.run())
@@ -82,10 +99,10 @@ def test_farmd_ends_without_waiting_for_a_store_that_hangs(tmp_path: Path, monke
     """Else the reload that should replace the store froze both servers."""
     store = HangingStore()
     monkeypatch.setattr(thirdvote, "_ANSWER_S", 0.05)
-    keeper = VoteKeeper(config(tmp_path), CalmEngine(), Member(), lambda: False)  # type: ignore[arg-type]
+    keeper = keeper_of(config(tmp_path))
     before = set(threading.enumerate())
     with pytest.raises(PeerError, match="no answer came"):
-        asyncio.run(keeper._answer(store, ReadVote()))  # type: ignore[arg-type]
+        asyncio.run(keeper._answer(store, ReadVote()))
     assert [thread.daemon for thread in set(threading.enumerate()) - before] == [True]
     keeper._marks = Marks("now", frozenset({"now"}))
     store.back.set()
@@ -113,7 +130,7 @@ def test_who_has_only_former_keys_gets_no_vote() -> None:
     store: Any = Cupboard()
 
     def server(marks: Marks) -> VoteKeeper:
-        keeper = VoteKeeper(config(), CalmEngine(), Member(), lambda: False)  # type: ignore[arg-type]
+        keeper = keeper_of(config())
         keeper._marks = marks
         return keeper
 
@@ -147,8 +164,41 @@ def test_a_credentials_file_with_a_mistake_is_a_problem_at_once(tmp_path: Path) 
     """People would learn it when the other server has failed."""
     (tmp_path / "third-vote.key").write_text("nonsense")
     two = replace(config(), path=tmp_path / "farm.toml", third_vote="https://192.0.2.1/votes")
-    keeper = VoteKeeper(two, CalmEngine(), Member(), lambda: False)  # type: ignore[arg-type]
+    keeper = keeper_of(two)
     with pytest.raises(BadRequest, match="this is not `name: value`"):
         asyncio.run(keeper.run())
     (problem,) = asyncio.run(keeper.show()).problems
     assert "this is not `name: value`" in problem["text"]
+
+
+def test_a_store_that_only_reads_is_a_problem_and_keeps_a_server_from_leaving() -> None:
+    store, keeper = MagicMock(read=lambda _: StoredValue()), keeper_of(config())
+    store.swap.side_effect = [no_answer("etcd://store", "database space exceeded"), StoredValue()]
+
+    async def look() -> str:
+        await keeper._asks(is_wanted=False)
+        await keeper._carry_out(store, MagicMock(), ReadVote())
+        return keeper.unreachable()
+
+    assert [asyncio.run(look()) for _ in range(3)] == ["the store of the third vote", "", ""]
+    assert store.swap.call_count == 2
+
+
+def test_a_new_store_is_asked_only_after_the_peer_was_heard_to_use_it(tmp_path: Path) -> None:
+    async def start(store: str, *peer_offers: int) -> str:
+        """A new farmd, whose peer is silent now. Returns its problem."""
+        current = MagicMock(id=2, config=replace(config(), state_dir=tmp_path, third_vote=store))
+        now = report(view())
+        peer = replace(now.peers[1], state=MemberState.FAILED, config_ids=tuple(map(ConfigId, peer_offers)))
+        ask = AsyncMock(return_value=replace(now, peers=(now.peers[0], peer), deadline_ns=0))
+        change = StoreChange(MagicMock(current=current, newest=current), ask)
+        problem = await change.problem()
+        await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
+        return "" if problem is None else problem["next_step"]
+
+    assert asyncio.run(start("file:/first")) == ""
+    assert "farmctl ready node1 --alone" in asyncio.run(start("file:/second", 2, 1))
+    assert asyncio.run(start("file:/second")), "a restart must not end the doubt"
+    assert asyncio.run(start("file:/first")), "the peer may have gone over to the second store"
+    assert asyncio.run(start("file:/second", 2)) == ""
+    assert asyncio.run(start("file:/second")) == ""

@@ -325,7 +325,7 @@ class Engine:
                 self._offer(now, arguments)
             case "vote":
                 if "until_ns" in arguments:
-                    self._execute(self._node.vote(now, arguments["until_ns"]))
+                    self._execute(self._node.vote(now, arguments["until_ns"], arguments.get("store", "")))
                 return {"wanted": self._wants_vote, "boot": self._boot}
             case "gateway":
                 is_flooded = self._receiver.is_besieged(now)

@@ -257,9 +257,9 @@ class Node:
         alone.reach_gateway(self._state, now_ns, reachable, asked_ns, is_flooded=is_flooded)
         return self.tick(now_ns)
 
-    def vote(self, now_ns: int, until_ns: int) -> list[Command]:
-        """The third vote is this node's until then; 0: no more."""
-        self._state.vote_until_ns = until_ns
+    def vote(self, now_ns: int, until_ns: int, store: str = "") -> list[Command]:
+        """The vote of `store` is this node's until then; 0: no more. The farmd of an earlier release names no store."""
+        self._state.vote_until_ns = until_ns if store in ("", self._state.settings.store) else 0
         return self.tick(now_ns)
 
     def service(self, now_ns: int, usable: bool, deaf: bool = False) -> list[Command]:

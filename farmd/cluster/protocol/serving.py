@@ -173,6 +173,8 @@ def use_config(state: State, now_ns: int, config: Settings | None) -> None:
             state.tables_ns = now_ns
         if state.tables is not None:
             state.fitness.renumber(now_ns, state.tables, config)
+        if config.store != state.settings.store:
+            state.vote_until_ns = 0
         state.tables = state.settings = config
         state.unanswered = (0,) * len(config.weights)
         state.out.append(WriteTables(config.config_id))

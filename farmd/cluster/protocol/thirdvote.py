@@ -24,6 +24,7 @@ from dataclasses import dataclass
 
 from farmd.cluster.protocol.settings import FAR_NS, NEVER_NS
 from farmd.model.nodes import NodeId
+from farmd.model.view import ConfigId
 
 GRANT_NS = 10_000_000_000
 """V. Long enough for a restart of farmd and for a store that is away for a moment."""
@@ -65,6 +66,29 @@ class GrantVote:
 
 
 VoteCommand = ReadVote | WriteVote | GrantVote
+
+
+@dataclass(slots=True)
+class StoreAgreement:
+    """Whether the peer asks the same store as this server, whose farmd goes by the configuration `config_id`.
+
+    Without this check: 1. A view with another store reaches only one server, because the cable fails. 2. Each server
+    gets the vote of its own store, and both serve.
+    """
+
+    config_id: ConfigId
+    is_agreed: bool
+    """The peer was heard to use this store. The caller keeps this over a restart, until the store changes."""
+
+    def may_ask(self, in_force: ConfigId, peer_offers: tuple[ConfigId, ...], *, is_moving: bool) -> bool:
+        """Whether this server may ask for the vote.
+
+        `in_force` is the configuration of the engine's view; NO_CONFIG before its first view. `peer_offers` are the
+        configurations in the peer's last heartbeat. `is_moving`: this server's farm.toml names another store.
+        """
+        self.is_agreed = self.is_agreed or peer_offers == (self.config_id,)
+        # A server that has restarted may have told its peer before that it uses the new store.
+        return self.is_agreed and (not is_moving or in_force == self.config_id)
 
 
 class ThirdVote:

@@ -51,7 +51,8 @@ class SimDaemon:
         self.module = MirrorModule(config, self.keeper, server.mirror, engine, mirrors, nodes, tell, None)
         shares.is_replaced[NAME] = self.module.fitness.is_replaced
         lockout = cast(Any, SimpleNamespace(may_be_alone=partial(asyncio.sleep, 0, True)))
-        self.votes = VoteKeeper(config, engine, lockout, lambda: self.module.is_for_peer)
+        change = cast(Any, SimpleNamespace(may_ask=partial(asyncio.sleep, 0, True)))
+        self.votes = VoteKeeper(config, engine, lockout, change, lambda: self.module.is_for_peer)
         for work in (self._begin, shares.run, mirrors.run, *([self.votes.run] if config.third_vote else [])):
             process.start(work())
 
