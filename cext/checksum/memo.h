@@ -17,8 +17,8 @@
 // - Two changes within one tick of the clock (1 to 10 ms before Linux 6.13) can have the same ctime. So the source
 //   notes only what changed at least SLACK_NS before the run began. The target does the same, but also notes what
 //   the run itself has written. That is safe because nothing else writes to the target during a run, and a run
-//   that commits its memo waits for SLACK_NS after its last change. If a run has written and does not commit, no
-//   program may use the target's copy. So only the next run writes to it.
+//   that commits its memo waits for SLACK_NS after its last change. A run that writes but does not commit need not
+//   wait: no program may use the target's copy before the next run.
 // - A write moves ctime first, and may copy its data much later. So a source that is in use notes only what changed
 //   at least SLACK_NS before `settled_ns` (api.h).
 // - A store through a shared mapping moves ctime only if the page was clean. So the source first calls syncfs, which

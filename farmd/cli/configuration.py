@@ -38,7 +38,7 @@ AloneOption = Annotated[
     bool,
     typer.Option(
         "--alone",
-        help="Even if most servers cannot be reached. If they get a change too, the later change wins",
+        help="Change it even if most servers cannot be reached. If somebody changes it there too, the later change wins",
     ),
 ]
 
@@ -53,7 +53,7 @@ def apply(
             "--confirm",
             metavar="SECONDS",
             min=0,
-            help="Undo the change after this time, unless you run `farmctl confirm`. New keys and addresses stay",
+            help="Undo the change after this time, unless you run `farmctl confirm`. New keys, names, addresses stay",
         ),
     ] = 0,
     alone: AloneOption = False,
@@ -118,7 +118,9 @@ def _before_last_change(now: Mapping[str, Any]) -> int:
 
     newest = now["revision"]
     number = int(newest["number"])
-    if now.get("is_reloaded") and not newest["confirm_s"]:  # Going to an unconfirmed revision would keep it.
+    # After `farmctl reload` the loaded files differ from the newest revision, so go back to that revision.
+    # Do not if it is unconfirmed: going to it would confirm it.
+    if now.get("is_reloaded") and not newest["confirm_s"]:
         return number
     if newest["is_undo"]:
         step = "To go to another revision, name one that `farmctl history` shows"
@@ -229,11 +231,11 @@ def _fate(now: Mapping[str, Any], made: int, difference: str) -> str:
 
 def _undoing(difference: str, left_s: int) -> str:
     """The sentence that says what farmd undoes if nobody confirms the change."""
-    from farmd.revisions.files import KEYS
+    from farmd.revisions.files import KEYS, MEMBERS_STAY
 
     lines = difference.splitlines()
-    keys = [name for name in KEYS if f"{name}: changed" in lines]
-    what = f"the new {listed(keys)} will stay in any case; any other change" if keys else "it"
+    stay = [name for name in KEYS if f"{name}: changed" in lines] + ["addresses", "names"] * (MEMBERS_STAY in lines)
+    what = f"the new {listed(stay)} will stay in any case; any other change" if stay else "it"
     return f"{what} is taken back in {left_s} s unless you run `farmctl confirm`"
 
 

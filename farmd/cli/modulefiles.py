@@ -18,7 +18,7 @@ from farmd.base.errors import BadRequest, ConfigError, DaemonUnreachable, FarmEr
 from farmd.base.phrases import listed
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.cli.configuration import change, patient_client
-from farmd.cli.modulegone import server_with_data, without_farmd
+from farmd.cli.modulegone import server_with_data, advice_after_removal
 from farmd.cli.moduleready import add_ready, show_ready
 from farmd.cli.moduleshow import condition, require_started
 from farmd.cli.options import agree
@@ -123,7 +123,7 @@ def add(
     name: Annotated[str, typer.Option("--name", help="The module's name  [default: that of SOURCE]")] = "",
     config: ConfigOption = DEFAULT_CONFIG,
 ) -> None:
-    """Add a module to the farm, and start it on all servers.
+    """Add a module to all servers, and start it where its mode says.
 
     A ready module is a template that comes with farmd, such as `nginx`. Without SOURCE, farmctl lists them.
 
@@ -188,8 +188,8 @@ def remove(
     """
     refuse_other_edits(session, config, module)
     client, is_cluster = session.client(), _takes_orders(config)
-    trial = client.compare_configuration(module=module).data
-    if not trial["difference"]:  # The module was never applied, so there is nothing to stop.
+    preview = client.compare_configuration(module=module).data
+    if not preview["difference"]:  # The module was never applied, so there is nothing to stop.
         _remove_here(session, config, module, "")
         return
     if not (folder := config.absolute().parent / "modules" / module).is_dir():
@@ -202,14 +202,14 @@ def remove(
         refuse_without_majority(module, client.status().data["members"])
         patient_client(session).compare_configuration(module=module, ask_all=True)
     before, then = _my_copy(client, module), ""
-    without_farmd(data, before)  # What it can refuse now, it refuses while the application still runs.
+    advice_after_removal(data, before)  # Called only for its check: it raises Refused before the application stops.
     start = f"farmctl module start {module}{' --node all' if is_cluster else ''}"
     note(f"stopping {module} on {where}. If this command is cut short, repeat it, or go back with `{start}`")
     try:
         _stop(session, client, module, config)
         copy, was = _my_copy(client, module), before.get("role", "")
-        then = without_farmd(data, copy, where, was, answer.node)
-        if data["mode"] == "mirror":  # Say it now: the power may fail when the mirror has already forgotten it.
+        then = advice_after_removal(data, copy, where, was, answer.node)
+        if data["mode"] == "mirror":  # Say it now: the removal deletes the record, and farmctl may be cut off.
             note(f"after the removal, use the data on {server_with_data(data, copy, was, answer.node)}")
         if not is_cluster:
             _remove_here(session, config, module, then)
@@ -221,7 +221,7 @@ def remove(
             note(f"If that list no longer has {module}, the removal has succeeded{then}")
         raise
     _wait(session, module, is_removed=True, patient=True)
-    session.tell("ModuleList", {"modules": []}, _removed(config, module, then, "farm.toml" in trial["files"]))
+    session.tell("ModuleList", {"modules": []}, _removed(config, module, then, "farm.toml" in preview["files"]))
 
 
 def _remove_here(session: Session, config: Path, module: str, then: str) -> None:
@@ -237,7 +237,7 @@ def _removed(config: Path, module: str, then: str, had_rule: bool) -> str:
     from farmd.config.modulestore import earlier
 
     if had_rule:
-        then += "\nThe [[rule]] for its port is taken out of farm.toml: it would send clients to two databases"
+        then += "\nThe [[rule]] for its port is taken out of farm.toml, or it would spread clients over two databases"
     return f"module {module} is removed; its settings and scripts are kept in {earlier(config, module)}{then}"
 
 
@@ -301,7 +301,7 @@ def put_in_force(
     except FarmError as error:
         if error.code != FarmError.code:
             raise
-        # Such as a full disk. Once a server has taken a change, farmd reports a failure with another code.
+        # A plain FarmError, as from a full disk, means that no server has taken the change. So report a refusal.
         raise Refused(error.subject, error.cause, error.next_step) from None
     if data_here:
         wait_until(lambda: _runs(session.client(), name), _STOP_S)

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from farmd.model.answers import ModuleData
 
 
-def without_farmd(
+def advice_after_removal(
     module: ModuleData, copy: Mapping[str, Any], stopped_on: str = "all servers", was: str = "", me: str = "this server"
 ) -> str:
     """The end of the message of `remove`: how to run the application without farmd, and where its data are.

@@ -42,35 +42,35 @@ class ReaderGone(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Piece:
-    """A line that `kept` has captured. It belongs on stdout if `is_data`, else on stderr."""
+    """A line that `captured` has captured. It belongs on stdout if `is_data`, else on stderr."""
 
     text: str
     is_data: bool
 
 
-_kept: ContextVar[list[Piece] | None] = ContextVar("kept", default=None)
+_captured: ContextVar[list[Piece] | None] = ContextVar("kept", default=None)
 
 
 @contextlib.contextmanager
-def kept() -> Iterator[list[Piece]]:
+def captured() -> Iterator[list[Piece]]:
     """Capture what this thread passes to `say` and `note`, instead of printing it."""
     pieces: list[Piece] = []
-    token = _kept.set(pieces)
+    token = _captured.set(pieces)
     try:
         yield pieces
     finally:
-        _kept.reset(token)
+        _captured.reset(token)
 
 
 def replay(pieces: Sequence[Piece]) -> None:
-    """Print the lines that `kept` has captured."""
+    """Print the lines that `captured` has captured."""
     for piece in pieces:
         (say if piece.is_data else note)(piece.text)
 
 
 def say(text: str) -> None:
     """Print a line of data to stdout. Raises ReaderGone if the pipe is closed."""
-    if (keep := _kept.get()) is not None:
+    if (keep := _captured.get()) is not None:
         keep.append(Piece(text, is_data=True))
         return
     try:
@@ -81,7 +81,7 @@ def say(text: str) -> None:
 
 def note(text: str) -> None:
     """Print a remark for people to stderr."""
-    if (keep := _kept.get()) is not None:
+    if (keep := _captured.get()) is not None:
         keep.append(Piece(text, is_data=False))
         return
     print(text, file=sys.stderr, flush=True)

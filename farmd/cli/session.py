@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from farmd.base.errors import FarmError, NotFound
 from farmd.base.places import DEFAULT_SOCKET
-from farmd.cli.output import Piece, Style, envelope, kept, note, replay, say, say_json, wants_colour, warn
+from farmd.cli.output import Piece, Style, envelope, captured, note, replay, say, say_json, wants_colour, warn
 
 if TYPE_CHECKING:
     from farmd.client import Answer, Client
@@ -141,7 +141,7 @@ def on_all(session: Session, verb: Callable[[Session], None]) -> None:
     names = [member["name"] for member in replace(session, node=None).client().status().data["members"]]
 
     def one(name: str) -> tuple[list[Piece], FarmError | None]:
-        with kept() as pieces:
+        with captured() as pieces:
             try:
                 verb(replace(session, node=name))
             except FarmError as error:

@@ -9,7 +9,7 @@ from farmd.daemon.misfits import delivery_warning, services_warning
 from farmd.daemon.voterchange import too_few_votes
 from farmd.joining import founding
 from farmd.model.view import View
-from farmd.revisions.files import ClusterFiles
+from farmd.revisions.files import MEMBERS_STAY, ClusterFiles
 
 
 def warnings(before: FarmConfig, after: FarmConfig) -> str:
@@ -83,7 +83,7 @@ def undo_warning(applied: ClusterFiles, basis: ClusterFiles, new: ClusterFiles) 
     """Says how the timed undo of `new` differs from `basis`. `applied` are the files of the newest revision."""
     text = ""
     if new.undone_to(applied).farm_toml != applied.farm_toml:
-        text += "\n\nThe servers keep their new addresses and names, even if nobody confirms this change"
+        text += f"\n\n{MEMBERS_STAY}"
     if basis != applied:
         text += "\n\nIf nobody confirms this change, farmd also undoes earlier edits that were reloaded, not applied"
     return text

@@ -114,7 +114,7 @@ def test_only_a_regular_file_with_a_record_says_that_the_copy_is_untouched(
     PLANTED[what](snapshot.before, raw_disk)
 
     assert [snapshot.record_if_unchanged] == [None]
-    snapshot.remove_before()
+    snapshot.remove_old_record()
     assert list((folder / RECEIVER_FOLDER).iterdir()) == []
 
 

@@ -14,7 +14,7 @@ import typer
 
 from farmd.base.errors import FarmError, NotFound, Refused, error_of
 from farmd.cli.modulefiles import put_in_force, refuse_other_edits, refuse_without_majority, remove
-from farmd.cli.modulegone import without_farmd
+from farmd.cli.modulegone import advice_after_removal
 from farmd.cli.session import Session, on_all
 from farmd.config import modulestore
 from farmd.revisions.files import AUTHORITY, ClusterFiles, StoredFile, edited
@@ -91,7 +91,7 @@ def copy(role: str, newer: str | None, *, in_sync: bool = False) -> dict[str, An
     ],
 )
 def test_who_removes_a_database_reads_on_which_server_it_goes_on(status: dict[str, Any], where: str) -> None:
-    said = without_farmd(DATABASE, status)
+    said = advice_after_removal(DATABASE, status)
     assert f"run this on {where}" in said
     assert "listen_addresses = '*'" in said
     assert said.endswith(": systemctl enable --now postgresql@15-main")
@@ -120,14 +120,14 @@ def test_a_removal_asks_at_a_terminal_and_says_how_to_start_the_application(
 
 def test_a_database_is_not_removed_where_nobody_knows_whether_its_copy_is_the_newest() -> None:
     with pytest.raises(Refused, match=r"may have newer data.*prim db --accept stale"):
-        without_farmd(DATABASE, copy("waiting", None))
+        advice_after_removal(DATABASE, copy("waiting", None))
 
 
 @pytest.mark.parametrize(("first_on", "where"), [("node1", "node1"), ("", "the server that ran it before")])
 def test_after_a_mirror_that_never_began_only_one_server_has_the_data(first_on: str, where: str) -> None:
     new = {"generation": "0", "image_bytes": 1 << 30, "directory": "/srv/db"}
     status = copy("waiting", "neither") | new | {"peer": {"connected": True, "generation": "0"}}
-    said = without_farmd(DATABASE | {"first_on": first_on}, status)
+    said = advice_after_removal(DATABASE | {"first_on": first_on}, status)
     assert f"run this on {where}, as the other server never got a copy" in said
     assert "image" not in said
 
@@ -142,8 +142,8 @@ def test_a_module_is_not_stopped_for_a_removal_that_no_majority_can_agree_to() -
 
 
 def test_a_removal_without_the_secondary_warns_that_the_module_cannot_be_added_again() -> None:
-    assert "cannot add the module again" in without_farmd(DATABASE, copy("primary", None))
-    assert "cannot add the module again" not in without_farmd(DATABASE, copy("primary", "neither"))
+    assert "cannot add the module again" in advice_after_removal(DATABASE, copy("primary", None))
+    assert "cannot add the module again" not in advice_after_removal(DATABASE, copy("primary", "neither"))
 
 
 @pytest.mark.parametrize("services", [[], ["db"]])

@@ -95,7 +95,7 @@ class AgentCalls:
         and this node's farmd has not answered its request to end the application.
 
         Without `force`, hand over only if no program uses the files. The peer sends this kind of request if no farmd
-        manages the module here: the application may have ended already, and nobody would start it again.
+        manages the module here. If the application has ended, only the peer can then start it again.
         """
         with contextlib.suppress(FarmError):  # If the swap is refused, the peer asks again.
             # `force` waits only briefly for programs. With `lossless` the swap is still refused while the disk hangs.

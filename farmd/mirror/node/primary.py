@@ -235,7 +235,7 @@ class PrimarySide:
             covers.refuse_if_moved(self._config, self._folder)
         except Refused as error:
             self._is_moved, self._peer.barred = True, str(error)
-            # Only `barred` has the next step: the status shows this failure also after the path is right again.
+            # Leave the advice to `barred`: the status still shows this failure after the path is right again.
             self._post(LocalFailure(f"{error.subject}: {error.cause}"))
             raise
         if self._is_moved and self._child is None:

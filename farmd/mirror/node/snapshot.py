@@ -84,7 +84,7 @@ class CopySnapshot:
         """The record that belongs to the copy itself, if the resync has not changed it yet."""
         return read_record(self.before)
 
-    def remove_before(self) -> None:
+    def remove_old_record(self) -> None:
         """Remove the file `before`: the copy has a new record. Durable on return."""
         if os.path.lexists(self.before):
             self.before.unlink()
@@ -99,7 +99,7 @@ class CopySnapshot:
         """The agent has written `record`. If the copy is consistent again, remove the snapshot."""
         if not record.consistent:
             return
-        self.remove_before()
+        self.remove_old_record()
         if record.generation == self._awaited:
             return  # Keep the snapshot for the resync's next try: making a new one would take too long again.
         self.lost = ""
@@ -116,7 +116,7 @@ class CopySnapshot:
         snapshot can be made, because the resync is more important.
         """
         if record is not None:
-            self.remove_before()
+            self.remove_old_record()
             with suppress(OSError):  # as on a full disk; then the copy counts as half-synced from now on
                 replace_file(self.before, encode_slot(record, 0))
             if record.generation != self._awaited:

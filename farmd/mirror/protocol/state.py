@@ -278,7 +278,7 @@ class MirrorState:
     def begin_generation(self, now_ns: int, claim: Claim, cause: Cause, **changes: Any) -> None:
         """The arbiter granted `claim`: record its new generation as that of this copy.
 
-        The old generation becomes a base: a peer that has it differs only where the activity log says.
+        The old generation is added to `record.bases`: a peer that has it differs only where the activity log says.
         """
         at_s = (now_ns + self.settings.wall_offset_ns) // _S
         old = self.record.generation

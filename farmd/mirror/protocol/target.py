@@ -122,7 +122,7 @@ def on_touched(state: MirrorState, path: str) -> None:
     programs would read what the disk no longer has. Also, a resync would overwrite the peer's untouched copy before a
     person has chosen which copy counts.
     """
-    text = f"{path} was uncovered, so programs could write to the copy: everything is compared"
+    text = f"{path} was uncovered, so programs could write to the copy. The next resync compares everything"
     state.publish(MirrorEventType.UNCOVERED, text, path=path)
     state.is_touched = True
     if state.is_primary:

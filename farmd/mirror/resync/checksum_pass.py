@@ -28,7 +28,7 @@ class ChecksumPass(ChecksumRun):
     """One end of one pass over a connection to the peer. Call `run` once."""
 
     def __init__(self, options: Options) -> None:
-        """With VERIFY or `only`, contents are always read from the disk, not from the page cache."""
+        """A VERIFY pass, and a pass over the paths in `options.only`, read from the disk, not from the page cache."""
         only, from_disk = options.only is not None, options.from_disk
         copies_all = options.mode is PassMode.COPY and not only
         super().__init__(
