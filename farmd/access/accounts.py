@@ -57,6 +57,10 @@ def changed(accounts: Accounts, name: str, role: AccessRole | None, secret: str 
             )
         old = Account(name, role, secret, 0 if old is None else old.revision)
     new = replace(old, role=role or old.role, secret=secret or old.secret, revision=old.revision + 1)
+    if new.is_program != old.is_program:
+        kind, what = ("program", "token") if old.is_program else ("person", "password")
+        cause = f"it is the account of a {kind}, whose {what} would stop working"
+        raise Refused(f"user {name}", cause, f"Choose another name, or first run `farmctl user remove {name}`")
     return _kept_admin(accounts, dict(accounts) | {name: new})
 
 

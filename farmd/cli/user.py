@@ -8,7 +8,6 @@ from typing import Annotated, Any
 
 import typer
 
-from farmd.base.errors import Refused
 from farmd.cli.options import family
 from farmd.cli.output import note, say, say_json, table
 from farmd.cli.session import Session, verb
@@ -41,14 +40,13 @@ def add(session: Session, name: UserArgument, role: RoleOption = None) -> None:
 
     Without --role, a new account is an admin, and an existing one keeps its role.
     """
-    present = _present_role(session, name, is_program=False)
+    present = _present_role(session, name)
     _with_password(session, name, role=role or present or AccessRole.ADMIN)
 
 
 @verb(any_node=True)
 def password(session: Session, name: UserArgument) -> None:
     """Give a person another password. All sessions of that person end."""
-    _present_role(session, name, is_program=False)
     _with_password(session, name)
 
 
@@ -68,7 +66,7 @@ def token(session: Session, name: UserArgument, role: RoleOption = None) -> None
 
     Without --role, a new account is a monitor, and an existing one keeps its role.
     """
-    present = _present_role(session, name, is_program=True)
+    present = _present_role(session, name)
     answer = session.client().set_user(name, role=role or present or AccessRole.MONITOR, token=True)
     session.show(answer, f"Authorization: Bearer {answer.data['token']}")
 
@@ -80,14 +78,9 @@ def remove(session: Session, name: UserArgument) -> None:
     session.show(answer, answer.data["text"])
 
 
-def _present_role(session: Session, name: str, *, is_program: bool) -> str:
-    """The role of this account; "" if it is new. Refused if it is of the other kind: an account has only one secret."""
-    account = next((one for one in session.client().users().data["users"] if one["name"] == name), None)
-    if account and account["program"] != is_program:
-        kind, secret = ("program", "token") if account["program"] else ("person", "password")
-        cause = f"it is the account of a {kind}, whose {secret} would stop working"
-        raise Refused(f"user {name}", cause, f"Choose another name, or first run `farmctl user remove {name}`")
-    return str(account["role"]) if account else ""
+def _present_role(session: Session, name: str) -> str:
+    """The role of this account; "" if it is new."""
+    return next((one["role"] for one in session.client().users().data["users"] if one["name"] == name), "")
 
 
 def _with_password(session: Session, name: str, **settings: Any) -> None:

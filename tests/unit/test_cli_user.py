@@ -7,6 +7,7 @@ from unittest.mock import MagicMock
 
 import pytest
 
+from farmd.access import accounts
 from farmd.base.errors import Refused
 from farmd.cli import user
 from farmd.model.callers import AccessRole
@@ -32,8 +33,11 @@ def test_only_a_new_account_gets_the_default_role(session: MagicMock) -> None:
     assert roles == ["monitor", "admin", "control", "monitor", "control"]
 
 
-def test_no_token_replaces_a_password_and_no_password_a_token(session: MagicMock) -> None:
-    for verb, name in ((user.token, "screen"), (user.add, "deploy"), (user.password, "deploy")):
-        with pytest.raises(Refused, match="would stop working"):
-            verb(session, name)
-    session.client().set_user.assert_not_called()
+@pytest.mark.parametrize(("old", "new"), [("scrypt:x", f"{accounts.TOKEN}x"), (f"{accounts.TOKEN}x", "scrypt:x")])
+def test_no_token_replaces_a_password_and_no_password_a_token(old: str, new: str) -> None:
+    known = accounts.changed({}, "screen", AccessRole.MONITOR, old)
+    with pytest.raises(Refused, match="would stop working"):
+        accounts.changed(known, "screen", None, new)
+    assert (
+        accounts.changed(accounts.removed(known, "screen"), "screen", AccessRole.MONITOR, new)["screen"].secret == new
+    )
