@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import mmap
 import os
 import platform
 import random
@@ -22,6 +23,7 @@ from tests.checksum.trees import differences
 pytestmark = pytest.mark.root
 
 SIZE = 2 << 20
+MAP_LOCKED = 0x2000
 PAGES = SIZE // 4096
 KERNEL = tuple(int(number) for number in platform.release().split("-")[0].split(".")[:2])
 MAPS = KERNEL >= (6, 5)
@@ -37,7 +39,9 @@ def cut(tmp_path: Path) -> Callable[[str], tuple[int, str]]:
         file.write_bytes(b"\1" * SIZE)
         words = [str(build("cut")), case, str(file)]
         quiet = os.environ | {"ASAN_OPTIONS": "handle_sigbus=0"}  # the case is about handlers: no other one
-        done = subprocess.run(words, capture_output=True, text=True, timeout=60, env=quiet)
+        # Locked pages stay in the page cache, whatever else runs on this machine.
+        with file.open("rb") as opened, mmap.mmap(opened.fileno(), SIZE, mmap.MAP_SHARED | MAP_LOCKED, mmap.PROT_READ):
+            done = subprocess.run(words, capture_output=True, text=True, timeout=60, env=quiet)
         return done.returncode, done.stdout.strip() + done.stderr.strip()
 
     return ended
