@@ -38,7 +38,7 @@ AloneOption = Annotated[
     bool,
     typer.Option(
         "--alone",
-        help="Change it even if most servers cannot be reached. If somebody changes it there too, the later change wins",
+        help="Change it even if most servers cannot be reached. If they get another change, the later change wins",
     ),
 ]
 

@@ -18,7 +18,7 @@ from farmd.base.errors import BadRequest, ConfigError, DaemonUnreachable, FarmEr
 from farmd.base.phrases import listed
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.cli.configuration import change, patient_client
-from farmd.cli.modulegone import server_with_data, advice_after_removal
+from farmd.cli.modulegone import advice_after_removal, server_with_data
 from farmd.cli.moduleready import add_ready, show_ready
 from farmd.cli.moduleshow import condition, require_started
 from farmd.cli.options import agree

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from farmd.base.errors import FarmError, NotFound
 from farmd.base.places import DEFAULT_SOCKET
-from farmd.cli.output import Piece, Style, envelope, captured, note, replay, say, say_json, wants_colour, warn
+from farmd.cli.output import Piece, Style, captured, envelope, note, replay, say, say_json, wants_colour, warn
 
 if TYPE_CHECKING:
     from farmd.client import Answer, Client

@@ -86,7 +86,7 @@ def check_start(archive: RevisionArchive, edited: FarmConfig, files: ClusterFile
         if module.pair != ordered.get(module.name):  # Else revisions have removed the module, and added it again.
             check_contents(module.name, was.get(module.name), module.pair)
     # A revision that takes a mirror away puts its files aside.
-    gone = (name for name in _mirrors(before) - _mirrors(edited) if ordered.get(name) or not _is_put_aside(path, name))
+    gone = (name for name in _mirrors(before) - _mirrors(edited) if ordered.get(name) or not is_put_aside(path, name))
     if lost := [name for name in gone if not _is_removed_by_reload(edited, name)]:
         cause = f"it has an edit that nobody has applied. That edit would end the mirror of module {min(lost)}"
         step = f"If you mean that, run `farmctl module remove {min(lost)}`: it says which server has all data"
@@ -106,10 +106,10 @@ def _is_removed_by_reload(edited: FarmConfig, name: str) -> bool:
     """In a farm that was set up by hand, `farmctl module remove` puts the module's files aside, and reloads."""
     if (edited.path.parent / AUTHORITY).exists() or any(module.name == name for module in edited.modules):
         return False
-    return _is_put_aside(edited.path, name)
+    return is_put_aside(edited.path, name)
 
 
-def _is_put_aside(farm_toml: Path, name: str) -> bool:
+def is_put_aside(farm_toml: Path, name: str) -> bool:
     """Whether an earlier version of the module is kept."""
     try:
         modulestore.earlier(farm_toml, name)

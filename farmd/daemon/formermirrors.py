@@ -16,10 +16,10 @@ from contextlib import suppress
 from pathlib import Path
 
 from farmd.base.clock import boot_id
-from farmd.base.errors import FarmError, NotFound, TimedOut
+from farmd.base.errors import FarmError, TimedOut
 from farmd.config import modulestore
 from farmd.config.modulefolder import load_any
-from farmd.daemon.applychecks import applied_mirrors
+from farmd.daemon.applychecks import applied_mirrors, is_put_aside
 from farmd.daemon.mirrors import Mirrors
 from farmd.host import systemd
 from farmd.mirror.datapath.copystate import has_generation, read_record
@@ -55,12 +55,9 @@ class FormerMirrors:
 
         That folder may be missing although an earlier version is kept, if a full disk has kept farmd from restoring it.
         """
-        found = []
-        for name in set(self._mirrors.of_modules(self._keys)).difference(self._known):
-            with suppress(NotFound):
-                modulestore.earlier(self._farm_toml, name)
-                found.append(name)
-        return sorted(set(found) - applied_mirrors(self._farm_toml)) if found else []
+        unknown = set(self._mirrors.of_modules(self._keys)).difference(self._known)
+        found = {name for name in unknown if is_put_aside(self._farm_toml, name)}
+        return sorted(found - applied_mirrors(self._farm_toml)) if found else []
 
     async def drop(self) -> None:
         """End all former mirrors. A mirror that programs still use is tried again until they have ended."""

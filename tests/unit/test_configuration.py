@@ -47,8 +47,7 @@ from farmd.model.view import Ballot, ConfigId, Roll
 from farmd.registers.files import FolderStore
 from farmd.revisions import folder
 from farmd.revisions.archive import RevisionArchive
-from farmd.revisions.files import MEMBERS_STAY
-from farmd.revisions.files import ClusterFiles, StoredFile, difference, shared, summary, with_own
+from farmd.revisions.files import MEMBERS_STAY, ClusterFiles, StoredFile, difference, shared, summary, with_own
 from farmd.revisions.rekeying import KeyStep, after, former_members
 from farmd.revisions.revision import Revision, RevisionRank
 from tests.unit import farms
