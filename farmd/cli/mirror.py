@@ -16,7 +16,7 @@ from farmd.base.phrases import counted
 from farmd.base.places import DEFAULT_STATE_DIR
 from farmd.cli.errors import Unhealthy
 from farmd.cli.mirrordirs import directories_of
-from farmd.cli.mirrorshow import bar, findings, next_steps, step_after_verify, summary
+from farmd.cli.mirrorshow import bar, findings, link_warnings, next_steps, step_after_verify, summary, warnings_of
 from farmd.cli.options import AcceptOption, EmptyOption, YesOption, ask_before_first, family, promotion
 from farmd.cli.output import note, say, say_json, warn
 from farmd.cli.session import Session, verb, wait_until
@@ -208,7 +208,7 @@ def status(
     client = _client(session)
     answer = client.mirror(name) if name else client.mirrors()
     found: list[dict[str, Any]] = [answer.data] if name else answer.data["mirrors"]
-    warnings = [*answer.warnings, *(text for each in found for text in _namespace_warnings(each))]
+    warnings = [*answer.warnings, *(text for each in found for text in warnings_of(each))]
     if session.json:
         say_json(answer.raw | {"warnings": warnings})
     else:
@@ -244,7 +244,7 @@ def promote(
     """
     ask_before_first(session, accept, f"mirror {name}", yes=yes)
     _order(session, name, "promote", promotion(accept, force=force))
-    warn(_namespace_warnings(_client(session).mirror(name).data))
+    warn(warnings_of(_client(session).mirror(name).data))
     _warn_of_dead_mounts()
 
 
@@ -254,12 +254,6 @@ def _warn_of_dead_mounts() -> None:
     if found := ", ".join(users_of_dead_mounts(within_s=5)):
         step = "Restart those that use this mirror (`systemctl restart`, not `start`): their open files no longer work"
         warn([f"these programs still hold files of a mount that has ended: {found}. {step}"])
-
-
-def _namespace_warnings(data: dict[str, Any]) -> list[str]:
-    from farmd.mirror.datapath.directories import namespace_warnings
-
-    return namespace_warnings(data.get("mounted", {}))
 
 
 @verb()
@@ -274,8 +268,9 @@ def swap(session: Session, name: MirrorArgument, force: ForceOption = False) -> 
 
     Nothing is lost, unless this node's disk hangs and you give --force.
     """
-    _order(session, name, "swap", {"force": force})
     client = _client(session)
+    warn([text for each in client.mirrors().data["mirrors"] if each["name"] == name for text in link_warnings(each)])
+    _order(session, name, "swap", {"force": force})
     if not wait_until(lambda: bool(client.mirror(name).data.get("peer", {}).get("primary")), _START_S):
         cause = "the other node has not said that it is primary"
         if trouble := client.mirror(name).data.get("trouble"):

@@ -7,7 +7,7 @@ import shlex
 from pathlib import Path
 from typing import Any
 
-from farmd.base.phrases import counted, in_bytes
+from farmd.base.phrases import counted, in_bytes, listed
 from farmd.cli.output import duration
 from farmd.config.mirrorfile import MirrorConfig
 
@@ -40,6 +40,23 @@ def summary(data: dict[str, Any]) -> str:
     return "\n".join(lines + _work(data))
 
 
+def warnings_of(data: dict[str, Any]) -> list[str]:
+    """The warnings that go with a mirror's status on this server."""
+    from farmd.mirror.datapath.directories import namespace_warnings
+
+    return [*namespace_warnings(data.get("mounted", {})), *link_warnings(data)]
+
+
+def link_warnings(data: dict[str, Any]) -> list[str]:
+    """A warning if links lead out of the mirror, to data that the other node lacks."""
+    if not data.get("outside"):
+        return []
+    from farmd.model.mirrorwarnings import outside
+
+    problem = outside(data["name"], data["outside"])
+    return [f"{problem['text']}. {problem['next_step']}"]
+
+
 def _copies(data: dict[str, Any]) -> list[str]:
     """Where people can read this node's copy. On the primary that is the directory itself."""
     places = data.get("copies", {}).values()
@@ -66,8 +83,11 @@ def next_steps(config: MirrorConfig, *, is_first: bool) -> str:
     promote = f"farmctl mirror promote {config.name} --accept first"
     where = f"on the node whose files you want to keep (they replace the other node's files):\n  {promote}"
     if not is_first:
-        known = "If the other node has the mirror's data already, that is all: this node gets a copy."
-        return f"Next, on both nodes:\n  {start}\n{known}\nIf the mirror is new, {where}"
+        known = (
+            "If the other node is primary already, `start` makes this node a copy of it. That DELETES or overwrites "
+            f"what is in {listed([str(path) for path in config.paths])} now: first save what you need."
+        )
+        return f"\n{known}\nNext, on both nodes:\n  {start}\nIf the mirror is new, {where}"
     keys = ""
     if config.keys:
         place = _others_keys(config, config.keys)

@@ -210,7 +210,7 @@ class Mirrors(Part):
                 str(status["why"]),
                 f"Try again; if this persists, see `journalctl -u farm-mirror@{name}`",
             )
-        return status
+        return await self._outside.added_to(status, self.nodes)
 
     async def _post_order(self, request: Request) -> Mapping[str, Any]:
         name, verb = self._name_in(request), str(request.path_params["verb"])

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, cast
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -353,3 +353,20 @@ def test_create_refuses_a_store_that_ignores_conditions(
 
     monkeypatch.setattr("farmd.daemon.thirdvote.open_store", lambda *_: FolderStore(tmp_path))
     assert _farmctl(capsys, *words)[0] == 0
+
+
+def test_create_on_the_second_node_names_what_its_start_may_delete(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    _, out, _ = _farmctl(capsys, *_create(tmp_path, "--id", "ab" * 16))
+    assert out.index(f"DELETES or overwrites what is in {tmp_path / 'data'} now") < out.index("farmctl mirror start")
+
+
+@pytest.mark.parametrize("words", [("status",), ("status", "db"), ("swap", "db")])
+def test_status_and_swap_warn_of_data_outside_of_the_mirror(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, words: tuple[str, ...]
+) -> None:
+    _farmctl(capsys, *_create(tmp_path))
+    found = AsyncMock(side_effect=lambda status, _: {**status, "outside": ["/srv/wal"]})
+    monkeypatch.setattr("farmd.daemon.mirrorlinks.OutsideData.added_to", found)
+    assert "mirror db has a link to /srv/wal" in _farmctl(capsys, "mirror", *words)[2]

@@ -54,6 +54,8 @@ from farmd.mirror.datapath.kernelmounts import (
 APART, COPY = "apart", "copy"
 BACKING = f"{APART}/backing"
 NOTICE = "MIRROR-IS-NOT-MOUNTED-HERE.txt"
+_WARNING = "THESE-ARE-THE-REAL-DATA--DO-NOT-DELETE"
+"""An empty file beside `backing`, which `du` shows like a spare copy."""
 _COVERED_IN = "covered-in"
 """This file in the mirror's folder names the boot in which the last cover was made."""
 BYPASSED = "bypassed"
@@ -119,6 +121,7 @@ def open_copies(config: MirrorConfig, folder: Path) -> None:
     with _explained(folder / APART):
         (folder / APART).mkdir(mode=0o700, exist_ok=True)
         mount_empty_tmpfs(folder / APART)
+        (folder / APART / _WARNING).touch()
     for each in config.directories:
         place, readable = backing(folder, each), copy_path(folder, each)
         with _explained(Path(each.path)):

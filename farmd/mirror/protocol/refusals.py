@@ -275,7 +275,7 @@ def split(state: MirrorState, order: str) -> Refused:
 
 def not_in_sync(state: MirrorState, order: str) -> Refused:
     """The order needs a peer in sync, and this primary has none."""
-    step = "Wait for the end of the resync."
+    step = "Wait for the end of the resync. `farmctl mirror status` shows its progress, or what holds it up."
     if state.peer_sync is PeerSync.NONE:
         step = "No resync runs: `farmctl mirror status` says why."
     return wrong_role(order, f"primary, and {state.peer_name} is not up to date", step)
