@@ -28,7 +28,7 @@ from farmd.daemon.part import Part, PartStatus
 from farmd.daemon.storechange import StoreChange
 from farmd.daemon.supervisor import EngineSupervisor
 from farmd.model.answers import ProblemData, ThirdVoteData
-from farmd.model.nodes import NodeId
+from farmd.model.nodes import MemberState, NodeId
 from farmd.registers.store import (
     RegisterStore,
     StoredValue,
@@ -124,7 +124,12 @@ class VoteKeeper(Part):
             if now["boot"] != first["boot"]:
                 return
             wanted = await self._asks(is_wanted=now["wanted"])
-            commands = voice.want(boot_ns(), wanted, gives_way=self._gives_way())
+            gives_way = self._gives_way() and not await self._has_peer_left()
+            commands = voice.want(boot_ns(), wanted, gives_way=gives_way)
+
+    async def _has_peer_left(self) -> bool:
+        """A peer that has said goodbye does not take the vote, so giving way would only stop the other services."""
+        return any(peer.state is MemberState.LEFT for peer in (await self._engine.report()).peers)
 
     async def _asks(self, *, is_wanted: bool) -> bool:
         """Whether to ask the store for the vote. `is_wanted`: the engine has lost its peer."""

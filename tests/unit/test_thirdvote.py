@@ -202,3 +202,18 @@ def test_a_new_store_is_asked_only_after_the_peer_was_heard_to_use_it(tmp_path: 
     assert asyncio.run(start("file:/first")), "the peer may have gone over to the second store"
     assert asyncio.run(start("file:/second", 2)) == ""
     assert asyncio.run(start("file:/second")) == ""
+
+
+@pytest.mark.parametrize(("state", "keeps_vote"), [(MemberState.LEFT, True), (MemberState.FAILED, False)])
+def test_a_server_does_not_give_way_to_a_peer_that_has_left(state: MemberState, keeps_vote: bool) -> None:
+    boots, grants = iter([1, 1, 2]), list[int]()
+
+    async def ask(_: str, **grant: int) -> dict[str, int]:
+        keeper.look()
+        grants.extend([grant["until_ns"]] if grant else [])
+        return {} if grant else {"boot": next(boots), "wanted": True}
+
+    engine = MagicMock(ask=ask, report=AsyncMock(return_value=MagicMock(peers=[MagicMock(state=state)])))
+    keeper = VoteKeeper(config(), engine, AsyncMock(), AsyncMock(), lambda: True)
+    asyncio.run(keeper._serve(Cupboard()))
+    assert (grants[0] > 0, grants[-1] > 0) == (True, keeps_vote)
