@@ -77,8 +77,8 @@ def status(
 
     The farm is healthy when all of this is true. Every node that should serve is up, or somebody has drained it. This
     node has a valid lease, so it may serve. Each rule has a program that listens for its clients here. Some node serves
-    each module, unless somebody stopped the module. Each started mirror can be used, and has no split brain. No problem
-    is marked `!!`, as for example a full disk is, or a database without a standby.
+    each module, unless somebody stopped the module. Each started mirror can be used, and its copies are in sync. No
+    problem is marked `!!`, as for example a full disk is, or a database without a standby.
 
     SHARE is the part of new clients that a node gets now. It follows WEIGHT, but is 0 if the node is drained, unhealthy
     or a standby. SINCE is how long the answering node has seen a node in that state. HEARD is the time since a node's
@@ -94,7 +94,7 @@ def status(
         _print_what_runs(session)
         raise
     _print(session, answer, said)
-    reasons = unhealthy(answer.data)
+    reasons = unhealthy(answer.data, said)
     if reasons and (wait or check):
         waited = f" after {duration(wait_duration)}" if wait else ""
         step = _next_step(answer.data, reasons[0])
@@ -110,10 +110,18 @@ def list_modules(session: Session) -> None:
     session.show(answer, shown if modules else "This node has no modules. `farmctl module add` shows ready ones.")
 
 
-def unhealthy(status: FarmStatus) -> list[str]:
+def unhealthy(status: FarmStatus, said: Said | None = None) -> list[str]:
     """Why the farm is not healthy, seen from the node that answered; empty if it is."""
     errors = [one["text"] for one in status["problems"] if one["severity"] == "error"]
-    return errors if _is_explained(status) else _failures(status) or errors
+    return errors if _is_explained(status) else _failures(status) or errors or _single_copies(status, said or {})
+
+
+def _single_copies(status: FarmStatus, said: Said) -> list[str]:
+    """A reason for each mirror that a reboot of its primary would take down, also on the nodes that were asked."""
+    theirs = (each for there in said.values() if not isinstance(there, str) for each in there.get("mirrors", ()))
+    mirrors = (*status.get("mirrors", ()), *(each for each in theirs if each["name"] in status["pairs"]))
+    names = {each["name"] for each in mirrors if each["wanted"] and not each["in_sync"]}
+    return [f"mirror {name} is not in sync" for name in sorted(names)]
 
 
 def _is_explained(status: FarmStatus) -> bool:
@@ -182,7 +190,7 @@ def _modules(answer: Answer[FarmStatus], said: Said, style: Style) -> str:
 def render(answer: Answer[FarmStatus], style: Style, said: Said | None = None) -> str:
     """The status as text."""
     status, now = answer.data, answer.generated_at
-    blocks = [_headline(answer, style), _problems(status, style), _modules(answer, said or {}, style)]
+    blocks = [_headline(answer, style, said), _problems(status, style), _modules(answer, said or {}, style)]
     if status["farm"] and not _is_explained(status):
         blocks += [_facts(status, now), _members(status, now, style), _groups(status), _moved_away(status)]
     if status["rules"]:
@@ -209,9 +217,9 @@ def _mirrors(mirrors: Sequence[MirrorData]) -> str:
     return table(("MIRROR", "ROLE", "DIRECTORY", "WHY"), lines) if lines else ""
 
 
-def _headline(answer: Answer[FarmStatus], style: Style) -> str:
+def _headline(answer: Answer[FarmStatus], style: Style, said: Said | None) -> str:
     status = answer.data
-    reasons = unhealthy(status)
+    reasons = unhealthy(status, said)
     verdict = style("healthy", "green") if not reasons else style("NOT HEALTHY", "red") + f": {'; '.join(reasons)}"
     if status["phase"] == "left":
         return f"{style(answer.node, 'bold')} has left the farm{f': {verdict}' if reasons else ''}"
@@ -241,6 +249,8 @@ def _facts(status: FarmStatus, now: str) -> str:
         seen = f"epoch {view['epoch']}, {'started' if view['started'] else 'not in force yet, proposed'}{since}"
     outside = status["delivery"] == "external"
     over = "ended: the health URLs of this node say 503" if outside else "ended: this node accepts nothing"
+    if any(member["self"] and member["role"] != Role.NODE for member in status["members"]):
+        over = "none needed: a witness only votes"
     left = f"valid, {duration(lease['left_seconds'])} left" if lease["valid"] else over
     facts = [
         ("view", seen),
@@ -380,7 +390,7 @@ def _wait_until_healthy(session: Session, wait_s: float) -> tuple[Answer[FarmSta
         failure: FarmError | None = None
         try:
             answer, said = _look(session)
-            text = "; ".join(unhealthy(answer.data))
+            text = "; ".join(unhealthy(answer.data, said))
         except (DaemonUnreachable, TimedOut) as error:
             failure, text = error, f"farmd does not answer yet ({error.cause})"
         if not text:

@@ -187,8 +187,8 @@ class TakeoverMachine:
     @property
     def obstacle(self) -> Obstacle:
         """What keeps the module from running here."""
-        if self.state is PairState.TAKING and self._refusal:
-            return self._refusal  # The promotion is only tried again.
+        if self.state is PairState.TAKING:  # After a refusal the promotion is only tried again.
+            return self._refusal or Obstacle(f"{self.why}, so this node asks the mirror's arbiter to let it take over")
         return Obstacle(self.why, self._way_out if self.state is PairState.WAIT else "")
 
     def hand_over(self) -> None:

@@ -19,7 +19,7 @@ from farmd.cli.moduleshow import condition
 from farmd.cli.output import Style, age, duration, table
 from farmd.cli.status import STATE_COLOURS, render, spell_out_watch, unhealthy
 from farmd.client import Answer, Client
-from farmd.model.answers import FarmStatus, GroupShare, ModuleData
+from farmd.model.answers import FarmStatus, GroupShare, MirrorData, ModuleData
 from farmd.model.nodes import MemberState
 from tests.unit.fakefarmd import Served, farm_status, farmctl, line_of, member, running_farmctl, serving
 
@@ -291,6 +291,18 @@ def test_wait_ends_when_the_last_node_is_there(
     assert code == 0
     assert output.err == "waiting: node3 is joining\n"
     assert "healthy" in output.out
+
+
+def test_wait_does_not_end_while_a_standby_is_half_copied(farm: Served) -> None:
+    """Scripts reboot the primary next, and may ask any server."""
+    mirror = MirrorData(name="db", role="primary", in_sync=False, directory="/db", why="", wanted=True, serving=True)
+    witness = farm_status() | {"pairs": {"db": ["node2", "node3"]}}
+    farm.backend.current["mirrors"] = [mirror]
+    wait = ["--socket", str(farm.path), "status", "--wait", "--wait-duration", "0"]
+
+    assert (run(wait), unhealthy(witness, {"node2": farm.backend.current})) == (3, ["mirror db is not in sync"])
+    mirror["in_sync"] = True
+    assert (run(wait), unhealthy(witness, {"node2": farm.backend.current})) == (0, [])
 
 
 def test_wait_gives_up_with_3(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
