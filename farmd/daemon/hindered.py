@@ -17,7 +17,8 @@ from farmd.model.rules import Rule
 
 START = (
     "If the service runs, let it listen on the VIP or on all addresses: `ss -lntup` shows where it listens. "
-    "If not, start it: `systemctl --failed` and `journalctl -u UNIT` say why it has ended"
+    "If NAT should lead to it, see `nft list ruleset`. "
+    "If it does not run, start it: `systemctl --failed` and `journalctl -u UNIT` say why it has ended"
 )
 START_ELSEWHERE = "Start the application on the other nodes"
 START_FARMD = "Run `systemctl start farmd` on {}"

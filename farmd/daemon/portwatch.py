@@ -145,5 +145,6 @@ def _closed_port(node: str, port: int) -> ServiceData:
 
 def _problem(found: ServiceData) -> ProblemData:
     opening = f"`nft insert rule inet filter input {found['rule'].replace('port', 'dport')} accept`"
-    step = f"See `nft list ruleset` on {found['node']}, and let clients and the farm's other servers in: {opening}"
+    step = f"See `nft list ruleset` on {found['node']}, and let clients and the farm's other servers in: {opening}. "
+    step += "If NAT passes that port on, accept `ct status dnat` instead, in the chains `input` and `forward`"
     return ProblemData(severity="error", text=found["why"], next_step=step)

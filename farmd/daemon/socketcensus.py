@@ -61,11 +61,24 @@ class SocketCensus(Part):
     async def run(self) -> None:
         """Count until cancelled."""
         while True:
-            holding = False
+            holding, report = False, None
             with suppress(FarmError, OSError, RuntimeError):  # Out of descriptors or threads: try again later.
-                holding = await self._count(await self._engine.report())
-            await is_set_within(self._moved, to_next(_HOLDING_EVERY_S if holding else _EVERY_S))
+                holding = await self._count(report := await self._engine.report())
+            if not holding and report is not None and _is_fresh(report) and self._engine.goes_by_our_config(report):
+                await self._await_nat(report)
+            else:
+                await is_set_within(self._moved, to_next(_HOLDING_EVERY_S if holding else _EVERY_S))
             self._moved.clear()
+
+    async def _await_nat(self, report: EngineReport) -> None:
+        """Until the next count, look only for a first client that NAT passes on: it waits until the filter is told."""
+        for _ in range(round(_EVERY_S / _HOLDING_EVERY_S)):
+            if await is_set_within(self._moved, to_next(_HOLDING_EVERY_S)):
+                return
+            if report.view is not None and self._config.delivery is not Delivery.EXTERNAL:
+                with suppress(FarmError, OSError, RuntimeError):
+                    async with self._looking:
+                        await asyncio.to_thread(self._nat.look, report.view.ballot, boot_ns())
 
     async def take(self, report: EngineReport) -> Census:
         """Count now. `report` must be under our configuration. Raises FarmError, OSError, RuntimeError."""
@@ -101,8 +114,7 @@ class SocketCensus(Part):
             await self._engine.ask("forget-held", planes=[f"{plane:x}" for plane in empty], ballot=ballot)
         is_new = report.at_ns - report.view_since_ns < _SESSION_NS
         # While buckets are fresh, look often: new clients may wait until `NatWatch` has told the filter of them.
-        is_fresh = any(plane.fresh for plane in report.planes)
-        return any(plane.held for plane in report.planes) or (is_fresh and (is_new or self._nat.finds))
+        return any(plane.held for plane in report.planes) or (_is_fresh(report) and (is_new or self._nat.finds))
 
     def _look(self, report: EngineReport) -> Census:
         config = self._config
@@ -118,3 +130,7 @@ class SocketCensus(Part):
             heard = self._nat.count()
         heard_all = report.at_ns - report.view_since_ns > _SESSION_NS
         return take_census(found, self._rules, report.planes, self._hash_key, bucket_of, heard, heard_all=heard_all)
+
+
+def _is_fresh(report: EngineReport) -> bool:
+    return any(plane.fresh for plane in report.planes)

@@ -65,3 +65,31 @@ def test_what_nat_passes_on_without_a_rule_counts_if_the_filter_accepts_it(drops
     tracked = {ClientConnection(CLIENT, 40000, farms.VIP4, 2222): False}
     with patch("farmd.cluster.engine.natwatch.passed_on", return_value=tracked):
         assert watch.count() == ([] if drops else [(0, bucket_of(farms.KEY, Affinity.CLIENT_IP, CLIENT, 0))])
+
+
+@pytest.mark.parametrize(("fresh", "looks"), [(1, 20), (0, 0)])
+def test_a_first_client_behind_nat_does_not_wait_for_the_next_count(fresh: int, looks: int) -> None:
+    reports = [Mock(planes=(Planes(own=1, fresh=fresh),)), asyncio.CancelledError]
+    census = SocketCensus(farms.config(), farms.KEY, Mock(report=AsyncMock(side_effect=reports)))
+    with (
+        patch.object(census, "_count", AsyncMock(return_value=False)),
+        patch("farmd.daemon.socketcensus.to_next", return_value=0.001),
+        patch.object(NatWatch, "look") as look,
+        pytest.raises(asyncio.CancelledError),
+    ):
+        asyncio.run(census.run())
+    assert look.call_count == looks
+
+
+def test_a_look_that_had_to_wait_for_the_processor_does_not_delay_the_next() -> None:
+    watch, clock = NatWatch(farms.config(), farms.KEY), Mock(return_value=0.0)
+
+    def slowly(_: object) -> dict[ClientConnection, bool]:
+        clock.return_value += 1.0
+        return {}
+
+    with patch.multiple("farmd.cluster.engine.natwatch", monotonic=clock, passed_on=slowly, thread_time=float):
+        watch.look(None, 0)
+        clock.return_value += 0.25
+        watch.look(None, 0)
+    assert clock.return_value == 2.25

@@ -7,7 +7,7 @@ farmd watches these connections. While there is no farmd, the engine's deputy do
 from __future__ import annotations
 
 from contextlib import suppress
-from time import monotonic, sleep
+from time import monotonic, sleep, thread_time
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
@@ -22,11 +22,13 @@ from farmd.model.view import Ballot
 
 _AGAIN_S = 0.2
 _REST = 10
-"""The pause after a look is so many times as long as the look: busy hosts track many thousands of connections."""
+"""The pause after a look is so many times its processor time: busy hosts track many thousands of connections.
+
+Elapsed time would not do. A farmd that has just started is busy, and the first clients wait for its next look."""
 _LONGEST_S = 10.0
 """The longest pause. What was noted more than 30 s ago counts as over, and a look itself may take some seconds."""
 _COUNT_REST = 100
-"""As `_REST`, while no bucket is in transition. Then only the number in `status` depends on the look."""
+"""As `_REST`, of the elapsed time, while no bucket is in transition. Only a number in `status` needs that look."""
 
 
 class NatWatch:
@@ -46,7 +48,7 @@ class NatWatch:
 
     @property
     def finds(self) -> bool:
-        """Whether the last look found anything: then the filter must be told of new connections soon."""
+        """Whether the last look found a connection, or knew a port that NAT serves."""
         return bool(self._known)
 
     @property
@@ -73,10 +75,9 @@ class NatWatch:
 
     def look(self, ballot: Ballot | None, now_ns: int) -> None:
         """Buckets are in transition, under the view of this ballot. Raises KernelError or OSError."""
-        began = monotonic()
-        if ballot == self._ballot and began < self._next_s:
+        if ballot == self._ballot and monotonic() < self._next_s:
             return
-        self._next_count_s = 0.0
+        began, self._next_count_s = thread_time(), 0.0
         found, half_open = self._find()
         found |= self._ports
         ended = {ends: place for ends, place in self._known.items() if ends not in found}
@@ -84,7 +85,7 @@ class NatWatch:
             for ends in note(self._config.pin_dir, found, ended, now_ns, self._known, half_open):
                 forget(ends)
         self._known, self._ballot = found, ballot
-        took = monotonic() - began
+        took = thread_time() - began
         self._next_s = monotonic() + max(_AGAIN_S, min(_REST * took, _LONGEST_S))
 
     def _find(self) -> tuple[dict[ClientConnection, tuple[int, int]], set[ClientConnection]]:
