@@ -30,20 +30,26 @@ class StoreChange:
         self._configs, self._report = configs, report
         config = configs.current.config
         self._me, self._store, self._path = config.me, config.third_vote, config.state_dir / _AGREED
-        self._written: str | None = None
+        self._written = "" if os.path.lexists(self._path) else None
         with suppress(OSError):
             self._written = self._path.read_text(errors="replace")
+        if self._is_moving and configs.serving is None:  # An undo may be due, and restart farmd before any engine runs.
+            self._write("")
         self._agreement = StoreAgreement(configs.current.id, is_agreed=self._written in (None, self._store))
         self._writing: asyncio.Task[None] | None = None
 
+    @property
+    def _is_moving(self) -> bool:
+        return self._configs.newest.config.third_vote != self._store
+
     async def may_ask(self) -> bool:
         """Whether this server may ask its store for the vote now. Raises FarmError if no engine answers."""
-        may, is_moving = True, self._configs.newest.config.third_vote != self._store
-        if is_moving or not self._agreement.is_agreed:
+        may = True
+        if self._is_moving or not self._agreement.is_agreed:
             report = await self._report()
             offers = next((peer.config_ids for peer in report.peers if peer.id != self._me.id), ())
             in_force = NO_CONFIG if report.view is None else report.view.config_id
-            may = self._agreement.may_ask(in_force, offers, is_moving=is_moving)
+            may = self._agreement.may_ask(in_force, offers, is_moving=self._is_moving)
         text = self._store if self._agreement.is_agreed else ""
         if text != self._written and (self._writing is None or self._writing.done()):  # No failover waits for a disk.
             self._writing = asyncio.create_task(in_loose_thread(lambda: self._write(text)))

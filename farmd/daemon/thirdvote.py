@@ -68,7 +68,7 @@ class VoteKeeper(Part):
         self._held = StoredValue()
         self._marks = Marks()
         self._news = asyncio.Event()
-        self._trouble = ""
+        self._trouble = self._write_trouble = ""
         self._is_idle = False
         self._next_write_ns = 0
         self._asking: asyncio.Task[VoteRecord | bool] | None = None
@@ -79,17 +79,17 @@ class VoteKeeper(Part):
 
     def unreachable(self) -> str:
         """Names the store if it does not answer; else ""."""
-        return "the store of the third vote" if self._trouble else ""
+        return "the store of the third vote" if self._trouble or self._write_trouble else ""
 
     async def show(self) -> PartStatus:
         """Whether the store answers. People must know that before a failover needs it."""
-        data = (ThirdVoteData(store=self._config.third_vote, answers=not self._trouble),)
-        if not self._trouble:
-            problem = await self._change.problem()
-            return PartStatus(data, () if problem is None else (problem,))
-        text = f"no third vote: if the other server fails now, this one stops serving, too. {self._trouble}"
-        step = "Fix that, or choose another store with `farmctl third-vote`"
-        return PartStatus(data, (ProblemData(severity="error", text=text, next_step=step, order="third-vote"),))
+        trouble = self._trouble or self._write_trouble
+        problems = [problem] if (problem := await self._change.problem()) else []
+        if trouble:
+            text = f"no third vote: if the other server fails now, this one stops serving, too. {trouble}"
+            step = "Fix that, or choose another store with `farmctl third-vote`"
+            problems.append(ProblemData(severity="error", text=text, next_step=step, order="third-vote"))
+        return PartStatus((ThirdVoteData(store=self._config.third_vote, answers=not trouble),), problems)
 
     async def run(self) -> None:
         """Keep the vote until cancelled. Raises BadRequest or OSError if the credentials' file is not in order."""
@@ -173,13 +173,16 @@ class VoteKeeper(Part):
         """Write to a register of this server's own, if that is due: a full store still answers reads."""
         if self._is_idle and boot_ns() >= self._next_write_ns:
             name = f"{self._config.farm}-probe-{self._config.me.id}"
-            store.swap(name, store.read(name), secrets.token_hex().encode())
-            self._next_write_ns = boot_ns() + _TRY_WRITE_NS
+            try:
+                store.swap(name, store.read(name), secrets.token_hex().encode())
+                self._write_trouble, self._next_write_ns = "", boot_ns() + _TRY_WRITE_NS
+            except PeerError as error:  # The next look tries again. A failed read would be repeated at once.
+                self._write_trouble = f"It can read but not write {error}"
 
     def _swap(self, store: RegisterStore, new: VoteRecord) -> bool:
         text = json.dumps({"holder": new.holder, "count": new.count, "keys": self._marks.now})
         held = store.swap(self._register, self._held, text.encode())
-        self._held = held or self._held
+        self._held, self._write_trouble = held or self._held, ""
         return held is not None
 
 

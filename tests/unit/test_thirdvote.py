@@ -177,7 +177,8 @@ def test_a_store_that_only_reads_is_a_problem_and_keeps_a_server_from_leaving() 
 
     async def look() -> str:
         await keeper._asks(is_wanted=False)
-        await keeper._carry_out(store, MagicMock(), ReadVote())
+        await keeper._carry_out(store, voice := MagicMock(), ReadVote())
+        voice.failed.assert_not_called()  # That would ask five times a second.
         return keeper.unreachable()
 
     assert [asyncio.run(look()) for _ in range(3)] == ["the store of the third vote", "", ""]
@@ -217,3 +218,21 @@ def test_a_server_does_not_give_way_to_a_peer_that_has_left(state: MemberState, 
     keeper = VoteKeeper(config(), engine, AsyncMock(), AsyncMock(), lambda: True)
     asyncio.run(keeper._serve(Cupboard()))
     assert (grants[0] > 0, grants[-1] > 0) == (True, keeps_vote)
+
+
+@pytest.mark.parametrize("has_engine", [False, True])
+def test_an_undo_does_not_give_the_old_store_back_to_a_server_that_has_restarted(
+    tmp_path: Path, has_engine: bool
+) -> None:
+    """Before the restart it may have told its peer that it uses the new store."""
+    old, new = (MagicMock(config=replace(config(), state_dir=tmp_path, third_vote=f"file:/{one}")) for one in "ab")
+    ask = AsyncMock(return_value=report(None))
+
+    async def story() -> bool:
+        change = StoreChange(MagicMock(current=old, newest=new, serving=1 if has_engine else None), ask)
+        if has_engine:
+            await change.may_ask()
+            await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
+        return await StoreChange(MagicMock(current=old, newest=old), ask).may_ask()
+
+    assert not asyncio.run(story())

@@ -86,9 +86,12 @@ class StoreAgreement:
         `in_force` is the configuration of the engine's view; NO_CONFIG before its first view. `peer_offers` are the
         configurations in the peer's last heartbeat. `is_moving`: this server's farm.toml names another store.
         """
-        self.is_agreed = self.is_agreed or peer_offers == (self.config_id,)
-        # A server that has restarted may have told its peer before that it uses the new store.
-        return self.is_agreed and (not is_moving or in_force == self.config_id)
+        if is_moving and in_force != self.config_id:
+            # This server may have told its peer that it uses the new store. An undo of farm.toml does not unsay that.
+            self.is_agreed = False
+        elif peer_offers == (self.config_id,):
+            self.is_agreed = True
+        return self.is_agreed
 
 
 class ThirdVote:
