@@ -28,7 +28,7 @@ struct digest digest_of(const struct secret *secret, const void *data, size_t le
 	return from_xxh(XXH3_128bits_withSecret(data, length, secret->bytes, SECRET_SIZE));
 }
 
-int all_zero(const void *data, size_t length)
+int block_is_zero(const void *data, size_t length)
 {
 	const unsigned char *bytes = data;
 

@@ -22,7 +22,7 @@ struct secret {
 
 void secret_make(struct secret *secret, const void *seed, size_t length);
 struct digest digest_of(const struct secret *secret, const void *data, size_t length);
-int all_zero(const void *data, size_t length); // of one block: looks at BLOCK_SIZE bytes at most
+int block_is_zero(const void *data, size_t length); // of one block: looks at BLOCK_SIZE bytes at most
 
 // Adds a digest to a sum. The order does not matter, so a directory need not be sorted. An attacker cannot craft files
 // for a chosen sum, because the digests are made with a secret.

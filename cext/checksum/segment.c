@@ -76,11 +76,11 @@ static int send_differing_blocks(struct job *job, uint64_t offset, const unsigne
 		size_t size = length - at < BLOCK_SIZE ? length - at : BLOCK_SIZE;
 		// If the target has zeros here, a block differs unless it is all zeros. Otherwise the digests decide,
 		// and only a block that differs is tested for zeros.
-		int zeros = job->wanted->flags & SEGMENT_ZEROS ? all_zero(data + at, size) : 0;
+		int zeros = job->wanted->flags & SEGMENT_ZEROS ? block_is_zero(data + at, size) : 0;
 		int differs = block_differs(job, offset + at, data + at, size, zeros);
 
 		if (differs)
-			zeros = all_zero(data + at, size);
+			zeros = block_is_zero(data + at, size);
 		if (open && (!differs || zeros != open_zeros)) {
 			if (send_neighbours(job, offset + from, data + from, at - from, open_zeros))
 				return -1;

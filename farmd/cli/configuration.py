@@ -53,7 +53,8 @@ def apply(
             "--confirm",
             metavar="SECONDS",
             min=0,
-            help="Undo the change after this time, unless you run `farmctl confirm`. New keys, names, addresses stay",
+            help="Undo the change after this time, unless you run `farmctl confirm`. "
+            "New keys stay, and so do the servers' new names and addresses",
         ),
     ] = 0,
     alone: AloneOption = False,
@@ -234,7 +235,8 @@ def _undoing(difference: str, left_s: int) -> str:
     from farmd.revisions.files import KEYS, MEMBERS_STAY
 
     lines = difference.splitlines()
-    stay = [name for name in KEYS if f"{name}: changed" in lines] + ["addresses", "names"] * (MEMBERS_STAY in lines)
+    stay = [name for name in KEYS if f"{name}: changed" in lines]
+    stay += ["server addresses", "server names"] * (MEMBERS_STAY in lines)
     what = f"the new {listed(stay)} will stay in any case; any other change" if stay else "it"
     return f"{what} is taken back in {left_s} s unless you run `farmctl confirm`"
 

@@ -76,7 +76,7 @@ def drain(
     left as their number falls.
 
     If NODE's engine has died earlier, the count may include connections that other nodes have reset. On NODE,
-    `ss -K -t state established src VIP` ends them, and the living ones too.
+    `ss -K -t state established src VIP` ends them, but also cuts those that still work.
 
     A database or a module of mode `light` moves to another node, which ends its connections at once. The command
     also waits until that node serves it.

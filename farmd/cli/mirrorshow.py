@@ -84,7 +84,7 @@ def next_steps(config: MirrorConfig, *, is_first: bool) -> str:
     where = f"on the node whose files you want to keep (they replace the other node's files):\n  {promote}"
     if not is_first:
         known = (
-            "If the other node is primary already, `start` makes this node a copy of it. That DELETES or overwrites "
+            "After `start` this node becomes a copy as soon as the other node is primary. That DELETES or overwrites "
             f"what is in {listed([str(path) for path in config.paths])} now: first save what you need."
         )
         return f"\n{known}\nNext, on both nodes:\n  {start}\nIf the mirror is new, {where}"

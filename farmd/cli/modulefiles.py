@@ -123,7 +123,7 @@ def add(
     name: Annotated[str, typer.Option("--name", help="The module's name  [default: that of SOURCE]")] = "",
     config: ConfigOption = DEFAULT_CONFIG,
 ) -> None:
-    """Add a module to all servers, and start it where its mode says.
+    """Add a module to all servers, and start it. A database runs on one server at a time.
 
     A ready module is a template that comes with farmd, such as `nginx`. Without SOURCE, farmctl lists them.
 
@@ -237,7 +237,7 @@ def _removed(config: Path, module: str, then: str, had_rule: bool) -> str:
     from farmd.config.modulestore import earlier
 
     if had_rule:
-        then += "\nThe [[rule]] for its port is taken out of farm.toml, or it would spread clients over two databases"
+        then += "\nThe [[rule]] for its port is taken out of farm.toml, so that clients do not reach two databases"
     return f"module {module} is removed; its settings and scripts are kept in {earlier(config, module)}{then}"
 
 

@@ -48,7 +48,7 @@ class Piece:
     is_data: bool
 
 
-_captured: ContextVar[list[Piece] | None] = ContextVar("kept", default=None)
+_captured: ContextVar[list[Piece] | None] = ContextVar("captured", default=None)
 
 
 @contextlib.contextmanager

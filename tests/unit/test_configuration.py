@@ -824,7 +824,7 @@ def test_nobody_is_told_that_new_keys_are_taken_back(tmp_path: Path) -> None:
     assert back_to(1, new, more) == (new, "back to revision 1")
     assert _undoing(difference(old, more), 15).startswith("the new farm.key will stay in any case; any other change")
     assert _undoing(difference(new, more), 15).startswith("it is taken back in 15 s")
-    assert _undoing(f"{difference(new, more)}\n{MEMBERS_STAY}", 15).startswith("the new addresses and names will stay")
+    assert _undoing(f"{difference(new, more)}\n{MEMBERS_STAY}", 15).startswith("the new server addresses and")
 
 
 def test_a_rollback_says_that_it_leaves_an_address_as_it_is(tmp_path: Path) -> None:

@@ -235,7 +235,7 @@ class PrimarySide:
             covers.refuse_if_moved(self._config, self._folder)
         except Refused as error:
             self._is_moved, self._peer.barred = True, str(error)
-            # Leave the advice to `barred`: the status still shows this failure after the path is right again.
+            # Omit error.next_step: the status keeps this text after the path is fixed, when that advice is wrong.
             self._post(LocalFailure(f"{error.subject}: {error.cause}"))
             raise
         if self._is_moved and self._child is None:

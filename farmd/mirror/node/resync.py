@@ -259,7 +259,7 @@ class Resync:
             async with asyncio.timeout(self._last_pass_s):
                 counters, found = await self._copying_pass(work, 0)
         except TimeoutError as error:
-            cause = f"its last pass took longer than {self._last_pass_s:g} s, for which changes may be frozen"
+            cause = f"its last pass took longer than {self._last_pass_s:g} s, the limit for freezing changes"
             self._last_pass_s = min(2 * self._last_pass_s, _MOST_FREEZE_FACTOR * self.config.freeze_s)
             self._next_try_s = time.monotonic() + self._last_pass_s
             again = f"It is tried again after a pause, and may then freeze changes for {self._last_pass_s:g} s"

@@ -101,7 +101,7 @@ def decide_by_operator(register: Register, claim: Claim, node: NodeId, *, ordere
 def own_register_after(register: Register, generation: Generation, node: NodeId) -> Register:
     """Return this node's own register after its copy has got `generation`. BLANK: the copy was given up.
 
-    Only with the operator's arbiter has each node a register of its own.
+    A node has a register of its own only with the operator's arbiter.
     `generation` replaces a generation of a lower epoch, and also another generation of the same epoch. The epochs are
     the same after these steps: 1. this node's claim was granted, but the node crashed before it began the claimed
     generation; 2. the peer was promoted instead, and has brought this copy up to date.

@@ -196,7 +196,8 @@ class MirrorState:
     sync_number: int = 0
     """The number of the `DisksSynced` that set `tally_goal`. `MayForget` gives it back to the activity log."""
     lost_register: Register | None = None
-    """A register that lost this primary's generation. This node rewrites it when the peer has answered `Consistent`."""
+    """The register as last read, if it no longer names this primary's generation.
+    This node rewrites it when the peer has answered `Consistent`."""
     claim_at_ns: int = FAR_NS
     """When to ask the arbiter again."""
     peer_due_ns: int = FAR_NS

@@ -114,7 +114,7 @@ class FrameSocket:
         Raises MustCompareAll if `meta` is too long, and TimedOut if the time of `limit` is over.
         """
         if self._end_s is not None and time.monotonic() > self._end_s:
-            cause = f"its last round took longer than {self._sock.gettimeout():g} s, for which changes may be frozen"
+            cause = f"its last round took longer than {self._sock.gettimeout():g} s, the limit for freezing changes"
             raise TimedOut("resync", cause, f"It is tried again. If it never ends, {WRITE_LESS}")
         head = _to_json(meta).encode() if meta else b""
         if len(head) > MAX_META:  # a directory with some 300,000 names. The peer would refuse this frame on every try.
