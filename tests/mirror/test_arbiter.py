@@ -201,3 +201,24 @@ def test_settings_that_can_lose_writes_are_shown_and_need_a_word(number: int, ke
         one.kill()
         assert "--accept stale" in two.refused("promote")
         two.ctl("promote", "--accept", "stale")
+
+
+def _ask_from_now(node: MirrorNode, arbiter: str) -> None:
+    save(node.state / "m", replace(load(node.state / "m"), arbiter=arbiter), replace_it=True)
+    node.wait(f"asking {arbiter}", lambda status: status["arbiter"] == arbiter)
+
+
+def test_a_return_to_an_earlier_arbiter_promotes_no_stale_copy() -> None:
+    with TwoNodes("mar") as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        before = one.wait_in_sync()
+        for node in (two, one):
+            _ask_from_now(node, "operator")
+        two.wait("renamed", lambda status: status["in_sync"] and status["generation"] != before["generation"])
+        two.kill()
+        (one.data / "file").write_text("node 2 lacks this")
+        one.kill()
+        two.start()
+        _ask_from_now(two, before["arbiter"])
+        assert "--accept stale" in two.refused("promote")

@@ -229,13 +229,17 @@ def test_behind_a_split_brain_that_was_mended_either_node_may_lead(arbiter: str 
         nodes.cut()
         one.wait("alone", lambda status: status["gate"] == "alone")
         two.wait("alone", lambda status: not status["peer"]["connected"])
-        two.ctl("promote", "--accept", "stale")  # an operator's mistake
         (one.data / "right").write_text("kept")
+        two.ctl("promote", "--accept", "stale")  # an operator's mistake
         (two.data / "wrong").write_text("given up")
+        if arbiter is None:  # A shared register tells the old primary, even behind the cut cable.
+            one.wait("not primary", lambda status: status["role"] == "waiting")
         nodes.mend()
         two.wait("split", lambda status: bool(status["split"]))
         two.ctl("demote")
         two.ctl("resync", "--give-up")
+        if arbiter is None:
+            one.ctl("promote", "--accept", "stale")
         one.wait_in_sync()
 
         one.kill()

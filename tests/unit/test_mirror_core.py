@@ -44,6 +44,7 @@ from farmd.mirror.protocol.commands import (
 )
 from farmd.mirror.protocol.core import MirrorCore
 from farmd.mirror.protocol.events import (
+    ArbiterLeft,
     CheckpointEnded,
     ClaimAnswered,
     CopyTouched,
@@ -585,6 +586,26 @@ def test_a_late_reading_of_the_register_denies_nobody() -> None:
     claim = _claim(node.handle(0, PeerLost(1)))
     node.handle(0, RegisterRead(Register(BLANK, TWO, 0)))
     assert (node.phase, node.record.claim) == (MirrorPhase.PRIMARY, claim)
+
+
+@pytest.mark.parametrize(
+    ("later", "holder", "stays"), [(1, TWO, False), (0, TWO, False), (-1, TWO, True), (1, ONE, True)]
+)
+def test_a_lone_primary_steps_down_if_the_register_names_its_peer(later: int, holder: NodeId, stays: bool) -> None:
+    node = _primary()
+    commands = node.handle(0, RegisterRead(Register(Generation(node.record.generation.epoch + later, 77), holder)))
+    assert (StopServing not in _kinds(commands), node.phase is MirrorPhase.PRIMARY) == (stays, stays)
+
+
+def test_a_primary_leaves_no_register_behind_that_names_its_peers_copy() -> None:
+    node = _synced()
+    old = node.record.generation
+    assert _said(node.handle(0, ArbiterLeft(old))) == [Done]
+    claim = _claim(node.handle(0, PeerSaid(1, Consistent(old))))
+    answer = decide_by_operator(Register(old, ONE), claim, ONE, ordered=False)
+    assert Done in _said(node.handle(0, ClaimAnswered(claim, answer)))
+    assert node.record.generation == claim.new != old
+    assert node.handle(0, ArbiterLeft(old)) == []
 
 
 # ---- losing the peer ----

@@ -19,8 +19,8 @@ from farmd.config.mirrorfile import load
 from farmd.mirror.node import arbiters
 from farmd.mirror.node.agent import Agent
 from farmd.mirror.protocol.acks import AckGate
-from farmd.mirror.protocol.events import RegisterRead
-from farmd.mirror.protocol.generation import BLANK
+from farmd.mirror.protocol.events import ArbiterLeft, RegisterRead
+from farmd.mirror.protocol.generation import BLANK, Generation
 from farmd.mirror.protocol.state import MirrorPhase
 
 _LOOK_S = 2.0
@@ -42,6 +42,8 @@ class AddressWatch:
         self._read_at_s = 0.0
         self._found = BLANK
         """The generation that the register held at the last reading."""
+        self._left_at: Generation | None = None
+        """This node's generation when it changed to the operator's arbiter."""
 
     async def run(self) -> None:
         """Look for new addresses until cancelled."""
@@ -55,6 +57,8 @@ class AddressWatch:
         with contextlib.suppress(OSError, FarmError):  # With a mistake in mirror.toml the old addresses stay in use.
             await self._follow_addresses()
         agent.failover.tell_peer()
+        if self._left_at is not None and self._left_at == agent.core.record.generation:
+            agent.post(ArbiterLeft(self._left_at))
         if agent.peer.control is not None or self._is_alone():
             await self._read_if_due()
 
@@ -86,6 +90,7 @@ class AddressWatch:
                 agent.trouble = ""  # The trouble was about the old arbiter.
             if now.record.consistent:
                 agent.arbiter.note_own_generation(now.record.generation)
+            self._left_at = now.record.generation if wanted == "operator" else None
             agent.core.arbiter_changed(wanted == "operator")
 
     async def _read_if_due(self) -> None:

@@ -104,22 +104,51 @@ def on_register(state: MirrorState, now_ns: int, register: Register) -> None:
     and the node takes that reading for a denial.
     """
     claim = state.record.claim
-    if claim is None:
+    if claim is None and _is_overruled(state, register):
+        step_down(state, f"the arbiter says that {state.peer_name} has taken over")
+    elif claim is None:
         _claim_if_register_is_lost(state, now_ns, register)
     elif register.generation != claim.expected and not _wants_register(state):
         on_answer(state, now_ns, claim, RegisterAnswer(register.generation == claim.new, register))
 
 
+def _is_overruled(state: MirrorState, register: Register) -> bool:
+    """Whether this primary goes on alone although the peer was promoted, as with `--accept stale`.
+
+    Such a primary makes no claim, so no denial would tell it.
+    """
+    mine, found = state.record.generation, register.generation
+    is_alone = state.phase is MirrorPhase.PRIMARY and state.peer_sync is PeerSync.NONE and state.gate is AckGate.ALONE
+    return is_alone and register.holder != state.settings.me and found != mine and found.epoch >= mine.epoch
+
+
+def on_arbiter_left(state: MirrorState, now_ns: int, generation: Generation) -> None:
+    """A primary that still has `generation` begins a new one, so that the old register names neither copy.
+
+    Otherwise: 1. the primary goes on alone, which only its own register notes; 2. the nodes return to the old arbiter,
+    which grants the claim of the stale peer.
+    """
+    if state.phase is MirrorPhase.PRIMARY and state.record.claim is None and state.record.generation == generation:
+        _rewrite_when_safe(state, now_ns, Register(generation))
+
+
 def _claim_if_register_is_lost(state: MirrorState, now_ns: int, register: Register) -> None:
     """A register that is blank or names an older generation has lost its value, or belongs to a new arbiter.
 
-    Such a register would deny every claim of both nodes, so the primary claims it. A primary with a peer first waits
-    until the peer confirms that it is still secondary: the peer may have taken over before the register was lost.
+    Such a register would deny every claim of both nodes, so the primary claims it.
     """
     record = state.record
     is_old = register.generation == BLANK or knows(record.history[:-1], register.generation)
-    if state.phase is not MirrorPhase.PRIMARY or not is_old or register.generation == record.generation:
-        return
+    if state.phase is MirrorPhase.PRIMARY and is_old and register.generation != record.generation:
+        _rewrite_when_safe(state, now_ns, register)
+
+
+def _rewrite_when_safe(state: MirrorState, now_ns: int, register: Register) -> None:
+    """Claim `register` with a new generation. During a resync do nothing: the caller tries again.
+
+    A primary with a peer first waits until the peer confirms that it is still secondary. The peer may have taken over,
+    and this register would not show it.
+    """
     if state.peer_sync is PeerSync.SYNCED:
         send_done(state, now_ns, lost=register)
     elif state.peer_sync is PeerSync.NONE and state.gate is AckGate.ALONE:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from farmd.mirror.protocol.arbiter import Claim, Register, RegisterAnswer
+from farmd.mirror.protocol.generation import Generation
 from farmd.mirror.protocol.messages import MirrorMessage
 from farmd.mirror.protocol.orders import Order
 from farmd.mirror.protocol.record import MirrorRecord
@@ -63,6 +64,13 @@ class RegisterRead:
     """The arbiter told what its register holds."""
 
     register: Register
+
+
+@dataclass(frozen=True, slots=True)
+class ArbiterLeft:
+    """The nodes have changed from a shared arbiter, which still names `generation`, to the operator's arbiter."""
+
+    generation: Generation
 
 
 @dataclass(frozen=True, slots=True)
@@ -189,6 +197,7 @@ MirrorInput = (
     | PeerLost
     | ClaimAnswered
     | RegisterRead
+    | ArbiterLeft
     | ResyncSent
     | CheckpointEnded
     | DisksSynced
