@@ -112,6 +112,9 @@ def pause(session: Session, module: ModuleArgument) -> None:
     """
     answer = session.client().order_module(module, "pause")
     session.show(answer, answer.data["text"])
+    if (data := session.client().module(module).data)["state"] in ("PRIM", "ALONE") and (peer := data.get("peer")):
+        note(f"farmctl: {peer} still takes {module} over if this server fails, leaves or reboots")
+        note(f"farmctl: before you restore or change its files, run `farmctl --node {peer} module stop {module}`")
 
 
 @verb(any_node=True)

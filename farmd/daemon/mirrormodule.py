@@ -203,8 +203,8 @@ class MirrorModule:
         if copy.role is not CopyRole.PRIMARY:
             raise Refused(name, f"it is not primary on {self._config.me.name}", f"Run `swap` on {self._peer.name}")
         if not copy.connected:
-            step = f"The module stays here. Start {self._peer.name}, and wait until both copies are in sync"
-            raise Refused(name, f"{self._peer.name} does not answer", step)
+            step = f"The module stays here. Start {self._peer.name}, or see `farmctl status` there if it runs"
+            raise Refused(name, f"the mirror on {self._peer.name} does not answer", step)
         if not copy.in_sync:
             raise Refused(name, f"{self._peer.name} still lacks some data", "Wait until both copies are in sync")
         if self._seen.peer_drained:

@@ -5,14 +5,14 @@ from __future__ import annotations
 
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 
 from farmd.base.errors import FarmError, PeerError, TimedOut
 from farmd.cli.errors import ExitCode
 from farmd.cli.main import run
-from farmd.cli.module import start, swap
+from farmd.cli.module import pause, start, swap
 from farmd.cli.session import Session
 from farmd.client import Answer
 
@@ -127,3 +127,10 @@ def test_an_interrupted_drill_says_that_it_goes_on(
     monkeypatch.setattr(Session, "client", lambda _: client)
     assert run(["drill", "db", "--yes"]) == ExitCode.INTERRUPTED
     assert "the drill goes on; `farmctl module log db`" in capsys.readouterr().err
+
+
+def test_pause_on_a_primary_says_how_to_keep_the_standby_from_taking_over(capsys: pytest.CaptureFixture[str]) -> None:
+    session = MagicMock()
+    session.client().module().data = {"state": "PRIM", "peer": "node2"}
+    pause(session, "db")
+    assert "farmctl --node node2 module stop db" in capsys.readouterr().err
