@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+from farmd.cluster.engine.engineconfig import has_third_vote
 from farmd.cluster.engine.fingerprint import needing_new_engine
 from farmd.config.farmconfig import Delivery, FarmConfig, given_up
 from farmd.daemon.misfits import delivery_warning, services_warning
@@ -18,6 +19,8 @@ def warnings(before: FarmConfig, after: FarmConfig) -> str:
     if after.port != before.port:
         fate = "the farm may stop serving" if needing_new_engine(before, after) else "this change waits"
         text += f"\n\nIf a firewall blocks UDP port {after.port} between the servers, {fate}"
+    if has_third_vote(before) and after.third_vote != before.third_vote:
+        text += "\n\nKeep the old store running until this change is in force. That needs both servers in the farm"
     if (few := too_few_votes(after)) and few["order"] == "voters" and few != too_few_votes(before):
         text += f"\n\nWarning: {few['text']}\n{few['next_step']}"
     if (only := _only_answerer(after)) and only != _only_answerer(before):

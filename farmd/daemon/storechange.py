@@ -40,6 +40,7 @@ class StoreChange:
 
     @property
     def _is_moving(self) -> bool:
+        """Whether farm.toml names another store than the one in force, or none."""
         return self._configs.newest.config.third_vote != self._store
 
     async def may_ask(self) -> bool:
@@ -62,11 +63,16 @@ class StoreChange:
             replace_file(self._path, text.encode())
             self._written = text
 
+    def _waiting(self) -> ProblemData:
+        text = f"the third vote is still the old store {self._store}"
+        step = "Keep that store running. The change comes into force when both servers are in the farm, and have it"
+        return ProblemData(severity="warning", text=text, next_step=step)
+
     async def problem(self) -> ProblemData | None:
-        """For `status`: why this server may not ask its store; None if it may."""
+        """For `status`: why this server may not ask its store, or still needs the old one. None: nothing changes."""
         try:
             if await self.may_ask():
-                return None
+                return self._waiting() if self._is_moving else None
             report = await self._report()
         except FarmError:
             return None

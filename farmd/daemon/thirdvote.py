@@ -87,7 +87,7 @@ class VoteKeeper(Part):
         problems = [problem] if (problem := await self._change.problem()) else []
         if trouble:
             text = f"no third vote: if the other server fails now, this one stops serving, too. {trouble}"
-            step = "Fix that, or choose another store with `farmctl third-vote`"
+            step = "Fix that. While both servers run, you can also choose another store with `farmctl third-vote`"
             problems.append(ProblemData(severity="error", text=text, next_step=step, order="third-vote"))
         return PartStatus((ThirdVoteData(store=self._config.third_vote, answers=not trouble),), problems)
 

@@ -18,6 +18,7 @@ from farmd.cluster.protocol.thirdvote import ReadVote, VoteRecord, WriteVote
 from farmd.config.farmconfig import FarmConfig
 from farmd.config.keyring import KeyRing
 from farmd.daemon import thirdvote
+from farmd.daemon.changewarnings import warnings
 from farmd.daemon.storechange import StoreChange
 from farmd.daemon.thirdvote import Marks, VoteKeeper
 from farmd.model.nodes import MemberState, NodeId
@@ -236,3 +237,13 @@ def test_an_undo_does_not_give_the_old_store_back_to_a_server_that_has_restarted
         return await StoreChange(MagicMock(current=old, newest=old), ask).may_ask()
 
     assert not asyncio.run(story())
+
+
+def test_a_change_of_the_store_that_waits_says_that_the_old_store_is_still_needed(tmp_path: Path) -> None:
+    whole = config()
+    two = replace(whole, state_dir=tmp_path, members=whole.members[:2], voters=frozenset(map(NodeId, (0, 1))))
+    old, new = (MagicMock(id=view().config_id, config=replace(two, third_vote=f"file:/{one}")) for one in "ab")
+    change = StoreChange(MagicMock(current=old, newest=new), AsyncMock(return_value=report(view())))
+
+    assert "still the old store file:/a" in str(asyncio.run(change.problem()))
+    assert "Keep the old store running" in warnings(old.config, new.config)
