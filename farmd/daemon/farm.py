@@ -148,7 +148,7 @@ class LocalFarm:
         self._interfaces = keeper.interfaces
         daemon.parts.insert(0, keeper)  # Problems that clients feel are shown first.
         daemon.add(self._census)
-        daemon.add(PortWatch(config, self._engine, nodes, daemon.tell))
+        daemon.add(PortWatch(config, self._engine, nodes, daemon.tell, keeper.served_by_nat))
 
     def _add_desks(self, nodes: ClusterNodes) -> None:
         """The parts that tell of failovers, and that rehearse them."""

@@ -17,7 +17,7 @@ from farmd.model.rules import Rule
 
 START = (
     "If the service runs, let it listen on the VIP or on all addresses: `ss -lntup` shows where it listens. "
-    "If NAT should lead to it, see `nft list ruleset`. "
+    "If NAT should lead to it, `nft list ruleset` must show that rule in both `prerouting` and `output`. "
     "If it does not run, start it: `systemctl --failed` and `journalctl -u UNIT` say why it has ended"
 )
 START_ELSEWHERE = "Start the application on the other nodes"

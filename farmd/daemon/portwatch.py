@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from farmd.base.errors import FarmError
@@ -22,6 +22,7 @@ from farmd.daemon.clusternodes import ClusterNodes
 from farmd.daemon.hindered import hindrance_of
 from farmd.daemon.part import Part, PartStatus, TellEvent
 from farmd.daemon.supervisor import EngineSupervisor
+from farmd.host.listeners import Listener
 from farmd.model.answers import FarmStatus, ProblemData, ServiceData
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import SILENT
@@ -41,8 +42,19 @@ _SILENT = (errno.EHOSTUNREACH, errno.ENETUNREACH, errno.EACCES, errno.ETIMEDOUT)
 class PortWatch(Part):
     """Runs on each serving node, and looks at the next one in the view."""
 
-    def __init__(self, config: FarmConfig, engine: EngineSupervisor, nodes: ClusterNodes, tell: TellEvent) -> None:
+    def __init__(
+        self,
+        config: FarmConfig,
+        engine: EngineSupervisor,
+        nodes: ClusterNodes,
+        tell: TellEvent,
+        by_nat: Callable[[], Sequence[Listener]] = tuple,
+    ) -> None:
+        """`by_nat` returns the ports that only NAT serves on this server."""
         self.name = "ports"
+        self._by_nat = by_nat
+        self._untested: list[int] = []
+        """Ports that NAT passes on for the VIP, but not for this server's own address, which its peer tries."""
         self._config, self._engine, self._nodes, self._tell = config, engine, nodes, tell
         self._closed: frozenset[int] = frozenset()
         """Ports of the next server that do not answer."""
@@ -61,7 +73,8 @@ class PortWatch(Part):
     async def show(self) -> PartStatus:
         """Ports that clients may not reach, here and on the next server."""
         found = [*self._found, *self._heard]
-        return PartStatus(found, [_problem(one) for one in found])
+        untested = (_untested(self._config.me, port) for port in self._untested)
+        return PartStatus(found, [*map(_problem, found), *untested])
 
     async def _look(self) -> None:
         ring = others_in_turn(self._config, await self._engine.report())
@@ -72,6 +85,10 @@ class PortWatch(Part):
             if port not in self._closed:
                 self._tell("port.closed", found["why"], {"member": ring[0].name, "port": port})
         self._closed = frozenset(closed)
+        own = self._config.me.addresses[0]
+        ports = sorted({one.port for one in self._by_nat() if ring and one.address.version == own.version})
+        errors = {port: await refusal(own, port, _ANSWER_S) for port in ports[:_MOST_PORTS]}
+        self._untested = [port for port, error in errors.items() if isinstance(error, ConnectionRefusedError)]
 
     async def _ask(self, member: Member) -> list[ServiceData]:
         """This server's ports that `member` found closed. Empty if it cannot be asked, as in a hand-made cluster."""
@@ -148,3 +165,9 @@ def _problem(found: ServiceData) -> ProblemData:
     step = f"See `nft list ruleset` on {found['node']}, and let clients and the farm's other servers in: {opening}. "
     step += "If NAT passes that port on, accept `ct status dnat` instead, in the chains `input` and `forward`"
     return ProblemData(severity="error", text=found["why"], next_step=step)
+
+
+def _untested(me: Member, port: int) -> ProblemData:
+    text = f"farmd cannot test whether the firewall of {me.name} lets clients reach tcp port {port} behind NAT"
+    step = f"Let that NAT rule match {me.addresses[0]}, too: with nftables, `fib daddr type local` instead of the VIP"
+    return ProblemData(severity="warning", text=text, next_step=step)

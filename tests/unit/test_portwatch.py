@@ -120,3 +120,20 @@ def test_the_doctor_repeats_what_status_says_about_a_firewall(monkeypatch: pytes
     for other_checks in ("_guarded", "_data_path"):
         monkeypatch.setattr(examine, other_checks, lambda *_: ())
     assert list(examine.examine(farms.config())) == [fail("firewall", problem["text"], problem["next_step"])]
+
+
+def test_a_port_that_nat_passes_on_only_for_the_vip_is_named_as_untested() -> None:
+    """The other server is refused at this server's own address, whatever the firewall does with clients."""
+    whole = farms.config()
+    config = replace(whole, me=replace(whole.me, addresses=(ip_address("127.0.0.1"),)), rules=())
+
+    async def warnings(port: int) -> list[str]:
+        watch = PortWatch(config, Engine(), Nodes(), Mock(), lambda: [Mock(address=farms.VIP4, port=port)])  # type: ignore[arg-type]
+        await watch._look()
+        return [one["text"] for one in (await watch.show()).problems if one["severity"] == "warning"]
+
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        port = server.getsockname()[1]
+        assert asyncio.run(warnings(port)) == []
+    (text,) = asyncio.run(warnings(port))
+    assert text.endswith(f"lets clients reach tcp port {port} behind NAT")
