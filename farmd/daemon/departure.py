@@ -81,12 +81,14 @@ class Departure:
         movable: Callable[[], frozenset[str]] = frozenset,
         nodes: ClusterNodes | None = None,
         missed_here: Callable[[], str] = lambda: "",
+        refuses_writes: Callable[[], bool] | None = None,
     ) -> None:
         """`movable` returns the modules that run here, and move to another node when this node is drained.
 
         `missed_here` names the store or gateway if it does not answer this server.
+        `refuses_writes`: see `VoteKeeper`.
         """
-        self._nodes, self._missed_here = nodes, missed_here
+        self._nodes, self._missed_here, self._refuses_writes = nodes, missed_here, refuses_writes
         self._engine = engine
         self.movable = movable
         self._me = config.me.id
@@ -121,6 +123,10 @@ class Departure:
 
     async def unreachable(self) -> str:
         """See `refuse_dark_leave`. The server that stays needs the answer, so its word counts if it can be asked."""
+        if self._refuses_writes is not None:  # The peer's last write may be minutes old. A full store refuses both.
+            with suppress(FarmError, OSError):
+                if await asyncio.wait_for(in_loose_thread(self._refuses_writes), _PATIENCE_S):
+                    return "when asked to write, the store of the third vote"
         said = None if self._nodes is None else await missed_by_peer(self._config, self._nodes)
         return self._missed_here() if said is None else said
 

@@ -127,12 +127,16 @@ class LocalFarm:
             change = StoreChange(configs, self._engine.report)
             self._votes = VoteKeeper(config, self._engine, lockout, change, self._modules.belong_elsewhere)
             daemon.add(self._votes)
-        missed_here = watch.unreachable if (watch := self._votes or gateway) else lambda: ""
-        departure = Departure(self._engine, config, daemon.tell, self._modules.movable, nodes, missed_here)
+        departure = self._departure(nodes, gateway)
         self.backend = DaemonBackend(daemon, configs, config, self._engine, filter_, self._problems, departure, nodes)
         self._health: HealthServer | None = None
         self._metrics: MetricsServer | None = None
         self._tell_start()
+
+    def _departure(self, nodes: ClusterNodes, gateway: GatewayWatch | None) -> Departure:
+        missed = watch.unreachable if (watch := self._votes or gateway) else lambda: ""
+        refuses_writes = self._votes.refuses_writes if self._votes else None
+        return Departure(self._engine, self._config, self._tell, self._modules.movable, nodes, missed, refuses_writes)
 
     def _lone_fence(self) -> LoneFence | None:
         if self._config.me.role is not Role.NODE:

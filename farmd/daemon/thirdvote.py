@@ -81,6 +81,14 @@ class VoteKeeper(Part):
         """Names the store if it does not answer; else ""."""
         return "the store of the third vote" if self._trouble or self._write_trouble else ""
 
+    def refuses_writes(self) -> bool:
+        """Try a write now; call it in a thread. Raises FarmError or OSError if the store cannot even be read."""
+        self._try_write(self._open())
+        return bool(self._write_trouble)
+
+    def _open(self) -> RegisterStore:
+        return open_store(self._config.third_vote, read_credentials(self._config.path.with_name(CREDENTIALS)))
+
     async def show(self) -> PartStatus:
         """Whether the store answers. People must know that before a failover needs it."""
         trouble = self._trouble or self._write_trouble
@@ -94,8 +102,7 @@ class VoteKeeper(Part):
     async def run(self) -> None:
         """Keep the vote until cancelled. Raises BadRequest or OSError if the credentials' file is not in order."""
         try:
-            credentials = read_credentials(self._config.path.with_name(CREDENTIALS))
-            store = open_store(self._config.third_vote, credentials)
+            store = self._open()
             self._marks = await asyncio.to_thread(Marks.read, self._config)
         except (BadRequest, OSError) as error:
             self._trouble = reason_and_file(error)
@@ -144,7 +151,7 @@ class VoteKeeper(Part):
         try:
             answer = await self._answer(store, command)
         except (FarmError, ValueError) as error:
-            self._trouble = str(error)
+            self._trouble, self._next_write_ns = str(error), 0
             return voice.failed(boot_ns())
         self._trouble = ""
         return voice.read(boot_ns(), answer) if isinstance(answer, VoteRecord) else voice.wrote(boot_ns(), answer)
@@ -165,19 +172,19 @@ class VoteKeeper(Part):
             record = _record(self._held)
             if self._marks.is_old(self._held):  # Rewrite the record with the present keys' mark. The holder stays.
                 self._swap(store, replace(record, count=record.count + 1))
-            self._try_write(store)
+            if self._is_idle and boot_ns() >= self._next_write_ns:
+                self._try_write(store)
             return _record(self._held)
         return _record(self._held) == command.old and self._swap(store, command.new)
 
     def _try_write(self, store: RegisterStore) -> None:
-        """Write to a register of this server's own, if that is due: a full store still answers reads."""
-        if self._is_idle and boot_ns() >= self._next_write_ns:
-            name = f"{self._config.farm}-probe-{self._config.me.id}"
-            try:
-                store.swap(name, store.read(name), secrets.token_hex().encode())
-                self._write_trouble, self._next_write_ns = "", boot_ns() + _TRY_WRITE_NS
-            except PeerError as error:  # The next look tries again. A failed read would be repeated at once.
-                self._write_trouble = f"It can read but not write {error}"
+        """Write to a register of this server's own: a full store still answers reads. PeerError if the read fails."""
+        held = store.read(name := f"{self._config.farm}-probe-{self._config.me.id}")
+        try:
+            store.swap(name, held, secrets.token_hex().encode())
+            self._write_trouble, self._next_write_ns = "", boot_ns() + _TRY_WRITE_NS
+        except PeerError as error:  # The next look tries again. A failed read would be repeated at once.
+            self._write_trouble, self._next_write_ns = f"It can read but not write {error}", 0
 
     def _swap(self, store: RegisterStore, new: VoteRecord) -> bool:
         text = json.dumps({"holder": new.holder, "count": new.count, "keys": self._marks.now})

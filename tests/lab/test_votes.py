@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -52,8 +53,16 @@ def test_the_store_decides_who_goes_on(make_farm: MakeFarm, tmp_path: Path) -> N
         farm.lab.link_up(lost)
         farm.wait_serving(NODES, seconds=PATIENCE_S)
 
+    (part,) = store.iterdir()
+    subprocess.run(["chattr", "+i", part], check=True)  # Its files can be read and locked, but not replaced.
+    try:
+        left = farmctl("--socket", str(farm.lab.api("node2").path), "leave", "--within", "0")
+    finally:
+        subprocess.run(["chattr", "-i", part], check=True)
+    assert "when asked to write, the store of the third vote does not answer" in left.stderr
+
     store.rename(tmp_path / "gone")
-    farm.wait("node2 misses the store", lambda: "no third vote" in str(farm.status("node2")["problems"]), seconds=60)
+    farm.wait("both miss it", lambda: all("no third vote" in str(farm.status(one)) for one in NODES), seconds=60)
     left = farmctl("--socket", str(farm.lab.api("node2").path), "leave", "--within", "0")
     assert "the store of the third vote does not answer" in left.stderr
     farm.wait_serving(NODES, seconds=PATIENCE_S)

@@ -247,3 +247,12 @@ def test_a_change_of_the_store_that_waits_says_that_the_old_store_is_still_neede
 
     assert "still the old store file:/a" in str(asyncio.run(change.problem()))
     assert "Keep the old store running" in warnings(old.config, new.config)
+
+
+def test_a_read_does_not_hide_that_the_vote_could_not_be_written() -> None:
+    store, keeper = MagicMock(read=lambda _: StoredValue()), keeper_of(config())
+    store.swap.side_effect = [StoredValue(), *[no_answer("etcd://store", "database space exceeded")] * 2]
+    keeper._is_idle = True
+    for command in (ReadVote(), WriteVote(VoteRecord(), VoteRecord(NodeId(0), 1)), ReadVote()):
+        asyncio.run(keeper._carry_out(store, MagicMock(), command))
+    assert keeper.unreachable()
