@@ -4,6 +4,9 @@
 A server checks its own services over loopback, which every firewall lets through. So each server also connects to the
 next server, as a client would, to find served ports whose packets are dropped. It also asks the previous server what
 that server found out about this one.
+
+A firewall may also reject clients. From outside that looks like a service that listens only on the VIP. So the server
+itself decides: it is a firewall if the port refuses the other server, but accepts the server's own connection.
 """
 
 from __future__ import annotations
@@ -13,6 +16,7 @@ import errno
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
+from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
 from farmd.base.knock import refusal
 from farmd.cluster.engine.report import EngineReport
@@ -23,7 +27,7 @@ from farmd.daemon.hindered import hindrance_of
 from farmd.daemon.part import Part, PartStatus, TellEvent
 from farmd.daemon.supervisor import EngineSupervisor
 from farmd.host.listeners import Listener
-from farmd.model.answers import FarmStatus, ProblemData, ServiceData
+from farmd.model.answers import ProblemData, ServiceData
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import SILENT
 from farmd.model.rules import Protocol
@@ -37,6 +41,14 @@ _ANSWER_S = 3.0
 _MOST_PORTS = 16
 _SILENT = (errno.EHOSTUNREACH, errno.ENETUNREACH, errno.EACCES, errno.ETIMEDOUT)
 """Errors that show a firewall. ECONNREFUSED does not: the service may listen on the VIP only."""
+
+
+class _Refusal(ServiceData):
+    """A port of the next server that has refused this one. That alone is no fault, so it counts as `served`."""
+
+    refused_by: str
+    port: int
+    at_ns: int
 
 
 class PortWatch(Part):
@@ -61,6 +73,9 @@ class PortWatch(Part):
         self._found: list[ServiceData] = []
         self._heard: list[ServiceData] = []
         """The closed ports of this server, as the previous server found them."""
+        self._refusals: list[_Refusal] = []
+        self._doubted: dict[int, int] = {}
+        """Ports that accept this server but refuse the previous one, each with `at_ns` of its first refusal."""
 
     async def run(self) -> None:
         """Look until cancelled."""
@@ -74,12 +89,12 @@ class PortWatch(Part):
         """Ports that clients may not reach, here and on the next server."""
         found = [*self._found, *self._heard]
         untested = (_untested(self._config.me, port) for port in self._untested)
-        return PartStatus(found, [*map(_problem, found), *untested])
+        return PartStatus([*found, *self._refusals], [*map(_problem, found), *untested])
 
     async def _look(self) -> None:
         ring = others_in_turn(self._config, await self._engine.report())
         self._heard = await self._ask(ring[-1]) if ring else []
-        closed = await self._closed_ports(ring[0]) if ring else []
+        closed, self._refusals = await self._try_ports(ring[0]) if ring else ([], [])
         self._found = [_closed_port(ring[0].name, port) for port in closed]
         for port, found in zip(closed, self._found, strict=True):
             if port not in self._closed:
@@ -92,18 +107,30 @@ class PortWatch(Part):
 
     async def _ask(self, member: Member) -> list[ServiceData]:
         """This server's ports that `member` found closed. Empty if it cannot be asked, as in a hand-made cluster."""
+        me, said = self._config.me, []
         with suppress(FarmError):
-            status: FarmStatus = (await self._nodes.call(member.name, "GET", "/v1/status", within_s=_ANSWER_S)).data
-            return [one for one in status.get("ports", ()) if one.get("node") == self._config.me.name]
-        return []
+            said = (await self._nodes.call(member.name, "GET", "/v1/status", within_s=_ANSWER_S)).data.get("ports", [])
+        refused = {one["port"]: one["at_ns"] for one in said if one.get("refused_by") == me.name}
+        accepting = [port for port in refused if await refusal(me.addresses[0], port, _ANSWER_S) is None]
+        self._doubted = {port: self._doubted.get(port, refused[port]) for port in accepting}
+        # Only a second refusal counts: the service may have started just after the first.
+        rejecting = (port for port, first_ns in self._doubted.items() if refused[port] != first_ns)
+        return [*(one for one in said if one.get("node") == me.name), *(_rejecting(me.name, one) for one in rejecting)]
 
-    async def _closed_ports(self, member: Member) -> list[int]:
-        silent = served_ports(self._config, await self._engine.report(), member)[:_MOST_PORTS]
-        for pause_s in (0.0, _AGAIN_S):
-            await asyncio.sleep(pause_s if silent else 0.0)
+    async def _try_ports(self, member: Member) -> tuple[list[int], list[_Refusal]]:
+        """The served ports of `member` that drop this server's packets, and those that refuse it."""
+        ports = served_ports(self._config, await self._engine.report(), member)[:_MOST_PORTS]
+        errors = {port: await refusal(member.addresses[0], port, _ANSWER_S) for port in ports}
+        if silent := [port for port, error in errors.items() if _is_silence(error)]:
+            await asyncio.sleep(_AGAIN_S)
             silent = [port for port in silent if await _is_dropped(member, port)]
-        ring = others_in_turn(self._config, await self._engine.report())
-        return [*silent] if ring[:1] == [member] else []  # If `member` has just died, its silence proves nothing.
+        if others_in_turn(self._config, await self._engine.report())[:1] != [member]:
+            return [], []  # If `member` has just died, its silence proves nothing.
+        return silent, [
+            _Refusal(rule=f"tcp port {port}", served=True, why="", refused_by=member.name, port=port, at_ns=boot_ns())
+            for port, error in errors.items()
+            if isinstance(error, ConnectionRefusedError)
+        ]
 
 
 async def firewall_problem(config: FarmConfig, module: ModuleConfig, member: Member) -> ProblemData | None:
@@ -151,13 +178,21 @@ def served_ports(config: FarmConfig, report: EngineReport, member: Member) -> Se
 
 
 async def _is_dropped(member: Member, port: int) -> bool:
-    error = await refusal(member.addresses[0], port, _ANSWER_S)
+    return _is_silence(await refusal(member.addresses[0], port, _ANSWER_S))
+
+
+def _is_silence(error: OSError | None) -> bool:
     return error is not None and (isinstance(error, TimeoutError) or error.errno in _SILENT)
 
 
 def _closed_port(node: str, port: int) -> ServiceData:
     why = f"another server cannot connect to {node} on tcp port {port}: a firewall may drop clients, too"
     return ServiceData(rule=f"tcp port {port}", served=False, why=why, node=node)
+
+
+def _rejecting(node: str, port: int) -> ServiceData:
+    why = f"{node} refuses another server on tcp port {port}, but not itself: a firewall may reject clients, or a NAT "
+    return _closed_port(node, port) | {"why": why + "rule in `prerouting` is missing"}
 
 
 def _problem(found: ServiceData) -> ProblemData:

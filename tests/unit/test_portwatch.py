@@ -11,7 +11,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -137,3 +137,25 @@ def test_a_port_that_nat_passes_on_only_for_the_vip_is_named_as_untested() -> No
         assert asyncio.run(warnings(port)) == []
     (text,) = asyncio.run(warnings(port))
     assert text.endswith(f"lets clients reach tcp port {port} behind NAT")
+
+
+@pytest.mark.parametrize("accepts_itself", [True, False])
+def test_a_port_that_twice_refuses_only_the_other_server_has_a_firewall(
+    accepts_itself: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    config = replace(farms.config(), rules=farms.config().rules[:1])
+    outside = PortWatch(config, Engine(), Nodes(), Mock())  # type: ignore[arg-type]
+    nodes = Mock()
+    inside = PortWatch(replace(config, me=config.members[1]), Engine(), nodes, Mock())  # type: ignore[arg-type]
+
+    async def look(*, is_new: bool) -> list[str]:
+        monkeypatch.setattr(portwatch, "refusal", knock := AsyncMock(return_value=ConnectionRefusedError()))
+        if is_new:
+            await outside._look()
+        nodes.call = AsyncMock(return_value=Mock(data={"ports": (await outside.show()).data}))
+        knock.return_value = None if accepts_itself else knock.return_value
+        await inside._look()
+        return [one["text"][:29] for one in (await inside.show()).problems]
+
+    found = [asyncio.run(look(is_new=is_new)) for is_new in (True, False, True)]
+    assert found == [[], [], ["node2 refuses another server "] * accepts_itself]
