@@ -113,8 +113,8 @@ def pause(session: Session, module: ModuleArgument) -> None:
     answer = session.client().order_module(module, "pause")
     session.show(answer, answer.data["text"])
     if (data := session.client().module(module).data)["state"] in ("PRIM", "ALONE") and (peer := data.get("peer")):
-        note(f"farmctl: {peer} still takes {module} over if this server fails, leaves or reboots")
-        note(f"farmctl: before you restore or change its files, run `farmctl --node {peer} module stop {module}`")
+        note(f"farmctl: unless {module} is stopped on {peer}, it moves there if this server fails, leaves or reboots")
+        note(f"farmctl: a restore of its files needs `farmctl --node {peer} module stop {module}` first")
 
 
 @verb(any_node=True)

@@ -216,6 +216,7 @@ class ModuleKeeper:
         self._file.write(replace(self._file.now, paused=paused))
         if self.has_begun:
             self._judge()
+            self._end_rest()
 
     def tell_far(self, resources: Mapping[str, ResourceState]) -> None:
         """Take the states of the resources on other nodes that failover rules ask about."""
@@ -283,6 +284,9 @@ class ModuleKeeper:
         """What is missing until the module can serve, here or on its other node."""
         if slow := self._application.slow_stop:
             return slow
+        if self.is_paused and self.machine.rests_for:
+            step = f"When its files are in order, run `farmctl module resume {self.config.name}`"
+            return Obstacle("it has failed, and farmd does not start it again during the pause", step)
         missing = self.obstacle or (self.machine.waits_for and self._due().waits_for) or self.machine.rests_for
         if missing or self.elsewhere is None or self.standing[0] is not ModuleState.WAIT:
             return Obstacle(missing)
@@ -306,7 +310,7 @@ class ModuleKeeper:
                     if self._rest is not None:
                         self._rest.cancel()
                     loop = asyncio.get_running_loop()
-                    self._rest = loop.call_later(seconds, lambda: self._execute(self.machine.rested()))
+                    self._rest = loop.call_later(seconds, self._end_rest)
                 case RunScripts(row):
                     # Clients go before the application does.
                     served = self.serving and not self._cause and self.config.mode is ModuleMode.FARM
@@ -314,6 +318,11 @@ class ModuleKeeper:
                     rest_s = _REST_S if served and not self.serving else 0.0
                     self._work = asyncio.create_task(self._run(row, rest_s), name=f"scripts of {self.config.name}")
         self._settle()
+
+    def _end_rest(self) -> None:
+        """Try a failed start again, but not during a pause: a person may be restoring the application's files."""
+        if not self.is_paused:
+            self._execute(self.machine.rested())
 
     async def _run(self, row: object, rest_s: float) -> None:
         transition = self.machine.busy

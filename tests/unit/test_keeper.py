@@ -789,3 +789,27 @@ def test_a_started_application_is_shown_as_ready_only_when_it_answers(
         await end(adopter)
 
     asyncio.run(story())
+
+
+def test_a_failed_start_is_not_tried_again_during_a_pause(
+    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    units = Units(monkeypatch)
+    monkeypatch.setattr(
+        systemd, "start", start := AsyncMock(side_effect=FarmError("db", "its files are broken", "Wait"))
+    )
+    monkeypatch.setattr("farmd.modules.machine.MOST_REST_S", 0.0)
+
+    async def story() -> None:
+        keeper = make('services = ["db"]')
+        keeper.pause(True)
+        await keeper.begin()
+        await rest(keeper)
+        await asyncio.sleep(0.05)
+        assert (start.call_count, "during the pause" in keeper.waits_for.why) == (2, True)
+        start.side_effect = units.start
+        keeper.pause(False)
+        await end(keeper)
+
+    asyncio.run(story())
+    assert units.running == {"db"}
