@@ -222,3 +222,22 @@ def test_a_return_to_an_earlier_arbiter_promotes_no_stale_copy() -> None:
         two.start()
         _ask_from_now(two, before["arbiter"])
         assert "--accept stale" in two.refused("promote")
+
+
+def test_an_arbiter_that_was_not_asked_while_the_primary_went_on_promotes_no_stale_copy() -> None:
+    witness = "witness:10.93.0.1:7900"
+    with TwoNodes("maw", arbiter=witness) as nodes:
+        one, two = nodes.nodes
+        nodes.start_witness()
+        begin(nodes)
+        one.ctl("demote")
+        nodes.cut()
+        for node in (two, one):
+            node.wait("cut off", lambda status: not status["peer"]["connected"])
+            _ask_from_now(node, f"file:{nodes.base}/another")
+        one.ctl("promote", "--accept", "stale")
+        (one.data / "file").write_text("node 2 lacks this")
+        one.kill()
+        nodes.mend()
+        _ask_from_now(two, witness)
+        assert "while the nodes asked another arbiter" in two.refused("promote")

@@ -83,6 +83,7 @@ class AddressWatch:
             except (OSError, FarmError) as error:
                 agent.trouble = f"{_STILL_OLD}: {reason_and_file(error)}"
                 return
+            agent.failover.left_at[agent.config.arbiter] = now.record.generation
             # Change the setting only after `make` has succeeded: a primary that hears of it changes its arbiter, too.
             agent.config = changed
             self._read_at_s = 0.0

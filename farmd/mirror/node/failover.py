@@ -31,7 +31,9 @@ from farmd.mirror.node.firstcontent import has_files
 from farmd.mirror.protocol.acks import AckMode
 from farmd.mirror.protocol.arbiter import Register
 from farmd.mirror.protocol.events import PeerUnwritable
+from farmd.mirror.protocol.generation import Generation
 from farmd.mirror.protocol.orders import Accept
+from farmd.mirror.protocol.state import MirrorPhase
 
 if TYPE_CHECKING:
     from farmd.mirror.node.agent import Agent
@@ -47,6 +49,7 @@ _CONNECT_S = 5.0
 _LOOK_S = 0.005
 _STRONGEST_FIRST = list(AckMode)
 _OPERATOR = "operator"
+_PAIRED = (MirrorPhase.PRIMARY, MirrorPhase.SECONDARY)
 
 
 class FailoverCheck:
@@ -68,6 +71,8 @@ class FailoverCheck:
         """The last check has found that this node's file system takes no changes."""
         self._has_files = False
         """At the peer's last question, this copy was blank and had files."""
+        self.left_at: dict[str, Generation] = {}
+        """The arbiters that this node has left, each with its generation at that time. See `refuse_promotion`."""
         agent.peer.handlers[_REGISTER] = self._hear
 
     # ---- reading and telling ----
@@ -133,6 +138,8 @@ class FailoverCheck:
         if (is_unwritable := bool(message.get(_UNWRITABLE))) != bool(self._heard.get(_UNWRITABLE)):
             self._agent.post(PeerUnwritable(is_unwritable))
         self._heard, self._heard_in_session = message, self._agent.peer.session
+        if message.get("place") == self._agent.config.arbiter and self._agent.core.phase in _PAIRED:
+            self.left_at.pop(self._agent.config.arbiter, None)
         self._answered = max(self._answered, int(message.get("answers", 0)))
         if "asks" in message:
             self._tasks.start(self._answer(int(message["asks"])))
@@ -249,8 +256,9 @@ class FailoverCheck:
     def refuse_promotion(self) -> None:
         """Raise Refused if this copy may lack writes of the peer, which was primary last.
 
-        That is so if the peer had a weaker `ack`, or if only this node has the arbiter `operator`.
-        The peer's settings are kept only in memory. After a restart this check passes until the peer sends them again.
+        That is so if the peer had a weaker `ack`, or if only this node has the arbiter `operator`. It is also so if
+        this node has returned to an earlier arbiter, whose register has missed what the peer did meanwhile.
+        All this is kept only in memory. After a restart this check passes until the peer sends its settings again.
         """
         config, history = self._agent.config, self._agent.core.record.history
         if not history or history[-1].node != config.other:
@@ -260,6 +268,8 @@ class FailoverCheck:
             cause = f"{self._peer} was primary with ack {ack}, not {config.ack}. Its last writes may be missing here"
         elif config.arbiter == _OPERATOR != arbiter:
             cause = f"{self._peer} may have gone on alone: it asks the arbiter {arbiter}, and this node does not"
+        elif config.arbiter != _OPERATOR and self.left_at.get(config.arbiter) == history[-1].generation:
+            cause = f"{self._peer} may have gone on alone while the nodes asked another arbiter"
         else:
             return
         step = f"Promote {self._peer}. Only if it is down and stays down, promote this node"
