@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any
 
 from farmd.base.errors import FarmError, option_to
@@ -36,6 +37,15 @@ def without_register(peer: str, mirror: MirrorConfig) -> Obstacle | None:
         return None
     why = f"{peer} does not answer, and without a third vote nobody knows whether it serves"
     return Obstacle(why, f"Make sure that it is switched off, then take over: run {promote_order(mirror.name)}")
+
+
+def beside_serving_peer(copy: CopySeen, peer: str, mirror: MirrorConfig) -> CopySeen:
+    """`copy` while the view gives the module's clients to `peer`. Without a third vote only that shows who serves."""
+    if mirror.arbiter != "operator" or copy.role is not CopyRole.IDLE or copy.connected or copy.obstacle:
+        return copy
+    why = f"{peer} serves it, but the two copies have no connection, so this one falls behind"
+    step = f"Open TCP port {mirror.peer.rpartition(':')[2]} between the servers, and see `farmctl status` on {peer}"
+    return replace(copy, obstacle=Obstacle(why, step))
 
 
 def step_after_refusal(name: str, refusal: FarmError) -> str:

@@ -32,13 +32,12 @@ from farmd.daemon.healthserver import HealthChecks, HealthServer, drop_inherited
 from farmd.daemon.hostkeeper import HostKeeper
 from farmd.daemon.inforce import KEY_BACK, ConfigUndo, LocalConfigs, check_node_table, check_numbers, with_interfaces
 from farmd.daemon.lockout import Lockout
-from farmd.daemon.mirrormodule import keys_of
 from farmd.daemon.misfits import host_faults, new_faults, taken_vips
 from farmd.daemon.modulehost import ModuleHost
 from farmd.daemon.orderkeeper import OrderKeeper
 from farmd.daemon.portwatch import PortWatch
 from farmd.daemon.refusals import refuse_busy_witness, refuse_dark_restart, refuse_dark_weights, refuse_renumbered
-from farmd.daemon.registers import Registers
+from farmd.daemon.registers import Registers, keys_of
 from farmd.daemon.registerwatch import RegisterWatch
 from farmd.daemon.server import Daemon, Ending
 from farmd.daemon.socketcensus import SocketCensus

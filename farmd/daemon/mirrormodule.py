@@ -8,7 +8,6 @@ import time
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
-from pathlib import Path
 from typing import Any
 
 from farmd.base.errors import DaemonUnreachable, FarmError, Refused
@@ -17,11 +16,18 @@ from farmd.base.waiting import is_set_within, to_next
 from farmd.client import module_path
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import FarmConfig
-from farmd.config.keyring import KeyRing
-from farmd.config.mirrorfile import MODULE_KEYS, MirrorConfig
+from farmd.config.mirrorfile import MirrorConfig
 from farmd.daemon.checkpoint import ApplicationCheckpoint
 from farmd.daemon.clusternodes import ClusterNodes
-from farmd.daemon.copyseen import BLANK, REPLACED, promote_order, seen_of, step_after_refusal, without_register
+from farmd.daemon.copyseen import (
+    BLANK,
+    REPLACED,
+    beside_serving_peer,
+    promote_order,
+    seen_of,
+    step_after_refusal,
+    without_register,
+)
 from farmd.daemon.hindered import hindrance_of
 from farmd.daemon.mirrors import Mirrors
 from farmd.daemon.mirrorstart import MirrorStarter
@@ -29,10 +35,10 @@ from farmd.daemon.moduleplan import undecided
 from farmd.daemon.pairclients import PairClients
 from farmd.daemon.pairfitness import PairFitness
 from farmd.daemon.portwatch import firewall_problem
+from farmd.daemon.shares import others_serve
 from farmd.daemon.strays import StraySweep
 from farmd.daemon.supervisor import EngineSupervisor
 from farmd.filter.control import Filter
-from farmd.mirror.connection.keys import make_from_farm
 from farmd.model.answers import ProblemData
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
@@ -312,12 +318,15 @@ class MirrorModule:
 
     async def _look(self) -> PairSeen:
         in_view, peer_in_view, peer_wanted, drained = False, False, True, frozenset[NodeId]()
+        peer_has_clients = False
         with suppress(FarmError):
             report = await self._engine.report()
             view = report.view
             in_view = view is not None and report.started and report.deadline_ns > report.at_ns
             peer_in_view = view is not None and self._peer.id in view.members
             drained = drained if view is None else view.drained
+            if in_view and peer_in_view and self._group is not None and self._engine.goes_by_our_config(report):
+                peer_has_clients = others_serve(self._config, report, self._group)
             peer_wanted = await self._exchange_wanted(report)
             await self._wake_clients(report)
         machine = self._keeper.machine
@@ -326,6 +335,8 @@ class MirrorModule:
         elif machine.gave_up and time.monotonic() - self._alone_since_s >= _RETRY_ALONE_S:
             self._keeper.order("start")  # Restarts did not help before, but no other node is left.
         copy, drains = await self._tend_mirror(), (self._config.me.id in drained, self._peer.id in drained)
+        if peer_has_clients:
+            copy = beside_serving_peer(copy, self._peer.name, self._mirror)
         if copy.peer_serves or copy.role is CopyRole.PRIMARY:
             self._led_s = time.monotonic()
         peer_wanted = peer_wanted and not copy.runs_there
@@ -404,16 +415,3 @@ class MirrorModule:
             return Obstacle(why, give_up if error.subject == "the image" else "")
         self._keeper.first_mark.unlink(missing_ok=True)
         return Obstacle("its files here become the first copy")
-
-
-def keys_of(config: FarmConfig, ring: KeyRing) -> Path:
-    """The folder with the keys of this farm's mirrors, made from the keys that all nodes have. Raises OSError.
-
-    They are not made from the bucket hash's key: that key never changes, so a removed server still knows it.
-    """
-    folder = config.state_dir / MODULE_KEYS
-    if any(module.pair is not None for module in config.modules):
-        folder.parent.mkdir(parents=True, exist_ok=True)
-        others = (key for number, key in sorted(ring.keys.items()) if number != ring.active)
-        make_from_farm(folder, config.farm, (ring.keys[ring.active], *others))
-    return folder

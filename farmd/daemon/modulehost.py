@@ -154,6 +154,8 @@ class ModuleHost(Part):
                 tell = self._teller(name)
                 pair = MirrorModule(config, keeper, mirror, engine, self._mirrors, nodes, tell, filter_)
                 self.shares.is_replaced[name] = pair.fitness.is_replaced
+                if mirror.arbiter == "operator":
+                    self.shares.has_rival[name] = pair.fitness.runs_there
                 yield name, pair
 
     @property
@@ -332,6 +334,8 @@ class ModuleHost(Part):
         pair, keeper = self.pair(name), self._keeper(name)
         if verb == "prim" and keeper.has_begun and not keeper.machine.wanted:
             raise Refused(f"module {name}", f"it is stopped on {self._me}", f"Run `farmctl module start {name}` there")
+        if verb == "prim":
+            await pair.fitness.refuse_second_primary()
         if verb == "trial":
             self._trials[name].begin()
         else:

@@ -28,6 +28,7 @@ from farmd.host import command, datafolders, listeners, systemd
 from farmd.model.answers import ProblemData
 from farmd.model.hindrance import Hindrance
 from farmd.modules import catalogue
+from farmd.modules.machine import ModuleState
 from farmd.modules.outside import TellWhy
 from farmd.modules.takeover import CopyRole
 
@@ -112,6 +113,24 @@ class PairFitness:
             if said.data.get("role") not in (CopyRole.SECONDARY, CopyRole.TARGET):
                 raise
             return False
+
+    async def runs_there(self) -> bool:
+        """Whether the other server says now that it runs the module. False if it cannot be asked."""
+        with suppress(FarmError):
+            said = await self._nodes.call(self._peer, "GET", module_path(self._config.name), within_s=_FOLLOWS_S)
+            return said.data.get("state") in (ModuleState.PRIM, ModuleState.ALONE)
+        return False
+
+    async def refuse_second_primary(self) -> None:
+        """Refused if the other server runs the module. The mirror cannot know that while its port is blocked."""
+        if await self.runs_there():
+            name, peer = self._config.name, self._peer
+            step = (
+                f"To move it here, wait until the copies are in sync, and run `farmctl module swap {name}` there. "
+                "If they do not connect, open the mirror's port in the firewalls. "
+                f"Only to give up the data of {peer}, first run `farmctl --node {peer} module stop {name}`"
+            )
+            raise Refused(f"module {name}", f"it runs on {peer}, and must not run on both servers", step)
 
     async def as_standby(self) -> str:
         """Look again why the application could not start on this secondary. "" if nothing is found in time."""

@@ -17,11 +17,12 @@ from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.knock import refusal
 from farmd.cluster.protocol.binary import read_roll
 from farmd.config.farmconfig import FarmConfig
-from farmd.config.mirrorfile import address
+from farmd.config.keyring import KeyRing
+from farmd.config.mirrorfile import MODULE_KEYS, address
 from farmd.config.modulepair import REGISTER_PORT, place_of, register_places
 from farmd.daemon.part import Part, PartStatus, TellEvent
 from farmd.host.launch import LastingProcess, Launcher
-from farmd.mirror.connection.keys import WITNESS, Keys
+from farmd.mirror.connection.keys import WITNESS, Keys, make_from_farm
 from farmd.model.answers import ProblemData
 from farmd.model.nodes import NodeId
 from farmd.model.view import NO_BALLOT, Voters
@@ -173,3 +174,16 @@ class Registers(Part):
 def _always_meet(one: Voters, other: Voters) -> bool:
     """Whether every majority of `one` shares a voter with every majority of `other`."""
     return len(one) // 2 + len(other) // 2 + 2 > len(one | other)
+
+
+def keys_of(config: FarmConfig, ring: KeyRing) -> Path:
+    """The folder with the keys of this farm's mirrors, made from the keys that all nodes have. Raises OSError.
+
+    They are not made from the bucket hash's key: that key never changes, so a removed server still knows it.
+    """
+    folder = config.state_dir / MODULE_KEYS
+    if any(module.pair is not None for module in config.modules):
+        folder.parent.mkdir(parents=True, exist_ok=True)
+        others = (key for number, key in sorted(ring.keys.items()) if number != ring.active)
+        make_from_farm(folder, config.farm, (ring.keys[ring.active], *others))
+    return folder

@@ -74,6 +74,8 @@ class ModuleShares:
         self._engine = engine
         self.is_replaced: dict[str, Callable[[], Awaitable[bool]]] = {}
         """By module of mode `mirror`: whether the other node has taken over. Raises FarmError if nobody knows."""
+        self.has_rival: dict[str, Callable[[], Awaitable[bool]]] = {}
+        """By module of mode `mirror` that has no shared register: whether the other node runs it, too."""
         self._tell = tell
         self._groups = {group.name: group.index for group in config.groups}
         self._tasks = Tasks()
@@ -152,9 +154,14 @@ class ModuleShares:
             is_replaced = await self.is_replaced[name]()
         with suppress(FarmError):
             report = await self._engine.report()
+            if not self._engine.goes_by_our_config(report):
+                return
             if is_replaced is None:  # The register is away. Go by the view, so that a database can still restart.
                 is_replaced = others_serve(self._config, report, group) or _is_doubted(self._config, report, group)
-            if not is_replaced and self._wishes[name].serves and self._engine.goes_by_our_config(report):
+            has_none = report.view is not None and not report.view.weight(group, self._config.me.id)
+            if not is_replaced and name in self.has_rival and has_none and others_serve(self._config, report, group):
+                is_replaced = await self.has_rival[name]()  # Two primaries would take the clients by turns.
+            if not is_replaced and self._wishes[name].serves:
                 await own_group(self._engine, self._config, report, group, True)
                 if not self._wishes[name].serves:  # The module failed meanwhile: give the clients back at once.
                     self._news.set()

@@ -225,6 +225,21 @@ def test_without_a_third_vote_the_secondary_says_what_a_person_must_decide(
             go_on(lab, told)
 
 
+def test_without_a_third_vote_a_blocked_port_leads_to_no_second_primary(lab: Lab, tmp_path: Path) -> None:
+    node = choose(lab, "none")
+    namespace = lab.plan.host(node).namespace
+    rules = "type filter hook input priority 0; tcp dport 7800 drop; tcp sport 7800 drop;"
+    with counting(lab, tmp_path) as told:
+        netns.nft(namespace, f"table inet blocked {{ chain in {{ {rules} }}; }}")
+        try:
+            wait_said(lab, other(node), f"{node} serves it, but", "Open TCP port 7800")
+            refused = lab.server(other(node)).run(["farmctl", "module", "prim", "db", "--accept", "stale"])
+            assert (refused.returncode, f"it runs on {node}" in refused.stderr) == (ExitCode.REFUSED, True)
+            go_on(lab, told)
+        finally:
+            netns.nft(namespace, "delete table inet blocked")
+
+
 def test_while_etcd_is_away_the_primary_goes_on_and_nobody_takes_over(
     lab: Lab, tmp_path: Path, etcd: subprocess.Popen[bytes]
 ) -> None:

@@ -29,7 +29,7 @@ from farmd.base.lineformat import opened
 from farmd.base.tls import unchecked
 from farmd.config.keyring import KeyRing
 from farmd.config.mirrorfile import FILE, Directory, MirrorConfig, check, load, save
-from farmd.daemon.mirrormodule import keys_of
+from farmd.daemon.registers import keys_of
 from farmd.mirror.connection.keys import WITNESS, Keys, make, make_from_farm, node_name
 from farmd.mirror.connection.peer import ConnectionKind, MirrorPeer
 from farmd.mirror.datapath import directories

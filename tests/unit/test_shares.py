@@ -169,8 +169,9 @@ def test_a_module_that_begins_while_the_engine_is_asked_for_another_gets_its_sha
     ("register", "other_has_them", "takes"),
     [(False, True, True), (True, True, False), (True, False, False), (AWAY, True, False), (AWAY, False, True)],
 )
+@pytest.mark.parametrize("has_rival", [False, True])
 def test_a_primary_takes_the_clients_only_if_the_other_node_has_not_taken_over(
-    tmp_path: Path, register: bool | FarmError, other_has_them: bool, takes: bool
+    tmp_path: Path, register: bool | FarmError, other_has_them: bool, takes: bool, has_rival: bool
 ) -> None:
     async def work() -> list[int]:
         view, asked = farms.view(), AsyncMock()
@@ -181,12 +182,13 @@ def test_a_primary_takes_the_clients_only_if_the_other_node_has_not_taken_over(
         )
         shares = ModuleShares(farms.config(tmp_path), engine, lambda *_, **__: None, lambda *_: None)
         shares.is_replaced["heavy"] = AsyncMock(side_effect=[register])
+        shares.has_rival["heavy"] = AsyncMock(return_value=has_rival)
         shares.want(DATABASE, True, "", is_ordered=False)
         await shares._bring(GROUP, shares._wishes["heavy"], report)
         await shares._tasks.wait()
         return [call.kwargs["member"] for call in asked.call_args_list if call.kwargs["weight"]]
 
-    assert asyncio.run(work()) == [ME] * takes
+    assert asyncio.run(work()) == [ME] * (takes and not (has_rival and other_has_them))
 
 
 def test_a_module_without_clients_tells_when_it_is_well_again(tmp_path: Path) -> None:
