@@ -12,7 +12,7 @@ from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from farmd.base.errors import FarmError, NotFound
+from farmd.base.errors import FarmError, NotFound, Refused
 from farmd.base.places import DEFAULT_SOCKET
 from farmd.cli.output import Piece, Style, captured, envelope, note, replay, say, say_json, wants_colour, warn
 
@@ -139,6 +139,9 @@ def on_all(session: Session, verb: Callable[[Session], None]) -> None:
     from concurrent.futures import ThreadPoolExecutor
 
     names = [member["name"] for member in replace(session, node=None).client().status().data["members"]]
+    if not names:
+        step = "Run it on a server that is in the farm, or name one server with --node"
+        raise Refused("--node all", "this server is in no farm, or has left it", step)
 
     def one(name: str) -> tuple[list[Piece], FarmError | None]:
         with captured() as pieces:

@@ -69,7 +69,8 @@ class VoteKeeper(Part):
         self._marks = Marks()
         self._news = asyncio.Event()
         self._trouble = self._write_trouble = ""
-        self._is_idle = False
+        self._is_needed = False
+        """The engine has lost its peer."""
         self._next_write_ns = 0
         self._asking: asyncio.Task[VoteRecord | bool] | None = None
 
@@ -96,6 +97,10 @@ class VoteKeeper(Part):
         if trouble:
             text = f"no third vote: if the other server fails now, this one stops serving, too. {trouble}"
             step = "Fix that. While both servers run, you can also choose another store with `farmctl third-vote`"
+            if self._is_needed:
+                text = (
+                    f"no third vote: alone, this server serves only while it writes to the store. {trouble}"
+                )
             problems.append(ProblemData(severity="error", text=text, next_step=step, order="third-vote"))
         return PartStatus((ThirdVoteData(store=self._config.third_vote, answers=not trouble),), problems)
 
@@ -140,7 +145,7 @@ class VoteKeeper(Part):
 
     async def _asks(self, *, is_wanted: bool) -> bool:
         """Whether to ask the store for the vote. `is_wanted`: the engine has lost its peer."""
-        self._is_idle = not is_wanted
+        self._is_needed = is_wanted
         return await self._change.may_ask() and is_wanted and await self._lockout.may_be_alone()
 
     async def _carry_out(self, store: RegisterStore, voice: ThirdVote, command: VoteCommand) -> list[VoteCommand]:
@@ -172,7 +177,7 @@ class VoteKeeper(Part):
             record = _record(self._held)
             if self._marks.is_old(self._held):  # Rewrite the record with the present keys' mark. The holder stays.
                 self._swap(store, replace(record, count=record.count + 1))
-            if self._is_idle and boot_ns() >= self._next_write_ns:
+            if not self._is_needed and boot_ns() >= self._next_write_ns:
                 self._try_write(store)
             return _record(self._held)
         return _record(self._held) == command.old and self._swap(store, command.new)

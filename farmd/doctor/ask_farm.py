@@ -90,14 +90,16 @@ def daemon_states(config: ClusterConfig) -> dict[str, str] | None:
     return {member["name"]: member["state"] for member in status["members"]}
 
 
-def closed_ports(config: ClusterConfig) -> list[ProblemData]:
-    """The problems in `status` that are about ports which a firewall drops. Empty if farmd does not answer."""
+def faults(config: ClusterConfig) -> list[tuple[str, ProblemData]]:
+    """The errors in `status` about firewalls and the store, each with its finding's name. Empty without a farmd."""
     try:
         status = Client(config.api_socket, _API_TIMEOUT_S).status().data
     except FarmError:
         return []
     closed = {port["why"] for port in status.get("ports", ())}
-    return [problem for problem in status["problems"] if problem["text"] in closed]
+    store = (one for one in status["problems"] if one.get("order") == "third-vote" and one["severity"] == "error")
+    found = [("firewall", one) for one in status["problems"] if one["text"] in closed]
+    return found + [("third-vote", one) for one in store]
 
 
 def mirrors(socket: Path) -> list[MirrorData]:

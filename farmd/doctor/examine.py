@@ -39,7 +39,7 @@ def examine(config: FarmConfig) -> Iterator[Finding]:
         yield behind_balancer.health(ask_health.ask(config.health), ask_farm.running(config))
     yield from _guarded("key-file", lambda: [farm.key_file(ask_farm.key_file(config.key_file))])
     yield from _guarded("port", lambda: map(farm.port, ask_farm.ports(config)))
-    yield from map(farm.firewall, ask_farm.closed_ports(config))
+    yield from (farm.as_in_status(*fault) for fault in ask_farm.faults(config))
     yield from _guarded("peer", lambda: map(farm.peer, ask_farm.peers(config)))
     yield from _guarded("gateway", lambda: _gateway(config))
 

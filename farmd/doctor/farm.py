@@ -101,9 +101,9 @@ def port(facts: PortFacts) -> Finding:
     return fail("port", f"{place} cannot be used: {os.strerror(facts.error)}", "Run the doctor, and farmd, as root")
 
 
-def firewall(problem: ProblemData) -> Finding:
-    """Only another server can see that a firewall drops a port, so the doctor repeats what farmd has found."""
-    return fail("firewall", problem["text"], problem["next_step"])
+def as_in_status(name: str, problem: ProblemData) -> Finding:
+    """Repeat what farmd has found. Only another server sees this one's firewall, and only farmd asks the store."""
+    return fail(name, problem["text"], problem["next_step"])
 
 
 def key_file(facts: KeyFacts) -> Finding:

@@ -385,3 +385,11 @@ def test_without_an_engine_the_modules_and_mirrors_are_shown(
     assert [(*row[:3], row[-2]) for row in rows if "shop" in row] == [("shop", "farm", "UP", "no")]
     assert ["data", "PRIMARY", "/srv", "in", "sync"] in rows
     assert "the membership engine: it does not run" in said.err
+
+
+def test_a_server_that_has_left_cannot_ask_all_nodes_and_says_so(
+    farm: Served, capsys: pytest.CaptureFixture[str]
+) -> None:
+    farm.backend.current["members"] = []
+    assert run(["--socket", str(farm.path), "--node", "all", "status"]) == 8
+    assert "is in no farm, or has left it" in capsys.readouterr().err

@@ -120,6 +120,10 @@ def test_the_doctor_repeats_what_status_says_about_a_firewall(monkeypatch: pytes
     for other_checks in ("_guarded", "_data_path"):
         monkeypatch.setattr(examine, other_checks, lambda *_: ())
     assert list(examine.examine(farms.config())) == [fail("firewall", problem["text"], problem["next_step"])]
+    client.status().data["problems"] = [
+        {"severity": "error", "text": "full", "next_step": "Fix", "order": "third-vote"}
+    ]
+    assert list(examine.examine(farms.config())) == [fail("third-vote", "full", "Fix")]
 
 
 def test_a_port_that_nat_passes_on_only_for_the_vip_is_named_as_untested() -> None:

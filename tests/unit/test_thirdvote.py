@@ -132,7 +132,7 @@ def test_who_has_only_former_keys_gets_no_vote() -> None:
 
     def server(marks: Marks) -> VoteKeeper:
         keeper = keeper_of(config())
-        keeper._marks = marks
+        keeper._marks, keeper._is_needed = marks, True
         return keeper
 
     removed, member = server(old), server(new)
@@ -252,7 +252,8 @@ def test_a_change_of_the_store_that_waits_says_that_the_old_store_is_still_neede
 def test_a_read_does_not_hide_that_the_vote_could_not_be_written() -> None:
     store, keeper = MagicMock(read=lambda _: StoredValue()), keeper_of(config())
     store.swap.side_effect = [StoredValue(), *[no_answer("etcd://store", "database space exceeded")] * 2]
-    keeper._is_idle = True
     for command in (ReadVote(), WriteVote(VoteRecord(), VoteRecord(NodeId(0), 1)), ReadVote()):
         asyncio.run(keeper._carry_out(store, MagicMock(), command))
     assert keeper.unreachable()
+    asyncio.run(keeper._asks(is_wanted=True))
+    assert "serves only while it writes to the store" in str(asyncio.run(keeper.show()).problems)
