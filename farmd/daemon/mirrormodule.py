@@ -149,7 +149,7 @@ class MirrorModule:
         if self.fitness.problem is not None:
             yield self.fitness.problem
         if self._seen.copy.role is CopyRole.PRIMARY and not self._seen.peer_wanted:
-            yield self.fitness.unwilling_peer(self._peer_said)
+            yield self.fitness.unwilling_peer(self._peer_said, is_paused=self._keeper.is_paused)
         name, pair = self._keeper.config.name, self._keeper.config.pair
         if pair is not None and pair.by_itself and (problem := undecided(self._config, name, pair.nodes)):
             yield problem

@@ -155,7 +155,7 @@ class ModuleHost(Part):
                 pair = MirrorModule(config, keeper, mirror, engine, self._mirrors, nodes, tell, filter_)
                 self.shares.is_replaced[name] = pair.fitness.is_replaced
                 if mirror.arbiter == "operator":
-                    self.shares.has_rival[name] = pair.fitness.runs_there
+                    self.shares.has_rival[name] = pair.fitness.has_rival
                 yield name, pair
 
     @property
@@ -289,7 +289,9 @@ class ModuleHost(Part):
         return data
 
     async def _under_lease(self, modules: list[ModuleData]) -> list[ModuleData]:
-        """Mark `modules` as not serving if this node has no lease: it then has no clients."""
+        """Mark `modules` as not serving if this node has no lease, or leaves their clients to another primary."""
+        for one in (one for one in modules if one["name"] in self.shares.yielded):
+            one["serving"] = False
         with suppress(FarmError):  # If the engine does not answer, the lease is unknown.
             report = await self._engine.glance()
             for one in modules if report.deadline_ns <= report.at_ns else ():
@@ -334,8 +336,9 @@ class ModuleHost(Part):
         pair, keeper = self.pair(name), self._keeper(name)
         if verb == "prim" and keeper.has_begun and not keeper.machine.wanted:
             raise Refused(f"module {name}", f"it is stopped on {self._me}", f"Run `farmctl module start {name}` there")
-        if verb == "prim":
-            await pair.fitness.refuse_second_primary()
+        if verb == "prim" and accept != "first":  # A new mirror has no primary, and its register may still be starting.
+            report = await self._engine.report()
+            await pair.fitness.refuse_second_primary(has_lease=report.deadline_ns > report.at_ns)
         if verb == "trial":
             self._trials[name].begin()
         else:

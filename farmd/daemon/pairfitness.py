@@ -16,7 +16,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from farmd.base.errors import BadRequest, FarmError, Refused
+from farmd.base.errors import BadRequest, DaemonUnreachable, FarmError, NotFound, Refused
 from farmd.base.waiting import to_next
 from farmd.client import module_path
 from farmd.config.module import ModuleConfig
@@ -78,12 +78,14 @@ class PairFitness:
                     await self._look(seen)
             await asyncio.sleep(to_next(_LOOK_S))
 
-    def unwilling_peer(self, said: Hindrance) -> ProblemData:
+    def unwilling_peer(self, said: Hindrance, *, is_paused: bool = False) -> ProblemData:
         """The problem that the primary shows while the peer would not run the module. Its heartbeats `said` why."""
         name, peer = self._config.name, self._peer
         if said is Hindrance.NOT_WELL:
             text = f"module {name} is stopped on {peer}, so it would not take over"
             step = f"Run `farmctl --node {peer} module start {name}`; if farmd does not run there, start that first"
+            if is_paused:
+                step = f"If you restore its files, leave it so until you have run `farmctl module resume`. Then: {step}"
         elif said is Hindrance.UNATTENDED:
             text = f"farmd does not run on {peer}, so {peer} would not take module {name} over"
             step = START_FARMD.format(peer)
@@ -114,17 +116,34 @@ class PairFitness:
                 raise
             return False
 
-    async def runs_there(self) -> bool:
-        """Whether the other server says now that it runs the module. False if it cannot be asked."""
+    async def _said(self, path: str, field: str) -> object:
+        """A field of the other server's answer now; None if it cannot be asked."""
         with suppress(FarmError):
-            said = await self._nodes.call(self._peer, "GET", module_path(self._config.name), within_s=_FOLLOWS_S)
-            return said.data.get("state") in (ModuleState.PRIM, ModuleState.ALONE)
-        return False
+            return (await self._nodes.call(self._peer, "GET", path, within_s=_FOLLOWS_S)).data.get(field)
+        return None
 
-    async def refuse_second_primary(self) -> None:
-        """Refused if the other server runs the module. The mirror cannot know that while its port is blocked."""
-        if await self.runs_there():
-            name, peer = self._config.name, self._peer
+    async def has_rival(self) -> bool:
+        """Whether the other server says that its copy is primary, and that the module should run there."""
+        name = self._config.name
+        is_primary = await self._said(f"/v1/mirrors/{name}", "role") == CopyRole.PRIMARY
+        return is_primary and bool(await self._said(module_path(name), "wanted"))
+
+    async def refuse_second_primary(self, *, has_lease: bool) -> None:
+        """Refused if the other server runs the module, or may do so because this server is the one that is cut off.
+
+        A promotion must not wait for the register: 1. a person forces it behind a cut cable, and the command fails;
+        2. the cable is mended, the claim arrives, and the healthy primary has to step down.
+        """
+        name, peer = self._config.name, self._peer
+        first = "First do what `farmctl status` says about that"
+        if not has_lease:
+            raise Refused(f"module {name}", f"this server has no lease: it serves nobody, and {peer} may serve", first)
+        try:
+            with suppress(DaemonUnreachable, NotFound):  # The promotion says why its mirror does not run.
+                await self._mirrors.is_replaced(name, by_register=True)
+        except FarmError as error:
+            raise Refused(f"module {name}", f"its third vote cannot be asked: {error.cause}", first) from error
+        if await self._said(module_path(name), "state") in (ModuleState.PRIM, ModuleState.ALONE):
             step = (
                 f"To move it here, wait until the copies are in sync, and run `farmctl module swap {name}` there. "
                 "If they do not connect, open the mirror's port in the firewalls. "

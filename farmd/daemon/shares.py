@@ -75,7 +75,9 @@ class ModuleShares:
         self.is_replaced: dict[str, Callable[[], Awaitable[bool]]] = {}
         """By module of mode `mirror`: whether the other node has taken over. Raises FarmError if nobody knows."""
         self.has_rival: dict[str, Callable[[], Awaitable[bool]]] = {}
-        """By module of mode `mirror` that has no shared register: whether the other node runs it, too."""
+        """By module of mode `mirror` that has no shared register: whether the other node is primary, too."""
+        self.yielded: set[str] = set()
+        """The modules whose clients this node leaves to such a primary."""
         self._tell = tell
         self._groups = {group.name: group.index for group in config.groups}
         self._tasks = Tasks()
@@ -136,6 +138,8 @@ class ModuleShares:
 
     async def _bring_pair(self, group: int, wish: _Wish, report: EngineReport) -> None:
         """Give up or take a mirror's clients. Taking runs as a task: it asks the register, which may be slow."""
+        if not wish.serves or not owner_weights(self._config, report, group, serves=True):
+            self.yielded.discard(wish.module.name)
         if not wish.serves:
             await own_group(self._engine, self._config, report, group, False)
         elif group not in self._taking and owner_weights(self._config, report, group, serves=True):
@@ -158,13 +162,24 @@ class ModuleShares:
                 return
             if is_replaced is None:  # The register is away. Go by the view, so that a database can still restart.
                 is_replaced = others_serve(self._config, report, group) or _is_doubted(self._config, report, group)
-            has_none = report.view is not None and not report.view.weight(group, self._config.me.id)
-            if not is_replaced and name in self.has_rival and has_none and others_serve(self._config, report, group):
-                is_replaced = await self.has_rival[name]()  # Two primaries would take the clients by turns.
+            is_replaced = is_replaced or await self._yields(group, name, report)
             if not is_replaced and self._wishes[name].serves:
                 await own_group(self._engine, self._config, report, group, True)
                 if not self._wishes[name].serves:  # The module failed meanwhile: give the clients back at once.
                     self._news.set()
+
+    async def _yields(self, group: int, name: str, report: EngineReport) -> bool:
+        """Whether the clients stay with another primary, also while its application restarts.
+
+        Otherwise two primaries would take the clients by turns, and each copy would get a part of their commits.
+        """
+        has_none = report.view is not None and not report.view.weight(group, self._config.me.id)
+        are_there = has_none and (name in self.yielded or others_serve(self._config, report, group))
+        if are_there and name in self.has_rival and await self.has_rival[name]() and self._wishes[name].serves:
+            self.yielded.add(name)
+        else:
+            self.yielded.discard(name)
+        return name in self.yielded
 
     async def _weigh(self, group: int, wish: _Wish, report: EngineReport, now: int) -> None:
         """Lower this node's weight while its application warms up, or to 0 where nobody should have its clients.

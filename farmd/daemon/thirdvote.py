@@ -98,9 +98,7 @@ class VoteKeeper(Part):
             text = f"no third vote: if the other server fails now, this one stops serving, too. {trouble}"
             step = "Fix that. While both servers run, you can also choose another store with `farmctl third-vote`"
             if self._is_needed:
-                text = (
-                    f"no third vote: alone, this server serves only while it writes to the store. {trouble}"
-                )
+                text = f"no third vote: alone, this server serves only while it writes to the store. {trouble}"
             problems.append(ProblemData(severity="error", text=text, next_step=step, order="third-vote"))
         return PartStatus((ThirdVoteData(store=self._config.third_vote, answers=not trouble),), problems)
 

@@ -564,7 +564,9 @@ def test_prim_is_refused_while_the_module_is_stopped() -> None:
     with pytest.raises(Refused, match=r"stopped on node1.*module start db"):
         asyncio.run(host.order("db", "prim", ""))
     keeper.machine.wanted = True
+    host._engine = AsyncMock(report=AsyncMock(return_value=farms.report(farms.view())))
     asyncio.run(host.order("db", "prim", ""))
+    pair.fitness.refuse_second_primary.assert_called_once_with(has_lease=True)
     pair.promote.assert_called_once()
 
 
@@ -582,3 +584,11 @@ def test_a_module_that_is_stopped_on_both_servers_needs_a_start_and_no_promotion
     (problem,), is_stopped = shown.problems, there is Hindrance.NOT_WELL and "promote" in advice
     assert shown.data[0]["why"] == ("nobody serves its module, which is stopped on both servers" if is_stopped else why)
     assert (problem["severity"], "module start" in problem["next_step"]) == ("error", is_stopped)
+
+
+@pytest.mark.parametrize(("has_lease", "cause"), [(False, "has no lease"), (True, "third vote cannot be asked")])
+def test_prim_is_refused_on_a_server_that_is_cut_off(has_lease: bool, cause: str) -> None:
+    mirrors = AsyncMock(on_news={})
+    mirrors.is_replaced.side_effect = Refused("the voters", "they are silent", "Wait")
+    with pytest.raises(Refused, match=cause):
+        asyncio.run(module_with(mirrors, MagicMock(), AsyncMock()).fitness.refuse_second_primary(has_lease=has_lease))

@@ -198,3 +198,19 @@ def test_a_module_without_clients_tells_when_it_is_well_again(tmp_path: Path) ->
     for serves in (True, False, True):  # At first farmd finds it running.
         shares.want(replace(DATABASE, name="guest"), serves, "", is_ordered=False)
     assert told == [("guest", "module.share", "is healthy")]
+
+
+def test_a_second_primary_does_not_take_the_clients_while_the_first_restarts(tmp_path: Path) -> None:
+    shares, view = (
+        ModuleShares(farms.config(tmp_path), AsyncMock(), lambda *_, **__: None, lambda *_: None),
+        farms.view(),
+    )
+
+    async def yields(weight_there: int, *, has_rival: bool) -> bool:
+        shares.want(DATABASE, True, "", is_ordered=False)
+        shares.has_rival["heavy"] = AsyncMock(return_value=has_rival)
+        table = weights_table({farms.NODES[1]: weight_there})
+        return await shares._yields(GROUP, "heavy", farms.report(replace(view, weights=(view.weights[0], table))))
+
+    steps = [(0, True), (100, True), (0, True), (0, False)]
+    assert [asyncio.run(yields(weight, has_rival=rival)) for weight, rival in steps] == [False, True, True, False]
