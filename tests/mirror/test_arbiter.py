@@ -241,3 +241,18 @@ def test_an_arbiter_that_was_not_asked_while_the_primary_went_on_promotes_no_sta
         nodes.mend()
         _ask_from_now(two, witness)
         assert "while the nodes asked another arbiter" in two.refused("promote")
+
+
+def test_after_both_copies_were_given_up_the_refusal_says_that_the_files_stay() -> None:
+    with TwoNodes("mag") as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        (one.data / "file").write_text("kept")
+        assert "is primary already: in sync" in one.ctl("promote")["text"]
+        one.ctl("demote")
+        for node in (two, one):
+            node.ctl("resync", "--give-up")
+        one.wait("beside a blank peer", lambda status: status["peer"].get("generation") == "0")
+        assert "To keep all of this node's files" in one.refused("promote", "--accept", "first")
+        one.ctl("promote", "--accept", "stale")
+        assert (one.data / "file").read_text() == "kept"

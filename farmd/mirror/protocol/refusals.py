@@ -37,6 +37,10 @@ def denied(state: MirrorState, register: Register) -> Refused:
             Accept.STALE.word,
         )
     peer, theirs = state.peer_name, state.peer_hello
+    if theirs is not None and theirs.generation == mine == BLANK:
+        cause = f"both copies are new or were given up, but the arbiter remembers generation {registered}"
+        step = f"To keep all of this node's files, and overwrite those of {peer}, promote this node"
+        return Refused("promote", cause, step, Accept.STALE.word)
     if (newer := state.newer_peer) is not None and not newer.consistent:
         step = (
             f"The copy of {peer} is newer, but half-synced. To keep it, promote {peer} with --accept inconsistent; "
