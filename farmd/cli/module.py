@@ -71,8 +71,9 @@ def start(session: Session, module: ModuleArgument, wait: WaitOption = 60) -> No
 
 @verb(any_node=True)
 def stop(session: Session, module: ModuleArgument, wait: WaitOption = 60) -> None:
-    """Stop a module on this node. Its clients go to the other nodes first. It stays stopped.
+    """Stop a module on this node. New clients go to the other nodes first. It stays stopped.
 
+    Open connections end: to let them finish, run `farmctl drain` before. On the last node, this stops the service.
     In mode mirror the other node takes it over. To stop it everywhere, stop it on the secondary first.
     """
     before = session.client().module(module).data

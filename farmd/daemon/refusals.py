@@ -66,6 +66,11 @@ def refuse_dark_drain(
     view = report.view and replace(report.view, drained=report.view.drained | {target.id})
     refuse_dark_groups(config, replace(report, view=view), target.id, f"drain {target.name}", movable)
     if report.view is not None and view is not None:
+        for group in config.groups:
+            if group.name not in movable and view.weight(group.index, target.id):
+                cause = f"only drained nodes could serve group {group.name}, so they would all get new clients again"
+                step = "First end another drain with `farmctl ready NODE`, or fix what `farmctl status` shows"
+                raise Refused(f"drain {target.name}", cause, f"{step}, or use --force")
         refuse_dark_undo(config, undone, report.view, view, f"drain {target.name}")
 
 

@@ -21,7 +21,7 @@ from farmd.config.farmconfig import FarmConfig, Profile
 from farmd.config.storeplace import CREDENTIALS
 from farmd.daemon.gatewaywatch import GatewayWatch
 from farmd.daemon.misfits import host_faults
-from farmd.daemon.refusals import refuse_dark_weights
+from farmd.daemon.refusals import refuse_dark_drain, refuse_dark_weights
 from farmd.joining import farmtext
 from farmd.model.nodes import MemberState, NodeId
 from farmd.model.rules import Group
@@ -187,3 +187,10 @@ def test_a_server_that_alone_misses_the_gateway_may_leave_if_its_peer_says_so(is
     backend.departure._missed_here = lambda: "the gateway"
 
     assert asyncio.run(backend.departure.unreachable()) == ("" if is_asked else "the gateway")
+
+
+def test_a_drain_is_refused_if_the_node_would_go_on_serving_beside_another_drained_one() -> None:
+    view = replace(weighted({ONE: 100, TWO: 100, THREE: 100}, THREE), hindered=(frozenset({TWO}),) * 2)
+    with pytest.raises(Refused, match="only drained nodes could serve group default"):
+        refuse_dark_drain(FARM, farms.report(view), FARM.me, ())
+    refuse_dark_drain(FARM, farms.report(replace(view, hindered=())), FARM.me, ())
