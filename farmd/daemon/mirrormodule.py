@@ -116,6 +116,8 @@ class MirrorModule:
         self._led_s: float | None = None
         """When this farmd last saw a primary, on either node."""
         self._has_said_packing = False
+        self.peer_has_clients = False
+        """At the last look, the view gave the module's clients to the other node."""
         self._peer_is_first = False
         """This copy is new, and the other node has said that its files become the first copy."""
         self._seen = PairSeen(CopySeen(CopyRole.AWAY), in_view=False, peer_in_view=False, wanted=False, runs=False)
@@ -335,6 +337,7 @@ class MirrorModule:
         elif machine.gave_up and time.monotonic() - self._alone_since_s >= _RETRY_ALONE_S:
             self._keeper.order("start")  # Restarts did not help before, but no other node is left.
         copy, drains = await self._tend_mirror(), (self._config.me.id in drained, self._peer.id in drained)
+        self.peer_has_clients = peer_has_clients
         if peer_has_clients:
             copy = beside_serving_peer(copy, self._peer.name, self._mirror)
         if copy.peer_serves or copy.role is CopyRole.PRIMARY:

@@ -54,7 +54,8 @@ def path_problems(status: Mapping[str, Any]) -> Iterator[ProblemData]:
 def module_split_advice(name: str) -> str:
     """The steps that end the split brain of a module. `demote` is refused while the application runs."""
     return (
-        f"Choose the server whose changes you will lose. Only if it is primary, run `farmctl module stop {name}` and "
+        "Choose the server whose changes you will lose, and back its data up: clients may still be writing there. "
+        f"Only if it is primary, run `farmctl module stop {name}` and "
         f"`farmctl mirror demote {name}` there. Run `farmctl mirror resync {name} --give-up` there. "
         f"If the server that you keep is not primary, run `farmctl module prim {name} --accept stale` on it. "
         f"If you stopped the module, run `farmctl module start {name}` where you stopped it"

@@ -338,7 +338,8 @@ class ModuleHost(Part):
             raise Refused(f"module {name}", f"it is stopped on {self._me}", f"Run `farmctl module start {name}` there")
         if verb == "prim" and accept != "first":  # A new mirror has no primary, and its register may still be starting.
             report = await self._engine.report()
-            await pair.fitness.refuse_second_primary(has_lease=report.deadline_ns > report.at_ns)
+            has_lease = report.deadline_ns > report.at_ns
+            await pair.fitness.refuse_second_primary(has_lease=has_lease, peer_has_clients=pair.peer_has_clients)
         if verb == "trial":
             self._trials[name].begin()
         else:

@@ -128,7 +128,7 @@ class PairFitness:
         is_primary = await self._said(f"/v1/mirrors/{name}", "role") == CopyRole.PRIMARY
         return is_primary and bool(await self._said(module_path(name), "wanted"))
 
-    async def refuse_second_primary(self, *, has_lease: bool) -> None:
+    async def refuse_second_primary(self, *, has_lease: bool, peer_has_clients: bool = False) -> None:
         """Refused if the other server runs the module, or may do so because this server is the one that is cut off.
 
         A promotion must not wait for the register: 1. a person forces it behind a cut cable, and the command fails;
@@ -143,7 +143,10 @@ class PairFitness:
                 await self._mirrors.is_replaced(name, by_register=True)
         except FarmError as error:
             raise Refused(f"module {name}", f"its third vote cannot be asked: {error.cause}", first) from error
-        if await self._said(module_path(name), "state") in (ModuleState.PRIM, ModuleState.ALONE):
+        if (state := await self._said(module_path(name), "state")) is None and peer_has_clients:
+            cause = f"{peer} does not answer this server, but it is in the farm and has the module's clients"
+            raise Refused(f"module {name}", cause, f"Fix the network between the two servers, or switch {peer} off")
+        if state in (ModuleState.PRIM, ModuleState.ALONE):
             step = (
                 f"To move it here, wait until the copies are in sync, and run `farmctl module swap {name}` there. "
                 "If they do not connect, open the mirror's port in the firewalls. "

@@ -174,7 +174,10 @@ class ModuleShares:
         Otherwise two primaries would take the clients by turns, and each copy would get a part of their commits.
         """
         has_none = report.view is not None and not report.view.weight(group, self._config.me.id)
-        are_there = has_none and (name in self.yielded or others_serve(self._config, report, group))
+        are_served = others_serve(self._config, report, group)
+        if has_none and are_served and name in self.yielded:
+            return True  # Do not ask again: the other node's farmd may be restarting.
+        are_there = has_none and (name in self.yielded or are_served)
         if are_there and name in self.has_rival and await self.has_rival[name]() and self._wishes[name].serves:
             self.yielded.add(name)
         else:

@@ -76,10 +76,8 @@ class StoreChange:
             report = await self._report()
         except FarmError:
             return None
-        me, why = (
-            self._me.name,
-            "the third vote is moving to another store, and the other server has not confirmed that",
-        )
+        me = self._me.name
+        why = "the third vote is moving to another store, and the other server has not confirmed that"
         is_alone = all(peer.state in SILENT for peer in report.peers if peer.id != self._me.id)
         if is_alone and report.deadline_ns <= report.at_ns:
             step = f"Bring the other server back. If you are sure that it is off, run `farmctl ready {me} --alone`"

@@ -566,7 +566,7 @@ def test_prim_is_refused_while_the_module_is_stopped() -> None:
     keeper.machine.wanted = True
     host._engine = AsyncMock(report=AsyncMock(return_value=farms.report(farms.view())))
     asyncio.run(host.order("db", "prim", ""))
-    pair.fitness.refuse_second_primary.assert_called_once_with(has_lease=True)
+    pair.fitness.refuse_second_primary.assert_called_once_with(has_lease=True, peer_has_clients=pair.peer_has_clients)
     pair.promote.assert_called_once()
 
 
@@ -592,3 +592,11 @@ def test_prim_is_refused_on_a_server_that_is_cut_off(has_lease: bool, cause: str
     mirrors.is_replaced.side_effect = Refused("the voters", "they are silent", "Wait")
     with pytest.raises(Refused, match=cause):
         asyncio.run(module_with(mirrors, MagicMock(), AsyncMock()).fitness.refuse_second_primary(has_lease=has_lease))
+
+
+def test_prim_is_refused_beside_a_silent_peer_that_has_the_clients() -> None:
+    nodes = AsyncMock(call=AsyncMock(side_effect=Refused("node2", "it is silent", "Wait")))
+    fitness = module_with(AsyncMock(on_news={}), MagicMock(), AsyncMock(), nodes).fitness
+    asyncio.run(fitness.refuse_second_primary(has_lease=True))
+    with pytest.raises(Refused, match="has the module's clients"):
+        asyncio.run(fitness.refuse_second_primary(has_lease=True, peer_has_clients=True))

@@ -212,5 +212,5 @@ def test_a_second_primary_does_not_take_the_clients_while_the_first_restarts(tmp
         table = weights_table({farms.NODES[1]: weight_there})
         return await shares._yields(GROUP, "heavy", farms.report(replace(view, weights=(view.weights[0], table))))
 
-    steps = [(0, True), (100, True), (0, True), (0, False)]
-    assert [asyncio.run(yields(weight, has_rival=rival)) for weight, rival in steps] == [False, True, True, False]
+    steps = [(0, True), (100, True), (100, False), (0, True), (0, False)]
+    assert [asyncio.run(yields(weight, has_rival=rival)) for weight, rival in steps] == [False, *[True] * 3, False]
