@@ -44,7 +44,7 @@ from farmd.mirror.protocol.commands import (
 )
 from farmd.mirror.protocol.core import MirrorCore
 from farmd.mirror.protocol.events import (
-    ArbiterLeft,
+    ChangedToOperator,
     CheckpointEnded,
     ClaimAnswered,
     CopyTouched,
@@ -600,12 +600,12 @@ def test_a_lone_primary_steps_down_if_the_register_names_its_peer(later: int, ho
 def test_a_primary_leaves_no_register_behind_that_names_its_peers_copy() -> None:
     node = _synced()
     old = node.record.generation
-    assert _said(node.handle(0, ArbiterLeft(old))) == [Done]
+    assert _said(node.handle(0, ChangedToOperator(old))) == [Done]
     claim = _claim(node.handle(0, PeerSaid(1, Consistent(old))))
     answer = decide_by_operator(Register(old, ONE), claim, ONE, ordered=False)
     assert Done in _said(node.handle(0, ClaimAnswered(claim, answer)))
     assert node.record.generation == claim.new != old
-    assert node.handle(0, ArbiterLeft(old)) == []
+    assert node.handle(0, ChangedToOperator(old)) == []
 
 
 # ---- losing the peer ----

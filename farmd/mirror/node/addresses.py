@@ -19,7 +19,7 @@ from farmd.config.mirrorfile import load
 from farmd.mirror.node import arbiters
 from farmd.mirror.node.agent import Agent
 from farmd.mirror.protocol.acks import AckGate
-from farmd.mirror.protocol.events import ArbiterLeft, RegisterRead
+from farmd.mirror.protocol.events import ChangedToOperator, RegisterRead
 from farmd.mirror.protocol.generation import BLANK, Generation
 from farmd.mirror.protocol.state import MirrorPhase
 
@@ -42,7 +42,7 @@ class AddressWatch:
         self._read_at_s = 0.0
         self._found = BLANK
         """The generation that the register held at the last reading."""
-        self._left_at: Generation | None = None
+        self._to_replace: Generation | None = None
         """This node's generation when it changed to the operator's arbiter."""
 
     async def run(self) -> None:
@@ -57,8 +57,8 @@ class AddressWatch:
         with contextlib.suppress(OSError, FarmError):  # With a mistake in mirror.toml the old addresses stay in use.
             await self._follow_addresses()
         agent.failover.tell_peer()
-        if self._left_at is not None and self._left_at == agent.core.record.generation:
-            agent.post(ArbiterLeft(self._left_at))
+        if self._to_replace is not None and self._to_replace == agent.core.record.generation:
+            agent.post(ChangedToOperator(self._to_replace))
         if agent.peer.control is not None or self._is_alone():
             await self._read_if_due()
 
@@ -91,7 +91,7 @@ class AddressWatch:
                 agent.trouble = ""  # The trouble was about the old arbiter.
             if now.record.consistent:
                 agent.arbiter.note_own_generation(now.record.generation)
-            self._left_at = now.record.generation if wanted == "operator" else None
+            self._to_replace = now.record.generation if wanted == "operator" else None
             agent.core.arbiter_changed(wanted == "operator")
 
     async def _read_if_due(self) -> None:

@@ -158,7 +158,7 @@ class AgentCalls:
             agent.resync.forget_failures()
         if isinstance(order, Demote | Stop) and served and agent.hanging_disk and agent.stepped_down:
             return {"text": f"{_DONE[verb]}, without waiting for its disk: {_MAY_LACK}"}
-        if isinstance(order, Promote) and was_primary:  # Its writes may be suspended.
+        if isinstance(order, Promote) and was_primary:  # Add the status: this primary's writes may be suspended.
             return {"text": f"this node is primary already: {agent.core.status().why}"}
         if gives_up_newer:
             return {"text": f"{_GIVEN_UP}.\n{_WAS_NEWER.format(agent.config.name)}"}

@@ -72,7 +72,7 @@ class FailoverCheck:
         self._has_files = False
         """At the peer's last question, this copy was blank and had files."""
         self.left_at: dict[str, Generation] = {}
-        """The arbiters that this node has left, each with its generation at that time. See `refuse_promotion`."""
+        """For each arbiter that this node has left: this node's generation at that time. See `refuse_promotion`."""
         agent.peer.handlers[_REGISTER] = self._hear
 
     # ---- reading and telling ----
@@ -258,7 +258,8 @@ class FailoverCheck:
 
         That is so if the peer had a weaker `ack`, or if only this node has the arbiter `operator`. It is also so if
         this node has returned to an earlier arbiter, whose register has missed what the peer did meanwhile.
-        All this is kept only in memory. After a restart this check passes until the peer sends its settings again.
+        After a restart the first two cases go unnoticed until the peer sends its settings again.
+        The third case is forgotten for good, because only memory holds it.
         """
         config, history = self._agent.config, self._agent.core.record.history
         if not history or history[-1].node != config.other:

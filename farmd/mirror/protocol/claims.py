@@ -115,16 +115,17 @@ def on_register(state: MirrorState, now_ns: int, register: Register) -> None:
 def _is_overruled(state: MirrorState, register: Register) -> bool:
     """Whether this primary goes on alone although the peer was promoted, as with `--accept stale`.
 
-    Such a primary makes no claim, so no denial would tell it.
+    Such a primary makes no claim, so no denial tells it that the peer has taken over.
     """
     mine, found = state.record.generation, register.generation
     is_alone = state.phase is MirrorPhase.PRIMARY and state.peer_sync is PeerSync.NONE and state.gate is AckGate.ALONE
     return is_alone and register.holder != state.settings.me and found != mine and found.epoch >= mine.epoch
 
 
-def on_arbiter_left(state: MirrorState, now_ns: int, generation: Generation) -> None:
-    """A primary that still has `generation` begins a new one, so that the old register names neither copy.
+def on_changed_to_operator(state: MirrorState, now_ns: int, generation: Generation) -> None:
+    """This node has changed to the operator's arbiter. The old arbiter's register still names `generation`.
 
+    A primary that still has `generation` begins a new one, so that the old register names neither copy.
     Otherwise: 1. the primary goes on alone, which only its own register notes; 2. the nodes return to the old arbiter,
     which grants the claim of the stale peer.
     """
@@ -144,7 +145,7 @@ def _claim_if_register_is_lost(state: MirrorState, now_ns: int, register: Regist
 
 
 def _rewrite_when_safe(state: MirrorState, now_ns: int, register: Register) -> None:
-    """Claim `register` with a new generation. During a resync do nothing: the caller tries again.
+    """Claim `register` with a new generation. During a resync do nothing: `AddressWatch` repeats its event.
 
     A primary with a peer first waits until the peer confirms that it is still secondary. The peer may have taken over,
     and this register would not show it.
@@ -156,7 +157,7 @@ def _rewrite_when_safe(state: MirrorState, now_ns: int, register: Register) -> N
 
 
 def rewrite_register(state: MirrorState, now_ns: int, register: Register) -> None:
-    """Claim a register that has lost this primary's generation.
+    """Claim a register that has lost this primary's generation, or belongs to a new arbiter.
 
     The arbiter denies the claim if the register has changed since this node read it.
     """
@@ -168,7 +169,7 @@ def rewrite_register(state: MirrorState, now_ns: int, register: Register) -> Non
 def send_done(state: MirrorState, now_ns: int, lost: Register | None = None) -> None:
     """Say `Done` to a peer that has all data.
 
-    `lost`: a register that has lost this node's generation. This node claims it after the peer's `Consistent`.
+    `lost`: a register for `rewrite_register`. This node claims it after the peer's `Consistent`.
     """
     state.peer_sync, state.lost_register = PeerSync.CONFIRMING, lost
     state.peer_due_ns = now_ns + state.settings.answer_ns

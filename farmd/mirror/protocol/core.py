@@ -67,7 +67,7 @@ from farmd.mirror.protocol import claims, execution, resigning, source, tally, t
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.commands import Connect, Disconnect, MirrorCommand, MirrorEventType, Recover, StopAgent
 from farmd.mirror.protocol.events import (
-    ArbiterLeft,
+    ChangedToOperator,
     CheckpointEnded,
     ClaimAnswered,
     CopiesDisputed,
@@ -135,8 +135,8 @@ class MirrorCore:
             case RegisterRead():
                 claims.on_register(state, now_ns, event.register)
                 self._act_on_peer(now_ns)
-            case ArbiterLeft():
-                claims.on_arbiter_left(state, now_ns, event.generation)
+            case ChangedToOperator():
+                claims.on_changed_to_operator(state, now_ns, event.generation)
             case ResyncSent():
                 source.on_sent(state, now_ns)
             case CheckpointEnded():

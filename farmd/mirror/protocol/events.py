@@ -67,7 +67,7 @@ class RegisterRead:
 
 
 @dataclass(frozen=True, slots=True)
-class ArbiterLeft:
+class ChangedToOperator:
     """The nodes have changed from a shared arbiter, which still names `generation`, to the operator's arbiter."""
 
     generation: Generation
@@ -197,7 +197,7 @@ MirrorInput = (
     | PeerLost
     | ClaimAnswered
     | RegisterRead
-    | ArbiterLeft
+    | ChangedToOperator
     | ResyncSent
     | CheckpointEnded
     | DisksSynced

@@ -196,7 +196,7 @@ class MirrorState:
     sync_number: int = 0
     """The number of the `DisksSynced` that set `tally_goal`. `MayForget` gives it back to the activity log."""
     lost_register: Register | None = None
-    """The register as last read, if it no longer names this primary's generation.
+    """The expected value of a register that has lost this primary's generation, or belongs to a new arbiter.
     This node rewrites it when the peer has answered `Consistent`."""
     claim_at_ns: int = FAR_NS
     """When to ask the arbiter again."""
