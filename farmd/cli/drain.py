@@ -329,10 +329,12 @@ def _show(session: Session, progress: DrainProgress) -> None:
 
 
 def _away(first: DrainProgress, current: DrainProgress) -> None:
+    unless = "unless this order went to a server that was cut off. In that case, repeat it on a server that serves"
     if first.state not in _AWAY:
         raise PeerError(
             f"drain of {current.node}",
             f"the node went away ({current.state}) before its last connection ended",
-            f"It stays drained when it comes back; see `farmctl status`, and `journalctl -u farmd` on {current.node}",
+            f"It stays drained when it comes back, {unless}. "
+            f"See `farmctl status`, and `journalctl -u farmd` on {current.node}",
         )
-    note(f"farmctl: {current.node} is not in the farm ({current.state}); it stays drained when it comes back")
+    note(f"farmctl: {current.node} is not in the farm ({current.state}); it stays drained when it comes back, {unless}")

@@ -1170,3 +1170,9 @@ def test_a_node_does_not_say_who_is_primary_before_its_peers_hello() -> None:
     node = _node()
     node.handle(0, PeerConnected(1))
     assert node.status().why == "node 2 is connected, but has not said yet whether it is primary"
+
+
+def test_a_half_synced_copy_says_that_a_peer_that_gave_up_may_have_whole_files() -> None:
+    node = _beside(replace(PEER, generation=BLANK, consistent=False, history=()), replace(RECORD, consistent=False))
+    assert "may still have whole files" in node.status().why
+    assert "may still have whole files" in _refusal(node.handle(0, Ordered(Promote())))

@@ -147,6 +147,7 @@ class AgentCalls:
         if time.monotonic() > until_s:
             raise TimedOut(verb, f"preparing it took over {ORDER_S:g} s, so it was not begun", "Give the order again")
         gives_up_newer = isinstance(order, GiveUp) and self._is_newer_of_two_copies()
+        gives_up_mixture = isinstance(order, GiveUp) and agent.core.record.half_synced
         try:
             await agent.order(order, ORDER_S)
         except Refused:
@@ -160,6 +161,8 @@ class AgentCalls:
             return {"text": f"{_DONE[verb]}, without waiting for its disk: {_MAY_LACK}"}
         if isinstance(order, Promote) and was_primary:  # Add the status: this primary's writes may be suspended.
             return {"text": f"this node is primary already: {agent.core.status().why}"}
+        if gives_up_mixture and not gives_up_newer:
+            return {"text": f"{_GIVEN_UP}.\n{_WAS_MIXED}"}
         if gives_up_newer:
             return {"text": f"{_GIVEN_UP}.\n{_WAS_NEWER.format(agent.config.name)}"}
         return {"text": _GIVEN_UP if isinstance(order, GiveUp) else _DONE[verb]}
@@ -284,6 +287,10 @@ _HANDOVER_REQUESTS = {"ask": "asks", "ask-if-idle": "asks-if-idle"}
 """For each of these orders, the message that asks the peer to hand over."""
 _MAY_LACK = "as after a crash, the last writes may be missing, except those that the mirror's `ack` mode promises"
 _GIVEN_UP = "this copy is given up; the other node overwrites it as soon as that node is primary"
+_WAS_MIXED = (
+    "Warning: this copy was half-synced, and farmd no longer knows that. Its files may be a mixture of old and new. "
+    "Do not promote this node before a resync has ended"
+)
 _WAS_NEWER = (
     "Warning: this copy was the NEWER one. Its files are still here. To keep them, do not promote the other node: "
     "run `farmctl mirror resync {0} --give-up` there too, and then `farmctl mirror promote {0} --accept stale` here"

@@ -13,6 +13,7 @@ from farmd.mirror.protocol.generation import BLANK, History
 from farmd.mirror.protocol.orders import Accept, Promote
 from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
 
+MAY_HAVE_FILES = "is new or gave up its copy, but may still have whole files: look at those first"
 GIVE_UP = "`farmctl mirror resync NAME --give-up`"
 """farmd puts the mirror's name in the place of NAME."""
 
@@ -124,6 +125,7 @@ def half_synced(state: MirrorState, order: Promote) -> Refused:
     step = f"Start {peer} and let the resync end. Only if {peer} is lost for good, promote this node"
     if state.peer_hello is not None and not state.peer_hello.consistent:
         theirs = "has a newer copy, which is half-synced, too" if state.newer_peer else "has no consistent copy either"
+        theirs = MAY_HAVE_FILES if state.peer_hello.generation == BLANK else theirs
         step = f"First see the status of {peer}: it {theirs}. To go on with the copy here, promote this node"
     elif state.has_stale_peer:
         step = (

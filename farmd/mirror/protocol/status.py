@@ -12,7 +12,15 @@ from farmd.mirror.protocol.handshake import compare
 from farmd.mirror.protocol.messages import Hello
 from farmd.mirror.protocol.orders import Promote
 from farmd.mirror.protocol.record import MirrorRecord
-from farmd.mirror.protocol.refusals import GIVE_UP, denied, half_synced, mend_the_disk, restored, touched_advice
+from farmd.mirror.protocol.refusals import (
+    GIVE_UP,
+    MAY_HAVE_FILES,
+    denied,
+    half_synced,
+    mend_the_disk,
+    restored,
+    touched_advice,
+)
 from farmd.mirror.protocol.source import is_resync_halted, why_no_resync
 from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
 
@@ -141,9 +149,10 @@ def _why_half_synced(state: MirrorState) -> str:
     if not theirs.consistent and state.newer_peer:
         return f"{why}; see the status of {peer}, whose copy is newer, but half-synced, too"
     if not theirs.consistent:
-        kept = " (its status says whether it has a consistent snapshot)" * (theirs.generation != BLANK)
+        has = "has no consistent copy either (its status says whether it has a consistent snapshot)"
+        has = MAY_HAVE_FILES if theirs.generation == BLANK else has
         return (
-            f"{why}; {peer} has no consistent copy either{kept}. To go on with the files here, which may be a mixture "
+            f"{why}; {peer} {has}. To go on with the files here, which may be a mixture "
             "of old and new, promote this node with --accept inconsistent"
         )
     if state.has_stale_peer:
