@@ -224,7 +224,8 @@ def test_a_return_to_an_earlier_arbiter_promotes_no_stale_copy() -> None:
         assert "--accept stale" in two.refused("promote")
 
 
-def test_an_arbiter_that_was_not_asked_while_the_primary_went_on_promotes_no_stale_copy() -> None:
+@pytest.mark.parametrize("restarts", [False, True])
+def test_an_arbiter_that_was_not_asked_while_the_primary_went_on_promotes_no_stale_copy(restarts: bool) -> None:
     witness = "witness:10.93.0.1:7900"
     with TwoNodes("maw", arbiter=witness) as nodes:
         one, two = nodes.nodes
@@ -239,7 +240,10 @@ def test_an_arbiter_that_was_not_asked_while_the_primary_went_on_promotes_no_sta
         (one.data / "file").write_text("node 2 lacks this")
         one.kill()
         nodes.mend()
-        _ask_from_now(two, witness)
+        if restarts:
+            _change(two, arbiter=witness)
+        else:
+            _ask_from_now(two, witness)
         assert "while the nodes asked another arbiter" in two.refused("promote")
 
 
@@ -253,6 +257,19 @@ def test_after_both_copies_were_given_up_the_refusal_says_that_the_files_stay() 
         for node in (two, one):
             node.ctl("resync", "--give-up")
         one.wait("beside a blank peer", lambda status: status["peer"].get("generation") == "0")
+        assert one.status()["why"].endswith("--accept stale")
         assert "To keep all of this node's files" in one.refused("promote", "--accept", "first")
         one.ctl("promote", "--accept", "stale")
         assert (one.data / "file").read_text() == "kept"
+
+
+def test_a_forced_promotion_behind_a_cut_cable_does_not_end_the_primary_later() -> None:
+    with TwoNodes("mac", arbiter="witness:10.93.0.1:7900") as nodes:
+        one, two = nodes.nodes
+        nodes.start_witness()
+        begin(nodes)
+        nodes.cut()
+        two.wait("cut off", lambda status: not status["peer"]["connected"])
+        assert "Nothing was changed" in two.refused("promote", "--accept", "stale")
+        nodes.mend()
+        assert one.wait_in_sync()["role"] == "primary"

@@ -69,7 +69,7 @@ from farmd.mirror.protocol.generation import BLANK, Cause, Generation, HistoryEn
 from farmd.mirror.protocol.handshake import HandshakeResult, shake_hands
 from farmd.mirror.protocol.messages import BecomeTarget, Consistent, Done, Hello, Plan, Resigned, TargetReady
 from farmd.mirror.protocol.orders import Accept, Demote, GiveUp, Promote, ResyncOrder, Stop, VerifyOrder
-from farmd.mirror.protocol.record import MirrorRecord
+from farmd.mirror.protocol.record import MirrorRecord, decode_slots, encode_slot
 from farmd.mirror.protocol.state import MirrorPhase, MirrorSettings, PeerSync
 from farmd.model.nodes import NodeId
 
@@ -1176,3 +1176,26 @@ def test_a_half_synced_copy_says_that_a_peer_that_gave_up_may_have_whole_files()
     node = _beside(replace(PEER, generation=BLANK, consistent=False, history=()), replace(RECORD, consistent=False))
     assert "may still have whole files" in node.status().why
     assert "may still have whole files" in _refusal(node.handle(0, Ordered(Promote())))
+
+
+@pytest.mark.parametrize("accept", [Accept.NOTHING, Accept.FIRST, Accept.STALE])
+def test_a_copy_that_was_given_up_half_synced_is_promoted_only_as_inconsistent(accept: Accept) -> None:
+    node = _node(replace(RECORD, consistent=False))
+    for _ in range(2):
+        node.handle(0, Ordered(GiveUp()))
+    read = decode_slots(encode_slot(node.record, 0))
+    assert read is not None
+    node = _node(read[0])
+    node.handle(0, PeerConnected(1))
+    node.handle(0, PeerSaid(1, replace(PEER, generation=BLANK, history=(), consistent=False)))
+
+    assert node.status().why.endswith("--accept inconsistent")
+    assert _refusal(node.handle(0, Ordered(Promote(accept)))).endswith("--accept inconsistent")
+    assert _claim(node.handle(0, Ordered(Promote(Accept.INCONSISTENT)))).forced
+
+
+def test_a_copy_that_has_become_whole_again_is_not_mixed_when_it_is_given_up() -> None:
+    node = _node(replace(RECORD, gave_up_mixed=True))
+    node.handle(0, Ordered(GiveUp()))
+
+    assert not node.record.is_mixed

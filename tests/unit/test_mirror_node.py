@@ -944,15 +944,3 @@ def test_an_unmount_by_force_warns_without_names_if_the_search_takes_long(tmp_pa
         assert "programs may still use" in agent.events[-1]["text"]
 
     asyncio.run(run())
-
-
-def test_giving_up_a_half_synced_copy_warns_that_farmd_forgets_it(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def give_up() -> str:
-        agent = _agent(tmp_path)
-        agent.core._state.record = replace(agent.core.record, generation=Generation(1, 1), consistent=False)
-        monkeypatch.setattr(agent, "order", AsyncMock())
-        return str(await AgentCalls(agent)._carry_out("resync", {"give_up": True}))
-
-    assert "was half-synced" in asyncio.run(give_up())

@@ -20,7 +20,7 @@ from farmd.mirror.node import arbiters
 from farmd.mirror.node.agent import Agent
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.events import ChangedToOperator, RegisterRead
-from farmd.mirror.protocol.generation import BLANK, Generation
+from farmd.mirror.protocol.generation import BLANK
 from farmd.mirror.protocol.state import MirrorPhase
 
 _LOOK_S = 2.0
@@ -42,8 +42,6 @@ class AddressWatch:
         self._read_at_s = 0.0
         self._found = BLANK
         """The generation that the register held at the last reading."""
-        self._to_replace: Generation | None = None
-        """This node's generation when it changed to the operator's arbiter."""
 
     async def run(self) -> None:
         """Look for new addresses until cancelled."""
@@ -57,8 +55,9 @@ class AddressWatch:
         with contextlib.suppress(OSError, FarmError):  # With a mistake in mirror.toml the old addresses stay in use.
             await self._follow_addresses()
         agent.failover.tell_peer()
-        if self._to_replace is not None and self._to_replace == agent.core.record.generation:
-            agent.post(ChangedToOperator(self._to_replace))
+        generation = agent.core.record.generation
+        if agent.config.arbiter == "operator" and agent.failover.former_arbiters.left_at(generation):
+            agent.post(ChangedToOperator(generation))
         if agent.peer.control is not None or self._is_alone():
             await self._read_if_due()
 
@@ -83,7 +82,7 @@ class AddressWatch:
             except (OSError, FarmError) as error:
                 agent.trouble = f"{_STILL_OLD}: {reason_and_file(error)}"
                 return
-            agent.failover.left_at[agent.config.arbiter] = now.record.generation
+            agent.failover.former_arbiters.note_current(wanted, now.record.generation)
             # Change the setting only after `make` has succeeded: a primary that hears of it changes its arbiter, too.
             agent.config = changed
             self._read_at_s = 0.0
@@ -91,7 +90,6 @@ class AddressWatch:
                 agent.trouble = ""  # The trouble was about the old arbiter.
             if now.record.consistent:
                 agent.arbiter.note_own_generation(now.record.generation)
-            self._to_replace = now.record.generation if wanted == "operator" else None
             agent.core.arbiter_changed(wanted == "operator")
 
     async def _read_if_due(self) -> None:

@@ -128,6 +128,7 @@ class Agent:
         """After `prepare`: run until an order stops the agent. Then answer the orders that still wait."""
         if (record := self.files.record.record) is not None and record.consistent:
             self.arbiter.note_own_generation(record.generation)
+        self.failover.former_arbiters.note_current(self.config.arbiter, self.core.record.generation)
         self.snapshot.remove_leftovers()
         self._spare.prepare()
         self._tasks.start(self.throttle.run())

@@ -146,8 +146,7 @@ class AgentCalls:
             raise Refused(verb, f"{cause}, so this copy cannot be read", "`farmctl mirror status` says how to go on")
         if time.monotonic() > until_s:
             raise TimedOut(verb, f"preparing it took over {ORDER_S:g} s, so it was not begun", "Give the order again")
-        gives_up_newer = isinstance(order, GiveUp) and self._is_newer_of_two_copies()
-        gives_up_mixture = isinstance(order, GiveUp) and agent.core.record.half_synced
+        done = _GIVEN_UP + self._warning_of_giving_up() if isinstance(order, GiveUp) else _DONE[verb]
         try:
             await agent.order(order, ORDER_S)
         except Refused:
@@ -161,15 +160,14 @@ class AgentCalls:
             return {"text": f"{_DONE[verb]}, without waiting for its disk: {_MAY_LACK}"}
         if isinstance(order, Promote) and was_primary:  # Add the status: this primary's writes may be suspended.
             return {"text": f"this node is primary already: {agent.core.status().why}"}
-        if gives_up_mixture and not gives_up_newer:
-            return {"text": f"{_GIVEN_UP}.\n{_WAS_MIXED}"}
-        if gives_up_newer:
-            return {"text": f"{_GIVEN_UP}.\n{_WAS_NEWER.format(agent.config.name)}"}
-        return {"text": _GIVEN_UP if isinstance(order, GiveUp) else _DONE[verb]}
+        return {"text": done}
 
-    def _is_newer_of_two_copies(self) -> bool:
+    def _warning_of_giving_up(self) -> str:
+        """A line that says how to undo the order, if this copy is the better one; else ""."""
         theirs = self._agent.peer.hello
-        return theirs is not None and theirs.generation != BLANK and self._agent.core.status().newer == "this"
+        if theirs is None or self._agent.core.status().newer != "this":
+            return ""
+        return ".\n" + (_WAS_LAST if theirs.generation == BLANK else _WAS_NEWER).format(self._agent.config.name)
 
     async def _refuse_if_nobody_would_serve(self, verb: str, body: Message) -> None:
         """Raise Refused if nobody would be primary after the order, because the peer's claim would fail.
@@ -198,6 +196,10 @@ class AgentCalls:
             await asyncio.to_thread(refuse_read_only, agent.config, agent.folder, peer_is_primary=peer_is_primary)
         if order.accept is Accept.NOTHING and agent.core.record.consistent and not peer_is_primary:
             agent.failover.refuse_promotion()
+        # Beside a blank peer there is no primary to end, and a new mirror's register may still be starting.
+        is_peer_blank = agent.peer.hello is not None and agent.peer.hello.generation == BLANK
+        if order.accept >= Accept.STALE and agent.core.phase is MirrorPhase.WAITING and not is_peer_blank:
+            await agent.failover.refuse_if_arbiter_is_silent()
         is_first = agent.core.record.is_blank and order.accept is not Accept.NOTHING and not agent.secondary.receiving
         if is_first and not force:
             await agent.failover.refuse_empty_content()
@@ -287,9 +289,9 @@ _HANDOVER_REQUESTS = {"ask": "asks", "ask-if-idle": "asks-if-idle"}
 """For each of these orders, the message that asks the peer to hand over."""
 _MAY_LACK = "as after a crash, the last writes may be missing, except those that the mirror's `ack` mode promises"
 _GIVEN_UP = "this copy is given up; the other node overwrites it as soon as that node is primary"
-_WAS_MIXED = (
-    "Warning: this copy was half-synced, and farmd no longer knows that. Its files may be a mixture of old and new. "
-    "Do not promote this node before a resync has ended"
+_WAS_LAST = (
+    "Warning: this was the last copy that counted. Both nodes still have their files: look at them. Then run "
+    "`farmctl mirror promote {0} --accept stale` on the node whose files you want to keep"
 )
 _WAS_NEWER = (
     "Warning: this copy was the NEWER one. Its files are still here. To keep them, do not promote the other node: "

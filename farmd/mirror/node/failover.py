@@ -28,10 +28,10 @@ from farmd.mirror.connection.control import MESSAGE_NAME
 from farmd.mirror.node.arbiters import Arbiter, OperatorArbiter
 from farmd.mirror.node.disk import why_unwritable
 from farmd.mirror.node.firstcontent import has_files
+from farmd.mirror.node.formerarbiters import FormerArbiters
 from farmd.mirror.protocol.acks import AckMode
 from farmd.mirror.protocol.arbiter import Register
 from farmd.mirror.protocol.events import PeerUnwritable
-from farmd.mirror.protocol.generation import Generation
 from farmd.mirror.protocol.orders import Accept
 from farmd.mirror.protocol.state import MirrorPhase
 
@@ -71,8 +71,7 @@ class FailoverCheck:
         """The last check has found that this node's file system takes no changes."""
         self._has_files = False
         """At the peer's last question, this copy was blank and had files."""
-        self.left_at: dict[str, Generation] = {}
-        """For each arbiter that this node has left: this node's generation at that time. See `refuse_promotion`."""
+        self.former_arbiters = FormerArbiters(agent.folder)
         agent.peer.handlers[_REGISTER] = self._hear
 
     # ---- reading and telling ----
@@ -139,7 +138,7 @@ class FailoverCheck:
             self._agent.post(PeerUnwritable(is_unwritable))
         self._heard, self._heard_in_session = message, self._agent.peer.session
         if message.get("place") == self._agent.config.arbiter and self._agent.core.phase in _PAIRED:
-            self.left_at.pop(self._agent.config.arbiter, None)
+            self.former_arbiters.trust_current()
         self._answered = max(self._answered, int(message.get("answers", 0)))
         if "asks" in message:
             self._tasks.start(self._answer(int(message["asks"])))
@@ -236,6 +235,16 @@ class FailoverCheck:
             cause = f"the primary would be unable to go on alone, and would step down: {self.peer_fault}"
             raise Refused("stop", cause, "Fix that first, or stop the primary first. --force stops this node anyway")
 
+    async def refuse_if_arbiter_is_silent(self) -> None:
+        """Raise Refused if the register cannot be read. A promotion that accepts a loss must not wait for it.
+
+        Otherwise: 1. a person gives that order behind a cut cable, and the command fails; 2. the cable is repaired,
+        the forced claim arrives, and the healthy primary has to step down.
+        """
+        if await self.read() is None and self._fault:
+            step = "Fix that, and see `farmctl mirror status` on both nodes before you try again. Nothing was changed"
+            raise Refused("promote", f"this node {self._fault}", step)
+
     async def refuse_empty_content(self) -> None:
         """Raise Refused if this copy is empty, and the peer's blank copy has files, or the peer cannot be asked."""
         if await asyncio.to_thread(has_files, self._agent.config, self._agent.folder):
@@ -259,7 +268,6 @@ class FailoverCheck:
         That is so if the peer had a weaker `ack`, or if only this node has the arbiter `operator`. It is also so if
         this node has returned to an earlier arbiter, whose register has missed what the peer did meanwhile.
         After a restart the first two cases go unnoticed until the peer sends its settings again.
-        The third case is forgotten for good, because only memory holds it.
         """
         config, history = self._agent.config, self._agent.core.record.history
         if not history or history[-1].node != config.other:
@@ -269,7 +277,7 @@ class FailoverCheck:
             cause = f"{self._peer} was primary with ack {ack}, not {config.ack}. Its last writes may be missing here"
         elif config.arbiter == _OPERATOR != arbiter:
             cause = f"{self._peer} may have gone on alone: it asks the arbiter {arbiter}, and this node does not"
-        elif config.arbiter != _OPERATOR and self.left_at.get(config.arbiter) == history[-1].generation:
+        elif config.arbiter != _OPERATOR and config.arbiter in self.former_arbiters.left_at(history[-1].generation):
             cause = f"{self._peer} may have gone on alone while the nodes asked another arbiter"
         else:
             return

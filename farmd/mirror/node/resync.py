@@ -376,7 +376,7 @@ def disk_errors(found: list[Difference]) -> list[bytes]:
 
 
 def _peer_error(cause: str) -> PeerError:
-    return PeerError("the peer", cause, "See `farmctl mirror status` there")
+    return PeerError("the peer", cause.removeprefix("the peer: "), "See `farmctl mirror status` there")
 
 
 @asynccontextmanager

@@ -79,12 +79,7 @@ def _refusal(state: MirrorState, order: Promote) -> Refused | None:
     if state.split_brain and order.accept < Accept.STALE:
         return refusals.split(state, "promote")
     if record.generation == BLANK:
-        if theirs is not None and theirs.generation != BLANK:
-            return refusals.peer_has_data(state)
-        # The register may still name a generation of a mirror that was removed. The administrator overrules the
-        # register with `--accept stale`. A blank copy may do so only if the peer is blank, too.
-        may_begin = order.accept is Accept.FIRST or (order.accept is Accept.STALE and theirs is not None)
-        return None if may_begin else refusals.blank(state)
+        return _refusal_for_blank_copy(state, order.accept)
     if order.accept is Accept.FIRST:
         return refusals.not_first(state)
     if record.half_synced and order.accept < Accept.INCONSISTENT:
@@ -95,6 +90,18 @@ def _refusal(state: MirrorState, order: Promote) -> Refused | None:
         return None
     refusal = _refusal_by_own_register(state) if state.settings.by_operator else None
     return refusal or (refusals.differs(state) if order.differs else _refusal_for_peers_files(state, order))
+
+
+def _refusal_for_blank_copy(state: MirrorState, accept: Accept) -> Refused | None:
+    theirs = state.peer_hello
+    if theirs is not None and theirs.generation != BLANK:
+        return refusals.peer_has_data(state)
+    if state.record.is_mixed:
+        return None if accept is Accept.INCONSISTENT else refusals.given_up_mixed(state)
+    # The register may still name a generation of a mirror that was removed. The administrator overrules the
+    # register with `--accept stale`. A blank copy may do so only if the peer is blank, too.
+    may_begin = accept is Accept.FIRST or (accept is Accept.STALE and theirs is not None)
+    return None if may_begin else refusals.blank(state)
 
 
 def _refusal_for_peers_files(state: MirrorState, order: Promote) -> Refused | None:
@@ -167,6 +174,14 @@ def _give_up(state: MirrorState, order: GiveUp) -> None:
         step = "It follows the primary already: nothing is to be done." if follows else step
         state.refuse(order, refusals.wrong_role("resync --give-up", str(state.phase), step))
         return
-    state.persist(generation=BLANK, consistent=False, history=(), bases=frozenset(), claim=None, was_primary=False)
+    state.persist(
+        generation=BLANK,
+        consistent=False,
+        history=(),
+        bases=frozenset(),
+        claim=None,
+        was_primary=False,
+        gave_up_mixed=state.record.is_mixed,
+    )
     state.split_brain = False
     state.done(order)

@@ -29,7 +29,7 @@ _ENTRY = struct.Struct("<QQBqB")
 """An entry of the history: epoch, tag, node, time, cause."""
 _TALLY = struct.Struct("<Q")
 _CRC = struct.Struct("<I")
-_CONSISTENT, _WAS_PRIMARY, _PEER_STALE, _HAS_CLAIM, _FORCED, _ALONE = (1 << bit for bit in range(6))
+_CONSISTENT, _WAS_PRIMARY, _PEER_STALE, _HAS_CLAIM, _FORCED, _ALONE, _GAVE_UP_MIXED = (1 << bit for bit in range(7))
 """The bits of `flags`."""
 _CAUSES = tuple(Cause)
 """The file stores a cause as its index here. So a new member of `Cause` must come last."""
@@ -66,6 +66,8 @@ class MirrorRecord:
     tally: int = 0
     """Rises before the activity log forgets changes. A tally far below the peer's shows that this node is new, or that
     its whole server was set back to an earlier state (rule 10 in `core`)."""
+    gave_up_mixed: bool = False
+    """The copy was half-synced when it was given up. Only `is_mixed` reads this, and only while the copy is blank."""
 
     @property
     def is_blank(self) -> bool:
@@ -81,6 +83,11 @@ class MirrorRecord:
         """
         return not self.consistent and self.generation != BLANK
 
+    @property
+    def is_mixed(self) -> bool:
+        """The files may be a mixture of old and new: the copy is half-synced, or was given up while it was."""
+        return self.gave_up_mixed if self.generation == BLANK else self.half_synced
+
 
 class RecordDamaged(Exception):
     """Something was written, but neither slot can be read. The text says why."""
@@ -95,6 +102,7 @@ def encode_slot(record: MirrorRecord, counter: int) -> bytes:
         | _HAS_CLAIM * (record.claim is not None)
         | _FORCED * (record.claim is not None and record.claim.forced)
         | _ALONE * (record.claim is not None and record.claim.reason is ClaimReason.ALONE)
+        | _GAVE_UP_MIXED * record.gave_up_mixed
     )
     claim = (record.claim.expected, record.claim.new) if record.claim else (BLANK, BLANK)
     bases = sorted(record.bases)[-MAX_BASES:]
@@ -164,6 +172,7 @@ def _decode(slot: bytes) -> tuple[MirrorRecord, int]:
         bases=frozenset(bases),
         history=history,
         tally=_TALLY.unpack_from(slot, rest)[0],
+        gave_up_mixed=bool(flags & _GAVE_UP_MIXED),
     )
     return record, counter
 

@@ -48,7 +48,7 @@ def denied(state: MirrorState, register: Register) -> Refused:
             "to overwrite it, promote this node"
         )
     elif theirs is not None and theirs.generation == BLANK:
-        step = f"{peer} was set up from scratch or gave up its copy, but may still have the files. {_look_first(peer)}"
+        step = f"{peer} was set up from scratch or gave up its copy, but may still have the files. {_look_first(state)}"
     elif theirs is not None:
         step = f"Promote {peer} instead. Only if you give its copy up, promote this node"
     elif mine == BLANK:
@@ -88,12 +88,13 @@ def restored(state: MirrorState) -> Refused:
     )
 
 
-def _look_first(peer: str) -> str:
+def _look_first(state: MirrorState) -> str:
     """The next step beside a blank peer, whose directory may still have the newest files."""
+    peer, word = state.peer_name, accept_for_blank_copies(state)
     return (
         f"First look at the files of {peer}: `status` there names their path. If its disk is new or empty, "
         f"promote this node with `--accept stale`. Only if {peer} has newer files, run {GIVE_UP} here, and "
-        f"promote {peer} with `--accept first`: that deletes this node's files. To keep this node's files "
+        f"promote {peer} with `--accept {word}`: that deletes this node's files. To keep this node's files "
         f"and overwrite those of {peer}, promote this node"
     )
 
@@ -105,7 +106,7 @@ def peer_may_have_served(state: MirrorState) -> Refused:
         return Refused(
             "promote",
             f"{peer} was set up from scratch or gave up its copy, and may have served without this node before that",
-            _look_first(peer),
+            _look_first(state),
             Accept.STALE.word,
         )
     return Refused(
@@ -195,7 +196,7 @@ def blank(state: MirrorState) -> Refused:
             "promote",
             "nobody has said yet which server has the right files: both copies are new, or were given up",
             "Promote the server with the right files, which the other server then copies",
-            Accept.FIRST.word,
+            accept_for_blank_copies(state),
         )
     return Refused(
         "promote",
@@ -203,6 +204,23 @@ def blank(state: MirrorState) -> Refused:
         f"If {state.peer_name} has the right files, promote it. Only if the files here are right, promote this node",
         Accept.FIRST.word,
     )
+
+
+def given_up_mixed(state: MirrorState) -> Refused:
+    """This copy was given up while it was half-synced."""
+    return Refused(
+        "promote",
+        "this copy was half-synced when it was given up, so its files may be a mixture of old and new",
+        f"The files of {state.peer_name} may be whole: `status` there says how to keep them. Only if they are not, "
+        f"or {state.peer_name} is lost for good, promote this node",
+        Accept.INCONSISTENT.word,
+    )
+
+
+def accept_for_blank_copies(state: MirrorState) -> str:
+    """The word for `--accept` while both copies are blank. A shared register remembers a mirror that has had data."""
+    had_data = state.record.tally or (state.peer_hello is not None and state.peer_hello.tally)
+    return (Accept.STALE if had_data and not state.settings.by_operator else Accept.FIRST).word
 
 
 def peer_has_data(state: MirrorState) -> Refused:

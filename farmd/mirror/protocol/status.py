@@ -15,7 +15,9 @@ from farmd.mirror.protocol.record import MirrorRecord
 from farmd.mirror.protocol.refusals import (
     GIVE_UP,
     MAY_HAVE_FILES,
+    accept_for_blank_copies,
     denied,
+    given_up_mixed,
     half_synced,
     mend_the_disk,
     restored,
@@ -163,11 +165,14 @@ def _why_half_synced(state: MirrorState) -> str:
 def _advice_for_blank_copy(state: MirrorState) -> str:
     """The next step for a blank copy."""
     peer, theirs = state.peer_name, state.peer_hello
-    first = "promote the node with the right files with --accept first"
+    first = "promote the node with the right files with --accept"
     if theirs is None:
-        return f"{peer} is not connected: start it, unless it runs. If its files do not count either, {first}"
+        return f"{peer} is not connected: start it, unless it runs. If its files do not count either, {first} first"
+    if theirs.generation == BLANK and state.record.is_mixed:
+        mixed = given_up_mixed(state)
+        return f"nor do those of {peer}. Also, {mixed.cause}. {mixed.next_step}"
     if theirs.generation == BLANK:
-        return f"nor do those of {peer}: {first}"
+        return f"nor do those of {peer}: {first} {accept_for_blank_copies(state)}"
     return f"see the status of {peer}, which {'is primary' if theirs.primary else 'has a copy'}"
 
 
@@ -190,7 +195,8 @@ def _whom_to_promote(state: MirrorState, theirs: Hello) -> str:
         return (
             f"{peer} was primary last, and its copy is new or was given up. First look at its files: `status` there "
             "names their path. To overwrite them, promote this node with --accept stale. Only if they are newer, run "
-            f"{GIVE_UP} here, and promote {peer} with --accept first: that deletes this node's files"
+            f"{GIVE_UP} here, and promote {peer} with --accept {accept_for_blank_copies(state)}: "
+            "that deletes this node's files"
         )
     is_equal = theirs.consistent and compare(state.hello(), theirs) is Relation.EQUAL
     # An open claim may have been granted. Then the arbiter denies the claim of the other node.

@@ -17,7 +17,8 @@ from tests.sim.mirror.world import Host
 
 STEP = re.compile(
     r"(?P<start>\bstart (it|node \d))|(?P<give_up>--give-up)|see the status of node (?P<see>\d)"
-    r"|promote (?P<whom>this node|either node|node \d|the node with the right files)( with --accept (?P<accept>\w+))?",
+    r"|promote (?P<whom>this node|either node|node \d|the node with the right files)"
+    r"(( with|:) --accept (?P<accept>\w+))?",
     re.IGNORECASE,
 )
 REST_STEPS = 600
