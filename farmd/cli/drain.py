@@ -28,6 +28,8 @@ _LEAVE_MORE_S = 120.0
 """A leave may take this much longer than `--within`: modules move, and other nodes leave first."""
 _RESTART_S = 20.0
 """A leave waits this long for a farmd that starts again."""
+_BEGIN_S = 10.0
+"""A drain that was not carried out at once gets this long to begin."""
 _RELOAD_S = 60.0
 """A reload waits this long for the next farmd."""
 _AWAY = SILENT | {MemberState.JOINING}
@@ -90,6 +92,8 @@ def drain(
     if no_wait:
         return
     try:
+        if not answer.data["accepted"]:
+            _wait_begun(client, node, _BEGIN_S if timeout is None else min(timeout, _BEGIN_S))
         _wait(session, client, node, timeout, had)
     except KeyboardInterrupt:
         note(f"farmctl: the drain of {node} goes on; `farmctl ready {node}` ends it")
@@ -131,7 +135,8 @@ def warn_of_old_copies(client: Client, node: str) -> bool:
         other = next(each for each in pair if each != node)
         note(
             f"farmctl: warning: module {name} may start with an old copy, because {node} is not its primary now. "
-            f"All that {other} wrote without {node} would be lost. If you can, start {other} instead"
+            f"All that {other} wrote without {node} would be lost. If you can, start {other} instead. "
+            f"If the module waits, `farmctl status` says why, and whether it needs `farmctl module prim {name}`"
         )
     return bool(pairs)
 
@@ -241,6 +246,14 @@ def _has_reloaded(client: Client) -> bool:
         return True
 
 
+def _wait_begun(client: Client, node: str, within_s: float) -> None:
+    """Wait until the nodes have agreed on the drain. Raises TimedOut, as on a server that is cut off."""
+    begun = (MemberState.DRAINING, MemberState.DRAINED)
+    if not wait_until(lambda: (now := _progress(client, node)) is not None and now.state in begun, within_s):
+        cause = "the other nodes have not agreed to it; this server may be cut off from them"
+        raise TimedOut(f"drain of {node}", cause, "Give the order on a server that serves: see `farmctl status`")
+
+
 def _wait(session: Session, client: Client, node: str, timeout_s: float | None, groups: set[str]) -> None:
     """Wait until `node` has no connections, and the `groups` that it served are served again."""
     started = time.monotonic()
@@ -329,12 +342,10 @@ def _show(session: Session, progress: DrainProgress) -> None:
 
 
 def _away(first: DrainProgress, current: DrainProgress) -> None:
-    unless = "unless this order went to a server that was cut off. In that case, repeat it on a server that serves"
     if first.state not in _AWAY:
         raise PeerError(
             f"drain of {current.node}",
             f"the node went away ({current.state}) before its last connection ended",
-            f"It stays drained when it comes back, {unless}. "
-            f"See `farmctl status`, and `journalctl -u farmd` on {current.node}",
+            f"It stays drained when it comes back. See `farmctl status`, and `journalctl -u farmd` on {current.node}",
         )
-    note(f"farmctl: {current.node} is not in the farm ({current.state}); it stays drained when it comes back, {unless}")
+    note(f"farmctl: {current.node} is not in the farm ({current.state}); it stays drained when it comes back")

@@ -24,6 +24,7 @@ from farmd.base.errors import (
     reason,
 )
 from farmd.base.phrases import listed
+from farmd.cli.elsewhere import ask_pairs
 from farmd.cli.output import note
 from farmd.cli.session import Session, verb
 from farmd.cli.status import unhealthy
@@ -61,7 +62,7 @@ def upgrade(
     except OSError as error:
         raise BadRequest(str(package), f"it cannot be read: {reason(error)}", "Name farmd's package") from error
     status = session.client().status().data
-    if (reasons := unhealthy(status)) and not force:
+    if (reasons := unhealthy(status, ask_pairs(session, status))) and not force:
         raise Refused(
             "the upgrade",
             f"the cluster is not healthy: {'; '.join(reasons)}",

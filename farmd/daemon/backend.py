@@ -162,15 +162,18 @@ class DaemonBackend(ServerBackend):
 
         The answer says so if the order still waits, or if this server's disk may not keep it.
         """
-        if await carry_out(self._engine, **order, lasting=True) is None:
-            step = "Watch `farmctl status`. Until it is carried out, only this server can take the order back"
+        if not (is_done := await carry_out(self._engine, **order, lasting=True) is not None):
+            step = (
+                "Watch `farmctl status`. Until it is carried out, only this server can take the order back. "
+                "It is dropped if other nodes serve without this server"
+            )
             text = f"ordered, but not carried out yet: {text}. {step}"
         if any(disk_problems(self._config.state_dir)):
             text += (
                 f". The disk of {self._config.state_dir} on {self._config.me.name} is nearly full, or read-only. "
                 "Until that is fixed, a restart of all servers may undo this order"
             )
-        return Operation(accepted=True, text=text)
+        return Operation(accepted=is_done, text=text)
 
     async def _take_back_if_dark(self, refuse: Callable[[EngineReport], None], undo: list[dict[str, Any]]) -> None:
         """Check an order again after a view has carried it out. If `refuse` now fails, give `undo` and raise Refused.
@@ -218,7 +221,7 @@ class DaemonBackend(ServerBackend):
         if weight == 0 and (view := report.view) is not None:
             undo = [order | {"weight": view.weights[index][target.id], "group": index} for index in groups]
             await self._take_back_if_dark(refuse, undo)
-        return max(done, key=lambda one: len(one["text"]))  # The longest answer says so if an order still waits.
+        return min(done, key=lambda one: one["accepted"])
 
     def _weighed(self, group: str | None) -> list[int]:
         """The groups in which a person's weight counts. Raises NotFound, and Refused if there is none.

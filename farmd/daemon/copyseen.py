@@ -41,11 +41,24 @@ def without_register(peer: str, mirror: MirrorConfig) -> Obstacle | None:
 
 def beside_serving_peer(copy: CopySeen, peer: str, mirror: MirrorConfig) -> CopySeen:
     """`copy` while the view gives the module's clients to `peer`. Without a third vote only that shows who serves."""
-    if mirror.arbiter != "operator" or copy.role is not CopyRole.IDLE or copy.connected or copy.obstacle:
+    # With a third vote a promotable copy gets no obstacle: it must take over if only the peer's mirror has died.
+    is_kept_back = mirror.arbiter == "operator" or copy.obstacle is not None
+    if not is_kept_back or copy.role is not CopyRole.IDLE or copy.connected or copy.needs_repair:
         return copy
+    return replace(copy, obstacle=_unconnected(peer, mirror))
+
+
+def refusal_seen(refusal: FarmError, copy: CopySeen, serving_peer: str, mirror: MirrorConfig) -> Obstacle:
+    """What people read when the mirror refuses an order. `serving_peer`: the peer if it has the clients; else ""."""
+    if serving_peer and refusal.accept and not copy.connected:  # The mirror would advise to start that peer.
+        return _unconnected(serving_peer, mirror)
+    return Obstacle(refusal.cause, step_after_refusal(mirror.name, refusal))
+
+
+def _unconnected(peer: str, mirror: MirrorConfig) -> Obstacle:
     why = f"{peer} serves it, but the two copies have no connection, so this one falls behind"
     step = f"Open TCP port {mirror.peer.rpartition(':')[2]} between the servers, and see `farmctl status` on {peer}"
-    return replace(copy, obstacle=Obstacle(why, step))
+    return Obstacle(why, step)
 
 
 def step_after_refusal(name: str, refusal: FarmError) -> str:
@@ -79,6 +92,7 @@ def seen_of(status: Mapping[str, Any], why: str) -> CopySeen:
         peer_is_full=peer.get("full") is True,
         peer_cannot_serve=peer.get("lacks_arbiter") is True or peer.get("unwritable") is True,
         runs_there=role is CopyRole.PRIMARY and peer.get("old_application") is True,
+        needs_repair=any(map(status.get, ("split", "barred", "full", "has_disk_trouble"))),
         is_split=role is CopyRole.IDLE and status["split"],
     )
 

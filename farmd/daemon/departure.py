@@ -16,6 +16,7 @@ from farmd.cluster.engine.engineconfig import has_third_vote
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import FarmConfig, Profile
 from farmd.daemon.clusternodes import ClusterNodes
+from farmd.daemon.health import shared_groups
 from farmd.daemon.inforce import after_undo
 from farmd.daemon.part import TellEvent
 from farmd.daemon.refusals import refuse_dark_leave
@@ -23,6 +24,7 @@ from farmd.daemon.requesting import carry_out
 from farmd.daemon.supervisor import EngineSupervisor
 from farmd.model.answers import ProblemData
 from farmd.model.nodes import SILENT, MemberState
+from farmd.model.view import View
 
 _LOOK_S = 0.25
 _MARK = "departs"
@@ -126,9 +128,10 @@ class Departure:
         if self._refuses_writes is not None:  # The peer's last write may be minutes old. A full store refuses both.
             with suppress(FarmError, OSError):
                 if await asyncio.wait_for(in_loose_thread(self._refuses_writes), _PATIENCE_S):
-                    return "when asked to write, the store of the third vote"
+                    return "the store of the third vote refuses writes"
         said = None if self._nodes is None else await missed_by_peer(self._config, self._nodes)
-        return self._missed_here() if said is None else said
+        missed = self._missed_here() if said is None else said
+        return missed and f"{missed} does not answer"
 
     async def undone(self) -> FarmConfig | None:
         """See `after_undo`. None also if the disk fails or hangs: such a server must be able to leave."""
@@ -250,7 +253,7 @@ class Departure:
             return True
         if not self._is_agreed:
             if (after := await carry_out(self._engine, kind="depart", member=self._me)) is not None:
-                self._is_agreed, self._is_drained = True, self._me in after.drained
+                self._is_agreed, self._is_drained = True, self._takes_no_clients(after)
                 await self._write_mark()
             return False
         await self._write_mark()
@@ -258,6 +261,11 @@ class Departure:
         if self._me in view.drained:
             return any(peer.state is MemberState.DRAINED for peer in mine)
         return not any(peer.connections for peer in mine)  # All other nodes are drained, so this one still serves.
+
+    def _takes_no_clients(self, view: View) -> bool:
+        """A drained node still takes the clients that no other node can serve."""
+        groups = set(shared_groups(self._config)) & set(range(len(view.weights)))  # The view may have newer settings.
+        return self._me in view.drained and not any(view.weight(group, self._me) for group in groups)
 
     async def _write_mark(self) -> None:
         """Write the mark if it has changed. If the disk refuses, the next look tries again."""

@@ -52,7 +52,7 @@ def hindered_problems(config: FarmConfig, report: EngineReport) -> Iterator[Prob
             serves = report.view is not None and report.view.weight(group.index, member.id) > 0
             if serves and report.view is not None and member.id in report.view.drained:
                 yield _called_back(member.name, group.name)
-            if said is Hindrance.RECOVERING and not serves:
+            if said is Hindrance.RECOVERING and not serves and report.view and member.id in report.view.members:
                 yield _waiting(config, member.name, group.name)
             if member.id == config.me.id or said <= Hindrance.RECOVERING:
                 continue
@@ -62,6 +62,8 @@ def hindered_problems(config: FarmConfig, report: EngineReport) -> Iterator[Prob
             if serves and said is Hindrance.NO_LISTENER:
                 what = f"a port of group {group.name} has no listener on {member.name}"
             step = f"See `farmctl status` on {member.name}"
+            if said is Hindrance.NOT_WELL:
+                step += f". If it is stopped there, run `farmctl --node {member.name} module start {group.name}`"
             if said is Hindrance.UNATTENDED:
                 step = START_FARMD.format(member.name)
             yield _problem(config, report, group.index, what, step)
@@ -157,7 +159,8 @@ def _problem(config: FarmConfig, report: EngineReport, group: int, what: str, ne
     if able:
         text = f"{what}; clients are served by {listed(able)}"
         return ProblemData(severity="error", text=text, next_step=next_step, module=name)
-    if len({(rule.protocol, rule.port) for rule in config.rules if rule.group == group}) > 1:
+    is_module = any(module.name == name for module in config.modules)
+    if not is_module and len({(rule.protocol, rule.port) for rule in config.rules if rule.group == group}) > 1:
         next_step += "; or give each service a group of its own in farm.toml, so that each goes to servers that have it"
     text = f"{what}, and no other server can serve all of group {name}: some new clients are refused"
     return ProblemData(severity="error", text=text, next_step=next_step, module=name)

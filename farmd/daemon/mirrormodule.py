@@ -24,8 +24,8 @@ from farmd.daemon.copyseen import (
     REPLACED,
     beside_serving_peer,
     promote_order,
+    refusal_seen,
     seen_of,
-    step_after_refusal,
     without_register,
 )
 from farmd.daemon.hindered import hindrance_of
@@ -313,7 +313,7 @@ class MirrorModule:
                 body = {"by_itself": True}
             await self._mirrors.order(self._mirror.name, verb, body)
         except FarmError as error:
-            refusal = Obstacle(error.cause, step_after_refusal(self._mirror.name, error))
+            refusal = refusal_seen(error, self._seen.copy, self.peer if self.peer_has_clients else "", self._mirror)
         for news in self._machine.answered(time.monotonic(), refusal):
             if isinstance(news, TellPair):
                 self._tell(news.kind, news.text)

@@ -64,6 +64,11 @@ def refuse_dark_drain(
     `undone`: see `refuse_dark_undo`.
     """
     view = report.view and replace(report.view, drained=report.view.drained | {target.id})
+    is_away = view is not None and target.id not in view.members
+    if is_away and report.view and view and (lost := _darkened(config, report.view, config, view)):
+        cause = f"drained nodes serve group {lost} in its place. They stop when all nodes are drained"
+        step = "First end another drain with `farmctl ready NODE`, or use --force"
+        raise Refused(f"drain {target.name}", cause, step)
     refuse_dark_groups(config, replace(report, view=view), target.id, f"drain {target.name}", movable)
     if report.view is not None and view is not None:
         for group in config.groups:
@@ -105,7 +110,7 @@ def refuse_dark_leave(
 ) -> None:
     """Refuse to let this node leave if too few voters would stay, or no node would serve a group.
 
-    `unreachable` names the store or gateway that a node needs to go on alone, if it does not answer.
+    `unreachable` says what is wrong with the store or gateway that a node needs to go on alone; or is "".
     `undone`: see `refuse_dark_undo`.
     A farm that serves nobody already loses nothing, so then any node may leave.
 
@@ -265,7 +270,7 @@ def _refuse_minority(config: ClusterConfig, report: EngineReport, unreachable: s
     if me.id not in config.voters or len(staying) >= majority:
         return
     if unreachable:
-        cause = f"{unreachable} does not answer, so the other server could not go on alone, and nobody would serve"
+        cause = f"{unreachable}, so the other server could not go on alone, and nobody would serve"
         raise Refused(f"leave of {me.name}", cause, "Fix that first (see `farmctl status`), or use --force")
     if config.profile is Profile.AVAILABLE or has_third_vote(config):
         return

@@ -403,7 +403,7 @@ class TestimonyData(TypedDict):
 
 
 class Operation(TypedDict):
-    """kind Operation: a change was asked for. It takes effect when a view carries it."""
+    """kind Operation: a change was asked for. `accepted` is false if it failed, or still waits: see `text`."""
 
     accepted: bool
     text: str

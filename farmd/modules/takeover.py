@@ -70,8 +70,8 @@ class CopySeen:
     """The other node's copy answers, and is primary."""
     served_last: bool = False
     """This node was the last primary that this copy knows of."""
-    is_full: bool = False
-    """This copy's disk has no room left."""
+    is_full: bool = False  # This copy's disk has no room left.
+    needs_repair: bool = False  # A connection to the primary would not bring this copy up to date.
     peer_is_full: bool = False
     peer_cannot_serve: bool = False  # The other node cannot reach the arbiter, or cannot write.
     runs_there: bool = False
@@ -375,7 +375,7 @@ class TakeoverMachine:
         if not (seen.wanted or self._is_needed(seen)):
             return Obstacle("it is stopped on this node")
         if not seen.in_view:
-            return Obstacle("this node is not in the farm: it hears no majority")
+            return Obstacle("this node is not in the farm: it hears no majority", "`farmctl status` says what helps")
         if not (self._by_itself or seen.copy.served_last):
             return self._manual
         if self._only_person and not (seen.copy.connected or seen.copy.served_last):

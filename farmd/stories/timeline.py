@@ -61,7 +61,7 @@ def timeline(
 
 
 def silence(draft: Draft, moments: Sequence[Moment]) -> Moment | None:
-    """The moment when the lost nodes were last heard, which the takeover measured. Moves `draft.began_ms` there."""
+    """The moment when the lost nodes were last heard, which the takeover measured. The draft begins no later."""
     since_ms = draft.began_ms - 1000
     if draft.kind == TAKEOVER:  # The takeover may have come late: its cause names the node that was lost.
         taken = (one for one in moments if (one.kind, one.module) == (TAKEOVER, draft.module))
@@ -74,7 +74,7 @@ def silence(draft: Draft, moments: Sequence[Moment]) -> Moment | None:
             took_ms = sum(int(one.data[name]) for name in ("detect_ns", "agree_ns", "program_ns")) // 1_000_000
             draft.began_ms = min(draft.began_ms, one.at_ms - took_ms)
             text = "is heard for the last time"
-            return Moment(listed(lost), draft.began_ms, "node.silent", text, {"members": lost})
+            return Moment(listed(lost), one.at_ms - took_ms, "node.silent", text, {"members": lost})
     return None
 
 

@@ -10,6 +10,7 @@ import json
 import signal
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -293,3 +294,13 @@ def test_ready_alone_warns_of_a_copy_that_may_be_old_and_asks_at_a_terminal(
 
 def test_the_last_connection_is_one() -> None:
     assert str(DrainProgress("node2", "draining", 1)) == "node2  DRAINING  1 connection left"
+
+
+def test_a_drain_that_no_view_carries_out_fails(
+    farm: Served, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    farm.backend.current["members"][1].update({"state": "failed", "connections": None})
+    monkeypatch.setattr(farm.backend, "drain", AsyncMock(return_value={"accepted": False, "text": "ordered"}))
+
+    assert ctl(farm, "drain", "node2", "--timeout", "0") == 7
+    assert "may be cut off" in capsys.readouterr().err

@@ -91,7 +91,7 @@ def test_two_of_the_profile_available_part_in_peace() -> None:
     farm = replace(FARM, profile=Profile.AVAILABLE, voters=frozenset({ONE, TWO}), members=FARM.members[:2])
     refuse_dark_leave(farm, report := replace(seen({}), peers=seen({}).peers[:2]))
     with pytest.raises(Refused, match="the gateway does not answer, so the other server could not go on alone"):
-        refuse_dark_leave(farm, report, unreachable="the gateway")
+        refuse_dark_leave(farm, report, unreachable="the gateway does not answer")
 
 
 def test_a_dark_farm_holds_nobody() -> None:
@@ -117,7 +117,7 @@ def test_a_voter_without_a_lease_stays_while_another_node_serves_by_its_vote() -
 def test_who_serves_though_it_is_drained_may_not_drain_those_that_are_away() -> None:
     away = {TWO: MemberState.FAILED, THREE: MemberState.FAILED}
     last = seen(away, drained=frozenset({ONE, TWO}))
-    with pytest.raises(Refused, match="no other node would serve group default"):
+    with pytest.raises(Refused, match="drained nodes serve group default in its place"):
         refuse_dark_drain(FARM, last, FARM.members[2], ())
     refuse_dark_drain(FARM, seen(away), FARM.members[2], ())
 

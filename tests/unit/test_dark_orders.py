@@ -186,7 +186,7 @@ def test_a_server_that_alone_misses_the_gateway_may_leave_if_its_peer_says_so(is
     backend, _ = backend_of(seen({}), AsyncMock(side_effect=[answer]), AVAILABLE)
     backend.departure._missed_here = lambda: "the gateway"
 
-    assert asyncio.run(backend.departure.unreachable()) == ("" if is_asked else "the gateway")
+    assert asyncio.run(backend.departure.unreachable()) == ("" if is_asked else "the gateway does not answer")
 
 
 def test_a_drain_is_refused_if_the_node_would_go_on_serving_beside_another_drained_one() -> None:
@@ -194,3 +194,15 @@ def test_a_drain_is_refused_if_the_node_would_go_on_serving_beside_another_drain
     with pytest.raises(Refused, match="only drained nodes could serve group default"):
         refuse_dark_drain(FARM, farms.report(view), FARM.me, ())
     refuse_dark_drain(FARM, farms.report(replace(view, hindered=())), FARM.me, ())
+
+
+@pytest.mark.parametrize(("hindered", "says"), [((), "takes no new"), ((frozenset({TWO}),) * 2, "it takes new")])
+def test_a_leave_says_whether_the_node_still_gets_clients(
+    monkeypatch: pytest.MonkeyPatch, hindered: tuple[frozenset[NodeId], ...], says: str
+) -> None:
+    after = replace(weighted({ONE: 100, TWO: 100, THREE: 100}, ONE, THREE), hindered=hindered)
+    monkeypatch.setattr("farmd.daemon.departure.carry_out", AsyncMock(return_value=after))
+    backend, _ = backend_of(seen({}), AsyncMock())
+    monkeypatch.setattr(backend.departure, "_write_mark", AsyncMock())
+
+    assert says in asyncio.run(backend.leave(True, 60))["text"]

@@ -20,7 +20,7 @@ from farmd.client import Answer
 from farmd.config.mirrorfile import WANTED, Directory, MirrorConfig, save
 from farmd.config.module import ModuleRule
 from farmd.daemon import moduleapi, portwatch
-from farmd.daemon.copyseen import seen_of
+from farmd.daemon.copyseen import beside_serving_peer, refusal_seen, seen_of
 from farmd.daemon.mirrormodule import MirrorModule
 from farmd.daemon.mirrors import Mirrors
 from farmd.daemon.mirrorstart import MirrorStarter
@@ -600,3 +600,15 @@ def test_prim_is_refused_beside_a_silent_peer_that_has_the_clients() -> None:
     asyncio.run(fitness.refuse_second_primary(has_lease=True))
     with pytest.raises(Refused, match="has the module's clients"):
         asyncio.run(fitness.refuse_second_primary(has_lease=True, peer_has_clients=True))
+
+
+def test_a_copy_without_a_connection_to_the_serving_peer_names_the_port() -> None:
+    mirror = MagicMock(arbiter="voters:", peer="10.0.0.2:4810")
+    apart = STATUS | {"peer": {"connected": False, "primary": None}}
+    whole, new = seen_of(apart, "why"), seen_of(apart | {"generation": "0", "consistent": False}, "why")
+    stale = Refused("promote", "this copy is stale", "Start node 2", "stale")
+
+    assert beside_serving_peer(whole, "node2", mirror).obstacle is None, "it must be able to take over"
+    assert "port 4810" in str(beside_serving_peer(new, "node2", mirror).obstacle)
+    assert "port 4810" in refusal_seen(stale, whole, "node2", mirror).way_out
+    assert "--accept stale" in refusal_seen(stale, whole, "", mirror).way_out
