@@ -354,7 +354,7 @@ def as_data(config: MirrorConfig) -> dict[str, Any]:
 
 
 def as_text(config: MirrorConfig) -> str:
-    """Return the file's contents. Default values are left out."""
+    """Return the file's contents. Default values are left out, except for `arbiter`, which people edit."""
     lines = ["# Written by farmd, for `farmctl mirror create` or for a module.", *_lines(config)]
     for each in config.directories:
         lines += ["", "[[directory]]", *_lines(each)]
@@ -364,7 +364,7 @@ def as_text(config: MirrorConfig) -> str:
 def _lines(values: MirrorConfig | Directory) -> Iterator[str]:
     for field in fields(values):
         value = getattr(values, field.name)
-        if field.name != "directories" and value != field.default:
+        if field.name != "directories" and (value != field.default or field.name == "arbiter"):
             # Texts, numbers, truth values and lists of texts are written alike in JSON and TOML.
             yield f"{field.name} = {json.dumps(value, ensure_ascii=False)}"
 

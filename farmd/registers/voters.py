@@ -56,12 +56,16 @@ class VoterConnections:
                     await self._round(caller)
         except TimeoutError:
             why = "; ".join(f"{line.address}: {line.trouble or line.standing}" for line in self._lines)
-            step = "Start the servers that are off, and make sure that these TCP ports are open between all servers"
-            step += ". The disk of each voter must take writes"
-            if len(self._lines) > 1:  # Else it is the witness of a mirror without a cluster.
-                step += ". If most voters are lost for good, run `farmctl ready NODE --alone` with this server's name"
-            elif self._lines[0].has_other_keys:
-                step = "Give the witness and both nodes their folders from the same `farmctl mirror keygen`"
+            if len(self._lines) == 1:  # It is the witness of a mirror without a cluster.
+                step = "Start the witness, and make sure that its TCP port is open and that its disk takes writes"
+                if self._lines[0].has_other_keys:
+                    step = "Give the witness and both nodes their folders from the same `farmctl mirror keygen`"
+                raise PeerError("the register", f"the witness does not answer ({why})", step) from None
+            step = (
+                "Start the servers that are off, and make sure that these TCP ports are open between all servers. "
+                "The disk of each voter must take writes. "
+                "If most voters are lost for good, run `farmctl ready NODE --alone` with this server's name"
+            )
             raise PeerError("the register", f"no majority answers ({why})", step) from None
         finally:
             asyncio.get_running_loop().call_later(_ROUND_S, _give_up, self._asked - before)

@@ -273,3 +273,21 @@ def test_a_forced_promotion_behind_a_cut_cable_does_not_end_the_primary_later() 
         assert "Nothing was changed" in two.refused("promote", "--accept", "stale")
         nodes.mend()
         assert one.wait_in_sync()["role"] == "primary"
+
+
+def test_an_edit_that_is_not_in_force_shows_until_it_is_taken_back() -> None:
+    with TwoNodes("mae", arbiter="operator") as nodes:
+        begin(nodes)
+        path = nodes.one.state / "m/mirror.toml"
+        good = path.read_text()
+
+        def shows(text: str, words: str) -> None:
+            path.write_text(text)
+            nodes.one.wait(f"saying {words!r}", lambda status: words in status["trouble"])
+            nodes.one.ctl("status", "--check", code=3)
+
+        shows(good + 'arbiter = "witness:10.93.0.1:7900"\n', 'unknown key "arbiter"')
+        shows(good.replace('"operator"', '"witness:10.93.0.1:7900"'), "still asks operator")
+        shows('ack = "async"\n' + good, "until you stop and start it")
+        path.write_text(good)
+        nodes.one.wait("without trouble", lambda status: not status["trouble"])

@@ -80,7 +80,7 @@ def _btrfs(tmp_path: Path) -> Iterator[Path]:
         disk.unmount()
 
 
-def cut_a_resync(nodes: TwoNodes) -> dict[str, bytes]:
+def cut_a_resync(nodes: TwoNodes, *, gives_up: bool = False) -> dict[str, bytes]:
     """Lose node 1 while it overwrites the copy of node 2. Returns the files that this copy had before."""
     one, two = nodes.nodes
     begin(nodes)
@@ -92,7 +92,12 @@ def cut_a_resync(nodes: TwoNodes) -> dict[str, bytes]:
     for name in files:
         write(one.data / name, os.urandom(1 << 20))
     (one.data / "new").write_text("behind it")
+    if gives_up:
+        one.ctl("demote")
     two.ctl("start")
+    if gives_up:
+        two.ctl("resync", "--give-up")
+        one.ctl("promote", "--accept", "stale")
     two.wait("overwritten", lambda status: status["role"] == "target" and "is kept" in status["why"], 20)
     until("half of it is new", lambda: any((two.data / name).read_bytes() != files[name] for name in files))
     one.kill()
@@ -113,11 +118,11 @@ def snapshot_events(node: MirrorNode) -> list[str]:
     return [event["text"] for event in node.api().mirror("m").data["events"] if event["type"] == "mirror.snapshot-lost"]
 
 
-@pytest.mark.parametrize("disk", [Xfs, Btrfs, Subvolume])
-def test_the_last_consistent_state_is_there_until_a_resync_has_ended(disk: type[Disk]) -> None:
+@pytest.mark.parametrize(("disk", "gives_up"), [(Xfs, False), (Xfs, True), (Btrfs, False), (Subvolume, False)])
+def test_the_last_consistent_state_is_there_until_a_resync_has_ended(disk: type[Disk], gives_up: bool) -> None:
     with TwoNodes("elw", disks=DISKS, disk=disk, rate_bytes_s=1_000_000, slowdown=0) as nodes:
         two = nodes.two
-        files = cut_a_resync(nodes)
+        files = cut_a_resync(nodes, gives_up=gives_up)
         assert "half-synced" in two.refused("promote")
         two.ctl("promote", "--accept", "stale")
         assert {path.name: path.read_bytes() for path in two.data.iterdir()} == files

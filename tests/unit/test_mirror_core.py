@@ -1199,3 +1199,13 @@ def test_a_copy_that_has_become_whole_again_is_not_mixed_when_it_is_given_up() -
     node.handle(0, Ordered(GiveUp()))
 
     assert not node.record.is_mixed
+
+
+def test_a_blank_copy_whose_peer_is_lost_for_good_is_promoted_by_what_the_refusals_say() -> None:
+    node = _node(None)
+    assert _refusal(node.handle(0, Ordered(Promote(Accept.STALE)))).endswith("--accept first")
+    claim = _claim(node.handle(0, Ordered(Promote(Accept.FIRST))))
+    denial = RegisterAnswer(False, Register(G2, TWO))
+    assert _refusal(node.handle(0, ClaimAnswered(claim, denial))).endswith("--accept stale")
+
+    assert _claim(node.handle(0, Ordered(Promote(Accept.STALE)))).forced

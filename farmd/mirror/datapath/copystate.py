@@ -80,9 +80,9 @@ def check_removal(config: MirrorConfig, folder: Path, *, force: bool) -> str:
     Raises Refused for a half-synced copy, unless `force`: after the removal it would look like a consistent copy.
     """
     record = _if_readable(folder / "record")
-    if record is None or record.is_blank:
-        return ""
     has_snapshot = (folder / SNAPSHOT).exists()
+    if record is None or (record.is_blank and not (has_snapshot or record.is_mixed)):
+        return ""
     is_mixed = record.half_synced and _if_readable(folder / BEFORE) is None
     if is_mixed and not force:
         step = f"Run `farmctl mirror start {config.name}`, and let a resync from the other node end. "
@@ -91,7 +91,7 @@ def check_removal(config: MirrorConfig, folder: Path, *, force: bool) -> str:
             step += "this copy's last consistent state. "
         raise Refused(f"mirror {config.name}", _HALF_SYNCED, f"{step}If you do not need these files, use --force")
     said = []
-    if is_mixed:
+    if is_mixed or (record.is_blank and record.is_mixed):
         said.append(f"Warning: {_HALF_SYNCED}")
     elif record.peer_stale:
         said.append(

@@ -15,7 +15,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from farmd.base.errors import FarmError, reason_and_file
-from farmd.config.mirrorfile import load
+from farmd.config.mirrorfile import MirrorConfig, load
 from farmd.mirror.node import arbiters
 from farmd.mirror.node.agent import Agent
 from farmd.mirror.protocol.acks import AckGate
@@ -27,6 +27,7 @@ _LOOK_S = 2.0
 _READ_S = 10.0
 """Seconds between two readings of the register, while it holds this node's generation. Else `_LOOK_S` applies."""
 _STILL_OLD = "this node still asks its old arbiter"
+_WRONG_FILE = "this node runs with its old settings, and would not start again"
 _NOT_PRIMARY = (MirrorPhase.WAITING, MirrorPhase.CLAIMING, MirrorPhase.TARGET, MirrorPhase.SECONDARY)
 
 
@@ -52,8 +53,14 @@ class AddressWatch:
 
     async def _look(self) -> None:
         agent = self._agent
-        with contextlib.suppress(OSError, FarmError):  # With a mistake in mirror.toml the old addresses stay in use.
-            await self._follow_addresses()
+        try:
+            new = await asyncio.to_thread(load, self._folder)
+        except (OSError, FarmError) as error:
+            agent.failover.file_trouble = f"{_WRONG_FILE}: {reason_and_file(error).splitlines()[0].rstrip('.')}"
+        else:
+            with contextlib.suppress(OSError, FarmError):
+                await self._follow_addresses(new)
+            agent.failover.file_trouble = self._not_in_force(new)
         agent.failover.tell_peer()
         generation = agent.core.record.generation
         if agent.config.arbiter == "operator" and agent.failover.former_arbiters.left_at(generation):
@@ -64,8 +71,22 @@ class AddressWatch:
     def _is_alone(self) -> bool:
         return self._agent.peer.control is None and self._agent.core.status().gate is AckGate.ALONE
 
-    async def _follow_addresses(self) -> None:
-        agent, new = self._agent, await asyncio.to_thread(load, self._folder)
+    def _not_in_force(self, new: MirrorConfig) -> str:
+        """Which edit of a person has not taken effect, though a failover depends on it; "" if there is none."""
+        now = self._agent.config
+        if new == now or now.has_module(self._folder):
+            return ""
+        if new.arbiter != now.arbiter and not self._agent.trouble.startswith(_STILL_OLD):
+            return (
+                f"mirror.toml names the arbiter {new.arbiter}, but this node still asks {now.arbiter}. "
+                f"Write the same `arbiter` into the file on node {now.other}"
+            )
+        if new.ack != now.ack:
+            return f"mirror.toml has ack {new.ack}, but this node runs with {now.ack} until you stop and start it"
+        return ""
+
+    async def _follow_addresses(self, new: MirrorConfig) -> None:
+        agent = self._agent
         if new.listen != agent.config.listen:
             with contextlib.suppress(OSError):  # The server may not have the address yet.
                 await agent.peer.move(new.listen)

@@ -264,8 +264,9 @@ class Agent:
             self.post(intact)
 
     def _persist(self, command: do.Persist) -> None:
+        replaced = self.files.record.record
         self.files.record.write(command.record)
-        self.snapshot.record_written(command.record)
+        self.snapshot.record_written(command.record, replaced)
         if command.record.consistent or command.record.is_blank:
             self.arbiter.note_own_generation(command.record.generation)
 

@@ -71,6 +71,8 @@ class FailoverCheck:
         """The last check has found that this node's file system takes no changes."""
         self._has_files = False
         """At the peer's last question, this copy was blank and had files."""
+        self.file_trouble = ""
+        """Why this node does not go by its mirror.toml; "" if it does. `AddressWatch` sets this."""
         self.former_arbiters = FormerArbiters(agent.folder)
         agent.peer.handlers[_REGISTER] = self._hear
 
@@ -200,8 +202,8 @@ class FailoverCheck:
         """Why the loss of a node might end the service, lose writes or give two primaries; "" if nothing is known."""
         config, arbiter, ack = self._agent.config, self.peer_arbiter, self._said("ack")
         if not arbiter:
-            return ""
-        found = []
+            return self.file_trouble
+        found = [self.file_trouble] if self.file_trouble else []
         fault = f"this node {self._fault}" if self._fault else self.peer_fault
         if arbiter != config.arbiter and (fault or _OPERATOR in (arbiter, config.arbiter)):
             found.append(

@@ -95,8 +95,13 @@ class CopySnapshot:
         if not self._path.exists():
             self._begin(self._remove)
 
-    def record_written(self, record: MirrorRecord) -> None:
-        """The agent has written `record`. If the copy is consistent again, remove the snapshot."""
+    def record_written(self, record: MirrorRecord, replaced: MirrorRecord | None = None) -> None:
+        """The agent has written `record` over `replaced`. If the copy is consistent again, remove the snapshot.
+
+        If a consistent copy was given up, make its snapshot now: when the resync begins, its record is gone.
+        """
+        if record.is_blank and replaced is not None and replaced.consistent:
+            self._begin(lambda: self._make(replaced))
         if not record.consistent:
             return
         self.remove_old_record()

@@ -99,8 +99,10 @@ def _refusal_for_blank_copy(state: MirrorState, accept: Accept) -> Refused | Non
     if state.record.is_mixed:
         return None if accept is Accept.INCONSISTENT else refusals.given_up_mixed(state)
     # The register may still name a generation of a mirror that was removed. The administrator overrules the
-    # register with `--accept stale`. A blank copy may do so only if the peer is blank, too.
-    may_begin = accept is Accept.FIRST or (accept is Accept.STALE and theirs is not None)
+    # register with `--accept stale`. Without a blank peer, that needs a copy that was given up (it has a tally), or
+    # whose `--accept first` the arbiter has denied (`peer_stale`). A new disk must not pass for a stale copy.
+    may_overrule = theirs is not None or state.record.tally or state.record.peer_stale
+    may_begin = accept is Accept.FIRST or (accept is Accept.STALE and may_overrule)
     return None if may_begin else refusals.blank(state)
 
 

@@ -52,6 +52,9 @@ def _demote(state: MirrorState, now_ns: int, order: Demote) -> None:
         state.refuse(
             order, refusals.wrong_role(verb, "resigning already", "Wait until this node is no longer primary.")
         )
+    elif state.phase is MirrorPhase.CLAIMING:
+        step = "To take the promotion back, stop and start the mirror here."
+        state.refuse(order, refusals.wrong_role(verb, "waiting for the arbiter to let it become primary", step))
     elif state.phase is not MirrorPhase.PRIMARY:
         state.refuse(order, refusals.wrong_role(verb, str(state.phase), "Give the order to the primary."))
     elif state.io_suspended or state.record.claim is not None:
