@@ -70,15 +70,15 @@ def drain(
     timeout: Annotated[
         float | None, typer.Option("--timeout", metavar="SECONDS", min=0, help="Wait no longer than this (exit 7)")
     ] = None,
-    no_wait: Annotated[bool, typer.Option("--no-wait", help="Return at once; the drain goes on")] = False,
+    no_wait: Annotated[bool, typer.Option("--no-wait", help="Return when the drain has begun")] = False,
 ) -> None:
     """Give NODE no new clients, and wait until it has none left.
 
     The connections have an hour to end, or `drain_deadline_s` in farm.toml; then they are cut. Prints how many are
     left as their number falls.
 
-    If NODE's engine has died earlier, the count may include connections that other nodes have reset. On NODE,
-    `ss -K -t state established src VIP` ends them, but also cuts those that still work.
+    If NODE was cut off earlier, or its engine has died, the count may include connections whose clients are gone.
+    On NODE, `ss -K -t state established src VIP` ends them, but also cuts those that still work.
 
     A database or a module of mode `light` moves to another node, which ends its connections at once. The command
     also waits until that node serves it.
@@ -89,11 +89,11 @@ def drain(
     had = set() if force or no_wait else _served(client, by=node)
     answer = client.drain(node, force=force, reason=reason)
     session.show(answer, answer.data["text"], stream=not no_wait)
+    if not answer.data["accepted"]:
+        _wait_begun(client, node, _BEGIN_S if timeout is None else min(timeout, _BEGIN_S))
     if no_wait:
         return
     try:
-        if not answer.data["accepted"]:
-            _wait_begun(client, node, _BEGIN_S if timeout is None else min(timeout, _BEGIN_S))
         _wait(session, client, node, timeout, had)
     except KeyboardInterrupt:
         note(f"farmctl: the drain of {node} goes on; `farmctl ready {node}` ends it")
@@ -122,6 +122,8 @@ def ready(
         agree("Go on?")
     answer = client.ready(node, alone=alone)
     session.show(answer, answer.data["text"])
+    if not answer.data["accepted"]:
+        raise not_agreed(f"ready of {node}")
 
 
 def warn_of_old_copies(client: Client, node: str) -> bool:
@@ -250,8 +252,13 @@ def _wait_begun(client: Client, node: str, within_s: float) -> None:
     """Wait until the nodes have agreed on the drain. Raises TimedOut, as on a server that is cut off."""
     begun = (MemberState.DRAINING, MemberState.DRAINED)
     if not wait_until(lambda: (now := _progress(client, node)) is not None and now.state in begun, within_s):
-        cause = "the other nodes have not agreed to it; this server may be cut off from them"
-        raise TimedOut(f"drain of {node}", cause, "Give the order on a server that serves: see `farmctl status`")
+        raise not_agreed(f"drain of {node}")
+
+
+def not_agreed(order: str) -> TimedOut:
+    """The error for an order that still waits. A script must not take it for done: farmd may drop it."""
+    cause = "the other nodes have not agreed to it yet; this server may be cut off from them"
+    return TimedOut(order, cause, "See `farmctl status`. If other servers serve, give the order on one of them")
 
 
 def _wait(session: Session, client: Client, node: str, timeout_s: float | None, groups: set[str]) -> None:
@@ -297,7 +304,8 @@ def _wait(session: Session, client: Client, node: str, timeout_s: float | None, 
             raise TimedOut(
                 f"drain of {node}",
                 f"{left} {are} left after {duration(timeout_s)}; the drain goes on",
-                f"Wait with `farmctl drain {node}`, or end it with `farmctl ready {node}`",
+                f"Wait with `farmctl drain {node}`, or end it with `farmctl ready {node}`. "
+                "If their number does not fall, see `farmctl drain --help`",
             )
         time.sleep(_POLL_S if timeout_s is None else min(_POLL_S, max(timeout_s - waited, 0)))
 

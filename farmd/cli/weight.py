@@ -8,6 +8,7 @@ from typing import Annotated
 import typer
 
 from farmd.base.errors import NotFound
+from farmd.cli.drain import not_agreed
 from farmd.cli.options import NodeArgument
 from farmd.cli.output import table, warn
 from farmd.cli.session import Session, verb
@@ -37,6 +38,8 @@ def weight(
         return
     answer = session.client().set_weight(node, value, group)
     session.show(answer, answer.data["text"])
+    if not answer.data["accepted"]:
+        raise not_agreed(f"weight of {node}")
 
 
 def _show(session: Session, node: str, group: str | None) -> None:

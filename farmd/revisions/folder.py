@@ -185,6 +185,14 @@ def go_back(farm_toml: Path, archive: RevisionArchive) -> str:
     return said
 
 
+def redo_edit(verb: str) -> str:
+    """The next step for an edit that was put aside. Copying the whole file back could undo a colleague's change."""
+    return (
+        "That file may lack later changes. Copy only the lines that you still want from it, and delete it. "
+        f"Then check with `farmctl diff`, and {verb} again"
+    )
+
+
 def edits_aside(farm_toml: Path) -> list[Path]:
     """The edits that farmd has put aside. An edit counts until somebody writes the file that has replaced it."""
     found = []

@@ -296,11 +296,13 @@ def test_the_last_connection_is_one() -> None:
     assert str(DrainProgress("node2", "draining", 1)) == "node2  DRAINING  1 connection left"
 
 
-def test_a_drain_that_no_view_carries_out_fails(
-    farm: Served, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("order", ["drain node2 --timeout 0 --no-wait", "ready node2", "weight node2 5"])
+def test_an_order_that_no_view_carries_out_fails(
+    order: str, farm: Served, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     farm.backend.current["members"][1].update({"state": "failed", "connections": None})
-    monkeypatch.setattr(farm.backend, "drain", AsyncMock(return_value={"accepted": False, "text": "ordered"}))
+    for method in ("drain", "ready", "set_weight"):
+        monkeypatch.setattr(farm.backend, method, AsyncMock(return_value={"accepted": False, "text": "ordered"}))
 
-    assert ctl(farm, "drain", "node2", "--timeout", "0") == 7
+    assert ctl(farm, *order.split()) == 7
     assert "may be cut off" in capsys.readouterr().err

@@ -285,7 +285,7 @@ def test_apply_fails_while_the_edit_lies_aside(tmp_path: Path) -> None:
     keeper.archive.set_used(folder.snapshot(keeper.here()[0]))
     keeper.farm_toml.write_text(f"a mistake\n{keeper.farm_toml.read_text()}")
     folder.go_back(keeper.farm_toml, keeper.archive)
-    with pytest.raises(Refused, match="was NOT applied"):
+    with pytest.raises(Refused, match=r"was NOT applied.*Copy only the lines"):
         order(cluster)
     keeper.farm_toml.with_name(folder.EDITED).unlink()
     assert order(cluster) == 1
