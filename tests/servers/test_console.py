@@ -60,7 +60,7 @@ def test_servers_join_by_the_line_that_the_console_makes(lab: Lab, person: Perso
         person.reads(f"Votes present: {number} of {number}", seconds=60)  # The open page says so by itself.
 
 
-def _protect(lab: Lab, person: Person) -> None:
+def _protect(lab: Lab, person: Person, *, again: bool = False) -> None:
     """PostgreSQL, with a second copy on node2."""
     offer = person.page.get_by_role("link", name="Protect it PostgreSQL (node1)")
 
@@ -73,6 +73,8 @@ def _protect(lab: Lab, person: Person) -> None:
     person.page.get_by_label("Address for clients").fill(str(VIP))
     person.page.get_by_label("Server for the second copy").select_option("node2")
     person.page.get_by_role("button", name="Show the plan").click()
+    if again:  # Both servers have a copy from the first time, so a person must agree to the loss of one.
+        person.page.locator("input[type=checkbox][required]").check(timeout=60_000)
     person.page.get_by_role("button", name="Add it on all servers").click(timeout=60_000)
 
 
@@ -92,7 +94,7 @@ def test_a_database_that_is_not_kept_protected_runs_as_before(lab: Lab, person: 
 
 
 def test_a_database_is_protected_and_both_copies_are_compared(lab: Lab, person: Person) -> None:
-    _protect(lab, person)
+    _protect(lab, person, again=True)
     person.page.get_by_role("button", name="Keep it").click(timeout=60_000)
     person.reads("is confirmed", seconds=60)
     person.go("/modules/postgresql")
