@@ -36,6 +36,15 @@ def with_stopped_module(status: Mapping[str, Any], is_stopped: Callable[[], bool
     return {**status, "why": _STOPPED if is_advice and is_stopped and is_stopped() else status["why"]}
 
 
+def restarts(name: str, server: str) -> str:
+    """The answer to a person who has stopped a module's mirror on `server`."""
+    return (
+        f"mirror {name} has stopped. The module {name} needs it, so farmd starts it again. To keep it stopped, run "
+        f"`farmctl drain {server}`, `farmctl module stop {name}`, `systemctl stop farmd`, "
+        f"`systemctl stop farm-mirror@{name}`"
+    )
+
+
 def disk_advice(why: str) -> str:
     """The next step if an agent does not start because of its disk; else ""."""
     is_disk = why.endswith(("Read-only file system", "Input/output error"))

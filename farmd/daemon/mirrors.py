@@ -22,7 +22,7 @@ from typing import Any, cast
 from starlette.requests import Request
 
 from farmd.base.durable import sync_folder
-from farmd.base.errors import DaemonUnreachable, FarmError, NotFound, TimedOut, error_of
+from farmd.base.errors import DaemonUnreachable, FarmError, NotFound, Refused, TimedOut, error_of
 from farmd.base.lineformat import Message
 from farmd.base.waiting import to_next
 from farmd.config.mirrorfile import FILE, IMAGE_FILE, SOCKET, WANTED, MirrorConfig, as_data, clash, load, parse, save
@@ -219,12 +219,9 @@ class Mirrors(Part):
             return await self._start(name)
         if verb == "stop":
             answer = await self._stop(name, body)
-            if name not in self.nodes:
-                return answer
-            again = f"The module {name} needs it, so farmd starts it again. To keep it stopped, run"
-            steps = f"`farmctl drain {self.servers.own}`, `farmctl module stop {name}`, `systemctl stop farmd`, "
-            steps += f"`systemctl stop farm-mirror@{name}`"
-            return {**answer, "text": f"mirror {name} has stopped. {again} {steps}"}
+            return {**answer, "text": mirrorproblems.restarts(name, self.servers.own)} if name in self.nodes else answer
+        if verb == "promote" and name in self.nodes:  # Only the module checks whether the other server still serves.
+            raise Refused(f"mirror {name}", "it belongs to a module", f"Run `farmctl module prim {name}` instead")
         if verb == "remove":
             return await self._remove(name, force=bool(body.get("force")))
         return await self.order(name, verb, body)

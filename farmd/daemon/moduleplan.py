@@ -150,7 +150,7 @@ async def refuse_closed_ports(config: FarmConfig, other: str, mirror_port: int) 
     wanted += [(member, mirror_port) for member in config.members if member.name == other]
     closed = await asyncio.gather(*(_is_closed(member, port) for member, port in wanted if member != config.me))
     if found := [place for place in closed if place]:
-        step = "Open the port in the firewall there, between the farm's servers; nothing was changed"
+        step = "Open the port between the farm's servers, there and in this server's firewall; nothing was changed"
         raise Refused(f"TCP {', '.join(found)}", "this server cannot reach it, and the mirror needs it", step)
 
 

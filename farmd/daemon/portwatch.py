@@ -7,6 +7,9 @@ that server found out about this one.
 
 A firewall may also reject clients. From outside that looks like a service that listens only on the VIP. So the server
 itself decides: it is a firewall if the port refuses the other server, but accepts the server's own connection.
+
+Each server of a mirror module also tries the mirror's port on the other one. A new firewall rule spares the open
+connection, so the mirror itself would notice it only at its next resync.
 """
 
 from __future__ import annotations
@@ -29,7 +32,7 @@ from farmd.daemon.supervisor import EngineSupervisor
 from farmd.host.listeners import Listener
 from farmd.model.answers import ProblemData, ServiceData
 from farmd.model.hindrance import Hindrance
-from farmd.model.nodes import SILENT
+from farmd.model.nodes import SILENT, NodeId
 from farmd.model.rules import Protocol
 
 _LOOK_S = 30.0
@@ -74,6 +77,7 @@ class PortWatch(Part):
         self._heard: list[ServiceData] = []
         """The closed ports of this server, as the previous server found them."""
         self._refusals: list[_Refusal] = []
+        self._of_mirrors: list[ProblemData] = []
         self._doubted: dict[int, int] = {}
         """Ports that accept this server but refuse the previous one, each with `at_ns` of its first refusal."""
 
@@ -83,13 +87,14 @@ class PortWatch(Part):
         while True:
             with suppress(FarmError):
                 await self._look()
+                self._of_mirrors = [one for module in self._config.modules if (one := await self._try_mirror(module))]
             await asyncio.sleep(_LOOK_S)
 
     async def show(self) -> PartStatus:
         """Ports that clients may not reach, here and on the next server."""
         found = [*self._found, *self._heard]
         untested = (_untested(self._config.me, port) for port in self._untested)
-        return PartStatus([*found, *self._refusals], [*map(_problem, found), *untested])
+        return PartStatus([*found, *self._refusals], [*map(_problem, found), *untested, *self._of_mirrors])
 
     async def _look(self) -> None:
         ring = others_in_turn(self._config, await self._engine.report())
@@ -104,6 +109,19 @@ class PortWatch(Part):
         ports = sorted({one.port for one in self._by_nat() if ring and one.address.version == own.version})
         errors = {port: await refusal(own, port, _ANSWER_S) for port in ports[:_MOST_PORTS]}
         self._untested = [port for port, error in errors.items() if isinstance(error, ConnectionRefusedError)]
+
+    async def _try_mirror(self, module: ModuleConfig) -> ProblemData | None:
+        """A problem if this server has a copy of `module`, and the mirror's port is blocked on the other server."""
+        me, pair = self._config.me, module.pair
+        if pair is None or me.name not in pair.nodes:
+            return None
+        peer = next(one for one in self._config.members if one != me and one.name in pair.nodes)
+        for _ in range(2):  # The server may just be busy. One that has died is not heard any more.
+            if not await _is_dropped(peer, pair.port) or peer.id not in _heard(await self._engine.report()):
+                return None
+        text = f"a resync of {module.name} may fail: {me.name} does not reach TCP port {pair.port} of {peer.name}"
+        step = "Open that port between the two servers, in both firewalls"
+        return ProblemData(severity="error", text=text, next_step=step, module=module.name)
 
     async def _ask(self, member: Member) -> list[ServiceData]:
         """This server's ports that `member` found closed. Empty if it cannot be asked, as in a hand-made cluster."""
@@ -143,11 +161,15 @@ async def firewall_problem(config: FarmConfig, module: ModuleConfig, member: Mem
     return None
 
 
+def _heard(report: EngineReport) -> set[NodeId]:
+    return {peer.id for peer in report.peers if peer.state not in SILENT}
+
+
 def others_in_turn(config: FarmConfig, report: EngineReport) -> Sequence[Member]:
     """The other live nodes as a ring that begins after this node. Each node checks the next one."""
     if report.view is None or not config.filters:  # An outside balancer does its own checks.
         return []
-    heard = {peer.id for peer in report.peers if peer.state not in SILENT} & report.view.members
+    heard = _heard(report) & report.view.members
     others = [member for member in config.nodes if member.id in heard and member.id != config.me.id]
     return sorted(others, key=lambda member: (member.id < config.me.id, member.id))
 

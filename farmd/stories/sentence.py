@@ -8,7 +8,15 @@ from dataclasses import dataclass, replace
 
 from farmd.base.phrases import listed, some_of
 from farmd.stories.book import LEAVES, LONGEST_MS, MIRROR_ENDS, SWAP, TAKEOVER, UNSERVED_MS, Draft
-from farmd.stories.downtime import again, is_noticed_late, left_before_asked, mirror_end, outage, silent_since
+from farmd.stories.downtime import (
+    again,
+    is_noticed_late,
+    left_before_asked,
+    mirror_end,
+    not_taken_over,
+    outage,
+    silent_since,
+)
 from farmd.stories.moments import Moment, span
 
 
@@ -311,6 +319,8 @@ def _lost_nodes(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     cut = sum({one.member: int(one.data.get("connections") or 0) for one in failed}.values())
     knocked = sum(int(one.data.get("clients", 0)) for one in others if one.kind == "clients.answered")
     cause = _why_lost(draft, moments)
+    if left := not_taken_over(others):  # The farm's quick takeover is no news to their clients.
+        return StoryText(cause, f"{cause}. No other server took {listed(left)} over by itself.")
     if not done:
         return StoryText(cause, f"{cause}.")  # The node that took the clients over may not have reported yet.
     slowest = max(done, key=lambda one: sum(int(one.data[name]) for name in _PHASES))

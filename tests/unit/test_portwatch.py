@@ -163,3 +163,12 @@ def test_a_port_that_twice_refuses_only_the_other_server_has_a_firewall(
 
     found = [asyncio.run(look(is_new=is_new)) for is_new in (True, False, True)]
     assert found == [[], [], ["node2 refuses another server "] * accepts_itself]
+
+
+@pytest.mark.parametrize("second", [TimeoutError(), None])
+def test_a_mirrors_port_that_is_silent_twice_is_named(monkeypatch: pytest.MonkeyPatch, second: OSError | None) -> None:
+    module = ModuleConfig("heavy", Path("heavy"), ModuleMode.MIRROR, pair=PairConfig(NAMES, ("/srv/db",)))
+    monkeypatch.setattr(portwatch, "refusal", AsyncMock(side_effect=[TimeoutError(), second]))
+    watch = PortWatch(farms.config(), Engine(), Nodes(), Mock())  # type: ignore[arg-type]
+
+    assert ("TCP port 7800 of node3" in str(asyncio.run(watch._try_mirror(module)))) is bool(second)
