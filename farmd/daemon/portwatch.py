@@ -113,9 +113,9 @@ class PortWatch(Part):
     async def _try_mirror(self, module: ModuleConfig) -> ProblemData | None:
         """A problem if this server has a copy of `module`, and the mirror's port is blocked on the other server."""
         me, pair = self._config.me, module.pair
-        if pair is None or me.name not in pair.nodes:
+        peer = next((one for one in self._config.nodes if pair and {me.name, one.name} == set(pair.nodes)), None)
+        if pair is None or peer is None:
             return None
-        peer = next(one for one in self._config.members if one != me and one.name in pair.nodes)
         for _ in range(2):  # The server may just be busy. One that has died is not heard any more.
             if not await _is_dropped(peer, pair.port) or peer.id not in _heard(await self._engine.report()):
                 return None

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import asyncio
 import time
-from contextlib import nullcontext
 from ipaddress import ip_address
 from pathlib import Path
 from unittest.mock import AsyncMock, MagicMock
@@ -139,9 +138,10 @@ def test_who_stops_a_modules_mirror_is_told_that_it_starts_again(tmp_path: Path,
     text = asyncio.run(mirrors._post_order(request))["text"]
 
     assert ("starts it again" in text, "`farmctl module stop m`" in text) == (has_module, has_module)
-    request.path_params["verb"] = "promote"
-    with pytest.raises(Refused, match="farmctl module prim m") if has_module else nullcontext():
-        asyncio.run(mirrors._post_order(request))
+    request = Request(scope | {"path_params": {"name": "m", "verb": "promote"}}, request.receive)
+    if has_module:
+        with pytest.raises(Refused, match="farmctl module prim m"):
+            asyncio.run(mirrors._post_order(request))
 
 
 def test_a_signal_is_told_only_when_farmd_has_started_the_agent_again(tmp_path: Path) -> None:

@@ -165,10 +165,10 @@ def test_a_port_that_twice_refuses_only_the_other_server_has_a_firewall(
     assert found == [[], [], ["node2 refuses another server "] * accepts_itself]
 
 
-@pytest.mark.parametrize("second", [TimeoutError(), None])
-def test_a_mirrors_port_that_is_silent_twice_is_named(monkeypatch: pytest.MonkeyPatch, second: OSError | None) -> None:
+@pytest.mark.parametrize("second", [True, False])
+def test_a_mirrors_port_that_is_silent_twice_is_named(monkeypatch: pytest.MonkeyPatch, second: bool) -> None:
     module = ModuleConfig("heavy", Path("heavy"), ModuleMode.MIRROR, pair=PairConfig(NAMES, ("/srv/db",)))
-    monkeypatch.setattr(portwatch, "refusal", AsyncMock(side_effect=[TimeoutError(), second]))
+    monkeypatch.setattr(portwatch, "_is_dropped", AsyncMock(side_effect=[True, second]))
     watch = PortWatch(farms.config(), Engine(), Nodes(), Mock())  # type: ignore[arg-type]
 
-    assert ("TCP port 7800 of node3" in str(asyncio.run(watch._try_mirror(module)))) is bool(second)
+    assert ("TCP port 7800 of node3" in str(asyncio.run(watch._try_mirror(module)))) is second
