@@ -155,8 +155,10 @@ def bar(data: dict[str, Any]) -> str:
     if work is None:
         return data["why"] or ""
     share = work.get("share", 0.0)
-    if "phase" not in work or not share:
-        return f"{work['what']}: {work.get('phase', 'connecting')}, {counted(work.get('names', 0), 'name')}"
+    if "phase" not in work:  # A resync from the activity log has no counters.
+        return f"{work['what']}: under way for {duration(work['seconds'])}"
+    if not share:
+        return f"{work['what']}: {work['phase']}, {counted(work.get('names', 0), 'name')}"
     filled = "#" * round(_WIDTH * share)
     to_go = f"{duration(work['eta_s'])} to go" if work["eta_s"] is not None else "time unknown"
     return f"{work['what']} [{filled:<{_WIDTH}}] {share:4.0%} {in_bytes(work['bytes_sent'])} sent, {to_go}"

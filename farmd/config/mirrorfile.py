@@ -299,12 +299,28 @@ def _arbiter(text: str) -> None:
 
 
 def load(folder: Path) -> MirrorConfig:
-    """Read the mirror's settings from `folder`. Raises NotFound, or ConfigError with line and column."""
-    path = folder / FILE
+    """Read the mirror's settings from `folder`. Raises NotFound, or ConfigError with line and column.
+
+    A changed `path` is a mistake, too: farmd would hide the wrong directory, and leave the copy open to programs.
+    """
+    path, last = folder / FILE, _recalled(folder)
     if not path.exists():
+        if last is not None:
+            step = f"Put it back, or copy {folder / STARTED_WITH} there and check its `arbiter`."
+            raise ConfigError.of_file(path, "it is missing", step)
         step = "See `farmctl mirror status` and `farmctl mirror create`"
         raise NotFound(f"mirror {folder.name}", f"{path} does not exist", step)
-    return parse(read_text(path), path)
+    config = parse(read_text(path), path)
+    if last is not None and set(last.paths) != set(config.paths):
+        step = f"Write {', '.join(map(str, last.paths))} again. For other directories, remove and create the mirror."
+        raise ConfigError.of_file(path, "the `path` of a mirror that has run cannot change", step)
+    return config
+
+
+def _recalled(folder: Path) -> MirrorConfig | None:
+    with contextlib.suppress(ConfigError):
+        return parse(read_text(folder / STARTED_WITH), folder / STARTED_WITH)
+    return None
 
 
 def load_or_recall(folder: Path) -> MirrorConfig:
@@ -312,9 +328,14 @@ def load_or_recall(folder: Path) -> MirrorConfig:
     try:
         return load(folder)
     except ConfigError:
-        with contextlib.suppress(ConfigError):
-            return parse(read_text(folder / STARTED_WITH), folder / STARTED_WITH)
-        raise
+        if (last := _recalled(folder)) is None:
+            raise
+        return last
+
+
+def mirror_names(state: Path) -> list[str]:
+    """The mirrors that have a folder in `state`, even if somebody has moved their mirror.toml away."""
+    return sorted({path.parent.name for file in (FILE, STARTED_WITH) for path in state.glob(f"*/{file}")})
 
 
 def remember(folder: Path, config: MirrorConfig) -> None:

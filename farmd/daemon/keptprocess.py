@@ -151,6 +151,11 @@ class KeptProcess:
             finally:
                 self._is_launching = False
 
+    async def wait_for_launch(self) -> None:
+        """Wait until a start that is under way has succeeded or failed."""
+        async with self._starting:
+            return
+
     async def _launch(self) -> Line:
         await self._launcher.start(self._program)
         see_log = self._launcher.see_log(self._program)

@@ -25,6 +25,7 @@ from farmd.base.durable import sync_folder
 from farmd.base.errors import DaemonUnreachable, FarmError, NotFound, Refused, TimedOut, error_of
 from farmd.base.lineformat import Message
 from farmd.base.waiting import to_next
+from farmd.config import mirrorfile
 from farmd.config.mirrorfile import FILE, IMAGE_FILE, SOCKET, WANTED, MirrorConfig, as_data, clash, load, parse, save
 from farmd.daemon import mirrorproblems
 from farmd.daemon.apirequest import Body
@@ -192,8 +193,8 @@ class Mirrors(Part):
         """Everything is checked before anything is written."""
         folder = self._folder / config.name
         check_keys(config)
-        if (folder / FILE).exists():
-            save(folder, config)  # Raises, because the mirror exists already.
+        if config.name in self._names():
+            save(folder, load(folder))  # Raises, because the mirror exists already.
         if (refused := clash(config, self._folder)) is not None:
             raise refused
         if folder.exists():
@@ -251,6 +252,7 @@ class Mirrors(Part):
         """Stop the agent, and do not start it again. If the agent refuses, the mirror stays wanted."""
         was_wanted = self._is_wanted(name)
         self._want(name, wanted=False)
+        await self._process(name).wait_for_launch()  # Else an agent that does not listen yet would run on.
         try:
             answer = await self.order(name, "stop", body)
         except DaemonUnreachable:
@@ -338,7 +340,7 @@ class Mirrors(Part):
         return {**told, **said, "wanted": wanted, "serving": is_serving(told)}
 
     def _names(self) -> list[str]:
-        return sorted(path.parent.name for path in self._folder.glob(f"*/{FILE}"))
+        return mirrorfile.mirror_names(self._folder)
 
     def _name_in(self, request: Request) -> str:
         name = str(request.path_params["name"])

@@ -289,5 +289,20 @@ def test_an_edit_that_is_not_in_force_shows_until_it_is_taken_back() -> None:
         shows(good + 'arbiter = "witness:10.93.0.1:7900"\n', 'unknown key "arbiter"')
         shows(good.replace('"operator"', '"witness:10.93.0.1:7900"'), "still asks operator")
         shows('ack = "async"\n' + good, "until you stop and start it")
+        shows(good.replace('path = "/', 'path = "/other/'), "cannot change")
+        path.unlink()
+        nodes.one.wait("missing its file", lambda status: "it is missing" in status["trouble"])
         path.write_text(good)
         nodes.one.wait("without trouble", lambda status: not status["trouble"])
+
+
+def test_a_replaced_primary_that_changes_to_the_operator_is_not_promoted_without_a_word() -> None:
+    with TwoNodes("mao") as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        one.ctl("demote")
+        nodes.cut()
+        one.wait("cut off", lambda status: not status["peer"]["connected"])
+        two.ctl("promote")
+        _ask_from_now(one, "operator")
+        assert "while the nodes asked another arbiter" in one.refused("promote")

@@ -251,3 +251,19 @@ def test_a_start_by_hand_waits_a_moment_for_the_peer(tmp_path: Path, has_module:
     said = [*[alone] * looks, {"data": {"role": "secondary", "why": "in sync"}}]
     mirrors._processes["m"] = AsyncMock(ask=AsyncMock(side_effect=said))
     assert asyncio.run(mirrors._ready("m"))["why"] == why
+
+
+def test_a_stop_waits_for_the_agent_that_is_being_started(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    mirrors = Mirrors(tmp_path, MagicMock(), MagicMock())
+    (tmp_path / "m").mkdir()
+    monkeypatch.setattr(mirrors, "order", order := AsyncMock())
+
+    async def stop() -> None:
+        async with mirrors._process("m")._starting:
+            stopping = asyncio.create_task(mirrors._stop("m", {}))
+            await asyncio.sleep(0)
+            order.assert_not_awaited()
+        await stopping
+
+    asyncio.run(stop())
+    order.assert_awaited_once()

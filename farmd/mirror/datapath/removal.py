@@ -18,7 +18,7 @@ from pathlib import Path
 from farmd.base.durable import sync_folder
 from farmd.base.errors import FarmError, Refused, reason_and_file
 from farmd.base.handles import scoped
-from farmd.config.mirrorfile import FILE, MirrorConfig, load
+from farmd.config.mirrorfile import FILE, STARTED_WITH, MirrorConfig, load
 from farmd.mirror.datapath.covers import backing, open_copies, refuse_if_cover_moved, uncover
 from farmd.mirror.datapath.directories import clear, lock
 from farmd.mirror.datapath.image import Image
@@ -68,8 +68,9 @@ def delete(folder: Path) -> None:
     if stays := mounted_in(folder.resolve()):
         cause = f"it is not deleted, because something is mounted at {', '.join(map(str, stays))}"
         raise Refused(str(folder), cause, "Unmount it, then try again")
-    (folder / FILE).unlink(missing_ok=True)
-    sync_folder(folder)
+    for file in (STARTED_WITH, FILE):
+        (folder / file).unlink(missing_ok=True)
+        sync_folder(folder)
     shutil.rmtree(folder)
 
 

@@ -15,7 +15,8 @@ from dataclasses import replace
 from pathlib import Path
 
 from farmd.base.errors import FarmError, reason_and_file
-from farmd.config.mirrorfile import MirrorConfig, load
+from farmd.base.phrases import listed
+from farmd.config.mirrorfile import MirrorConfig, as_data, load
 from farmd.mirror.node import arbiters
 from farmd.mirror.node.agent import Agent
 from farmd.mirror.protocol.acks import AckGate
@@ -28,6 +29,8 @@ _READ_S = 10.0
 """Seconds between two readings of the register, while it holds this node's generation. Else `_LOOK_S` applies."""
 _STILL_OLD = "this node still asks its old arbiter"
 _WRONG_FILE = "this node runs with its old settings, and would not start again"
+_NOT_REPORTED = ("arbiter", "freeze_s", "rate_bytes_s", "slowdown")
+"""The first setting has a text of its own. No failover depends on the others."""
 _NOT_PRIMARY = (MirrorPhase.WAITING, MirrorPhase.CLAIMING, MirrorPhase.TARGET, MirrorPhase.SECONDARY)
 
 
@@ -81,8 +84,12 @@ class AddressWatch:
                 f"mirror.toml names the arbiter {new.arbiter}, but this node still asks {now.arbiter}. "
                 f"Write the same `arbiter` into the file on node {now.other}"
             )
-        if new.ack != now.ack:
-            return f"mirror.toml has ack {new.ack}, but this node runs with {now.ack} until you stop and start it"
+        old = as_data(now)
+        if keys := [key for key, value in as_data(new).items() if value != old[key] and key not in _NOT_REPORTED]:
+            return (
+                f"mirror.toml has changed in {listed(keys)}, but this node runs as before until you stop and start it. "
+                "Do that now, or take the edit back: it may keep this node from starting after a crash"
+            )
         return ""
 
     async def _follow_addresses(self, new: MirrorConfig) -> None:

@@ -265,23 +265,34 @@ class FailoverCheck:
         raise Refused("promote", cause, f"{step}. To begin with an empty mirror anyway, add --force")
 
     def refuse_promotion(self) -> None:
-        """Raise Refused if this copy may lack writes of the peer, which was primary last.
+        """Raise Refused if this copy may lack writes of the peer, and this node's arbiter cannot know that."""
+        config, record = self._agent.config, self._agent.core.record
+        peer_served_last = any(entry.node == config.other for entry in record.history[-1:])
+        if cause := (peer_served_last and self._doubt_by_settings()) or self._doubt_by_arbiters(peer_served_last):
+            step = f"Promote {self._peer}. Only if it is down and stays down, promote this node"
+            raise Refused("promote", cause, step, Accept.STALE.word)
 
-        That is so if the peer had a weaker `ack`, or if only this node has the arbiter `operator`. It is also so if
-        this node has returned to an earlier arbiter, whose register has missed what the peer did meanwhile.
-        After a restart the first two cases go unnoticed until the peer sends its settings again.
+    def _doubt_by_settings(self) -> str:
+        """The peer had a weaker `ack`, or only this node has the arbiter `operator`; else "".
+
+        After a restart this goes unnoticed until the peer sends its settings again.
         """
-        config, history = self._agent.config, self._agent.core.record.history
-        if not history or history[-1].node != config.other:
-            return
-        arbiter, ack = self._heard.get("place", _OPERATOR), self._heard.get("ack")
+        config, arbiter, ack = self._agent.config, self._heard.get("place", _OPERATOR), self._heard.get("ack")
         if ack in _STRONGEST_FIRST[_STRONGEST_FIRST.index(AckMode(config.ack)) + 1 :]:
-            cause = f"{self._peer} was primary with ack {ack}, not {config.ack}. Its last writes may be missing here"
-        elif config.arbiter == _OPERATOR != arbiter:
-            cause = f"{self._peer} may have gone on alone: it asks the arbiter {arbiter}, and this node does not"
-        elif config.arbiter != _OPERATOR and config.arbiter in self.former_arbiters.left_at(history[-1].generation):
-            cause = f"{self._peer} may have gone on alone while the nodes asked another arbiter"
+            return f"{self._peer} was primary with ack {ack}, not {config.ack}. Its last writes may be missing here"
+        if config.arbiter == _OPERATOR != arbiter:
+            return f"{self._peer} may have gone on alone: it asks the arbiter {arbiter}, and this node does not"
+        return ""
+
+    def _doubt_by_arbiters(self, peer_served_last: bool) -> str:
+        """This node has changed to `operator`, or back to a former arbiter, since it got its generation; else "".
+
+        Such a register names this copy, whatever the peer has done meanwhile. A new arbiter denies the claim itself.
+        """
+        arbiter, is_unheard = self._agent.config.arbiter, self._agent.peer.hello is None
+        former = self.former_arbiters.left_at(self._agent.core.record.generation)
+        if arbiter == _OPERATOR:  # If the peer is heard, the core judges by its `Hello`.
+            is_in_doubt = bool(former) and is_unheard
         else:
-            return
-        step = f"Promote {self._peer}. Only if it is down and stays down, promote this node"
-        raise Refused("promote", cause, step, Accept.STALE.word)
+            is_in_doubt = arbiter in former and (is_unheard or peer_served_last)
+        return f"{self._peer} may have gone on alone while the nodes asked another arbiter" if is_in_doubt else ""

@@ -219,10 +219,11 @@ def _disk_trouble(agent: Agent, *, in_sync: bool) -> str:
             f"the data path has not answered for {silent_s:.0f} s, and writes may wait for it. "
             f"See whether the disk of {agent.folder} hangs (`dmesg`)"
         )
-    if in_sync and agent.journal.is_untrusted:
+    if (in_sync or agent.resync.running) and agent.journal.is_untrusted:
+        run = "Run" if in_sync else "See `dmesg`. When both copies are in sync, run"
         return (
             "this node's disk has failed a read or a write, and may lack data that programs still see. "
-            f"Run `farmctl mirror swap {agent.config.name}`: this copy is then compared and repaired"
+            f"{run} `farmctl mirror swap {agent.config.name}`: this copy is then compared and repaired"
         )
     return _peers_hanging_disk(agent)
 
