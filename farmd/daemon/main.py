@@ -40,6 +40,7 @@ from farmd.daemon.mirroredports import note_ports
 from farmd.daemon.mirrornames import ServerNames
 from farmd.daemon.mirrors import Mirrors
 from farmd.daemon.misfits import host_faults, refuse_wrong_card
+from farmd.daemon.oldconnections import OldConnections
 from farmd.daemon.openid import OpenIdDesk
 from farmd.daemon.people import People
 from farmd.daemon.planned import PlannedOrders
@@ -385,6 +386,8 @@ def _clear_host(config: FarmConfig) -> None:
     """Remove filter and VIPs after this node has left its farm: it may join another farm with the same VIPs."""
     with suppress(OSError):
         RevisionArchive(config.state_dir).note_left()
+    with suppress(FarmError, OSError):  # The resets can be sent only while this host has the VIPs.
+        OldConnections(config).end_all()
     _purge_or_log(config)
 
 

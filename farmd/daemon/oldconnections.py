@@ -45,8 +45,7 @@ class OldConnections:
         is_member = self._config.me.id in report.view.members
         serves = is_member and report.started and report.deadline_ns > report.at_ns
         if self._had is None:
-            vips = self._config.vips
-            self._had = sockets.connections(vips), list(conntrack.passed_on(vips))
+            self._had = self._listed()
             if boot_ns() - lost_ns > _CERTAIN_NS or serves:
                 self._lost = None
                 return
@@ -55,6 +54,14 @@ class OldConnections:
             self._end(*self._had)
         elif serves:
             self._lost = None
+
+    def end_all(self) -> None:
+        """This node has left the farm. A client that only waits would not notice that. Raises KernelError."""
+        if self._config.filters:
+            self._end(*self._listed())
+
+    def _listed(self) -> tuple[list[sockets.Connection], list[ClientConnection]]:
+        return sockets.connections(self._config.vips), list(conntrack.passed_on(self._config.vips))
 
     def _end(self, found: list[sockets.Connection], passed_on: list[ClientConnection]) -> None:
         """End these connections, except those of fenced modules: this node may have the only copy of their data."""

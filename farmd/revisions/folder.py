@@ -3,11 +3,12 @@
 
 from __future__ import annotations
 
+import itertools
 import math
 import os
 import re
 import tempfile
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -30,6 +31,8 @@ EDITED = "farm.toml.edited"
 """Where an administrator's unapplied edit of farm.toml is saved when farmd has to overwrite it."""
 EDITED_KEY = "farm.key.edited"
 """The same for farm.key."""
+EDITED_MODULES = f"{MODULES}.edited"
+"""The same for modules: a folder with their edited files."""
 _STATE_DIR = re.compile(r"""(?m)^\s*state_dir\s*=\s*["'](.+?)["']""")
 
 
@@ -112,7 +115,7 @@ def finish(
 ) -> bool:
     """Install the newest revision if that is still to do, as after a power cut. Returns whether it was.
 
-    An unapplied edit of farm.toml is saved first, and `tell` is told where. Files that a reload has put in force
+    An unapplied edit is saved first, and `tell` is told where. Files that a reload has put in force
     (`reloaded`) are no such edit. `own` and errors: see `put`.
     """
     newest = archive.newest()
@@ -121,16 +124,17 @@ def finish(
     here = None
     with suppress(FarmError):  # Files that do not parse count as an edit, too. A lost key does not.
         here = read(farmfile.load(farm_toml), archive.used())
-    kept = farm_toml.with_name(EDITED)
     known = [*reloaded, *(one.revision.files for one in archive.all())]
     known += [replace(one, keys=newest.revision.files.keys) for one in known]  # A store's credentials come first.
-    if is_edited := (own or here not in known) and farm_toml.exists():
-        with writing(kept, "See `df`"):
-            replace_file(kept, farm_toml.read_bytes())
-        tell(f"farm.toml was edited here and not applied: the edit is now {kept}")
+    saved = []
+    if (own or here not in known) and farm_toml.exists():
+        saved, text = _save_modules(farm_toml, known), farm_toml.read_bytes()
+        if own or not saved or shared(text.decode(errors="replace")) not in (one.farm_toml for one in known):
+            saved.append(_save(farm_toml.with_name(EDITED), text))
+    for kept in saved:
+        tell(f"{_shown(kept)} was edited here and not applied: the edit is now {kept}")
     put(newest.revision.files, farm_toml, own)
-    if is_edited:
-        _mark(kept)
+    _mark(saved)
     with writing(farm_toml, "See `df`"):
         archive.set_installed(newest.revision)
     return True
@@ -173,22 +177,43 @@ def go_back(farm_toml: Path, archive: RevisionArchive) -> str:
     edits = {} if text == used.farm_toml.encode() else {EDITED: text}
     if here is not None and here.keys[FARM_KEY] != back.keys[FARM_KEY]:
         edits[EDITED_KEY] = here.keys[FARM_KEY].encode()
-    said = "farmd has restored the configuration from before the edit"
-    for name, data in edits.items():
-        kept = farm_toml.with_name(name)
-        with writing(kept, "See `df`"):
-            replace_file(kept, data, mode=0o600)
-        said += f"; the edited {kept.stem} is kept as {kept}"
+    saved = [_save(farm_toml.with_name(name), data) for name, data in edits.items()] + _save_modules(farm_toml, known)
     put(back, farm_toml, own=used.farm_toml)
-    for name in edits:
-        _mark(farm_toml.with_name(name))
-    return said
+    _mark(saved)
+    places = "".join(f"; the edited {_shown(kept).removeprefix('a ')} is kept as {kept}" for kept in saved)
+    return f"farmd has restored the configuration from before the edit{places}"
+
+
+def _shown(kept: Path) -> str:
+    return "a module" if kept.name == EDITED_MODULES else kept.stem
+
+
+def _save(kept: Path, edit: bytes) -> Path:
+    """Write `edit` to `kept`. Another edit that lies there gets a number at the end of its name. Raises FarmError."""
+    with writing(kept, "See `df`"):
+        kept.parent.mkdir(parents=True, exist_ok=True)
+        if kept.is_file() and kept.read_bytes() != edit:
+            numbered = (kept.with_name(f"{kept.name}.{number}") for number in itertools.count(1))
+            kept.rename(next(one for one in numbered if not one.exists()))
+        replace_file(kept, edit, mode=0o600)
+    return kept
+
+
+def _save_modules(farm_toml: Path, known: Sequence[ClusterFiles]) -> list[Path]:
+    """Save the modules' files that none of `known` has. Returns their folder, if there are any."""
+    kept, edited = farm_toml.with_name(EDITED_MODULES), False
+    with suppress(OSError, Refused):  # `put` also keeps the last versions of each module, however large.
+        for path, file in modules_in(farm_toml.with_name(MODULES)):
+            if all(one.modules.get(path) != file for one in known):
+                _save(kept / path, file.data)
+                edited = True
+    return [kept] if edited else []
 
 
 def redo_edit(verb: str) -> str:
     """The next step for an edit that was put aside. Copying the whole file back could undo a colleague's change."""
     return (
-        "That file may lack later changes. Copy only the lines that you still want from it, and delete it. "
+        "That copy may lack later changes. Copy only the lines that you still want from it, and delete it. "
         f"Then check with `farmctl diff`, and {verb} again"
     )
 
@@ -196,18 +221,24 @@ def redo_edit(verb: str) -> str:
 def edits_aside(farm_toml: Path) -> list[Path]:
     """The edits that farmd has put aside. An edit counts until somebody writes the file that has replaced it."""
     found = []
-    for kept in map(farm_toml.with_name, (EDITED, EDITED_KEY)):
+    for kept in map(farm_toml.with_name, (EDITED, EDITED_KEY, EDITED_MODULES)):
         with suppress(OSError):
-            if kept.stat().st_mtime_ns == kept.with_suffix("").stat().st_mtime_ns:
+            if kept.stat().st_mtime_ns == _replaced_ns(kept):
                 found.append(kept)
     return found
 
 
-def _mark(kept: Path) -> None:
-    """For `edits_aside`: give an edit the time of the file that took its place. That outlasts a restart of farmd."""
-    with suppress(OSError):
-        written_ns = kept.with_suffix("").stat().st_mtime_ns
-        os.utime(kept, ns=(written_ns, written_ns))
+def _mark(saved: Iterable[Path]) -> None:
+    """For `edits_aside`: give each edit the time of what took its place. That outlasts a restart of farmd."""
+    for kept in saved:
+        with suppress(OSError):
+            os.utime(kept, ns=(_replaced_ns(kept),) * 2)
+
+
+def _replaced_ns(kept: Path) -> int:
+    """When the file, or the folder of modules, in the place of the edit `kept` was last written. Raises OSError."""
+    place = kept.with_suffix("")
+    return max(one.stat().st_mtime_ns for one in (place, *place.glob("[!.]*/**/*")))
 
 
 def _of(modules: Mapping[str, StoredFile], name: str) -> dict[str, StoredFile]:

@@ -105,6 +105,14 @@ def test_a_node_that_leaves_waits_no_longer_than_it_was_told(make_farm: MakeFarm
         farm.wait("node2 has left", lambda: state_of(farm, "node2") == "left", seconds=15)
 
 
+def test_a_node_that_has_left_resets_the_clients_that_only_wait(make_farm: MakeFarm) -> None:
+    farm = make_farm()
+    with Connections(farm.lab.plan, 30, period_s=3600) as held:
+        before = held.tally()
+        farm.lab.api("node2").leave(within_s=1)
+        farm.wait("they are told", lambda: held.tally().lost == before.open_by_node["node2"] > 0, seconds=20)
+
+
 def test_of_two_nodes_that_are_to_leave_at_once_one_stays_for_the_majority(make_farm: MakeFarm) -> None:
     farm = make_farm()
     with Connections(farm.lab.plan, 30):

@@ -365,3 +365,16 @@ def test_neither_rollback_nor_undo_brings_a_mirror_module_back(tmp_path: Path) -
         order(cluster, revision=2)
     with pytest.raises(Refused, match="module add` on the server with the data"):
         undo(MagicMock(), "db", cluster.keepers["node0"].farm_toml)
+
+
+def test_each_unapplied_edit_of_a_module_is_kept_and_named(tmp_path: Path) -> None:
+    cluster = started(tmp_path)
+    farm_toml = cluster.keepers["node1"].farm_toml
+    edited, kept = farm_toml.parent / "modules/web/module.toml", farm_toml.with_name(folder.EDITED_MODULES)
+    for edit in ("# one", "# two"):
+        edited.parent.mkdir(parents=True)
+        edited.write_text(edit)
+        order(cluster, farm_toml=f"{edit}\n{cluster.files('node0').farm_toml}")
+
+    assert folder.edits_aside(farm_toml) == [kept]
+    assert [one.read_text() for one in sorted(kept.glob("web/*"))] == ["# two", "# one"]
