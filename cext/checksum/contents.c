@@ -135,28 +135,40 @@ static int resize(const struct file_job *job, uint64_t old_size)
 	return ftruncate(job->fd, (off_t)job->meta.size) ? drop_bad_end(job, kept / BLOCK_SIZE * BLOCK_SIZE) : 0;
 }
 
-// 0; 1 if the target's file was replaced or removed meanwhile, or has a file lease on it; -1: the run has failed.
-static int job_open(struct target *target, struct file_job *job)
+// Opens the job's file by its name, which the stream may change at any moment. Returns as job_open() does.
+static int open_by_name(struct target *target, const struct file_job *job, int flags, int *fd, struct entry *now)
 {
 	char path[PATH_BYTES];
-	struct entry now;
 
 	if (path_join(path, job->folder->path, job->name))
 		return target_fail(target, ENAMETOOLONG, "opening", job->folder->path, job->name);
-	job->fd = tree_open_file(target->run.options->root_fd, path, target->writes ? O_RDWR : O_RDONLY);
-	if (job->fd < 0 && (errno == ENOENT || errno == ELOOP || errno == ENOTDIR || errno == EAGAIN))
+	*fd = tree_open_file(target->run.options->root_fd, path, flags);
+	if (*fd < 0 && (errno == ENOENT || errno == ELOOP || errno == ENOTDIR || errno == EAGAIN))
 		return 1;
-	if (job->fd < 0 || tree_stat(job->fd, "", &now))
+	if (*fd < 0 || tree_stat(*fd, "", now))
 		return target_fail(target, errno, "opening", job->folder->path, job->name);
-	if (!S_ISREG(now.meta.mode) || now.local.inode != job->inode) {
-		close(job->fd);
-		job->fd = -1;
-		return 1;
-	}
+	if (S_ISREG(now->meta.mode) && now->local.inode == job->inode)
+		return 0;
+	close(*fd);
+	*fd = -1;
+	return 1;
+}
+
+// 0; 1 if the target's file was replaced or removed meanwhile, or has a file lease on it; -1: the run has failed.
+static int job_open(struct target *target, struct file_job *job)
+{
+	struct entry now;
+	int outcome = open_by_name(target, job, target->writes ? O_RDWR : O_RDONLY, &job->fd, &now);
+
+	if (outcome)
+		return outcome;
 	if (target->run.options->from_disk) {
-		job->disk_fd = tree_open_file(target->run.options->root_fd, path, O_RDONLY);
-		if (job->disk_fd < 0)
-			return target_fail(target, errno, "opening", job->folder->path, job->name);
+		outcome = open_by_name(target, job, O_RDONLY, &job->disk_fd, &now);
+		if (outcome) {
+			close(job->fd);
+			job->fd = -1;
+			return outcome;
+		}
 		read_past_cache(job->disk_fd);
 		// After a failed write, ext4 accepts later writes into the same cached pages, but the disk never shows
 		// them: the extent stays "unwritten". So drop the cached pages. Writes into new pages do reach the

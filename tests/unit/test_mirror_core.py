@@ -1209,3 +1209,12 @@ def test_a_blank_copy_whose_peer_is_lost_for_good_is_promoted_by_what_the_refusa
     assert _refusal(node.handle(0, ClaimAnswered(claim, denial))).endswith("--accept stale")
 
     assert _claim(node.handle(0, Ordered(Promote(Accept.STALE)))).forced
+
+
+def test_a_hello_of_the_newer_peer_does_not_end_a_promotion_that_accepts_the_loss() -> None:
+    node = _node()
+    claim = _claim(node.handle(0, Ordered(Promote(Accept.STALE))))
+    node.handle(0, PeerConnected(1))
+    node.handle(0, PeerSaid(1, replace(PEER, generation=G2, history=(_era(G1), _era(G2, TWO)))))
+
+    assert _claim(node.handle(0, ClaimAnswered(claim, RegisterAnswer(False, Register(G2, TWO))))).forced

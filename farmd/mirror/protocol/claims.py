@@ -181,6 +181,8 @@ def drop_outdated_claim(state: MirrorState) -> None:
     claim, theirs = state.record.claim, state.peer_hello
     if claim is None or theirs is None or theirs.generation in (claim.expected, claim.new):
         return
+    if state.accepts(Accept.STALE) and not theirs.primary:
+        return  # The administrator accepts that loss. After the arbiter's denial this node claims by force.
     if knows(theirs.history, claim.expected) and not knows(theirs.history, claim.new) and not claim.forced:
         state.persist(claim=None)
         state.claim_at_ns = FAR_NS
