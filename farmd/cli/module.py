@@ -185,10 +185,10 @@ def _arrived(here: Client, there: Client, module: str, wait_s: float) -> ModuleD
     first = here.module(module)
     mine, me, peer = first.data, first.node, first.data["peer"]
     failure = on_peer = ""
-    has_left = is_back = False
+    has_left = is_back = runs_there = False
 
     def is_settled() -> bool:
-        nonlocal mine, on_peer, failure, has_left, is_back
+        nonlocal mine, on_peer, failure, has_left, is_back, runs_there
         try:
             theirs = there.module(module).data
             on_peer = f"there {condition(theirs)}"
@@ -200,7 +200,7 @@ def _arrived(here: Client, there: Client, module: str, wait_s: float) -> ModuleD
         is_back = mine["serving"] and (has_left or (theirs is None and mine["state"] == "ALONE"))
         if theirs is None:
             return is_back
-        failure = start_failure(theirs)
+        failure, runs_there = start_failure(theirs), theirs["serving"]
         if failure:
             return mine["serving"] or bool(theirs.get("fails") or start_failure(mine))
         return is_back or (theirs["serving"] and (mine["state"], mine["readiness"]) == ("SECOND", "Ready"))
@@ -219,7 +219,8 @@ def _arrived(here: Client, there: Client, module: str, wait_s: float) -> ModuleD
         step = f"farmctl has not called the swap off. See `farmctl --node {me} module show {module}`"
         raise TimedOut(f"module {module}", text, step)
     if not is_over:
-        text = f"it is not healthy on {peer} after {wait_s:g} s: {on_peer}; here {condition(mine)}"
+        late = f"it runs on {peer}, but this copy is not in sync" if runs_there else f"it is not healthy on {peer}"
+        text = f"{late} after {wait_s:g} s: {on_peer}; here {condition(mine)}"
         raise TimedOut(f"module {module}", text, f"See `farmctl --node {peer} module show {module}`")
     return mine
 

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
@@ -78,7 +79,9 @@ def paths(host: ModuleHost) -> tuple[ApiPath, ...]:
 
 async def _fitness(host: ModuleHost, request: Request) -> ModuleFitnessData:
     pair = host.pair(_name(request))
-    return ModuleFitnessData(missing=await (pair.fitness.as_standby() if pair.is_standby() else pair.fitness.missing()))
+    look = pair.fitness.as_standby() if pair.is_standby() else pair.fitness.missing()
+    missing, blocked = await asyncio.gather(look, pair.fitness.blocked_mirror())
+    return ModuleFitnessData(missing=missing, blocked=blocked)
 
 
 async def _weigh(host: ModuleHost, request: Request) -> DirectoriesData:

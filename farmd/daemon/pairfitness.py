@@ -17,13 +17,16 @@ from contextlib import suppress
 from pathlib import Path
 
 from farmd.base.errors import BadRequest, DaemonUnreachable, FarmError, NotFound, Refused
+from farmd.base.knock import refusal
 from farmd.base.waiting import to_next
 from farmd.client import module_path
+from farmd.config.mirrorfile import address
 from farmd.config.module import ModuleConfig
 from farmd.daemon.checkpoint import ApplicationCheckpoint
 from farmd.daemon.clusternodes import ClusterNodes
 from farmd.daemon.hindered import START_FARMD
 from farmd.daemon.mirrors import Mirrors
+from farmd.daemon.portwatch import is_silence
 from farmd.host import command, datafolders, listeners, systemd
 from farmd.model.answers import ProblemData
 from farmd.model.hindrance import Hindrance
@@ -38,6 +41,7 @@ _MISTAKES_S = 10
 """Seconds for the search for mistakes in the application's settings. A swap waits equally long for its look."""
 _STANDBY_S = 2.5
 """Seconds for the look that the primary asks for before a swap. The primary waits `_ASK_S`."""
+_KNOCK_S = 1.5
 _FOLLOWS_S = 1.0
 """Seconds to wait for the role of the peer's copy. Shorter than `_ASK_S`, because clients wait meanwhile."""
 _AGAIN_S, _MENDED_S = 300.0, 60.0
@@ -161,6 +165,11 @@ class PairFitness:
                 return await self._look_as_secondary()
         return ""
 
+    async def blocked_mirror(self) -> str:
+        """The address of the peer's copy if a firewall drops new connections to it; else ""."""
+        place = str((await self._mirrors.status(self._config.name)).get("peer", {}).get("address", ""))
+        return place if place and is_silence(await refusal(*address(place), _KNOCK_S)) else ""
+
     async def refuse_unfit_peer(self, firewall: ProblemData | None = None) -> None:
         """Raises Refused if the other server could not be promoted, lacks data, or could not serve clients.
 
@@ -188,6 +197,9 @@ class PairFitness:
         if missing := said.data["missing"]:
             step = f"The module stays here. Fix that on {peer}, then hand it over again. {anyway}"
             raise Refused(f"module {name}", f"it could not start on {peer}: {missing}", step)
+        if place := said.data.get("blocked"):
+            cause = f"{peer} does not reach the mirror's port {place}, so only one copy would stay up to date"
+            raise Refused(f"module {name}", cause, "The module stays here. Open that port in both servers' firewalls")
 
     async def _look(self, role: CopyRole) -> None:
         """Renew what `status` shows and what a swap goes by."""

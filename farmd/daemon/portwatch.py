@@ -121,7 +121,7 @@ class PortWatch(Part):
                 return None
         text = f"a resync of {module.name} may fail: {me.name} does not reach TCP port {pair.port} of {peer.name}"
         step = "Open that port between the two servers, in both firewalls"
-        return ProblemData(severity="error", text=text, next_step=step, module=module.name)
+        return ProblemData(severity="error", text=text, next_step=step, module=module.name, order="firewall")
 
     async def _ask(self, member: Member) -> list[ServiceData]:
         """This server's ports that `member` found closed. Empty if it cannot be asked, as in a hand-made cluster."""
@@ -139,7 +139,7 @@ class PortWatch(Part):
         """The served ports of `member` that drop this server's packets, and those that refuse it."""
         ports = served_ports(self._config, await self._engine.report(), member)[:_MOST_PORTS]
         errors = {port: await refusal(member.addresses[0], port, _ANSWER_S) for port in ports}
-        if silent := [port for port, error in errors.items() if _is_silence(error)]:
+        if silent := [port for port, error in errors.items() if is_silence(error)]:
             await asyncio.sleep(_AGAIN_S)
             silent = [port for port in silent if await _is_dropped(member, port)]
         if others_in_turn(self._config, await self._engine.report())[:1] != [member]:
@@ -200,10 +200,11 @@ def served_ports(config: FarmConfig, report: EngineReport, member: Member) -> Se
 
 
 async def _is_dropped(member: Member, port: int) -> bool:
-    return _is_silence(await refusal(member.addresses[0], port, _ANSWER_S))
+    return is_silence(await refusal(member.addresses[0], port, _ANSWER_S))
 
 
-def _is_silence(error: OSError | None) -> bool:
+def is_silence(error: OSError | None) -> bool:
+    """Whether the outcome of a `refusal` shows a firewall."""
     return error is not None and (isinstance(error, TimeoutError) or error.errno in _SILENT)
 
 

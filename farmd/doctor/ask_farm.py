@@ -98,7 +98,7 @@ def faults(config: ClusterConfig) -> list[tuple[str, ProblemData]]:
         return []
     closed = {port["why"] for port in status.get("ports", ())}
     store = (one for one in status["problems"] if one.get("order") == "third-vote" and one["severity"] == "error")
-    found = [("firewall", one) for one in status["problems"] if one["text"] in closed]
+    found = [("firewall", one) for one in status["problems"] if one["text"] in closed or one.get("order") == "firewall"]
     return found + [("third-vote", one) for one in store]
 
 

@@ -98,10 +98,9 @@ class ProblemData(TypedDict):
     next_step: str
     module: NotRequired[str]
     """The module that the problem is about; without a module, the mirror or the group of rules."""
-    node: NotRequired[str]
-    """The member that the problem is about, if that is not the answering node."""
+    node: NotRequired[str]  # The member that the problem is about, if that is not the answering node.
     order: NotRequired[str]
-    """What helps: `resume`, `start`, `ready`, `alone`, `confirm`, `third-vote`, `voters`. `look` only shows more."""
+    """What helps: `resume`, `start`, `ready`, `alone`, `confirm`, `third-vote`, `voters`, `firewall`; or `look`."""
     explains_all: NotRequired[bool]
     """This problem causes all that looks wrong from this node, so the status has no other problem."""
 
@@ -188,6 +187,7 @@ class ModuleData(TypedDict):
 class ModuleFitnessData(TypedDict):
     """kind ModuleFitness: what the answering node lacks to start a mirror module, such as `mariadb is masked`."""
 
+    blocked: NotRequired[str]  # The address of the other copy, if a firewall drops new connections to it; else "".
     missing: str
 
 

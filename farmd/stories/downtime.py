@@ -64,10 +64,3 @@ def again(draft: Draft, moments: Sequence[Moment]) -> str:
     if not causes:
         return ""
     return f" It failed {len(causes) + 1} times in all, later because {', and because '.join(dict.fromkeys(causes))}."
-
-
-def not_taken_over(moments: Sequence[Moment]) -> list[str]:
-    """The mirrors that have lost their primary, and got no other. `moments` are those of the nodes that are left."""
-    lost = {one.mirror for one in moments if one.kind == "mirror.no-primary"}
-    refused = {one.module for one in moments if one.kind == "module.refused" and "cannot take over" in one.text}
-    return sorted((lost | refused) - {one.mirror for one in moments if one.kind == "mirror.primary"})

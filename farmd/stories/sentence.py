@@ -8,15 +8,8 @@ from dataclasses import dataclass, replace
 
 from farmd.base.phrases import listed, some_of
 from farmd.stories.book import LEAVES, LONGEST_MS, MIRROR_ENDS, SWAP, TAKEOVER, UNSERVED_MS, Draft
-from farmd.stories.downtime import (
-    again,
-    is_noticed_late,
-    left_before_asked,
-    mirror_end,
-    not_taken_over,
-    outage,
-    silent_since,
-)
+from farmd.stories.copies import has_caught_up, not_taken_over
+from farmd.stories.downtime import again, is_noticed_late, left_before_asked, mirror_end, outage, silent_since
 from farmd.stories.moments import Moment, span
 
 
@@ -133,7 +126,7 @@ def _module(draft: Draft, moments: Sequence[Moment]) -> StoryText:
         end = ""
     elif "module.wait" in kinds:
         end = " It starts by itself when that is fixed."
-    elif any((one.node, one.mirror, one.kind) == (node, draft.module, "mirror.secondary") for one in moments):
+    elif has_caught_up(draft, moments):
         return StoryText(cause, f"{subject} {verb}, because {cause}.{moved} Its copy is up to date again.", waited_ms)
     else:
         end = f" It is not healthy yet: see `farmctl module show {draft.module}`."
@@ -211,7 +204,7 @@ def _takeover(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     refused = next((one.text.partition(": ")[2].partition(":")[0] for one in own if one.kind == "module.refused"), "")
     if served is None and refused:
         refused = refused.replace("this copy", "its copy")
-        is_back = any((one.node, one.mirror, one.kind) == (node, draft.module, "mirror.secondary") for one in moments)
+        is_back = has_caught_up(draft, moments)
         text = f"{node} could not take {draft.module} over, because {refused}."
         return StoryText(refused, text + " It is up to date again." * is_back, needs_help=not is_back)
     since_ms = _unserved_since(draft, moments)

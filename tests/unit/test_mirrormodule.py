@@ -553,6 +553,11 @@ def test_a_swap_is_refused_only_while_the_standby_could_not_serve(monkeypatch: p
     with pytest.raises(Refused, match=f"node2.*: {reason}. The module stays here"):
         asyncio.run(module.swap())
     set_fault("")
+    mirrors.status.return_value |= {"peer": STATUS["peer"] | {"address": "192.0.2.7:7800"}}
+    monkeypatch.setattr("farmd.daemon.pairfitness.refusal", knock := AsyncMock(return_value=TimeoutError()))
+    with pytest.raises(Refused, match=r"node2 does not reach the mirror's port 192\.0\.2\.7:7800"):
+        asyncio.run(module.swap())
+    knock.return_value = None
     asyncio.run(module.swap())
     assert (module._shall_leave, standby.fitness.problem) == (True, None)
 

@@ -464,7 +464,7 @@ def test_a_takeover_that_was_refused_is_none() -> None:
         event(13, 1200, "module.refused", text, module="shopdb"),
     ]
     book, moments = hear("node2", taken)
-    starts = moments_of("node2", [event(2, 0, "server.young")], NAMES)
+    starts = moments_of("node2", [event(2, 0, "server.young"), event(3, 9, "mirror.secondary", mirror="shopdb")], NAMES)
     told = tell(book.drafts[0], [*starts, *moments])
     assert told.text == "node2 could not take shopdb over, because its copy is stale."
     assert told.needs_help
@@ -932,3 +932,5 @@ def test_a_lost_nodes_story_tells_of_no_takeover_while_its_database_waits(waits:
     assert tell(book.drafts[0], moments).text == "node1 fell silent. No other server took db over by itself."
     moments += moments_of("node2", [event(21, 1300, "mirror.primary", mirror="db")], NAMES)
     assert "took its clients over" in tell(book.drafts[0], moments).text
+    moments += moments_of("node2", [event(22, 1301, "module.prim_requested", module="db")], NAMES)
+    assert "No other server took db over by itself" in tell(book.drafts[0], moments).text
