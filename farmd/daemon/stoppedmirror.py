@@ -27,5 +27,5 @@ def stopped_status(folder: Path) -> dict[str, Any]:
     try:
         load(folder)
     except FarmError as error:
-        told["why"] = f"{error.subject}: {error.cause}"
+        told["why"] = f"{error.subject}: {error.cause}. {error.next_step.rstrip('.')}"
     return told

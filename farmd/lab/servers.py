@@ -74,6 +74,8 @@ _UNITS = {
     "etc/systemd/system/sysinit.target.d/lab.conf": "[Unit]\nWants=lab-bpffs.service\n",
     "etc/tmpfiles.d/lab-loop.conf": _LOOP_DEVICES,
 }
+_SILENCE = "table inet lab_off { chain out { type filter hook output priority 0; policy drop; }; }\n"
+"""The kernel outlives a server, and would still send for it. `power_on` removes this rule."""
 _ENVIRONMENT = {"SYSTEMD_NSPAWN_API_VFS_WRITABLE": "yes", "SYSTEMD_NSPAWN_UNIFIED_HIERARCHY": "1"}
 
 
@@ -135,6 +137,7 @@ class Server:
 
     def power_cut(self) -> None:
         """Take its power away: every process ends at once, and what was not flushed to the disk is lost."""
+        netns.nft(self.namespace, _SILENCE)  # Else a mirror may notice its dead disk in time, and hand over.
         self.lose_disk()
         kill_server(self.namespace)
 

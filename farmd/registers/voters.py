@@ -57,7 +57,7 @@ class VoterConnections:
         except TimeoutError:
             why = "; ".join(f"{line.address}: {line.trouble or line.standing}" for line in self._lines)
             if len(self._lines) == 1:  # It is the witness of a mirror without a cluster.
-                step = "Start the witness, and make sure that its TCP port is open and that its disk takes writes"
+                step = "Check that address. Start the witness, open its TCP port, and see that its disk takes writes"
                 if self._lines[0].has_other_keys:
                     step = "Give the witness and both nodes their folders from the same `farmctl mirror keygen`"
                 raise PeerError("the register", f"the witness does not answer ({why})", step) from None

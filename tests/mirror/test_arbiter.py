@@ -306,3 +306,21 @@ def test_a_replaced_primary_that_changes_to_the_operator_is_not_promoted_without
         two.ctl("promote")
         _ask_from_now(one, "operator")
         assert "while the nodes asked another arbiter" in one.refused("promote")
+
+
+@pytest.mark.parametrize("arbiter", ["operator", "file:{}/another"])
+def test_a_primary_whose_claim_waits_for_a_dead_witness_changes_its_arbiter(arbiter: str) -> None:
+    with TwoNodes("map", arbiter="witness:10.93.0.1:7900", hold_s=90) as nodes:
+        one, two = nodes.nodes
+        nodes.start_witness()
+        begin(nodes)
+        nodes.kill_witness()
+        two.kill()
+        two.start()
+        before = two.wait_in_sync()["generation"]
+        for node in (two, one):
+            _ask_from_now(node, arbiter.format(nodes.base))
+        two.wait("renamed", lambda status: status["in_sync"] and status["generation"] != before)
+        one.wait("without trouble", lambda status: not status["trouble"])
+        two.kill()
+        one.wait("alone", lambda status: status["gate"] == "alone")

@@ -22,7 +22,7 @@ from farmd.mirror.node.agent import Agent
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.events import ChangedToOperator, RegisterRead
 from farmd.mirror.protocol.generation import BLANK
-from farmd.mirror.protocol.state import MirrorPhase
+from farmd.mirror.protocol.state import MirrorPhase, PeerSync
 
 _LOOK_S = 2.0
 _READ_S = 10.0
@@ -82,7 +82,7 @@ class AddressWatch:
         if new.arbiter != now.arbiter and not self._agent.trouble.startswith(_STILL_OLD):
             return (
                 f"mirror.toml names the arbiter {new.arbiter}, but this node still asks {now.arbiter}. "
-                f"Write the same `arbiter` into the file on node {now.other}"
+                f"It changes when node {now.other} is in sync, and has the same `arbiter` in its file"
             )
         old = as_data(now)
         if keys := [key for key, value in as_data(new).items() if value != old[key] and key not in _NOT_REPORTED]:
@@ -92,6 +92,15 @@ class AddressWatch:
             )
         return ""
 
+    def _may_change_to(self, arbiter: str) -> bool:
+        now, has_peer_changed = self._agent.core.status(), self._agent.failover.peer_arbiter == arbiter
+        if now.phase in _NOT_PRIMARY:
+            return True
+        if now.record.claim is not None:  # The old arbiter may never answer. The new one gets the claim instead.
+            return has_peer_changed and now.peer_sync in (PeerSync.SENT, PeerSync.SYNCED)
+        # A primary that went on alone may also change its arbiter: the old register denies each claim of the peer.
+        return has_peer_changed or self._is_alone()
+
     async def _follow_addresses(self, new: MirrorConfig) -> None:
         agent = self._agent
         if new.listen != agent.config.listen:
@@ -99,11 +108,7 @@ class AddressWatch:
                 await agent.peer.move(new.listen)
         agent.config = agent.peer.config = replace(agent.config, listen=agent.peer.config.listen, peer=new.peer)
         now, wanted = agent.core.status(), new.arbiter
-        # A primary that went on alone may also change its arbiter: the old register denies each claim of the peer.
-        may_change = now.phase in _NOT_PRIMARY or (
-            (self._is_alone() or agent.failover.peer_arbiter == wanted) and now.record.claim is None
-        )
-        if wanted != agent.config.arbiter and may_change:
+        if wanted != agent.config.arbiter and self._may_change_to(wanted):
             changed = replace(agent.config, arbiter=wanted)
             try:
                 agent.arbiter = arbiters.make(changed, agent.folder, agent.files.keys)

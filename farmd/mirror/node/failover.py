@@ -289,10 +289,10 @@ class FailoverCheck:
 
         Such a register names this copy, whatever the peer has done meanwhile. A new arbiter denies the claim itself.
         """
-        arbiter, is_unheard = self._agent.config.arbiter, self._agent.peer.hello is None
-        former = self.former_arbiters.left_at(self._agent.core.record.generation)
+        arbiter, theirs, mine = self._agent.config.arbiter, self._agent.peer.hello, self._agent.core.record.generation
+        former = self.former_arbiters.left_at(mine)
         if arbiter == _OPERATOR:  # If the peer is heard, the core judges by its `Hello`.
-            is_in_doubt = bool(former) and is_unheard
+            is_in_doubt = bool(former) and theirs is None
         else:
-            is_in_doubt = arbiter in former and (is_unheard or peer_served_last)
+            is_in_doubt = arbiter in former and (theirs is None or (peer_served_last and theirs.generation != mine))
         return f"{self._peer} may have gone on alone while the nodes asked another arbiter" if is_in_doubt else ""

@@ -87,7 +87,10 @@ def _denied_to_primary(state: MirrorState, now_ns: int, claim: Claim, register: 
         return
     state.persist(claim=None)
     if register.generation.epoch < state.record.generation.epoch:
-        step_down(state, f"the arbiter has lost the register, so nobody knows whether {state.peer_name} has taken over")
+        # Beside a peer in sync this node acknowledges nothing alone. It rewrites the register after its next reading.
+        if state.peer_sync is not PeerSync.SYNCED:
+            lost = "the arbiter has lost the register"
+            step_down(state, f"{lost}, so nobody knows whether {state.peer_name} has taken over")
     elif register.generation != state.record.generation:
         step_down(state, f"the arbiter says that {state.peer_name} has taken over")
     elif state.io_suspended:

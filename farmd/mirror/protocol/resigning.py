@@ -59,7 +59,7 @@ def _demote(state: MirrorState, now_ns: int, order: Demote) -> None:
         state.refuse(order, refusals.wrong_role(verb, str(state.phase), "Give the order to the primary."))
     elif state.io_suspended or state.record.claim is not None:
         cause = "waiting for the arbiter's answer"
-        state.refuse(order, refusals.wrong_role(verb, cause, "Try again when status shows it alone or in sync."))
+        state.refuse(order, refusals.wrong_role(verb, cause, "Bring the arbiter back, or use `stop`."))
     elif order.handover and state.peer_sync is not PeerSync.SYNCED:
         state.refuse(order, refusals.not_in_sync(state, verb))
     else:
