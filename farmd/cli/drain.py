@@ -257,7 +257,7 @@ def _wait_begun(client: Client, node: str, within_s: float) -> None:
 
 def not_agreed(order: str) -> TimedOut:
     """The error for an order that still waits. A script must not take it for done: farmd may drop it."""
-    cause = "the other nodes have not agreed to it yet; this server may be cut off from them"
+    cause = "this server has not seen the other nodes agree to it; it may be cut off from them"
     return TimedOut(order, cause, "See `farmctl status`. If other servers serve, give the order on one of them")
 
 

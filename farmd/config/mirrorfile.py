@@ -392,14 +392,14 @@ def _lines(values: MirrorConfig | Directory) -> Iterator[str]:
 
 def clash(config: MirrorConfig, state: Path) -> Refused | None:
     """The refusal if another mirror below `state` has one of these directories, or one inside or around it."""
-    for path in sorted(state.glob(f"*/{FILE}")):
-        if path.parent.name == config.name:
+    for name in mirror_names(state):
+        if name == config.name:
             continue
         with contextlib.suppress(FarmError):  # a file that cannot be read names no directory
-            for theirs in load(path.parent).paths:
+            for theirs in load_or_recall(state / name).paths:
                 for mine in config.paths:
                     if (how := overlap(str(theirs), str(mine))) is not None:
-                        cause = f"it {how} {theirs} of mirror {path.parent.name}: both would write there"
+                        cause = f"it {how} {theirs} of mirror {name}: both would write there"
                         return Refused(str(mine), cause, "A directory is in one mirror; choose another")
     return None
 

@@ -25,7 +25,7 @@ from farmd.model.nodes import NodeId
 from farmd.revisions.archive import RevisionArchive
 from farmd.revisions.changelock import has_majority
 from farmd.revisions.files import AUTHORITY, ClusterFiles, shared
-from farmd.revisions.folder import archive_of, edits_aside, redo_edit
+from farmd.revisions.folder import archive_of, edits_aside, saved_edit_advice
 from farmd.revisions.rekeying import former_members
 from farmd.revisions.revision import Revision
 
@@ -36,7 +36,7 @@ def check_edit(order: Body, old: ClusterFiles, new: ClusterFiles, keeper: Config
     """Refused if this `order` must not apply the files `new`, which a person has written."""
     if new == old and order.optional("farm_toml", str) is None and (aside := edits_aside(keeper.farm_toml)):
         cause = f"it was NOT applied: farmd had put it aside as {aside[0]}, and `farmctl events` says why"
-        raise Refused(f"the last edit of {aside[0].stem}", cause, redo_edit("apply"))
+        raise Refused(f"the last edit of {aside[0].stem}", cause, saved_edit_advice("apply"))
     if lost := _lost_mirrors(old, new, keeper.farm_toml):
         raise _ends_mirror(lost[0].name)
     if (added := _names(new) - _names(old)) and not order.value("alone", bool, default=False):

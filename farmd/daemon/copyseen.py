@@ -74,11 +74,11 @@ def seen_of(status: Mapping[str, Any], why: str) -> CopySeen:
         return CopySeen(role, obstacle=Obstacle(why), hangs=status.get("hangs") is True)
     obstacle = None
     if role is CopyRole.IDLE and status["generation"] == BLANK:
-        order = f"Run {promote_order(status['name'], 'first')} on the server that has the right files"
-        obstacle = Obstacle("it does not start until you say which server has the right files", order)
+        order = f"{promote_order(status['name'], 'first')} on the server that has the right files"
+        obstacle = Obstacle("it does not start until you say which server has the right files", f"Run {order}")
         if status["peer"].get("generation") != BLANK:
-            first = "See `farmctl status` on the other server; if it is off, start it. Only if its copy is lost or new"
-            obstacle = Obstacle("this copy is new or was given up, so its files do not count", f"{first}: {order}")
+            first = "See `farmctl status` on the other server; if it is off, start it. Only if its copy is lost or new,"
+            obstacle = Obstacle("this copy is new or was given up, so its files do not count", f"{first} run {order}")
     elif role is CopyRole.IDLE and (status["split"] or status["half_synced"] or not status["consistent"]):
         obstacle = Obstacle(why, _way_out(status))
     elif role is CopyRole.IDLE and status.get("disk_hangs"):

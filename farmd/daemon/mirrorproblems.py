@@ -36,7 +36,7 @@ def with_stopped_module(status: Mapping[str, Any], is_stopped: Callable[[], bool
     return {**status, "why": _STOPPED if is_advice and is_stopped and is_stopped() else status["why"]}
 
 
-def restarts(name: str, server: str) -> str:
+def will_restart_text(name: str, server: str) -> str:
     """The answer to a person who has stopped a module's mirror on `server`."""
     return (
         f"mirror {name} has stopped. The module {name} needs it, so farmd starts it again. To keep it stopped, run "

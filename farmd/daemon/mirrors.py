@@ -220,7 +220,8 @@ class Mirrors(Part):
             return await self._start(name)
         if verb == "stop":
             answer = await self._stop(name, body)
-            return {**answer, "text": mirrorproblems.restarts(name, self.servers.own)} if name in self.nodes else answer
+            text = mirrorproblems.will_restart_text(name, self.servers.own)
+            return {**answer, "text": text} if name in self.nodes else answer
         if verb == "promote" and name in self.nodes:  # Only the module checks whether the other server still serves.
             raise Refused(f"mirror {name}", "it belongs to a module", f"Run `farmctl module prim {name}` instead")
         if verb == "remove":
@@ -314,7 +315,7 @@ class Mirrors(Part):
         except FarmError as error:
             cause, step = self._named(name, error.cause), self._named(name, error.next_step)
             raise error_of(error.code, error.subject, cause, step, error.accept) from error
-        return {"accepted": True, **answer["data"]}
+        return {"accepted": True, **answer["data"], "text": self._named(name, answer["data"].get("text", ""))}
 
     async def is_replaced(self, name: str, *, by_register: bool = False) -> bool:
         """Whether the register shows a takeover or, unless `by_register`, this copy is no primary. Raises FarmError."""

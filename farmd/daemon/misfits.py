@@ -124,12 +124,13 @@ def refuse_wrong_card(edited: FarmConfig, now: FarmConfig) -> None:
 def mirrored_by_hand(config: FarmConfig) -> Iterator[Refused]:
     """An error for each directory of a module that overlaps one of a mirror that a person has made on this server."""
     pairs = [one.pair for one in config.modules if one.pair and config.me.name in one.pair.nodes]
-    for file in sorted(config.state_dir.glob(f"mirrors/*/{mirrorfile.FILE}")) if pairs else ():
+    state = config.state_dir / "mirrors"
+    for name in mirrorfile.mirror_names(state) if pairs else ():
         try:
-            mirror = mirrorfile.load_or_recall(file.parent)
+            mirror = mirrorfile.load_or_recall(state / name)
         except FarmError:
             continue  # A file that cannot be read names no directory.
-        if mirror.has_module(file.parent):
+        if mirror.has_module(state / name):
             continue
         step = (
             f"Stop the application. Run `farmctl mirror stop {mirror.name}` and `farmctl mirror remove {mirror.name}` "

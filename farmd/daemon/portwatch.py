@@ -77,7 +77,7 @@ class PortWatch(Part):
         self._heard: list[ServiceData] = []
         """The closed ports of this server, as the previous server found them."""
         self._refusals: list[_Refusal] = []
-        self._of_mirrors: list[ProblemData] = []
+        self._mirror_ports: list[ProblemData] = []
         self._doubted: dict[int, int] = {}
         """Ports that accept this server but refuse the previous one, each with `at_ns` of its first refusal."""
 
@@ -87,14 +87,14 @@ class PortWatch(Part):
         while True:
             with suppress(FarmError):
                 await self._look()
-                self._of_mirrors = [one for module in self._config.modules if (one := await self._try_mirror(module))]
+                self._mirror_ports = [one for module in self._config.modules if (one := await self._try_mirror(module))]
             await asyncio.sleep(_LOOK_S)
 
     async def show(self) -> PartStatus:
         """Ports that clients may not reach, here and on the next server."""
         found = [*self._found, *self._heard]
         untested = (_untested(self._config.me, port) for port in self._untested)
-        return PartStatus([*found, *self._refusals], [*map(_problem, found), *untested, *self._of_mirrors])
+        return PartStatus([*found, *self._refusals], [*map(_problem, found), *untested, *self._mirror_ports])
 
     async def _look(self) -> None:
         ring = others_in_turn(self._config, await self._engine.report())

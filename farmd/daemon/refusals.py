@@ -66,7 +66,7 @@ def refuse_dark_drain(
     view = report.view and replace(report.view, drained=report.view.drained | {target.id})
     is_away = view is not None and target.id not in view.members
     if is_away and report.view and view and (lost := _darkened(config, report.view, config, view)):
-        cause = f"drained nodes serve group {lost} in its place. They stop when all nodes are drained"
+        cause = f"it is away, so drained nodes serve group {lost} in its place. After this drain nobody would"
         step = "First end another drain with `farmctl ready NODE`, or use --force"
         raise Refused(f"drain {target.name}", cause, step)
     refuse_dark_groups(config, replace(report, view=view), target.id, f"drain {target.name}", movable)

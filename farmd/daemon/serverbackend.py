@@ -11,7 +11,7 @@ from farmd.base.errors import Refused
 from farmd.model.answers import Counters, EventList, FarmStatus, LeaseData, Operation, ProblemData
 from farmd.model.explanation import Explanation
 from farmd.model.question import Question
-from farmd.revisions.folder import redo_edit
+from farmd.revisions.folder import saved_edit_advice
 
 if TYPE_CHECKING:
     from farmd.daemon.server import Daemon
@@ -50,7 +50,7 @@ class ServerBackend:
         warned = await self._daemon.reload_edit()
         lost = [
             f"the last edit of {kept.stem} was NOT reloaded: farmd had put it aside as {kept}, and "
-            f"`farmctl events` says why. {redo_edit('reload')}"
+            f"`farmctl events` says why. {saved_edit_advice('reload')}"
             for kept in self._daemon.edits_aside()
         ]
         valid = f"farm.toml is valid; what nodes must agree on is in force when all of them have it{warned}"

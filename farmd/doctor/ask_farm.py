@@ -8,13 +8,14 @@ import os
 import socket
 import stat
 from collections.abc import Sequence
-from glob import glob
+from contextlib import suppress
 from pathlib import Path
 
 from farmd.base import portholder
 from farmd.base.errors import ConfigError, FarmError, KernelError, reason
 from farmd.base.places import EVENTS_FILE
 from farmd.client import Client
+from farmd.config import mirrorfile
 from farmd.config.farmconfig import ClusterConfig, FarmConfig, Member
 from farmd.config.keyring import KeyRing
 from farmd.config.mirrorfile import FILE, load
@@ -128,7 +129,9 @@ def mirror_mistake(state_dir: Path, name: str) -> ConfigError | None:
 
 def mirror_names(state_dir: Path) -> list[str]:
     """The mirrors that this server has, by their folders."""
-    return sorted(Path(file).parent.name for file in glob(f"mirrors/*/{FILE}", root_dir=state_dir))
+    with suppress(OSError):  # A user other than root may not read them.
+        return mirrorfile.mirror_names(state_dir / "mirrors")
+    return []
 
 
 def has_run(state_dir: Path) -> bool:

@@ -129,7 +129,9 @@ def finish(
     saved = []
     if (own or here not in known) and farm_toml.exists():
         saved, text = _save_modules(farm_toml, known), farm_toml.read_bytes()
-        if own or not saved or shared(text.decode(errors="replace")) not in (one.farm_toml for one in known):
+        now = text.decode(errors="replace")
+        is_unedited = shared(now) in (one.farm_toml for one in known) and _with_good_table(farm_toml) == now
+        if own or not (saved and is_unedited):
             saved.append(_save(farm_toml.with_name(EDITED), text))
     for kept in saved:
         tell(f"{_shown(kept)} was edited here and not applied: the edit is now {kept}")
@@ -210,7 +212,7 @@ def _save_modules(farm_toml: Path, known: Sequence[ClusterFiles]) -> list[Path]:
     return [kept] if edited else []
 
 
-def redo_edit(verb: str) -> str:
+def saved_edit_advice(verb: str) -> str:
     """The next step for an edit that was put aside. Copying the whole file back could undo a colleague's change."""
     return (
         "That copy may lack later changes. Copy only the lines that you still want from it, and delete it. "

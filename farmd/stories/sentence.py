@@ -312,14 +312,15 @@ def _lost_nodes(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     cut = sum({one.member: int(one.data.get("connections") or 0) for one in failed}.values())
     knocked = sum(int(one.data.get("clients", 0)) for one in others if one.kind == "clients.answered")
     cause = _why_lost(draft, moments)
-    if left := not_taken_over(others):  # The farm's quick takeover is no news to their clients.
-        return StoryText(cause, f"{cause}. No other server took {listed(left)} over by itself.")
-    if not done:
-        return StoryText(cause, f"{cause}.")  # The node that took the clients over may not have reported yet.
+    stranded = f" No other server took {listed(left)} over by itself." if (left := not_taken_over(others)) else ""
+    if not done:  # The node that took the clients over may not have reported yet.
+        return StoryText(cause, f"{cause}.{stranded}")
     slowest = max(done, key=lambda one: sum(int(one.data[name]) for name in _PHASES))
     budget = tuple((round(int(slowest.data[name]) / 1e6), words) for name, words in _PHASES.items())
     waited_ms = sum(ms for ms, _ in budget)
     takers = listed(sorted({one.node for one in done}))
+    if stranded:
+        return StoryText(cause, f"{cause}.{stranded} Any other service went to {takers} after {span(waited_ms)}.")
     clients = "its clients" if len(draft.nodes) == 1 else "their clients"
     text = f"{cause}, so {takers} took {clients} over after {span(waited_ms)}."
     if cut:

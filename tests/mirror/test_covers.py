@@ -696,3 +696,16 @@ def test_the_package_can_be_purged_and_every_file_of_a_mirror_stays(tmp_path: Pa
 
     assert done.stdout == "file\n", done.stderr
     assert not state.exists()
+
+
+def test_a_mirror_whose_settings_were_moved_away_is_covered() -> None:
+    with TwoNodes("mcm") as nodes:
+        one = nodes.one
+        begin(nodes)
+        one.ctl("stop")
+        one.uncover()
+        aside = (one.state / "m" / FILE).rename(nodes.base / "aside")
+        _cover(one)
+        aside.rename(one.state / "m" / FILE)
+        with pytest.raises(OSError, match="Read-only"):
+            (one.places["data"] / "table").touch()

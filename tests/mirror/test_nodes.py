@@ -168,7 +168,7 @@ def test_giving_up_the_newer_copy_warns_and_names_the_way_back(arbiter: str | No
         one.wait("the newer copy", lambda status: status["newer"] == "this")
         assert "NEWER" in one.ctl("resync", "--give-up")["text"]
         two.wait("the only copy", lambda status: status["newer"] == "this")
-        assert "the last copy that counted" in two.ctl("resync", "--give-up")["text"]
+        assert "both copies are now new or given up" in two.ctl("resync", "--give-up")["text"]
         one.ctl("promote", "--accept", "stale")
         one.wait_in_sync()
         assert (one.data / "newer").read_text() == "acknowledged alone"

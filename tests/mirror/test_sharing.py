@@ -457,3 +457,13 @@ def test_acls_reach_an_xfs_from_another_file_system() -> None:
         two.start()
         assert one.wait_in_sync()["last_resync"]["plan"] == "log"
         assert os.getxattr(two.data / "file", name) == acl
+
+
+def test_a_half_synced_copy_that_was_given_up_still_gets_its_snapshot_back() -> None:
+    with TwoNodes("elg", disks=DISKS, disk=Xfs, rate_bytes_s=1_000_000, slowdown=0) as nodes:
+        two = nodes.two
+        files = cut_a_resync(nodes)
+        two.ctl("resync", "--give-up")
+        assert "--accept stale" in two.refused("promote", "--accept", "first")
+        two.ctl("promote", "--accept", "stale")
+        assert {path.name: path.read_bytes() for path in two.data.iterdir()} == files

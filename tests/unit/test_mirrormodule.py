@@ -97,7 +97,7 @@ def test_a_whole_copy_has_no_obstacle_and_knows_who_was_primary_last() -> None:
         ),
         ({"half_synced": True, "has_snapshot": True}, "run `farmctl module prim db --accept stale`"),
         ({"split": True}, "Run `farmctl mirror resync db --give-up`"),
-        ({"generation": "0", "consistent": False}, "Run `farmctl module prim db --accept first`"),
+        ({"generation": "0", "consistent": False}, "lost or new, run `farmctl module prim db --accept first`"),
         ({"role": "starting"}, ""),
         ({"disk_hangs": True}, ""),
     ],

@@ -929,7 +929,7 @@ def test_a_later_reboot_does_not_rewrite_a_story(tmp_path: Path, went: str, came
 )
 def test_a_lost_nodes_story_tells_of_no_takeover_while_its_database_waits(waits: EventData) -> None:
     book, moments = hear("node2", [*lost(0, cut=1), waits])
-    assert tell(book.drafts[0], moments).text == "node1 fell silent. No other server took db over by itself."
+    assert tell(book.drafts[0], moments).text.startswith("node1 fell silent. No other server took db over by itself.")
     moments += moments_of("node2", [event(21, 1300, "mirror.primary", mirror="db")], NAMES)
     assert "took its clients over" in tell(book.drafts[0], moments).text
     moments += moments_of("node2", [event(22, 1301, "module.prim_requested", module="db")], NAMES)

@@ -55,7 +55,7 @@ def lock(path: Path, wait_s: float = 10.0) -> int:
                 step += f"If that does not help, end what `fuser -v {path}` lists"
                 raise Refused(f"mirror {name}", "it still runs, or a process of its last run hangs", step) from error
         time.sleep(0.05)
-    if not (path.parent / mirrorfile.FILE).exists():
+    if not any(path.with_name(file).exists() for file in (mirrorfile.FILE, mirrorfile.STARTED_WITH)):
         os.close(fd)
         raise NotFound(f"mirror {path.parent.name}", "it was removed", "See `farmctl mirror create`")
     return fd

@@ -30,7 +30,7 @@ _READ_S = 10.0
 _STILL_OLD = "this node still asks its old arbiter"
 _WRONG_FILE = "this node runs with its old settings, and would not start again"
 _NOT_REPORTED = ("arbiter", "freeze_s", "rate_bytes_s", "slowdown")
-"""The first setting has a text of its own. No failover depends on the others."""
+"""`arbiter` is reported separately. No failover depends on the others."""
 _NOT_PRIMARY = (MirrorPhase.WAITING, MirrorPhase.CLAIMING, MirrorPhase.TARGET, MirrorPhase.SECONDARY)
 
 

@@ -205,7 +205,7 @@ class AgentCalls:
             await agent.failover.refuse_empty_content()
         if agent.config.image_bytes and is_first:
             await self._pack()
-        if agent.core.record.half_synced:
+        if agent.core.record.is_mixed:
             await agent.snapshot.check()
         differs = agent.resync.last_verify.doubts_this_copy(agent.core.record.history)
         order = replace(order, has_snapshot=may_restore_snapshot(agent), differs=differs)
@@ -290,7 +290,7 @@ _HANDOVER_REQUESTS = {"ask": "asks", "ask-if-idle": "asks-if-idle"}
 _MAY_LACK = "as after a crash, the last writes may be missing, except those that the mirror's `ack` mode promises"
 _GIVEN_UP = "this copy is given up; the other node overwrites it as soon as that node is primary"
 _WAS_LAST = (
-    "Warning: this was the last copy that counted. Both nodes still have their files: look at them. Then run "
+    "Warning: both copies are now new or given up. Both nodes still have their files: look at them. Then run "
     "`farmctl mirror promote {0} --accept stale` on the node whose files you want to keep"
 )
 _WAS_NEWER = (

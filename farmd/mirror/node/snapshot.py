@@ -66,6 +66,8 @@ class CopySnapshot:
         self._work: asyncio.Task[None] | None = None
         self._awaited: Generation | None = None
         """The generation of the snapshot for which a resync waits. `make` clears it when it lets the resync begin."""
+        self._is_given_up = False
+        """The copy was given up, so its snapshot may still be in the making."""
         self._next_look_s = 0.0
         self._is_damaged = False
         self.lost = ""
@@ -98,9 +100,10 @@ class CopySnapshot:
     def record_written(self, record: MirrorRecord, replaced: MirrorRecord | None = None) -> None:
         """The agent has written `record` over `replaced`. If the copy is consistent again, remove the snapshot.
 
-        If a consistent copy was given up, make its snapshot now: when the resync begins, its record is gone.
+        If a consistent copy was given up, make its snapshot now: only `replaced` still describes that copy.
         """
         if record.is_blank and replaced is not None and replaced.consistent:
+            self._is_given_up = True
             self._begin(lambda: self._make(replaced))
         if not record.consistent:
             return
@@ -108,11 +111,11 @@ class CopySnapshot:
         if record.generation == self._awaited:
             return  # Keep the snapshot for the resync's next try: making a new one would take too long again.
         self.lost = ""
-        if self._path.exists() or self._awaited is not None:
+        if self._path.exists() or self._awaited is not None or self._is_given_up:
             self._path.unlink(missing_ok=True)
             sync_folder(self._folder)
             self._begin(self._remove)
-        self._awaited = None
+        self._awaited, self._is_given_up = None, False
 
     async def make(self, record: MirrorRecord | None) -> bool:
         """Make a snapshot of the copy that `record` describes. None: the copy is not consistent, so make none.

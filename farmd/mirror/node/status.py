@@ -19,7 +19,7 @@ from farmd.mirror.node.agent import Agent
 from farmd.mirror.node.disk import is_image_full, why_unwritable
 from farmd.mirror.node.hangingdisk import HANDOVER_PEER_TIMEOUTS, HANG_PEER_TIMEOUTS
 from farmd.mirror.protocol.acks import AckGate
-from farmd.mirror.protocol.generation import BLANK, Cause, History
+from farmd.mirror.protocol.generation import Cause, History
 from farmd.mirror.protocol.state import MirrorPhase, PeerSync
 from farmd.mirror.protocol.status import MirrorStatus
 from farmd.mirror.resync.checksum import PHASES, PassProgress
@@ -101,8 +101,8 @@ def _core_status(agent: Agent) -> MirrorStatus:
 
 
 def may_restore_snapshot(agent: Agent) -> bool:
-    """The copy is half-synced and has a snapshot, and no primary is connected that could finish the resync."""
-    return agent.core.record.half_synced and agent.snapshot.record is not None and not _peer_may_serve(agent)
+    """The copy `is_mixed` and has a snapshot, and no primary is connected that could finish the resync."""
+    return agent.core.record.is_mixed and agent.snapshot.record is not None and not _peer_may_serve(agent)
 
 
 def _peer_may_serve(agent: Agent) -> bool:
@@ -312,7 +312,7 @@ def _peer(agent: Agent, *, connected: bool) -> dict[str, Any]:
 
 def _snapshot_text(agent: Agent, phase: MirrorPhase) -> str:
     """Tell people whether a half-synced copy has a snapshot of its last consistent state."""
-    if agent.core.record.consistent or agent.core.record.generation == BLANK:
+    if not agent.core.record.is_mixed:
         return ""
     if (kept := agent.snapshot.record) is not None:
         step = "if the primary is lost, `promote --accept stale` here restores that state"

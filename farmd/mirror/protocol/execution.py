@@ -79,7 +79,7 @@ def _refusal(state: MirrorState, order: Promote) -> Refused | None:
     if state.split_brain and order.accept < Accept.STALE:
         return refusals.split(state, "promote")
     if record.generation == BLANK:
-        return _refusal_for_blank_copy(state, order.accept)
+        return _refusal_for_blank_copy(state, order)
     if order.accept is Accept.FIRST:
         return refusals.not_first(state)
     if record.half_synced and order.accept < Accept.INCONSISTENT:
@@ -92,12 +92,12 @@ def _refusal(state: MirrorState, order: Promote) -> Refused | None:
     return refusal or (refusals.differs(state) if order.differs else _refusal_for_peers_files(state, order))
 
 
-def _refusal_for_blank_copy(state: MirrorState, accept: Accept) -> Refused | None:
-    theirs = state.peer_hello
+def _refusal_for_blank_copy(state: MirrorState, order: Promote) -> Refused | None:
+    theirs, accept = state.peer_hello, order.accept
     if theirs is not None and theirs.generation != BLANK:
         return refusals.peer_has_data(state)
     if state.record.is_mixed:
-        return None if accept is Accept.INCONSISTENT else refusals.given_up_mixed(state)
+        return None if accept is Accept.INCONSISTENT else refusals.given_up_mixed(state, order)
     # The register may still name a generation of a mirror that was removed. The administrator overrules the
     # register with `--accept stale`. Without a blank peer, that needs a copy that was given up (it has a tally), or
     # whose `--accept first` the arbiter has denied (`peer_stale`). A new disk must not pass for a stale copy.

@@ -206,14 +206,15 @@ def blank(state: MirrorState) -> Refused:
     )
 
 
-def given_up_mixed(state: MirrorState) -> Refused:
+def given_up_mixed(state: MirrorState, order: Promote) -> Refused:
     """This copy was given up while it was half-synced."""
+    kept = "; its last consistent state is kept" if order.has_snapshot else ""
     return Refused(
         "promote",
-        "this copy was half-synced when it was given up, so its files may be a mixture of old and new",
+        f"this copy was half-synced when it was given up, so its files may be a mixture of old and new{kept}",
         f"The files of {state.peer_name} may be whole: `status` there says how to keep them. Only if they are not, "
         f"or {state.peer_name} is lost for good, promote this node",
-        Accept.INCONSISTENT.word,
+        (Accept.STALE if order.has_snapshot else Accept.INCONSISTENT).word,
     )
 
 

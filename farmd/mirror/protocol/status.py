@@ -165,14 +165,14 @@ def _why_half_synced(state: MirrorState) -> str:
 def _advice_for_blank_copy(state: MirrorState) -> str:
     """The next step for a blank copy."""
     peer, theirs = state.peer_name, state.peer_hello
-    first = "promote the node with the right files with --accept"
+    promote = "promote the node with the right files with --accept"
     if theirs is None:
-        return f"{peer} is not connected: start it, unless it runs. If its files do not count either, {first} first"
+        return f"{peer} is not connected: start it, unless it runs. If its files do not count either, {promote} first"
     if theirs.generation == BLANK and state.record.is_mixed:
-        mixed = given_up_mixed(state)
+        mixed = given_up_mixed(state, Promote())
         return f"nor do those of {peer}. Also, {mixed.cause}. {mixed.next_step}"
     if theirs.generation == BLANK:
-        return f"nor do those of {peer}: {first} {accept_for_blank_copies(state)}"
+        return f"nor do those of {peer}: {promote} {accept_for_blank_copies(state)}"
     return f"see the status of {peer}, which {'is primary' if theirs.primary else 'has a copy'}"
 
 

@@ -102,7 +102,8 @@ def on_copy_intact(state: MirrorState, event: CopyIsIntact) -> None:
     The node also gets its old tally back. As a target it took the primary's tally. If it kept that tally, nobody could
     see any more that the node is behind (rule 10 in `core`).
     """
-    if state.phase is not MirrorPhase.WAITING or not state.record.half_synced:
+    needs_it = state.record.is_mixed if event.from_snapshot else state.record.half_synced
+    if state.phase is not MirrorPhase.WAITING or not needs_it:
         return
     old = event.record
     state.persist(generation=old.generation, history=old.history, tally=old.tally, consistent=True, peer_stale=False)
