@@ -1218,3 +1218,12 @@ def test_a_hello_of_the_newer_peer_does_not_end_a_promotion_that_accepts_the_los
     node.handle(0, PeerSaid(1, replace(PEER, generation=G2, history=(_era(G1), _era(G2, TWO)))))
 
     assert _claim(node.handle(0, ClaimAnswered(claim, RegisterAnswer(False, Register(G2, TWO))))).forced
+
+
+def test_a_new_arbiter_does_not_hide_that_the_peer_has_the_newer_copy() -> None:
+    node = _node()
+    node.handle(0, PeerConnected(1))
+    node.handle(0, PeerSaid(1, replace(PEER, generation=G2, history=(_era(G1), _era(G2, TWO)))))
+    claim = _claim(node.handle(0, Ordered(Promote())))
+
+    assert "this copy is stale" in _refusal(node.handle(0, ClaimAnswered(claim, RegisterAnswer(False, Register()))))

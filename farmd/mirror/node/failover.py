@@ -32,6 +32,7 @@ from farmd.mirror.node.formerarbiters import FormerArbiters
 from farmd.mirror.protocol.acks import AckMode
 from farmd.mirror.protocol.arbiter import Register
 from farmd.mirror.protocol.events import PeerUnwritable
+from farmd.mirror.protocol.generation import BLANK
 from farmd.mirror.protocol.orders import Accept
 from farmd.mirror.protocol.state import MirrorPhase
 
@@ -113,6 +114,9 @@ class FailoverCheck:
             f"does not find generation {mine} at its arbiter {self._agent.config.arbiter}. If it persists, the nodes "
             "do not share one arbiter: both mirror.toml must name the same one. A `file:` must be on shared storage"
         )
+        hello = self._agent.peer.hello
+        if found == BLANK and self._agent.core.phase is MirrorPhase.WAITING and not (hello and hello.primary):
+            lacks = f"does not find generation {mine} at its arbiter. A new arbiter gets one at the next promotion"
         if is_lacking and self._agent.config.has_module(self._agent.folder):  # farmd gives both nodes one arbiter.
             lacks = f"has generation {mine}, but the arbiter has recorded {found}, which is different but not newer"
         self._note(arbiter, lacks if is_lacking else "")

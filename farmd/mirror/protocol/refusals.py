@@ -20,6 +20,8 @@ GIVE_UP = "`farmctl mirror resync NAME --give-up`"
 
 def denied(state: MirrorState, register: Register) -> Refused:
     """The register is not at this copy's generation: the arbiter has said so, or the peer's `Hello` shows it."""
+    if register.generation == BLANK and (known := state.newer_peer) is not None:  # A new arbiter knows less.
+        register = Register(known.generation, known.node)
     mine, registered = state.record.generation, register.generation
     if registered == BLANK:
         return Refused(
