@@ -74,8 +74,8 @@ def drain(
 ) -> None:
     """Give NODE no new clients, and wait until it has none left.
 
-    The connections have an hour to end, or `drain_deadline_s` in farm.toml; then they are cut. Prints how many are
-    left as their number falls.
+    The connections have an hour to end, or `drain_deadline_s` in farm.toml; then they are cut, and no longer counted.
+    A client notices that at its next packet. Prints how many are left as their number falls.
 
     If NODE was cut off earlier, or its engine has died, the count may include connections whose clients are gone.
     On NODE, `ss -K -t state established src VIP` ends them, but also cuts those that still work.

@@ -68,7 +68,7 @@ def edit(
     with tempfile.TemporaryDirectory(prefix="farmctl-") as temporary:
         draft = Path(temporary) / module
         shutil.copytree(folder, draft)
-        macros = parse_settings(settings or [])
+        opened, macros = _files(draft), parse_settings(settings or [])
         if macros and is_package(folder):
             macros = load_package(folder).macros | macros
         while not macros:
@@ -81,9 +81,13 @@ def edit(
             except ConfigError as error:
                 tell(error, edited.read_text(errors="replace"))
                 typer.confirm("Edit it again?", default=True, abort=True, err=True)
-        if not macros and _same(folder, draft):
+        if not macros and _files(draft) == opened:
             session.done("nothing has changed")
             return
+        if _files(folder) != opened:
+            kept = shutil.move(draft, tempfile.mkdtemp(prefix="farmctl-edit-"))
+            step = f"See `farmctl history`, and edit it again. Your edit is kept in {kept}"
+            raise Refused(f"module {module}", "somebody has changed it while your editor was open", step)
         with modulestore.undone_if_refused(config, module):
             modulestore.add(config, draft, macros, module)
             put_in_force(session, config, f"the change of module {module} is in force", module)
@@ -96,16 +100,19 @@ def undo(session: Session, module: ModuleNameArgument, config: ConfigOption = DE
     To bring back a module of mode mirror, run `farmctl module add` on the server with the data.
     """
     from farmd.config import modulestore
+    from farmd.revisions.folder import earlier_module
 
     refuse_other_edits(session, config, module)
-    before = modulestore.earlier(config, module)
-    if has_mirror(before) and not (config.absolute().parent / "modules" / module).is_dir():
-        cause = "bringing it back would stop its application, and farmd no longer knows which server has the right data"
-        step = f"Run `farmctl module add` on the server with the data. The module's old settings are in {before}"
-        raise Refused(f"module {module}", cause, step)
-    with modulestore.undone_if_refused(config, module):
-        modulestore.add(config, before, {}, module)
-        put_in_force(session, config, f"module {module} is as it was before", module)
+    with earlier_module(config, module) as before:
+        if has_mirror(before) and not (config.absolute().parent / "modules" / module).is_dir():
+            cause = (
+                "bringing it back would stop its application, and farmd no longer knows which server has the right data"
+            )
+            step = "Run `farmctl module add` on the server with the data. `farmctl history` has its old settings"
+            raise Refused(f"module {module}", cause, step)
+        with modulestore.undone_if_refused(config, module):
+            modulestore.add(config, before, {}, module)
+            put_in_force(session, config, f"module {module} is as it was before", module)
 
 
 @verb()
@@ -165,10 +172,5 @@ def _open_editor(path: Path) -> None:
         raise FarmError(command, f"it ended with status {status}", "Nothing has changed")
 
 
-def _same(one: Path, other: Path) -> bool:
-    """Whether two folders have the same files."""
-
-    def files(folder: Path) -> dict[Path, bytes]:
-        return {path.relative_to(folder): path.read_bytes() for path in folder.rglob("*") if path.is_file()}
-
-    return files(one) == files(other)
+def _files(folder: Path) -> dict[Path, bytes]:
+    return {path.relative_to(folder): path.read_bytes() for path in folder.rglob("*") if path.is_file()}

@@ -99,13 +99,16 @@ def mirror_problems(status: Mapping[str, Any], modules: Container[str] = ()) -> 
         again = "For a larger image, remove the module or the mirror, and add it again: its files stay"
         step = f"Delete what is not needed in {status['directory']}. {again}"
         yield ProblemData(severity="error", text=f"{name}: its image is full", next_step=step)
+    elif status.get("trouble") and status["role"] == "primary" and not status["serving"]:
+        text = f"{name}: {status['why']}. Also, {status['trouble']}"
+        yield ProblemData(severity="error", text=text, next_step=look, order="look")
     elif status.get("trouble"):
         is_down = status.get("disk_hangs") or (status.get("has_failover_trouble") and not status["serving"])
         severity = "error" if is_down or is_secondary_full else "warning"
         text = f"{name}: {status['trouble']}"
         if status.get("resync_halted"):
             text += f". It is not in sync: {status['why']}"
-        elif status["role"] == "primary" and status["serving"] and not status["in_sync"]:
+        elif status["role"] == "primary" and not status["in_sync"]:
             text = f"{name} {_ONE_COPY}: {status['trouble']}"
         yield ProblemData(severity=severity, text=text, next_step=look, order="look")
     elif status.get("why") == _STOPPED:

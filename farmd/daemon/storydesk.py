@@ -70,6 +70,8 @@ class StoryDesk(Part):
             {module.name for module in config.modules},
         )
         self._folder = config.state_dir / "stories"
+        self._unwritten: dict[str, StoryData] = {}
+        """By id: the stories that the disk has refused. They are written with the next story."""
         self._unfinished = self._folder / "unfinished"
         self._after = daemon.events.last_id
         self._book = StoryBook(config.me.name)
@@ -241,9 +243,12 @@ class StoryDesk(Part):
     # -- keeping ----------------------------------------------------------------------------------------------------
 
     def _keep(self, story: StoryData) -> None:
-        with suppress(OSError):  # If the disk is full, the event and the message still tell the story.
+        self._unwritten[story["id"]] = story
+        with suppress(OSError):
             self._folder.mkdir(parents=True, exist_ok=True)
-            replace_file(self._folder / f"{story['id']}.json", json.dumps(story).encode())
+            for ident, each in list(self._unwritten.items()):
+                replace_file(self._folder / f"{ident}.json", json.dumps(each).encode())
+                self._unwritten.pop(ident, None)
             for old in self._files()[:-_KEPT]:
                 old.unlink(missing_ok=True)
 
@@ -260,7 +265,7 @@ class StoryDesk(Part):
                 if utc_ms(story["at"]) < started_ms:  # A power cut may have left it unfinished.
                     story["text"], story["is_over"] = after_start(story["text"], self._config.me.name), True
                 found.append(story)
-        return found
+        return list(({one["id"]: one for one in found} | self._unwritten).values())
 
     # -- answering --------------------------------------------------------------------------------------------------
 

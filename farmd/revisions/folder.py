@@ -14,13 +14,13 @@ from dataclasses import replace
 from pathlib import Path
 
 from farmd.base.durable import replace_file, sync_folder, sync_tree
-from farmd.base.errors import ConfigError, FarmError, Refused, reason, writing
+from farmd.base.errors import ConfigError, FarmError, NotFound, Refused, reason, writing
 from farmd.base.places import DEFAULT_STATE_DIR
 from farmd.config import farmfile
 from farmd.config.farmconfig import FarmConfig
 from farmd.config.keyring import KeyRing
 from farmd.config.modulefolder import MODULES
-from farmd.config.modulestore import keep, named_as
+from farmd.config.modulestore import earlier, keep, named_as
 from farmd.config.tomltext import read_text
 from farmd.revisions.archive import RevisionArchive
 from farmd.revisions.files import AUTHORITY, FARM_KEY, KEYS, ClusterFiles, StoredFile, shared, with_own
@@ -243,6 +243,35 @@ def _replaced_ns(kept: Path) -> int:
     return max(one.stat().st_mtime_ns for one in (place, *place.glob("[!.]*/**/*")))
 
 
+@contextmanager
+def earlier_module(farm_toml: Path, name: str) -> Iterator[Path]:
+    """A folder with the files that a module had before its last change. Raises NotFound.
+
+    The revisions decide, if they have the present files. The versions on this disk include edits that nobody applied.
+    """
+    now = _of(dict(modules_in(farm_toml.with_name(MODULES), math.inf)), name)
+    versions = [_of(one.revision.files.modules, name) for one in reversed(archive_of(farm_toml).all())]
+    if not any(versions) or now != versions[0]:
+        yield earlier(farm_toml, name)
+        return
+    if (before := next((one for one in versions if one and one != now), None)) is None:
+        raise NotFound(f"module {name}", "no earlier version of it is kept", "See `farmctl history`")
+    with tempfile.TemporaryDirectory(prefix="farmctl-") as staging:
+        _write_modules(before, Path(staging))
+        yield Path(staging) / MODULES / name
+
+
+def _write_modules(modules: Mapping[str, StoredFile], staging: Path) -> None:
+    (staging / MODULES).mkdir(mode=0o755)
+    for path, file in modules.items():
+        target = staging / MODULES / path
+        target.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
+        target.write_bytes(file.data)
+        target.chmod(0o755 if file.is_program else 0o644)
+        for parent in target.relative_to(staging).parents:
+            (staging / parent).chmod(0o755 if parent.name else 0o700)
+
+
 def _of(modules: Mapping[str, StoredFile], name: str) -> dict[str, StoredFile]:
     return {path: file for path, file in modules.items() if path.split("/")[0] == name}
 
@@ -276,12 +305,5 @@ def _staged(files: ClusterFiles, farm_toml: Path, own: str | None = None) -> Ite
     ):
         staging = Path(name)
         (staging / farm_toml.name).write_text(with_own(files.farm_toml, own or _with_good_table(farm_toml)))
-        (staging / MODULES).mkdir(mode=0o755)
-        for path, file in files.modules.items():
-            target = staging / MODULES / path
-            target.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
-            target.write_bytes(file.data)
-            target.chmod(0o755 if file.is_program else 0o644)
-            for parent in target.relative_to(staging).parents:
-                (staging / parent).chmod(0o755 if parent.name else 0o700)
+        _write_modules(files.modules, staging)
         yield staging / farm_toml.name

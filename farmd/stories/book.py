@@ -110,7 +110,10 @@ class StoryBook:
 
     def hear(self, number: int, moment: Moment) -> None:
         """One more event of this node; `number` is its id."""
-        if moment.kind == STANDBY:
+        if moment.kind == STANDBY:  # The module will not start here. A later takeover has a story of its own.
+            for draft in self._open:
+                if draft.module == moment.module and draft.kind not in (SWAP, TAKEOVER):
+                    draft.awaits = ""
             return
         if moment.kind == "view.started":
             self._first = moment.data["members"][:1] in ([], [self._me])

@@ -20,8 +20,9 @@ def mirror_end(draft: Draft, at_ms: int, moments: Sequence[Moment]) -> Moment | 
 
 
 def is_noticed_late(end: Moment | None) -> bool:
-    """Whether clients waited already before this event: the agent hung, or no farmd saw its end."""
-    return end is not None and (end.kind == "mirror.process.hangs" or bool(end.data.get(UNWATCHED)))
+    """Whether clients may have waited before this event: the agent hung or held writes, or no farmd saw its end."""
+    after_a_wait = ("mirror.process.hangs", "mirror.stepped-down")
+    return end is not None and (end.kind in after_a_wait or bool(end.data.get(UNWATCHED)))
 
 
 def outage(lasted_ms: int, *, is_longer: bool) -> str:

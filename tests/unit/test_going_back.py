@@ -378,3 +378,19 @@ def test_each_unapplied_edit_of_a_module_is_kept_and_named(tmp_path: Path) -> No
 
     assert folder.edits_aside(farm_toml) == [kept]
     assert [one.read_text() for one in sorted(kept.glob("web/*"))] == ["# two", "# one"]
+
+
+def test_a_modules_earlier_version_is_one_that_was_applied(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster, text = started(tmp_path), 'mode = "farm"\nservices = ["web"]\n'
+    farm_toml = cluster.keepers["node1"].farm_toml
+    for version in ("# one", "# two"):
+        files = replace(
+            cluster.files("node0"), modules={"web/module.toml": StoredFile((text + version).encode(), False)}
+        )
+        if version == "# two":
+            (farm_toml.parent / "modules/web/module.toml").write_text(f"{text}# a draft")
+        asyncio.run(cluster.change("node0", files, "ops", version))
+
+    monkeypatch.setattr(folder, "archive_of", lambda _: cluster.keepers["node1"].archive)
+    with folder.earlier_module(farm_toml, "web") as before:
+        assert (before / "module.toml").read_text().endswith("# one")

@@ -267,3 +267,9 @@ def test_a_stop_waits_for_the_agent_that_is_being_started(tmp_path: Path, monkey
 
     asyncio.run(stop())
     order.assert_awaited_once()
+
+
+def test_writes_that_wait_for_the_arbiter_are_an_error() -> None:
+    status = {"name": "m", "wanted": True, "role": "primary", "serving": False, "in_sync": False}
+    (problem,) = mirror_problems(status | {"why": "operations wait", "trouble": "no answer"})
+    assert (problem["severity"], "operations wait" in problem["text"]) == ("error", True)

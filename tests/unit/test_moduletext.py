@@ -185,3 +185,15 @@ def test_a_new_module_is_valid_and_a_packed_one_can_be_added_elsewhere(
     assert run(["module", "package", "web", "--config", str(farm_toml)]) == 0
     assert modulestore.add(farm_toml, tmp_path / "web.safe") == "web"
     assert farmfile.load(farm_toml).modules[0].services == ("nginx",)
+
+
+@pytest.mark.parametrize(("typed", "code"), [("true", 0), ("echo '# mine' >>$0", 8)])
+def test_an_edit_takes_nothing_back_that_came_while_the_editor_was_open(
+    farm_toml: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, typed: str, code: int
+) -> None:
+    theirs = farm_toml.with_name("modules") / "web" / "module.toml"
+    monkeypatch.setenv("VISUAL", f'sh -c "sed -i s/443/8443/g {theirs}; {typed}"')
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+
+    assert run(["module", "edit", "web", "--config", str(farm_toml), "--socket", str(tmp_path / "none")]) == code
+    assert [rule.port for rule in farmfile.load(farm_toml).rules] == [8443]

@@ -430,9 +430,12 @@ def test_clients_wait_from_the_failure_on_the_old_primary() -> None:
     assert tell(book.drafts[0], [*theirs, *again, *moments]).waited_ms == 12_000
 
 
+@pytest.mark.parametrize("is_disk_full", [False, True])
 def test_a_story_is_told_anew_when_the_copy_is_up_to_date_long_after(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_disk_full: bool
 ) -> None:
+    if is_disk_full:
+        monkeypatch.setattr(storydesk, "replace_file", MagicMock(side_effect=OSError))
     events = [
         event(1, 1000, "module.takes_over", module="web", cause="nobody serves it"),
         event(2, 1200, "module.refused", "web cannot take over: this copy is stale", module="web"),
@@ -934,3 +937,8 @@ def test_a_lost_nodes_story_tells_of_no_takeover_while_its_database_waits(waits:
     assert "took its clients over" in tell(book.drafts[0], moments).text
     moments += moments_of("node2", [event(22, 1301, "module.prim_requested", module="db")], NAMES)
     assert "No other server took db over by itself" in tell(book.drafts[0], moments).text
+
+
+def test_the_story_of_a_node_that_has_become_the_standby_awaits_no_start() -> None:
+    book, _ = hear("node1", [event(1, 0, "module.wait", module="db"), event(2, 900, "module.standby", module="db")])
+    assert [draft.awaits for draft in book.drafts] == [""]
