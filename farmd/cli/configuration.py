@@ -171,11 +171,14 @@ def _progress(what: str, why: Callable[[], str] = lambda: "") -> Iterator[None]:
         ended.set()
 
 
-def change(session: Session, *, is_quiet: bool = False, **wanted: Any) -> int:
-    """Make the next revision, wait until it is in force here, and say so. Returns the revision's number."""
+def change(session: Session, *, is_quiet: bool = False, shows_difference: bool = False, **wanted: Any) -> int:
+    """Make the next revision, wait until it is in force here, and say so. Returns the revision's number.
+
+    `is_quiet`: print nothing; with `shows_difference`, only what has changed.
+    """
     with _progress("the servers to agree"):
         answer = _order(patient_client(session), wanted)
-    if not session.json and not is_quiet:
+    if not session.json and (shows_difference or not is_quiet):
         warn(answer.warnings)
         if answer.data["difference"]:
             note(answer.data["difference"])

@@ -281,18 +281,26 @@ def _runs(client: Client, module: str) -> bool:
 
 
 def put_in_force(
-    session: Session, config: Path, text: str, name: str, *, is_removed: bool = False, data_here: bool = False
+    session: Session,
+    config: Path,
+    text: str,
+    name: str,
+    *,
+    is_removed: bool = False,
+    data_here: bool = False,
+    is_edit: bool = False,
 ) -> None:
     """Put this server's files in force, wait for the module `name` here, and print `text`.
 
     If the servers take orders from each other, all of them get the files. `is_removed`: wait until the module is gone.
     `data_here`: if the module's mirror is new, this server's data become its first content.
+    `is_edit`: also print the difference, with its warnings.
     """
     others = [] if _takes_orders(config) else [one["name"] for one in _members(session) if not one["self"]]
     try:
         if _takes_orders(config):
             first = {"data_of": name, "data_on": session.client().configuration().node} if data_here else {}
-            change(session, is_quiet=True, **first)
+            change(session, is_quiet=True, shows_difference=is_edit, **first)
         else:
             session.client().reload()
     except DaemonUnreachable as error:

@@ -90,13 +90,14 @@ def edit(
             raise Refused(f"module {module}", "somebody has changed it while your editor was open", step)
         with modulestore.undone_if_refused(config, module):
             modulestore.add(config, draft, macros, module)
-            put_in_force(session, config, f"the change of module {module} is in force", module)
+            put_in_force(session, config, f"the change of module {module} is in force", module, is_edit=True)
 
 
 @verb()
 def undo(session: Session, module: ModuleNameArgument, config: ConfigOption = DEFAULT_CONFIG) -> None:
     """Undo a module's last change, or bring a removed module back.
 
+    A second undo undoes the first one. To go further back, use `farmctl rollback REVISION`.
     To bring back a module of mode mirror, run `farmctl module add` on the server with the data.
     """
     from farmd.config import modulestore
@@ -112,7 +113,7 @@ def undo(session: Session, module: ModuleNameArgument, config: ConfigOption = DE
             raise Refused(f"module {module}", cause, step)
         with modulestore.undone_if_refused(config, module):
             modulestore.add(config, before, {}, module)
-            put_in_force(session, config, f"module {module} is as it was before", module)
+            put_in_force(session, config, f"module {module} is as it was before", module, is_edit=True)
 
 
 @verb()

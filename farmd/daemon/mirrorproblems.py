@@ -63,9 +63,11 @@ def path_problems(status: Mapping[str, Any]) -> Iterator[ProblemData]:
 def module_split_advice(name: str) -> str:
     """The steps that end the split brain of a module. `demote` is refused while the application runs."""
     return (
-        "Choose the server whose changes you will lose, and back its data up: clients may still be writing there. "
+        "Choose the server whose changes you will lose: clients may still be writing there. "
         f"Only if it is primary, run `farmctl module stop {name}` and "
-        f"`farmctl mirror demote {name}` there. Run `farmctl mirror resync {name} --give-up` there. "
+        f"`farmctl mirror demote {name}` there. "
+        f"Back its data up from the path that `farmctl mirror status {name}` shows there as `copy here`. "
+        f"Run `farmctl mirror resync {name} --give-up` there. "
         f"If the server that you keep is not primary, run `farmctl module prim {name} --accept stale` on it. "
         f"If you stopped the module, run `farmctl module start {name}` where you stopped it"
     )

@@ -344,7 +344,8 @@ class ModuleHost(Part):
             self._trials[name].begin()
         else:
             await (pair.swap() if verb == "swap" else pair.promote(accept, force=force))
-        self._teller(name)(f"module.{verb}_requested", f"{_PAIR_ORDERS[verb]}: {cause or 'somebody ordered it'}", cause)
+        text = f"{_PAIR_ORDERS[verb]}: {cause or 'somebody ordered it'}" + f" with --accept {accept}" * bool(accept)
+        self._teller(name)(f"module.{verb}_requested", text, cause, {"accept": accept} if accept else None)
         return Operation(accepted=True, text=f"{name} {_PAIR_ORDERS[verb]}")
 
     async def set_resource(self, name: str, resource: str, state: ResourceState) -> Operation:

@@ -245,19 +245,23 @@ def _replaced_ns(kept: Path) -> int:
 
 @contextmanager
 def earlier_module(farm_toml: Path, name: str) -> Iterator[Path]:
-    """A folder with the files that a module had before its last change. Raises NotFound.
+    """A folder with the files that a module had before its last change. Raises NotFound, or Refused after an undo.
 
-    The revisions decide, if they have the present files. The versions on this disk include edits that nobody applied.
+    The revisions decide, if they have the module. The versions on this disk include edits that nobody applied.
     """
     now = _of(dict(modules_in(farm_toml.with_name(MODULES), math.inf)), name)
-    versions = [_of(one.revision.files.modules, name) for one in reversed(archive_of(farm_toml).all())]
-    if not any(versions) or now != versions[0]:
+    revisions = [one.revision for one in reversed(archive_of(farm_toml).all())]
+    versions = [_of(one.files.modules, name) for one in revisions]
+    if not any(versions):
         yield earlier(farm_toml, name)
         return
-    if (before := next((one for one in versions if one and one != now), None)) is None:
+    if (back := next((index for index, one in enumerate(versions) if one and one != now), None)) is None:
         raise NotFound(f"module {name}", "no earlier version of it is kept", "See `farmctl history`")
+    if back and revisions[back - 1].is_undo:
+        cause = "nobody confirmed its last change, so farmd has undone that already"
+        raise Refused(f"module {name}", cause, "To go further back, see `farmctl history` and `farmctl rollback`")
     with tempfile.TemporaryDirectory(prefix="farmctl-") as staging:
-        _write_modules(before, Path(staging))
+        _write_modules(versions[back], Path(staging))
         yield Path(staging) / MODULES / name
 
 

@@ -27,3 +27,12 @@ def not_taken_over(moments: Sequence[Moment]) -> list[str]:
     lost |= {one.module for one in moments if one.kind == TAKEOVER and UNSERVED_MS in one.data}
     ordered = {one.module for one in moments if one.kind == "module.prim_requested"}
     return sorted(lost - ({one.mirror for one in moments if one.kind == "mirror.primary"} - ordered))
+
+
+def accepted_loss(draft: Draft, moments: Sequence[Moment]) -> str:
+    """A sentence if a person has made the draft's node primary and accepted a loss; else ""."""
+    for one in moments:
+        is_own = (one.node, one.module) == (draft.nodes[0], draft.module) and one.at_ms >= draft.began_ms
+        if is_own and (word := one.data.get("accept")) in ("stale", "inconsistent"):
+            return f" A person forced its start with --accept {word}, so writes of the other server may be missing."
+    return ""

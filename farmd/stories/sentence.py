@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 
 from farmd.base.phrases import listed, some_of
 from farmd.stories.book import LEAVES, LONGEST_MS, MIRROR_ENDS, SWAP, TAKEOVER, UNSERVED_MS, Draft
-from farmd.stories.copies import has_caught_up, not_taken_over
+from farmd.stories.copies import accepted_loss, has_caught_up, not_taken_over
 from farmd.stories.downtime import again, is_noticed_late, left_before_asked, mirror_end, outage, silent_since
 from farmd.stories.moments import Moment, span
 
@@ -33,6 +33,7 @@ def tell(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     """The story of `draft`; `moments` are those of all nodes, in order of time."""
     if draft.module:
         told = _takeover(draft, moments) if draft.kind == TAKEOVER else _module(draft, moments)
+        told = replace(told, text=told.text + accepted_loss(draft, moments))
         return told if draft.ordered else replace(told, text=told.text + again(draft, moments))
     # The events of a node that was removed since have no name any more.
     if "member.failed" in (draft.kind, *(one.kind for one in moments if one.member in draft.nodes)):

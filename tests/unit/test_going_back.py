@@ -394,3 +394,13 @@ def test_a_modules_earlier_version_is_one_that_was_applied(tmp_path: Path, monke
     monkeypatch.setattr(folder, "archive_of", lambda _: cluster.keepers["node1"].archive)
     with folder.earlier_module(farm_toml, "web") as before:
         assert (before / "module.toml").read_text().endswith("# one")
+    (farm_toml.parent / "modules/web/module.toml").write_text(f"{text}# a draft")
+    with folder.earlier_module(farm_toml, "web") as before:
+        assert (before / "module.toml").read_text().endswith("# two")
+
+    archive = cluster.keepers["node1"].archive
+    one, two = (each.revision for each in archive.all()[-2:])
+    archive.add(replace(two, number=two.number + 1, files=one.files, is_undo=True))
+    folder.put(one.files, farm_toml)
+    with pytest.raises(Refused, match="undone that already"), folder.earlier_module(farm_toml, "web"):
+        pass

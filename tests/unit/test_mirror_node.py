@@ -944,3 +944,12 @@ def test_an_unmount_by_force_warns_without_names_if_the_search_takes_long(tmp_pa
         assert "programs may still use" in agent.events[-1]["text"]
 
     asyncio.run(run())
+
+
+def test_giving_up_a_copy_that_went_on_alone_warns_while_the_peer_is_off(tmp_path: Path) -> None:
+    async def warning() -> str:
+        agent = _agent(tmp_path)
+        agent.core._state.record = replace(agent.core.record, consistent=True, peer_stale=True)
+        return AgentCalls(agent)._warning_of_giving_up()
+
+    assert "may have been the NEWER one" in asyncio.run(warning())

@@ -61,6 +61,7 @@ def test_the_advice_for_a_modules_split_brain_stops_the_application_first(tmp_pa
     give_up = ["mirror demote m", "mirror resync m --give-up"]
     assert commands() == give_up
     mirrors.nodes["m"] = ("node1", "node2")
+    give_up[1:1] = ["mirror status m", "copy here"]  # The backup.
     assert commands() == ["module stop m", *give_up, "module prim m --accept stale", "module start m"]
 
 

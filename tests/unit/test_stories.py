@@ -470,6 +470,8 @@ def test_a_takeover_that_was_refused_is_none() -> None:
     starts = moments_of("node2", [event(2, 0, "server.young"), event(3, 9, "mirror.secondary", mirror="shopdb")], NAMES)
     told = tell(book.drafts[0], [*starts, *moments])
     assert told.text == "node2 could not take shopdb over, because its copy is stale."
+    forced = moments_of("node2", [event(14, 9000, "module.prim_requested", module="shopdb", accept="stale")], NAMES)
+    assert "writes of the other server may be missing" in tell(book.drafts[0], [*moments, *forced]).text
     assert told.needs_help
     follows = moments_of("node2", [event(14, 1900, "mirror.secondary", mirror="shopdb")], NAMES)
     assert not tell(book.drafts[0], [*moments, *follows]).needs_help

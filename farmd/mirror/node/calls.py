@@ -164,10 +164,12 @@ class AgentCalls:
 
     def _warning_of_giving_up(self) -> str:
         """A line that says how to undo the order, if this copy is the better one; else ""."""
-        theirs = self._agent.peer.hello
+        theirs, record, name = self._agent.peer.hello, self._agent.core.record, self._agent.config.name
+        if theirs is None and record.consistent and record.peer_stale:
+            return ".\n" + _WAS_NEWER.format(name, "may have been")
         if theirs is None or self._agent.core.status().newer != "this":
             return ""
-        return ".\n" + (_WAS_LAST if theirs.generation == BLANK else _WAS_NEWER).format(self._agent.config.name)
+        return ".\n" + (_WAS_LAST if theirs.generation == BLANK else _WAS_NEWER).format(name, "was")
 
     async def _refuse_if_nobody_would_serve(self, verb: str, body: Message) -> None:
         """Raise Refused if nobody would be primary after the order, because the peer's claim would fail.
@@ -294,7 +296,7 @@ _WAS_LAST = (
     "`farmctl mirror promote {0} --accept stale` on the node whose files you want to keep"
 )
 _WAS_NEWER = (
-    "Warning: this copy was the NEWER one. Its files are still here. To keep them, do not promote the other node: "
+    "Warning: this copy {1} the NEWER one. Its files are still here. To keep them, do not promote the other node: "
     "run `farmctl mirror resync {0} --give-up` there too, and then `farmctl mirror promote {0} --accept stale` here"
 )
 _DONE = {
