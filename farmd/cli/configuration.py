@@ -6,7 +6,7 @@ from __future__ import annotations
 import math
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -110,7 +110,15 @@ def rollback(
     """
     if revision is None:  # An order with a number is safe to repeat if its answer gets lost.
         revision = _before_last_change(session.client().configuration().data)
+        _refuse_if_taken_back(revision, session.client().revisions().data["revisions"])
     change(session, revision=revision, alone=alone)
+
+
+def _refuse_if_taken_back(target: int, revisions: Sequence[Mapping[str, Any]]) -> None:
+    """Refuse to return to a change that nobody has confirmed. Two people may both react to its outage."""
+    if any(one["number"] == target and one["confirm_s"] for one in revisions):
+        cause = f"revision {target} was never confirmed, and somebody has taken it back already"
+        raise Refused("rollback", cause, f"See `farmctl history`. To have it again, run `farmctl rollback {target}`")
 
 
 def _before_last_change(now: Mapping[str, Any]) -> int:

@@ -257,8 +257,8 @@ def earlier_module(farm_toml: Path, name: str) -> Iterator[Path]:
         return
     if (back := next((index for index, one in enumerate(versions) if one and one != now), None)) is None:
         raise NotFound(f"module {name}", "no earlier version of it is kept", "See `farmctl history`")
-    if back and revisions[back - 1].is_undo:
-        cause = "nobody confirmed its last change, so farmd has undone that already"
+    if back and (revisions[back - 1].is_undo or revisions[back].confirm_s):
+        cause = "nobody confirmed its last change, and farmd or a person has undone that already"
         raise Refused(f"module {name}", cause, "To go further back, see `farmctl history` and `farmctl rollback`")
     with tempfile.TemporaryDirectory(prefix="farmctl-") as staging:
         _write_modules(versions[back], Path(staging))

@@ -13,7 +13,7 @@ from unittest.mock import AsyncMock, MagicMock, Mock, patch
 import pytest
 
 from farmd.base.errors import Refused
-from farmd.cli.configuration import _before_last_change
+from farmd.cli.configuration import _before_last_change, _refuse_if_taken_back
 from farmd.cli.modulewriting import undo
 from farmd.cluster.engine.configstore import ConfigStore, KeyedConfig
 from farmd.config.farmconfig import Delivery
@@ -404,3 +404,14 @@ def test_a_modules_earlier_version_is_one_that_was_applied(tmp_path: Path, monke
     folder.put(one.files, farm_toml)
     with pytest.raises(Refused, match="undone that already"), folder.earlier_module(farm_toml, "web"):
         pass
+
+
+def test_a_second_rollback_does_not_bring_an_unconfirmed_change_back(waiting: Cluster) -> None:
+    def check() -> None:
+        listed = asyncio.run(api_of(waiting.keepers["node0"])._all(Mock()))
+        _refuse_if_taken_back(target(waiting), listed["revisions"])
+
+    check()
+    order(waiting, revision=1)
+    with pytest.raises(Refused, match="revision 2 was never confirmed"):
+        check()

@@ -1125,7 +1125,7 @@ def test_status_says_to_look_at_the_files_of_a_blank_peer_that_was_primary_last(
         (TWO, 0, Promote(), False),
         (TWO, 0, Promote(Accept.STALE), True),
         (TWO, 0, Promote(by_person=False), True),
-        (TWO, 1, Promote(), True),  # A person has given that copy up.
+        (TWO, 1, Promote(), False),  # A person has given that copy up, perhaps by mistake.
         (ONE, 0, Promote(), True),
     ],
 )

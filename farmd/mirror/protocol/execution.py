@@ -109,9 +109,8 @@ def _refusal_for_blank_copy(state: MirrorState, order: Promote) -> Refused | Non
 def _refusal_for_peers_files(state: MirrorState, order: Promote) -> Refused | None:
     """Refuse to discard what programs may have written to the peer's copy. No arbiter knows of such writes.
 
-    Also refuse a person's order if the peer was the last primary and has been set up anew: its files may be newer.
-    farmd's own order for a module passes, because the peer's disk is usually empty. The peer counts as set up anew if
-    it is blank and its tally is 0. A copy that was given up is blank, too, but keeps its tally.
+    Also refuse a person's order if the peer was the last primary and is blank now: its files may be newer.
+    farmd's own order for a module passes, because the peer's disk is usually empty.
 
     In two cases this function does not refuse, although programs may have written to the peer's copy:
 
@@ -121,7 +120,7 @@ def _refusal_for_peers_files(state: MirrorState, order: Promote) -> Refused | No
     """
     theirs = state.peer_hello
     served_last = any(entry.node == state.settings.me for entry in state.record.history[-1:])
-    if order.by_person and not served_last and theirs is not None and theirs.generation == BLANK and not theirs.tally:
+    if order.by_person and not served_last and theirs is not None and theirs.generation == BLANK:
         return refusals.peer_may_have_served(state)
     if state.touched_peer is None or state.newer_peer is not None:
         return None
