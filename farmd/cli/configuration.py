@@ -109,9 +109,24 @@ def rollback(
     To take a module of mode mirror away, use `farmctl module remove`. To bring it back, use `farmctl module add`.
     """
     if revision is None:  # An order with a number is safe to repeat if its answer gets lost.
-        revision = _before_last_change(session.client().configuration().data)
+        revision = _before_last_change(now := session.client().configuration().data)
+        if not (now.get("is_reloaded") or now["revision"]["confirm_s"]):
+            _refuse_beside_an_edit(session.client(), revision)
         _refuse_if_taken_back(revision, session.client().revisions().data["revisions"])
     change(session, revision=revision, alone=alone)
+
+
+def _refuse_beside_an_edit(client: Client, target: int) -> None:
+    """Refuse if this server has an edit that is not in force: the person may mean that edit, and not the revision."""
+    difference = ""
+    with suppress(FarmError):  # A mistake in the files must not prevent a rollback.
+        difference = client.compare_configuration().data["difference"]
+    if difference:
+        step = (
+            "To drop it, take back what `farmctl diff` shows, and run `farmctl reload`. "
+            f"To undo the last change on all servers instead, run `farmctl rollback {target}`"
+        )
+        raise Refused("rollback", "this server has an edit that is not in force", step)
 
 
 def _refuse_if_taken_back(target: int, revisions: Sequence[Mapping[str, Any]]) -> None:

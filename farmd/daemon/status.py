@@ -199,7 +199,8 @@ def _configuration_problems(config: FarmConfig, report: EngineReport, local: Loc
             severity="error",
             text=f"{me.name} has a different configuration than the one in force: it takes no new clients",
             next_step=_port_first(config, report, local)
-            or f"Unless this server was removed, copy farm.toml and the key from {havers or 'a node that serves'}, "
+            or "After `farmctl apply` the servers exchange the files by themselves, so first wait a minute. "
+            f"Unless this server was removed, copy farm.toml and the key from {havers or 'a node that serves'}, "
             "but keep this server's own [node] table. Then run `farmctl reload`",
         )
         return

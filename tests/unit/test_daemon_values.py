@@ -131,6 +131,7 @@ def test_a_node_with_another_configuration_than_the_one_in_force_says_so_first()
     others = tuple(replace(peer, config_ids=(ConfigId(1),)) for peer in report.peers[1:])
     assert problems(replace(report, peers=(report.peers[0], *others)))[0] == (
         "error: node1 has a different configuration than the one in force: it takes no new clients. "
+        "After `farmctl apply` the servers exchange the files by themselves, so first wait a minute. "
         "Unless this server was removed, copy farm.toml and the key from node2, node3, "
         "but keep this server's own [node] table. Then run `farmctl reload`"
     )

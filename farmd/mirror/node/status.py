@@ -19,7 +19,7 @@ from farmd.mirror.node.agent import Agent
 from farmd.mirror.node.disk import is_image_full, why_unwritable
 from farmd.mirror.node.hangingdisk import HANDOVER_PEER_TIMEOUTS, HANG_PEER_TIMEOUTS
 from farmd.mirror.protocol.acks import AckGate
-from farmd.mirror.protocol.generation import Cause, History
+from farmd.mirror.protocol.generation import BLANK, Cause, History
 from farmd.mirror.protocol.state import MirrorPhase, PeerSync
 from farmd.mirror.protocol.status import MirrorStatus
 from farmd.mirror.resync.checksum import PHASES, PassProgress
@@ -198,6 +198,8 @@ def _trouble(agent: Agent, *, connected: bool) -> str:
         step = f"; make sure that node {agent.config.other} runs; if it is down, fix the cause, and promote this node"
     elif _peer_may_serve(agent) or agent.core.status().split_brain:
         step = ""  # No promotion would be granted.
+    elif agent.peer.hello is not None and agent.peer.hello.generation == BLANK:
+        step = f"; the copy of node {agent.config.other} is new or was given up, but its files may be newer"
     elif agent.core.status().newer == "this":
         step = "; fix the cause, and promote this node: its copy is the newer one"
     elif agent.core.status().is_touched:
