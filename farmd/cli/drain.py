@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import sys
 import time
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated
 
@@ -27,7 +28,7 @@ _MOVE_S = 120.0
 _LEAVE_MORE_S = 120.0
 """A leave may take this much longer than `--within`: modules move, and other nodes leave first."""
 _RESTART_S = 20.0
-"""A leave waits this long for a farmd that starts again."""
+"""`leave` and `ready` wait this long for a farmd that starts again."""
 _BEGIN_S = 10.0
 """A drain that was not carried out at once gets this long to begin."""
 _RELOAD_S = 60.0
@@ -74,8 +75,8 @@ def drain(
 ) -> None:
     """Give NODE no new clients, and wait until it has none left.
 
-    The connections have an hour to end, or `drain_deadline_s` in farm.toml; then they are cut, and no longer counted.
-    A client notices that at its next packet. Prints how many are left as their number falls.
+    The connections have an hour to end, or `drain_deadline_s` in farm.toml; then they are reset. The client of a
+    container notices that only at its next packet. Prints how many are left as their number falls.
 
     If NODE was cut off earlier, or its engine has died, the count may include connections whose clients are gone.
     On NODE, `ss -K -t state established src VIP` ends them, but also cuts those that still work.
@@ -120,10 +121,34 @@ def ready(
     client = session.client()
     if alone and warn_of_old_copies(client, node) and not yes and sys.stdin.isatty():
         agree("Go on?")
+    has_left = not alone and _has_left(client)
     answer = client.ready(node, alone=alone)
+    if has_left and _comes_back_drained(client, node):  # Outside of the farm, farmd could not end the drain.
+        answer = client.ready(node)
     session.show(answer, answer.data["text"])
     if not answer.data["accepted"]:
         raise not_agreed(f"ready of {node}")
+
+
+def _has_left(client: Client) -> bool:
+    """Whether the server that answers has left the farm."""
+    with suppress(FarmError):
+        return client.status().data["phase"] == "left"
+    return False
+
+
+def _comes_back_drained(client: Client, node: str) -> bool:
+    """Wait until `node` is in the farm again, and return whether it is drained there."""
+    state = ""
+
+    def is_back() -> bool:
+        nonlocal state
+        state = next((one["state"] for one in client.status().data["members"] if one["name"] == node), "")
+        return bool(state) and state not in _AWAY
+
+    if not wait_until(is_back, _RESTART_S):
+        note(f"farmctl: {node} is not back yet; `farmctl status` says why. If it comes back drained, run this again")
+    return state in (MemberState.DRAINING, MemberState.DRAINED)
 
 
 def warn_of_old_copies(client: Client, node: str) -> bool:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from farmd.base.errors import FarmError
 from farmd.base.phrases import with_node_name
+from farmd.model.mirrorwarnings import module_split_advice
 from farmd.model.nodes import SILENT, MemberState
 
 if TYPE_CHECKING:
@@ -75,7 +76,9 @@ def with_their_problems(me: str, status: FarmStatus, said: Said) -> FarmStatus:
     for node, problem in sorted(theirs, key=lambda one: one[1]["severity"] != "error"):
         if (text := with_node_name(node, problem["text"])) not in known:
             known.add(text)
-            more.append(problem | {"text": f"{node} says: {text}", "next_step": f"On {node}: {problem['next_step']}"})
+            if (step := problem["next_step"]) != module_split_advice(problem["module"]):  # That names its servers.
+                step = f"On {node}: {step}"
+            more.append(problem | {"text": f"{node} says: {text}", "next_step": step})
     return status | {"problems": [*status["problems"], *more]}
 
 

@@ -231,13 +231,12 @@ def _headline(answer: Answer[FarmStatus], style: Style, said: Said | None) -> st
 
 
 def _problems(status: FarmStatus, style: Style) -> str:
-    ordered = sorted(status["problems"], key=lambda problem: problem["severity"] != "error")
-    lines = []
-    for problem in ordered:
+    """Errors first. Problems with the same next step stand together, above that step."""
+    by_step: dict[tuple[str, str], list[str]] = {}
+    for problem in sorted(status["problems"], key=lambda problem: problem["severity"] != "error"):
         mark, colour = _MARKS.get(problem["severity"], ("!", "yellow"))
-        lines.append(f"{style(f'{mark:<2}', colour)} {problem['text']}")
-        lines.append(f"   -> {problem['next_step']}")
-    return "\n".join(lines)
+        by_step.setdefault((mark, problem["next_step"]), []).append(f"{style(f'{mark:<2}', colour)} {problem['text']}")
+    return "\n".join(line for (_, step), texts in by_step.items() for line in (*texts, f"   -> {step}"))
 
 
 def _facts(status: FarmStatus, now: str) -> str:

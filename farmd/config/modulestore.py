@@ -78,13 +78,14 @@ def prepared(farm_toml: Path, source: Path, macros: Mapping[str, str], name: str
 
 
 @contextmanager
-def undone_if_refused(farm_toml: Path, name: str) -> Iterator[None]:
+def undone_if_refused(farm_toml: Path, name: str, kept_as: str = _REFUSED) -> Iterator[None]:
     """If farmd refuses what this block has made of a module, the files here are as before.
 
     Else each later change of anything would bring them along, and be refused, too.
+    `kept_as` names the folder for the refused files, beside the module's earlier versions.
     """
     folder = farm_toml.absolute().parent / MODULES
-    current, refused = folder / name, folder / _OLD / name / _REFUSED
+    current, refused = folder / name, folder / _OLD / name / kept_as
     before = current.stat().st_ino if current.exists() else 0
     try:
         yield

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from farmd.host.sockets import Connection
 from farmd.model.planes import Planes
@@ -26,6 +26,10 @@ class Census:
     """By group: held buckets without any connection left, as a plane."""
     is_complete: bool = True
     """False: there may be UDP sessions that have not been heard since their buckets moved."""
+    held_sockets: Sequence[Connection] = field(default=(), compare=False)
+    """The TCP sockets among `held`."""
+    cut_sockets: Sequence[Connection] = field(default=(), compare=False)
+    """Sockets whose packets this node no longer accepts: it was lost for a while, or the drain deadline has passed."""
 
 
 def take_census(
@@ -51,7 +55,7 @@ def take_census(
     book = RuleBook(rules)
     needed = [0] * len(planes)
     claims = [plane.claims for plane in planes]
-    established = held = 0
+    established, held_sockets, cut_sockets = 0, [], []
     for socket in sockets:
         rule = None if socket.lingering else book.find(socket.vip, Protocol.TCP, socket.vport)
         if rule is None:
@@ -60,21 +64,21 @@ def take_census(
             continue  # A program on this server calls the VIP. Its packets do not pass the filter.
         bit = 1 << bucket_of(key, rule.affinity, socket.client, socket.cport)
         if not claims[rule.group] & bit:
-            continue  # While this node was lost, another node took the bucket over and reset the client.
+            cut_sockets.append(socket)
+            continue
         needed[rule.group] |= bit
         established += 1
-        held += bool(planes[rule.group].held & bit)
+        if planes[rule.group].held & bit:
+            held_sockets.append(socket)
+    held = len(held_sockets)
     for group, bucket in sessions:
         if group < len(planes) and claims[group] >> bucket & 1:
             needed[group] |= 1 << bucket
             established += 1
             held += planes[group].held >> bucket & 1
     silent = set() if heard_all else {rule.group for rule in rules if rule.has_sessions and planes[rule.group].held}
-    forgettable = tuple(
-        0 if group in silent else plane.held & ~bits
-        for group, (plane, bits) in enumerate(zip(planes, needed, strict=True))
-    )
-    return Census(established, held, forgettable, is_complete=not silent)
+    forgettable = tuple(0 if group in silent else plane.held & ~needed[group] for group, plane in enumerate(planes))
+    return Census(established, held, forgettable, not silent, held_sockets, cut_sockets)
 
 
 def choose_sessions(

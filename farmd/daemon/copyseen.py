@@ -9,7 +9,7 @@ from typing import Any
 
 from farmd.base.errors import FarmError, option_to
 from farmd.config.mirrorfile import MirrorConfig
-from farmd.daemon.mirrorproblems import module_split_advice
+from farmd.model.mirrorwarnings import module_split_advice
 from farmd.modules.machine import Obstacle
 from farmd.modules.takeover import CopyRole, CopySeen
 

@@ -23,7 +23,7 @@ from farmd.daemon.refusals import refuse_dark_leave
 from farmd.daemon.requesting import carry_out
 from farmd.daemon.supervisor import EngineSupervisor
 from farmd.model.answers import ProblemData
-from farmd.model.nodes import SILENT, MemberState
+from farmd.model.nodes import MemberState
 from farmd.model.view import View
 
 _LOOK_S = 0.25
@@ -217,7 +217,7 @@ class Departure:
             if view is not None and (others := view.departures.waiting & view.members - {self._me}):
                 await asyncio.sleep(_TURN_S * (1 + sum(node < self._me for node in others)))
             report = await self._engine.report()
-            heard = {peer.id for peer in report.peers if peer.state not in SILENT}
+            heard = report.heard
             if report.view is not None and {node.id for node in self._config.nodes} & heard - report.view.members:
                 await asyncio.sleep(_TURN_S)  # A node that leaves is out of the view before it says goodbye.
                 report = await self._engine.report()

@@ -338,7 +338,7 @@ class HostKeeper(Part):
             return False
         report, me = await self._engine.report(), self._config.me.id
         if (view := report.view) is not None:
-            others = {peer.id for peer in report.peers if peer.state not in SILENT} & (view.members - {me})
+            others = report.heard & (view.members - {me})
             self._is_needed |= any(table[me] and not any(table[one] for one in others) for table in view.weights)
         return not self._is_needed
 

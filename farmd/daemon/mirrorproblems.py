@@ -18,6 +18,7 @@ _FOR_MODULES = (
     (r"(Start node \d(?: instead)?), and promote it", r"\1: it takes over, or `farmctl status` there says why not"),
     (r"Promote (node \d)(?=$|[.:]| instead)", r"Do what `farmctl status` says on \1"),
     (r"promote (node \d)(?=$|\.)", r"do what `farmctl status` says on \1"),
+    (r"\. Start node \d, unless it runs\. Only if it is down and stays down, promote this node", ""),
     (r"`farmctl mirror promote ", "`farmctl module prim "),
 )
 """Advice for a mirror that people run by hand, and what replaces it if a module runs the mirror."""
@@ -60,19 +61,6 @@ def path_problems(status: Mapping[str, Any]) -> Iterator[ProblemData]:
         yield ProblemData(severity="error", text=f"mirror {status['name']}: {trouble}", next_step=step)
 
 
-def module_split_advice(name: str) -> str:
-    """The steps that end the split brain of a module. `demote` is refused while the application runs."""
-    return (
-        "Choose the server whose changes you will lose: clients may still be writing there. "
-        f"Only if it is primary, run `farmctl module stop {name}` and "
-        f"`farmctl mirror demote {name}` there. "
-        f"Back its data up from the path that `farmctl mirror status {name}` shows there as `copy here`. "
-        f"Run `farmctl mirror resync {name} --give-up` there. "
-        f"If the server that you keep is not primary, run `farmctl module prim {name} --accept stale` on it. "
-        f"If you stopped the module, run `farmctl module start {name}` where you stopped it"
-    )
-
-
 def mirror_problems(status: Mapping[str, Any], modules: Container[str] = ()) -> Iterator[ProblemData]:
     """What a person should look at, beside `path_problems`.
 
@@ -93,7 +81,7 @@ def mirror_problems(status: Mapping[str, Any], modules: Container[str] = ()) -> 
         give_up = f"run `farmctl mirror resync {status['name']} --give-up` there"
         step = f"Choose the side to give up. {demote}. Then {give_up}"
         if status["name"] in modules:
-            step = module_split_advice(status["name"])
+            step = mirrorwarnings.module_split_advice(status["name"])
         yield ProblemData(severity="error", text=f"{name}: split brain, both copies may have changes", next_step=step)
     elif status.get("full"):
         yield ProblemData(severity="error", text=f"{name}: its disk has no room left", next_step="Make room on it")

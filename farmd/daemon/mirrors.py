@@ -86,8 +86,7 @@ class Mirrors(Part):
             ApiPath("/v1/mirrors/{name}", "MirrorStatus", self._get_status),
             ApiPath("/v1/mirrors/{name}/{verb}", "Operation", self._post_order, "POST"),
         )
-        self._folder = folder
-        self._launcher = launcher
+        self._folder, self._launcher = folder, launcher
         self._tell = tell
         self._outside = OutsideData()
         self._processes: dict[str, KeptProcess] = {}
@@ -257,9 +256,10 @@ class Mirrors(Part):
         try:
             answer = await self.order(name, "stop", body)
         except DaemonUnreachable:
+            self._process(name).trouble = ""  # That was about a start, and its cause may be gone.
             if was_wanted:
                 return {"accepted": True, "text": f"mirror {name} did not run, and will not be started"}
-            raise
+            raise self._process(name).absence() from None
         except FarmError:
             self._want(name, wanted=was_wanted)
             raise

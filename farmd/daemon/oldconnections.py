@@ -8,11 +8,15 @@ client waits forever or is reset.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from farmd.base.clock import boot_ns
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import Delivery, FarmConfig
+from farmd.daemon.connections import Census
 from farmd.host import conntrack, interfaces, linkstate, sockets
 from farmd.model.rules import ClientConnection, Protocol, RuleBook
+from farmd.model.view import Ballot
 
 _CERTAIN_NS = 1_000_000_000
 """Sockets listed within this time after the loss are taken for old: a node seldom gets new clients sooner."""
@@ -26,6 +30,8 @@ class OldConnections:
         self._lost: tuple[int, int] | None = None
         """The view in which the lease was lost, and the time. None: no loss is left to deal with."""
         self._had: tuple[list[sockets.Connection], list[ClientConnection]] | None = None
+        self._held: tuple[Ballot | None, Sequence[sockets.Connection]] = (None, ())
+        """The view of the last census, and its sockets in held buckets."""
 
     def begin(self, epoch: int) -> None:
         """This node has lost its lease, in view `epoch`."""
@@ -54,6 +60,16 @@ class OldConnections:
             self._end(*self._had)
         elif serves:
             self._lost = None
+
+    def end_overdue(self, report: EngineReport, census: Census) -> None:
+        """End the connections that the drain deadline has cut. A client that only waits would not notice the cut.
+
+        They were held at the last census, and are not accepted any more in the same view. Raises KernelError.
+        """
+        ballot = report.view.ballot if report.view and report.started and report.deadline_ns > report.at_ns else None
+        (ballot_before, held), self._held = self._held, (ballot, census.held_sockets)
+        if ballot is not None and ballot == ballot_before and (cut := set(held) & set(census.cut_sockets)):
+            self._end(list(cut), [])
 
     def end_all(self) -> None:
         """This node has left the farm. A client that only waits would not notice that. Raises KernelError."""

@@ -32,7 +32,6 @@ from farmd.daemon.supervisor import EngineSupervisor
 from farmd.host.listeners import Listener
 from farmd.model.answers import ProblemData, ServiceData
 from farmd.model.hindrance import Hindrance
-from farmd.model.nodes import SILENT, NodeId
 from farmd.model.rules import Protocol
 
 _LOOK_S = 30.0
@@ -117,7 +116,7 @@ class PortWatch(Part):
         if pair is None or peer is None:
             return None
         for _ in range(2):  # The server may just be busy. One that has died is not heard any more.
-            if not await _is_dropped(peer, pair.port) or peer.id not in _heard(await self._engine.report()):
+            if not await _is_dropped(peer, pair.port) or peer.id not in (await self._engine.report()).heard:
                 return None
         text = f"a resync of {module.name} may fail: {me.name} does not reach TCP port {pair.port} of {peer.name}"
         step = "Open that port between the two servers, in both firewalls"
@@ -161,15 +160,11 @@ async def firewall_problem(config: FarmConfig, module: ModuleConfig, member: Mem
     return None
 
 
-def _heard(report: EngineReport) -> set[NodeId]:
-    return {peer.id for peer in report.peers if peer.state not in SILENT}
-
-
 def others_in_turn(config: FarmConfig, report: EngineReport) -> Sequence[Member]:
     """The other live nodes as a ring that begins after this node. Each node checks the next one."""
     if report.view is None or not config.filters:  # An outside balancer does its own checks.
         return []
-    heard = _heard(report) & report.view.members
+    heard = report.heard & report.view.members
     others = [member for member in config.nodes if member.id in heard and member.id != config.me.id]
     return sorted(others, key=lambda member: (member.id < config.me.id, member.id))
 

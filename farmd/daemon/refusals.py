@@ -13,7 +13,7 @@ from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import ClusterConfig, FarmConfig, Member, Profile
 from farmd.daemon.hindered import hindrance_of
 from farmd.model.hindrance import Hindrance
-from farmd.model.nodes import SILENT, NodeId
+from farmd.model.nodes import SILENT, MemberState, NodeId
 from farmd.model.rules import Group, Rule
 from farmd.model.view import View, weights_table
 from farmd.revisions.changelock import has_majority
@@ -265,7 +265,7 @@ def _step(config: FarmConfig, report: EngineReport, group: Group, target: NodeId
 def _refuse_minority(config: ClusterConfig, report: EngineReport, unreachable: str) -> None:
     """Refuse if no majority of voters would stay. Profile `available` and the third vote need no majority."""
     me, majority = config.me, len(config.voters) // 2 + 1
-    heard = {peer.id for peer in report.peers if peer.state not in SILENT} | {me.id}
+    heard = report.heard | {me.id}
     staying = config.voters & heard - {me.id}
     if me.id not in config.voters or len(staying) >= majority:
         return
@@ -274,11 +274,16 @@ def _refuse_minority(config: ClusterConfig, report: EngineReport, unreachable: s
         raise Refused(f"leave of {me.name}", cause, "Fix that first (see `farmctl status`), or use --force")
     if config.profile is Profile.AVAILABLE or has_third_vote(config):
         return
-    silent = ", ".join(member.name for member in config.members if member.id in config.voters - heard)
+    silent = [member for member in config.members if member.id in config.voters - heard]
+    step = f"Start {', '.join(member.name for member in silent)} first, or use --force" if silent else "Use --force"
+    left = {peer.id for peer in report.peers if peer.state is MemberState.LEFT}
+    step += "".join(
+        f". If {one.name} runs, `farmctl ready {one.name}` brings it back" for one in silent if one.id in left
+    )
     raise Refused(
         f"leave of {me.name}",
         f"{len(staying)} of {len(config.voters)} voters would stay, but {majority} must agree, so nobody would serve",
-        f"Start {silent} first, or use --force" if silent else "Use --force",
+        step,
     )
 
 

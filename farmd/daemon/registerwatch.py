@@ -20,7 +20,6 @@ from farmd.daemon.part import Part, PartStatus, TellEvent
 from farmd.daemon.registers import UNIT
 from farmd.mirror.connection.keys import WITNESS, Keys
 from farmd.model.answers import ProblemData
-from farmd.model.nodes import SILENT
 from farmd.registers.voters import VoterConnections
 
 _LOOK_S = 5.0
@@ -64,7 +63,7 @@ class RegisterWatch(Part):
         return PartStatus(problems=self._problems)
 
     async def _look(self) -> None:
-        heard = {peer.id for peer in (await self._report()).peers if peer.state not in SILENT}
+        heard = (await self._report()).heard
         voters = [voter for voter in self._voters if voter.id in heard]
         found = await asyncio.gather(*map(self._trouble, voters))
         failing = {voter: trouble for voter, trouble in zip(voters, found, strict=True) if trouble}

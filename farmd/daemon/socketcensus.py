@@ -112,6 +112,7 @@ class SocketCensus(Part):
                 empty = tuple(map(and_, empty, (await self.take(report)).forgettable))
         if any(empty):  # No SYN passes in a held bucket, so an empty one stays empty.
             await self._engine.ask("forget-held", planes=[f"{plane:x}" for plane in empty], ballot=ballot)
+        await asyncio.to_thread(self._old.end_overdue, report, census)
         is_new = report.at_ns - report.view_since_ns < _SESSION_NS
         # While buckets are fresh, look often: new clients may wait until `NatWatch` has told the filter of them.
         return any(plane.held for plane in report.planes) or (_is_fresh(report) and (is_new or self._nat.finds))

@@ -243,7 +243,7 @@ class StoryDesk(Part):
     # -- keeping ----------------------------------------------------------------------------------------------------
 
     def _keep(self, story: StoryData) -> None:
-        self._unwritten[story["id"]] = story
+        self._unwritten = dict([*self._unwritten.items(), (story["id"], story)][-_KEPT:])
         with suppress(OSError):
             self._folder.mkdir(parents=True, exist_ok=True)
             for ident, each in list(self._unwritten.items()):

@@ -34,7 +34,7 @@ from farmd.daemon.keptprocess import KeptProcess
 from farmd.daemon.part import TellEvent
 from farmd.host.launch import LastingProcess, Launcher, reap
 from farmd.model.buckets import NO_OWNERS
-from farmd.model.nodes import ENGINE, MAX_NODES, SILENT
+from farmd.model.nodes import ENGINE, MAX_NODES
 from farmd.model.planes import CLOSED
 from farmd.model.view import NO_BALLOT, Roll, roll_of_one
 from farmd.registers.voterdisk import VoterDisk
@@ -197,7 +197,7 @@ class EngineSupervisor:
         async with self._disk:
             known = self._configs.store.roll()
             roll = Roll(NO_BALLOT, (self._config.voters,)) if known is None else read_roll(known)
-            if serves and roll.quorum({me.id, *(peer.id for peer in report.peers if peer.state not in SILENT)}):
+            if serves and roll.quorum({me.id, *report.heard}):
                 raise Refused(
                     f"{me.name} alone", "that is not needed: a majority of the voters is there", "See `farmctl status`"
                 )

@@ -76,8 +76,7 @@ class CopySeen:
     peer_cannot_serve: bool = False  # The other node cannot reach the arbiter, or cannot write.
     runs_there: bool = False
     """This copy is primary, and farmd on the other node has not said that the application has ended there."""
-    is_split: bool = False
-    """Each copy may have writes that the other lacks: no primary brings this one up to date."""
+    is_split: bool = False  # Each copy may have writes that the other lacks: no primary brings this one up to date.
 
 
 @dataclass(frozen=True, slots=True)
@@ -347,7 +346,8 @@ class TakeoverMachine:
         if now_s - self._nobody_since_s < self._patience_s(seen) or now_s < self._retry_at_s:
             self._wait(self._refusal or Obstacle(f"{self._peer} may serve it, or may have newer data"))
             return []
-        reason = f"{self._peer} is gone" if not seen.peer_in_view else "nobody serves it"
+        reason = "nobody serves it" if copy.connected else f"the mirror on {self._peer} does not answer"
+        reason = reason if seen.peer_in_view else f"{self._peer} is gone"
         reason = reason if seen.wanted else f"{self._peer} is chosen to run it, but lacks data that this copy has"
         news: list[PairCommand] = [] if self._refusal else [TellPair("module.takes_over", f"takes over: {reason}")]
         self.state, self.why = PairState.TAKING, reason

@@ -8,13 +8,15 @@ import socket
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import partial
+from select import select
 
 import pytest
 
 from farmd.base.errors import Refused
 from farmd.client import Client
+from farmd.host import sockets
 from farmd.lab import netns
 from farmd.lab.connections import Connections
 from farmd.lab.farm import Farm
@@ -211,3 +213,22 @@ def test_a_node_that_hears_nobody_can_leave(make_farm: MakeFarm) -> None:
     assert farm.lab.api("node2").leave(within_s=2).data["accepted"]
     farm.wait("its farmd has ended", lambda: part_pid(farm, "node2", ProcessRole.DAEMON) is None, seconds=PATIENCE_S)
     assert str(VIP) not in farm.lab.exec("node2", ["ip", "address"]).stdout
+
+
+def test_the_deadline_of_a_drain_resets_clients_that_only_wait(make_farm: MakeFarm) -> None:
+    farm = make_farm()
+    rewrite(farm, NODES, replaced("[farm]\n", "[farm]\ndrain_deadline_s = 4\n"))
+    reload(farm, NODES)
+    farm.wait_serving(NODES, seconds=PATIENCE_S)
+    with ExitStack() as stack:
+        waiting = netns.in_namespace(
+            farm.lab.plan.host("client1").namespace,
+            lambda: [stack.enter_context(socket.create_connection((str(VIP), PORT_BY_CONNECTION))) for _ in range(60)],
+        )
+        there = len(netns.in_namespace(farm.lab.plan.host("node2").namespace, lambda: sockets.connections([VIP])))
+        assert 0 < there < len(waiting)
+        farm.lab.api("node1").drain("node2")
+        farm.wait("node2's clients are reset", lambda: len(select(waiting, [], [], 0)[0]) == there, seconds=PATIENCE_S)
+        for one in select(waiting, [], [], 0)[0]:
+            with pytest.raises(ConnectionResetError):
+                one.recv(1)

@@ -12,6 +12,7 @@ import pytest
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import NotFound, TimedOut
+from farmd.cli.drain import ready
 from farmd.cli.errors import Unhealthy
 from farmd.cli.module import swap
 from farmd.cli.session import Session
@@ -20,6 +21,7 @@ from farmd.client import Answer
 from farmd.config.module import ModuleConfig, PairConfig
 from farmd.daemon.moduleproblems import module_problems
 from farmd.daemon.status import LocalFacts, farm_status
+from farmd.model.mirrorwarnings import module_split_advice
 from tests.unit import fakefarmd, farms
 
 SESSION, NOW = Session(Path()), "2026-08-01T12:00:05.000Z"
@@ -95,3 +97,24 @@ def test_a_swap_on_a_third_server_names_the_primary(nodes: dict[str | None, Magi
     nodes[None].module.side_effect = NotFound("module db", "it is on node2 and node3, not on node1", "Ask there")
     with pytest.raises(NotFound, match="Run `farmctl --node node3 module swap db`"):
         swap(SESSION, "db")
+
+
+def test_the_steps_of_a_split_brain_are_printed_once(
+    nodes: dict[str | None, MagicMock], capsys: pytest.CaptureFixture[str]
+) -> None:
+    step = module_split_advice("db")
+    for node in ("node2", "node3"):
+        says(nodes[node], PRIM, {"severity": "error", "text": f"{node} is split", "next_step": step, "module": "db"})
+    status(SESSION)
+    assert [line for line in lines(capsys) if step in line] == [f"-> {step}"]
+
+
+@pytest.mark.parametrize(("state", "orders"), [("drained", 2), ("up", 1)])
+def test_one_ready_brings_back_a_node_that_was_drained_and_has_left(
+    nodes: dict[str | None, MagicMock], state: str, orders: int
+) -> None:
+    back = [{"members": [{"name": "node1", "state": each}]} for each in ("joining", state)]
+    nodes[None].status.side_effect = [MagicMock(data=each) for each in ({"phase": "left"}, {"members": []}, *back)]
+    nodes[None].ready.return_value = Answer({"accepted": True, "text": ""}, "node1", NOW, (), {})
+    ready(SESSION, "node1")
+    assert nodes[None].ready.call_count == orders

@@ -3,18 +3,23 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import time
 from pathlib import Path
+from unittest.mock import MagicMock
 
 import pytest
 
 from farmd.base.clock import boot_ns
+from farmd.base.errors import Refused
 from farmd.config.mirrorfile import Directory, MirrorConfig
 from farmd.mirror.datapath.copystate import MUST_COMPARE_ALL
 from farmd.mirror.datapath.covers import BYPASSED, backing
 from farmd.mirror.datapath.flagfile import FlagFile
 from farmd.mirror.node.absence import note_stop, note_writes_since_stop
+from farmd.mirror.node.calls import AgentCalls
+from farmd.mirror.protocol.refusals import STALE
 
 CONFIG = MirrorConfig("m", "00" * 16, 1, (Directory("/srv/db"),), "192.0.2.1:7800", "192.0.2.2:7800")
 HOUR_NS = 3600 * 10**9
@@ -52,3 +57,14 @@ def test_the_first_stop_needs_no_room_on_the_disk(tmp_path: Path) -> None:
 
     assert FlagFile(file).is_set
     assert (file.stat().st_ino, file.stat().st_size) == (reserved.st_ino, reserved.st_size)
+
+
+def test_the_refusal_of_a_stale_copy_says_how_old_it_is(tmp_path: Path) -> None:
+    (place := backing(tmp_path, CONFIG.directories[0]) / "base").mkdir(parents=True)
+    for at_s in (3600, 7200):
+        (place / str(at_s)).touch()
+        os.utime(place / str(at_s), (0, at_s))
+    calls = AgentCalls(MagicMock(config=CONFIG, folder=tmp_path))
+    told = asyncio.run(calls._dated(refusal := Refused("promote", STALE, "Promote it", "stale")))
+    assert "last written at about 1970-01-01T02:00:00" in told.cause
+    assert (told.next_step, told.accept) == (refusal.next_step, "stale")

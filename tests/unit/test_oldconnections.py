@@ -10,8 +10,10 @@ from unittest.mock import Mock
 
 import pytest
 
+from farmd.daemon.connections import take_census
 from farmd.daemon.oldconnections import OldConnections
 from farmd.host.sockets import Connection, SocketState
+from farmd.model.planes import Planes
 from farmd.model.rules import ClientConnection
 from tests.unit import farms
 
@@ -63,3 +65,18 @@ def test_those_that_no_rule_names_end_if_the_filter_accepts_them(monkeypatch: py
     monkeypatch.setattr("farmd.host.conntrack.forget", ended.append)
     OldConnections(replace(farms.config(), drop_without_rule=drops))._end([socket], [tracked])
     assert ended == ([] if drops else [socket, tracked])
+
+
+@pytest.mark.parametrize(("own", "has_lease", "ends"), [(0, True, True), (1, True, False), (0, False, False)])
+def test_a_held_connection_ends_only_if_its_bucket_is_given_up_under_a_lease(
+    monkeypatch: pytest.MonkeyPatch, own: int, has_lease: bool, ends: bool
+) -> None:
+    """After `farmctl ready` a held bucket is opened again, also within one view."""
+    monkeypatch.setattr(OldConnections, "_end", end := Mock())
+    config, report = farms.config(), farms.report(farms.view())
+    old, rule = OldConnections(config), config.rules[0]
+    found = [Connection(rule.vip, rule.port, ip_address("203.0.113.7"), 40000, SocketState.ESTABLISHED)]
+    for planes in (Planes(held=1), Planes(own=own)):
+        old.end_overdue(report, take_census(found, [rule], [planes], b"", lambda *_: 0))
+        report = report if has_lease else replace(report, deadline_ns=0)
+    assert end.called == ends

@@ -350,8 +350,7 @@ def test_a_server_goes_on_alone_only_without_a_majority(tmp_path: Path, monkeypa
 
     engine = SimpleNamespace(end=lambda: ended.append(True), ask=ask)
     view = SimpleNamespace(ballot=Ballot(7, NodeId(2), BootId(1)))
-    peers = [SimpleNamespace(id=node, state=MemberState.UP) for node in ALL]
-    report = SimpleNamespace(deadline_ns=2, at_ns=1, view=view, peers=peers)
+    report = SimpleNamespace(deadline_ns=2, at_ns=1, view=view, heard=set(ALL))
     monkeypatch.setattr(keeper, "_running", lambda: asyncio.sleep(0, engine))
     monkeypatch.setattr(supervisor, "_report", lambda _: asyncio.sleep(0, report))
 

@@ -13,7 +13,7 @@ from farmd.cluster.protocol.binary import read_roll, roll_text
 from farmd.cluster.protocol.commands import PeerStatus, RollStatus
 from farmd.model.buckets import PLANE_BYTES, plane_bytes
 from farmd.model.hindrance import Hindrance
-from farmd.model.nodes import BootId, MemberState, NodeId
+from farmd.model.nodes import SILENT, BootId, MemberState, NodeId
 from farmd.model.planes import Planes
 from farmd.model.view import NO_ROLL, Ballot, ConfigId, Departures, View
 
@@ -79,6 +79,11 @@ class EngineReport:
     voters: RollStatus = field(default_factory=RollStatus)
     is_asking: bool = False
     """A request that this engine got is neither carried out nor given up yet."""
+
+    @property
+    def heard(self) -> set[NodeId]:
+        """The members that are not silent."""
+        return {peer.id for peer in self.peers if peer.state not in SILENT}
 
 
 def encode_report(report: EngineReport) -> dict[str, Any]:

@@ -59,6 +59,7 @@ _S = 1_000_000_000
 _WATCH_S = 1.0
 """Seconds between two checks of `_watch_directories`."""
 _WHY_UNTRUSTED = "it failed a read, or a write that it had accepted"
+_RESYNC_FAILED = "the resync failed"
 _log = logging.getLogger(__name__)
 
 
@@ -339,7 +340,7 @@ class Agent:
             self.trouble = ""
             self.post(on.ResyncSent(command.session))
         except (OSError, TimeoutError, FarmError) as error:
-            self.trouble = f"the resync failed: {reason_and_file(error)}"
+            self.trouble = f"{_RESYNC_FAILED}: {reason_and_file(error)}"
             _log.warning("%s", self.trouble)
             if isinstance(error, SourceUnreadable):  # Then the core begins no more resyncs by itself.
                 self.post(on.DiskFailed(error.cause))
@@ -408,6 +409,8 @@ class Agent:
             self.stepped_down = command.text
         elif command.kind in (do.MirrorEventType.PRIMARY, do.MirrorEventType.SECONDARY, do.MirrorEventType.ALONE):
             self.trouble = self.stepped_down = ""
+        elif command.kind is do.MirrorEventType.RESIGNED and self.trouble.startswith(_RESYNC_FAILED):
+            self.trouble = ""
         log = _log.warning if command.kind is do.MirrorEventType.CUT_OFF else _log.info
         (disk.log_in_a_thread if self.hanging_disk else log)("%s: %s", command.kind.value, command.text)
 

@@ -10,12 +10,15 @@ import time
 from dataclasses import replace
 from typing import Any
 
-from farmd.base.errors import BadRequest, FarmError, Refused, TimedOut
+from farmd.base.clock import utc_of_s
+from farmd.base.errors import BadRequest, FarmError, Refused, TimedOut, error_of
 from farmd.base.lineformat import Message
 from farmd.base.tasks import Tasks
+from farmd.base.waiting import in_loose_thread
 from farmd.mirror.connection.control import MESSAGE_NAME
 from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.packing import pack
+from farmd.mirror.node.absence import last_write_s
 from farmd.mirror.node.agent import Agent
 from farmd.mirror.node.disk import refuse_read_only, why_shut_down
 from farmd.mirror.node.primary import FORCED_IDLE_WAIT_S, IDLE_WAIT_S
@@ -23,6 +26,7 @@ from farmd.mirror.node.programs import who_uses
 from farmd.mirror.node.status import agent_status, may_restore_snapshot
 from farmd.mirror.protocol.generation import BLANK
 from farmd.mirror.protocol.orders import Accept, Demote, GiveUp, Order, Promote, ResyncOrder, Stop
+from farmd.mirror.protocol.refusals import STALE
 from farmd.mirror.protocol.state import MirrorPhase
 from farmd.mirror.resync.checksum import PassMode
 
@@ -32,6 +36,8 @@ _PACK_S = 20.0
 """Seconds that a promotion waits while the directory's files are copied into the image."""
 _WAIT_FOR_PEER_S = 3.0
 """Seconds after the agent's start in which a person's promotion waits for the peer."""
+_SEARCH_S = 2.0
+"""Seconds that a refusal waits for the time of the last write."""
 _LOOK_S = 0.05
 
 
@@ -149,10 +155,10 @@ class AgentCalls:
         done = _GIVEN_UP + self._warning_of_giving_up() if isinstance(order, GiveUp) else _DONE[verb]
         try:
             await agent.order(order, ORDER_S)
-        except Refused:
+        except Refused as refusal:
             if verb == "demote" and was_primary and agent.stepped_down:  # for example, its disk failed the last sync
                 return {"text": agent.stepped_down}
-            raise
+            raise await self._dated(refusal) from None
         if isinstance(order, ResyncOrder):  # Else the status would blame this resync for earlier failures.
             agent.trouble = ""
             agent.resync.forget_failures()
@@ -162,14 +168,27 @@ class AgentCalls:
             return {"text": f"this node is primary already: {agent.core.status().why}"}
         return {"text": done}
 
+    async def _dated(self, refusal: Refused) -> FarmError:
+        """Add the age of this copy to a refusal that says it is stale: generations do not tell how much is lost."""
+        agent, at_s = self._agent, None
+        if refusal.cause.startswith(STALE):
+            with contextlib.suppress(TimeoutError):
+                search = in_loose_thread(lambda: last_write_s(agent.config, agent.folder))
+                at_s = await asyncio.wait_for(search, _SEARCH_S)
+        if at_s is None:
+            return refusal
+        cause = f"{refusal.cause}. The files here were last written at about {utc_of_s(at_s, 'seconds')}"
+        return error_of(refusal.code, refusal.subject, cause, refusal.next_step, refusal.accept)
+
     def _warning_of_giving_up(self) -> str:
         """A line that says how to undo the order, if this copy is the better one; else ""."""
         theirs, record, name = self._agent.peer.hello, self._agent.core.record, self._agent.config.name
+        word = (Accept.FIRST if self._agent.config.arbiter == "operator" else Accept.STALE).word
         if theirs is None and record.consistent and record.peer_stale:
-            return ".\n" + _WAS_NEWER.format(name, "may have been")
+            return ".\n" + _WAS_NEWER.format(name, "may have been", word)
         if theirs is None or self._agent.core.status().newer != "this":
             return ""
-        return ".\n" + (_WAS_LAST if theirs.generation == BLANK else _WAS_NEWER).format(name, "was")
+        return ".\n" + (_WAS_LAST if theirs.generation == BLANK else _WAS_NEWER).format(name, "was", word)
 
     async def _refuse_if_nobody_would_serve(self, verb: str, body: Message) -> None:
         """Raise Refused if nobody would be primary after the order, because the peer's claim would fail.
@@ -293,11 +312,11 @@ _MAY_LACK = "as after a crash, the last writes may be missing, except those that
 _GIVEN_UP = "this copy is given up; the other node overwrites it as soon as that node is primary"
 _WAS_LAST = (
     "Warning: both copies are now new or given up. Both nodes still have their files: look at them. Then run "
-    "`farmctl mirror promote {0} --accept stale` on the node whose files you want to keep"
+    "`farmctl mirror promote {0} --accept {2}` on the node whose files you want to keep"
 )
 _WAS_NEWER = (
     "Warning: this copy {1} the NEWER one. Its files are still here. To keep them, do not promote the other node: "
-    "run `farmctl mirror resync {0} --give-up` there too, and then `farmctl mirror promote {0} --accept stale` here"
+    "run `farmctl mirror resync {0} --give-up` there too, and then `farmctl mirror promote {0} --accept {2}` here"
 )
 _DONE = {
     "promote": "this node is primary; the directory can be written",

@@ -109,7 +109,7 @@ def _refusal_for_blank_copy(state: MirrorState, order: Promote) -> Refused | Non
 def _refusal_for_peers_files(state: MirrorState, order: Promote) -> Refused | None:
     """Refuse to discard what programs may have written to the peer's copy. No arbiter knows of such writes.
 
-    Also refuse a person's order if the peer was the last primary and is blank now: its files may be newer.
+    Also refuse a person's order if the peer is blank, but may have been the last primary: its files may be newer.
     farmd's own order for a module passes, because the peer's disk is usually empty.
 
     In two cases this function does not refuse, although programs may have written to the peer's copy:
@@ -118,13 +118,11 @@ def _refusal_for_peers_files(state: MirrorState, order: Promote) -> Refused | No
       the module down.
     - This copy is stale. `refusals.denied` then gives the stronger reason: acknowledged writes would be lost.
     """
-    theirs = state.peer_hello
-    served_last = any(entry.node == state.settings.me for entry in state.record.history[-1:])
-    if order.by_person and not served_last and theirs is not None and theirs.generation == BLANK:
+    if order.by_person and state.blank_peer_may_be_newer:
         return refusals.peer_may_have_served(state)
     if state.touched_peer is None or state.newer_peer is not None:
         return None
-    is_restart = not order.by_person and served_last
+    is_restart = not order.by_person and state.served_last
     return None if is_restart else refusals.peer_touched(state)
 
 

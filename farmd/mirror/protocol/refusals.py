@@ -13,6 +13,7 @@ from farmd.mirror.protocol.generation import BLANK, History
 from farmd.mirror.protocol.orders import Accept, Promote
 from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
 
+STALE = "this copy is stale"
 MAY_HAVE_FILES = "is new or gave up its copy, but may still have whole files: look at those first"
 GIVE_UP = "`farmctl mirror resync NAME --give-up`"
 """farmd puts the mirror's name in the place of NAME."""
@@ -63,7 +64,7 @@ def denied(state: MirrorState, register: Register) -> Refused:
         step = f"Start {peer} instead, and promote it. Only if it is lost for good, promote this node"
     return Refused(
         "promote",
-        f"this copy is stale: it has generation {mine}, the mirror's data is at {registered}, begun by "
+        f"{STALE}: it has generation {mine}, the mirror's data is at {registered}, begun by "
         f"node {register.holder}. Whatever was acknowledged since {mine} would be lost",
         step,
         Accept.STALE.word,
@@ -232,7 +233,8 @@ def peer_has_data(state: MirrorState) -> Refused:
     return Refused(
         "promote",
         f"this copy is new or was given up, and {peer} has the mirror's data",
-        f"Promote {peer}. To replace that data with the files of this node, first run {GIVE_UP} on {peer}.",
+        f"Promote {peer}: that overwrites the files here. To keep them and overwrite those of {peer} instead, "
+        f"first run {GIVE_UP} on {peer}.",
     )
 
 

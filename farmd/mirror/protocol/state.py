@@ -246,6 +246,20 @@ class MirrorState:
         return theirs if theirs is not None and theirs.touched and theirs.consistent else None
 
     @property
+    def served_last(self) -> bool:
+        """Whether this node is the last primary that its own history knows."""
+        return any(entry.node == self.settings.me for entry in self.record.history[-1:])
+
+    @property
+    def blank_peer_may_be_newer(self) -> bool:
+        """The peer is blank, and may have been primary after this node.
+
+        Under the operator's arbiter that is always possible: only the peer's lost record knew of its promotion.
+        """
+        is_blank = self.peer_hello is not None and self.peer_hello.generation == BLANK
+        return is_blank and (self.settings.by_operator or not self.served_last)
+
+    @property
     def has_stale_peer(self) -> bool:
         """The peer is connected, and this copy has a later generation of the peer's data."""
         return self.peer_hello is not None and knows(self.record.history[:-1], self.peer_hello.generation)
