@@ -75,8 +75,9 @@ def drain(
 ) -> None:
     """Give NODE no new clients, and wait until it has none left.
 
-    The connections have an hour to end, or `drain_deadline_s` in farm.toml; then they are reset. The client of a
-    container notices that only at its next packet. Prints how many are left as their number falls.
+    The connections have an hour to end, or `drain_deadline_s` in farm.toml; then they are reset. If NAT on NODE
+    passes a connection on, as for a container, its client notices that only at its next packet. Behind an outside load
+    balancer farmd resets nothing. Prints how many are left as their number falls.
 
     If NODE was cut off earlier, or its engine has died, the count may include connections whose clients are gone.
     On NODE, `ss -K -t state established src VIP` ends them, but also cuts those that still work.
@@ -138,7 +139,7 @@ def _has_left(client: Client) -> bool:
 
 
 def _comes_back_drained(client: Client, node: str) -> bool:
-    """Wait until `node` is in the farm again, and return whether it is drained there."""
+    """Wait until `node` is in the farm again, and return whether it is drained there. Raises TimedOut."""
     state = ""
 
     def is_back() -> bool:
@@ -147,7 +148,8 @@ def _comes_back_drained(client: Client, node: str) -> bool:
         return bool(state) and state not in _AWAY
 
     if not wait_until(is_back, _RESTART_S):
-        note(f"farmctl: {node} is not back yet; `farmctl status` says why. If it comes back drained, run this again")
+        step = "It goes on trying: see `farmctl status`. If it comes back drained, run this again"
+        raise TimedOut(f"ready of {node}", f"it is not in the farm after {duration(_RESTART_S)}", step)
     return state in (MemberState.DRAINING, MemberState.DRAINED)
 
 

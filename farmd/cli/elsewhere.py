@@ -76,7 +76,7 @@ def with_their_problems(me: str, status: FarmStatus, said: Said) -> FarmStatus:
     for node, problem in sorted(theirs, key=lambda one: one[1]["severity"] != "error"):
         if (text := with_node_name(node, problem["text"])) not in known:
             known.add(text)
-            if (step := problem["next_step"]) != module_split_advice(problem["module"]):  # That names its servers.
+            if (step := problem["next_step"]) != module_split_advice(problem["module"]):  # It is for both servers.
                 step = f"On {node}: {step}"
             more.append(problem | {"text": f"{node} says: {text}", "next_step": step})
     return status | {"problems": [*status["problems"], *more]}

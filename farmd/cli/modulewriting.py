@@ -111,7 +111,7 @@ def undo(session: Session, module: ModuleNameArgument, config: ConfigOption = DE
             )
             step = "Run `farmctl module add` on the server with the data. `farmctl history` has its old settings"
             raise Refused(f"module {module}", cause, step)
-        with modulestore.undone_if_refused(config, module, "refused-undo"):  # A refused edit may be its only copy.
+        with modulestore.undone_if_refused(config, module, "refused-undo"):  # Keep an earlier refused edit.
             modulestore.add(config, before, {}, module)
             put_in_force(session, config, f"module {module} is as it was before", module, is_edit=True)
 

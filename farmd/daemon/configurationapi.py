@@ -230,8 +230,8 @@ class ConfigurationApi(Part):
         )
         own = node_warning(self._config, after, is_applied=made.new != made.old)
         if made.new == made.old:
-            idle = "no change waits for a confirmation here; " if _asked(body) == ["confirm"] else ""
-            return _said(made.new, idle + self._nothing_new(made.new) + own, "")
+            lead = "no change waits for a confirmation here; " if _asked(body) == ["confirm"] else ""
+            return _said(made.new, lead + self._nothing_new(made.new) + own, "")
         text = f"revision {made.new.number} is on all servers"
         members = view.members if view and not made.failures else ()
         serving = [one.name for one in self._config.nodes if one.name in made.later and one.id in members]

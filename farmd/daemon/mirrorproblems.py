@@ -18,6 +18,7 @@ _FOR_MODULES = (
     (r"(Start node \d(?: instead)?), and promote it", r"\1: it takes over, or `farmctl status` there says why not"),
     (r"Promote (node \d)(?=$|[.:]| instead)", r"Do what `farmctl status` says on \1"),
     (r"promote (node \d)(?=$|\.)", r"do what `farmctl status` says on \1"),
+    # The module's own problem has the next step, because only the module knows whether the peer serves.
     (r"\. Start node \d, unless it runs\. Only if it is down and stays down, promote this node", ""),
     (r"`farmctl mirror promote ", "`farmctl module prim "),
 )

@@ -256,7 +256,7 @@ class Mirrors(Part):
         try:
             answer = await self.order(name, "stop", body)
         except DaemonUnreachable:
-            self._process(name).trouble = ""  # That was about a start, and its cause may be gone.
+            self._process(name).trouble = ""  # Do not repeat why a start failed: that may be fixed by now.
             if was_wanted:
                 return {"accepted": True, "text": f"mirror {name} did not run, and will not be started"}
             raise self._process(name).absence() from None

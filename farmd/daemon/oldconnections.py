@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Ends the connections that a node had when it lost its lease, if other nodes took its clients and reset them.
+"""Ends the connections that a node no longer serves: after the loss of its lease, a leave, or the drain deadline.
 
 Otherwise the sockets would stay: 1. A reset client connects to another node, from the same port. 2. This node gets the
 client's bucket back, or takes it over when the other node dies. 3. The old socket answers the client's segments, so the
@@ -7,8 +7,6 @@ client waits forever or is reset.
 """
 
 from __future__ import annotations
-
-from collections.abc import Sequence
 
 from farmd.base.clock import boot_ns
 from farmd.cluster.engine.report import EngineReport
@@ -30,8 +28,9 @@ class OldConnections:
         self._lost: tuple[int, int] | None = None
         """The view in which the lease was lost, and the time. None: no loss is left to deal with."""
         self._had: tuple[list[sockets.Connection], list[ClientConnection]] | None = None
-        self._held: tuple[Ballot | None, Sequence[sockets.Connection]] = (None, ())
-        """The view of the last census, and its sockets in held buckets."""
+        self._held_in: Ballot | None = None
+        self._held: set[bytes] = set()
+        """The cookies of the sockets that were in held buckets in the view `_held_in`."""
 
     def begin(self, epoch: int) -> None:
         """This node has lost its lease, in view `epoch`."""
@@ -64,12 +63,14 @@ class OldConnections:
     def end_overdue(self, report: EngineReport, census: Census) -> None:
         """End the connections that the drain deadline has cut. A client that only waits would not notice the cut.
 
-        They were held at the last census, and are not accepted any more in the same view. Raises KernelError.
+        An earlier census of this view found them held, and now they are not accepted any more. Raises KernelError.
         """
         ballot = report.view.ballot if report.view and report.started and report.deadline_ns > report.at_ns else None
-        (ballot_before, held), self._held = self._held, (ballot, census.held_sockets)
-        if ballot is not None and ballot == ballot_before and (cut := set(held) & set(census.cut_sockets)):
-            self._end(list(cut), [])
+        if ballot is None or ballot != self._held_in:
+            self._held_in, self._held = ballot, set()
+        if cut := [one for one in census.cut_sockets if one.cookie in self._held]:
+            self._end(cut, [])
+        self._held.update(one.cookie for one in census.held_sockets)
 
     def end_all(self) -> None:
         """This node has left the farm. A client that only waits would not notice that. Raises KernelError."""

@@ -16,9 +16,10 @@ import signal
 import subprocess
 from collections.abc import Iterator
 from dataclasses import dataclass
-from itertools import pairwise
+from itertools import pairwise, product
 from pathlib import Path
 
+from farmd.base.errors import FarmError, TimedOut
 from farmd.lab import netns
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
@@ -100,7 +101,17 @@ def asking(lab: Lab, folder: Path, asks: dict[str, str]) -> Iterator[list[Told]]
 def go_on(lab: Lab, told: list[Told]) -> None:
     """Until each has told ten more numbers."""
     goals = {one: len(one.lines()) + 10 for one in told}
-    Farm(lab).wait("all go on", lambda: all(len(one.lines()) >= goal for one, goal in goals.items()), seconds=120)
+    try:
+        Farm(lab).wait("all go on", lambda: all(len(one.lines()) >= goal for one, goal in goals.items()), seconds=120)
+    except TimedOut as error:
+        lacking = {one.name: lack for one, goal in goals.items() if (lack := goal - len(one.lines())) > 0}
+        error.add_note(f"numbers that are missing: {lacking}")
+        sockets = ["ss", "-tnpi", "exclude", "time-wait"]
+        error.add_note(subprocess.check_output(netns.enter(lab.plan.host("client1").namespace, sockets), text=True))
+        for node, command in product(PAIR, (sockets, ["farmctl", "status"], ["farmctl", "events"])):
+            with contextlib.suppress(FarmError):  # That server may be off.
+                error.add_note(f"{node}:\n{lab.server(node).run(command).stdout}")
+        raise
 
 
 def add_counter(lab: Lab, name: str, port: int) -> None:

@@ -139,6 +139,12 @@ def test_questions_to_a_name_server_go_to_the_others_when_it_hangs(lab: Lab) -> 
 
     sh(lab, "node2", "systemctl kill --signal=STOP named")
     wait_serving(lab, "dns", "node1")
+
+    def owners() -> list[str]:
+        members = lab.api("node1").status().data["members"]
+        return [one["name"] for one in members for its in one["groups"] if its["group"] == "dns" and its["buckets"]]
+
+    Farm(lab).wait("the buckets have moved, too", lambda: owners() == ["node1"])
     answered, lost = asked(lab, 1)
     assert answered > 10
     assert lost == 0

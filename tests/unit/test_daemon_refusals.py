@@ -60,7 +60,7 @@ def test_the_second_of_three_voters_may_not(state: MemberState) -> None:
     assert str(caught.value) == (
         "leave of node1: 1 of 3 voters would stay, but 2 must agree, so nobody would serve. "
         "Start node3 first, or use --force"
-    )
+    ) + ". If node3 runs, `farmctl ready node3` brings it back" * (state is MemberState.LEFT)
 
 
 def test_a_voter_that_is_only_not_let_in_yet_votes() -> None:

@@ -65,6 +65,6 @@ def test_the_refusal_of_a_stale_copy_says_how_old_it_is(tmp_path: Path) -> None:
         (place / str(at_s)).touch()
         os.utime(place / str(at_s), (0, at_s))
     calls = AgentCalls(MagicMock(config=CONFIG, folder=tmp_path))
-    told = asyncio.run(calls._dated(refusal := Refused("promote", STALE, "Promote it", "stale")))
+    told = asyncio.run(calls._with_last_write(refusal := Refused("promote", STALE, "Promote it", "stale")))
     assert "last written at about 1970-01-01T02:00:00" in told.cause
     assert (told.next_step, told.accept) == (refusal.next_step, "stale")

@@ -1136,6 +1136,18 @@ def test_a_person_must_accept_the_loss_of_the_files_of_a_last_primary_that_was_s
     assert (ClaimRegister in _kinds(node.handle(0, Ordered(order)))) == is_granted
 
 
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_under_an_operator_a_blank_peer_may_have_served_after_this_node(is_lost: bool) -> None:
+    record = replace(RECORD, history=(_era(G1, ONE),), peer_stale=True)
+    node = _node(record, settings=replace(SETTINGS, by_operator=True))
+    node.handle(0, PeerConnected(1))
+    node.handle(0, PeerSaid(1, GIVEN_UP))
+    assert "First look at its files" in node.status().why
+    if is_lost:
+        node.handle(0, PeerLost(1))
+    assert "may have served" in _refusal(node.handle(0, Ordered(Promote())))
+
+
 def test_a_node_does_not_call_a_connected_peer_unheard_that_was_set_up_anew() -> None:
     node = _node(settings=replace(SETTINGS, by_operator=True))
     node.handle(0, PeerConnected(1))

@@ -29,7 +29,7 @@ from farmd.daemon import registers, supervisor
 from farmd.daemon.registers import Registers
 from farmd.host.launch import PlainProcesses
 from farmd.mirror.connection.keys import WITNESS, Keys, make
-from farmd.model.nodes import BootId, MemberState, NodeId
+from farmd.model.nodes import BootId, NodeId
 from farmd.model.rules import at_port
 from farmd.model.view import Ballot, Roll, Voters, first_roll, roll_of_one
 from farmd.registers.copying import CopyRegisters
@@ -358,8 +358,7 @@ def test_a_server_goes_on_alone_only_without_a_majority(tmp_path: Path, monkeypa
         asyncio.run(keeper.go_on_alone())
     assert (ended, store.roll()) == ([], roll_text(first_roll(ALL)))
 
-    for peer in peers:
-        peer.state = MemberState.FAILED
+    report.heard = set()
     asyncio.run(keeper.go_on_alone())
     alone = roll_text(roll_of_one(config.me.id, Ballot(7, NodeId(2), BootId(1))))
     assert (ended, told) == ([], {"written": alone}), "who serves by the third vote serves on"

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Finds out from the files' times when the copy was last written, and whether that was while no agent ran.
 
-The table of mounts cannot show that. After a reboot it has no trace of a cover that somebody had unmounted. It does
-show a disk that was mounted over a cover late at boot, but usually no program has written to such a disk.
+The table of mounts cannot show such writes. After a reboot it has no trace of a cover that somebody had unmounted. It
+does show a disk that was mounted over a cover late at boot, but usually no program has written to such a disk.
 
 Only an agent that stops cleanly notes the time of its stop. So a crash or a power cut never raises an alarm here.
 """
@@ -24,8 +24,6 @@ from farmd.mirror.node.snapshot import walk
 
 _STOPPED_AT = "stopped-at"
 """This flag is set from an agent's orderly stop to the next start. Its detail is the time of the stop, in ns."""
-_MOST_NAMES = 20_000
-"""A module repeats a refused promotion every few seconds, so `last_write_s` must be cheap."""
 
 
 def note_stop(folder: Path, wall_offset_ns: int) -> None:
@@ -55,11 +53,10 @@ def note_writes_since_stop(config: MirrorConfig, folder: Path) -> None:
 
 
 def last_write_s(config: MirrorConfig, folder: Path) -> float | None:
-    """When a file of the copy was last written, in seconds since 1970. None: unknown, as with too many names."""
+    """When a file of the copy was last written, in seconds since 1970. Visits every file. None: unknown."""
     with suppress(OSError):
         names = itertools.chain.from_iterable(walk(covers.backing(folder, each)) for each in config.directories)
-        if len(found := [about for _, about in itertools.islice(names, _MOST_NAMES)]) < _MOST_NAMES:
-            return max((min(one.st_mtime, one.st_ctime) for one in found if stat.S_ISREG(one.st_mode)), default=None)
+        return max((min(one.st_mtime, one.st_ctime) for _, one in names if stat.S_ISREG(one.st_mode)), default=None)
     return None
 
 

@@ -24,7 +24,7 @@ from farmd.mirror.node.disk import refuse_read_only, why_shut_down
 from farmd.mirror.node.primary import FORCED_IDLE_WAIT_S, IDLE_WAIT_S
 from farmd.mirror.node.programs import who_uses
 from farmd.mirror.node.status import agent_status, may_restore_snapshot
-from farmd.mirror.protocol.generation import BLANK
+from farmd.mirror.protocol.generation import BLANK, Generation
 from farmd.mirror.protocol.orders import Accept, Demote, GiveUp, Order, Promote, ResyncOrder, Stop
 from farmd.mirror.protocol.refusals import STALE
 from farmd.mirror.protocol.state import MirrorPhase
@@ -49,6 +49,8 @@ class AgentCalls:
         self._tasks = Tasks()
         self._peer_deadline_s = time.monotonic() + _WAIT_FOR_PEER_S
         self._packing: asyncio.Task[None] | None = None
+        self._searches: dict[Generation, asyncio.Future[float | None]] = {}
+        """The search for the last write in this copy, by the stale generation for which it was made."""
         agent.peer.handlers |= dict.fromkeys(_HANDOVER_REQUESTS.values(), self._on_handover_request)
 
     async def answer(self, what: str, arguments: Message) -> Message:
@@ -158,7 +160,7 @@ class AgentCalls:
         except Refused as refusal:
             if verb == "demote" and was_primary and agent.stepped_down:  # for example, its disk failed the last sync
                 return {"text": agent.stepped_down}
-            raise await self._dated(refusal) from None
+            raise await self._with_last_write(refusal) from None
         if isinstance(order, ResyncOrder):  # Else the status would blame this resync for earlier failures.
             agent.trouble = ""
             agent.resync.forget_failures()
@@ -168,14 +170,16 @@ class AgentCalls:
             return {"text": f"this node is primary already: {agent.core.status().why}"}
         return {"text": done}
 
-    async def _dated(self, refusal: Refused) -> FarmError:
+    async def _with_last_write(self, refusal: Refused) -> FarmError:
         """Add the age of this copy to a refusal that says it is stale: generations do not tell how much is lost."""
-        agent, at_s = self._agent, None
-        if refusal.cause.startswith(STALE):
-            with contextlib.suppress(TimeoutError):
-                search = in_loose_thread(lambda: last_write_s(agent.config, agent.folder))
-                at_s = await asyncio.wait_for(search, _SEARCH_S)
-        if at_s is None:
+        if not refusal.cause.startswith(STALE):
+            return refusal
+        agent, generation = self._agent, self._agent.core.record.generation
+        if (search := self._searches.get(generation)) is None:  # A module repeats its promotion every few seconds.
+            search = asyncio.ensure_future(in_loose_thread(lambda: last_write_s(agent.config, agent.folder)))
+            self._searches = {generation: search}
+            await asyncio.wait({search}, timeout=_SEARCH_S)
+        if not search.done() or search.exception() or (at_s := search.result()) is None:
             return refusal
         cause = f"{refusal.cause}. The files here were last written at about {utc_of_s(at_s, 'seconds')}"
         return error_of(refusal.code, refusal.subject, cause, refusal.next_step, refusal.accept)

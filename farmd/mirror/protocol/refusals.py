@@ -233,8 +233,8 @@ def peer_has_data(state: MirrorState) -> Refused:
     return Refused(
         "promote",
         f"this copy is new or was given up, and {peer} has the mirror's data",
-        f"Promote {peer}: that overwrites the files here. To keep them and overwrite those of {peer} instead, "
-        f"first run {GIVE_UP} on {peer}.",
+        f"Promote {peer}. As primary it overwrites this node's files. "
+        f"To keep them and overwrite those of {peer} instead, first run {GIVE_UP} on {peer}.",
     )
 
 

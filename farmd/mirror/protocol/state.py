@@ -256,7 +256,8 @@ class MirrorState:
 
         Under the operator's arbiter that is always possible: only the peer's lost record knew of its promotion.
         """
-        is_blank = self.peer_hello is not None and self.peer_hello.generation == BLANK
+        theirs = self.peer_hello or self.earlier_hello
+        is_blank = theirs is not None and theirs.generation == BLANK
         return is_blank and (self.settings.by_operator or not self.served_last)
 
     @property

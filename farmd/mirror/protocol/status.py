@@ -193,8 +193,8 @@ def _whom_to_promote(state: MirrorState, theirs: Hello) -> str:
         return f"the disk of {peer} hangs: repair it, or promote this node"
     if state.blank_peer_may_be_newer:
         return (
-            f"{peer} {'may have been' if state.served_last else 'was'} primary last, and its copy is new or was given up. "
-            "First look at its files: `status` there "
+            f"{peer} {'may have been' if state.served_last else 'was'} primary last, "
+            "and its copy is new or was given up. First look at its files: `status` there "
             "names their path. To overwrite them, promote this node with --accept stale. Only if they are newer, run "
             f"{GIVE_UP} here, and promote {peer} with --accept {accept_for_blank_copies(state)}: "
             "that deletes this node's files"
