@@ -107,7 +107,6 @@ class MirrorModule:
         self._shall_leave = False
         """A person wants the other node to be primary, and the application has not written everything yet."""
         self._group = next((group.index for group in config.groups if group.name == keeper.config.name), None)
-        self._had_clients: bool | None = None
         self._strays = StraySweep(keeper)
         self._starter = MirrorStarter(mirror, mirrors, keeper, self._checkpoint, tell)
         self._alone_since_s = time.monotonic()
@@ -202,7 +201,7 @@ class MirrorModule:
                 task.cancel()
 
     def _expects_clients(self) -> bool:
-        return self.is_primary and self._seen.in_view and bool(self._keeper.serving) and self._had_clients is False
+        return self.is_primary and self._seen.in_view and bool(self._keeper.serving) and self._clients.are_here is False
 
     async def swap(self) -> None:
         """Begin to hand the module over to the other node. Raises Refused if that node is not ready for it."""
@@ -320,7 +319,7 @@ class MirrorModule:
 
     async def _look(self) -> PairSeen:
         in_view, peer_in_view, peer_wanted, drained = False, False, True, frozenset[NodeId]()
-        peer_has_clients = False
+        has_clients = peer_has_clients = False
         with suppress(FarmError):
             report = await self._engine.report()
             view = report.view
@@ -330,7 +329,10 @@ class MirrorModule:
             if in_view and peer_in_view and self._group is not None and self._engine.goes_by_our_config(report):
                 peer_has_clients = others_serve(self._config, report, self._group)
             peer_wanted = await self._exchange_wanted(report)
-            await self._wake_clients(report)
+            if self._group is not None and self._group < len(report.planes):
+                has_clients = bool(report.planes[self._group].own)
+        if count := await self._clients.follow(are_here=has_clients, has_lease=in_view):
+            self._tell("module.clients_woken", f"asks {counted(count, 'waiting client')} to connect again")
         machine = self._keeper.machine
         if peer_in_view or not in_view:
             self._alone_since_s = time.monotonic()
@@ -356,16 +358,6 @@ class MirrorModule:
         is_heard = report.view is not None and self._peer.id in report.view.members
         self._peer_said = hindrance_of(report, self._peer.id, group) if is_heard else Hindrance.NONE
         return self._peer_said < Hindrance.NOT_WELL
-
-    async def _wake_clients(self, report: EngineReport) -> None:
-        """When this node gets the module's clients, end their connections to the other node, so that they reconnect."""
-        if self._group is None or self._group >= len(report.planes):
-            return
-        before, self._had_clients = self._had_clients, bool(report.planes[self._group].own)
-        if self._filter is None or before is not False or not self._had_clients:
-            return
-        if count := await self._clients.wake_all():
-            self._tell("module.clients_woken", f"asks {counted(count, 'waiting client')} to connect again")
 
     def _copy_of(self, status: Mapping[str, Any]) -> CopySeen:
         is_consistent = not (status.get("split") or status.get("half_synced"))

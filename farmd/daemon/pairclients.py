@@ -29,6 +29,8 @@ from farmd.model.answers import ModuleClients
 from farmd.model.rules import ClientConnection, Protocol, RuleBook
 
 _ASK_S = 3.0
+_REPEATS = 3
+"""Each client is woken this many times more, `_ASK_S` apart: any of the three packets of a waking may get lost."""
 
 
 class PairClients:
@@ -40,20 +42,25 @@ class PairClients:
         self._config, self._book, self._filter = config, rule_book(config, module), filter_
         self._file = config.state_dir / f"clients-of-{module}"
         self._known: frozenset[ClientConnection] = frozenset()
+        self._repeats: dict[ClientConnection, int] = {}
+        """How many times more each client is to be woken."""
+        self.are_here: bool | None = None
+        """Whether this node has the module's clients. None: this farmd has not looked yet."""
 
     async def run(self, is_standby: Callable[[], bool]) -> None:
         """Keep the clients in mind until cancelled, and then save them."""
         with suppress(OSError, ValueError):
             self._known = frozenset(map(_parse, self._file.read_text().splitlines()))
             PatientWriter().do(self._file.unlink)
-        with suppress(FarmError, OSError):  # A new module restarts its application, which may have clients already.
-            self._known |= set(_here(sockets.connections(self._config.vips), self._book))
+        self._known |= self._open_here()  # A new module restarts its application, which may have clients already.
         try:
             while True:
                 if self._config.delivery is Delivery.DIRECTED and is_standby():
                     with suppress(FarmError, ValueError):  # On failure, keep the last answer.
                         await self.ask()
                 await asyncio.sleep(to_next(_ASK_S))
+                if self.are_here:  # Otherwise the fence drops the packets.
+                    self._wake_once()
         finally:
             with suppress(FarmError, OSError):
                 self._save()
@@ -68,12 +75,38 @@ class PairClients:
         said = await self._nodes.call(self._peer, "GET", self._path, within_s=_ASK_S)
         self._known = frozenset(map(_parse, said.data["clients"]))
 
+    async def follow(self, *, are_here: bool, has_lease: bool) -> int:
+        """Wake the clients when they come to this node, and return their number.
+
+        A node that loses them with its lease keeps them in mind, because the filter notes only those of the peer.
+        Otherwise: 1. The application ends, and the fence drops its resets. 2. This node serves again, and wakes nobody.
+        """
+        before, self.are_here = self.are_here, are_here
+        if self._filter is None:
+            return 0
+        if before and not (are_here or has_lease):
+            self._known |= self._open_here()
+        with suppress(FarmError):
+            return await self.wake_all() if are_here and before is False else 0
+        return 0
+
     async def wake_all(self) -> int:
-        """This node has taken over: ask the clients to connect again, and forget them. Returns how many there were."""
+        """This node has taken over: wake the clients. Returns how many have no socket here: only they are reset."""
         found = await asyncio.to_thread(self._take)
-        for one in found:
+        self._repeats |= dict.fromkeys(found, 1 + _REPEATS)
+        self._wake_once()
+        return len(found - self._open_here())
+
+    def _wake_once(self) -> None:
+        for one in self._repeats:
             wake(one.client, one.client_port, one.vip, one.vip_port)
-        return len(found)
+        self._repeats = {one: left - 1 for one, left in self._repeats.items() if left > 1}
+
+    def _open_here(self) -> set[ClientConnection]:
+        with suppress(FarmError, OSError):
+            found = sockets.connections(self._config.vips)
+            return set(_here([one for one in found if one.state is sockets.SocketState.ESTABLISHED], self._book))
+        return set()
 
     def _take(self) -> frozenset[ClientConnection]:
         known, self._known = self._known, frozenset()

@@ -32,7 +32,6 @@ from farmd.daemon.shares import owner_weights
 from farmd.host.sockets import Connection, SocketState
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
-from farmd.model.planes import Planes
 from farmd.model.rules import Protocol
 from farmd.model.view import weights_table
 from farmd.modules.machine import ModuleState, Obstacle, Readiness
@@ -261,12 +260,38 @@ def test_a_standby_knows_its_primarys_clients_and_tells_them_to_connect_again(mo
     async def story() -> None:
         nodes.call.return_value.data = await clients_here(farms.config(), "heavy")
         await module._clients.ask()
-        report = farms.report(farms.view())
-        for planes in (Planes(), Planes(own=1)):
-            await module._wake_clients(replace(report, planes=(planes, planes)))
+        for are_here in (False, True):
+            await module._clients.follow(are_here=are_here, has_lease=True)
 
     asyncio.run(story())
     assert told == [(ip_address("10.77.0.201"), 50000, vip, rule.ports[0])]
+
+
+def test_a_node_that_serves_again_after_its_fence_wakes_the_clients_that_it_has_lost_several_times(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    config, told = replace(farms.config(), state_dir=tmp_path), list[int]()
+    open_here: list[Connection] = []
+    monkeypatch.setattr("farmd.daemon.pairclients.sockets.connections", lambda _: open_here)
+    monkeypatch.setattr("farmd.daemon.pairclients.wake", lambda _, port, *__: told.append(port))
+    monkeypatch.setattr("farmd.daemon.pairclients.to_next", lambda _: 0)
+
+    async def life() -> None:
+        clients = PairClients(config, "heavy", "node2", AsyncMock(), MagicMock(take_connections=lambda _: []))
+        running = asyncio.create_task(clients.run(lambda: False))
+        await asyncio.sleep(0)
+        await clients.follow(are_here=True, has_lease=True)
+        ends = farms.VIP4, config.rules[2].ports[0], ip_address("10.77.0.201")
+        open_here.extend(Connection(*ends, port, SocketState.ESTABLISHED) for port in (50000, 50001))
+        await clients.follow(are_here=False, has_lease=False)
+        open_here.pop()
+        assert await clients.follow(are_here=True, has_lease=True) == 1
+        for _ in range(10):
+            await asyncio.sleep(0)
+        running.cancel()
+
+    asyncio.run(life())
+    assert told.count(50001) == 4
 
 
 def test_clients_from_before_a_reboot_of_all_servers_are_told_to_connect_again(
