@@ -6,7 +6,8 @@ from __future__ import annotations
 import sys
 import time
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -15,9 +16,9 @@ from farmd.base.errors import BadRequest, DaemonUnreachable, FarmError, NotFound
 from farmd.base.phrases import counted, listed
 from farmd.cli.configuration import patient_client
 from farmd.cli.options import NodeArgument, YesOption, agree
-from farmd.cli.output import duration, envelope, note, say, say_json
+from farmd.cli.output import duration, envelope, note, say, say_json, warn
 from farmd.cli.session import Session, verb, wait_until
-from farmd.model.nodes import LEAVE_WITHIN_S, SILENT, MemberState
+from farmd.model.nodes import CONNECTIONS_CUT, LEAVE_WITHIN_S, SILENT, MemberState
 
 if TYPE_CHECKING:
     from farmd.client import Client
@@ -113,6 +114,9 @@ def ready(
 ) -> None:
     """Give NODE new clients again, after `drain` or `leave`.
 
+    NODE need not get the same clients as before. On every node, the open connections of clients that move have an hour
+    to end (`drain_deadline_s`).
+
     With --alone NODE serves without a majority of the voters, until a majority is back. Use --alone only when the other
     servers are lost for good. If they run and only cannot be reached, clients get answers from both sides, and both
     sides write to their databases. A database goes on with the copy on NODE. That copy may lack what was written while
@@ -193,6 +197,7 @@ def leave(
     node waits to leave, this node stays.
 
     While the node waits, `farmctl ready NODE` on any node keeps it in the farm. Ctrl-C only ends the display.
+    A `drain_deadline_s` that is shorter than --within cuts the connections sooner.
     If all other nodes are drained, this node takes new clients until it leaves.
     """
     client = session.client()
@@ -222,6 +227,8 @@ def _follow_leave(session: Session, client: Client, seen: int, within_s: float) 
             for event in client.events(after=seen, wait_s=_POLL_S if last else 0).data["events"]:
                 if event["type"] == "leave.failed":
                     raise Refused("leave", event["text"], "See `farmctl status`, then run this again")
+                if event["type"] == CONNECTIONS_CUT:
+                    warn([event["text"]])
                 seen, has_begun = event["id"], has_begun or event["type"] == "leave.begun"
             answered_s = time.monotonic()
             me = next((member for member in client.status().data["members"] if member["self"]), None)
@@ -307,6 +314,8 @@ def _wait(session: Session, client: Client, node: str, timeout_s: float | None, 
         first = first or current
         waited = time.monotonic() - started
         if current is not None and current.done:
+            if first != current:
+                _warn_of_cuts(session, client, node, waited)
             _wait_moved(client, node, groups, _MOVE_S if timeout_s is None else timeout_s - waited)
             if not session.json:
                 say(f"drained in {duration(time.monotonic() - started)}")
@@ -337,6 +346,16 @@ def _wait(session: Session, client: Client, node: str, timeout_s: float | None, 
         time.sleep(_POLL_S if timeout_s is None else min(_POLL_S, max(timeout_s - waited, 0)))
 
 
+def _warn_of_cuts(session: Session, client: Client, node: str, waited_s: float) -> None:
+    """Say if the deadline has cut connections of `node` in the last `waited_s` seconds."""
+    with suppress(FarmError):  # Servers of a farm that was set up by hand cannot ask each other.
+        there = client if client.status().node == node else replace(session, node=node).client()
+        answer = there.events(after=-1)
+        since = datetime.fromisoformat(answer.generated_at) - timedelta(seconds=waited_s)
+        cuts = (one for one in answer.data["events"] if one["type"] == CONNECTIONS_CUT)
+        warn([one["text"] for one in cuts if datetime.fromisoformat(one["at"]) >= since])
+
+
 def _served(client: Client, by: str = "") -> set[str]:
     """The groups in which the node `by` owns buckets; without `by`, those in which any node does."""
     members = (one for one in client.status().data["members"] if by in ("", one["name"]))
@@ -365,7 +384,7 @@ def _progress(client: Client, node: str) -> DrainProgress | None:
     for member in members:
         if member["name"] == node:
             return DrainProgress(node, member["state"], member["connections"])
-    raise NotFound(f"node {node}", "it is no longer a member of the farm", "See `farmctl status`")
+    raise NotFound(f"node {node}", "it has left the farm, or was removed", "See `farmctl status`")
 
 
 def _show(session: Session, progress: DrainProgress) -> None:

@@ -120,6 +120,8 @@ class DaemonBackend(ServerBackend):
         for group in self._config.groups:
             if group.name in self._config.single and report.view and report.view.weights[group.index][target.id]:
                 text += f". If another node can take module {group.name} over, the move ends the module's connections"
+        if report.view is not None and target.id in report.view.departures.waiting:
+            text += f". Warning: it still leaves soon, and cuts its connections. `farmctl ready {member}` stops that"
         done = await self._order(text, kind="drain", member=target.id)
         if not force and report.view is not None and target.id not in report.view.drained:
             await self._take_back_if_dark(refuse, [{"kind": "ready", "member": target.id}])
@@ -258,6 +260,8 @@ class DaemonBackend(ServerBackend):
         is_drained = await self.departure.has_drained()
         doing = "takes no new clients, and leaves" if within_s and is_drained else "leaves"
         still = ". Until then it takes new clients, as no other node can" if within_s and is_drained is False else ""
+        if is_drained and self._config.filters and (deadline_s := self._config.drain_deadline_s) < within_s:
+            still = f". Warning: its connections are cut after {deadline_s:g} s, by drain_deadline_s in farm.toml"
         return Operation(accepted=True, text=f"{self.name} {doing} {when}{still}")
 
     def _facts(self) -> LocalFacts:

@@ -239,8 +239,8 @@ class ConfigurationApi(Part):
             text += f" but {', '.join(made.later)}: {'; '.join(made.failures)}. They fetch it as soon as they can"
         elif made.later:
             text += f" but {', '.join(made.later)}: they fetch it {'later' if serving else 'before they serve again'}"
-        if body.values.get("revision") is not None:
-            text += f"; it goes {made.new.why}"
+        if is_verdict:
+            text += f"; {made.new.why}" if _asked(body) == ["confirm"] else f"; it goes {made.new.why}"
         if serving:  # The farm waits for each node of its view, and only a farmd can fetch the revision.
             text += f". If farmd is stopped on {listed(serving)}, start it: the change may wait for that"
         return _said(made.new, text + own, changes) | {"later": made.later}

@@ -97,7 +97,7 @@ class LocalFarm:
         self._engine = EngineSupervisor(
             configs, reach.recall(config), self._on_event, self._tell, daemon.launcher, maps_are_new=is_new
         )
-        self._census = SocketCensus(config, self._hash_key, self._engine)
+        self._census = SocketCensus(config, self._hash_key, self._engine, daemon.tell)
         self._telling_filter: asyncio.Task[None] | None = None
         if config.me.role is Role.NODE:
             self._add_serving_parts(facts, nodes)

@@ -137,7 +137,7 @@ async def look_there(nodes: ClusterNodes, other: str, directories: Sequence[str]
     if not there:
         return OtherData(f"{other} has nothing in these directories, and gets this server's {in_bytes(here)}")
     theirs, ours = in_bytes(there), in_bytes(here)
-    note = f"{other} loses the {theirs} that it has in these directories, and gets this server's {ours}"
+    note = f"WARNING: {other} loses the {theirs} that it has in these directories, and gets this server's {ours}"
     if found.get("was_mirrored") or answer.data.get("was_mirrored"):  # One of the two may be newly installed.
         return OtherData(note, doubt)
     loses = f"{other} has more data there ({theirs}) than this server ({ours}), and would lose them"

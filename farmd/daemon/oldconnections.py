@@ -60,8 +60,8 @@ class OldConnections:
         elif serves:
             self._lost = None
 
-    def end_overdue(self, report: EngineReport, census: Census) -> None:
-        """End the connections that the drain deadline has cut. A client that only waits would not notice the cut.
+    def end_overdue(self, report: EngineReport, census: Census) -> int:
+        """End the connections that the drain deadline has cut, and return their number. Idle clients would hang.
 
         An earlier census of this view found them held, and now they are not accepted any more. Raises KernelError.
         """
@@ -70,7 +70,9 @@ class OldConnections:
             self._held_in, self._held = ballot, set()
         if cut := [one for one in census.cut_sockets if one.cookie in self._held]:
             self._end(cut, [])
+            self._held.difference_update(one.cookie for one in cut)
         self._held.update(one.cookie for one in census.held_sockets)
+        return len(cut)
 
     def end_all(self) -> None:
         """This node has left the farm. A client that only waits would not notice that. Raises KernelError."""

@@ -294,7 +294,8 @@ class PairFitness:
             # Skip ranges: the application need not listen on every port of a range.
             if len(rule.ports) == 1 and listeners.is_served(rule.protocol, rule.vip, rule.ports):
                 port = f"{rule.ports.start}/{rule.protocol}"
-                return f"another program listens on port {port}", "End that program: `ss -lnp` names it"
+                step = "End that program: `ss -lnp` names it. farmd looks again every minute"
+                return f"another program listens on port {port}", step
         if not (copies := (await self._mirrors.status(self._config.name)).get("copies")):
             raise Refused(f"module {self._config.name}", "its mirror does not answer", "Wait for the next check")
         copy = next(iter(copies.values()))

@@ -9,17 +9,19 @@ from operator import and_
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
+from farmd.base.phrases import counted
 from farmd.base.waiting import is_set_within, to_next
 from farmd.cluster.engine.natwatch import NatWatch
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import Delivery, FarmConfig
 from farmd.daemon.connections import Census, choose_sessions, count_behind_balancer, take_census
 from farmd.daemon.oldconnections import OldConnections
-from farmd.daemon.part import Part
+from farmd.daemon.part import Part, TellEvent
 from farmd.daemon.supervisor import EngineSupervisor
 from farmd.filter.hash import bucket_of
 from farmd.filter.sessions import sessions_since
 from farmd.host import sockets
+from farmd.model.nodes import CONNECTIONS_CUT
 
 _EVERY_S = 5.0
 """Seconds between counts. For each, the kernel walks its whole table of TCP sockets, which takes milliseconds."""
@@ -34,12 +36,12 @@ _SESSION_NS = 30_000_000_000
 class SocketCensus(Part):
     """Counts this node's connections. Runs on every node that serves."""
 
-    def __init__(self, config: FarmConfig, hash_key: bytes, engine: EngineSupervisor) -> None:
+    def __init__(self, config: FarmConfig, hash_key: bytes, engine: EngineSupervisor, tell: TellEvent) -> None:
         self.name = "census"
         self._config = config
         self._rules = config.placing_rules()
         self._hash_key = hash_key
-        self._engine = engine
+        self._engine, self._tell = engine, tell
         self._nat = NatWatch(config, hash_key)
         self._old = OldConnections(config)
         self._moved = asyncio.Event()
@@ -102,6 +104,7 @@ class SocketCensus(Part):
         if not self._engine.goes_by_our_config(report):
             return False
         census = await self.take(report)
+        await self._end_overdue(report, census)  # First: `farmctl drain` looks for the event when the count is 0.
         # With the ballot, the engine can ignore a count if buckets have moved meanwhile.
         ballot = str(report.view and report.view.ballot)
         if census.established or census.is_complete:  # Report zero connections only when that is certain.
@@ -112,10 +115,16 @@ class SocketCensus(Part):
                 empty = tuple(map(and_, empty, (await self.take(report)).forgettable))
         if any(empty):  # No SYN passes in a held bucket, so an empty one stays empty.
             await self._engine.ask("forget-held", planes=[f"{plane:x}" for plane in empty], ballot=ballot)
-        await asyncio.to_thread(self._old.end_overdue, report, census)
         is_new = report.at_ns - report.view_since_ns < _SESSION_NS
         # While buckets are fresh, look often: new clients may wait until `NatWatch` has told the filter of them.
         return any(plane.held for plane in report.planes) or (_is_fresh(report) and (is_new or self._nat.finds))
+
+    async def _end_overdue(self, report: EngineReport, census: Census) -> None:
+        with suppress(FarmError, OSError):  # The next census tries again.
+            if count := await asyncio.to_thread(self._old.end_overdue, report, census):
+                name, deadline_s = self._config.me.name, self._config.drain_deadline_s
+                why = f"their clients had moved to other nodes, and drain_deadline_s = {deadline_s:g} is over"
+                self._tell(CONNECTIONS_CUT, f"{name} has cut {counted(count, 'connection')}: {why}", {"count": count})
 
     def _look(self, report: EngineReport) -> Census:
         config = self._config

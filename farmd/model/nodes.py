@@ -16,6 +16,8 @@ MAX_NODES = 64
 MAX_WEIGHT = 255
 ENGINE = "the membership engine"
 """The subject of errors about it."""
+CONNECTIONS_CUT = "connections.cut"
+"""The type of the event that says that the drain deadline has cut connections."""
 LEAVE_WITHIN_S = 60
 """How long a node that leaves waits for its last connection, unless somebody says otherwise."""
 

@@ -29,6 +29,7 @@ UNWATCHED = "unwatched"
 """In the data of a process's end: no farmd saw it, so it happened earlier than its event."""
 SWAP = "module.swap_requested"
 """A person has ordered a handover. If the event has a cause, the other node has asked for it, after a failure."""
+_TRIAL = "module.trial_requested"
 STANDBY = "module.standby"
 """This event belongs to no story: stories take each node that has events of a module for a node that ran it."""
 TROUBLES = (
@@ -127,8 +128,8 @@ class StoryBook:
         module = moment.module
         ordered = moment.kind.endswith("_requested")
         leaves = moment.kind == "module.share" and not moment.data["serves"]
-        for draft in self._open:  # A takeover right after a swap is a failure of the other node, and its own story.
-            draft.is_over |= (draft.kind, draft.module, moment.kind) == (SWAP, module, TAKEOVER)
+        for draft in self._open:  # A takeover right after a swap or a trial is a failure, and its own story.
+            draft.is_over |= draft.kind in (SWAP, _TRIAL) and (draft.module, moment.kind) == (module, TAKEOVER)
         going_on = [draft for draft in self._open if not draft.is_over]
         for draft in going_on:
             if moment.kind in _OF_VIEWS or (self._me in draft.nodes and draft.module == module):

@@ -15,6 +15,8 @@ from select import select
 import pytest
 
 from farmd.base.errors import Refused
+from farmd.cli.drain import drain
+from farmd.cli.session import Session
 from farmd.client import Client
 from farmd.host import sockets
 from farmd.lab import netns
@@ -215,7 +217,9 @@ def test_a_node_that_hears_nobody_can_leave(make_farm: MakeFarm) -> None:
     assert str(VIP) not in farm.lab.exec("node2", ["ip", "address"]).stdout
 
 
-def test_the_deadline_of_a_drain_resets_clients_that_only_wait(make_farm: MakeFarm) -> None:
+def test_the_deadline_of_a_drain_resets_clients_that_only_wait(
+    make_farm: MakeFarm, capsys: pytest.CaptureFixture[str]
+) -> None:
     farm = make_farm()
     rewrite(farm, NODES, replaced("[farm]\n", "[farm]\ndrain_deadline_s = 4\n"))
     reload(farm, NODES)
@@ -227,8 +231,10 @@ def test_the_deadline_of_a_drain_resets_clients_that_only_wait(make_farm: MakeFa
         )
         there = len(netns.in_namespace(farm.lab.plan.host("node2").namespace, lambda: sockets.connections([VIP])))
         assert 0 < there < len(waiting)
-        farm.lab.api("node1").drain("node2")
+        drain(Session(farm.lab.api("node2").path), "node2", timeout=PATIENCE_S)
+        assert f"node2 has cut {there} connections" in capsys.readouterr().err
         farm.wait("node2's clients are reset", lambda: len(select(waiting, [], [], 0)[0]) == there, seconds=PATIENCE_S)
         for one in select(waiting, [], [], 0)[0]:
             with pytest.raises(ConnectionResetError):
                 one.recv(1)
+        assert "cut after 4 s" in farm.lab.api("node3").leave(within_s=30).data["text"]

@@ -415,3 +415,9 @@ def test_a_second_rollback_does_not_bring_an_unconfirmed_change_back(waiting: Cl
     order(waiting, revision=1)
     with pytest.raises(Refused, match="revision 2 was never confirmed"):
         check()
+
+
+def test_a_shorter_drain_deadline_is_warned_of() -> None:
+    long, short = farms.config(), replace(farms.config(), drain_deadline_s=5)
+    assert "may be reset at once" in warnings(long, short)
+    assert not warnings(short, long)

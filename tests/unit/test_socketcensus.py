@@ -25,9 +25,12 @@ CLIENT = ip_address("203.0.113.7")
 def test_a_bucket_is_not_given_up_because_one_count_has_skipped_its_socket() -> None:
     """The kernel goes on with a dump at a place in a hash chain. If an earlier socket closes, it skips one."""
     engine = Mock(ask=AsyncMock())
-    census = SocketCensus(farms.config(), bytes(16), engine)
+    census = SocketCensus(farms.config(), bytes(16), engine, Mock())
     counts = [Census(1, 1, (empty, 0), is_complete=True) for empty in (0b11, 0b01, 0b01)]
-    with patch.object(census, "take", AsyncMock(side_effect=counts)), patch.object(census, "_old"):
+    with (
+        patch.object(census, "take", AsyncMock(side_effect=counts)),
+        patch.object(census, "_old", Mock(end_overdue=lambda *_: 0)),
+    ):
         asyncio.run(census._count(Mock(at_ns=0, view_since_ns=0, planes=())))
     assert [call.kwargs["planes"] for call in engine.ask.call_args_list if call.args == ("forget-held",)] == [
         ["1", "0"]
@@ -37,7 +40,7 @@ def test_a_bucket_is_not_given_up_because_one_count_has_skipped_its_socket() -> 
 def census_without_rule(client: Address, *, drops: bool = False, moved_s: int = 60) -> tuple[Census, int]:
     """The census of one socket at a port that no rule names, and the plane of its bucket, which is held."""
     held = 1 << bucket_of(farms.KEY, Affinity.CLIENT_IP, client, 0)
-    census = SocketCensus(replace(farms.config(), drop_without_rule=drops), farms.KEY, Mock())
+    census = SocketCensus(replace(farms.config(), drop_without_rule=drops), farms.KEY, Mock(), Mock())
     report = Mock(view=None, planes=(Planes(held=held), Planes()), at_ns=moved_s * 10**9, view_since_ns=0)
     found = [Connection(farms.VIP4, 2222, client, 40000, SocketState.ESTABLISHED, bytes(8))]
     with patch("farmd.host.sockets.connections", return_value=found), patch.object(NatWatch, "count", return_value=[]):
@@ -70,7 +73,7 @@ def test_what_nat_passes_on_without_a_rule_counts_if_the_filter_accepts_it(drops
 @pytest.mark.parametrize(("fresh", "looks"), [(1, 20), (0, 0)])
 def test_a_first_client_behind_nat_does_not_wait_for_the_next_count(fresh: int, looks: int) -> None:
     reports = [Mock(planes=(Planes(own=1, fresh=fresh),)), asyncio.CancelledError]
-    census = SocketCensus(farms.config(), farms.KEY, Mock(report=AsyncMock(side_effect=reports)))
+    census = SocketCensus(farms.config(), farms.KEY, Mock(report=AsyncMock(side_effect=reports)), Mock())
     with (
         patch.object(census, "_count", AsyncMock(return_value=False)),
         patch("farmd.daemon.socketcensus.to_next", return_value=0.001),

@@ -944,3 +944,10 @@ def test_a_lost_nodes_story_tells_of_no_takeover_while_its_database_waits(waits:
 def test_the_story_of_a_node_that_has_become_the_standby_awaits_no_start() -> None:
     book, _ = hear("node1", [event(1, 0, "module.wait", module="db"), event(2, 900, "module.standby", module="db")])
     assert [draft.awaits for draft in book.drafts] == [""]
+
+
+def test_a_takeover_right_after_a_standby_drill_has_a_story_of_its_own() -> None:
+    book, kinds = StoryBook("node2"), ["module.trial_requested", "module.takes_over"]
+    for number, kind in enumerate(kinds):
+        book.hear(number, Moment("node2", number, kind, "", {"module": "db"}))
+    assert [draft.kind for draft in book.drafts] == kinds
