@@ -22,7 +22,7 @@ from typing import Any, cast
 from starlette.requests import Request
 
 from farmd.base.durable import sync_folder
-from farmd.base.errors import DaemonUnreachable, FarmError, NotFound, Refused, TimedOut, error_of
+from farmd.base.errors import DaemonUnreachable, FarmError, NotFound, Refused, TimedOut, error_of, writing
 from farmd.base.lineformat import Message
 from farmd.base.waiting import to_next
 from farmd.config import mirrorfile
@@ -86,8 +86,7 @@ class Mirrors(Part):
             ApiPath("/v1/mirrors/{name}", "MirrorStatus", self._get_status),
             ApiPath("/v1/mirrors/{name}/{verb}", "Operation", self._post_order, "POST"),
         )
-        self._folder, self._launcher = folder, launcher
-        self._tell = tell
+        self._folder, self._launcher, self._tell = folder, launcher, tell
         self._outside = OutsideData()
         self._processes: dict[str, KeptProcess] = {}
         self._advice: dict[str, Callable[[], None]] = {}
@@ -184,7 +183,8 @@ class Mirrors(Part):
         body = await Body.read(request, {"mirror"})
         config = parse(body.value("mirror", str), Path("the new mirror"))
         await try_arbiter(config)
-        await asyncio.to_thread(self._make, config)
+        with writing(self._folder, "See whether that disk is full or read-only"):
+            await asyncio.to_thread(self._make, config)
         self._tell("mirror.created", f"mirror {config.name} is created", {"mirror": config.name})
         return as_data(config)
 

@@ -814,7 +814,7 @@ def test_a_new_disk_is_not_the_first_content_beside_a_peer_that_has_the_data(is_
     node.handle(0, PeerSaid(1, replace(PEER, consistent=is_whole)))
     for accept in Accept:
         text = _refusal(node.handle(0, Ordered(Promote(accept))))
-        assert "node 2 has the mirror's data" in text
+        assert ("node 2 has the mirror's data" if is_whole else "the copy of node 2 is half-synced") in text
         assert "--give-up" in text
 
     node.handle(0, PeerSaid(1, replace(PEER, generation=BLANK, history=(), consistent=False)))
@@ -1239,3 +1239,11 @@ def test_a_new_arbiter_does_not_hide_that_the_peer_has_the_newer_copy() -> None:
     claim = _claim(node.handle(0, Ordered(Promote())))
 
     assert "this copy is stale" in _refusal(node.handle(0, ClaimAnswered(claim, RegisterAnswer(False, Register()))))
+
+
+def test_a_blank_and_a_half_synced_copy_both_say_first_how_to_keep_the_whole_files() -> None:
+    mixed = _beside(GIVEN_UP, replace(RECORD, consistent=False))
+    blank = _beside(replace(GIVEN_UP, generation=G1), MirrorRecord(RECORD.mirror, RECORD.node))
+    for node, step in ((mixed, "on this node, and promote node 2"), (blank, "on node 2, and promote this node")):
+        for text in (node.status().why, _refusal(node.handle(0, Ordered(Promote())))):
+            assert text.index(f"--give-up` {step}") < text.index("If they are missing or damaged")

@@ -95,7 +95,7 @@ def _refusal(state: MirrorState, order: Promote) -> Refused | None:
 def _refusal_for_blank_copy(state: MirrorState, order: Promote) -> Refused | None:
     theirs, accept = state.peer_hello, order.accept
     if theirs is not None and theirs.generation != BLANK:
-        return refusals.peer_has_data(state)
+        return refusals.peer_has_data(state) if theirs.consistent else refusals.beside_half_synced(state)
     if state.record.is_mixed:
         return None if accept is Accept.INCONSISTENT else refusals.given_up_mixed(state, order)
     # The register may still name a generation of a mirror that was removed. The administrator overrules the

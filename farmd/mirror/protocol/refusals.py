@@ -14,7 +14,6 @@ from farmd.mirror.protocol.orders import Accept, Promote
 from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
 
 STALE = "this copy is stale"
-MAY_HAVE_FILES = "is new or gave up its copy, but may still have whole files: look at those first"
 GIVE_UP = "`farmctl mirror resync NAME --give-up`"
 """farmd puts the mirror's name in the place of NAME."""
 
@@ -127,9 +126,10 @@ def half_synced(state: MirrorState, order: Promote) -> Refused:
     kept = "; its last consistent state is kept" if order.has_snapshot else ""
     peer = state.peer_name
     step = f"Start {peer} and let the resync end. Only if {peer} is lost for good, promote this node"
-    if state.peer_hello is not None and not state.peer_hello.consistent:
+    if state.peer_hello is not None and state.peer_hello.generation == BLANK:
+        step = f"{keep_whole_files(state, peer, 'this node')}. If they are missing or damaged, promote this node"
+    elif state.peer_hello is not None and not state.peer_hello.consistent:
         theirs = "has a newer copy, which is half-synced, too" if state.newer_peer else "has no consistent copy either"
-        theirs = MAY_HAVE_FILES if state.peer_hello.generation == BLANK else theirs
         step = f"First see the status of {peer}: it {theirs}. To go on with the copy here, promote this node"
     elif state.has_stale_peer:
         step = (
@@ -143,6 +143,25 @@ def half_synced(state: MirrorState, order: Promote) -> Refused:
         f"this copy is half-synced: {state.why_half_synced}, so its files may be a mixture of old and new{kept}",
         step,
         (Accept.STALE if order.has_snapshot else Accept.INCONSISTENT).word,
+    )
+
+
+def keep_whole_files(state: MirrorState, blank_node: str, mixed_node: str) -> str:
+    """The next step if one copy is blank and the other is half-synced. The blank one may be the only whole one."""
+    return (
+        f"The copy of {blank_node} is new or was given up, but may still have whole files: look at those first. "
+        f"If they are all there, run {GIVE_UP} on {mixed_node}, and promote {blank_node} with "
+        f"--accept {accept_for_blank_copies(state)}"
+    )
+
+
+def beside_half_synced(state: MirrorState) -> Refused:
+    """This copy is blank, and the peer's is half-synced."""
+    peer = state.peer_name
+    return Refused(
+        "promote",
+        f"the copy of {peer} is half-synced, so its files may be a mixture of old and new",
+        f"{keep_whole_files(state, 'this node', peer)}. If they are missing or damaged, see the status of {peer}",
     )
 
 

@@ -14,8 +14,8 @@ from farmd.mirror.protocol.orders import Promote
 from farmd.mirror.protocol.record import MirrorRecord
 from farmd.mirror.protocol.refusals import (
     GIVE_UP,
-    MAY_HAVE_FILES,
     accept_for_blank_copies,
+    beside_half_synced,
     denied,
     given_up_mixed,
     half_synced,
@@ -148,11 +148,12 @@ def _why_half_synced(state: MirrorState) -> str:
         return f"{why}; {peer} is not connected: start it, unless it runs"
     if theirs.primary:
         return f"{why}; see the status of {peer}, which is primary"
+    if theirs.generation == BLANK:
+        return f"{why}. {half_synced(state, Promote()).next_step}"
     if not theirs.consistent and state.newer_peer:
         return f"{why}; see the status of {peer}, whose copy is newer, but half-synced, too"
     if not theirs.consistent:
         has = "has no consistent copy either (its status says whether it has a consistent snapshot)"
-        has = MAY_HAVE_FILES if theirs.generation == BLANK else has
         return (
             f"{why}; {peer} {has}. To go on with the files here, which may be a mixture "
             "of old and new, promote this node with --accept inconsistent"
@@ -173,6 +174,9 @@ def _advice_for_blank_copy(state: MirrorState) -> str:
         return f"nor do those of {peer}. Also, {mixed.cause}. {mixed.next_step}"
     if theirs.generation == BLANK:
         return f"nor do those of {peer}: {promote} {accept_for_blank_copies(state)}"
+    if not (theirs.consistent or theirs.primary):
+        mixed = beside_half_synced(state)
+        return f"{mixed.cause}. {mixed.next_step}"
     return f"see the status of {peer}, which {'is primary' if theirs.primary else 'has a copy'}"
 
 

@@ -16,7 +16,7 @@ from tests.sim.mirror.storm import History
 from tests.sim.mirror.world import Host
 
 STEP = re.compile(
-    r"(?P<start>\bstart (it|node \d))|(?P<give_up>--give-up)|see the status of node (?P<see>\d)"
+    r"(?P<start>\bstart (it|node \d))|(?P<give_up>--give-up(` on node \d)?)|see the status of node (?P<see>\d)"
     r"|promote (?P<whom>this node|either node|node \d|the node with the right files)"
     r"(( with|:) --accept (?P<accept>\w+))?",
     re.IGNORECASE,
@@ -94,7 +94,7 @@ def _do(history: History, host: Host, text: str) -> tuple[Host, str]:
         _rest(history)
         return host, ""
     if step["give_up"]:
-        return host, _order(history, host, GiveUp())
+        return host, _order(history, peer if step["give_up"].endswith(f"node {peer.me}") else host, GiveUp())
     there = peer if step["whom"] == f"node {peer.me}" else host
     return there, _order(history, there, Promote(Accept[(step["accept"] or "nothing").upper()]))
 
