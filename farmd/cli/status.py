@@ -78,7 +78,7 @@ def status(
     The farm is healthy when all of this is true. Every node that should serve is up, or somebody has drained it. This
     node has a valid lease, so it may serve. Each rule has a program that listens for its clients here. Some node serves
     each module, unless somebody stopped the module. Each started mirror can be used, and its copies are in sync. No
-    problem is marked `!!`, as for example a full disk is, or a database without a standby.
+    problem is marked `!!`, as for example a full disk is, or a database without a standby. No node waits to leave.
 
     SHARE is the part of new clients that a node gets now. It follows WEIGHT, but is 0 if the node is drained, unhealthy
     or a standby. SINCE is how long the answering node has seen a node in that state. HEARD is the time since a node's
@@ -112,7 +112,7 @@ def list_modules(session: Session) -> None:
 
 def unhealthy(status: FarmStatus, said: Said | None = None) -> list[str]:
     """Why the farm is not healthy, seen from the node that answered; empty if it is."""
-    errors = [one["text"] for one in status["problems"] if one["severity"] == "error"]
+    errors = [one["text"] for one in status["problems"] if one["severity"] == "error" or one.get("is_departure")]
     return errors if _is_explained(status) else _failures(status) or errors or _single_copies(status, said or {})
 
 

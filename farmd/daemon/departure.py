@@ -171,6 +171,7 @@ class Departure:
             text=f"{name} leaves the farm when {when}, in {math.ceil(left_ns / 1e9)} s at the latest",
             next_step=f"Wait. Unless it shuts down, `farmctl ready {name}` keeps it in the farm",
             order="ready",
+            is_departure=True,
         )
 
     def _left_ns(self) -> int:

@@ -400,6 +400,7 @@ def _member_problems(
             text=f"{member['name']} leaves the farm when its last connection ends, or its time is up",
             next_step=f"Wait. Unless it shuts down, `farmctl ready {member['name']}` keeps it in the farm",
             order="ready",
+            is_departure=True,
         )
     is_drained = member["state"] in (MemberState.DRAINING, MemberState.DRAINED) and not is_departing
     if is_drained and not any(share["effective_weight"] for share in member["groups"]):

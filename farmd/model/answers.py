@@ -96,8 +96,8 @@ class ProblemData(TypedDict):
     severity: str
     text: str
     next_step: str
-    module: NotRequired[str]
-    """The module that the problem is about; without a module, the mirror or the group of rules."""
+    module: NotRequired[str]  # The module that the problem is about; without one, the mirror or the group of rules.
+    is_departure: NotRequired[bool]  # A node waits to leave, as it does when it shuts down.
     node: NotRequired[str]  # The member that the problem is about, if that is not the answering node.
     order: NotRequired[str]
     """What helps: `resume`, `start`, `ready`, `alone`, `confirm`, `third-vote`, `voters`, `firewall`; or `look`."""

@@ -17,6 +17,7 @@ import pytest
 from farmd.base.errors import Refused
 from farmd.cli.drain import drain
 from farmd.cli.session import Session
+from farmd.cli.status import unhealthy
 from farmd.client import Client
 from farmd.host import sockets
 from farmd.lab import netns
@@ -93,6 +94,7 @@ def test_a_node_that_leaves_waits_for_its_connections(make_farm: MakeFarm) -> No
         assert since.open_by_node["node2"] == before.open_by_node["node2"] > 0
         said = [problem["text"] for problem in farm.status("node2")["problems"]]
         assert any(text.startswith("node2 leaves the farm when its last connection ends") for text in said), said
+        assert all(unhealthy(farm.status(node)) for node in NODES), "`status --wait` must hold the next reboot back"
     farm.wait("node2 has left", lambda: state_of(farm, "node2") == "left", seconds=15)
     farm.wait("its farmd has ended", lambda: part_pid(farm, "node2", ProcessRole.DAEMON) is None)
     left = farm.lab.exec("node2", ["ip", "address"]).stdout
@@ -221,9 +223,6 @@ def test_the_deadline_of_a_drain_resets_clients_that_only_wait(
     make_farm: MakeFarm, capsys: pytest.CaptureFixture[str]
 ) -> None:
     farm = make_farm()
-    rewrite(farm, NODES, replaced("[farm]\n", "[farm]\ndrain_deadline_s = 4\n"))
-    reload(farm, NODES)
-    farm.wait_serving(NODES, seconds=PATIENCE_S)
     with ExitStack() as stack:
         waiting = netns.in_namespace(
             farm.lab.plan.host("client1").namespace,
@@ -231,10 +230,15 @@ def test_the_deadline_of_a_drain_resets_clients_that_only_wait(
         )
         there = len(netns.in_namespace(farm.lab.plan.host("node2").namespace, lambda: sockets.connections([VIP])))
         assert 0 < there < len(waiting)
-        drain(Session(farm.lab.api("node2").path), "node2", timeout=PATIENCE_S)
+        session = Session(farm.lab.api("node2").path)
+        draining = stack.enter_context(ThreadPoolExecutor()).submit(drain, session, "node2", timeout=2 * PATIENCE_S)
+        time.sleep(10)  # The new deadline is over when it comes into force.
+        rewrite(farm, NODES, replaced("[farm]\n", "[farm]\ndrain_deadline_s = 10\n"))
+        reload(farm, NODES)
+        draining.result()
         assert f"node2 has cut {there} connections" in capsys.readouterr().err
         farm.wait("node2's clients are reset", lambda: len(select(waiting, [], [], 0)[0]) == there, seconds=PATIENCE_S)
         for one in select(waiting, [], [], 0)[0]:
             with pytest.raises(ConnectionResetError):
                 one.recv(1)
-        assert "cut after 4 s" in farm.lab.api("node3").leave(within_s=30).data["text"]
+        assert "cut after 10 s" in farm.lab.api("node3").leave(within_s=30).data["text"]

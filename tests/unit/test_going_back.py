@@ -419,5 +419,5 @@ def test_a_second_rollback_does_not_bring_an_unconfirmed_change_back(waiting: Cl
 
 def test_a_shorter_drain_deadline_is_warned_of() -> None:
     long, short = farms.config(), replace(farms.config(), drain_deadline_s=5)
-    assert "may be reset at once" in warnings(long, short)
+    assert "may be reset within seconds" in warnings(long, short)
     assert not warnings(short, long)

@@ -16,7 +16,7 @@ from farmd.cluster.protocol.news import is_dismissed, tell_failover, tell_view
 from farmd.cluster.protocol.peers import Peer
 from farmd.cluster.protocol.replaying import replay, replay_elsewhere
 from farmd.cluster.protocol.requests import Request
-from farmd.cluster.protocol.settings import NEVER_NS, Settings
+from farmd.cluster.protocol.settings import COUNT_HELD_NS, NEVER_NS, Settings
 from farmd.cluster.protocol.state import State
 from farmd.cluster.protocol.vouching import note_renewal, note_vouching, shares_to_open
 from farmd.model.buckets import ALL_BUCKETS
@@ -387,7 +387,7 @@ def drop_held(state: State, now_ns: int, group: int, buckets: int) -> None:
 def check_settled(state: State, now_ns: int) -> None:
     """Settle `fresh` when no live peer holds moved connections any more, and let go of both at the drain deadline."""
     deadline = state.settings.drain_deadline_ns
-    if state.holding and now_ns - state.held_since_ns >= deadline:
+    if state.holding and now_ns >= next_settling_ns(state):
         write(state, now_ns, tuple(forget_held(planes, planes.held) for planes in state.planes))
     if not state.fresh:
         return
@@ -411,6 +411,7 @@ def _may_hold(state: State, now_ns: int, node: NodeId) -> bool:
 
 def next_settling_ns(state: State) -> int:
     """When `check_settled` has something to do whatever peers say; NEVER_NS if nothing."""
-    if state.holding:
-        return state.held_since_ns + state.settings.drain_deadline_ns
-    return NEVER_NS
+    if not state.holding:
+        return NEVER_NS
+    deadline_ns = state.settings.drain_deadline_ns
+    return max(state.held_since_ns + deadline_ns, state.adopted_ns + min(deadline_ns, COUNT_HELD_NS))
