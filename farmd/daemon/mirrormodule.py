@@ -101,7 +101,7 @@ class MirrorModule:
             is_fenced=config.filters,
         )
         self.fitness = PairFitness(keeper.config, mirrors, nodes, self._peer.name, tell)
-        self._clients = PairClients(config, keeper.config.name, self._peer.name, nodes, filter_)
+        self.clients = PairClients(config, keeper.config.name, self._peer.name, nodes, filter_)
         self._news = asyncio.Event()
         self._checkpoint = ApplicationCheckpoint(keeper.config.services, self.wake)
         self._shall_leave = False
@@ -190,7 +190,7 @@ class MirrorModule:
         name = self._keeper.config.name
         beside = [asyncio.create_task(self.fitness.run(lambda: self._seen.copy.role), name=f"fitness of {name}")]
         if self._filter is not None:
-            beside.append(asyncio.create_task(self._clients.run(self.is_standby), name=f"clients of {name}"))
+            beside.append(asyncio.create_task(self.clients.run(self.is_standby), name=f"clients of {name}"))
         try:
             while True:
                 self._news.clear()
@@ -201,7 +201,7 @@ class MirrorModule:
                 task.cancel()
 
     def _expects_clients(self) -> bool:
-        return self.is_primary and self._seen.in_view and bool(self._keeper.serving) and self._clients.are_here is False
+        return self.is_primary and self._seen.in_view and bool(self._keeper.serving) and self.clients.are_here is False
 
     async def swap(self) -> None:
         """Begin to hand the module over to the other node. Raises Refused if that node is not ready for it."""
@@ -331,7 +331,7 @@ class MirrorModule:
             peer_wanted = await self._exchange_wanted(report)
             if self._group is not None and self._group < len(report.planes):
                 has_clients = bool(report.planes[self._group].own)
-        if count := await self._clients.follow(are_here=has_clients, has_lease=in_view):
+        if count := await self.clients.follow(are_here=has_clients, has_lease=in_view, has_peer=peer_in_view):
             self._tell("module.clients_woken", f"asks {counted(count, 'waiting client')} to connect again")
         machine = self._keeper.machine
         if peer_in_view or not in_view:

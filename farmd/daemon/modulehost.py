@@ -299,8 +299,9 @@ class ModuleHost(Part):
         return modules
 
     async def clients(self, name: str) -> ModuleClients:
-        """The clients that have a connection to the module on this node."""
-        return await clients_here(self._config, self._keeper(name).config.name)
+        """The clients that have a connection to the module on this node, or that this node would wake."""
+        pair = self._pairs.get(self._keeper(name).config.name)
+        return await clients_here(self._config, name, None if pair is None else pair.clients)
 
     async def order(self, name: str, verb: str, cause: str, accept: str = "", *, force: bool = False) -> Operation:
         """Carry out any order for a module. A stop or restart with a `cause` counts as a failure of the module."""

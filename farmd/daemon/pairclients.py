@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """The clients that a mirror's module had on the other node, or before a reboot. After a takeover they are woken.
 
-The filter notes the connections that it sees. But in delivery `directed` the switch brings the clients' frames to the
-primary only, so there the secondary asks the primary every few seconds.
+The filter notes the connections that it sees. It misses those that have been quiet since this server booted, so each
+node also asks the other one when they meet or change roles. In delivery `directed` the switch brings the clients'
+frames to the primary only, so there the secondary asks every few seconds.
 
 farmd saves what it knows when it ends. Otherwise: 1. All servers reboot, and the primary loses its lease first. 2. The
 fence drops the database's goodbye. 3. After the boot nobody knows the clients, and they wait for hours.
@@ -29,8 +30,8 @@ from farmd.model.answers import ModuleClients
 from farmd.model.rules import ClientConnection, Protocol, RuleBook
 
 _ASK_S = 3.0
-_REPEATS = 3
-"""Each client is woken this many times more, `_ASK_S` apart: any of the three packets of a waking may get lost."""
+_WAKE_AT = (1, 2, 3, 5, 7, 10, 15, 20, 30, 50, 100, 200, 400, 800, 1200)
+"""The rounds, each `_ASK_S` long, in which a client is woken again. farmd does not see whether it was reached."""
 
 
 class PairClients:
@@ -42,8 +43,9 @@ class PairClients:
         self._config, self._book, self._filter = config, rule_book(config, module), filter_
         self._file = config.state_dir / f"clients-of-{module}"
         self._known: frozenset[ClientConnection] = frozenset()
-        self._repeats: dict[ClientConnection, int] = {}
-        """How many times more each client is to be woken."""
+        self._waking: dict[ClientConnection, int] = {}
+        """The clients that this node wakes, each with the number of rounds that have passed for it."""
+        self._has_peer = self._shall_ask = False
         self.are_here: bool | None = None
         """Whether this node has the module's clients. None: this farmd has not looked yet."""
 
@@ -55,33 +57,47 @@ class PairClients:
         self._known |= self._open_here()  # A new module restarts its application, which may have clients already.
         try:
             while True:
-                if self._config.delivery is Delivery.DIRECTED and is_standby():
+                self._shall_ask |= self._config.delivery is Delivery.DIRECTED and is_standby()
+                if self._shall_ask and self._has_peer and (self.are_here or is_standby()):
                     with suppress(FarmError, ValueError):  # On failure, keep the last answer.
                         await self.ask()
                 await asyncio.sleep(to_next(_ASK_S))
-                if self.are_here:  # Otherwise the fence drops the packets.
-                    self._wake_once()
+                await self._wake_again()
         finally:
             with suppress(FarmError, OSError):
                 self._save()
 
     def _save(self) -> None:
         here = _here(sockets.connections(self._config.vips), self._book)
-        if text := "\n".join(map(_text, here or self._take())):
+        if text := "\n".join(map(_text, here if here and self.are_here else self._take().union(here))):
             PatientWriter().do(lambda: replace_file(self._file, text.encode()))
 
     async def ask(self) -> None:
         """Ask the peer once. Raises FarmError."""
         said = await self._nodes.call(self._peer, "GET", self._path, within_s=_ASK_S)
-        self._known = frozenset(map(_parse, said.data["clients"]))
+        theirs, self._shall_ask = frozenset(map(_parse, said.data["clients"])), False
+        if self.are_here:
+            self._waking |= dict.fromkeys(theirs - self._open_here(), 0)
+        else:
+            self._known = theirs
 
-    async def follow(self, *, are_here: bool, has_lease: bool) -> int:
+    def remembered(self) -> frozenset[ClientConnection]:
+        """The clients that this node would wake if it took over."""
+        if self.are_here or self._filter is None:
+            return frozenset()
+        return self._known.union(self._filter.take_connections(self._book, keep=True))
+
+    async def follow(self, *, are_here: bool, has_lease: bool, has_peer: bool) -> int:
         """Wake the clients when they come to this node, and return their number.
 
         A node that loses them with its lease keeps them in mind, because the filter notes only those of the peer.
         Otherwise: 1. The application ends, and the fence drops its resets. 2. This node serves again, and wakes nobody.
         """
         before, self.are_here = self.are_here, are_here
+        is_peer_back, self._has_peer = has_peer and not self._has_peer, has_peer
+        self._shall_ask |= is_peer_back or are_here != before
+        if is_peer_back:  # Clients may have been cut off together with the peer.
+            self._waking = dict.fromkeys(self._waking, 0)
         if self._filter is None:
             return 0
         if before and not (are_here or has_lease):
@@ -93,14 +109,16 @@ class PairClients:
     async def wake_all(self) -> int:
         """This node has taken over: wake the clients. Returns how many have no socket here: only they are reset."""
         found = await asyncio.to_thread(self._take)
-        self._repeats |= dict.fromkeys(found, 1 + _REPEATS)
-        self._wake_once()
-        return len(found - self._open_here())
+        _wake_each(found)
+        self._waking |= dict.fromkeys(lost := found - self._open_here(), 0)
+        return len(lost)
 
-    def _wake_once(self) -> None:
-        for one in self._repeats:
-            wake(one.client, one.client_port, one.vip, one.vip_port)
-        self._repeats = {one: left - 1 for one, left in self._repeats.items() if left > 1}
+    async def _wake_again(self) -> None:
+        """One round. A client is forgotten after its last round, but not before the peer is back."""
+        ages = self._waking.items()
+        self._waking = {one: age + 1 for one, age in ages if age < _WAKE_AT[-1] or not self._has_peer}
+        if self.are_here and (due := [one for one, age in self._waking.items() if age in _WAKE_AT]):
+            await asyncio.to_thread(_wake_each, due)
 
     def _open_here(self) -> set[ClientConnection]:
         with suppress(FarmError, OSError):
@@ -113,10 +131,16 @@ class PairClients:
         return known.union(() if self._filter is None else self._filter.take_connections(self._book))
 
 
-async def clients_here(config: FarmConfig, module: str) -> ModuleClients:
-    """The module's connections on this node. Raises KernelError."""
+def _wake_each(clients: Collection[ClientConnection]) -> None:
+    for one in clients:
+        wake(one.client, one.client_port, one.vip, one.vip_port)
+
+
+async def clients_here(config: FarmConfig, module: str, pair: PairClients | None = None) -> ModuleClients:
+    """The module's connections on this node, and those that `pair` remembers. Raises KernelError."""
     found = await asyncio.to_thread(sockets.connections, config.vips)
-    return ModuleClients(clients=[*map(_text, _here(found, rule_book(config, module)))])
+    remembered = () if pair is None else await asyncio.to_thread(pair.remembered)
+    return ModuleClients(clients=[*map(_text, (*_here(found, rule_book(config, module)), *remembered))])
 
 
 def rule_book(config: FarmConfig, module: str) -> RuleBook:

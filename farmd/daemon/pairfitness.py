@@ -88,7 +88,9 @@ class PairFitness:
         if said is Hindrance.NOT_WELL:
             text = f"module {name} is stopped on {peer}, so it would not take over"
             step = f"Run `farmctl --node {peer} module start {name}`; if farmd does not run there, start that first"
-            if is_paused:
+            if not is_paused:
+                step += f". If failures have stopped it, {peer} tries it again only when it is left alone"
+            else:
                 step = f"If you restore its files, leave it so until you have run `farmctl module resume`. Then: {step}"
         elif said is Hindrance.UNATTENDED:
             text = f"farmd does not run on {peer}, so {peer} would not take module {name} over"

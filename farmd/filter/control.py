@@ -168,9 +168,9 @@ class Filter:
         run = self._loaded.programs["farm_explain"].run_xdp(frame, ifindex)
         return Probe(VERDICTS[run.result & 0xFF], run.frame, REASONS[run.result >> 8 & 0xFF], run.result >> 16)
 
-    def take_connections(self, rules: RuleBook) -> list[ClientConnection]:
-        """The connections that other nodes had with these rules of fenced groups. The filter forgets them."""
-        return fence.take_connections(self._loaded.maps["farm_connections"], rules)
+    def take_connections(self, rules: RuleBook, *, keep: bool = False) -> list[ClientConnection]:
+        """The connections that other nodes had with these rules of fenced groups. Forgotten unless `keep`."""
+        return fence.take_connections(self._loaded.maps["farm_connections"], rules, keep=keep)
 
     def fence_applications(self, programs: fence.LocalPrograms) -> None:
         """See `fence.name_programs`."""

@@ -89,8 +89,8 @@ def name_programs(table: Map, programs: LocalPrograms) -> None:
         memory[:] = bytes(ffi.buffer(known))
 
 
-def take_connections(table: Map, rules: RuleBook) -> list[ClientConnection]:
-    """The open connections with services of these rules; the table forgets them."""
+def take_connections(table: Map, rules: RuleBook, *, keep: bool = False) -> list[ClientConnection]:
+    """The open connections with services of these rules; the table forgets them, unless `keep`."""
     found = []
     with table.memory() as memory:
         for at in range(0, len(memory) - _SLOT.size + 1, _SLOT.size):
@@ -99,7 +99,8 @@ def take_connections(table: Map, rules: RuleBook) -> list[ClientConnection]:
             _, client, vip, client_port, vip_port, _ = _SLOT.unpack_from(memory, at)
             ports = _PORTS.unpack(struct.pack("=HH", client_port, vip_port))
             if rules.find(address := _address(vip), Protocol.TCP, ports[1]) is not None:
-                memory[at + _OPEN : at + _SLOT.size] = bytes(_SLOT.size - _OPEN)
+                if not keep:
+                    memory[at + _OPEN : at + _SLOT.size] = bytes(_SLOT.size - _OPEN)
                 found.append(ClientConnection(_address(client), ports[0], address, ports[1]))
     return found
 

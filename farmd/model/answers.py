@@ -253,7 +253,7 @@ class PlanData(TypedDict):
 
 
 class ModuleClients(TypedDict):
-    """kind ModuleClients: the connections that clients have with a module on the answering server."""
+    """kind ModuleClients: the connections that clients have with a module, as far as the answering server knows."""
 
     clients: list[str]
     """Each: address and port of the client, VIP and port."""

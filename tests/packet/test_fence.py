@@ -241,6 +241,7 @@ def test_connections_of_other_nodes_are_known_until_they_end(rig: Rig) -> None:
         expected = [ClientConnection(ip_address(CLIENT4), port, vip, FENCED)]
 
         assert rig.filter.take_connections(others) == []
+        assert rig.filter.take_connections(rules, keep=True) == expected
         assert rig.filter.take_connections(rules) == expected
         client.sendall(b"another")
         client.close()

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import json
+import socket
 import time
 from pathlib import Path
 
@@ -12,6 +13,7 @@ import pytest
 from farmd.cli.errors import ExitCode
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
+from farmd.lab.netns import in_namespace
 from farmd.lab.plan import VIP
 from tests.servers import database
 from tests.servers.campaign import HARMS, Campaign
@@ -31,6 +33,30 @@ def lab(module_servers: MakeServers, package: Path) -> Lab:
 @pytest.mark.parametrize("harm", HARMS)
 def test_the_database_goes_on_and_loses_nothing(lab: Lab, tmp_path: Path, harm: str) -> None:
     Campaign(lab, tmp_path).turns([harm])
+
+
+def test_a_quiet_client_is_woken_by_a_server_that_has_never_seen_it_and_cannot_reach_it_at_first(lab: Lab) -> None:
+    first = primary(lab)
+    with in_namespace(lab.plan.host("client1").namespace, lambda: socket.create_connection((str(VIP), 5432))) as quiet:
+        login = b"\0\3\0\0user\0postgres\0\0"
+        quiet.sendall((4 + len(login)).to_bytes(4) + login)
+        quiet.settimeout(90)
+        assert quiet.recv(4096).startswith(b"R")
+        lose_power(lab, other(first))
+        get_power(lab, other(first))
+        in_order(lab, first)
+        time.sleep(7)  # The standby asks for the clients within two rounds.
+        lab.link_down("client1")
+        try:
+            lose_power(lab, first)
+            database.wait_state(lab, other(first), "ALONE (Ready)")
+            time.sleep(12)
+        finally:
+            lab.link_up("client1")
+        with pytest.raises(ConnectionResetError):
+            b"".join(iter(lambda: quiet.recv(4096), b""))
+    get_power(lab, first)
+    in_order(lab, other(first))
 
 
 def test_programs_on_all_servers_reach_it_wherever_it_runs(lab: Lab) -> None:

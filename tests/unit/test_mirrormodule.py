@@ -32,7 +32,7 @@ from farmd.daemon.shares import owner_weights
 from farmd.host.sockets import Connection, SocketState
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
-from farmd.model.rules import Protocol
+from farmd.model.rules import ClientConnection, Protocol
 from farmd.model.view import weights_table
 from farmd.modules.machine import ModuleState, Obstacle, Readiness
 from farmd.modules.pairstate import PairState
@@ -254,14 +254,14 @@ def test_a_standby_knows_its_primarys_clients_and_tells_them_to_connect_again(mo
     told: list[tuple[object, ...]] = []
     monkeypatch.setattr("farmd.daemon.pairclients.wake", lambda *who: told.append(who))
     module = module_with(AsyncMock(on_news={}), MagicMock(), AsyncMock())
-    module._filter = module._clients._filter = MagicMock(take_connections=lambda _: [])
-    nodes = module._clients._nodes = AsyncMock()
+    module._filter = module.clients._filter = MagicMock(take_connections=lambda _: [])
+    nodes = module.clients._nodes = AsyncMock()
 
     async def story() -> None:
         nodes.call.return_value.data = await clients_here(farms.config(), "heavy")
-        await module._clients.ask()
+        await module.clients.ask()
         for are_here in (False, True):
-            await module._clients.follow(are_here=are_here, has_lease=True)
+            await module.clients.follow(are_here=are_here, has_lease=True, has_peer=False)
 
     asyncio.run(story())
     assert told == [(ip_address("10.77.0.201"), 50000, vip, rule.ports[0])]
@@ -274,24 +274,34 @@ def test_a_node_that_serves_again_after_its_fence_wakes_the_clients_that_it_has_
     open_here: list[Connection] = []
     monkeypatch.setattr("farmd.daemon.pairclients.sockets.connections", lambda _: open_here)
     monkeypatch.setattr("farmd.daemon.pairclients.wake", lambda _, port, *__: told.append(port))
-    monkeypatch.setattr("farmd.daemon.pairclients.to_next", lambda _: 0)
+    nodes = AsyncMock()
 
     async def life() -> None:
-        clients = PairClients(config, "heavy", "node2", AsyncMock(), MagicMock(take_connections=lambda _: []))
+        clients = PairClients(config, "heavy", "node2", nodes, MagicMock(take_connections=lambda _: []))
         running = asyncio.create_task(clients.run(lambda: False))
         await asyncio.sleep(0)
-        await clients.follow(are_here=True, has_lease=True)
+        await clients.follow(are_here=True, has_lease=True, has_peer=False)
         ends = farms.VIP4, config.rules[2].ports[0], ip_address("10.77.0.201")
         open_here.extend(Connection(*ends, port, SocketState.ESTABLISHED) for port in (50000, 50001))
-        await clients.follow(are_here=False, has_lease=False)
+        await clients.follow(are_here=False, has_lease=False, has_peer=False)
         open_here.pop()
-        assert await clients.follow(are_here=True, has_lease=True) == 1
-        for _ in range(10):
-            await asyncio.sleep(0)
+        assert await clients.follow(are_here=True, has_lease=True, has_peer=False) == 1
         running.cancel()
+        for has_peer in (False, True):  # It begins again when the peer is back, and then it ends.
+            told.clear()
+            await clients.follow(are_here=True, has_lease=True, has_peer=has_peer)
+            for _ in range(2000):
+                await clients._wake_again()
+            assert (told, bool(clients._waking)) == ([50001] * 15, not has_peer)
+
+        standby = PairClients(config, "heavy", "node1", AsyncMock(), MagicMock(take_connections=lambda *_, **__: []))
+        standby._known = frozenset({ClientConnection(ends[2], 50002, *ends[:2])})
+        nodes.call.return_value.data = await clients_here(config, "heavy", standby)
+        await clients.ask()
+        await clients._wake_again()
+        assert told[15:] == [50002], "also a client that only the peer remembers"
 
     asyncio.run(life())
-    assert told.count(50001) == 4
 
 
 def test_clients_from_before_a_reboot_of_all_servers_are_told_to_connect_again(
