@@ -77,8 +77,8 @@ def drain(
     """Give NODE no new clients, and wait until it has none left.
 
     The connections have an hour to end, or `drain_deadline_s` in farm.toml; then they are reset. If NAT on NODE
-    passes a connection on, as for a container, its client notices that only at its next packet. Behind an outside load
-    balancer farmd resets nothing. Prints how many are left as their number falls.
+    passes a connection on, as for a container, its client notices that only at its next packet, and farmd does not
+    report that cut. Behind an outside load balancer farmd resets nothing. Prints how many are left as their number falls.
     To cut them sooner, run `farmctl leave --within SECONDS` on NODE.
 
     If NODE was cut off earlier, or its engine has died, the count may include connections whose clients are gone.
@@ -351,7 +351,7 @@ def _warn_of_cuts(session: Session, client: Client, node: str, waited_s: float) 
     """Say if the deadline has cut connections of `node` in the last `waited_s` seconds."""
     with suppress(FarmError):  # Servers of a farm that was set up by hand cannot ask each other.
         there = client if client.status().node == node else replace(session, node=node).client()
-        answer = there.events(after=-1)
+        answer = there.events(after=-100)
         since = datetime.fromisoformat(answer.generated_at) - timedelta(seconds=waited_s)
         cuts = (one for one in answer.data["events"] if one["type"] == CONNECTIONS_CUT)
         warn([one["text"] for one in cuts if datetime.fromisoformat(one["at"]) >= since])

@@ -140,7 +140,7 @@ class DaemonBackend(ServerBackend):
             return await self._pass_on(target, "ready", {})
         except FarmError as error:
             cause = f"it has left the farm, and cannot be called back: {error.cause}"
-            step = f"Switch {member} on, or run `systemctl restart farmd` there. It does not come back drained"
+            step = f"Switch {member} on, or run `systemctl restart farmd` there. It then takes clients again"
             raise PeerError(f"node {member}", cause, step) from error
 
     async def _pass_on(self, target: Member, order: str, body: dict[str, Any]) -> Operation:

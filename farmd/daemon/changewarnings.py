@@ -31,8 +31,8 @@ def warnings(before: FarmConfig, after: FarmConfig) -> str:
         names = ", ".join(again)
         text += f"\n\nThese nodes leave the farm and join again, so their connections are reset: {names}"
     if after.filters and after.drain_deadline_s < before.drain_deadline_s:
-        text += f"\n\nWarning: every node resets the connections of a client {after.drain_deadline_s:g} s after that "
-        text += "client has moved. That includes earlier moves, so connections may be reset within seconds"
+        text += f"\n\nWarning: every node resets the connections of moved clients {after.drain_deadline_s:g} s after "
+        text += "its last move. That move may be past already, so connections may be reset within seconds"
         text += "\n`farmctl status` shows how many connections of moved clients each node still serves"
     added = [vip for vip in after.vips if vip not in before.vips and after.filters]
     if far := [str(vip) for vip in added if not founding.is_beside(vip)]:

@@ -61,18 +61,19 @@ class OldConnections:
             self._lost = None
 
     def end_overdue(self, report: EngineReport, census: Census) -> int:
-        """End the connections that the drain deadline has cut, and return their number. Idle clients would hang.
+        """End the connections that the drain deadline has cut, so that no idle client hangs. Returns how many.
 
         An earlier census of this view found them held, and now they are not accepted any more. Raises KernelError.
         """
         ballot = report.view.ballot if report.view and report.started and report.deadline_ns > report.at_ns else None
         if ballot is None or ballot != self._held_in:
             self._held_in, self._held = ballot, set()
+        ended = 0
         if cut := [one for one in census.cut_sockets if one.cookie in self._held]:
-            self._end(cut, [])
+            ended = self._end(cut, [])
             self._held.difference_update(one.cookie for one in cut)
         self._held.update(one.cookie for one in census.held_sockets)
-        return len(cut)
+        return ended
 
     def end_all(self) -> None:
         """This node has left the farm. A client that only waits would not notice that. Raises KernelError."""
@@ -82,13 +83,18 @@ class OldConnections:
     def _listed(self) -> tuple[list[sockets.Connection], list[ClientConnection]]:
         return sockets.connections(self._config.vips), list(conntrack.passed_on(self._config.vips))
 
-    def _end(self, found: list[sockets.Connection], passed_on: list[ClientConnection]) -> None:
-        """End these connections, except those of fenced modules: this node may have the only copy of their data."""
+    def _end(self, found: list[sockets.Connection], passed_on: list[ClientConnection]) -> int:
+        """End these connections, except those of fenced modules: this node may have the only copy of their data.
+
+        Returns the number of sockets.
+        """
         config = self._config
         book = RuleBook([rule for rule in config.placing_rules() if rule.group not in config.fenced])
         # Spare programs and containers on this server: they bypass the filter, so no other node took them over.
         is_outside = linkstate.is_behind(interfaces.for_clients(config))
-        sockets.end(one for one in found if book.find(one.vip, Protocol.TCP, one.vport) and is_outside(one.client))
+        ours = [one for one in found if book.find(one.vip, Protocol.TCP, one.vport) and is_outside(one.client)]
+        sockets.end(ours)
         for tracked in passed_on:
             if book.find(tracked.vip, Protocol.TCP, tracked.vip_port) and is_outside(tracked.client):
                 conntrack.forget(tracked)
+        return len(ours)

@@ -30,7 +30,7 @@ from farmd.model.answers import ModuleClients
 from farmd.model.rules import ClientConnection, Protocol, RuleBook
 
 _ASK_S = 3.0
-_WAKE_AT = (1, 2, 3, 5, 7, 10, 15, 20, 30, 50, 100, 200, 400, 800, 1200)
+_WAKE_ROUNDS = (1, 2, 3, 5, 7, 10, 15, 20, 30, 50, 100, 200, 400, 800, 1200)
 """The rounds, each `_ASK_S` long, in which a client is woken again. farmd does not see whether it was reached."""
 
 
@@ -43,6 +43,9 @@ class PairClients:
         self._config, self._book, self._filter = config, rule_book(config, module), filter_
         self._file = config.state_dir / f"clients-of-{module}"
         self._known: frozenset[ClientConnection] = frozenset()
+        """Clients from before the start of this farmd, or from before this node was fenced."""
+        self._of_peer: frozenset[ClientConnection] = frozenset()
+        """The peer's last answer to this standby."""
         self._waking: dict[ClientConnection, int] = {}
         """The clients that this node wakes, each with the number of rounds that have passed for it."""
         self._has_peer = self._shall_ask = False
@@ -79,16 +82,16 @@ class PairClients:
         if self.are_here:
             self._waking |= dict.fromkeys(theirs - self._open_here(), 0)
         else:
-            self._known = theirs
+            self._of_peer = theirs
 
     def remembered(self) -> frozenset[ClientConnection]:
         """The clients that this node would wake if it took over."""
         if self.are_here or self._filter is None:
             return frozenset()
-        return self._known.union(self._filter.take_connections(self._book, keep=True))
+        return self._known.union(self._of_peer, self._filter.take_connections(self._book, keep=True))
 
     async def follow(self, *, are_here: bool, has_lease: bool, has_peer: bool) -> int:
-        """Wake the clients when they come to this node, and return their number.
+        """Note who has the clients now. When they come to this node, return the result of `wake_all`; else 0.
 
         A node that loses them with its lease keeps them in mind, because the filter notes only those of the peer.
         Otherwise: 1. The application ends, and the fence drops its resets. 2. This node serves again, and wakes nobody.
@@ -109,15 +112,15 @@ class PairClients:
     async def wake_all(self) -> int:
         """This node has taken over: wake the clients. Returns how many have no socket here: only they are reset."""
         found = await asyncio.to_thread(self._take)
-        _wake_each(found)
+        await asyncio.to_thread(_wake_each, found)
         self._waking |= dict.fromkeys(lost := found - self._open_here(), 0)
         return len(lost)
 
     async def _wake_again(self) -> None:
         """One round. A client is forgotten after its last round, but not before the peer is back."""
         ages = self._waking.items()
-        self._waking = {one: age + 1 for one, age in ages if age < _WAKE_AT[-1] or not self._has_peer}
-        if self.are_here and (due := [one for one, age in self._waking.items() if age in _WAKE_AT]):
+        self._waking = {one: age + 1 for one, age in ages if age < _WAKE_ROUNDS[-1] or not self._has_peer}
+        if self.are_here and (due := [one for one, age in self._waking.items() if age in _WAKE_ROUNDS]):
             await asyncio.to_thread(_wake_each, due)
 
     def _open_here(self) -> set[ClientConnection]:
@@ -127,7 +130,7 @@ class PairClients:
         return set()
 
     def _take(self) -> frozenset[ClientConnection]:
-        known, self._known = self._known, frozenset()
+        known, self._known, self._of_peer = self._known | self._of_peer, frozenset(), frozenset()
         return known.union(() if self._filter is None else self._filter.take_connections(self._book))
 
 

@@ -89,7 +89,7 @@ class PairFitness:
             text = f"module {name} is stopped on {peer}, so it would not take over"
             step = f"Run `farmctl --node {peer} module start {name}`; if farmd does not run there, start that first"
             if not is_paused:
-                step += f". If failures have stopped it, {peer} tries it again only when it is left alone"
+                step += f". If failures have stopped it, {peer} tries it again only if the primary is lost"
             else:
                 step = f"If you restore its files, leave it so until you have run `farmctl module resume`. Then: {step}"
         elif said is Hindrance.UNATTENDED:

@@ -294,8 +294,10 @@ def test_a_node_that_serves_again_after_its_fence_wakes_the_clients_that_it_has_
                 await clients._wake_again()
             assert (told, bool(clients._waking)) == ([50001] * 15, not has_peer)
 
-        standby = PairClients(config, "heavy", "node1", AsyncMock(), MagicMock(take_connections=lambda *_, **__: []))
+        standby = PairClients(config, "heavy", "node1", nodes, MagicMock(take_connections=lambda *_, **__: []))
         standby._known = frozenset({ClientConnection(ends[2], 50002, *ends[:2])})
+        nodes.call.return_value.data = {"clients": []}
+        await standby.ask()
         nodes.call.return_value.data = await clients_here(config, "heavy", standby)
         await clients.ask()
         await clients._wake_again()

@@ -16,7 +16,7 @@ from farmd.cluster.protocol.news import is_dismissed, tell_failover, tell_view
 from farmd.cluster.protocol.peers import Peer
 from farmd.cluster.protocol.replaying import replay, replay_elsewhere
 from farmd.cluster.protocol.requests import Request
-from farmd.cluster.protocol.settings import COUNT_HELD_NS, NEVER_NS, Settings
+from farmd.cluster.protocol.settings import HELD_GRACE_NS, NEVER_NS, Settings
 from farmd.cluster.protocol.state import State
 from farmd.cluster.protocol.vouching import note_renewal, note_vouching, shares_to_open
 from farmd.model.buckets import ALL_BUCKETS
@@ -414,4 +414,4 @@ def next_settling_ns(state: State) -> int:
     if not state.holding:
         return NEVER_NS
     deadline_ns = state.settings.drain_deadline_ns
-    return max(state.held_since_ns + deadline_ns, state.adopted_ns + min(deadline_ns, COUNT_HELD_NS))
+    return max(state.held_since_ns + deadline_ns, state.adopted_ns + min(deadline_ns, HELD_GRACE_NS))
