@@ -78,8 +78,9 @@ def drain(
 
     The connections have an hour to end, or `drain_deadline_s` in farm.toml; then they are reset. If NAT on NODE
     passes a connection on, as for a container, its client notices that only at its next packet, and farmd does not
-    report that cut. Behind an outside load balancer farmd resets nothing. Prints how many are left as their number falls.
-    To cut them sooner, run `farmctl leave --within SECONDS` on NODE.
+    report that cut. Behind an outside load balancer farmd resets nothing.
+
+    Prints how many are left as their number falls. To cut them sooner, run `farmctl leave --within SECONDS` on NODE.
 
     If NODE was cut off earlier, or its engine has died, the count may include connections whose clients are gone.
     On NODE, `ss -K -t state established src VIP` ends them, but also cuts those that still work.

@@ -138,7 +138,7 @@ def _failures(status: FarmStatus) -> list[str]:
     services = (*status.get("services", ()), *status.get("ports", ()))
     reasons += dict.fromkeys(each["why"] for each in services if not each["served"])
     if not status["farm"]:
-        return reasons
+        return reasons + ["this server takes no clients until it is back in the farm"] * (status["phase"] == "left")
     reasons += [f"nobody serves {name}" for name in _unserved(status)]
     if status["view"] is None or not status["view"]["started"]:
         others = any(each["state"] == MemberState.UP and each["role"] == Role.NODE for each in status["members"])
@@ -222,7 +222,7 @@ def _headline(answer: Answer[FarmStatus], style: Style, said: Said | None) -> st
     reasons = unhealthy(status, said)
     verdict = style("healthy", "green") if not reasons else style("NOT HEALTHY", "red") + f": {'; '.join(reasons)}"
     if status["phase"] == "left":
-        return f"{style(answer.node, 'bold')} has left the farm{f': {verdict}' if reasons else ''}"
+        return f"{style(answer.node, 'bold')} has left the farm: {verdict}"
     if not status["farm"]:
         step = "`farmctl init` makes it the first server of a cluster; `farmctl join` lets it into one"
         hint = "" if status.get("mirrors") else f"\n   -> {step}"  # A mirror needs no farm.

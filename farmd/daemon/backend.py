@@ -41,7 +41,7 @@ from farmd.model.answers import (
     ProblemData,
 )
 from farmd.model.explanation import Explanation
-from farmd.model.nodes import MemberState, Role
+from farmd.model.nodes import LEAVE_WITHIN_S, MemberState, Role
 from farmd.model.question import Question
 
 if TYPE_CHECKING:
@@ -157,6 +157,8 @@ class DaemonBackend(ServerBackend):
         shared = shared_groups(self._config)
         if view is not None and shared and not any(view.weights[group][target.id] for group in shared):
             text = f"{member} is not drained, but has weight 0. For clients run `farmctl weight {member} 100`"
+        elif self._config.filters and (deadline_s := self._config.drain_deadline_s) < LEAVE_WITHIN_S:
+            text += f". Warning: drain_deadline_s cuts the connections of clients that move, after {deadline_s:g} s"
         return await self._order(text, kind="ready", member=target.id)
 
     async def _order(self, text: str, **order: Any) -> Operation:

@@ -162,9 +162,9 @@ class Departure:
 
     def problems(self) -> Iterator[ProblemData]:
         """For `status`: what a departure still waits for."""
-        if self._task is None or self._task.done() or (left_ns := self._left_ns()) <= 0:
+        if not self.is_wanted:
             return
-        name = self._config.me.name
+        name, left_ns = self._config.me.name, max(self._left_ns(), 0)
         when = "its modules have moved" if self.movable() else "its last connection ends"
         yield ProblemData(
             severity="warning",

@@ -14,7 +14,7 @@ from select import select
 
 import pytest
 
-from farmd.base.errors import Refused
+from farmd.base.errors import FarmError, Refused
 from farmd.cli.drain import drain
 from farmd.cli.session import Session
 from farmd.cli.status import unhealthy
@@ -242,3 +242,13 @@ def test_the_deadline_of_a_drain_resets_clients_that_only_wait(
             with pytest.raises(ConnectionResetError):
                 one.recv(1)
         assert "cut after 10 s" in farm.lab.api("node3").leave(within_s=30).data["text"]
+
+
+def test_a_node_is_healthy_at_no_moment_of_its_departure(make_farm: MakeFarm) -> None:
+    farm = make_farm()
+    with Connections(farm.lab.plan, 30):
+        farm.lab.api("node2").leave(within_s=2)
+        end_s = time.monotonic() + PATIENCE_S
+        with suppress(FarmError):  # Without systemd, farmd ends when its node has left.
+            while time.monotonic() < end_s:
+                assert unhealthy(farm.status("node2"))

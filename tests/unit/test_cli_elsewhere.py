@@ -118,3 +118,10 @@ def test_one_ready_brings_back_a_node_that_was_drained_and_has_left(
     nodes[None].ready.return_value = Answer({"accepted": True, "text": ""}, "node1", NOW, (), {})
     ready(SESSION, "node1")
     assert nodes[None].ready.call_count == orders
+
+
+def test_a_server_that_has_left_is_not_healthy(nodes: dict[str | None, MagicMock]) -> None:
+    """A script would reboot the next server."""
+    nodes[None].status.return_value.data.update(farm="", phase="left", pairs={}, members=[])
+    with pytest.raises(Unhealthy, match="until it is back"):
+        status(SESSION, check=True)

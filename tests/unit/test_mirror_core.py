@@ -1247,3 +1247,12 @@ def test_a_blank_and_a_half_synced_copy_both_say_first_how_to_keep_the_whole_fil
     for node, step in ((mixed, "on this node, and promote node 2"), (blank, "on node 2, and promote this node")):
         for text in (node.status().why, _refusal(node.handle(0, Ordered(Promote())))):
             assert text.index(f"--give-up` {step}") < text.index("If they are missing or damaged")
+
+
+@pytest.mark.parametrize("peer", [GIVEN_UP, replace(PEER, consistent=False)])
+def test_status_never_advises_the_mixture_if_there_is_a_snapshot(peer: Hello) -> None:
+    node = _beside(peer, replace(RECORD, consistent=False))
+    assert node.status().why.endswith("--accept inconsistent")
+    assert node.status(has_snapshot=True).why.endswith("--accept stale")
+    node.handle(0, Ordered(GiveUp()))
+    assert "--accept inconsistent" not in node.status(has_snapshot=True).why

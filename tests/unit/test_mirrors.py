@@ -22,6 +22,7 @@ from farmd.daemon.mirrorproblems import mirror_problems
 from farmd.daemon.mirrors import Mirrors
 from farmd.host import datafolders
 from farmd.mirror.protocol import refusals
+from farmd.mirror.protocol.orders import Promote
 from farmd.mirror.protocol.source import why_no_resync
 from farmd.mirror.protocol.status import _whom_to_promote, _why
 from farmd.model.nodes import NodeId, Role
@@ -196,7 +197,7 @@ def test_status_and_refusals_of_a_modules_mirror_point_to_the_modules_advice(tmp
     register = MagicMock(generation=MagicMock(epoch=2))
     alone, connected = (MagicMock(peer_name="node 2", peer_hello=one, record=register) for one in (None, MagicMock()))
     said = []
-    for why in (_why(connected), _whom_to_promote(connected, connected.peer_hello)):
+    for why in (_why(connected, Promote()), _whom_to_promote(connected, connected.peer_hello)):
         process.ask.return_value = {"data": {"role": "waiting", "why": why}}
         said.append(asyncio.run(mirrors.status("m"))["why"])
     for state in (alone, connected):

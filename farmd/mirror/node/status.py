@@ -92,7 +92,7 @@ async def agent_status(agent: Agent) -> dict[str, Any]:
 
 def _core_status(agent: Agent) -> MirrorStatus:
     """The core's status, corrected by what only the agent knows."""
-    status = agent.core.status()
+    status = agent.core.status(has_snapshot=may_restore_snapshot(agent))
     if status.phase is MirrorPhase.PRIMARY and agent.is_mounting:  # Callers assume that a primary is mounted.
         status = replace(status, phase=MirrorPhase.CLAIMING, why="it mounts its directories")
     if agent.receiver_hang:  # The core hears of no new connection meanwhile.
@@ -318,7 +318,9 @@ def _snapshot_text(agent: Agent, phase: MirrorPhase) -> str:
         return ""
     if (kept := agent.snapshot.record) is not None:
         step = "if the primary is lost, `promote --accept stale` here restores that state"
-        return f"; this copy's last consistent state ({kept.generation}) is kept: {step}"
+        return (
+            f"; this copy's last consistent state ({kept.generation}) is kept: {step}. Accepting the mixture deletes it"
+        )
     if agent.snapshot.record_if_unchanged is not None:
         return "; nothing has changed here yet, so this copy is still consistent"
     only_one = "; until the resync ends there is only one consistent copy" if phase is MirrorPhase.TARGET else ""

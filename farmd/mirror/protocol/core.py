@@ -187,9 +187,9 @@ class MirrorCore:
         if state.phase is MirrorPhase.CLAIMING:
             state.refuse_promotion(wrong_role("promote", "asking another arbiter", "Order it again."))
 
-    def status(self) -> MirrorStatus:
-        """The node's state now."""
-        return status_of(self._state)
+    def status(self, *, has_snapshot: bool = False) -> MirrorStatus:
+        """The node's state now. `has_snapshot`: see `Promote`."""
+        return status_of(self._state, has_snapshot=has_snapshot)
 
     @property
     def phase(self) -> MirrorPhase:

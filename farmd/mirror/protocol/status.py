@@ -55,8 +55,8 @@ class MirrorStatus:
     """For people: the copies are in sync, or why they are not and what to do."""
 
 
-def status_of(state: MirrorState) -> MirrorStatus:
-    """The node as it is now."""
+def status_of(state: MirrorState, *, has_snapshot: bool = False) -> MirrorStatus:
+    """The node as it is now. `has_snapshot`: see `Promote`."""
     return MirrorStatus(
         phase=state.phase,
         gate=state.gate,
@@ -70,7 +70,7 @@ def status_of(state: MirrorState) -> MirrorStatus:
         newer=_newer(state),
         may_promote_either=_may_promote_either(state),
         is_touched=state.is_touched,
-        why=_why(state),
+        why=_why(state, Promote(has_snapshot=has_snapshot)),
     )
 
 
@@ -96,7 +96,8 @@ def _may_promote_either(state: MirrorState) -> bool:
     )
 
 
-def _why(state: MirrorState) -> str:
+def _why(state: MirrorState, promotion: Promote) -> str:
+    """The advice is what the refusal of `promotion` would say."""
     peer = state.peer_name
     if state.split_brain:
         return (
@@ -114,9 +115,10 @@ def _why(state: MirrorState) -> str:
     if state.phase is MirrorPhase.TARGET:
         return f"{peer} is bringing this copy up to date"
     if state.record.half_synced:
-        return _why_half_synced(state)
+        return _why_half_synced(state, promotion)
     if not state.record.consistent:
-        return f"this copy is new or was given up, so its files do not count; {_advice_for_blank_copy(state)}"
+        advice = _advice_for_blank_copy(state, promotion)
+        return f"this copy is new or was given up, so its files do not count; {advice}"
     also = f". Also, {touched_advice(state)[0]}" if state.is_touched or state.touched_peer else ""
     if state.session is None and (state.newer_peer or state.is_restored):
         return f"this copy is stale; {peer} has a newer one, and is not connected: start it, unless it runs{also}"
@@ -140,7 +142,7 @@ def _why(state: MirrorState) -> str:
     return f"nobody is primary; {_whom_to_promote(state, state.peer_hello)}"
 
 
-def _why_half_synced(state: MirrorState) -> str:
+def _why_half_synced(state: MirrorState, promotion: Promote) -> str:
     why, peer, theirs = state.why_half_synced, state.peer_name, state.peer_hello
     if theirs is None and state.is_full:  # Each resync that finds no room ends the connection for a moment.
         return f"{why}; this disk is full: make room here. If {peer} does not connect again by itself, start it"
@@ -149,28 +151,28 @@ def _why_half_synced(state: MirrorState) -> str:
     if theirs.primary:
         return f"{why}; see the status of {peer}, which is primary"
     if theirs.generation == BLANK:
-        return f"{why}. {half_synced(state, Promote()).next_step}"
+        return f"{why}. {half_synced(state, promotion).next_step}"
     if not theirs.consistent and state.newer_peer:
         return f"{why}; see the status of {peer}, whose copy is newer, but half-synced, too"
-    if not theirs.consistent:
+    if not (theirs.consistent or promotion.has_snapshot):
         has = "has no consistent copy either (its status says whether it has a consistent snapshot)"
         return (
             f"{why}; {peer} {has}. To go on with the files here, which may be a mixture "
             "of old and new, promote this node with --accept inconsistent"
         )
-    if state.has_stale_peer:
-        return f"{why}. {half_synced(state, Promote()).next_step}"
+    if state.has_stale_peer or not theirs.consistent:
+        return f"{why}. {half_synced(state, promotion).next_step}"
     return f"{why}; promote {peer}"
 
 
-def _advice_for_blank_copy(state: MirrorState) -> str:
+def _advice_for_blank_copy(state: MirrorState, promotion: Promote) -> str:
     """The next step for a blank copy."""
     peer, theirs = state.peer_name, state.peer_hello
     promote = "promote the node with the right files with --accept"
     if theirs is None:
         return f"{peer} is not connected: start it, unless it runs. If its files do not count either, {promote} first"
     if theirs.generation == BLANK and state.record.is_mixed:
-        mixed = given_up_mixed(state, Promote())
+        mixed = given_up_mixed(state, promotion)
         return f"nor do those of {peer}. Also, {mixed.cause}. {mixed.next_step}"
     if theirs.generation == BLANK:
         return f"nor do those of {peer}: {promote} {accept_for_blank_copies(state)}"
