@@ -6,6 +6,8 @@ from __future__ import annotations
 import json
 import socket
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -35,13 +37,35 @@ def test_the_database_goes_on_and_loses_nothing(lab: Lab, tmp_path: Path, harm: 
     Campaign(lab, tmp_path).turns([harm])
 
 
-def test_a_quiet_client_is_woken_by_a_server_that_has_never_seen_it_and_cannot_reach_it_at_first(lab: Lab) -> None:
-    first = primary(lab)
+@contextmanager
+def a_quiet_client_is_reset(lab: Lab) -> Iterator[None]:
+    """A client logs in before the block, and then sends nothing. After the block it must get a reset."""
     with in_namespace(lab.plan.host("client1").namespace, lambda: socket.create_connection((str(VIP), 5432))) as quiet:
         login = b"\0\3\0\0user\0postgres\0\0"
         quiet.sendall((4 + len(login)).to_bytes(4) + login)
         quiet.settimeout(90)
         assert quiet.recv(4096).startswith(b"R")
+        yield
+        with pytest.raises(ConnectionResetError):
+            b"".join(iter(lambda: quiet.recv(4096), b""))
+
+
+def test_a_quiet_client_that_only_the_old_primary_knows_is_woken_after_a_split(lab: Lab) -> None:
+    first = primary(lab)
+    time.sleep(7)  # The standby has asked for the clients by then.
+    lab.cut("client1", other(first))
+    with a_quiet_client_is_reset(lab):
+        try:
+            lab.split([[first, "client1"], [other(first), "node3"]])
+            database.wait_state(lab, other(first), "ALONE (Ready)")
+        finally:
+            lab.heal()
+    in_order(lab, other(first))
+
+
+def test_a_quiet_client_is_woken_by_a_server_that_has_never_seen_it_and_cannot_reach_it_at_first(lab: Lab) -> None:
+    first = primary(lab)
+    with a_quiet_client_is_reset(lab):
         lose_power(lab, other(first))
         get_power(lab, other(first))
         in_order(lab, first)
@@ -53,8 +77,6 @@ def test_a_quiet_client_is_woken_by_a_server_that_has_never_seen_it_and_cannot_r
             time.sleep(12)
         finally:
             lab.link_up("client1")
-        with pytest.raises(ConnectionResetError):
-            b"".join(iter(lambda: quiet.recv(4096), b""))
     get_power(lab, first)
     in_order(lab, other(first))
 
