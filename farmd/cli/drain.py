@@ -116,6 +116,7 @@ def ready(
 ) -> None:
     """Give NODE new clients again, after `drain` or `leave`.
 
+    After `leave`, the command waits until NODE is in the farm again, and exits 7 if that takes over 20 seconds.
     NODE need not get the same clients as before. On every node, the open connections of clients that move have an hour
     to end (`drain_deadline_s`).
 
@@ -128,7 +129,7 @@ def ready(
     client = session.client()
     if alone and warn_of_old_copies(client, node) and not yes and sys.stdin.isatty():
         agree("Go on?")
-    has_left = not alone and _has_left(client)
+    has_left = not alone and _has_left(client, node)
     answer = client.ready(node, alone=alone)
     if has_left and _comes_back_drained(client, node):  # Outside of the farm, farmd could not end the drain.
         answer = client.ready(node)
@@ -137,10 +138,11 @@ def ready(
         raise not_agreed(f"ready of {node}")
 
 
-def _has_left(client: Client) -> bool:
-    """Whether the server that answers has left the farm."""
+def _has_left(client: Client, node: str) -> bool:
+    """Whether `node` has left the farm. A server that has left takes `ready` only for itself."""
     with suppress(FarmError):
-        return client.status().data["phase"] == "left"
+        now = client.status().data
+        return now["phase"] == "left" or any((one["name"], one["state"]) == (node, "left") for one in now["members"])
     return False
 
 

@@ -98,7 +98,8 @@ def status(
     if reasons and (wait or check):
         waited = f" after {duration(wait_duration)}" if wait else ""
         step = _next_step(answer.data, reasons[0])
-        raise Unhealthy(f"farm {answer.data['farm']}", f"not healthy{waited}: {'; '.join(reasons)}", step)
+        subject = f"farm {answer.data['farm']}" if answer.data["farm"] else answer.node
+        raise Unhealthy(subject, f"not healthy{waited}: {'; '.join(reasons)}", step)
 
 
 @verb(any_node=True, name="list")

@@ -109,15 +109,17 @@ def test_the_steps_of_a_split_brain_are_printed_once(
     assert [line for line in lines(capsys) if step in line] == [f"-> {step}"]
 
 
+@pytest.mark.parametrize("left", [{"phase": "left"}, {"phase": "", "members": [{"name": "node1", "state": "left"}]}])
 @pytest.mark.parametrize(("state", "orders"), [("drained", 2), ("up", 1)])
 def test_one_ready_brings_back_a_node_that_was_drained_and_has_left(
-    nodes: dict[str | None, MagicMock], state: str, orders: int
+    nodes: dict[str | None, MagicMock], left: dict[str, Any], state: str, orders: int
 ) -> None:
     back = [{"members": [{"name": "node1", "state": each}]} for each in ("joining", state)]
-    nodes[None].status.side_effect = [MagicMock(data=each) for each in ({"phase": "left"}, {"members": []}, *back)]
+    nodes[None].status.side_effect = [MagicMock(data=each) for each in (left, {"members": []}, *back)]
     nodes[None].ready.return_value = Answer({"accepted": True, "text": ""}, "node1", NOW, (), {})
     ready(SESSION, "node1")
     assert nodes[None].ready.call_count == orders
+    assert nodes[None].status.call_count == 4, "it waits until the node is back"
 
 
 def test_a_server_that_has_left_is_not_healthy(nodes: dict[str | None, MagicMock]) -> None:

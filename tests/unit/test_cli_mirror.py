@@ -25,6 +25,7 @@ from farmd.mirror.datapath.copystate import BEFORE, SNAPSHOT, UNTRUSTED, VERIFY_
 from farmd.mirror.datapath.directories import namespace_warnings
 from farmd.mirror.datapath.flagfile import FlagFile
 from farmd.mirror.datapath.kernelmounts import top
+from farmd.mirror.datapath.removal import remove
 from farmd.mirror.protocol.generation import Generation
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
 from farmd.model.answers import MirrorData
@@ -210,6 +211,11 @@ def test_a_half_synced_copy_is_not_removed_without_force(
     assert (code, "half-synced" in error, "--accept stale" in error) == (8, True, has_snapshot), error
     warnings = check_removal(load(folder), folder, force=True)
     assert ("half-synced" in warnings, f"{tmp_path}/.data.farmd-snapshot" in warnings) == (True, has_snapshot)
+    if has_snapshot:
+        (old := tmp_path / ".data.farmd-snapshot").mkdir()
+        remove(folder)
+        (kept,) = tmp_path.glob(f"{old.name}-*")
+        assert f"{kept}," in warnings
 
 
 def test_a_removal_warns_of_a_copy_that_may_be_old_or_damaged(

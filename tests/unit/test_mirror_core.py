@@ -1256,3 +1256,9 @@ def test_status_never_advises_the_mixture_if_there_is_a_snapshot(peer: Hello) ->
     assert node.status(has_snapshot=True).why.endswith("--accept stale")
     node.handle(0, Ordered(GiveUp()))
     assert "--accept inconsistent" not in node.status(has_snapshot=True).why
+
+
+@pytest.mark.parametrize(("first", "is_split"), [(G1, False), (G2, True)])
+def test_a_first_content_does_not_overwrite_a_half_synced_copy_of_another(first: Generation, is_split: bool) -> None:
+    begun = replace(PEER, primary=True, generation=first, history=(replace(_era(first, TWO), cause=Cause.FIRST),))
+    assert _beside(begun, replace(RECORD, consistent=False, history=(_era(G1, ONE),))).status().split_brain == is_split

@@ -74,6 +74,11 @@ def beside(directory: Directory, what: str) -> Path:
     return path.with_name(f".{path.name}.farmd-{what}")
 
 
+def retired_snapshot(directory: Directory, folder: Path) -> Path:
+    """Where a removal leaves the snapshot. A new mirror would delete it under its old name. Raises OSError."""
+    return beside(directory, f"{SNAPSHOT}-{(folder / SNAPSHOT).stat().st_mtime:.0f}")
+
+
 def check_removal(config: MirrorConfig, folder: Path, *, force: bool) -> str:
     """What people must know about the copy that a removal leaves, as sentences that each begin with ". ".
 
@@ -105,7 +110,7 @@ def check_removal(config: MirrorConfig, folder: Path, *, force: bool) -> str:
     if FlagFile(folder / VERIFY_FINDING).is_set:
         said.append("Warning: the last verify found differences between the copies, or could not compare all files")
     if has_snapshot:
-        places = ", ".join(str(beside(each, SNAPSHOT)) for each in config.directories)
+        places = ", ".join(str(retired_snapshot(each, folder)) for each in config.directories)
         said.append(f"A snapshot of the copy's last consistent state stays in {places}, until you delete it")
     return "".join(f". {each}" for each in said)
 

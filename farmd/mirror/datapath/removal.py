@@ -13,12 +13,14 @@ from __future__ import annotations
 
 import shutil
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 from farmd.base.durable import sync_folder
 from farmd.base.errors import FarmError, Refused, reason_and_file
 from farmd.base.handles import scoped
 from farmd.config.mirrorfile import FILE, STARTED_WITH, MirrorConfig, load
+from farmd.mirror.datapath.copystate import SNAPSHOT, beside, retired_snapshot
 from farmd.mirror.datapath.covers import backing, open_copies, refuse_if_cover_moved, uncover
 from farmd.mirror.datapath.directories import clear, lock
 from farmd.mirror.datapath.image import Image
@@ -44,6 +46,9 @@ def remove(folder: Path) -> bool:
         if config.image_bytes and (folder / "record").exists():  # Else the agent has never touched the directory.
             has_files = _try_to_unpack(config, folder)
         uncover(config, folder)
+        for each in config.directories:
+            with suppress(OSError):  # Most copies have no snapshot.
+                beside(each, SNAPSHOT).rename(retired_snapshot(each, folder))
         delete(folder)
     return has_files
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-from farmd.mirror.protocol.generation import Relation, relation
+from farmd.mirror.protocol.generation import Cause, Relation, knows, relation
 from farmd.mirror.protocol.messages import Hello
 
 
@@ -50,8 +50,10 @@ def compare(mine: Hello, theirs: Hello) -> Relation:
     """How this node's copy relates to the peer's.
 
     A copy that is not consistent is behind a consistent copy, even if it has the newer generation. Two copies that are
-    not consistent count as EQUAL.
+    not consistent count as EQUAL. The exception is a consistent copy that was begun anew: see `_was_begun_anew`.
     """
+    if _was_begun_anew(mine, theirs) or _was_begun_anew(theirs, mine):
+        return Relation.DIVERGED
     if not theirs.consistent and mine.consistent:
         return Relation.AHEAD
     if not mine.consistent and theirs.consistent:
@@ -66,6 +68,16 @@ def compare(mine: Hello, theirs: Hello) -> Relation:
     if theirs.is_restored(mine):
         return Relation.AHEAD if standing in {Relation.EQUAL, Relation.AHEAD} else Relation.DIVERGED
     return standing
+
+
+def _was_begun_anew(one: Hello, other: Hello) -> bool:
+    """Whether a person has named `one` the first content, although the half-synced `other` has an earlier content.
+
+    `other` may have the only snapshot of that content. Its history is empty if it was given up, or is being compared.
+    """
+    if other.consistent or not (one.consistent and one.history and other.history):
+        return False
+    return one.history[0].cause is Cause.FIRST and not any(knows(other.history, its.generation) for its in one.history)
 
 
 def _as_primary(theirs: Hello, standing: Relation, *, alone: bool) -> HandshakeResult:
