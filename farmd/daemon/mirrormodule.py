@@ -201,7 +201,8 @@ class MirrorModule:
                 task.cancel()
 
     def _expects_clients(self) -> bool:
-        return self.is_primary and self._seen.in_view and bool(self._keeper.serving) and self.clients.are_here is False
+        lacks_them = self._group is not None and self.clients.are_here is False
+        return self.is_primary and self._seen.in_view and bool(self._keeper.serving) and lacks_them
 
     async def swap(self) -> None:
         """Begin to hand the module over to the other node. Raises Refused if that node is not ready for it."""
