@@ -14,11 +14,12 @@ import typer
 
 from farmd.base.errors import BadRequest, DaemonUnreachable, FarmError, NotFound, PeerError, Refused, TimedOut
 from farmd.base.phrases import counted, listed
+from farmd.cli.comeback import AWAY, order_ready
 from farmd.cli.configuration import patient_client
 from farmd.cli.options import NodeArgument, YesOption, agree
 from farmd.cli.output import duration, envelope, note, say, say_json, warn
 from farmd.cli.session import Session, verb, wait_until
-from farmd.model.nodes import CONNECTIONS_CUT, LEAVE_WITHIN_S, SILENT, MemberState
+from farmd.model.nodes import CONNECTIONS_CUT, LEAVE_WITHIN_S, MemberState
 
 if TYPE_CHECKING:
     from farmd.client import Client
@@ -29,12 +30,11 @@ _MOVE_S = 120.0
 _LEAVE_MORE_S = 120.0
 """A leave may take this much longer than `--within`: modules move, and other nodes leave first."""
 _RESTART_S = 20.0
-"""`leave` and `ready` wait this long for a farmd that starts again."""
+"""A leave waits this long for a farmd that starts again."""
 _BEGIN_S = 10.0
 """A drain that was not carried out at once gets this long to begin."""
 _RELOAD_S = 60.0
 """A reload waits this long for the next farmd."""
-_AWAY = SILENT | {MemberState.JOINING}
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,6 +117,7 @@ def ready(
     """Give NODE new clients again, after `drain` or `leave`.
 
     After `leave`, the command waits until NODE is in the farm again, and exits 7 if that takes over 20 seconds.
+    If NODE still waits to leave, the command watches it for 5 seconds, and exits 8 if it goes all the same.
     NODE need not get the same clients as before. On every node, the open connections of clients that move have an hour
     to end (`drain_deadline_s`).
 
@@ -129,36 +130,10 @@ def ready(
     client = session.client()
     if alone and warn_of_old_copies(client, node) and not yes and sys.stdin.isatty():
         agree("Go on?")
-    has_left = not alone and _has_left(client, node)
-    answer = client.ready(node, alone=alone)
-    if has_left and _comes_back_drained(client, node):  # Outside of the farm, farmd could not end the drain.
-        answer = client.ready(node)
+    answer = client.ready(node, alone=True) if alone else order_ready(client, node)
     session.show(answer, answer.data["text"])
     if not answer.data["accepted"]:
         raise not_agreed(f"ready of {node}")
-
-
-def _has_left(client: Client, node: str) -> bool:
-    """Whether `node` has left the farm. A server that has left takes `ready` only for itself."""
-    with suppress(FarmError):
-        now = client.status().data
-        return now["phase"] == "left" or any((one["name"], one["state"]) == (node, "left") for one in now["members"])
-    return False
-
-
-def _comes_back_drained(client: Client, node: str) -> bool:
-    """Wait until `node` is in the farm again, and return whether it is drained there. Raises TimedOut."""
-    state = ""
-
-    def is_back() -> bool:
-        nonlocal state
-        state = next((one["state"] for one in client.status().data["members"] if one["name"] == node), "")
-        return bool(state) and state not in _AWAY
-
-    if not wait_until(is_back, _RESTART_S):
-        step = "It goes on trying: see `farmctl status`. If it comes back drained, run this again"
-        raise TimedOut(f"ready of {node}", f"it is not in the farm after {duration(_RESTART_S)}", step)
-    return state in (MemberState.DRAINING, MemberState.DRAINED)
 
 
 def warn_of_old_copies(client: Client, node: str) -> bool:
@@ -324,7 +299,7 @@ def _wait(session: Session, client: Client, node: str, timeout_s: float | None, 
             if not session.json:
                 say(f"drained in {duration(time.monotonic() - started)}")
             return
-        if current is not None and current.state in _AWAY:
+        if current is not None and current.state in AWAY:
             _away(first or current, current)
             return
         begun = begun or (current is not None and current.state == MemberState.DRAINING)
@@ -400,7 +375,7 @@ def _show(session: Session, progress: DrainProgress) -> None:
 
 
 def _away(first: DrainProgress, current: DrainProgress) -> None:
-    if first.state not in _AWAY:
+    if first.state not in AWAY:
         raise PeerError(
             f"drain of {current.node}",
             f"the node went away ({current.state}) before its last connection ended",

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, cast
 from urllib.parse import quote
 
 from farmd.base.clock import boot_ns
-from farmd.base.errors import FarmError, NotFound, PeerError, Refused
+from farmd.base.errors import ConfigError, FarmError, NotFound, PeerError, Refused, error_of
 from farmd.base.phrases import listed
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import FarmConfig, Member
@@ -139,8 +139,10 @@ class DaemonBackend(ServerBackend):
         try:
             return await self._pass_on(target, "ready", {})
         except FarmError as error:
+            if error.code == ConfigError.code:
+                raise error_of(error.code, f"{member}: {error.subject}", error.cause, error.next_step) from error
             cause = f"it has left the farm, and cannot be called back: {error.cause}"
-            step = f"Switch {member} on, or run `systemctl restart farmd` there. It then takes clients again"
+            step = f"Unless it boots now, switch {member} on, or restart farmd there. It then takes clients again"
             raise PeerError(f"node {member}", cause, step) from error
 
     async def _pass_on(self, target: Member, order: str, body: dict[str, Any]) -> Operation:

@@ -11,7 +11,7 @@ from unittest.mock import MagicMock
 import pytest
 
 from farmd.base.clock import boot_ns
-from farmd.base.errors import NotFound, TimedOut
+from farmd.base.errors import NotFound, Refused, TimedOut
 from farmd.cli.drain import ready
 from farmd.cli.errors import Unhealthy
 from farmd.cli.module import swap
@@ -127,3 +127,11 @@ def test_a_server_that_has_left_is_not_healthy(nodes: dict[str | None, MagicMock
     nodes[None].status.return_value.data.update(farm="", phase="left", pairs={}, members=[])
     with pytest.raises(Unhealthy, match="until it is back"):
         status(SESSION, check=True)
+
+
+def test_ready_fails_for_a_server_that_shuts_down(nodes: dict[str | None, MagicMock]) -> None:
+    leaves = [{"text": "node2 leaves the farm", "is_departure": True}]
+    looks = [{"phase": "serving", "members": [], "problems": each} for each in (leaves, [], leaves)]
+    nodes[None].status.side_effect = [MagicMock(data=each) for each in looks]
+    with pytest.raises(Refused, match="shuts down"):
+        ready(SESSION, "node2")

@@ -10,7 +10,7 @@ from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
-from farmd.base.errors import PeerError, Refused
+from farmd.base.errors import FarmError, PeerError, Refused, error_of
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import FarmConfig
 from farmd.daemon.backend import DaemonBackend
@@ -69,6 +69,10 @@ def test_ready_calls_a_server_back_that_has_left(role: Role) -> None:
 
     call.side_effect = _SILENT
     with pytest.raises(PeerError, match="cannot be called back"):
+        asyncio.run(backend.ready("node2"))
+
+    call.side_effect = error_of("config", "farm.toml:39:9", "this is not TOML", "Correct the line")
+    with pytest.raises(FarmError, match=r"node2: farm.toml:39:9: this is not TOML. Correct the line"):
         asyncio.run(backend.ready("node2"))
 
 
