@@ -1262,3 +1262,15 @@ def test_status_never_advises_the_mixture_if_there_is_a_snapshot(peer: Hello) ->
 def test_a_first_content_does_not_overwrite_a_half_synced_copy_of_another(first: Generation, is_split: bool) -> None:
     begun = replace(PEER, primary=True, generation=first, history=(replace(_era(first, TWO), cause=Cause.FIRST),))
     assert _beside(begun, replace(RECORD, consistent=False, history=(_era(G1, ONE),))).status().split_brain == is_split
+
+
+@pytest.mark.parametrize(
+    ("mine", "tally", "is_split"), [(Generation(0, 7), 0, True), (Generation(0, 7), 4, False), (BLANK, 0, False)]
+)
+def test_a_new_disk_does_not_finish_the_comparison_of_the_lost_one(
+    mine: Generation, tally: int, is_split: bool
+) -> None:
+    first = replace(_era(G1, TWO), cause=Cause.FIRST)
+    begun = replace(PEER, primary=True, generation=G1, history=(first,), tally=tally)
+    compared = replace(RECORD, consistent=False, generation=mine, history=(), tally=4)
+    assert _beside(begun, compared).status().split_brain == is_split

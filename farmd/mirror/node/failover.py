@@ -262,7 +262,7 @@ class FailoverCheck:
         if not (await self._ask() and self.peer_arbiter):
             found, step = "does not answer. It may have files", "Start the mirror there, and try again"
         elif self._said("has_files"):
-            found, step = "has files", "Give this order there"
+            found, step = "has files", "Promote that node instead"
         else:
             return
         cause = f"this copy has no files, and {self._peer} {found}, which this promotion would delete"

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-from farmd.mirror.protocol.generation import Cause, Relation, knows, relation
+from farmd.mirror.protocol.generation import BLANK, Cause, Relation, knows, relation
 from farmd.mirror.protocol.messages import Hello
 
 
@@ -73,11 +73,16 @@ def compare(mine: Hello, theirs: Hello) -> Relation:
 def _was_begun_anew(one: Hello, other: Hello) -> bool:
     """Whether a person has named `one` the first content, although the half-synced `other` has an earlier content.
 
-    `other` may have the only snapshot of that content. Its history is empty if it was given up, or is being compared.
+    `other` may have the only snapshot of that content. A copy that was given up has no such protection.
     """
-    if other.consistent or not (one.consistent and one.history and other.history):
+    if other.consistent or other.generation == BLANK:
         return False
-    return one.history[0].cause is Cause.FIRST and not any(knows(other.history, its.generation) for its in one.history)
+    if not (one.consistent and one.history and one.history[0].cause is Cause.FIRST):
+        return False
+    if other.history:
+        return not any(knows(other.history, its.generation) for its in one.history)
+    # A comparison of everything has erased the history. If `one` had begun that comparison, it would have the tally.
+    return one.tally == 0 and one.is_restored(other)
 
 
 def _as_primary(theirs: Hello, standing: Relation, *, alone: bool) -> HandshakeResult:
