@@ -23,12 +23,13 @@ _SHUTDOWN_S = 5.0
 
 def order_ready(client: Client, node: str) -> Answer[Operation]:
     """farmd's answer to `ready`. Raises TimedOut if `node` does not come back, and Refused if it leaves again."""
-    has_left = is_leaving = False
+    is_away = is_leaving = False
     with suppress(FarmError):
         before = client.status().data
-        has_left, is_leaving = _has_left(before, node), _is_leaving(before, node)
+        is_leaving = _is_leaving(before, node)
+        is_away = _has_left(before, node) or (_state(before, node) == MemberState.JOINING and not is_leaving)
     answer = client.ready(node)
-    if has_left:
+    if is_away:
         # A server outside of the farm cannot end its own drain.
         return client.ready(node) if _comes_back_drained(client, node) else answer
     is_called_back = is_leaving and answer.data["accepted"]

@@ -116,7 +116,7 @@ def ready(
 ) -> None:
     """Give NODE new clients again, after `drain` or `leave`.
 
-    After `leave`, the command waits until NODE is in the farm again, and exits 7 if that takes over 20 seconds.
+    If NODE has left or is joining, the command waits until it is in the farm, and exits 7 after 20 seconds.
     If NODE still waits to leave, the command watches it for 5 seconds, and exits 8 if it goes all the same.
     NODE need not get the same clients as before. On every node, the open connections of clients that move have an hour
     to end (`drain_deadline_s`).
@@ -181,7 +181,13 @@ def leave(
     """
     client = session.client()
     seen = max((event["id"] for event in client.events(after=-1).data["events"]), default=0)
-    answer = client.leave(force=force, within_s=within)
+    try:
+        answer = client.leave(force=force, within_s=within)
+    except Refused:
+        if (now := client.status()).data["phase"] != "left":
+            raise
+        session.done(f"{now.node} has left the farm already", now.node)
+        return
     session.show(answer, answer.data["text"], stream=not no_wait)
     try:
         if not no_wait:

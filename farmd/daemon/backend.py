@@ -155,7 +155,10 @@ class DaemonBackend(ServerBackend):
         if target.id == self._config.me.id:
             self.departure.take_back()
         self._events.append("ready.requested", f"{member} is asked to take clients again", {"member": member})
-        view, text = (await self._engine.report()).view, f"{member} takes its share again"
+        report = await self._engine.report()
+        view, text = report.view, f"{member} takes its share again"
+        if view is not None and target.id not in view.members:
+            text = f"{member} is not drained, and takes its share when it is in the farm"
         shared = shared_groups(self._config)
         if view is not None and shared and not any(view.weights[group][target.id] for group in shared):
             text = f"{member} is not drained, but has weight 0. For clients run `farmctl weight {member} 100`"

@@ -97,7 +97,7 @@ class ConfigurationApi(Part):
         await self._keeper.watch(others, is_in_force=self._is_in_force)
 
     async def show(self) -> PartStatus:
-        """Problems: a server is shut out, misnamed or behind; a former member has keys; a change is unconfirmed."""
+        """Problems: a server is shut out, misnamed or behind; a former member has keys; a change is not final."""
         problems = []
         if self._keeper.exclusion:
             text = f"this server or another one is out of the cluster: {self._keeper.exclusion}"
@@ -124,6 +124,9 @@ class ConfigurationApi(Part):
         if self._former:
             text = f"farm.toml no longer has {listed(self._former)}, which may still know the cluster's keys"
             problems.append(ProblemData(severity="warning", text=text, next_step="Run `farmctl rekey`"))
+        for kept in await asyncio.to_thread(folder.edits_aside, self._keeper.farm_toml):
+            text = f"an edit is not in force: farmd has put it aside as {kept}, and `farmctl events` says why"
+            problems.append(ProblemData(severity="warning", text=text, next_step=folder.saved_edit_advice("apply")))
         if (left_s := await asyncio.to_thread(self._keeper.confirm_left_s)) is not None:
             problems.append(_unconfirmed(left_s, await asyncio.to_thread(self._keeper.is_undo_empty)))
         return PartStatus(problems=problems)

@@ -86,6 +86,15 @@ def test_two_servers_with_a_file_and_a_key_serve_the_vip(lab: Lab) -> None:
     assert {_answer(lab, client) for client in range(201, 213)} == {"node1\n", "node2\n"}
 
 
+def test_systemctl_reload_fails_for_a_mistake_and_only_then(lab: Lab) -> None:
+    server, before = lab.server("node1"), _pids(lab)
+    for text, fails in ((FARM_TOML.replace("port", "prot"), True), (FARM_TOML, False)):
+        server.run(["sh", "-c", "cat > /etc/farmd/farm.toml"], text=text)
+        assert bool(server.run(["systemctl", "reload", "farmd"]).returncode) == fails
+    assert _pids(lab) == before
+    assert server.run(["sh", "-c", "systemctl restart farmd && systemctl reload farmd"]).returncode == 0
+
+
 def test_an_upgrade_restarts_farmd_and_leaves_its_engine(lab: Lab, package: Path, tmp_path: Path) -> None:
     server, file = lab.server("node1"), newer(package, tmp_path)
     before = _pids(lab)

@@ -12,7 +12,7 @@ import pytest
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import NotFound, Refused, TimedOut
-from farmd.cli.drain import ready
+from farmd.cli.drain import leave, ready
 from farmd.cli.errors import Unhealthy
 from farmd.cli.module import swap
 from farmd.cli.session import Session
@@ -109,7 +109,10 @@ def test_the_steps_of_a_split_brain_are_printed_once(
     assert [line for line in lines(capsys) if step in line] == [f"-> {step}"]
 
 
-@pytest.mark.parametrize("left", [{"phase": "left"}, {"phase": "", "members": [{"name": "node1", "state": "left"}]}])
+@pytest.mark.parametrize(
+    "left",
+    [{"phase": "left"}, *({"phase": "", "members": [{"name": "node1", "state": s}]} for s in ("left", "joining"))],
+)
 @pytest.mark.parametrize(("state", "orders"), [("drained", 2), ("up", 1)])
 def test_one_ready_brings_back_a_node_that_was_drained_and_has_left(
     nodes: dict[str | None, MagicMock], left: dict[str, Any], state: str, orders: int
@@ -135,3 +138,12 @@ def test_ready_fails_for_a_server_that_shuts_down(nodes: dict[str | None, MagicM
     nodes[None].status.side_effect = [MagicMock(data=each) for each in looks]
     with pytest.raises(Refused, match="shuts down"):
         ready(SESSION, "node2")
+
+
+def test_a_second_leave_is_no_error(nodes: dict[str | None, MagicMock], capsys: pytest.CaptureFixture[str]) -> None:
+    nodes[None].leave.side_effect = Refused("node1", "no", "Wait")
+    with pytest.raises(Refused):
+        leave(SESSION)
+    nodes[None].status.return_value.data.update(phase="left")
+    leave(SESSION)
+    assert lines(capsys) == ["node1 has left the farm already"]

@@ -373,6 +373,9 @@ def test_of_two_administrators_one_is_told_what_the_other_changed(cluster: Clust
     assert "192.0.2.102" in first.farm_toml.with_name(folder.EDITED).read_text()
     assert any(kind == "configuration.edited" for kind, _ in cluster.events)
     assert any("eve on node1: a VIP for the shop" in text for _, text in cluster.events)
+    assert folder.EDITED in asyncio.run(api_of(first).show()).problems[0]["text"]
+    first.farm_toml.with_name(folder.EDITED).unlink()
+    assert not asyncio.run(api_of(first).show()).problems
 
 
 def test_a_removed_server_says_that_it_was_removed(cluster: Cluster) -> None:
