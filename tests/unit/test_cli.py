@@ -529,3 +529,10 @@ def test_keygen_makes_a_private_file_once(tmp_path: Path, capsys: pytest.Capture
     assert file.read_text() == text
     assert "it exists" in capsys.readouterr().err
     assert run(["keygen", str(tmp_path / "no" / "farm.key")]) == 1
+
+
+@pytest.mark.parametrize("closed", [1, 2])
+def test_a_closed_stream_is_no_failure(closed: int) -> None:
+    subprocess.run(
+        ["sh", "-c", f'"$0" -m farmd.cli --help {closed}>&-', sys.executable], check=True, capture_output=True
+    )

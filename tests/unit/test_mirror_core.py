@@ -826,7 +826,7 @@ def test_the_side_given_up_becomes_a_blank_target() -> None:
     node.handle(0, Ordered(GiveUp()))
 
     assert (node.record.generation, node.record.consistent, node.record.history) == (BLANK, False, ())
-    assert "Demote this node first" in _refusal(_primary().handle(0, Ordered(GiveUp())))
+    assert "would discard the copy that serves" in _refusal(_primary().handle(0, Ordered(GiveUp())))
 
 
 def test_two_copies_that_were_given_up_are_not_called_empty() -> None:

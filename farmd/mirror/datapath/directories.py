@@ -154,7 +154,7 @@ def open_root(config: MirrorConfig, folder: Path) -> int:
     if (clash := mirrorfile.clash(config, folder.parent)) is not None:
         raise clash
     for each in config.directories:
-        os.close(_open(Path(each.path)))
+        os.close(_open(Path(each.path), config))
     covers.cover(config, folder)
     refuse_if_disk_missing(config)
     covers.open_copies(config, folder)
@@ -162,7 +162,7 @@ def open_root(config: MirrorConfig, folder: Path) -> int:
     opened: list[int] = []
     try:
         for each in config.directories:
-            opened.append(_open(covers.backing(folder, each)))
+            opened.append(_open(covers.backing(folder, each), config))
         (folder / POINT).mkdir(mode=0o700, exist_ok=True)
         return compose([each.name for each in config.directories], opened) if config.several else os.dup(opened[0])
     finally:
@@ -181,14 +181,15 @@ def opened(config: MirrorConfig, root: int) -> Iterator[dict[str, int]]:
         yield found
 
 
-def _open(path: Path) -> int:
+def _open(path: Path, config: MirrorConfig) -> int:
     try:
         with scoped(open_folder(path)) as found:
             return os.open(".", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC, dir_fd=found)
     except OSError as error:
         step = (
-            "Mount its file system; if a folder above it was renamed, give that its old name again. Make the directory"
-            " only for a mirror that has no copy here yet"
+            "Mount its file system; if a folder above it was renamed, give that its old name again. If its disk"
+            " was replaced, or there is no copy here yet, make the directory, and run"
+            f" `farmctl mirror start {config.name}`: it says what else is needed"
         )
         raise FarmError(str(path), f"it cannot be opened ({error.strerror})", step) from error
 

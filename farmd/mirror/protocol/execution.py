@@ -169,7 +169,8 @@ def _verify(state: MirrorState, order: VerifyOrder) -> None:
 def _give_up(state: MirrorState, order: GiveUp) -> None:
     if state.phase is not MirrorPhase.WAITING:
         follows = state.phase in {MirrorPhase.SECONDARY, MirrorPhase.TARGET}
-        step = "Demote this node first." if state.phase is MirrorPhase.PRIMARY else "Try again in a few seconds."
+        serves = "This order would discard the copy that serves now. Only if you want that, demote this node first."
+        step = serves if state.phase is MirrorPhase.PRIMARY else "Try again in a few seconds."
         step = "It follows the primary already: nothing is to be done." if follows else step
         state.refuse(order, refusals.wrong_role("resync --give-up", str(state.phase), step))
         return
