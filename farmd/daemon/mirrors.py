@@ -40,7 +40,7 @@ from farmd.daemon.thirdvote import try_arbiter
 from farmd.host.launch import LastingProcess, Launcher
 from farmd.mirror.connection.keys import check_keys
 from farmd.mirror.datapath.copystate import check_removal
-from farmd.mirror.datapath.covers import refuse_if_covers_moved
+from farmd.mirror.datapath.covers import refuse_if_cover_moved
 from farmd.mirror.datapath.directories import lock
 from farmd.mirror.datapath.inuse import why_slow
 from farmd.mirror.datapath.removal import KEEPS_IMAGE, delete
@@ -279,9 +279,8 @@ class Mirrors(Part):
             try:
                 await self._launcher.start(program)
             except FarmError:
-                # No failure if the removal still runs, or if it has removed the mirror and only kept the image.
-                if not await self._launcher.runs(program) and (folder / FILE).exists():
-                    refuse_if_covers_moved(config, folder)
+                # If the removal has run, its last words say more than this error.
+                if not await self._launcher.runs(program) and await self._launcher.last_words(program) is None:
                     raise
         # Moving the files out of an image may take any time, so then there is no limit.
         for _ in count() if config.image_bytes else range(round(_STOP_S / _LOOK_S)):
@@ -290,8 +289,9 @@ class Mirrors(Part):
             await asyncio.sleep(_LOOK_S)
         log.unlink(missing_ok=True)
         if (folder / FILE).exists():
-            refuse_if_covers_moved(config, folder)  # If that was the reason, say so here, not only in systemd's log.
-            raise FarmError(f"mirror {name}", f"it was not removed: {unit} {said}", f"See `journalctl -u {unit}`")
+            for each in config.directories:  # If a moved cover was the reason, say so here, not only in systemd's log.
+                refuse_if_cover_moved(folder, each)
+            raise FarmError(f"mirror {name}", f"it was not removed: {said}", f"See `journalctl -u {unit}`")
         ordinary = "is an ordinary directory" if len(config.paths) == 1 else "are ordinary directories"
         text = f"mirror {name} is forgotten here; {', '.join(map(str, config.paths))} {ordinary} again"
         if keeps_image := KEEPS_IMAGE in (said or ""):

@@ -206,12 +206,6 @@ def refuse_if_moved(config: MirrorConfig, folder: Path) -> None:
             raise _moved(table, path)
 
 
-def refuse_if_covers_moved(config: MirrorConfig, folder: Path) -> None:
-    """Call `refuse_if_cover_moved` for each directory."""
-    for each in config.directories:
-        refuse_if_cover_moved(folder, each)
-
-
 def refuse_if_cover_moved(folder: Path, directory: Directory) -> None:
     """While the agent does not run: raise Refused if the directory's path no longer leads to this node's copy.
 

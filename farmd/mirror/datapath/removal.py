@@ -21,7 +21,7 @@ from farmd.base.errors import FarmError, Refused, reason_and_file
 from farmd.base.handles import scoped
 from farmd.config.mirrorfile import FILE, STARTED_WITH, MirrorConfig, load
 from farmd.mirror.datapath.copystate import SNAPSHOT, beside, retired_snapshot
-from farmd.mirror.datapath.covers import backing, open_copies, refuse_if_covers_moved, uncover
+from farmd.mirror.datapath.covers import backing, open_copies, refuse_if_cover_moved, uncover
 from farmd.mirror.datapath.directories import clear, lock
 from farmd.mirror.datapath.image import Image
 from farmd.mirror.datapath.kernelmounts import mounted_in
@@ -38,7 +38,8 @@ def remove(folder: Path) -> bool:
     """
     config, has_files = load(folder), True
     with scoped(lock(folder / "lock")):
-        refuse_if_covers_moved(config, folder)  # A moved cover would go on hiding the files forever.
+        for each in config.directories:
+            refuse_if_cover_moved(folder, each)  # A moved cover would go on hiding the files forever.
         if config.image_bytes:
             Image(Path(config.directory), folder, config.directories[0].name).drop()
         clear(config, folder)
