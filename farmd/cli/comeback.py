@@ -23,13 +23,13 @@ _SHUTDOWN_S = 5.0
 
 def order_ready(client: Client, node: str) -> Answer[Operation]:
     """farmd's answer to `ready`. Raises TimedOut if `node` does not come back, and Refused if it leaves again."""
-    is_away = is_leaving = False
+    has_left = is_leaving = is_joining = False
     with suppress(FarmError):
         before = client.status().data
-        is_leaving = _is_leaving(before, node)
-        is_away = _has_left(before, node) or (_state(before, node) == MemberState.JOINING and not is_leaving)
+        has_left, is_leaving = _has_left(before, node), _is_leaving(before, node)
+        is_joining = not is_leaving and _state(before, node) == MemberState.JOINING
     answer = client.ready(node)
-    if is_away:
+    if has_left or (is_joining and answer.data["accepted"]):
         # A server outside of the farm cannot end its own drain.
         return client.ready(node) if _comes_back_drained(client, node) else answer
     is_called_back = is_leaving and answer.data["accepted"]

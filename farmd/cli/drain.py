@@ -116,7 +116,7 @@ def ready(
 ) -> None:
     """Give NODE new clients again, after `drain` or `leave`.
 
-    If NODE has left or is joining, the command waits until it is in the farm, and exits 7 after 20 seconds.
+    If NODE has left or is joining, the command waits until it is in the farm. It exits 7 if that takes over 20 s.
     If NODE still waits to leave, the command watches it for 5 seconds, and exits 8 if it goes all the same.
     NODE need not get the same clients as before. On every node, the open connections of clients that move have an hour
     to end (`drain_deadline_s`).

@@ -158,7 +158,7 @@ class DaemonBackend(ServerBackend):
         report = await self._engine.report()
         view, text = report.view, f"{member} takes its share again"
         if view is not None and target.id not in view.members:
-            text = f"{member} is not drained, and takes its share when it is in the farm"
+            text = f"{member} takes its share again once it has joined the farm"
         shared = shared_groups(self._config)
         if view is not None and shared and not any(view.weights[group][target.id] for group in shared):
             text = f"{member} is not drained, but has weight 0. For clients run `farmctl weight {member} 100`"

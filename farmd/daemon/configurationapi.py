@@ -97,7 +97,7 @@ class ConfigurationApi(Part):
         await self._keeper.watch(others, is_in_force=self._is_in_force)
 
     async def show(self) -> PartStatus:
-        """Problems: a server is shut out, misnamed or behind; a former member has keys; a change is not final."""
+        """Problems with other servers, former members, edits that were put aside, and unconfirmed changes."""
         problems = []
         if self._keeper.exclusion:
             text = f"this server or another one is out of the cluster: {self._keeper.exclusion}"

@@ -278,8 +278,7 @@ class Mirrors(Part):
         if not has_begun:
             try:
                 await self._launcher.start(program)
-            except FarmError:
-                # If the removal has run, its last words say more than this error.
+            except FarmError:  # If the removal has run, its last words say more than this error.
                 if not await self._launcher.runs(program) and await self._launcher.last_words(program) is None:
                     raise
         # Moving the files out of an image may take any time, so then there is no limit.
@@ -289,9 +288,10 @@ class Mirrors(Part):
             await asyncio.sleep(_LOOK_S)
         log.unlink(missing_ok=True)
         if (folder / FILE).exists():
+            see_log = f"See `journalctl -u {unit}`"
             for each in config.directories:  # If a moved cover was the reason, say so here, not only in systemd's log.
                 refuse_if_cover_moved(folder, each)
-            raise FarmError(f"mirror {name}", f"it was not removed: {said}", f"See `journalctl -u {unit}`")
+            raise FarmError(f"mirror {name}", f"it was not removed: {said or 'the removal still runs'}", see_log)
         ordinary = "is an ordinary directory" if len(config.paths) == 1 else "are ordinary directories"
         text = f"mirror {name} is forgotten here; {', '.join(map(str, config.paths))} {ordinary} again"
         if keeps_image := KEEPS_IMAGE in (said or ""):

@@ -25,7 +25,7 @@ from farmd.config.farmconfig import Delivery, FarmConfig
 from farmd.daemon.clusternodes import ClusterNodes
 from farmd.filter.control import Filter
 from farmd.host import sockets
-from farmd.host.waking import wake
+from farmd.host.waking import wake_each
 from farmd.model.answers import ModuleClients
 from farmd.model.rules import ClientConnection, Protocol, RuleBook
 
@@ -112,7 +112,7 @@ class PairClients:
     async def wake_all(self) -> int:
         """This node has taken over: wake the clients. Returns how many have no socket here: only they are reset."""
         found = await asyncio.to_thread(self._take)
-        await asyncio.to_thread(_wake_each, found)
+        await asyncio.to_thread(wake_each, found)
         self._waking |= dict.fromkeys(lost := found - self._open_here(), 0)
         return len(lost)
 
@@ -121,7 +121,7 @@ class PairClients:
         ages = self._waking.items()
         self._waking = {one: age + 1 for one, age in ages if age < _WAKE_ROUNDS[-1] or not self._has_peer}
         if self.are_here and (due := [one for one, age in self._waking.items() if age in _WAKE_ROUNDS]):
-            await asyncio.to_thread(_wake_each, due)
+            await asyncio.to_thread(wake_each, due)
 
     def _open_here(self) -> set[ClientConnection]:
         with suppress(FarmError, OSError):
@@ -132,11 +132,6 @@ class PairClients:
     def _take(self) -> frozenset[ClientConnection]:
         known, self._known, self._of_peer = self._known | self._of_peer, frozenset(), frozenset()
         return known.union(() if self._filter is None else self._filter.take_connections(self._book))
-
-
-def _wake_each(clients: Collection[ClientConnection]) -> None:
-    for one in clients:
-        wake(one.client, one.client_port, one.vip, one.vip_port)
 
 
 async def clients_here(config: FarmConfig, module: str, pair: PairClients | None = None) -> ModuleClients:

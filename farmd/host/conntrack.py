@@ -11,6 +11,7 @@ import errno
 import socket
 import struct
 from collections.abc import Collection, Iterator
+from contextlib import contextmanager
 from ipaddress import ip_address
 from pathlib import Path
 
@@ -21,7 +22,7 @@ from farmd.model.rules import Address, ClientConnection
 _NETLINK_NETFILTER = 12
 _GET = 1 << 8 | 1
 """NFNL_SUBSYS_CTNETLINK, IPCTNL_MSG_CT_GET."""
-_DELETE, _REQUEST = 1 << 8 | 2, 1
+_ENTRY, _DELETE, _REQUEST = 1 << 8, 1 << 8 | 2, 1
 _NFGENMSG_BYTES = 4
 _NESTED = 1 << 15
 _ORIGINAL, _REPLY = 1, 2
@@ -29,6 +30,7 @@ _ORIGINAL, _REPLY = 1, 2
 _STATE, _TCP_STATE, _OPEN = 4, 1, frozenset((b"\2", b"\3", b"\4", b"\5", b"\6"))
 """CTA_PROTOINFO, in it CTA_PROTOINFO_TCP_STATE, and its values from the first answer until both sides have closed."""
 _HALF_OPEN, _ESTABLISHED = b"\2", b"\3"
+_CLOSED = frozenset((b"\7", b"\x08"))
 _STATUS, _STATUS_MASK, _DST_NAT = 3, 26, (1 << 5).to_bytes(4, "big")
 """CTA_STATUS, CTA_STATUS_MASK, IPS_DST_NAT."""
 _OFFLOADED = 1 << 14
@@ -49,17 +51,47 @@ _Fields = dict[int, bytes]
 def passed_on(vips: Collection[Address]) -> dict[ClientConnection, bool]:
     """Every open connection to one of `vips` that NAT passes on in this network namespace, and whether it is only
     half-open. Raises KernelError."""
+    return {one: state == _HALF_OPEN for one, state in _entries(vips, _OPEN)}
+
+
+def nat_ports(vips: Collection[Address]) -> set[tuple[Address, int]]:
+    """The VIPs and ports for which NAT has passed on a connection in the last minutes. Raises KernelError."""
+    return {(one.vip, one.vip_port) for one, _ in _entries(vips, _OPEN | _CLOSED)}
+
+
+def _entries(vips: Collection[Address], states: frozenset[bytes]) -> list[tuple[ClientConnection, bytes | None]]:
     try:
-        return dict(_read({vip.packed for vip in vips}))
+        return list(_read({vip.packed for vip in vips}, states))
     except OSError as error:
         if error.errno in _WITHOUT:
-            return {}
+            return []
         what = "connections that NAT passes on"
         raise KernelError(what, f"they cannot be listed: {reason(error)}", "See `conntrack -L`") from error
 
 
 def forget(one: ClientConnection) -> None:
     """Have the kernel forget a connection that NAT passes on; nothing happens if it knows none."""
+    with _request(_DELETE, one):
+        pass
+
+
+def forget_if_begun_here(one: ClientConnection) -> None:
+    """Have the kernel forget this connection, if it takes the VIP for the side that has begun it. Raises OSError."""
+    outward = ClientConnection(one.vip, one.vip_port, one.client, one.client_port)
+    with _request(_GET, outward) as link:  # The kernel finds an entry by either direction.
+        data = link.recv(4096, socket.MSG_DONTWAIT)
+    if HEADER.unpack_from(data)[1] != _ENTRY:
+        return
+    for kind, begin, until in attributes(data, HEADER.size + _NFGENMSG_BYTES, len(data)):
+        if kind == _ORIGINAL:
+            addresses, ports = _tuple(data, begin, until)
+            if (_first(addresses, _FROM), ports[_FROM_PORT]) == (one.vip.packed, one.vip_port.to_bytes(2, "big")):
+                forget(outward)
+
+
+@contextmanager
+def _request(verb: int, one: ClientConnection) -> Iterator[socket.socket]:
+    """A socket on which `verb` has been sent for this connection."""
     version6 = one.vip.version == 6
     addresses = _attribute(_FROM[version6], one.client.packed) + _attribute(_TO[version6], one.vip.packed)
     ports = ((_FROM_PORT, one.client_port), (_TO_PORT, one.vip_port))
@@ -68,7 +100,8 @@ def forget(one: ClientConnection) -> None:
     family = bytes([socket.AF_INET6 if version6 else socket.AF_INET]).ljust(_NFGENMSG_BYTES, b"\0")
     question = family + _attribute(_NESTED | _ORIGINAL, ends)
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, _NETLINK_NETFILTER) as link:
-        link.send(HEADER.pack(HEADER.size + len(question), _DELETE, _REQUEST, 1, 0) + question)
+        link.send(HEADER.pack(HEADER.size + len(question), verb, _REQUEST, 1, 0) + question)
+        yield link
 
 
 def _attribute(kind: int, value: bytes) -> bytes:
@@ -98,7 +131,7 @@ def _question() -> bytes:
     return everything + _attribute(_STATUS, _DST_NAT) + _attribute(_STATUS_MASK, _DST_NAT)
 
 
-def _read(vips: set[bytes]) -> Iterator[tuple[ClientConnection, bool]]:
+def _read(vips: set[bytes], states: frozenset[bytes]) -> Iterator[tuple[ClientConnection, bytes | None]]:
     tcp = _attribute(_NUMBER, _TCP)
     for data, start, end in dump(_NETLINK_NETFILTER, _GET, _question()):
         if data.find(tcp, start, end) < 0 or all(data.find(vip, start, end) < 0 for vip in vips):
@@ -108,13 +141,13 @@ def _read(vips: set[bytes]) -> Iterator[tuple[ClientConnection, bool]]:
             continue
         asked, ports = _tuple(data, *places[_ORIGINAL])
         vip = _first(asked, _TO)
-        if vip not in vips or ports.get(_NUMBER) != _TCP or (state := _state(data, places)) not in _OPEN:
+        if vip not in vips or ports.get(_NUMBER) != _TCP or (state := _state(data, places)) not in states:
             continue
         answering, its_ports = _tuple(data, *places[_REPLY])
         if (_first(answering, _FROM), its_ports[_FROM_PORT]) != (vip, ports[_TO_PORT]):
             client_port, port = (int.from_bytes(ports[one], "big") for one in (_FROM_PORT, _TO_PORT))
             client = ip_address(_first(asked, _FROM))
-            yield ClientConnection(client, client_port, ip_address(vip), port), state == _HALF_OPEN
+            yield ClientConnection(client, client_port, ip_address(vip), port), state
 
 
 def _state(data: bytes, places: dict[int, tuple[int, int]]) -> bytes | None:

@@ -4,6 +4,10 @@
 A client whose request the dead server has acknowledged sends nothing more, and would wait for hours. This server sends
 the client one ACK with a wrong sequence number. The client's TCP answers with the right numbers (RFC 9293, 3.10.7.4).
 This server has no such connection, so its kernel answers with a reset, which ends the client's wait.
+
+Connection tracking takes that ACK for a connection that this server has begun, so farmd deletes the entry. Otherwise:
+1. The client uses the same port again, and its SYN does not fit the entry. 2. A firewall drops that SYN as invalid, or
+it bypasses NAT. It then reaches the socket with which Podman only reserves the port, and the client waits for ever.
 """
 
 from __future__ import annotations
@@ -11,14 +15,40 @@ from __future__ import annotations
 import secrets
 import socket
 import struct
+import threading
+from collections.abc import Collection
 from contextlib import suppress
 
+from farmd.base.errors import KernelError
 from farmd.base.internetsum import packet_checksum
-from farmd.model.rules import Address
+from farmd.host import conntrack
+from farmd.model.rules import Address, ClientConnection
 
 _ACK = 0x10
 _OFFSET = 5 << 4
 _HOPS = 64
+_ANSWER_S = 0.5
+"""Without NAT the entry stays this long: a strict firewall lets the client's answer in only because of it."""
+
+
+def wake_each(clients: Collection[ClientConnection]) -> None:
+    """Wake these clients, and delete what connection tracking notes of that. Errors are ignored."""
+    if not clients:
+        return
+    behind_nat: set[tuple[Address, int]] = set()
+    with suppress(KernelError):
+        behind_nat = conntrack.nat_ports({one.vip for one in clients})
+    for one in clients:
+        wake(one.client, one.client_port, one.vip, one.vip_port)
+        if (one.vip, one.vip_port) in behind_nat:
+            _delete_entries([one])
+    threading.Timer(_ANSWER_S, _delete_entries, [tuple(clients)]).start()
+
+
+def _delete_entries(clients: Collection[ClientConnection]) -> None:
+    with suppress(OSError):
+        for one in clients:
+            conntrack.forget_if_begun_here(one)
 
 
 def wake(client: Address, client_port: int, vip: Address, vip_port: int) -> None:

@@ -8,7 +8,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from ipaddress import ip_address
 from pathlib import Path
@@ -19,9 +19,9 @@ from farmd.config.module import ModuleConfig, ModuleMode, PairConfig
 from farmd.filter import waiting
 from farmd.filter.control import Filter, purge
 from farmd.filter.fence import LocalPrograms
-from farmd.host import cgroups
+from farmd.host import cgroups, conntrack
 from farmd.host.cgroups import ControlGroup
-from farmd.host.waking import wake
+from farmd.host.waking import wake_each
 from farmd.model.rules import ClientConnection, RuleBook
 from farmd.model.view import ConfigId
 from tests.packet.rig import CLIENT4, CLIENT_MAC, KEY, NODE4, RULES, VIP4, VIP6, Rig
@@ -248,19 +248,50 @@ def test_connections_of_other_nodes_are_known_until_they_end(rig: Rig) -> None:
         assert rig.filter.take_connections(rules) == []
 
 
-def test_a_client_that_waits_for_a_dead_server_is_woken(rig: Rig) -> None:
-    with connection(rig, FENCED) as (server, client):
-        client.sendall(b"question")
-        address, port = client.getsockname()
-        server.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)
-        server.close()  # without a word, as a server dies
-        assert not hears(client, b"answer")
+NAT = f"type nat hook prerouting priority -100; tcp dport {FENCED} dnat to {VIP4}:9080;"
+STRICT = "type filter hook input priority 0; ct state invalid drop; ct state new tcp flags != syn drop;"
 
-        rig.run(wake, ip_address(address), port, ip_address(VIP4), FENCED)
 
-        client.settimeout(20)
-        with pytest.raises(ConnectionResetError):
-            client.recv(100)
+@contextmanager
+def nft_chain(rig: Rig, chain: str) -> Iterator[None]:
+    rig.run(subprocess.run, ["nft", f"table ip t {{ chain c {{ {chain} }}; }}"], check=True)
+    try:
+        yield
+    finally:
+        rig.run(subprocess.run, ["nft", "delete table ip t"], check=True)
+
+
+@pytest.mark.parametrize(
+    ("chain", "port"), [("", FENCED), (NAT, 9080), (STRICT, FENCED)], ids=["plain", "nat", "strict"]
+)
+def test_a_client_that_waits_for_a_dead_server_is_woken_and_may_reuse_its_port(rig: Rig, chain: str, port: int) -> None:
+    with ExitStack() as stack:
+        with connection(rig, FENCED) as (server, client):
+            client.sendall(b"question")
+            source = client.getsockname()
+            woken = ClientConnection(ip_address(source[0]), source[1], ip_address(VIP4), FENCED)
+            server.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)
+            assert not hears(client, b"answer")
+            server.close()  # without a word, as a server dies
+            stack.enter_context(nft_chain(rig, chain))
+            with rig.run(socket.create_server, (VIP4, 9080)):  # Like farmd's check, this reveals the NAT.
+                rig.client.run(socket.create_connection, (VIP4, FENCED), 20).close()
+
+            rig.run(wake_each, [woken])
+
+            client.settimeout(20)
+            with pytest.raises(ConnectionResetError):
+                client.recv(100)
+
+        listening = stack.enter_context(rig.run(socket.create_server, (VIP4, port)))
+        # The kernel itself would keep the entry in its connection tracking for 10 s.
+        client = stack.enter_context(rig.client.run(socket.create_connection, (VIP4, FENCED), 9, source))
+        server = stack.enter_context(listening.accept()[0])
+        rig.run(wake_each, [woken])
+        rig.run(conntrack.forget_if_begun_here, woken)
+        client.sendall(b"alive")
+        server.settimeout(20)
+        assert hears(server, b"alive"), "a living connection keeps its entry"
 
 
 def test_a_node_without_fenced_groups_lets_everything_out(rig: Rig) -> None:

@@ -331,6 +331,9 @@ def _early(it: Victims, node: str) -> None:
         insist = f"""
             systemctl kill --kill-whom=main --signal=STOP {agent}
             umount "$@" && systemctl start {unit} || exit
+            # Podman mounts its volumes long after that. If it found a cover, it would end without farmd's help.
+            while systemctl -q is-active {unit} && systemctl cat {unit} | grep -q podman &&
+                ! systemctl status {unit} | grep -q '[0-9] /bin/busybox sh'; do sleep 0.5; done
             systemctl kill --kill-whom=main --signal=CONT {agent} || echo farmd has ended it meanwhile
         """
         at_ns = time.time_ns()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A secondary gets a new disk, and its administrator makes a mistake at each step. Each message names the way on."""
+"""A secondary gets a new disk, and its administrator makes a mistake at each step. Each message says what to do."""
 
 from __future__ import annotations
 

@@ -138,7 +138,7 @@ class MirrorPeer:
         self._post(on.PeerConnected(self.session))
         why = await control.listen(lambda message: self._hear(control, message))
         if self.control is control:
-            refused = "; the peer may have refused this node, as for a wrong --id: see `farmctl mirror status` there"
+            refused = ". If that goes on, `create` may have got a wrong --id: see `farmctl mirror status` on node 1"
             self.drop(why + refused if self.hello is None and self.config.node == 2 else why)
 
     def _hear(self, control: Control, message: Message) -> None:

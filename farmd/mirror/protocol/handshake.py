@@ -81,7 +81,8 @@ def _was_begun_anew(one: Hello, other: Hello) -> bool:
         return False
     if other.history:
         return not any(knows(other.history, its.generation) for its in one.history)
-    # A comparison of everything has erased the history. If `one` had begun that comparison, it would have the tally.
+    # A comparison of everything has erased the history. A resync's source adopts its target's tally, so with
+    # tally 0 `one` cannot have begun that comparison.
     return one.tally == 0 and one.is_restored(other)
 
 
