@@ -309,7 +309,7 @@ class ConfigurationApi(Part):
                     check_attachment(edited, self._config)
                 else:  # Do not parse farm.toml on disk: it may have a mistake that this text corrects.
                     changed = replace(folder.read(self._config), farm_toml=shared(text))
-                return changed, summary(files, changed) or "nothing is changed"
+                return changed, summary(files, changed) or "the files that are in force already"
             case ["revision"]:
                 number = body.value("revision", int)
                 since = [one.revision.files for one in self._keeper.archive.all() if one.revision.number > number]

@@ -152,6 +152,8 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
         daemon.left = config
         if arguments.as_ordered:
             folder.note_used(config, files)  # Else the next start would take these files for an unapplied edit.
+        else:  # Only now: `_load` must first judge an edit from before the leave. Each reboot begins with a leave.
+            keeper.archive.note_left()
     else:
         configs = LocalConfigs.make(newest)
         waits, config = configs.waits, configs.current.config
@@ -244,7 +246,7 @@ def _check_edit(archive: RevisionArchive, newest: KeyedConfig) -> None:
 
 def _undo_edit(config: FarmConfig, archive: RevisionArchive) -> str:
     """Go back to the files with which farmd last came up, if they fit this host and `config` does not."""
-    used = archive.used()
+    used = archive.used() or archive.left()
     with suppress(FarmError):
         if used and (faults := _examine(config)) and not _examine(farmfile.parse(used.farm_toml, config.path)):
             edit = folder.go_back(config.path, archive)
@@ -293,6 +295,8 @@ def _run(daemon: Daemon, clear_host: Callable[[], None] = lambda: None) -> None:
     """Run the daemon, then exec its successor if it has one. Calls `clear_host` if the node has left its farm."""
     ending = asyncio.run(_serve(daemon))
     if ending is Ending.LEFT:
+        if not daemon.has_successor:
+            RevisionArchive(daemon.server.state_dir).note_left()
         clear_host()
     if daemon.is_stopped or not daemon.has_successor:
         return
@@ -384,8 +388,6 @@ def _set_up_unfiltered(config: FarmConfig) -> tuple[None, tuple[InterfaceFacts, 
 
 def _clear_host(config: FarmConfig) -> None:
     """Remove filter and VIPs after this node has left its farm: it may join another farm with the same VIPs."""
-    with suppress(OSError):
-        RevisionArchive(config.state_dir).note_left()
     with suppress(FarmError, OSError):  # The resets can be sent only while this host has the VIPs.
         OldConnections(config).end_all()
     _purge_or_log(config)

@@ -100,8 +100,9 @@ class RevisionArchive:
         return self._files("left")
 
     def note_left(self) -> None:
-        """This server has left its farm, so any valid farm.toml may follow. Raises OSError."""
-        (self._folder / "used").replace(self._folder / "left")
+        """This server has left its farm, so any valid farm.toml may follow. Errors are ignored."""
+        with suppress(OSError):
+            (self._folder / "used").replace(self._folder / "left")
 
     def note_checked(self, files: ClusterFiles) -> None:
         """Leave the files that a reload has checked to the next farmd. Raises OSError."""

@@ -95,6 +95,33 @@ def test_systemctl_reload_fails_for_a_mistake_and_only_then(lab: Lab) -> None:
     assert server.run(["sh", "-c", "systemctl restart farmd && systemctl reload farmd"]).returncode == 0
 
 
+@pytest.mark.parametrize(
+    "typo",
+    [FARM_TOML.replace('"web"', '"wbe"'), f'{FARM_TOML}[node]\ninterfaces = ["eht0"]\n', ""],
+    ids=["name", "interface", "empty"],
+)
+def test_a_reboot_does_not_bring_in_an_edit_that_a_reload_refuses(lab: Lab, typo: str) -> None:
+    server = lab.server("node1")
+    Farm(lab).wait_serving(NODES, seconds=120)
+    server.run(["sh", "-c", "cat > /etc/farmd/farm.toml"], text=typo)
+    assert server.run(["farmctl", "leave", "--within", "0"]).returncode == 0  # As every shutdown does.
+    server.reboot()
+
+    Farm(lab).wait_serving(NODES, seconds=120)
+    assert Farm(lab).status("node1")["farm"] == "web"
+    assert "farm.toml.edited" in server.run(["farmctl", "status"]).stdout
+
+
+def test_an_edit_after_a_leave_may_rename_the_farm(lab: Lab) -> None:
+    for node in NODES:
+        script = """farmctl leave --force --within 0 && sed -i 's/"web"/"shop"/' /etc/farmd/farm.toml"""
+        assert lab.server(node).run(["sh", "-c", script]).returncode == 0
+    for node in NODES:
+        lab.server(node).run(["systemctl", "restart", "farmd"])
+    Farm(lab).wait_serving(NODES, seconds=120)
+    assert {Farm(lab).status(node)["farm"] for node in NODES} == {"shop"}
+
+
 def test_an_upgrade_restarts_farmd_and_leaves_its_engine(lab: Lab, package: Path, tmp_path: Path) -> None:
     server, file = lab.server("node1"), newer(package, tmp_path)
     before = _pids(lab)
