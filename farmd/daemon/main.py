@@ -143,10 +143,7 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
     daemon.add(OpenIdDesk(arguments.config.parent, daemon.guard, daemon.tell))
     reload, examine = daemon.reload_revision, partial(_examine, now=config)
     keeper = ConfigurationKeeper(arguments.config, config.state_dir, daemon.tell, reload, nodes.post, examine)
-    daemon.add(ClusterAdmission(keeper, config, daemon.tell))
-    daemon.add(ServerCertificate(config, daemon.tell))
-    daemon.add(Errands(config, daemon.launcher))
-    daemon.add(PlannedOrders(config, nodes, lambda: daemon.guard.accounts, daemon.tell))
+    _add_cluster_parts(daemon, config, keeper, nodes)
     waits = False
     if arguments.has_left_the_farm:
         daemon.left = config
@@ -178,6 +175,13 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
         keeper.heard = daemon.farm.heard
     daemon.add(ConfigurationApi(keeper, newest.config, daemon.why_held_up, is_in_force=not waits, view=daemon.view))
     _run(daemon, lambda: _clear_host(newest.config))
+
+
+def _add_cluster_parts(daemon: Daemon, config: FarmConfig, keeper: ConfigurationKeeper, nodes: ClusterNodes) -> None:
+    daemon.add(ClusterAdmission(keeper, config, daemon.tell))
+    daemon.add(ServerCertificate(config, daemon.tell))
+    daemon.add(Errands(config, daemon.launcher))
+    daemon.add(PlannedOrders(config, nodes, lambda: daemon.guard.accounts, daemon.tell))
 
 
 def _load(arguments: argparse.Namespace) -> tuple[KeyedConfig, ClusterFiles | None, str]:
