@@ -121,8 +121,8 @@ class MirrorModule:
         """This copy is new, and the other node has said that its files become the first copy."""
         self._seen = PairSeen(CopySeen(CopyRole.AWAY), in_view=False, peer_in_view=False, wanted=False, runs=False)
         keeper.elsewhere = self._machine
-        keeper.on_change = self.wake
-        keeper.hand_over = self._hand_over
+        keeper.on_change, keeper.hand_over = self.wake, self._hand_over
+        keeper.call_before_start(self.clients.before_start)
         mirrors.on_news[mirror.name] = self.wake
         mirrors.nodes[mirror.name] = pair.nodes
         mirrors.is_unwanted[mirror.name] = lambda: not self._seen.wanted and self._peer_said is Hindrance.NOT_WELL

@@ -24,7 +24,7 @@ from farmd.client import module_path
 from farmd.config.farmconfig import Delivery, FarmConfig
 from farmd.daemon.clusternodes import ClusterNodes
 from farmd.filter.control import Filter
-from farmd.host import sockets
+from farmd.host import conntrack, sockets
 from farmd.host.waking import wake_each
 from farmd.model.answers import ModuleClients
 from farmd.model.rules import ClientConnection, Protocol, RuleBook
@@ -71,7 +71,7 @@ class PairClients:
                 self._save()
 
     def _save(self) -> None:
-        here = _here(sockets.connections(self._config.vips), self._book)
+        here = _here(self._config, self._book)
         if text := "\n".join(map(_text, here if here and self.are_here else self._take().union(here))):
             PatientWriter().do(lambda: replace_file(self._file, text.encode()))
 
@@ -109,6 +109,23 @@ class PairClients:
             return await self.wake_all() if are_here and before is False else 0
         return 0
 
+    async def before_start(self) -> None:
+        """The application is about to start: end the connections that NAT has passed on to its last run.
+
+        Otherwise: 1. A container ends, and its network vanishes before a client has got the FIN. 2. For five days NAT
+        leads that client's packets to the dead container, and changes the port of the ACK that should wake the client.
+        """
+        with suppress(FarmError, OSError):
+            waiting = await asyncio.to_thread(self._forget_nat)
+            self._known |= waiting
+            self._waking |= dict.fromkeys(waiting, 0)  # `follow` may not see a quick restart.
+
+    def _forget_nat(self) -> set[ClientConnection]:
+        found = conntrack.all_passed_on(self._config.vips)
+        for one in (ours := _of_book(found, self._book)):
+            conntrack.forget(one)
+        return {one for one in ours if found[one]}
+
     async def wake_all(self) -> int:
         """This node has taken over: wake the clients. Returns how many have no socket here: only they are reset."""
         found = await asyncio.to_thread(self._take)
@@ -125,8 +142,7 @@ class PairClients:
 
     def _open_here(self) -> set[ClientConnection]:
         with suppress(FarmError, OSError):
-            found = sockets.connections(self._config.vips)
-            return set(_here([one for one in found if one.state is sockets.SocketState.ESTABLISHED], self._book))
+            return set(_here(self._config, self._book, only_established=True))
         return set()
 
     def _take(self) -> frozenset[ClientConnection]:
@@ -136,9 +152,9 @@ class PairClients:
 
 async def clients_here(config: FarmConfig, module: str, pair: PairClients | None = None) -> ModuleClients:
     """The module's connections on this node, and those that `pair` remembers. Raises KernelError."""
-    found = await asyncio.to_thread(sockets.connections, config.vips)
+    found = await asyncio.to_thread(_here, config, rule_book(config, module))
     remembered = () if pair is None else await asyncio.to_thread(pair.remembered)
-    return ModuleClients(clients=[*map(_text, (*_here(found, rule_book(config, module)), *remembered))])
+    return ModuleClients(clients=[*map(_text, (*found, *remembered))])
 
 
 def rule_book(config: FarmConfig, module: str) -> RuleBook:
@@ -146,12 +162,20 @@ def rule_book(config: FarmConfig, module: str) -> RuleBook:
     return RuleBook([rule for rule in config.rules if config.groups[rule.group].name == module])
 
 
-def _here(found: Collection[sockets.Connection], book: RuleBook) -> list[ClientConnection]:
-    return [
+def _here(config: FarmConfig, book: RuleBook, *, only_established: bool = False) -> list[ClientConnection]:
+    """The connections that have a socket here, or that NAT passes on. Raises KernelError."""
+    found = [
         ClientConnection(one.client, one.cport, one.vip, one.vport)
-        for one in found
-        if not one.lingering and book.find(one.vip, Protocol.TCP, one.vport) is not None
+        for one in sockets.connections(config.vips)
+        if one.state is sockets.SocketState.ESTABLISHED or not (only_established or one.lingering)
     ]
+    with suppress(FarmError):
+        found += conntrack.passed_on(config.vips)
+    return _of_book(found, book)
+
+
+def _of_book(found: Collection[ClientConnection], book: RuleBook) -> list[ClientConnection]:
+    return [one for one in found if book.find(one.vip, Protocol.TCP, one.vip_port) is not None]
 
 
 def _text(one: ClientConnection) -> str:

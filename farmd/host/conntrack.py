@@ -30,7 +30,7 @@ _ORIGINAL, _REPLY = 1, 2
 _STATE, _TCP_STATE, _OPEN = 4, 1, frozenset((b"\2", b"\3", b"\4", b"\5", b"\6"))
 """CTA_PROTOINFO, in it CTA_PROTOINFO_TCP_STATE, and its values from the first answer until both sides have closed."""
 _HALF_OPEN, _ESTABLISHED = b"\2", b"\3"
-_CLOSED = frozenset((b"\7", b"\x08"))
+_ALL_STATES = frozenset(bytes([state]) for state in range(10))
 _STATUS, _STATUS_MASK, _DST_NAT = 3, 26, (1 << 5).to_bytes(4, "big")
 """CTA_STATUS, CTA_STATUS_MASK, IPS_DST_NAT."""
 _OFFLOADED = 1 << 14
@@ -54,9 +54,9 @@ def passed_on(vips: Collection[Address]) -> dict[ClientConnection, bool]:
     return {one: state == _HALF_OPEN for one, state in _entries(vips, _OPEN)}
 
 
-def nat_ports(vips: Collection[Address]) -> set[tuple[Address, int]]:
-    """The VIPs and ports for which NAT has passed on a connection in the last minutes. Raises KernelError."""
-    return {(one.vip, one.vip_port) for one, _ in _entries(vips, _OPEN | _CLOSED)}
+def all_passed_on(vips: Collection[Address]) -> dict[ClientConnection, bool]:
+    """Like `passed_on`, with unanswered and lately closed connections. The value says whether one is open."""
+    return {one: state in _OPEN for one, state in _entries(vips, _ALL_STATES)}
 
 
 def _entries(vips: Collection[Address], states: frozenset[bytes]) -> list[tuple[ClientConnection, bytes | None]]:

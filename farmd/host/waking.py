@@ -16,6 +16,7 @@ import secrets
 import socket
 import struct
 import threading
+import time
 from collections.abc import Collection
 from contextlib import suppress
 
@@ -28,21 +29,35 @@ _ACK = 0x10
 _OFFSET = 5 << 4
 _HOPS = 64
 _ANSWER_S = 0.5
-"""Without NAT the entry stays this long: a strict firewall lets the client's answer in only because of it."""
+"""How long a client's answer may take. A strict firewall lets the answer in only while the entry is there."""
 
 
 def wake_each(clients: Collection[ClientConnection]) -> None:
-    """Wake these clients, and delete what connection tracking notes of that. Errors are ignored."""
+    """Wake these clients, and delete what connection tracking notes of that. Errors are ignored.
+
+    Behind NAT the entry is deleted at once, because the client may connect again at once. A strict firewall then drops
+    the client's answer. So such clients get a second ACK, whose entry stays for `_ANSWER_S`.
+    """
     if not clients:
         return
-    behind_nat: set[tuple[Address, int]] = set()
+    nat_ports: set[tuple[Address, int]] = set()
     with suppress(KernelError):
-        behind_nat = conntrack.nat_ports({one.vip for one in clients})
+        nat_ports = {(one.vip, one.vip_port) for one in conntrack.all_passed_on({one.vip for one in clients})}
+    behind_nat = {one for one in clients if (one.vip, one.vip_port) in nat_ports}
     for one in clients:
         wake(one.client, one.client_port, one.vip, one.vip_port)
-        if (one.vip, one.vip_port) in behind_nat:
+        if one in behind_nat:
             _delete_entries([one])
-    threading.Timer(_ANSWER_S, _delete_entries, [tuple(clients)]).start()
+    threading.Thread(target=_follow_up, args=(tuple(clients), behind_nat), daemon=True).start()
+
+
+def _follow_up(clients: Collection[ClientConnection], behind_nat: Collection[ClientConnection]) -> None:
+    if behind_nat:
+        time.sleep(_ANSWER_S)
+    for one in behind_nat:
+        wake(one.client, one.client_port, one.vip, one.vip_port)
+    time.sleep(_ANSWER_S)
+    _delete_entries(clients)
 
 
 def _delete_entries(clients: Collection[ClientConnection]) -> None:

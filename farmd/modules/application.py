@@ -6,7 +6,7 @@ from __future__ import annotations
 import asyncio
 import shlex
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -44,6 +44,8 @@ class ApplicationRunner:
         self._databases = {unit for unit in config.services if catalogue.is_database(unit)}
         self._stopping: tuple[float, str] | None = None
         """When the running stop of a service began, and what to tell people about it."""
+        self.before_start: Callable[[], Awaitable[None]] | None = None
+        """Called before the whole application starts; not before a restart of only some of its services."""
 
     @property
     def slow_stop(self) -> Obstacle | None:
@@ -124,6 +126,8 @@ class ApplicationRunner:
     async def _step(self, call: ScriptCall, row: Transition, only: Sequence[str], *, ill: bool) -> str:
         services = [unit for unit in self._config.services if not only or unit in only]
         if call.name == _START:
+            if self.before_start is not None and len(services) == len(self._config.services):
+                await self.before_start()
             for unit in services:
                 await systemd.start(unit)  # No time limit but the unit's own: a recovery may take hours.
             await self._find_data()

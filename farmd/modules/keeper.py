@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Mapping, Set
+from collections.abc import Awaitable, Callable, Mapping, Set
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -237,6 +237,10 @@ class ModuleKeeper:
             self._abandoning = asyncio.create_task(self._application.abandon(), name=f"end of {self.config.name}")
         if allowed is not self.machine.allowed:
             self._execute(self.machine.allow(allowed, at_once=at_once))
+
+    def call_before_start(self, call: Callable[[], Awaitable[None]]) -> None:
+        """Await `call` each time before the whole application starts."""
+        self._application.before_start = call
 
     def note_others(self, *, can: bool) -> None:
         """Whether another node could run the application now, or, in mode farm, serves its clients."""

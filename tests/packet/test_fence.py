@@ -19,7 +19,7 @@ from farmd.config.module import ModuleConfig, ModuleMode, PairConfig
 from farmd.filter import waiting
 from farmd.filter.control import Filter, purge
 from farmd.filter.fence import LocalPrograms
-from farmd.host import cgroups, conntrack
+from farmd.host import cgroups, conntrack, waking
 from farmd.host.cgroups import ControlGroup
 from farmd.host.waking import wake_each
 from farmd.model.rules import ClientConnection, RuleBook
@@ -292,6 +292,26 @@ def test_a_client_that_waits_for_a_dead_server_is_woken_and_may_reuse_its_port(r
         client.sendall(b"alive")
         server.settimeout(20)
         assert hears(server, b"alive"), "a living connection keeps its entry"
+
+
+def test_behind_nat_a_client_is_woken_although_a_strict_firewall_drops_its_first_answer(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Here an answer is back before farmd can delete the entry. So the first ACK is left out, to the same effect."""
+    seen: list[object] = []
+    wake = waking.wake
+    monkeypatch.setattr(waking, "wake", lambda *who: wake(*who) if who in seen else seen.append(who))
+    with connection(rig, FENCED) as (server, client):
+        server.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)
+        server.close()
+        with nft_chain(rig, f"{NAT} }}; chain d {{ {STRICT}"), rig.run(socket.create_server, (VIP4, 9080)):
+            rig.client.run(socket.create_connection, (VIP4, FENCED), 20).close()
+            rig.run(
+                wake_each, [ClientConnection(ip_address(CLIENT4), client.getsockname()[1], ip_address(VIP4), FENCED)]
+            )
+            client.settimeout(20)
+            with pytest.raises(ConnectionResetError):
+                client.recv(100)
 
 
 def test_a_node_without_fenced_groups_lets_everything_out(rig: Rig) -> None:

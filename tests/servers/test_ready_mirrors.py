@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import json
 import shlex
+import socket
 import subprocess
 import sys
 import time
@@ -14,6 +15,7 @@ import pytest
 
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
+from farmd.lab.netns import in_namespace
 from farmd.lab.plan import VIP
 from tests.servers.conftest import MakeServers
 from tests.servers.counting import Told, asking, go_on
@@ -164,6 +166,18 @@ def test_a_compose_file_starts_again_when_one_of_its_containers_ends(lab: Lab, t
         must(lab, node, "podman", "kill", "store_worker_1")
         _, _, found = told.lines()[0]
         Farm(lab).wait("the worker counts again", lambda: told.lines()[-1][2] != found, seconds=180)
+
+
+def test_a_client_that_misses_the_end_of_a_container_is_woken(lab: Lab) -> None:
+    node, client = primaries(lab)["store"], lab.plan.host("client1").namespace
+    with in_namespace(client, lambda: socket.create_connection((str(VIP), STORE_PORT), 90)) as quiet:
+        lab.link_down("client1")
+        try:
+            must(lab, node, "farmctl", "module", "restart", "store")
+        finally:
+            lab.link_up("client1")
+        with pytest.raises(ConnectionResetError):
+            quiet.recv(1)
 
 
 def test_a_standby_of_mariadb_answers(lab: Lab) -> None:
