@@ -38,6 +38,8 @@ _WAIT_FOR_PEER_S = 3.0
 """Seconds after the agent's start in which a person's promotion waits for the peer."""
 _SEARCH_S = 2.0
 """Seconds that a refusal waits for the time of the last write."""
+_CLAIM_S = 5.0
+"""A person's promotion waits this long for the end of another one."""
 _LOOK_S = 0.05
 
 
@@ -149,6 +151,11 @@ class AgentCalls:
             agent.primary.idle_wait_s = FORCED_IDLE_WAIT_S if body.get("force") else IDLE_WAIT_S
         if isinstance(order, Promote):
             order = await self._prepared(order, force=bool(body.get("force")))
+            # farmd tries a module's refused promotion again and again. A person's order must not fail because of that.
+            for _ in range(round(_CLAIM_S / _LOOK_S) if order.by_person else 0):
+                if agent.core.phase is not MirrorPhase.CLAIMING:
+                    break
+                await asyncio.sleep(_LOOK_S)
         was_primary, served = agent.core.phase is MirrorPhase.PRIMARY, bool(agent.primary.data_path_pid)
         if isinstance(order, ResyncOrder) and was_primary and (cause := why_shut_down(agent.config, agent.folder)):
             raise Refused(verb, f"{cause}, so this copy cannot be read", "`farmctl mirror status` says how to go on")

@@ -1,0 +1,26 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A person orders a promotion while farmd's own attempt waits for the arbiter."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from unittest.mock import AsyncMock, MagicMock
+
+from farmd.mirror.node.calls import AgentCalls
+from farmd.mirror.protocol.orders import Accept, Promote
+from farmd.mirror.protocol.state import MirrorPhase
+
+
+def test_the_persons_order_waits_for_the_end_of_that_attempt() -> None:
+    order, agent, phases = Promote(Accept.STALE), MagicMock(), []
+    agent.core.phase = MirrorPhase.CLAIMING
+    agent.order = AsyncMock(side_effect=lambda *_: phases.append(agent.core.phase))
+    calls = MagicMock(_agent=agent, _order=lambda *_: order, _prepared=AsyncMock(return_value=order))
+
+    async def promote() -> None:
+        asyncio.get_running_loop().call_soon(setattr, agent.core, "phase", MirrorPhase.WAITING)
+        await AgentCalls._give_to_core(calls, "promote", {}, math.inf)
+
+    asyncio.run(promote())
+    assert phases == [MirrorPhase.WAITING]
