@@ -149,8 +149,8 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
         daemon.left = config
         if arguments.as_ordered:
             folder.note_used(config, files)  # Else the next start would take these files for an unapplied edit.
-        else:  # Only now: `_load` must first judge an edit from before the leave. Each reboot begins with a leave.
-            keeper.archive.note_left()
+        # Only now: `_load` must first judge an edit from before the leave. Each reboot begins with a leave.
+        keeper.archive.note_left()
     else:
         configs = LocalConfigs.make(newest)
         waits, config = configs.waits, configs.current.config

@@ -30,6 +30,8 @@ def check_change(before: FarmConfig, after: FarmConfig) -> None:
     """
     if after.farm != before.farm:
         step = f'Write `name = "{before.farm}"` in [farm] again. A new name needs `farmctl leave` on every server first'
+        step += f". If the others are in {after.farm} already, run `farmctl leave --force` only here. Then correct the "
+        step += "name again, and restart farmd"
         raise Refused(f"farm {before.farm}", f"it cannot be called {after.farm} while it serves", step)
     pairs = {module.name: module.pair for module in before.modules}
     for module in after.modules:
