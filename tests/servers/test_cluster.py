@@ -200,7 +200,7 @@ def test_a_ready_does_not_cut_the_drain_of_a_reboot_short(lab: Lab) -> None:
     with Connections(lab.plan, 60, ports=(PORT_BY_ADDRESS,)) as connections, ThreadPoolExecutor() as pool:
         before, rebooted = connections.tally(), pool.submit(lab.power, "node2", Power.REBOOT)
         Farm(lab).wait("node2 leaves", leaves)
-        ctl(lab, "node1", "ready", "node2")
+        assert "leaves all the same" in lab.server("node1").run(["farmctl", "ready", "node2"]).stderr
         Farm(lab).wait("node2 leaves again", leaves)
         assert connections.tally().since(before).lost_except("") == 0
     rebooted.result()
