@@ -155,8 +155,7 @@ class DaemonBackend(ServerBackend):
         if target.id == self._config.me.id:
             self.departure.take_back()
         self._events.append("ready.requested", f"{member} is asked to take clients again", {"member": member})
-        report = await self._engine.report()
-        view, text = report.view, f"{member} takes its share again"
+        view, text = (await self._engine.report()).view, f"{member} takes its share again"
         if view is not None and target.id not in view.members:
             text = f"{member} takes its share again once it has joined the farm"
         shared = shared_groups(self._config)

@@ -271,8 +271,8 @@ def test_a_client_that_waits_for_a_dead_server_is_woken_and_may_reuse_its_port(r
             source = client.getsockname()
             woken = ClientConnection(ip_address(source[0]), source[1], ip_address(VIP4), FENCED)
             server.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)
-            assert not hears(client, b"answer")
             server.close()  # without a word, as a server dies
+            assert not hears(client, b"answer")
             stack.enter_context(nft_chain(rig, chain))
             with rig.run(socket.create_server, (VIP4, 9080)):  # Like farmd's check, this reveals the NAT.
                 rig.client.run(socket.create_connection, (VIP4, FENCED), 20).close()
