@@ -11,7 +11,7 @@ import errno
 import socket
 import struct
 from collections.abc import Collection, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from ipaddress import ip_address
 from pathlib import Path
 
@@ -75,22 +75,32 @@ def forget(one: ClientConnection) -> None:
         pass
 
 
-def forget_if_begun_here(one: ClientConnection) -> None:
-    """Have the kernel forget this connection, if it takes the VIP for the side that has begun it. Raises OSError."""
+def forget_all() -> None:
+    """Have the kernel forget every connection of this network namespace, as a boot does."""
+    with _sent(_DELETE, bytes(_NFGENMSG_BYTES)):
+        pass
+
+
+def forget_if_begun_here(one: ClientConnection) -> bool:
+    """Have the kernel forget this connection, if it takes the VIP for the side that has begun it.
+
+    Returns whether that was so. Raises OSError.
+    """
     outward = ClientConnection(one.vip, one.vip_port, one.client, one.client_port)
     with _request(_GET, outward) as link:  # The kernel finds an entry by either direction.
         data = link.recv(4096, socket.MSG_DONTWAIT)
     if HEADER.unpack_from(data)[1] != _ENTRY:
-        return
+        return False
     for kind, begin, until in attributes(data, HEADER.size + _NFGENMSG_BYTES, len(data)):
         if kind == _ORIGINAL:
             addresses, ports = _tuple(data, begin, until)
             if (_first(addresses, _FROM), ports[_FROM_PORT]) == (one.vip.packed, one.vip_port.to_bytes(2, "big")):
                 forget(outward)
+                return True
+    return False
 
 
-@contextmanager
-def _request(verb: int, one: ClientConnection) -> Iterator[socket.socket]:
+def _request(verb: int, one: ClientConnection) -> AbstractContextManager[socket.socket]:
     """A socket on which `verb` has been sent for this connection."""
     version6 = one.vip.version == 6
     addresses = _attribute(_FROM[version6], one.client.packed) + _attribute(_TO[version6], one.vip.packed)
@@ -98,7 +108,11 @@ def _request(verb: int, one: ClientConnection) -> Iterator[socket.socket]:
     transport = _attribute(_NUMBER, _TCP) + b"".join(_attribute(kind, port.to_bytes(2, "big")) for kind, port in ports)
     ends = _attribute(_NESTED | _ADDRESSES, addresses) + _attribute(_NESTED | _TRANSPORT, transport)
     family = bytes([socket.AF_INET6 if version6 else socket.AF_INET]).ljust(_NFGENMSG_BYTES, b"\0")
-    question = family + _attribute(_NESTED | _ORIGINAL, ends)
+    return _sent(verb, family + _attribute(_NESTED | _ORIGINAL, ends))
+
+
+@contextmanager
+def _sent(verb: int, question: bytes) -> Iterator[socket.socket]:
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, _NETLINK_NETFILTER) as link:
         link.send(HEADER.pack(HEADER.size + len(question), verb, _REQUEST, 1, 0) + question)
         yield link

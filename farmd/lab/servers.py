@@ -22,6 +22,7 @@ from pathlib import Path
 
 from farmd.base.errors import FarmError, Refused, TimedOut
 from farmd.base.handles import scoped
+from farmd.host import conntrack
 from farmd.lab import netns
 
 _EXT4_SHUTDOWN = 0x8004587D
@@ -110,9 +111,7 @@ class Server:
         if self.pid() is not None:
             return
         wait_free(self.home / "disk.img")
-        # The namespace outlives its server; a real one comes up without its firewall rules and the VIPs on lo.
-        netns.nft(self.namespace, "flush ruleset\n")
-        netns.ip_batch(self.namespace, "address flush dev lo\nlink set lo down\nlink set lo up\n")
+        self._reset_network()
         keeper = ["unshare", "--mount", "--propagation", "slave", "sh", "-ec", _KEEPER, "keeper"]
         keeper += [_cgroup(self.namespace), self.namespace, self.name]
         log = self.home / "console.log"
@@ -182,6 +181,18 @@ class Server:
         self.path(target).unlink()
 
     # -- how it is done -------------------------------------------------------------------------------------------
+
+    def _reset_network(self) -> None:
+        """Remove what a real server does not have at its boot. The namespace outlives its server.
+
+        That includes bridges. Otherwise: 1. Unsent data keeps the network of a dead container alive. 2. The next
+        container gets the same address, and the dead one answers in its place.
+        """
+        netns.nft(self.namespace, "flush ruleset\n")
+        listed = netns.tool(["ip", "-n", self.namespace, "-brief", "link", "show", "type", "bridge"], subject=self.name)
+        bridges = "".join(f"link delete {line.split()[0]}\n" for line in listed.splitlines())
+        netns.ip_batch(self.namespace, bridges + "address flush dev lo\nlink set lo down\nlink set lo up\n")
+        netns.in_namespace(self.namespace, conntrack.forget_all)
 
     def _running(self) -> int:
         pid = self.pid()

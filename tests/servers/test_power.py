@@ -44,6 +44,20 @@ def test_one_servers_services_are_not_the_others(lab: Lab) -> None:
     assert lab.exec("client1", ["curl", "-s", "http://10.77.0.12/"]).stdout == "node2\n"
 
 
+def test_a_power_cut_takes_bridges_and_tracked_connections(lab: Lab) -> None:
+    server = lab.server("node2")
+    server.run(["ip", "link", "add", "podman0", "type", "bridge"])
+    server.run(["nft", "table ip t { chain c { type filter hook input priority 0; ct state new counter; }; }"])
+    lab.exec("client1", ["curl", "-s", "http://10.77.0.12/"])
+    look = ["sh", "-c", "ip -brief link | grep -c podman0; cat /proc/sys/net/netfilter/nf_conntrack_count"]
+    assert "0" not in server.run(look).stdout.split()
+
+    lab.power("node2", Power.CUT)
+    lab.power("node2", Power.ON)
+
+    assert server.run(look).stdout.split() == ["0", "0"]
+
+
 def test_a_power_cut_takes_what_was_not_flushed_and_nothing_else(lab: Lab) -> None:
     server = lab.server("node1")
     server.run(["sh", "-c", "echo kept > /srv/flushed; sync /srv/flushed /srv; echo lost > /srv/cached"])
