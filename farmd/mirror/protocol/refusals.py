@@ -16,6 +16,7 @@ from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
 STALE = "this copy is stale"
 GIVE_UP = "`farmctl mirror resync NAME --give-up`"
 """farmd puts the mirror's name in the place of NAME."""
+ONLY_IF_LATEST = "Only if they hold your latest data (a new installation does not, whatever its dates)"
 
 
 def denied(state: MirrorState, register: Register) -> Refused:
@@ -94,8 +95,8 @@ def _look_first(state: MirrorState) -> str:
     """The next step beside a blank peer, whose directory may still have the newest files."""
     peer, word = state.peer_name, accept_for_blank_copies(state)
     return (
-        f"First look at the files of {peer}: `status` there names their path. If its disk is new or empty, "
-        f"promote this node with `--accept stale`. Only if {peer} has newer files, run {GIVE_UP} here, and "
+        f"First look at the files of {peer}: `status` there names their path. If they are missing, "
+        f"promote this node with `--accept stale`. {ONLY_IF_LATEST}, run {GIVE_UP} here, and "
         f"promote {peer} with `--accept {word}`: that deletes this node's files. To keep this node's files "
         f"and overwrite those of {peer}, promote this node"
     )

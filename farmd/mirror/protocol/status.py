@@ -14,6 +14,7 @@ from farmd.mirror.protocol.orders import Promote
 from farmd.mirror.protocol.record import MirrorRecord
 from farmd.mirror.protocol.refusals import (
     GIVE_UP,
+    ONLY_IF_LATEST,
     accept_for_blank_copies,
     beside_half_synced,
     denied,
@@ -201,8 +202,8 @@ def _whom_to_promote(state: MirrorState, theirs: Hello) -> str:
         return (
             f"{peer} {'may have been' if state.served_last else 'was'} primary last, "
             "and its copy is new or was given up. First look at its files: `status` there "
-            "names their path. To overwrite them, promote this node with --accept stale. Only if they are newer, run "
-            f"{GIVE_UP} here, and promote {peer} with --accept {accept_for_blank_copies(state)}: "
+            "names their path. To overwrite them, promote this node with --accept stale. "
+            f"{ONLY_IF_LATEST}, run {GIVE_UP} here, and promote {peer} with --accept {accept_for_blank_copies(state)}: "
             "that deletes this node's files"
         )
     is_equal = theirs.consistent and compare(state.hello(), theirs) is Relation.EQUAL
