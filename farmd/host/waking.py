@@ -2,7 +2,7 @@
 """Ends connections to a server that is gone, so that their clients connect again at once.
 
 A client whose request the dead server has acknowledged sends nothing more, and would wait for hours. This server sends
-the client one ACK with a wrong sequence number. The client's TCP answers with the right numbers (RFC 9293, 3.10.7.4).
+the client an ACK with a wrong sequence number. The client's TCP answers with the right numbers (RFC 9293, 3.10.7.4).
 This server has no such connection, so its kernel answers with a reset, which ends the client's wait.
 
 Connection tracking takes that ACK for a connection that this server has begun, so farmd deletes the entry. Otherwise:
@@ -19,15 +19,17 @@ import threading
 import time
 from collections.abc import Collection
 from contextlib import suppress
+from itertools import product
 
 from farmd.base.errors import KernelError
 from farmd.base.internetsum import packet_checksum
-from farmd.host import conntrack
+from farmd.host import conntrack, sockets
 from farmd.model.rules import Address, ClientConnection
 
 _ACK = 0x10
 _OFFSET = 5 << 4
 _HOPS = 64
+_HALF_OF_ALL_NUMBERS = 1 << 31
 _ANSWER_S = 0.5
 """How long a client's answer may take. A strict firewall lets the answer in only while the entry is there."""
 
@@ -45,7 +47,7 @@ def wake_each(clients: Collection[ClientConnection]) -> None:
         nat_ports = {(one.vip, one.vip_port) for one in conntrack.all_passed_on({one.vip for one in clients})}
     behind_nat = {one for one in clients if (one.vip, one.vip_port) in nat_ports}
     for one in clients:
-        wake(one.client, one.client_port, one.vip, one.vip_port)
+        wake(one)
         if one in behind_nat:
             _delete_entries([one])
     threading.Thread(target=_follow_up, args=(tuple(clients), behind_nat), daemon=True).start()
@@ -55,27 +57,45 @@ def _follow_up(clients: Collection[ClientConnection], behind_nat: Collection[Cli
     if behind_nat:
         time.sleep(_ANSWER_S)
     for one in behind_nat:
-        wake(one.client, one.client_port, one.vip, one.vip_port)
+        wake(one)
     time.sleep(_ANSWER_S)
-    _delete_entries(clients)
+    if exposed := _delete_entries(clients).intersection(behind_nat):
+        _reset_those_past_nat(exposed)
 
 
-def _delete_entries(clients: Collection[ClientConnection]) -> None:
+def _delete_entries(clients: Collection[ClientConnection]) -> set[ClientConnection]:
+    """Returns the clients that had an entry of farmd's making."""
     with suppress(OSError):
-        for one in clients:
-            conntrack.forget_if_begun_here(one)
+        return {one for one in clients if conntrack.forget_if_begun_here(one)}
+    return set()
 
 
-def wake(client: Address, client_port: int, vip: Address, vip_port: int) -> None:
-    """Send one ACK from the VIP. Needs CAP_NET_RAW. Errors are ignored."""
-    header = struct.pack("!HHIIBBHHH", vip_port, client_port, secrets.randbits(32), 0, _OFFSET, _ACK, 1, 0, 0)
-    checksum = packet_checksum(vip.packed, client.packed, socket.IPPROTO_TCP, header)
-    segment = header[:16] + checksum.to_bytes(2) + header[18:]
-    if vip.version == 4:
-        packet = struct.pack("!BBHHHBBH", 0x45, 0, 40, 0, 0, _HOPS, socket.IPPROTO_TCP, 0)
-        family = socket.AF_INET
-    else:
-        packet = struct.pack("!IHBB", 6 << 28, len(segment), socket.IPPROTO_TCP, _HOPS)
-        family = socket.AF_INET6
+def _reset_those_past_nat(clients: Collection[ClientConnection]) -> None:
+    """Reset the clients that have connected again while their entry led them past NAT."""
+    with suppress(KernelError, OSError):
+        found = sockets.connections({one.vip for one in clients})
+        sockets.end(one for one in found if ClientConnection(one.client, one.cport, one.vip, one.vport) in clients)
+
+
+def wake(one: ClientConnection) -> None:
+    """Send the ACK from the VIP, in four forms. Needs CAP_NET_RAW. Errors are ignored.
+
+    A Linux firewall on the way passes an ACK only if both of its numbers lie behind the true ones. Numbers wrap around,
+    so of two opposite numbers one always lies behind.
+    """
+    number = secrets.randbelow(_HALF_OF_ALL_NUMBERS)
+    family = socket.AF_INET if one.vip.version == 4 else socket.AF_INET6
     with suppress(OSError), socket.socket(family, socket.SOCK_RAW, socket.IPPROTO_RAW) as sender:
-        sender.sendto(packet + vip.packed + client.packed + segment, (str(client), 0))
+        for sequence, acknowledged in product((number, number + _HALF_OF_ALL_NUMBERS), repeat=2):
+            sender.sendto(_packet(one, sequence, acknowledged), (str(one.client), 0))
+
+
+def _packet(one: ClientConnection, sequence: int, acknowledged: int) -> bytes:
+    vip, client = one.vip.packed, one.client.packed
+    header = struct.pack("!HHIIBBHHH", one.vip_port, one.client_port, sequence, acknowledged, _OFFSET, _ACK, 1, 0, 0)
+    segment = header[:16] + packet_checksum(vip, client, socket.IPPROTO_TCP, header).to_bytes(2) + header[18:]
+    if one.vip.version == 4:
+        start = struct.pack("!BBHHHBBH", 0x45, 0, 40, 0, 0, _HOPS, socket.IPPROTO_TCP, 0)
+    else:
+        start = struct.pack("!IHBB", 6 << 28, len(segment), socket.IPPROTO_TCP, _HOPS)
+    return start + vip + client + segment

@@ -253,12 +253,17 @@ STRICT = "type filter hook input priority 0; ct state invalid drop; ct state new
 
 
 @contextmanager
-def nft_chain(rig: Rig, chain: str) -> Iterator[None]:
-    rig.run(subprocess.run, ["nft", f"table ip t {{ chain c {{ {chain} }}; }}"], check=True)
+def nft_chain(rig: Rig, chain: str, *, at_client: bool = False) -> Iterator[None]:
+    host = rig.client if at_client else rig.node
+    host.run(subprocess.run, ["nft", f"table ip t {{ chain c {{ {chain} }}; }}"], check=True)
     try:
         yield
     finally:
-        rig.run(subprocess.run, ["nft", "delete table ip t"], check=True)
+        host.run(subprocess.run, ["nft", "delete table ip t"], check=True)
+
+
+def from_port(port: int) -> ClientConnection:
+    return ClientConnection(ip_address(CLIENT4), port, ip_address(VIP4), FENCED)
 
 
 @pytest.mark.parametrize(
@@ -269,7 +274,7 @@ def test_a_client_that_waits_for_a_dead_server_is_woken_and_may_reuse_its_port(r
         with connection(rig, FENCED) as (server, client):
             client.sendall(b"question")
             source = client.getsockname()
-            woken = ClientConnection(ip_address(source[0]), source[1], ip_address(VIP4), FENCED)
+            woken = from_port(source[1])
             server.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)
             server.close()  # without a word, as a server dies
             assert not hears(client, b"answer")
@@ -306,12 +311,44 @@ def test_behind_nat_a_client_is_woken_although_a_strict_firewall_drops_its_first
         server.close()
         with nft_chain(rig, f"{NAT} }}; chain d {{ {STRICT}"), rig.run(socket.create_server, (VIP4, 9080)):
             rig.client.run(socket.create_connection, (VIP4, FENCED), 20).close()
-            rig.run(
-                wake_each, [ClientConnection(ip_address(CLIENT4), client.getsockname()[1], ip_address(VIP4), FENCED)]
-            )
+            rig.run(wake_each, [from_port(client.getsockname()[1])])
             client.settimeout(20)
             with pytest.raises(ConnectionResetError):
                 client.recv(100)
+
+
+def test_a_client_is_woken_through_its_own_stateful_firewall(rig: Rig) -> None:
+    with nft_chain(rig, STRICT, at_client=True):
+        for _ in range(12):  # A single ACK gets through by chance, one time in four.
+            with connection(rig, FENCED) as (server, client):
+                server.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)
+                server.close()
+                rig.run(wake_each, [from_port(client.getsockname()[1])])
+                client.settimeout(20)
+                with pytest.raises(ConnectionResetError):
+                    client.recv(100)
+
+
+def test_a_client_that_gets_past_nat_after_the_second_ack_is_reset(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    woken, wake = from_port(1023), waking.wake
+    clients: list[socket.socket] = []
+
+    def wake_and_connect(one: ClientConnection) -> None:
+        wake(one)
+        if one == woken:
+            clients.append(rig.client.run(socket.create_connection, (VIP4, FENCED), 20, (CLIENT4, one.client_port)))
+
+    monkeypatch.setattr(waking, "wake", wake_and_connect)
+    with (
+        nft_chain(rig, STRICT, at_client=True),
+        nft_chain(rig, NAT),
+        rig.run(socket.create_server, (VIP4, 9080)),
+        rig.run(socket.create_server, (VIP4, FENCED)),  # Podman reserves the port in this way, and never accepts.
+    ):
+        rig.run(waking._follow_up, [woken], [woken])
+
+        with clients[0] as client, pytest.raises(ConnectionResetError):
+            client.recv(100)
 
 
 def test_a_node_without_fenced_groups_lets_everything_out(rig: Rig) -> None:

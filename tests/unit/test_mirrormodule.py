@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import nullcontext
-from dataclasses import replace
+from dataclasses import astuple, replace
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
@@ -252,7 +252,7 @@ def test_a_standby_knows_its_primarys_clients_and_tells_them_to_connect_again(mo
     elsewhere = replace(waits, vport=9999)
     monkeypatch.setattr("farmd.daemon.pairclients.sockets.connections", lambda _: [waits, elsewhere])
     told: list[tuple[object, ...]] = []
-    monkeypatch.setattr("farmd.host.waking.wake", lambda *who: told.append(who))
+    monkeypatch.setattr("farmd.host.waking.wake", lambda one: told.append(astuple(one)))
     module = module_with(AsyncMock(on_news={}), MagicMock(), AsyncMock())
     module._filter = module.clients._filter = MagicMock(take_connections=lambda _: [])
     nodes = module.clients._nodes = AsyncMock()
@@ -273,7 +273,7 @@ def test_a_node_that_serves_again_after_its_fence_wakes_the_clients_that_it_has_
     config, told = replace(farms.config(), state_dir=tmp_path), list[int]()
     open_here: list[Connection] = []
     monkeypatch.setattr("farmd.daemon.pairclients.sockets.connections", lambda _: open_here)
-    monkeypatch.setattr("farmd.host.waking.wake", lambda _, port, *__: told.append(port))
+    monkeypatch.setattr("farmd.host.waking.wake", lambda one: told.append(one.client_port))
     nodes = AsyncMock()
 
     async def life() -> None:
@@ -313,7 +313,7 @@ def test_clients_from_before_a_reboot_of_all_servers_are_told_to_connect_again(
     port = config.rules[2].ports[0]
     open_here = [Connection(farms.VIP4, port, ip_address("10.77.0.201"), 50000, SocketState.ESTABLISHED)]
     monkeypatch.setattr("farmd.daemon.pairclients.sockets.connections", lambda _: open_here)
-    monkeypatch.setattr("farmd.host.waking.wake", lambda *who: told.append(who))
+    monkeypatch.setattr("farmd.host.waking.wake", lambda one: told.append(astuple(one)))
 
     async def life(*, takes_over: bool) -> None:
         clients = PairClients(config, "heavy", "node2", AsyncMock(), None)
