@@ -207,9 +207,14 @@ def services_warning(before: FarmConfig, after: FarmConfig) -> str:
 
 
 def delivery_warning(before: FarmConfig, after: FarmConfig) -> str:
-    """What `diff` and `apply` add for a change to a delivery that depends on the switch; "" for any other change."""
-    if after.delivery is before.delivery or after.delivery not in (Delivery.FLOOD, Delivery.MULTICAST):
+    """What `diff` and `apply` add for a change to a delivery that needs a switch or a balancer; "" for any other."""
+    if after.delivery in (before.delivery, Delivery.DIRECTED):
         return ""
+    if after.delivery is Delivery.EXTERNAL:
+        return (
+            '\n\nWith delivery "external" clients get no answer unless a load balancer brings them to the nodes'
+            "\n`status` cannot see that. `farmctl apply --confirm 60` takes the change back by itself"
+        )
     return (
         f'\n\nWith delivery "{after.delivery}" clients get no answer unless the switch brings each frame to all nodes'
         "\n`farmctl apply --confirm 60` takes the change back by itself; `farmctl doctor --flood-test` tests the switch"

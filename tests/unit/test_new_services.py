@@ -11,7 +11,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from farmd.base.errors import KernelError
-from farmd.config.farmconfig import FarmConfig
+from farmd.config.farmconfig import Delivery, FarmConfig
 from farmd.config.module import ModuleConfig
 from farmd.daemon import main, misfits
 from farmd.host import systemd
@@ -69,3 +69,9 @@ def test_a_server_whose_systemd_fails_or_is_silent_does_not_refuse(monkeypatch: 
 def test_diff_names_the_service_that_a_module_loses() -> None:
     assert "stops the service nginx" in misfits.services_warning(web("nginx"), web("cron"))
     assert misfits.services_warning(web("nginx"), web("nginx")) == ""
+
+
+def test_diff_says_that_delivery_external_needs_a_load_balancer() -> None:
+    external = replace(web("nginx"), delivery=Delivery.EXTERNAL)
+    assert "load balancer" in misfits.delivery_warning(web("nginx"), external)
+    assert misfits.delivery_warning(external, external) == ""
