@@ -91,6 +91,7 @@ class LocalFarm:
         self._interfaces: Callable[[], Sequence[InterfaceFacts]] = lambda: facts
         """The interfaces as they are now: one may get another MAC address, or be made again."""
         self._problems: list[ProblemData] = []
+        self._on_in_force: Callable[[], None] = lambda: None
         self._events, self._tell, self._staging = daemon.events, daemon.tell, asyncio.Lock()
         fence = filter_ or self._lone_fence()
         is_new = fence is not None and fence.fresh_maps
@@ -375,13 +376,21 @@ class LocalFarm:
         if event["type"] == EventType.CONFIG_IN_FORCE:
             self._in_force(ConfigId(int(event["data"]["file"], 16)))
 
+    def when_in_force(self, action: Callable[[], None]) -> None:
+        """Run `action` as soon as the loaded farm.toml is in force, which may be now. It may run again later."""
+        self._on_in_force = action
+        if self._configs.store.in_force() == self._configs.newest.id:
+            action()
+
     def _in_force(self, config_id: ConfigId) -> None:
         """A view says which configuration the farm uses. If that is our new farm.toml, start again with it."""
         configs = self._configs
         if config_id in (configs.current.id, configs.newest.id):
             with suppress(OSError):  # If the disk refuses, that was already reported at the start.
                 configs.store.put_in_force(config_id, configs.newest.id)
-        if config_id == configs.newest.id != configs.current.id:
+        if config_id == configs.newest.id == configs.current.id:
+            self._on_in_force()
+        elif config_id == configs.newest.id:
             if self._filter is not None:
                 telling = self._census.tell_filter(configs.newest.config, configs.newest.ring.hash_key)
                 self._telling_filter = asyncio.create_task(telling, name="last census")

@@ -148,12 +148,12 @@ def load_files(path: Path) -> tuple[KeyedConfig, ClusterFiles | None]:
 def reloaded(
     configs: LocalConfigs, archive: RevisionArchive, files: ClusterFiles | None
 ) -> dict[RevisionRank, ClusterFiles]:
-    """The loaded `files` by the rank of the newest revision, if they are in force and that revision is not.
+    """The loaded `files` by the rank of the newest revision, if they make another configuration than that revision.
 
-    That is so after `farmctl reload` on all servers. A change based on the revision's files would undo the reload.
+    That is so after `farmctl reload`. Once they are in force, a change based on the revision's files would undo them.
     """
     known, here = archive.newest(), configs.newest
-    if known is None or not archive.is_installed(known.revision) or configs.store.in_force() != here.id:
+    if known is None or not archive.is_installed(known.revision):
         return {}
     path, applied = here.config.path, known.revision.files
     with suppress(FarmError):

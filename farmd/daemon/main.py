@@ -171,7 +171,7 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
         daemon.farm = LocalFarm(configs, config, filter_, facts, daemon, nodes)
         folder.note_used(newest.config, files)
         note_ports(newest.config)
-        keeper.reloaded = reloaded(configs, keeper.archive, files)
+        daemon.farm.when_in_force(partial(keeper.reloaded.update, reloaded(configs, keeper.archive, files)))
         keeper.heard = daemon.farm.heard
     daemon.add(ConfigurationApi(keeper, newest.config, daemon.why_held_up, is_in_force=not waits, view=daemon.view))
     _run(daemon, lambda: _clear_host(newest.config))

@@ -373,7 +373,7 @@ def _member_problems(
             severity="error" if member["state"] == MemberState.FAILED else "warning",
             text=f"{member['name']} is {member['state']}",
             next_step=f"Check that {member['name']} is on and that farmd runs there, that its farm.toml has this "
-            f"server's address, and that no firewall blocks UDP port {config.port} between the nodes",
+            f"server's address and farm name, and that no firewall blocks UDP port {config.port} between the nodes",
         )
     if member["state"] == MemberState.JOINING and not member["self"] and not is_needed:
         yield ProblemData(

@@ -10,9 +10,11 @@ import pytest
 from farmd.config.farmconfig import Delivery
 from farmd.lab import netns
 from farmd.lab.farm import Farm
+from farmd.lab.netns import ProcessRole
 from farmd.lab.plan import VIP
 from tests.lab.conftest import MakeFarm
 from tests.lab.reloads import file_of, replaced, rewrite
+from tests.lab.test_faults import part_pid
 from tests.lab.traffic import traffic
 from tests.unit.fakefarmd import farmctl
 
@@ -182,3 +184,22 @@ def test_a_serving_farm_changes_its_delivery_only_if_the_switch_floods(
         flood_to(node)
     applied = ctl(farm, "node1", "apply")
     assert applied.returncode == 0, applied.stderr
+
+
+def test_changes_begin_with_the_new_name_of_a_renamed_farm(make_farm: MakeFarm) -> None:
+    farm = make_farm(console=True)
+    with_port(farm, "node1", 8001)
+    assert ctl(farm, "node1", "apply").returncode == 0
+    farm.wait("all have the new rule", lambda: all(8001 in ports(farm, node) for node in NODES), seconds=PATIENCE_S)
+    renamed = replaced(f'name = "{farm.status("node1")["farm"]}"', 'name = "other"', 1)
+    for node in NODES:
+        assert ctl(farm, node, "leave", "--force", "--within", "1").returncode == 0
+    farm.wait("each farmd has ended", lambda: not any(part_pid(farm, node, ProcessRole.DAEMON) for node in NODES))
+    rewrite(farm, NODES, renamed)
+    for node in NODES:
+        farm.lab.start(node)
+    farm.wait_serving(NODES, seconds=PATIENCE_S)
+
+    farm.wait("diff takes the new name", lambda: ctl(farm, "node1", "diff").returncode == 0)
+    assert "cannot be called" in ctl(farm, "node1", "rollback", "0").stderr
+    assert 'name = "other"' in file_of(farm, "node1").read_text()

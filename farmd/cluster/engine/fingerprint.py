@@ -29,9 +29,11 @@ def check_change(before: FarmConfig, after: FarmConfig) -> None:
     Servers with different names of the farm do not hear each other.
     """
     if after.farm != before.farm:
-        step = f'Write `name = "{before.farm}"` in [farm] again. A new name needs `farmctl leave` on every server first'
-        step += f". If the others are in {after.farm} already, run `farmctl leave --force` only here. Then correct the "
-        step += "name again, and restart farmd"
+        step = (
+            f'Write `name = "{before.farm}"` in [farm] again. A new name interrupts all clients: it needs '
+            f"`farmctl leave --force --within 1` on every server first. If the others are in {after.farm} already, "
+            "run that only here. Then write the new name again, and restart farmd"
+        )
         raise Refused(f"farm {before.farm}", f"it cannot be called {after.farm} while it serves", step)
     pairs = {module.name: module.pair for module in before.modules}
     for module in after.modules:
