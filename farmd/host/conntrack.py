@@ -77,7 +77,7 @@ def forget(one: ClientConnection) -> None:
 
 def forget_all() -> None:
     """Have the kernel forget every connection of this network namespace, as a boot does."""
-    with _sent(_DELETE, bytes(_NFGENMSG_BYTES)):
+    with _socket_with_request(_DELETE, bytes(_NFGENMSG_BYTES)):
         pass
 
 
@@ -108,11 +108,11 @@ def _request(verb: int, one: ClientConnection) -> AbstractContextManager[socket.
     transport = _attribute(_NUMBER, _TCP) + b"".join(_attribute(kind, port.to_bytes(2, "big")) for kind, port in ports)
     ends = _attribute(_NESTED | _ADDRESSES, addresses) + _attribute(_NESTED | _TRANSPORT, transport)
     family = bytes([socket.AF_INET6 if version6 else socket.AF_INET]).ljust(_NFGENMSG_BYTES, b"\0")
-    return _sent(verb, family + _attribute(_NESTED | _ORIGINAL, ends))
+    return _socket_with_request(verb, family + _attribute(_NESTED | _ORIGINAL, ends))
 
 
 @contextmanager
-def _sent(verb: int, question: bytes) -> Iterator[socket.socket]:
+def _socket_with_request(verb: int, question: bytes) -> Iterator[socket.socket]:
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, _NETLINK_NETFILTER) as link:
         link.send(HEADER.pack(HEADER.size + len(question), verb, _REQUEST, 1, 0) + question)
         yield link

@@ -59,18 +59,21 @@ def _follow_up(clients: Collection[ClientConnection], behind_nat: Collection[Cli
     for one in behind_nat:
         wake(one)
     time.sleep(_ANSWER_S)
-    if exposed := _delete_entries(clients).intersection(behind_nat):
-        _reset_those_past_nat(exposed)
+    if may_have_bypassed_nat := _delete_entries(clients).intersection(behind_nat):
+        _reset_if_nat_bypassed(may_have_bypassed_nat)
 
 
 def _delete_entries(clients: Collection[ClientConnection]) -> set[ClientConnection]:
     """Returns the clients that had an entry of farmd's making."""
-    with suppress(OSError):
-        return {one for one in clients if conntrack.forget_if_begun_here(one)}
-    return set()
+    deleted = set()
+    for one in clients:
+        with suppress(OSError):
+            if conntrack.forget_if_begun_here(one):
+                deleted.add(one)
+    return deleted
 
 
-def _reset_those_past_nat(clients: Collection[ClientConnection]) -> None:
+def _reset_if_nat_bypassed(clients: Collection[ClientConnection]) -> None:
     """Reset the clients that have connected again while their entry led them past NAT."""
     with suppress(KernelError, OSError):
         found = sockets.connections({one.vip for one in clients})
@@ -80,14 +83,15 @@ def _reset_those_past_nat(clients: Collection[ClientConnection]) -> None:
 def wake(one: ClientConnection) -> None:
     """Send the ACK from the VIP, in four forms. Needs CAP_NET_RAW. Errors are ignored.
 
-    A Linux firewall on the way passes an ACK only if both of its numbers lie behind the true ones. Numbers wrap around,
-    so of two opposite numbers one always lies behind.
+    A Linux firewall on the way passes an ACK only if its sequence and acknowledgement numbers lie behind the true ones.
+    These numbers wrap around, so of two that are 2^31 apart, one always lies behind.
     """
     number = secrets.randbelow(_HALF_OF_ALL_NUMBERS)
     family = socket.AF_INET if one.vip.version == 4 else socket.AF_INET6
     with suppress(OSError), socket.socket(family, socket.SOCK_RAW, socket.IPPROTO_RAW) as sender:
         for sequence, acknowledged in product((number, number + _HALF_OF_ALL_NUMBERS), repeat=2):
-            sender.sendto(_packet(one, sequence, acknowledged), (str(one.client), 0))
+            with suppress(PermissionError):  # This server's firewall has dropped it.
+                sender.sendto(_packet(one, sequence, acknowledged), (str(one.client), 0))
 
 
 def _packet(one: ClientConnection, sequence: int, acknowledged: int) -> bytes:
