@@ -148,7 +148,7 @@ def load_files(path: Path) -> tuple[KeyedConfig, ClusterFiles | None]:
 def reloaded(
     configs: LocalConfigs, archive: RevisionArchive, files: ClusterFiles | None
 ) -> dict[RevisionRank, ClusterFiles]:
-    """The loaded `files` by the rank of the newest revision, if they make another configuration than that revision.
+    """{the newest revision's rank: the loaded `files`} if their configuration differs from that revision's.
 
     That is so after `farmctl reload`. Once they are in force, a change based on the revision's files would undo them.
     """

@@ -213,7 +213,7 @@ def delivery_warning(before: FarmConfig, after: FarmConfig) -> str:
     if after.delivery is Delivery.EXTERNAL:
         return (
             '\n\nWith delivery "external" clients get no answer unless a load balancer brings them to the nodes'
-            "\n`status` cannot see that. `farmctl apply --confirm 60` takes the change back by itself"
+            "\n`status` cannot tell whether one does. `farmctl apply --confirm 60` takes the change back by itself"
         )
     return (
         f'\n\nWith delivery "{after.delivery}" clients get no answer unless the switch brings each frame to all nodes'

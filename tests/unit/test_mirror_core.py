@@ -1157,9 +1157,9 @@ def test_a_node_does_not_call_a_connected_peer_unheard_that_was_set_up_anew() ->
     steps = (
         "set up from scratch",
         "First look at the files of node 2",
-        "missing",
+        "lack your latest data",
         "--accept stale",
-        "a new installation does not",
+        "newly installed database",
         "--give-up",
         "deletes",
     )

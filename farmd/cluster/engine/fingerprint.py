@@ -30,9 +30,9 @@ def check_change(before: FarmConfig, after: FarmConfig) -> None:
     """
     if after.farm != before.farm:
         step = (
-            f'Write `name = "{before.farm}"` in [farm] again. A new name interrupts all clients: it needs '
-            f"`farmctl leave --force --within 1` on every server first. If the others are in {after.farm} already, "
-            "run that only here. Then write the new name again, and restart farmd"
+            f'Write `name = "{before.farm}"` in [farm] again. Or rename it, which interrupts its clients: 1. Run '
+            f"`farmctl leave --force --within 1` on each server that is still in {before.farm}. "
+            "2. Only then write the new name there, and restart farmd"
         )
         raise Refused(f"farm {before.farm}", f"it cannot be called {after.farm} while it serves", step)
     pairs = {module.name: module.pair for module in before.modules}

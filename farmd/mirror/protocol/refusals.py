@@ -16,7 +16,7 @@ from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
 STALE = "this copy is stale"
 GIVE_UP = "`farmctl mirror resync NAME --give-up`"
 """farmd puts the mirror's name in the place of NAME."""
-ONLY_IF_LATEST = "Only if they hold your latest data (a new installation does not, whatever its dates)"
+ONLY_IF_LATEST = "Only if they hold your latest data (a newly installed database has new dates, but no data)"
 
 
 def denied(state: MirrorState, register: Register) -> Refused:
@@ -95,7 +95,7 @@ def _look_first(state: MirrorState) -> str:
     """The next step beside a blank peer, whose directory may still have the newest files."""
     peer, word = state.peer_name, accept_for_blank_copies(state)
     return (
-        f"First look at the files of {peer}: `status` there names their path. If they are missing, "
+        f"First look at the files of {peer}: `status` there names their path. If they lack your latest data, "
         f"promote this node with `--accept stale`. {ONLY_IF_LATEST}, run {GIVE_UP} here, and "
         f"promote {peer} with `--accept {word}`: that deletes this node's files. To keep this node's files "
         f"and overwrite those of {peer}, promote this node"
