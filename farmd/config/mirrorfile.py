@@ -413,7 +413,7 @@ def save(folder: Path, config: MirrorConfig, *, replace_it: bool = False) -> Non
     """
     path = folder / FILE
     if path.exists() and not replace_it:
-        step = "If the other server was set up anew, keep this mirror: give `create` there the `--id` from that file"
+        step = "If the other server was set up anew, `create` it there with `--id` and that file's value of `mirror`"
         raise Refused(f"mirror {config.name}", f"{path} exists", f"{step}. For a second mirror, choose another name")
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     replace_file(path, as_text(check(config)).encode())
