@@ -32,7 +32,8 @@ def check_change(before: FarmConfig, after: FarmConfig) -> None:
         step = (
             f'Write `name = "{before.farm}"` in [farm] again. Or rename it, which interrupts its clients: 1. Run '
             f"`farmctl leave --force --within 1` on each server that is still in {before.farm}. "
-            "2. Only then write the new name there, and restart farmd"
+            "2. Only then write the new name there, and restart farmd. 3. Wait until `farmctl status` says healthy. "
+            "`rollback` cannot go back past a new name: edit farm.toml and apply it instead"
         )
         raise Refused(f"farm {before.farm}", f"it cannot be called {after.farm} while it serves", step)
     pairs = {module.name: module.pair for module in before.modules}
