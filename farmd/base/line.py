@@ -226,7 +226,8 @@ class LineServer:
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._callers[writer] = asyncio.current_task()
-        writer.writelines(map(event_line, self.missed))
+        # Not writelines: from Python 3.12 on, an empty iterator makes it fail.
+        writer.write(b"".join(map(event_line, self.missed)))
         self.missed.clear()
         try:
             while line := await reader.readline():
