@@ -37,6 +37,10 @@ PackageOption = Annotated[
     list[str] | None,
     typer.Option("--package", help="With --servers: install on them a package of Debian's, or a .deb file; repeatable"),
 ]
+DebianOption = Annotated[
+    list[int] | None,
+    typer.Option("--debian", metavar="12|13", help="With --servers: their release, 12 by default; repeat it to mix"),
+]
 ProfileOption = Annotated[
     Profile, typer.Option("--profile", help="Without a majority of nodes: exclusive serves nobody, available goes on")
 ]
@@ -52,6 +56,7 @@ def up(
     nodes: Annotated[int, typer.Option("--nodes", help="How many nodes serve")] = 3,
     servers: ServersOption = None,
     package: PackageOption = None,
+    debian: DebianOption = None,
     clients: Annotated[int, typer.Option("--clients", help="How many client hosts")] = 2,
     networks: Annotated[int, typer.Option("--networks", help="2 adds a second heartbeat network")] = 1,
     witness: Annotated[bool, typer.Option("--witness", help="Add a witness")] = False,
@@ -60,7 +65,7 @@ def up(
     ] = False,
     profile: ProfileOption = Profile.EXCLUSIVE,
     timing: Annotated[
-        str, typer.Option("--timing", metavar="default|fast", help="How fast nodes notice a failure")
+        str, typer.Option("--timing", help="How fast nodes notice a failure: `timing` of farm.toml")
     ] = "default",
     delivery: DeliveryOption = Delivery.FLOOD,
     attach_mode: Annotated[
@@ -74,7 +79,7 @@ def up(
     """
     from farmd.config.farmconfig import TIMINGS
     from farmd.lab.lab import Lab
-    from farmd.lab.plan import LabPlan
+    from farmd.lab.plan import DEFAULT_DEBIAN, LabPlan
 
     if timing not in TIMINGS:
         raise BadRequest("--timing", f"there is no timing {timing!r}", f"Use one of {', '.join(TIMINGS)}")
@@ -84,6 +89,7 @@ def up(
         nodes=nodes if servers is None else servers,
         servers=servers is not None,
         packages=tuple(one for one in package or () if not one.endswith(".deb")),
+        debian=tuple(debian or [DEFAULT_DEBIAN]),
         clients=clients,
         networks=networks,
         witness=witness,

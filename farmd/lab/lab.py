@@ -265,11 +265,10 @@ class Lab:
     def _make_servers(self, progress: Callable[[str], None]) -> None:
         from farmd.lab import serverdisk
 
-        image = serverdisk.disk(self.plan.packages, progress)
         for host in self.plan.members:
+            image = serverdisk.disk(self.plan.packages, progress, self.plan.debian_of(host))
             site, stream = render.nginx_site(host, "/var/www/stream.txt"), _stream(host)
-            files = {"etc/nginx/conf.d/farm.conf": site, "var/www/stream.txt": stream}
-            self.server(host.name).prepare(image, files)
+            self.server(host.name).prepare(image, {"etc/nginx/conf.d/farm.conf": site, "var/www/stream.txt": stream})
 
     def _write_files(self) -> None:
         from farmd.joining import founding  # Slow to import, and only `up` needs it.
@@ -404,7 +403,8 @@ def _read_plan(like: LabPlan) -> LabPlan | None:
     """The plan written down in the place where `like` would be."""
     try:
         fields = json.loads(_state_file(like).read_text())
-        kinds = {"profile": Profile, "delivery": Delivery, "attach_mode": AttachMode, "packages": tuple}
+        kinds = {"profile": Profile, "delivery": Delivery, "attach_mode": AttachMode}
+        fields = {key: tuple(value) if isinstance(value, list) else value for key, value in fields.items()}
         # What an older farmd wrote lacks what has come since.
         return replace(like, **fields | {key: kind(fields[key]) for key, kind in kinds.items() if key in fields})
     except FileNotFoundError:

@@ -32,6 +32,10 @@ FIRST_CLIENT_PORT = 10000
 """Clients' own connections use ports from here on; probes use lower ones, so the two never meet."""
 PIN_DIR = Path("/sys/fs/bpf/farmd-lab")
 
+SUITES = {12: "bookworm", 13: "trixie"}
+"""The releases of Debian that a server may have."""
+DEFAULT_DEBIAN = 12
+
 MAX_LAB_NODES = 32
 _FIRST_CLIENT_ADDRESS = 201
 _CLIENT_ADDRESSES = 50
@@ -94,7 +98,8 @@ class LabPlan:
     `name`: 1 to 8 lower-case letters and digits, because it is part of every namespace's name. `networks`: 1, or 2
     for a second heartbeat network. `attach_mode` native works in delivery `directed` alone: veth settles what a frame
     is for before native XDP can readdress it. `servers`: every member is a whole Debian with systemd and nginx, and
-    farmd is not on it until somebody installs it; `packages` are further ones of Debian's on it.
+    farmd is not on it until somebody installs it; `packages` are further ones of Debian's on it. `debian`: the servers'
+    releases, given out in turn: (13,) for all, (12, 13) for a mixed cluster.
     `console`: farm-web runs on every member, for orders between nodes and for browsers.
     """
 
@@ -113,6 +118,7 @@ class LabPlan:
     console: bool = False
     run_dir: Path = field(default=LABS_DIR)
     pin_dir: Path = field(default=PIN_DIR)
+    debian: tuple[int, ...] = (DEFAULT_DEBIAN,)
 
     def __post_init__(self) -> None:
         for wrong, cause, next_step in (
@@ -127,6 +133,11 @@ class LabPlan:
                 self.clients < 1 or not 1 <= self.clients * self.client_addresses <= _CLIENT_ADDRESSES,
                 f"{self.clients} clients with {self.client_addresses} addresses each",
                 f"Ask for at least one client and at most {_CLIENT_ADDRESSES} addresses in all",
+            ),
+            (
+                not self.debian or not set(self.debian) <= set(SUITES),
+                f"there are no servers with Debian {', '.join(map(str, self.debian))}",
+                f"Ask for Debian {' or '.join(map(str, SUITES))}",
             ),
         ):
             if wrong:
@@ -211,6 +222,10 @@ class LabPlan:
     def node_of_mac(self, mac: bytes) -> str | None:
         """The host that has `mac`, by name."""
         return next((host.name for host in self.hosts for link in host.links if link.mac == mac), None)
+
+    def debian_of(self, host: Host) -> int:
+        """The release of Debian that a server starts with."""
+        return self.debian[host.number % len(self.debian)]
 
     def home(self, host: Host) -> Path:
         """Where a member keeps its files."""

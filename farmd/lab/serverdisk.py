@@ -9,25 +9,33 @@ from __future__ import annotations
 
 import fcntl
 import hashlib
+import re
 import subprocess
 import tempfile
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from farmd.base.errors import FarmError
+from farmd.lab.plan import DEFAULT_DEBIAN, SUITES
 
 PACKAGES = (
-    *("systemd", "systemd-sysv", "dbus", "libpam-systemd", "procps", "less", "bash-completion", "ca-certificates"),
-    *("iproute2", "iputils-ping", "nftables", "curl", "openssl", "nginx-light"),
-    *("python3", "libbpf1", "libelf1", "libssl3", "libxxhash0", "zlib1g"),
+    *("systemd", "systemd-sysv", "udev", "dbus", "libpam-systemd", "procps", "e2fsprogs", "less", "bash-completion"),
+    *("iproute2", "iputils-ping", "nftables", "curl", "ca-certificates", "openssl", "nginx-light"),
+    *("python3", "libbpf1", "libxxhash0"),
 )
-_SUITE = "bookworm"
+"""Names that every release has. They bring libssl, libelf and zlib, whose names differ."""
 _SIZE = "8G"
 """Room for a database; the file has holes and takes what is used."""
 _SOURCES = Path("/etc/apt/sources.list.d/debian.sources")
 _SMALLER = ("/usr/share/man/*", "/usr/share/locale/*", "/usr/share/doc/*")
 _QUICK = "force-unsafe-io"
 """dpkg flushes each file to the disk otherwise, which takes minutes on a busy one."""
+_MASKED = (
+    # The lab sets addresses from outside, unless its plan names a network manager. Units would wait for these.
+    *("systemd-networkd.service", "systemd-networkd.socket", "systemd-networkd-wait-online.service"),
+    *("systemd-udevd.service", "systemd-udevd-control.socket", "systemd-udevd-kernel.socket"),
+    *("systemd-udev-trigger.service", "systemd-firstboot.service"),
+)
 _ADD = """
 mount -o loop "$1" "$2"
 mount -t proc proc "$2/proc"
@@ -47,25 +55,32 @@ umount "$root/proc" "$root"
 """
 
 
-def disk(extra: Sequence[str], progress: Callable[[str], None]) -> Path:
-    """The disk image with `extra` packages beside the usual ones, built now if it is not there.
+def disk(extra: Sequence[str], progress: Callable[[str], None], debian: int = DEFAULT_DEBIAN) -> Path:
+    """The disk image of that release of Debian with `extra` packages beside the usual ones, built if it is not there.
 
     Raises:
         FarmError: a package cannot be had; the message names the log.
     """
     folder = _folder()
     folder.mkdir(parents=True, exist_ok=True)
-    base = folder / f"debian-{_digest(_SUITE, _SIZE, *PACKAGES)}.img"
+    base = folder / f"debian{debian}-{_digest(_SIZE, *PACKAGES)}.img"
     wanted = base if not extra else folder / f"{base.stem}-{_digest(*sorted(extra))}.img"
-    with (folder / "lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        for image, packages in ((base, PACKAGES), (wanted, tuple(extra))):
+    for image, packages in ((base, PACKAGES), (wanted, tuple(extra))):
+        with image.with_suffix(".lock").open("w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
             if not image.exists():
-                progress(f"building the servers' disk ({len(packages)} packages; kept in {folder})")
+                progress(f"building a disk with Debian {debian} ({len(packages)} packages; kept in {folder})")
                 with tempfile.TemporaryDirectory(dir=folder) as scratch:
-                    made = _build(Path(scratch)) if image == base else _add(base, packages, Path(scratch))
+                    made = _build(debian, Path(scratch)) if image == base else _add(base, packages, Path(scratch))
                     made.replace(image)
     return wanted
+
+
+def sources_for(debian: int, sources: str) -> str:
+    """apt's `sources` of one release of Debian, rewritten for another: the same mirrors."""
+    rewritten = re.sub(r"(?m)^Suites:.*", lambda line: re.sub(r"(?<=\s)[a-z]+", SUITES[debian], line[0]), sources)
+    # Debian 13 calls the keyring .pgp, and keeps the name that Debian 12 knows.
+    return rewritten.replace("debian-archive-keyring.pgp", "debian-archive-keyring.gpg")
 
 
 def _folder() -> Path:
@@ -78,18 +93,20 @@ def _digest(*parts: str) -> str:
     return hashlib.sha256("\n".join(parts).encode()).hexdigest()[:12]
 
 
-def _build(scratch: Path) -> Path:
+def _build(debian: int, scratch: Path) -> Path:
     root, image = scratch / "root", scratch / "disk.img"
     options = [f"--dpkgopt=path-exclude={path}" for path in _SMALLER]
     options += [f"--dpkgopt={_QUICK}", '--aptopt=Acquire::Languages "none"']
-    sources = [str(_SOURCES)] if _SOURCES.exists() else []
+    sources = []
+    if _SOURCES.exists():
+        (scratch / _SOURCES.name).write_text(sources_for(debian, _SOURCES.read_text()))
+        sources.append(str(scratch / _SOURCES.name))
     packages = f"--include={','.join(PACKAGES)}"
-    _run(["mmdebstrap", "--variant=minbase", *options, packages, _SUITE, str(root), *sources])
+    _run(["mmdebstrap", "--variant=minbase", *options, packages, SUITES[debian], str(root), *sources])
     # What is installed later comes whole, manual pages included.
     (root / "etc/dpkg/dpkg.cfg.d/99mmdebstrap").write_text(f"{_QUICK}\n")
     units = root / "etc/systemd/system"
-    # The lab sets addresses from outside; units that wait for networkd would wait for two minutes.
-    for unit in ("systemd-networkd.service", "systemd-networkd-wait-online.service", "systemd-firstboot.service"):
+    for unit in _MASKED:
         (units / unit).unlink(missing_ok=True)
         (units / unit).symlink_to("/dev/null")
     (root / "etc/nginx/sites-enabled/default").unlink()
