@@ -17,7 +17,7 @@ from pathlib import Path
 from bench.jhash import node_of
 from bench.live import Sender
 from farmd.base.clock import boot_ns
-from farmd.config.farmconfig import AttachMode
+from farmd.config.farm.values import AttachMode
 from farmd.filter.control import Filter, purge
 from farmd.filter.hash import bucket_of
 from farmd.filter.kernel import FilterLink

@@ -18,15 +18,16 @@ from typing import Any
 
 from farmd._checksum import ffi, lib
 
-from farmd.base import handles
-from farmd.base.lineformat import Message
+from farmd.base.files import handles
+from farmd.base.net.rpc_format import Message
 from farmd.mirror.activitylog import ranges
 from farmd.mirror.activitylog.extents import Extent, ExtentKind
-from farmd.mirror.node import receiving, worker
-from farmd.mirror.resync import logresync
+from farmd.mirror.node import worker
+from farmd.mirror.node.local import receiving
+from farmd.mirror.resync import log_resync
 from farmd.mirror.resync.checksum import ChecksumRun, Options, PassProgress
 from farmd.mirror.resync.frames import FrameSocket, Meta, Op
-from farmd.mirror.resync.logtarget import LogResyncTarget
+from farmd.mirror.resync.log_target import LogResyncTarget
 from farmd.mirror.resync.round import SMALL_BYTES, RoundSender, RoundWork
 
 _RANGE = struct.Struct("=QQQ")
@@ -101,7 +102,7 @@ class EngineTarget(LogResyncTarget):
 def _choose_way(order: Message, _: list[int]) -> None:
     global _prototype
     _prototype = ctypes.CDLL(order["library"]) if order["library"] else None
-    vars(logresync)["RoundSender"] = EngineRound if order["engine"] else RoundSender
+    vars(log_resync)["RoundSender"] = EngineRound if order["engine"] else RoundSender
     vars(receiving)["LogResyncTarget"] = EngineTarget if order["engine"] else LogResyncTarget
 
 

@@ -40,7 +40,7 @@ from bench import engine_prototype
 from bench.link import shaped
 from bench.mirror_failback import BLOCK, CHANGED, PER_FOLDER, connect_over_link
 from bench.report import publish, table
-from farmd.base import handles
+from farmd.base.files import handles
 from farmd.mirror.datapath.beneath import sync_file_system
 from tests.mirror.logpair import LogPair
 from tests.mirror.pair import EngineProcess

@@ -25,7 +25,7 @@ from pathlib import Path
 
 from bench.mirror_places import disk
 from bench.report import publish, table
-from farmd.config.mirrorfile import IMAGE_FILE
+from farmd.config.mirror.reader import IMAGE_FILE
 from farmd.mirror.datapath.beneath import sync_file_system
 from farmd.mirror.datapath.image import Image
 from farmd.mirror.datapath.packing import pack

@@ -19,7 +19,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 from bench.report import publish, table
-from farmd.config.modulefile import parse_module
+from farmd.config.module.reader import parse_module
 from farmd.modules.keeper import ModuleKeeper
 from farmd.modules.outside import DaemonCalls
 

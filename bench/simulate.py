@@ -29,7 +29,7 @@ from typing import Any, TypeVar
 
 from bench.hunting import Catch, all_caught, catches, first_catch, hunt_all, short
 from bench.report import RESULTS, publish, spread, table
-from farmd.config.farmconfig import Timing
+from farmd.config.farm.values import Timing
 from tests.sim import failing, heirs, reform, reform_mutants
 from tests.sim.forgotten import (
     forgotten_by_heirs,

@@ -107,7 +107,7 @@ static __always_inline const __u8 *announced_mac(const struct farm_table *t, con
 }
 
 // The bits in which `mac` differs from the address at which VIPs are. The farm's spare address differs in SPARE_BIT
-// (farmd/host/reach.py).
+// (farmd/host/frames/reach.py).
 static __always_inline __u64 differs(const struct farm_table *t, const struct xdp_md *ctx, const __u8 *mac)
 {
 	const __u8 *announced = announced_mac(t, ctx);

@@ -115,7 +115,7 @@ static __always_inline enum claim socket_claims(struct bpf_sock *sk, struct xdp_
 }
 
 // A connection that NAT gives to another address or port has no socket with the VIP. farmd tells the filter of those
-// that live here (farmd/cluster/engine/natwatch.py).
+// that live here (farmd/cluster/engine/nat.py).
 //
 // The first segment after a SYN shows whether the client has sent that SYN: then it goes on from the SYN's number. If
 // not, the client's older connection lives. Only one node may take the segment: the other one's stack would reset it.

@@ -12,7 +12,7 @@ from pathlib import Path
 import typer.main
 
 from farmd import __version__
-from farmd.cli.commandline import build
+from farmd.cli.command_line import build
 
 ROOT = Path(__file__).parents[1]
 _FILES = """\

@@ -5,7 +5,7 @@ Python loads a file of this name from PYTHONPATH when it starts, so this also re
 """
 
 from farmd.cluster.protocol import serving
-from farmd.cluster.protocol.commands import WritePlanes
+from farmd.cluster.protocol.values.commands import WritePlanes
 from farmd.model.planes import Planes
 
 

@@ -12,7 +12,7 @@
 #include "receiver.h"
 
 // The secondary may be silent for twice this time (see send_alive). That must be less than `peer_ms`, after which the
-// primary drops a silent peer. farmd/config/mirrorfile.py sees to it.
+// primary drops a silent peer. farmd/config/mirror/reader.py sees to it.
 #define ALIVE_MS 300
 
 // Reads until the stream ends, or until there is an fsync to do and a free thread to read on. Releases threads_lock

@@ -11,7 +11,7 @@ from farmd.access import passes, secrets
 from farmd.access.accounts import Account, Accounts
 from farmd.access.passes import LoginSession
 from farmd.base.errors import NotPermitted
-from farmd.config.keyring import KeyRing
+from farmd.config.farm.keyring import KeyRing
 from farmd.model.callers import STRANGER, AccessRole, Caller
 
 _SCHEME = "Bearer "
@@ -25,7 +25,7 @@ class Authenticator:
     def __init__(self, ring: KeyRing | None = None) -> None:
         self._ring = ring
         self.accounts: Accounts = {}
-        """As `farmd.daemon.people` keeps them."""
+        """As `farmd.daemon.admin.users` keeps them."""
         self.may_administer: Callable[[str], bool] = lambda _: True
         """Whether orders of administrators are taken from this address of the network now."""
 

@@ -18,11 +18,11 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote, urlencode, urlsplit
 
-from farmd.base import tls
 from farmd.base.errors import FarmError, NotPermitted, PeerError, reason
-from farmd.base.httpcall import exchange
+from farmd.base.net import tls
+from farmd.base.net.http_client import exchange
 from farmd.config.positions import Mistake
-from farmd.config.tomltext import config_error, read_text, tables
+from farmd.config.toml_text import config_error, read_text, tables
 
 FILE = "openid.toml"
 _WITHIN_S = 10.0

@@ -26,7 +26,7 @@ from typing import Any
 
 from farmd.access.accounts import Account, Accounts
 from farmd.base.errors import NotPermitted
-from farmd.config.keyring import KeyRing
+from farmd.config.farm.keyring import KeyRing
 from farmd.model.callers import AccessRole, Caller
 
 VALID_S = 3600

@@ -10,9 +10,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from urllib.parse import urlsplit
 
-from farmd.base import tls
 from farmd.base.errors import reason
-from farmd.base.httpcall import HttpLine
+from farmd.base.net import tls
+from farmd.base.net.http_client import HttpLine
 from farmd.checks.probe import CheckFailed, ModuleProbe
 from farmd.checks.tcp import connect
 

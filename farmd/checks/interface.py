@@ -8,8 +8,8 @@ from ipaddress import ip_address
 
 from farmd.base.errors import FarmError
 from farmd.checks.probe import CheckFailed, ModuleProbe
-from farmd.host import interfaces
-from farmd.host.linkioctl import carrier_of
+from farmd.host.net import interfaces
+from farmd.host.net.link_ioctl import carrier_of
 
 
 class InterfaceCheck(ModuleProbe):

@@ -20,7 +20,7 @@ from farmd.checks.process import ProcessCheck
 from farmd.checks.script import ScriptCheck
 from farmd.checks.service import ServiceCheck
 from farmd.checks.tcp import DatabaseProbe, TcpCheck
-from farmd.config.module import CheckKind, ModuleCheck, host_port
+from farmd.config.module.values import CheckKind, ModuleCheck, host_port
 
 _DNS_PORT = 53
 _SPEAKING: dict[str, type[DatabaseProbe]] = {"mysql": MysqlCheck, "postgresql": PostgresqlCheck}

@@ -9,7 +9,7 @@ import socket
 import struct
 
 from farmd.base.errors import reason
-from farmd.base.internetsum import internet_checksum
+from farmd.base.net.checksum import internet_checksum
 from farmd.checks.probe import CheckFailed, ModuleProbe
 from farmd.model.rules import Address
 

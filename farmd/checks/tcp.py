@@ -10,7 +10,7 @@ from ipaddress import ip_address
 
 from farmd.base.errors import reason
 from farmd.checks.probe import CheckFailed, ModuleProbe
-from farmd.host.listeners import listeners
+from farmd.host.net.listeners import listeners
 from farmd.model.rules import Protocol
 
 

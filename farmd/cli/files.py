@@ -15,7 +15,7 @@ from farmd.cli.output import envelope, say_json
 from farmd.cli.session import Session, verb
 
 if TYPE_CHECKING:
-    from farmd.config.farmconfig import FarmConfig
+    from farmd.config.farm.values import FarmConfig
 
 _IF_IT_RUNS = (
     "A running farm refuses this key. To add a server, run `farmctl invite`; if the farm was set up by hand, copy the "
@@ -33,10 +33,10 @@ def check_config(
 
     Each problem with its line and column, on stderr; exit 9 if there is any. Needs no farmd.
     """
-    from farmd.config import farmfile
+    from farmd.config.farm import reader
 
     try:
-        config = farmfile.load(file)
+        config = reader.load(file)
     except ConfigError as error:
         if session.json:
             say_json(envelope("ConfigReport", {"valid": False, "problems": [_problem(p) for p in error.problems]}))
@@ -53,7 +53,7 @@ def keygen(
     Copy the file to every member of the farm: whoever has it can speak as any of them. This is only for a
     farm that was set up without `farmctl init`: `farmctl rekey` gives a cluster new keys.
     """
-    from farmd.config.keyring import KeyRing
+    from farmd.config.farm.keyring import KeyRing
 
     write_new(file, KeyRing.new().render().encode())
     text = f"{file}: new key. Copy it to every member of a new farm, mode 0600.\n{_IF_IT_RUNS}"

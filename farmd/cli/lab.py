@@ -14,7 +14,7 @@ from farmd.base.errors import BadRequest, FarmError
 from farmd.cli.options import family
 from farmd.cli.output import note, table
 from farmd.cli.session import Session, verb
-from farmd.config.farmconfig import AttachMode, Delivery, Profile
+from farmd.config.farm.values import AttachMode, Delivery, Profile
 from farmd.model.nodes import Power
 
 if TYPE_CHECKING:
@@ -77,7 +77,7 @@ def up(
     Nodes with farmd and nginx, clients, a switch between them. Commands that reach other nodes need --console: `apply`,
     `rollback`, `rekey`, `remove`, and all with `--node`.
     """
-    from farmd.config.farmconfig import TIMINGS
+    from farmd.config.farm.values import TIMINGS
     from farmd.lab.lab import Lab
     from farmd.lab.plan import DEFAULT_DEBIAN, LabPlan
 

@@ -19,10 +19,10 @@ from farmd.cli.output import ReaderGone
 from farmd.cli.session import ALL, Session, on_all
 
 _EVERYDAY = {
-    "status": ("status", "status"),
-    "module list": ("status", "list_modules"),
-    "story": ("story", "story"),
-    "events": ("events", "events"),
+    "status": ("report.status", "status"),
+    "module list": ("report.status", "list_modules"),
+    "story": ("report.story", "story"),
+    "events": ("report.events", "events"),
 }
 """Orders that people and their scripts give all day, each with the file in this folder and the function that run it."""
 
@@ -34,7 +34,7 @@ def run(arguments: Sequence[str]) -> int:
         if order := everyday(arguments):
             order()
         else:
-            from farmd.cli.commandline import carry_out
+            from farmd.cli.command_line import carry_out
 
             code = carry_out(arguments)
         sys.stdout.flush()

@@ -5,10 +5,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from farmd.console.board import Service, ServiceKind, services, slabs
-from farmd.console.copies import CopyPair, pair
 from farmd.console.seen import Seen
 from farmd.console.texts import say
+from farmd.console.views.board import Service, ServiceKind, services, slabs
+from farmd.console.views.copies import CopyPair, pair
 from farmd.model.nodes import MemberState
 
 

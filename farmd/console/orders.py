@@ -10,12 +10,12 @@ from typing import Any
 from urllib.parse import quote
 
 from farmd.base.errors import BadRequest, FarmError, NotFound, Refused, error_of, option_to
-from farmd.console.board import Slab, services, slabs
-from farmd.console.copies import CopyPair, pair, pairs
 from farmd.console.fates import moves_by_itself
-from farmd.console.overview import node_href
 from farmd.console.seen import GONE, Seen, share
 from farmd.console.texts import count, say
+from farmd.console.views.board import Slab, services, slabs
+from farmd.console.views.copies import CopyPair, pair, pairs
+from farmd.console.views.overview import node_href
 from farmd.model.answers import MemberData
 from farmd.model.nodes import MAX_WEIGHT, Role
 

@@ -11,14 +11,18 @@ from typing import Any
 from urllib.parse import quote, urlencode
 
 from farmd.base.errors import BadRequest, FarmError, NotFound
-from farmd.console import addpage, eventlist, nodepage, overview, servicepage, storypage
-from farmd.console.board import ServiceKind, Statement, services
-from farmd.console.charts import curve, numbers
-from farmd.console.comparison import comparison
-from farmd.console.copies import pair
 from farmd.console.orders import is_stopped, question
 from farmd.console.seen import Seen
 from farmd.console.texts import say
+from farmd.console.views import add, overview
+from farmd.console.views import events as eventlist
+from farmd.console.views import node as nodepage
+from farmd.console.views import service as servicepage
+from farmd.console.views import story as storypage
+from farmd.console.views.board import ServiceKind, Statement, services
+from farmd.console.views.charts import curve, numbers
+from farmd.console.views.comparison import comparison
+from farmd.console.views.copies import pair
 from farmd.console.visit import Lookout, Visit, with_old_events
 from farmd.model.answers import PlanData
 from farmd.model.callers import AccessRole
@@ -203,7 +207,7 @@ async def add_module(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Pag
     ready = given.get("ready", "")
     if not ready:
         told = await _of_all(seen, visit, "catalogue")
-        choice = {"found": addpage.found(told), "kinds": addpage.kinds(told[seen.asked])}
+        choice = {"found": add.found(told), "kinds": add.kinds(told[seen.asked])}
         return Page("add-module.html", say("add.title"), seen, values=choice)
     node = given.get("node", seen.asked)
     catalogue = (await visit.get("/v1/catalogue")).data
@@ -230,13 +234,13 @@ async def add_module(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Pag
             plan["notes"] = [note.replace("this server", node) for note in notes]
             return plan_page(seen, name, plan, data_on=node if values["mode"] == "mirror" else "")
         except FarmError as error:
-            values["trouble"] = addpage.in_fields(error)
+            values["trouble"] = add.in_fields(error)
     return Page("add-module-where.html", say("add.title"), seen, values=values)
 
 
 def plan_page(seen: Seen, name: str, plan: PlanData, trouble: FarmError | None = None, *, data_on: str) -> Page:
     """What adding a module would write, to be changed and applied. `data_on`: the server that has its data, if any."""
-    values = {"name": name, "plan": plan, "forecast": addpage.forecast(plan), "trouble": trouble, "data_on": data_on}
+    values = {"name": name, "plan": plan, "forecast": add.forecast(plan), "trouble": trouble, "data_on": data_on}
     return Page("add-module-plan.html", say("add.title"), seen, values=values)
 
 

@@ -26,12 +26,12 @@ from starlette.routing import Match, Route
 from farmd import __version__
 from farmd.base.clock import utc_text
 from farmd.base.errors import FarmError, NotFound, NotPermitted, Refused
-from farmd.console import addpage, overview
-from farmd.console.copies import pair
 from farmd.console.orders import FOR_ADMINS, Call, loss_of, place_of, planned, question
 from farmd.console.pages import PAGES, Page, PageAddress, plan_page
 from farmd.console.signin import SignIn
 from farmd.console.texts import count, ended, moment, say
+from farmd.console.views import add, overview
+from farmd.console.views.copies import pair
 from farmd.console.visit import (
     HEADERS,
     RULES,
@@ -257,11 +257,11 @@ class Console:
             if request.headers.get("content-type", "").startswith("multipart/"):
                 file = FormFile(request)
                 form = {"package": b64encode(await file.whole(_PACKAGE)).decode()}
-                form["name"] = addpage.name_of(file.name)
+                form["name"] = add.name_of(file.name)
             else:
                 form = await form_of(request)
             seen = await self._lookout.look(visit)
-            node, body = form.get("node", seen.asked), addpage.packed(form)
+            node, body = form.get("node", seen.asked), add.packed(form)
             told = (await visit.order("POST", f"{seen.api(node)}/packages", body)).data
         except FarmError as error:
             return self._failed(error)

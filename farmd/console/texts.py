@@ -8,7 +8,7 @@ from datetime import datetime
 from pathlib import Path
 
 from farmd.base.clock import utc_text
-from farmd.config.tomltext import read_text, tables
+from farmd.config.toml_text import read_text, tables
 
 _FILE = Path(__file__).with_name("texts.toml")
 _FEW = 3

@@ -17,7 +17,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from farmd.base.errors import BadRequest, FarmError, NotPermitted
-from farmd.base.httpcall import HttpAnswer
+from farmd.base.net.http_client import HttpAnswer
 from farmd.client import Answer, read_answer
 from farmd.console.seen import GONE, Seen, know_longest
 from farmd.model.answers import EventData

@@ -19,39 +19,49 @@ from farmd.base.clock import refuse_time_namespace
 from farmd.base.errors import ConfigError, FarmError, KernelError, Refused
 from farmd.base.log import log, log_libraries
 from farmd.base.places import DEFAULT_CONFIG
-from farmd.base.servicemanager import tell_systemd
-from farmd.cluster.engine.configstore import ConfigStore, KeyedConfig
-from farmd.cluster.engine.fingerprint import fingerprint
-from farmd.config import excerpt, farmfile
-from farmd.config.farmconfig import FarmConfig, Member, ServerConfig
-from farmd.config.keyring import KeyRing
-from farmd.daemon.admission import ClusterAdmission
-from farmd.daemon.applychecks import check_start
-from farmd.daemon.certificate import ServerCertificate
-from farmd.daemon.clusternodes import ClusterNodes
-from farmd.daemon.configuration import ConfigurationKeeper
-from farmd.daemon.configurationapi import ConfigurationApi
-from farmd.daemon.detours import before_vips
-from farmd.daemon.errands import Errands
-from farmd.daemon.farm import LocalFarm, write_ahead
-from farmd.daemon.inforce import LocalConfigs, check_nobody_dropped, install, load_files, reloaded, with_interfaces
-from farmd.daemon.lostfarm import LostFarm
-from farmd.daemon.mirroredports import note_ports
-from farmd.daemon.mirrornames import ServerNames
-from farmd.daemon.mirrors import Mirrors
-from farmd.daemon.misfits import host_faults, refuse_wrong_card
-from farmd.daemon.oldconnections import OldConnections
-from farmd.daemon.openid import OpenIdDesk
-from farmd.daemon.people import People
-from farmd.daemon.planned import PlannedOrders
+from farmd.base.service_manager import tell_systemd
+from farmd.cluster.engine.config_store import ConfigStore, KeyedConfig
+from farmd.cluster.engine.settings.fingerprint import fingerprint
+from farmd.config import excerpt
+from farmd.config.farm import reader
+from farmd.config.farm.keyring import KeyRing
+from farmd.config.farm.values import FarmConfig, Member, ServerConfig
+from farmd.daemon.admin.certificate import ServerCertificate
+from farmd.daemon.admin.load import ServerLoad
+from farmd.daemon.admin.openid import OpenIdDesk
+from farmd.daemon.admin.operations import Errands
+from farmd.daemon.admin.scheduler import PlannedOrders
+from farmd.daemon.admin.support import SupportDesk
+from farmd.daemon.admin.upgrade import PackageUpgrade
+from farmd.daemon.admin.users import People
+from farmd.daemon.changes.coordinator import ConfigurationKeeper
+from farmd.daemon.changes.former_ports import note_ports
+from farmd.daemon.changes.host_rules import host_faults, refuse_wrong_card
+from farmd.daemon.changes.routes import ConfigurationApi
+from farmd.daemon.changes.rules import check_start
+from farmd.daemon.local_farm import LocalFarm, write_ahead
+from farmd.daemon.membership.join import ClusterAdmission
+from farmd.daemon.mirrors.manager import Mirrors
+from farmd.daemon.mirrors.names import ServerNames
+from farmd.daemon.mirrors.orphans import LostFarm
+from farmd.daemon.network.local_routes import before_vips
+from farmd.daemon.network.old_connections import OldConnections
+from farmd.daemon.runtime.configs import (
+    LocalConfigs,
+    check_nobody_dropped,
+    install,
+    load_files,
+    reloaded,
+    with_interfaces,
+)
+from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.server import Daemon, Ending
-from farmd.daemon.serverload import ServerLoad
-from farmd.daemon.supportdesk import SupportDesk
-from farmd.daemon.upgrade import PackageUpgrade
 from farmd.filter.control import Filter, purge
-from farmd.host import answering, detour, hostchanges, interfaces, reach, setup, sidedoors
-from farmd.host.detour import WayOut
+from farmd.host.frames import reach
 from farmd.host.launch import PlainProcesses, SystemdUnits
+from farmd.host.net import interfaces
+from farmd.host.vips import answering, changes, local_routes, other_interfaces, setup
+from farmd.host.vips.local_routes import WayOut
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import Role
 from farmd.model.view import NO_CONFIG
@@ -97,7 +107,7 @@ def main() -> None:
         if arguments.purge:
             _purge(_load(arguments)[0].config)
             return
-        server = farmfile.without_farm(arguments.config)
+        server = reader.without_farm(arguments.config)
         # A truncated file names no farm either. So believe it only after `farmctl leave`, or if the file is gone.
         if arguments.config.exists() and folder.archive_of(arguments.config).used():
             server = None
@@ -231,7 +241,7 @@ def _check_edit(archive: RevisionArchive, newest: KeyedConfig) -> None:
     with suppress(ConfigError):  # Another release of farmd wrote `used`.
         if used is None:
             return
-        before = farmfile.parse(used.farm_toml, config.path)
+        before = reader.parse(used.farm_toml, config.path)
         if fingerprint(before) != fingerprint(config):
             cause = "it has an edit that nobody has applied. That edit would take this server out of its farm"
             raise Refused(str(config.path), cause, "If you mean it, make the edit again, and see `farmctl diff`")
@@ -252,7 +262,7 @@ def _undo_edit(config: FarmConfig, archive: RevisionArchive) -> str:
     """Go back to the files with which farmd last came up, if they fit this host and `config` does not."""
     used = archive.used() or archive.left()
     with suppress(FarmError):
-        if used and (faults := _examine(config)) and not _examine(farmfile.parse(used.farm_toml, config.path)):
+        if used and (faults := _examine(config)) and not _examine(reader.parse(used.farm_toml, config.path)):
             edit = folder.go_back(config.path, archive)
             return _with_reason(faults[0], edit) if edit else ""
     return ""
@@ -367,7 +377,7 @@ def _set_up(config: FarmConfig, configs: LocalConfigs) -> tuple[Filter, tuple[In
     now = reach.recall(config)  # Not earlier: the virtual MAC goes into the configuration's id.
     if now != config:
         filter_.follow(now, configs.current.ring.hash_key, facts)
-    if trouble := sidedoors.close(config):
+    if trouble := other_interfaces.close(config):
         text = f"clients can bypass the filter through interfaces other than {', '.join(config.interfaces)}"
         log(config.me.name, "host.open", f"{text}: {trouble}. Install nftables")
     before_vips(now)
@@ -386,7 +396,7 @@ def _set_up_unfiltered(config: FarmConfig) -> tuple[None, tuple[InterfaceFacts, 
     before_vips(config)
     with suppress(KernelError):  # `HostKeeper` tries again.
         setup.apply(config, facts)
-    sidedoors.open_again()
+    other_interfaces.open_again()
     return None, facts
 
 
@@ -405,14 +415,14 @@ def _purge_or_log(config: FarmConfig) -> None:
 
 
 def _purge(config: FarmConfig) -> None:
-    if config.me.role is not Role.NODE and not (config.run_dir / hostchanges.FILE).exists():
+    if config.me.role is not Role.NODE and not (config.run_dir / changes.FILE).exists():
         return
     facts: tuple[InterfaceFacts, ...] = ()
     with suppress(KernelError):  # If the interfaces are gone, nothing is left to undo on them.
         facts = interfaces.present(interfaces.for_clients(config))
     # VIPs first: without the filter this host would answer for them.
-    detour.follow((), WayOut((), (), None))
+    local_routes.follow((), WayOut((), (), None))
     setup.remove(config, facts)
     answering.forget(config)
     purge(config.pin_dir)
-    sidedoors.open_again()
+    other_interfaces.open_again()

@@ -15,19 +15,19 @@ from typing import TYPE_CHECKING, Any
 from starlette.types import ASGIApp
 
 from farmd.access.authenticator import Authenticator
-from farmd.base import httpd
 from farmd.base.errors import FarmError, Refused
 from farmd.base.log import log
-from farmd.base.servicemanager import show_life
+from farmd.base.net import httpd
+from farmd.base.service_manager import show_life
 from farmd.client import network_socket
-from farmd.cluster.engine.configstore import KeyedConfig
-from farmd.config import farmfile
-from farmd.config.farmconfig import FarmConfig, ServerConfig
-from farmd.daemon import api
-from farmd.daemon.eventlog import EventLog
-from farmd.daemon.inforce import check_node_table, load_files
-from farmd.daemon.part import Part
-from farmd.daemon.serverbackend import ServerBackend
+from farmd.cluster.engine.config_store import KeyedConfig
+from farmd.config.farm import reader
+from farmd.config.farm.values import FarmConfig, ServerConfig
+from farmd.daemon.api import server as api
+from farmd.daemon.runtime.configs import check_node_table, load_files
+from farmd.daemon.runtime.controller import Part
+from farmd.daemon.runtime.events import EventLog
+from farmd.daemon.server_overview import ServerBackend
 from farmd.host.launch import Launcher, SystemdUnits
 from farmd.model.nodes import NodeId
 from farmd.model.view import View
@@ -35,7 +35,7 @@ from farmd.revisions.files import ClusterFiles
 from farmd.revisions.folder import edits_aside, snapshot
 
 if TYPE_CHECKING:
-    from farmd.daemon.farm import LocalFarm
+    from farmd.daemon.local_farm import LocalFarm
 
 _ANSWER_FIRST_S = 0.1
 """Seconds from accepting a reload to stopping the API, so that the caller still gets the answer."""
@@ -103,12 +103,12 @@ class Daemon:
 
     async def reload_edit(self) -> str:
         """`reload` for files that were edited on this server, with more checks than a revision. Returns warnings."""
-        if self.left is not None and not farmfile.without_farm(self._config_path):
-            check_node_table(farmfile.load(self._config_path), self.left)
+        if self.left is not None and not reader.without_farm(self._config_path):
+            check_node_table(reader.load(self._config_path), self.left)
         view, warned, faults = None, "", []
         if self.farm is not None:
             with suppress(FarmError):  # `reload` reports a mistake in the files.
-                edited = await asyncio.to_thread(farmfile.load, self._config_path)
+                edited = await asyncio.to_thread(reader.load, self._config_path)
                 faults = await asyncio.to_thread(self.farm.edit_faults, edited)
                 view = await self.view()
                 warned = await asyncio.to_thread(self.farm.warnings, edited, view)
@@ -148,7 +148,7 @@ class Daemon:
                 self.reload()
 
     def _files(self) -> ClusterFiles | None:
-        return snapshot(farmfile.load(self._config_path))
+        return snapshot(reader.load(self._config_path))
 
     def _is_read_only(self) -> bool:
         folder = self.server.api_socket.parent
@@ -172,7 +172,7 @@ class Daemon:
         Raises FarmError if the files are not valid; nothing changes then.
         """
         try:
-            newest, files = (None, None) if farmfile.without_farm(self._config_path) else load_files(self._config_path)
+            newest, files = (None, None) if reader.without_farm(self._config_path) else load_files(self._config_path)
             if self.farm is not None:
                 if newest is None:
                     cause = "it names no farm any more, and this server is in one"
@@ -265,7 +265,7 @@ class Daemon:
         if not self.has_successor:
             return False
         try:
-            next_one = farmfile.without_farm(self._config_path) or farmfile.load(self._config_path).server
+            next_one = reader.without_farm(self._config_path) or reader.load(self._config_path).server
         except FarmError:
             return True  # The next daemon restores the files that this one has used.
         return next_one.api_socket == self.server.api_socket

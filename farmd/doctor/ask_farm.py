@@ -11,19 +11,20 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from farmd.base import portholder
 from farmd.base.errors import ConfigError, FarmError, KernelError, reason
+from farmd.base.net import port_owner
 from farmd.base.places import EVENTS_FILE
 from farmd.client import Client
-from farmd.config import mirrorfile
-from farmd.config.farmconfig import ClusterConfig, FarmConfig, Member
-from farmd.config.keyring import KeyRing
-from farmd.config.mirrorfile import FILE, load
+from farmd.config.farm.keyring import KeyRing
+from farmd.config.farm.values import ClusterConfig, FarmConfig, Member
+from farmd.config.mirror import reader
+from farmd.config.mirror.reader import FILE, load
 from farmd.doctor.facts import KeyFacts, PeerFacts, PortFacts, PortHolder, VipFacts
 from farmd.doctor.finding import AS_ROOT
 from farmd.filter.routes import peer_macs
-from farmd.host import claims, gateway, interfaces, linkstate
-from farmd.host.addresses import places
+from farmd.host.frames import claims, gateway
+from farmd.host.net import interfaces, link_state
+from farmd.host.net.addresses import places
 from farmd.model.answers import MirrorData, ProblemData
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.rules import Address
@@ -50,7 +51,7 @@ def ports(config: ClusterConfig) -> list[PortFacts]:
     found = []
     for address in config.me.addresses:
         error = _try_port(address, config.port)
-        holder = portholder.find(address, config.port) if error else None
+        holder = port_owner.find(address, config.port) if error else None
         known = None
         if holder is not None:
             known = PortHolder(holder.pid, holder.command, is_engine="farmd.cluster.engine.process" in holder.words)
@@ -130,7 +131,7 @@ def mirror_mistake(state_dir: Path, name: str) -> ConfigError | None:
 def mirror_names(state_dir: Path) -> list[str]:
     """The mirrors that this server has, by their folders."""
     with suppress(OSError):  # A user other than root may not read them.
-        return mirrorfile.mirror_names(state_dir / "mirrors")
+        return reader.mirror_names(state_dir / "mirrors")
     return []
 
 
@@ -162,7 +163,7 @@ async def _ask_peer(config: ClusterConfig, peer: Member, states: dict[str, str] 
     silent, unasked = [], []
     for own, address in zip(config.me.addresses, peer.addresses, strict=False):
         try:
-            name, direct = linkstate.next_hop(address)
+            name, direct = link_state.next_hop(address)
             if not direct:
                 unasked.append(address)
             elif not await gateway.reachable(address, interfaces.facts([name])[0], _PEER_TIMEOUT_S, own):

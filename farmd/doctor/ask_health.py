@@ -7,7 +7,7 @@ import errno
 import http.client
 from ipaddress import ip_address
 
-from farmd.config.farmconfig import Listen
+from farmd.config.farm.values import Listen
 from farmd.doctor.facts import HealthFacts
 from farmd.model.rules import at_port
 

@@ -8,9 +8,9 @@ import os
 import platform
 from pathlib import Path
 
-from farmd.base import sysctl
 from farmd.base.errors import KernelError, reason
-from farmd.base.mounttable import MountTable
+from farmd.base.files.mount_table import MountTable
+from farmd.base.net import sysctl
 from farmd.doctor.facts import HostFacts
 from farmd.doctor.finding import AS_ROOT
 from farmd.filter.control import OBJECT

@@ -6,11 +6,11 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from farmd.base import sysctl
+from farmd.base.net import sysctl
 from farmd.doctor.facts import LinkFacts, XdpProgram
 from farmd.filter.kernel import Program, program_name, xdp_presence
-from farmd.host import ethtool, linkstate
-from farmd.host.addresses import places
+from farmd.host.net import ethtool, link_state
+from farmd.host.net.addresses import places
 from farmd.model.interfaces import InterfaceFacts
 
 _SETTINGS = ("arp_ignore", "arp_announce", "rp_filter")
@@ -18,7 +18,7 @@ _SETTINGS = ("arp_ignore", "arp_announce", "rp_filter")
 
 def ask(interface: InterfaceFacts, pin_dir: Path) -> LinkFacts:
     """Facts about one interface. Raises KernelError."""
-    state = linkstate.states()[interface.name]
+    state = link_state.states()[interface.name]
     return LinkFacts(
         interface=interface,
         up=state.up,

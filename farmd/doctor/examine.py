@@ -9,13 +9,14 @@ from pathlib import Path
 from typing import TypeVar
 
 from farmd.base.errors import FarmError, Refused
-from farmd.config.farmconfig import ClusterConfig, Delivery, FarmConfig, Profile, ServerConfig
+from farmd.config.farm.values import ClusterConfig, Delivery, FarmConfig, Profile, ServerConfig
 from farmd.doctor import ask_farm, ask_health, ask_host, ask_link, behind_balancer, farm, flood, flood_wire, host, link
 from farmd.doctor.facts import VipFacts
 from farmd.doctor.finding import Finding, of_error, ok
-from farmd.filter import lonefence
-from farmd.host import conntrack, interfaces, wrongcard
-from farmd.host.addresses import places
+from farmd.filter import lone_fence
+from farmd.host.net import conntrack, interfaces
+from farmd.host.net.addresses import places
+from farmd.host.vips import unfiltered
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import Role
 
@@ -91,7 +92,7 @@ def _data_path(config: FarmConfig) -> Iterator[Finding]:
     """Interfaces and VIPs."""
     links, trouble = _interfaces(config)
     yield from trouble
-    yield from _guarded("link", lambda: [of_error("link", one) for one in wrongcard.unfiltered(config).values()])
+    yield from _guarded("link", lambda: [of_error("link", one) for one in unfiltered.unfiltered(config).values()])
     attached = False
     for each in links:
         facts, trouble = _try("link", partial(ask_link.ask, each, config.pin_dir))
@@ -119,7 +120,7 @@ def _behind_balancer(config: FarmConfig) -> Iterator[Finding]:
             yield from behind_balancer.link(facts, on_host)
     running = ask_farm.running(config)
     if config.has_database:
-        yield behind_balancer.fence(lonefence.is_in(config.pin_dir), running)
+        yield behind_balancer.fence(lone_fence.is_in(config.pin_dir), running)
     holders, trouble = _try("vip-place", places)
     yield from trouble
     for vip in config.vips if holders is not None else ():

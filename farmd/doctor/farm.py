@@ -9,7 +9,7 @@ import os
 from farmd.base.errors import DaemonUnreachable, FarmError
 from farmd.doctor.facts import KeyFacts, PeerFacts, PortFacts, VipFacts
 from farmd.doctor.finding import Finding, fail, of_error, ok, warn
-from farmd.model import mirrorwarnings
+from farmd.model import mirror_warnings
 from farmd.model.answers import MirrorData, ProblemData
 from farmd.model.nodes import ENGINE
 from farmd.model.rules import Address
@@ -171,7 +171,7 @@ def miswritten_mirror(name: str, error: FarmError) -> Finding:
 
 def data_outside(name: str, folders: list[str]) -> Finding:
     """The copy of a mirror that is in sync is useless if the application also needs data outside of it."""
-    problem = mirrorwarnings.outside(name, folders)
+    problem = mirror_warnings.outside(name, folders)
     return warn("mirror", problem["text"], problem["next_step"])
 
 
@@ -182,7 +182,7 @@ def mirror(status: MirrorData) -> Finding:
         step = "Stop the programs that use it, then run `farmctl mirror cover`"
         return fail("mirror", f"{name}: {trouble}; {status['why']}", step)
     if status["role"] == "stopped" and not status["wanted"]:
-        problem = mirrorwarnings.stopped(status["name"])
+        problem = mirror_warnings.stopped(status["name"])
         return warn("mirror", problem["text"], problem["next_step"])
     if not status["serving"]:
         return fail("mirror", f"{name}: {status['why']}", look)

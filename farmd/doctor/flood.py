@@ -14,9 +14,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from enum import IntEnum
 
-from farmd.config.farmconfig import ClusterConfig, Delivery, FarmConfig
+from farmd.config.farm.values import ClusterConfig, Delivery, FarmConfig
 from farmd.doctor.finding import Finding, fail, ok, warn
-from farmd.host.neighbour import ETH_P_FARM
+from farmd.host.frames.neighbour import ETH_P_FARM
 
 BROADCAST = b"\xff" * 6
 _FRAME = struct.Struct("!6s6sH4sIBBQQ")

@@ -9,9 +9,9 @@ import struct
 import time
 
 from farmd.base.errors import KernelError, reason
-from farmd.config.farmconfig import FarmConfig
+from farmd.config.farm.values import FarmConfig
 from farmd.doctor.flood import FloodTally, FrameTarget, decode, encode
-from farmd.host.neighbour import ETH_P_FARM
+from farmd.host.frames.neighbour import ETH_P_FARM
 from farmd.model.interfaces import InterfaceFacts
 
 _EVERY_S = 0.2

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from farmd.config.farmconfig import AttachMode, Delivery
+from farmd.config.farm.values import AttachMode, Delivery
 from farmd.doctor.facts import LinkFacts
 from farmd.doctor.finding import Finding, fail, ok, warn
 

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Self
 
 from farmd.base.errors import KernelError
-from farmd.config.configid import config_id
-from farmd.config.farmconfig import ClusterConfig, Delivery, FarmConfig
+from farmd.config.farm.config_id import config_id
+from farmd.config.farm.values import ClusterConfig, Delivery, FarmConfig
 from farmd.filter import bpffs, fence, links, tables, waiting
 from farmd.filter._libbpf import lib
 from farmd.filter.generations import Generations

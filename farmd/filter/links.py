@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from farmd.base.errors import KernelError
-from farmd.config.farmconfig import AttachMode
+from farmd.config.farm.values import AttachMode
 from farmd.filter import fence
 from farmd.filter._libbpf import lib
 from farmd.filter.kernel import FilterLink, Program, kernel_error, program_name, xdp_presence

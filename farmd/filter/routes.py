@@ -8,7 +8,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from farmd.base.errors import KernelError
-from farmd.config.farmconfig import Delivery, FarmConfig
+from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.filter._libbpf import lib
 from farmd.filter.kernel import Map, open_pin
 from farmd.model.buckets import BUCKETS

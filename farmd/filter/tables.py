@@ -14,8 +14,8 @@ from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Se
 from hashlib import sha256
 from typing import Any
 
-from farmd.config.configid import config_id
-from farmd.config.farmconfig import Delivery, FarmConfig
+from farmd.config.farm.config_id import config_id
+from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.filter._libbpf import ffi, lib
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.rules import Address, Affinity, Protocol, Rule, RuleBook

@@ -11,8 +11,8 @@ from functools import cache
 from pathlib import Path
 
 from farmd.base.errors import KernelError, reason
+from farmd.base.files.mount_table import MountTable
 from farmd.base.lack import may_be_gone
-from farmd.base.mounttable import MountTable
 
 _FOLDER = "farmd"
 _END_S = 5.0

@@ -10,8 +10,8 @@
     python -m farmd.host.datafolders holds PATH BYTES     why a file there could never be so large; "" if it could
     python -m farmd.host.datafolders origin PATH...       what copies of the same data have in common; who works in them
 
-It prints one answer as JSON and ends, so farmd runs it like any tool (`farmd.host.command`); `farmd.base.line` is for
-processes that stay.
+It prints one answer as JSON and ends, so farmd runs it like any tool (`farmd.host.command`); `farmd.base.net.rpc` is
+for processes that stay.
 
 A folder may be behind a link, as after a move to a larger disk. It keeps the name by which the service knows it, as
 another server may have no such link. farmd trusts a link only if it is root's, or leads to a folder of its own owner.
@@ -30,14 +30,14 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from farmd.base import btrfs
 from farmd.base.errors import FarmError, reason
-from farmd.base.handles import scoped
+from farmd.base.files import btrfs
+from farmd.base.files.handles import scoped
+from farmd.base.files.links import may_lead, open_folder, read_link, real_path
+from farmd.base.files.mount_table import MountTable
+from farmd.base.files.walk import names_below
 from farmd.base.lack import may_be_gone
-from farmd.base.links import may_lead, open_folder, read_link, real_path
-from farmd.base.mounttable import MountTable
 from farmd.base.phrases import in_bytes
-from farmd.base.walk import names_below
 from farmd.host import command, systemd
 from farmd.host.cgroups import group_of, mount, processes_in
 

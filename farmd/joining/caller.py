@@ -10,8 +10,8 @@ from collections.abc import Mapping, Sequence
 from email.utils import formatdate, parsedate_to_datetime
 from typing import Any
 
-from farmd.base import tls
 from farmd.base.errors import PeerError, Refused, TimedOut, reason
+from farmd.base.net import tls
 from farmd.base.phrases import listed
 from farmd.base.places import DEFAULT_SOCKET
 from farmd.client import Client

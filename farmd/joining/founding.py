@@ -13,12 +13,13 @@ from ipaddress import IPv4Interface, IPv6Interface, ip_address, ip_interface
 from pathlib import Path
 from typing import Any
 
-from farmd.base.durable import replace_file
 from farmd.base.errors import FarmError, NotPermitted, Refused, reason, writing
-from farmd.config import farmfile
-from farmd.config.keyring import KeyRing
-from farmd.host import claims, interfaces
-from farmd.host.netlink import talk
+from farmd.base.files.durable import replace_file
+from farmd.config.farm import reader
+from farmd.config.farm.keyring import KeyRing
+from farmd.host.frames import claims
+from farmd.host.net import interfaces
+from farmd.host.net.netlink import talk
 from farmd.joining import certificates
 from farmd.model.rules import Address
 from farmd.revisions.files import AUTHORITY, AUTHORITY_KEY, FARM_KEY, FARM_TOML, KEYS, ClusterFiles
@@ -97,7 +98,7 @@ def write(folder: Path, files: ClusterFiles, name: str, address: str) -> None:
 
 
 def _forget_earlier(folder: Path) -> None:
-    if (server := farmfile.without_farm(folder / FARM_TOML)) is None:
+    if (server := reader.without_farm(folder / FARM_TOML)) is None:
         return
     for name in _OF_ONE_CLUSTER:
         path = server.state_dir / name

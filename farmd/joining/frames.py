@@ -16,9 +16,10 @@ from collections.abc import Callable, Iterator
 from ipaddress import IPv4Address
 
 from farmd.base.errors import KernelError, Refused
-from farmd.config.farmconfig import Delivery, FarmConfig
-from farmd.host import interfaces, neighbour
-from farmd.host.neighbour import ETH_P_FARM
+from farmd.config.farm.values import Delivery, FarmConfig
+from farmd.host.frames import neighbour
+from farmd.host.frames.neighbour import ETH_P_FARM
+from farmd.host.net import interfaces
 from farmd.joining.echo import repeating
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.rules import Address

@@ -9,7 +9,7 @@ from contextlib import closing
 from dataclasses import dataclass, field
 from typing import Any
 
-from farmd.config.farmconfig import TIMINGS
+from farmd.config.farm.values import TIMINGS
 from farmd.lab import netns, probe
 from farmd.lab.connections import Connections, Tally
 from farmd.lab.farm import Farm, event_ns

@@ -19,8 +19,8 @@ from pathlib import Path
 from farmd.base.errors import FarmError, NotFound, Refused
 from farmd.base.places import DEFAULT_SOCKET, LABS_DIR
 from farmd.client import Client
-from farmd.config.farmconfig import AttachMode, Delivery, Profile
-from farmd.host import ethtool
+from farmd.config.farm.values import AttachMode, Delivery, Profile
+from farmd.host.net import ethtool
 from farmd.lab import netns, render
 from farmd.lab.mirrors import forget_mirrors
 from farmd.lab.netns import Process, ProcessRole

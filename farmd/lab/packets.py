@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from ipaddress import IPv4Address, ip_address
 
-from farmd.base.internetsum import internet_checksum, packet_checksum
+from farmd.base.net.checksum import internet_checksum, packet_checksum
 from farmd.model.rules import Address
 
 FIN, SYN, RST, ACK = 0x01, 0x02, 0x04, 0x10

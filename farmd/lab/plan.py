@@ -12,7 +12,7 @@ from pathlib import Path
 
 from farmd.base.errors import FarmError
 from farmd.base.places import LABS_DIR
-from farmd.config.farmconfig import AttachMode, Delivery, Profile
+from farmd.config.farm.values import AttachMode, Delivery, Profile
 from farmd.model.rules import Affinity
 
 VIP = IPv4Address("10.77.0.100")

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 from itertools import permutations
 
 from farmd.base.errors import FarmError
-from farmd.config.farmconfig import HEALTH_PORT, Delivery, Profile
+from farmd.config.farm.values import HEALTH_PORT, Delivery, Profile
 from farmd.lab.plan import (
     FIRST_CLIENT_PORT,
     GATEWAY,

@@ -21,8 +21,8 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from farmd.base.errors import FarmError, Refused, TimedOut
-from farmd.base.handles import scoped
-from farmd.host import conntrack
+from farmd.base.files.handles import scoped
+from farmd.host.net import conntrack
 from farmd.lab import netns
 
 _EXT4_SHUTDOWN = 0x8004587D

@@ -17,7 +17,7 @@ from pathlib import Path
 from farmd.base.errors import FarmError
 from farmd.base.places import DEFAULT_SOCKET
 from farmd.client import Client
-from farmd.config.farmconfig import METRICS_PORT
+from farmd.config.farm.values import METRICS_PORT
 from farmd.metrics.exporter import facts_of, registry_of
 from farmd.metrics.server import MetricsServer
 from farmd.model.nodes import Role

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from farmd.client import Client
-from farmd.config.farmconfig import FarmConfig
+from farmd.config.farm.values import FarmConfig
 from farmd.metrics.exporter import facts_of, registry_of
 from farmd.metrics.server import MetricsServer
 

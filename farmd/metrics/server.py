@@ -17,7 +17,7 @@ from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route
 
-from farmd.base.httpd import ClientLimits, HttpServer, listening_at
+from farmd.base.net.httpd import ClientLimits, HttpServer, listening_at
 from farmd.base.shared import SharedAnswer
 
 LIMITS = ClientLimits(connections=16, patience_s=10.0)

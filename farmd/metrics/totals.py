@@ -15,7 +15,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from farmd.base.durable import replace_file
+from farmd.base.files.durable import replace_file
 from farmd.model.answers import EventData
 
 FAILOVER = "failover.done"

@@ -12,9 +12,9 @@ from pathlib import Path
 
 from farmd.base.errors import FarmError, TimedOut, reason
 from farmd.base.lack import is_lack
-from farmd.config import modulestore
-from farmd.config.module import ModuleConfig, ModuleMode
-from farmd.config.modulefolder import load_any
+from farmd.config.module import store
+from farmd.config.module.folder import load_any
+from farmd.config.module.values import ModuleConfig, ModuleMode
 from farmd.host import datafolders, systemd
 from farmd.modules import catalogue
 from farmd.modules.machine import RUNNING, Obstacle, ScriptCall, Transition
@@ -194,7 +194,7 @@ async def end_old_settings(farm_toml: Path, names: Iterable[str], modules: Itera
     needed = {unit for one in modules for unit in _with_settings(one)}
     for name in names:
         with suppress(FarmError):  # The module has no earlier version.
-            for unit in _with_settings(load_any(modulestore.earlier(farm_toml, name))) - needed:
+            for unit in _with_settings(load_any(store.earlier(farm_toml, name))) - needed:
                 await systemd.end_override(unit)
 
 

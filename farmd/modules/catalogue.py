@@ -20,11 +20,11 @@ from farmd.base.errors import BadRequest, NotFound
 from farmd.checks.dns import DnsCheck
 from farmd.checks.http import HttpCheck
 from farmd.checks.probe import CheckFailed
-from farmd.config.module import MIRROR_PORT, ModuleMode
-from farmd.config.tomltext import read_text, tables
+from farmd.config.module.values import MIRROR_PORT, ModuleMode
+from farmd.config.toml_text import read_text, tables
 from farmd.host import datafolders, systemd
 from farmd.host.cgroups import group_of, mount
-from farmd.host.listeners import listeners
+from farmd.host.net.listeners import listeners
 from farmd.model.rules import Address, Protocol, at_port
 from farmd.model.wishes import ReadyWishes
 

@@ -10,7 +10,7 @@ from farmd.checks.kinds import build
 from farmd.checks.looping import LoopingScript
 from farmd.checks.probe import CheckContext
 from farmd.checks.watch import CheckWatch, LookPace
-from farmd.config.module import CheckPhase, ModuleAction, ModuleCheck, ModuleConfig
+from farmd.config.module.values import CheckPhase, ModuleAction, ModuleCheck, ModuleConfig
 from farmd.host.cgroups import ControlGroup
 from farmd.model.resources import ResourceState
 from farmd.modules.decisions import ANSWERS

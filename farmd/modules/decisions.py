@@ -6,8 +6,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from farmd.config.failover import Comparison, Expression, FailoverRule, matches, parse_rules, resources_of
-from farmd.config.module import CheckKind, ModuleAction, ModuleCheck, ModuleConfig
+from farmd.config.module.failover_rules import Comparison, Expression, FailoverRule, matches, parse_rules, resources_of
+from farmd.config.module.values import CheckKind, ModuleAction, ModuleCheck, ModuleConfig
 from farmd.model.resources import ResourceState
 
 Resources = Mapping[str, ResourceState]

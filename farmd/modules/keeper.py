@@ -18,7 +18,7 @@ from farmd.base.clock import utc_text
 from farmd.base.errors import Refused
 from farmd.base.lack import is_lack
 from farmd.base.waiting import is_set_within
-from farmd.config.module import BootPolicy, ModuleAction, ModuleConfig, ModuleMode
+from farmd.config.module.values import BootPolicy, ModuleAction, ModuleConfig, ModuleMode
 from farmd.host.cgroups import ControlGroup
 from farmd.model.resources import ResourceState
 from farmd.modules import memory

@@ -11,7 +11,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import StrEnum
 
-from farmd.config.module import ModuleAction, ModuleMode
+from farmd.config.module.values import ModuleAction, ModuleMode
 from farmd.modules.loops import LoopCounter
 
 

@@ -14,10 +14,10 @@ from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 
 from farmd.base.clock import boot_id
-from farmd.base.durable import replace_file
 from farmd.base.errors import FarmError, writing
+from farmd.base.files.durable import replace_file
+from farmd.base.files.writer import PatientWriter
 from farmd.base.lack import may_be_gone
-from farmd.base.patience import PatientWriter
 from farmd.modules.machine import RUNNING, ModuleMachine
 
 MAKE_ROOM = "Make room on its disk, or set another state_dir in farm.toml"

@@ -13,12 +13,12 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from farmd.base.clock import utc_text
-from farmd.base.durable import replace_file
 from farmd.base.errors import writing
+from farmd.base.files.durable import replace_file
 from farmd.base.phrases import last_line_of
-from farmd.config.module import ModuleConfig
-from farmd.config.safekitpackage import is_package, load_package
-from farmd.config.safekitxml import render_xml
+from farmd.config.module.values import ModuleConfig
+from farmd.config.safekit.document import render_xml
+from farmd.config.safekit.package import is_package, load_package
 from farmd.host import processes, systemd
 from farmd.host.cgroups import ControlGroup
 from farmd.modules.memory import MAKE_ROOM

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from farmd.modules.machine import ModuleState, Obstacle, Readiness
-from farmd.modules.pairstate import PairState
+from farmd.modules.pair_state import PairState
 
 BOOT_PATIENCE_S = 3.0
 """After a start the other node, which may have newer data, gets this long to appear."""

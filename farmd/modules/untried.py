@@ -12,7 +12,7 @@ from collections.abc import Set
 from dataclasses import fields, replace
 
 from farmd.base.lack import may_be_gone
-from farmd.config.module import CheckKind, ModuleCheck, ModuleConfig
+from farmd.config.module.values import CheckKind, ModuleCheck, ModuleConfig
 from farmd.modules.memory import MemoryFile, content_of
 
 _PACE = ("interval_s", "rise", "fall")

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import Any
 from urllib.parse import urlsplit
 
-from farmd.base import tls
+from farmd.base.net import tls
 from farmd.registers.store import ANSWER_S, StoredValue, connection_to, no_answer
 
 

@@ -10,8 +10,8 @@ from hashlib import sha256
 from pathlib import Path
 from typing import TypeVar
 
-from farmd.base.durable import replace_file
-from farmd.base.handles import scoped
+from farmd.base.files.durable import replace_file
+from farmd.base.files.handles import scoped
 from farmd.registers.store import StoredValue, no_answer
 
 T = TypeVar("T")

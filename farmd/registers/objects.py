@@ -15,7 +15,7 @@ from collections.abc import Mapping
 from datetime import UTC, datetime
 from urllib.parse import quote, urlsplit
 
-from farmd.base import tls
+from farmd.base.net import tls
 from farmd.registers.store import StoredValue, connection_to, no_answer
 
 _MOST_BYTES = 1 << 16

@@ -3,10 +3,10 @@
 
     python -m farmd.registers.server --listen HOST:PORT --folder FOLDER --keys FOLDER [--alone]
 
-A caller sends a request of `farmd.base.lineformat` over mutual TLS 1.3, and gets the answer when it is durable. In a
-farm a majority of the voters decides (`farmd.registers.majority`); the file with the roll of voters lies beside FOLDER.
-With `--alone` this server is the only voter. It then answers only the mirror's two nodes, and a node may write only a
-new value that names that node as the holder.
+A caller sends a request of `farmd.base.net.rpc_format` over mutual TLS 1.3, and gets the answer when it is durable. In
+a farm a majority of the voters decides (`farmd.registers.majority`); the file with the roll of voters lies beside
+FOLDER. With `--alone` this server is the only voter. It then answers only the mirror's two nodes, and a node may write
+only a new value that names that node as the holder.
 """
 
 from __future__ import annotations
@@ -21,16 +21,16 @@ import sys
 from functools import partial
 from pathlib import Path
 
-from farmd.base.accepting import BACKLOG, Acceptor
 from farmd.base.errors import BadRequest, FarmError, reason, reason_and_file
-from farmd.base.lineformat import Message, answer_line
-from farmd.base.servicemanager import show_life
-from farmd.config.mirrorfile import address
+from farmd.base.net.accepting import BACKLOG, Acceptor
+from farmd.base.net.rpc_format import Message, answer_line
+from farmd.base.service_manager import show_life
+from farmd.config.mirror.reader import address
 from farmd.mirror.connection.keys import WITNESS, Keys, check_name, node_name
 from farmd.mirror.protocol.arbiter import decode_register
 from farmd.registers.voter import CAN_VOTE, VoterAsk
-from farmd.registers.voterdisk import ALONE, VoterDisk
-from farmd.registers.voterjson import answer_data, read_ask
+from farmd.registers.voter_disk import ALONE, VoterDisk
+from farmd.registers.voter_json import answer_data, read_ask
 
 TIMEOUT_S = 3.0
 _LINE = 4096

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Protocol
 
 from farmd.base.errors import BadRequest, PeerError, reason
-from farmd.config.storeplace import check_place
+from farmd.config.store_url import check_place
 
 ANSWER_S = 2.0
 """After this many seconds without an answer a store counts as unreachable. It may still carry out the request."""

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Asks the farm's voters for registers, over TLS, by the rules of `farmd.registers.majority`.
 
-Questions and answers are the lines of `farmd.base.lineformat`. `farmd.registers.server` answers.
+Questions and answers are the lines of `farmd.base.net.rpc_format`. `farmd.registers.server` answers.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ from contextlib import suppress
 from hashlib import sha256
 
 from farmd.base.errors import FarmError, PeerError, reason
-from farmd.base.lineformat import Message, opened, request_line
+from farmd.base.net.rpc_format import Message, opened, request_line
 from farmd.model.nodes import NodeId
 from farmd.registers.copying import CopyRegisters
 from farmd.registers.majority import Change
 from farmd.registers.store import ANSWER_S, StoredValue
 from farmd.registers.voter import CAN_VOTE, VoterAnswer, VoterAsk
-from farmd.registers.voterjson import ask_data, read_answer
+from farmd.registers.voter_json import ask_data, read_answer
 
 Places = Mapping[NodeId, tuple[str, int]]
 """Host and port of each voter."""

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Any
 
 from farmd.base.clock import utc_text
-from farmd.base.durable import replace_file
 from farmd.base.errors import NotFound
+from farmd.base.files.durable import replace_file
 from farmd.revisions.files import ClusterFiles
 from farmd.revisions.revision import Revision
 

@@ -14,8 +14,8 @@ from pathlib import PurePosixPath
 from typing import Any
 
 from farmd.base.errors import ConfigError
-from farmd.config.storeplace import CREDENTIALS
-from farmd.config.tomltext import tables
+from farmd.config.store_url import CREDENTIALS
+from farmd.config.toml_text import tables
 
 _OWN_TABLE = re.compile(r"(?ms)^\[node\][^\n]*\n.*?(?=^\s*\[|\Z)")
 

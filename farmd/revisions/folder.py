@@ -13,15 +13,15 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 
-from farmd.base.durable import replace_file, sync_folder, sync_tree
 from farmd.base.errors import ConfigError, FarmError, NotFound, Refused, reason, writing
+from farmd.base.files.durable import replace_file, sync_folder, sync_tree
 from farmd.base.places import DEFAULT_STATE_DIR
-from farmd.config import farmfile
-from farmd.config.farmconfig import FarmConfig
-from farmd.config.keyring import KeyRing
-from farmd.config.modulefolder import MODULES
-from farmd.config.modulestore import earlier, keep, named_as
-from farmd.config.tomltext import read_text
+from farmd.config.farm import reader
+from farmd.config.farm.keyring import KeyRing
+from farmd.config.farm.values import FarmConfig
+from farmd.config.module.folder import MODULES
+from farmd.config.module.store import earlier, keep, named_as
+from farmd.config.toml_text import read_text
 from farmd.revisions.archive import RevisionArchive
 from farmd.revisions.files import AUTHORITY, FARM_KEY, KEYS, ClusterFiles, StoredFile, shared, with_own
 
@@ -67,7 +67,7 @@ def check(files: ClusterFiles, farm_toml: Path, own: str | None = None) -> FarmC
     """Could this server go by `files`? Raises ConfigError with the place of every mistake. `own`: see `put`."""
     KeyRing.parse(files.keys[FARM_KEY], farm_toml.with_name(FARM_KEY))
     with _staged(files, farm_toml, own) as staged:
-        return farmfile.load(staged)
+        return reader.load(staged)
 
 
 def put(files: ClusterFiles, farm_toml: Path, own: str | None = None) -> None:
@@ -80,7 +80,7 @@ def put(files: ClusterFiles, farm_toml: Path, own: str | None = None) -> None:
     with _staged(files, farm_toml, own) as staged:
         (folder / MODULES).mkdir(mode=0o755, exist_ok=True)
         here = dict(modules_in(folder / MODULES, math.inf))
-        key_file = farmfile.load(staged).key_file
+        key_file = reader.load(staged).key_file
         for name in sorted({path.split("/")[0] for path in here.keys() | files.modules.keys()}):
             if _of(here, name) != _of(files.modules, name):
                 if (new := staged.parent / MODULES / name).exists():
@@ -123,7 +123,7 @@ def finish(
         return False
     here = None
     with suppress(FarmError):  # Files that do not parse count as an edit, too. A lost key does not.
-        here = read(farmfile.load(farm_toml), archive.used())
+        here = read(reader.load(farm_toml), archive.used())
     known = [*reloaded, *(one.revision.files for one in archive.all())]
     known += [replace(one, keys=newest.revision.files.keys) for one in known]  # A store's credentials come first.
     saved = []
@@ -171,7 +171,7 @@ def go_back(farm_toml: Path, archive: RevisionArchive) -> str:
     text = farm_toml.read_bytes() if farm_toml.exists() else b""
     here = None
     with suppress(FarmError):
-        here = read(farmfile.parse(used.farm_toml, farm_toml))
+        here = read(reader.parse(used.farm_toml, farm_toml))
     is_known = here in known
     if is_known and with_own("", text.decode(errors="replace")) == with_own("", used.farm_toml):
         return ""
@@ -286,8 +286,8 @@ def _with_good_table(farm_toml: Path) -> str:
     That is the present farm.toml, or, if its table has a mistake, the farm.toml with which farmd last came up.
     Otherwise the mistake would block changes made elsewhere, on this server or on all.
     """
-    from farmd.config.farmshape import ServerFile
-    from farmd.config.shapemistakes import read_shape
+    from farmd.config.farm.schema import ServerFile
+    from farmd.config.schema_errors import read_shape
 
     text = farm_toml.read_text(errors="replace") if farm_toml.exists() else ""
     if (table := with_own("", text)).strip() and (used := archive_of(farm_toml).used()) is not None:

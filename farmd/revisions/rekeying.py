@@ -14,8 +14,8 @@ from enum import StrEnum
 from pathlib import Path
 
 from farmd.base.errors import Refused
-from farmd.config.keyring import KEY_BYTES, MAX_KEY_ID, KeyRing
-from farmd.config.tomltext import tables
+from farmd.config.farm.keyring import KEY_BYTES, MAX_KEY_ID, KeyRing
+from farmd.config.toml_text import tables
 from farmd.revisions.files import AUTHORITY, AUTHORITY_KEY, FARM_KEY, ClusterFiles
 
 

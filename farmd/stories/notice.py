@@ -12,9 +12,9 @@ from email.message import EmailMessage
 from email.utils import formatdate, make_msgid
 from urllib.parse import urlsplit
 
-from farmd.base import tls
 from farmd.base.errors import FarmError, PeerError, reason
-from farmd.config.farmconfig import Notify
+from farmd.base.net import tls
+from farmd.config.farm.values import Notify
 from farmd.model.storydata import StoryData
 
 _PATIENCE_S = 10.0

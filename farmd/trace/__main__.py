@@ -17,7 +17,7 @@ from typing import Any
 
 from farmd.base.clock import utc_of_s
 from farmd.base.errors import FarmError
-from farmd.config import farmfile
+from farmd.config.farm import reader
 from farmd.filter.reasons import Verdict
 from farmd.trace import tracer
 
@@ -35,7 +35,7 @@ def main(argv: Sequence[str]) -> int:
         pcap=arguments.pcap,
     )
     try:
-        tracer.run(farmfile.load(arguments.config), wishes, _tell)
+        tracer.run(reader.load(arguments.config), wishes, _tell)
     except FarmError as error:
         parts = {"code": error.code, "subject": error.subject, "cause": error.cause, "next_step": error.next_step}
         _tell({"type": "error", **parts})

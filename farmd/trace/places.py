@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from farmd.base.errors import FarmError
 from farmd.client import Client
-from farmd.config.farmconfig import FarmConfig
+from farmd.config.farm.values import FarmConfig
 from farmd.model.rules import Affinity, Rule
 from farmd.trace.packets import Packet
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from farmd.config.farmconfig import FarmConfig
+from farmd.config.farm.values import FarmConfig
 from farmd.filter.reasons import Reason
 from farmd.filter.tap import Sample
 from farmd.model.rules import Address, Rule

@@ -19,11 +19,11 @@ from typing import Any
 
 from farmd.base.errors import FarmError, KernelError, NotFound, Refused, reason
 from farmd.client import Client
-from farmd.config.farmconfig import ClusterConfig, Delivery, FarmConfig
+from farmd.config.farm.values import ClusterConfig, Delivery, FarmConfig
 from farmd.filter.kernel import xdp_presence
 from farmd.filter.reasons import Verdict
 from farmd.filter.tap import HEAD_BYTES, Tap, WantedPackets
-from farmd.host import interfaces
+from farmd.host.net import interfaces
 from farmd.model.rules import Address
 from farmd.trace import btf, loader, program
 from farmd.trace.pcap import PcapFile

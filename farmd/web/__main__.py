@@ -15,11 +15,11 @@ from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route
 
-from farmd.base.accepting import BACKLOG
-from farmd.base.httpd import ClientLimits, HttpServer
 from farmd.base.log import log_libraries
+from farmd.base.net.accepting import BACKLOG
+from farmd.base.net.httpd import ClientLimits, HttpServer
 from farmd.base.places import DEFAULT_SOCKET
-from farmd.base.servicemanager import show_life
+from farmd.base.service_manager import show_life
 from farmd.client import network_socket
 from farmd.console.site import Console
 from farmd.joining.caller import PORT

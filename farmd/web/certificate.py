@@ -13,7 +13,7 @@ import contextlib
 import ssl
 from pathlib import Path
 
-from farmd.base.tls import for_browsers
+from farmd.base.net.tls import for_browsers
 from farmd.joining.founding import CERTIFICATE, KEY, NAMED, NAMED_KEY
 
 _LOOK_S = 2.0

@@ -14,7 +14,7 @@ from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 
 from farmd.base.envelope import envelope
-from farmd.base.httpcall import HttpAnswer, StreamPair, exchange
+from farmd.base.net.http_client import HttpAnswer, StreamPair, exchange
 from farmd.model.answers import ErrorData
 
 _MOST_BYTES = 1 << 20

@@ -14,9 +14,9 @@ from playwright.sync_api import Browser, Page, expect, sync_playwright
 
 from farmd.joining import certificates
 from tests.browser.conftest import picture
-from tests.unit.consolestage import RunningStage, Stage
-from tests.unit.fakefarmd import member
-from tests.unit.test_console import PASSWORD, Site
+from tests.unit.console.stage import RunningStage, Stage
+from tests.unit.console.test_site import PASSWORD, Site
+from tests.unit.fake_farmd import member
 
 
 @pytest.fixture(scope="module")

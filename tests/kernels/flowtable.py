@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from farmd.host import conntrack
+from farmd.host.net import conntrack
 from farmd.model.rules import ClientConnection
 from tests.unit.namespaces import Namespace
 

@@ -29,7 +29,7 @@ import pytest
 
 from farmd.base.errors import FarmError
 from farmd.client import Client
-from farmd.config.keyring import KeyRing
+from farmd.config.farm.keyring import KeyRing
 from farmd.lab import probe
 from farmd.lab.connections import Connections, Tally
 from farmd.lab.farm import Farm

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
-from farmd.config.farmconfig import HEALTH_PORT
+from farmd.config.farm.values import HEALTH_PORT
 from farmd.lab import netns
 from farmd.lab.farm import Farm
 from farmd.model.rules import Address

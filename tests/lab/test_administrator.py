@@ -12,8 +12,8 @@ from unittest.mock import MagicMock, Mock
 import pytest
 
 from farmd.base.errors import TimedOut
-from farmd.config import farmfile
-from farmd.config.farmshape import FarmFile, known_keys, tables_of
+from farmd.config.farm import reader
+from farmd.config.farm.schema import FarmFile, known_keys, tables_of
 from farmd.lab import render
 from farmd.lab.connections import Connections, Tally
 from farmd.lab.observer import Observation, Observer
@@ -32,7 +32,7 @@ def _entries(wishes: Wishes) -> set[tuple[str, str]]:
     """Each key of a valid farm.toml as `table.key`, with each value that it has there."""
     plan = LabPlan(name="wishes", nodes=len(NODES))
     text = wishes.written(render.farm_toml(plan, plan.host("node1")))
-    farmfile.parse(text, Path("farm.toml"))
+    reader.parse(text, Path("farm.toml"))
     return {
         (f"{name}.{key}", f"{table.get('name')}: {value}")
         for name, tables in tomllib.loads(text).items()

@@ -7,7 +7,7 @@ import subprocess
 
 import pytest
 
-from farmd.config.farmconfig import Delivery
+from farmd.config.farm.values import Delivery
 from farmd.lab import netns
 from farmd.lab.farm import Farm
 from farmd.lab.netns import ProcessRole
@@ -16,7 +16,7 @@ from tests.lab.conftest import MakeFarm
 from tests.lab.reloads import file_of, replaced, rewrite
 from tests.lab.test_faults import part_pid
 from tests.lab.traffic import traffic
-from tests.unit.fakefarmd import farmctl
+from tests.unit.fake_farmd import farmctl
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 

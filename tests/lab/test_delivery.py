@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from farmd.cluster.engine.announcer import ROUNDS_S
-from farmd.config.farmconfig import AttachMode, Delivery
+from farmd.cluster.engine.kernel.announcer import ROUNDS_S
+from farmd.config.farm.values import AttachMode, Delivery
 from farmd.lab import netns
 from farmd.lab.farm import Farm
 from farmd.lab.netns import ProcessRole

@@ -15,11 +15,11 @@ from select import select
 import pytest
 
 from farmd.base.errors import FarmError, Refused
-from farmd.cli.drain import drain
+from farmd.cli.cluster.drain import drain
+from farmd.cli.report.status import unhealthy
 from farmd.cli.session import Session
-from farmd.cli.status import unhealthy
 from farmd.client import Client
-from farmd.host import sockets
+from farmd.host.net import sockets
 from farmd.lab import netns
 from farmd.lab.connections import Connections
 from farmd.lab.farm import Farm

@@ -13,10 +13,10 @@ from pathlib import Path
 
 import pytest
 
-from farmd.config.farmconfig import Delivery
+from farmd.config.farm.values import Delivery
 from farmd.filter.kernel import xdp_presence
-from farmd.host import interfaces
 from farmd.host.cgroups import ControlGroup
+from farmd.host.net import interfaces
 from farmd.lab import netns
 from farmd.lab.farm import Farm
 from farmd.lab.netns import ProcessRole
@@ -25,7 +25,7 @@ from farmd.model.rules import Address
 from tests.lab.balanced import health, requests, used_by_balancer
 from tests.lab.conftest import MakeFarm
 from tests.lab.traffic import PATIENCE_S, curl
-from tests.unit.fakefarmd import farmctl
+from tests.unit.fake_farmd import farmctl
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 

@@ -15,7 +15,7 @@ from functools import partial
 import pytest
 
 from farmd.cluster.engine.unattended import HANG_S
-from farmd.config.farmconfig import Delivery
+from farmd.config.farm.values import Delivery
 from farmd.lab import netns, render
 from farmd.lab.connections import Connections
 from farmd.lab.farm import Farm
@@ -227,10 +227,10 @@ def test_a_node_in_a_bridge_with_another_mac_address_is_no_other_host(make_farm:
 CLONE = """
 import socket, sys, time
 from pathlib import Path
-from farmd.cluster.engine.configstore import KeyedConfig
-from farmd.cluster.engine.wire import Channel
-from farmd.cluster.protocol.messages import Macs
-from farmd.config.keyring import KeyRing
+from farmd.cluster.engine.config_store import KeyedConfig
+from farmd.cluster.engine.net.wire import Channel
+from farmd.cluster.protocol.values.messages import Macs
+from farmd.config.farm.keyring import KeyRing
 known = KeyedConfig.load(Path(sys.argv[1]))
 config, ring = known.config, known.ring if sys.argv[2] == "with the key" else KeyRing.new()
 channel, wire = Channel(ring, config.farm, config.me.id, 7, frozenset()), socket.socket(type=socket.SOCK_DGRAM)
@@ -329,7 +329,7 @@ def test_another_host_that_has_a_vip_is_named(calm_farm: Farm) -> None:
 ANNOUNCE = """
 import socket, sys
 from ipaddress import ip_address
-from farmd.host.neighbour import advertisement, arp_announcement
+from farmd.host.frames.neighbour import advertisement, arp_announcement
 wire = socket.socket(socket.AF_PACKET, socket.SOCK_RAW)
 wire.bind(("eth0", 0))
 vip = ip_address(sys.argv[2])
@@ -354,7 +354,7 @@ def test_another_host_that_announces_a_vip_once_is_named(calm_farm: Farm, vip: A
 STEAL = """
 import socket, sys, time
 from ipaddress import ip_address
-from farmd.host.neighbour import arp_announcement
+from farmd.host.frames.neighbour import arp_announcement
 wire = socket.socket(socket.AF_PACKET, socket.SOCK_RAW)
 wire.bind(("eth0", 0))
 for _ in range(4):

@@ -17,7 +17,7 @@ import pytest
 
 from farmd.base.errors import FarmError, KernelError, NotFound, NotPermitted, Refused
 from farmd.cli.main import run
-from farmd.config.mirrorfile import Directory, MirrorConfig, save
+from farmd.config.mirror.reader import Directory, MirrorConfig, save
 from farmd.lab import netns
 from farmd.lab.demo import remains
 from farmd.lab.lab import Lab, make_folder

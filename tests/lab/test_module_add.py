@@ -11,7 +11,7 @@ from farmd.lab.plan import VIP
 from tests.lab.conftest import MakeFarm
 from tests.lab.reloads import file_of
 from tests.lab.traffic import curl, traffic
-from tests.unit.fakefarmd import farmctl
+from tests.unit.fake_farmd import farmctl
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 

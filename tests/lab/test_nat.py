@@ -15,7 +15,7 @@ from contextlib import ExitStack
 import pytest
 from scapy.layers.inet import IP, TCP
 
-from farmd.config.farmconfig import HEALTH_PORT
+from farmd.config.farm.values import HEALTH_PORT
 from farmd.lab import netns
 from farmd.lab.farm import Farm
 from farmd.lab.plan import PORT_BY_ADDRESS, VIP

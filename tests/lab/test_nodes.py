@@ -12,7 +12,7 @@ import pytest
 from farmd.lab.farm import Farm
 from farmd.lab.netns import ProcessRole
 from tests.lab.conftest import MakeFarm
-from tests.unit.fakefarmd import farmctl
+from tests.unit.fake_farmd import farmctl
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 

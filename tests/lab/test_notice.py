@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from farmd.config.farmconfig import Delivery
+from farmd.config.farm.values import Delivery
 from farmd.lab.farm import Farm
 from farmd.lab.newcomers import Fate, Newcomers
 from farmd.lab.observer import Observer

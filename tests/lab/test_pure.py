@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import FarmError
-from farmd.config import farmfile
-from farmd.config.farmconfig import Profile
+from farmd.config.farm import reader
+from farmd.config.farm.values import Profile
 from farmd.lab import packets, render
 from farmd.lab.chapters import DemoPromise
 from farmd.lab.demo import summary
@@ -61,7 +61,7 @@ def test_farm_toml_is_what_farmd_reads(host: str, profile: Profile) -> None:
     if profile is Profile.AVAILABLE:
         plan = LabPlan("a", nodes=2, networks=2, profile=profile, timing="fast")
         host = "node1"
-    config = farmfile.parse(render.farm_toml(plan, plan.host(host)), Path("farm.toml"))
+    config = reader.parse(render.farm_toml(plan, plan.host(host)), Path("farm.toml"))
     assert config.me.name == host
     assert config.me.role is (Role.WITNESS if host == "witness" else Role.NODE)
     assert config.virtual_mac == VIRTUAL_MAC

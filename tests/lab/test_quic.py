@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from farmd.config.farmconfig import Delivery
+from farmd.config.farm.values import Delivery
 from farmd.lab import netns
 from farmd.lab.farm import Farm
 from farmd.lab.plan import VIP, VIP6

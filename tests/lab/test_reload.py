@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from farmd.config.keyring import KeyRing
+from farmd.config.farm.keyring import KeyRing
 from farmd.lab.farm import Farm
 from farmd.lab.plan import GATEWAY, PORT_BY_CONNECTION, VIP, VIRTUAL_MAC
 from tests.lab.conftest import MakeFarm

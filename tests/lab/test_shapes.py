@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from farmd.config.farmconfig import Profile
+from farmd.config.farm.values import Profile
 from farmd.lab import netns
 from farmd.lab.farm import Farm
 from farmd.lab.plan import VIP
@@ -16,7 +16,7 @@ from farmd.model.buckets import BUCKETS
 from tests.lab.conftest import MakeFarm
 from tests.lab.reloads import replaced, rewrite
 from tests.lab.traffic import PATIENCE_S, clients_there, traffic
-from tests.unit.fakefarmd import farmctl
+from tests.unit.fake_farmd import farmctl
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 

@@ -12,7 +12,7 @@ from farmd.lab.plan import PORT_BY_ADDRESS, VIP
 from tests.lab.conftest import MakeFarm
 from tests.lab.reloads import replaced, rewrite, wait_in_force
 from tests.lab.traffic import curl, traffic
-from tests.unit.fakefarmd import farmctl
+from tests.unit.fake_farmd import farmctl
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from farmd.config.farmconfig import METRICS_PORT
+from farmd.config.farm.values import METRICS_PORT
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.netns import ProcessRole

@@ -12,7 +12,7 @@ from prometheus_client.metrics_core import Metric
 
 from farmd.metrics.families import families
 from tests.metrics.running import FILES, promtool
-from tests.unit.test_metrics import NODE, README, everything
+from tests.unit.metrics.test_families import NODE, README, everything
 
 HERE = Path(__file__).parent
 

@@ -3,19 +3,19 @@
 
 from __future__ import annotations
 
-from farmd.mirror.activitylog import logkeeper
+from farmd.mirror.activitylog import log_keeper
 from farmd.mirror.datapath.filesystem import DataEvent
 from farmd.mirror.node.worker import main
 
-_apply = logkeeper.LogKeeper._apply
+_apply = log_keeper.LogKeeper._apply
 
 
-def _die(keeper: logkeeper.LogKeeper, event: DataEvent) -> bool:
+def _die(keeper: log_keeper.LogKeeper, event: DataEvent) -> bool:
     if event.name == b"deadly":
         raise AssertionError("a defect")
     return _apply(keeper, event)
 
 
 if __name__ == "__main__":
-    logkeeper.LogKeeper._apply = _die  # type: ignore
+    log_keeper.LogKeeper._apply = _die  # type: ignore
     main()

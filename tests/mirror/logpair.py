@@ -16,13 +16,13 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any
 
-from farmd.mirror.activitylog import journalfile
+from farmd.mirror.activitylog import journal_file
 from farmd.mirror.activitylog.extents import Bitmap
 from farmd.mirror.activitylog.journal import JournalDamaged
-from farmd.mirror.activitylog.logkeeper import CHECKPOINT_S
+from farmd.mirror.activitylog.log_keeper import CHECKPOINT_S
 from farmd.mirror.datapath.native import excludes
-from farmd.mirror.node.nodejournal import as_memory_file
-from farmd.mirror.resync.logresync import differences_by_path
+from farmd.mirror.node.local.journal import as_memory_file
+from farmd.mirror.resync.log_resync import differences_by_path
 from tests.mirror.pair import DEADLINE_S, MIRROR, EngineProcess, Pair, connected
 from tests.mirror.trees import differences
 
@@ -34,9 +34,9 @@ def live_journal(path: Path, mirror: bytes) -> Bitmap:
     """
     for _ in range(20):
         with suppress(JournalDamaged):
-            return journalfile.load(path, mirror)
+            return journal_file.load(path, mirror)
         time.sleep(0.05)
-    return journalfile.load(path, mirror)
+    return journal_file.load(path, mirror)
 
 
 class LogPair:
@@ -62,7 +62,7 @@ class LogPair:
 
     def __enter__(self) -> LogPair:
         self.receiver_folder.mkdir()
-        journalfile.clear(self.journal, MIRROR)
+        journal_file.clear(self.journal, MIRROR)
         self.start()
         return self
 

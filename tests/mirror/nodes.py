@@ -29,17 +29,17 @@ from typing import Any
 import pytest
 
 from farmd.base.errors import DaemonUnreachable, TimedOut
-from farmd.cli.mirrorshow import summary
+from farmd.cli.mirror.render import summary
 from farmd.client import Client
-from farmd.cluster.protocol.binary import roll_text
-from farmd.config.mirrorfile import FILE, WANTED, load
+from farmd.cluster.protocol.values.binary import roll_text
+from farmd.config.mirror.reader import FILE, WANTED, load
 from farmd.mirror.datapath import covers
 from farmd.mirror.datapath.covers import APART, BACKING, COPY, is_covered
 from farmd.mirror.datapath.directories import POINT, cover_all
-from farmd.mirror.datapath.kernelmounts import mounted_in
+from farmd.mirror.datapath.kernel_mounts import mounted_in
 from farmd.model.nodes import NodeId
 from farmd.model.view import first_roll
-from farmd.registers.voterdisk import ROLL
+from farmd.registers.voter_disk import ROLL
 from tests.mirror.power import Disk
 from tests.mirror.trees import differences
 from tests.promises import never

@@ -17,8 +17,8 @@ from types import TracebackType
 from typing import Any
 
 from farmd.base.errors import FarmError
-from farmd.base.lineformat import opened, request_line
-from farmd.mirror.activitylog import journalfile
+from farmd.base.net.rpc_format import opened, request_line
+from farmd.mirror.activitylog import journal_file
 
 DEADLINE_S = 60.0
 MIRROR = bytes(range(16))
@@ -126,7 +126,7 @@ class Pair:
 
     def __enter__(self) -> Pair:
         try:
-            journalfile.clear(self.journal, MIRROR)
+            journal_file.clear(self.journal, MIRROR)
             self.start()
         except BaseException:
             self.__exit__(None, None, None)

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from farmd.config.mirrorfile import load, save
+from farmd.config.mirror.reader import load, save
 from tests.mirror.nodes import DEADLINE_S, Failed, MirrorNode, TwoNodes, begin, equal, mutated
 from tests.mirror.test_loss import Writer
 from tests.promises import never
@@ -52,10 +52,10 @@ def test_no_order_gives_up_the_primary_while_the_witness_is_dead() -> None:
 # Claims the register for node 2, with the keys in a folder or without any.
 _CLAIMS = """
 import asyncio, pathlib, sys
-from farmd.base.tls import unchecked
-from farmd.config.mirrorfile import load
+from farmd.base.net.tls import unchecked
+from farmd.config.mirror.reader import load
 from farmd.mirror.connection.keys import Keys
-from farmd.mirror.node.arbiters import make
+from farmd.mirror.node.arbitration.arbiters import make
 from farmd.mirror.protocol.arbiter import Claim, ClaimReason
 from farmd.mirror.protocol.generation import BLANK, Generation
 from types import SimpleNamespace
@@ -84,7 +84,7 @@ def test_the_witness_grants_a_claim_only_with_the_keys_of_the_node_that_it_names
 
 _WAITS_AFTER_THE_CHECK = """
 import asyncio, os
-from farmd.mirror.node.failover import FailoverCheck
+from farmd.mirror.node.arbitration.readiness import FailoverCheck
 check = FailoverCheck.refuse_swap
 async def refuse_swap(self):
     await check(self)
@@ -128,7 +128,7 @@ def test_a_swap_ends_by_itself_when_a_witness_that_died_after_the_check_is_back(
 # were waiting for the disk. It hears of the resync's end only when the test removes the file `lost`.
 _LOSES_THE_NEW_STREAM = """
 import os, time
-from farmd.mirror.node.mounting import Mounting
+from farmd.mirror.node.local.mounting import Mounting
 run = Mounting._run_resync
 def run_resync(self, *arguments):
     ended = run(self, *arguments)

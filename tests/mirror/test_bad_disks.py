@@ -15,11 +15,11 @@ from typing import Any
 
 import pytest
 
-from farmd.base.handles import scoped
-from farmd.mirror.datapath.copystate import UNTRUSTED
+from farmd.base.files.handles import scoped
+from farmd.mirror.datapath.copy_state import UNTRUSTED
 from farmd.mirror.datapath.covers import BACKING
 from farmd.mirror.datapath.directories import cover_all
-from farmd.mirror.datapath.flagfile import FlagFile
+from farmd.mirror.datapath.flag_file import FlagFile
 from tests.mirror.nodes import MirrorNode, TwoNodes, begin, equal
 from tests.mirror.test_disks import write
 from tests.mirror.test_sharing import DISKS, Btrfs, Xfs, rot, run

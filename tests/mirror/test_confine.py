@@ -23,9 +23,9 @@ from pathlib import Path
 
 import pytest
 
-from farmd.base.handles import scoped
+from farmd.base.files.handles import scoped
 from farmd.mirror.datapath.confine import pipe_to_log, start_in_pid_namespace
-from farmd.mirror.node.child import ChildProcess
+from farmd.mirror.node.local.child import ChildProcess
 
 pytestmark = pytest.mark.root
 
@@ -337,7 +337,7 @@ def test_an_agents_child_has_its_own_processes_and_ends_with_them(
         with pytest.raises(ProcessLookupError):  # not even as a zombie
             os.kill(child.pid, 0)
 
-    monkeypatch.setattr("farmd.mirror.node.child.END_S", 0.5)
+    monkeypatch.setattr("farmd.mirror.node.local.child.END_S", 0.5)
     forked, writing = os.pipe()
     with scoped(forked), scoped(os.open(tmp_path, os.O_RDONLY | os.O_DIRECTORY)) as root:
         asyncio.run(check(root))
@@ -354,7 +354,7 @@ def test_a_child_that_stays_stopped_is_continued(tmp_path: Path, monkeypatch: py
         finally:
             await child.end()
 
-    monkeypatch.setattr("farmd.mirror.node.child.STOPPED_S", 1)
+    monkeypatch.setattr("farmd.mirror.node.local.child.STOPPED_S", 1)
     with scoped(os.open(tmp_path, os.O_RDONLY | os.O_DIRECTORY)) as root:
         asyncio.run(check(root))
 

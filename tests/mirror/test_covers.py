@@ -13,15 +13,15 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from farmd.config import mirrorfile
-from farmd.config.mirrorfile import FILE, STARTED_WITH, Directory, MirrorConfig, as_text, save
-from farmd.daemon.serverbackend import ServerBackend
+from farmd.config.mirror import reader
+from farmd.config.mirror.reader import FILE, STARTED_WITH, Directory, MirrorConfig, as_text, save
+from farmd.daemon.server_overview import ServerBackend
 from farmd.mirror.datapath import covers
-from farmd.mirror.datapath.copystate import MUST_COMPARE_ALL
+from farmd.mirror.datapath.copy_state import MUST_COMPARE_ALL
 from farmd.mirror.datapath.covers import BACKING, NOTICE, cover, is_covered
 from farmd.mirror.datapath.directories import UNWATCHED, cover_all, flag_uncovered_copies
-from farmd.mirror.datapath.flagfile import FlagFile
-from farmd.mirror.datapath.kernelmounts import is_ours, layers, mounted_in
+from farmd.mirror.datapath.flag_file import FlagFile
+from farmd.mirror.datapath.kernel_mounts import is_ours, layers, mounted_in
 from farmd.mirror.datapath.removal import remove
 from farmd.mirror.protocol.generation import Generation
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
@@ -178,7 +178,7 @@ def test_what_was_written_without_a_cover_is_compared_also_if_the_cover_is_back(
             (two.places["data"] / "stray").write_text("by a program that has ended")
         with pytest.MonkeyPatch.context() as patch:
             if how != "stopped":  # A real file WANTED would make farmd start the mirror now.
-                patch.setattr(mirrorfile, "WANTED", FILE)
+                patch.setattr(reader, "WANTED", FILE)
             if how != "no real boot":
                 patch.setattr(covers, "boot_id", lambda: "the next boot")
             flag_uncovered_copies(two.state, at_boot=how != "by hand")
@@ -246,7 +246,7 @@ def test_a_boot_costs_a_comparison_only_if_the_server_has_run_without_the_agent(
         def compares_after_boot() -> bool:
             two.uncover()
             with pytest.MonkeyPatch.context() as patch:
-                patch.setattr(mirrorfile, "WANTED", FILE)
+                patch.setattr(reader, "WANTED", FILE)
                 patch.setattr(covers, "boot_id", lambda: "the next boot")
                 flag_uncovered_copies(two.state, at_boot=True)
             assert [error for _, error in cover_all(two.state)] == [None]

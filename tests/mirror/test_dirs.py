@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from farmd.base.durable import sync_folder
+from farmd.base.files.durable import sync_folder
 from farmd.mirror.datapath.covers import BACKING
-from farmd.mirror.datapath.kernelmounts import is_ours
+from farmd.mirror.datapath.kernel_mounts import is_ours
 from tests.mirror.nodes import DEADLINE_S, Failed, MirrorNode, TwoNodes, begin, equal, mutated
 from tests.mirror.operations import Actor, Planner, name_fd, prepare
 from tests.mirror.trees import differences

@@ -16,10 +16,10 @@ from pathlib import Path
 
 import pytest
 
-from farmd.config.mirrorfile import WANTED
-from farmd.mirror.datapath.copystate import MUST_COMPARE_ALL
-from farmd.mirror.datapath.flagfile import FlagFile
-from farmd.mirror.datapath.kernelmounts import top
+from farmd.config.mirror.reader import WANTED
+from farmd.mirror.datapath.copy_state import MUST_COMPARE_ALL
+from farmd.mirror.datapath.flag_file import FlagFile
+from farmd.mirror.datapath.kernel_mounts import top
 from tests.mirror.nodes import MirrorNode, TwoNodes, begin, equal
 from tests.mirror.power import VolatileDisk
 from tests.mirror.volatile import SICK

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from farmd.daemon.mirrorproblems import mirror_problems
+from farmd.daemon.mirrors.problems import mirror_problems
 from tests.mirror.nodes import TwoNodes, begin, equal, mutated
 from tests.mirror.test_disks import write
 
@@ -56,7 +56,7 @@ def test_no_resync_overwrites_the_good_copy_and_the_way_out_keeps_it(mishap: str
 
 LATE_RESYNC = """
 import asyncio
-from farmd.mirror.node.resync import Resync
+from farmd.mirror.node.replication.resync import Resync
 
 async def run(*arguments, run=Resync.run, **more):
     await asyncio.sleep(3)

@@ -19,7 +19,7 @@ from typing import Any
 
 import pytest
 
-from farmd.mirror.activitylog import journalfile
+from farmd.mirror.activitylog import journal_file
 from farmd.mirror.activitylog.extents import Bitmap, ExtentKind, Mark, extent_of_name
 from farmd.mirror.datapath import beneath
 from farmd.mirror.resync.frames import FrameSocket, Op
@@ -450,7 +450,7 @@ def test_a_primary_that_is_killed_while_paired(pair: LogPair, number: int) -> No
         pair.pair.backing, pair.pair.copy = pair.copy, pair.backing
         pair.backing, pair.copy = pair.copy, pair.backing
         theirs = pair.log()
-        journalfile.clear(pair.journal, MIRROR)
+        journal_file.clear(pair.journal, MIRROR)
         pair.start()
         pair.fail_back(theirs)
     else:
@@ -557,7 +557,7 @@ def test_a_log_that_lies_is_found(pair: LogPair) -> None:
     assert lost
     for extent in lost:
         del bitmap.marks[extent]
-    journalfile.clear(pair.journal, MIRROR, bitmap)
+    journal_file.clear(pair.journal, MIRROR, bitmap)
     pair.start()
     pair.fail_back()
     assert pair.differences() != []

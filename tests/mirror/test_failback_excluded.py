@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from farmd.mirror.activitylog import journalfile
-from farmd.mirror.node.nodejournal import NodeJournal
+from farmd.mirror.activitylog import journal_file
+from farmd.mirror.node.local.journal import NodeJournal
 from tests.mirror.logpair import LogPair
 from tests.mirror.nodes import TwoNodes
 from tests.mirror.operations import prepare
@@ -163,7 +163,7 @@ def test_a_journal_that_was_kept_under_other_exclusions_says_everything(tmp_path
         assert logbook.recover(is_new=False)
         assert NodeJournal(tmp_path, MIRROR, before).recover(is_new=False)
         assert not NodeJournal(tmp_path, MIRROR, after).recover(is_new=False)
-    assert journalfile.load(tmp_path / "journal", NodeJournal(tmp_path, MIRROR, ("a", "b")).owner).marks == {}
+    assert journal_file.load(tmp_path / "journal", NodeJournal(tmp_path, MIRROR, ("a", "b")).owner).marks == {}
 
 
 @pytest.mark.lab

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from farmd.base import handles
-from farmd.mirror.activitylog import journalfile
+from farmd.base.files import handles
+from farmd.mirror.activitylog import journal_file
 from farmd.mirror.activitylog.extents import Bitmap, Extent, ExtentKind, Mark
 from farmd.mirror.datapath import beneath
 from tests.mirror.logpair import LogPair
@@ -101,7 +101,7 @@ class HookedPair(LogPair):
         """Both processes have ended. The peer becomes primary. Returns the log of the old primary."""
         self.backing, self.copy = self.pair.backing, self.pair.copy = self.copy, self.backing
         theirs = self.log()
-        journalfile.clear(self.journal, MIRROR)
+        journal_file.clear(self.journal, MIRROR)
         self.start()
         return theirs
 

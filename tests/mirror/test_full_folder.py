@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from farmd.config.mirrorfile import WANTED
-from farmd.mirror.datapath.copystate import UNTRUSTED, VERIFY_FINDING
-from farmd.mirror.datapath.flagfile import FlagFile
+from farmd.config.mirror.reader import WANTED
+from farmd.mirror.datapath.copy_state import UNTRUSTED, VERIFY_FINDING
+from farmd.mirror.datapath.flag_file import FlagFile
 from tests.mirror.nodes import MirrorNode, TwoNodes, begin, equal, mutated
 from tests.mirror.power import VolatileDisk
 from tests.mirror.test_disks import DISKS, TABLE, on_disk, sick, write

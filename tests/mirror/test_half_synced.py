@@ -14,10 +14,10 @@ from typing import Any
 import pytest
 
 from farmd.base.errors import PeerError
-from farmd.base.handles import scoped
+from farmd.base.files.handles import scoped
 from farmd.mirror.resync import attributes
 from farmd.mirror.resync.frames import FrameSocket, Meta, Op
-from farmd.mirror.resync.logtarget import LogResyncTarget
+from farmd.mirror.resync.log_target import LogResyncTarget
 from tests.mirror.nodes import TwoNodes, begin, mutated
 from tests.mirror.test_disks import write
 from tests.mirror.test_patching import PLAIN, TAKEN, at, hexed
@@ -97,7 +97,7 @@ def test_no_frame_changes_the_copy_before_that_is_noted(tmp_path: Path, change: 
 
 NEVER_DONE = """
 import asyncio
-from farmd.mirror.node.secondary import SecondarySide
+from farmd.mirror.node.replication.secondary import SecondarySide
 from farmd.mirror.protocol import target
 
 async def stop_slowly(self, stop=SecondarySide.stop):

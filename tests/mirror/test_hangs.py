@@ -14,12 +14,12 @@ from unittest.mock import Mock
 
 import pytest
 
-from farmd.base.handles import scoped
-from farmd.base.walk import names_below
-from farmd.cli.status import unhealthy
-from farmd.config.mirrorfile import WANTED
+from farmd.base.files.handles import scoped
+from farmd.base.files.walk import names_below
+from farmd.cli.report.status import unhealthy
+from farmd.config.mirror.reader import WANTED
 from farmd.mirror.activitylog.extents import Extent, ExtentKind
-from farmd.mirror.activitylog.inodepaths import hides_unreadable
+from farmd.mirror.activitylog.inode_paths import hides_unreadable
 from farmd.mirror.datapath.beneath import handle_of, remove_tree
 from farmd.mirror.datapath.covers import is_covered
 from tests.checksum.test_long_paths import link_in_the_deepest_directory
@@ -36,7 +36,7 @@ DEADLOCK_S = 8
 """What the agent makes of the times in `impatient`."""
 
 LOCKS_TWICE = """
-from farmd.mirror.activitylog.logkeeper import LogKeeper
+from farmd.mirror.activitylog.log_keeper import LogKeeper
 
 def _apply(keeper, event, apply=LogKeeper._apply):
     if event.name == b"deadly":
@@ -195,8 +195,8 @@ def test_a_primary_whose_only_disk_answers_nothing_hands_over(tmp_path: Path, op
 
 SLOW_SEARCH = """
 import asyncio, time
-from farmd.mirror.node.child import ChildProcess
-from farmd.mirror.node.nodejournal import NodeJournal
+from farmd.mirror.node.local.child import ChildProcess
+from farmd.mirror.node.local.journal import NodeJournal
 
 def paths_that_differ(journal, root, search=NodeJournal.paths_that_differ):
     time.sleep(8)
@@ -320,7 +320,7 @@ def test_a_resync_begins_although_its_snapshot_takes_long(tmp_path: Path) -> Non
 # Each last pass of a comparison takes longer by as many seconds as the file `delay` says.
 SLOW_LAST_PASS = """
 import asyncio, pathlib
-from farmd.mirror.node.resync import Resync
+from farmd.mirror.node.replication.resync import Resync
 
 async def run_pass(resync, *arguments, run=Resync.run_pass, **more):
     if resync.running and resync.running.freezes_changes:

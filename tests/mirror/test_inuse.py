@@ -14,11 +14,11 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from farmd.base.errors import Refused
-from farmd.config.mirrorfile import WANTED, Directory, MirrorConfig, save
-from farmd.daemon.mirrors import Mirrors
-from farmd.mirror.datapath import covers, inuse
+from farmd.config.mirror.reader import WANTED, Directory, MirrorConfig, save
+from farmd.daemon.mirrors.manager import Mirrors
+from farmd.mirror.datapath import covers, in_use
 from farmd.mirror.datapath.directories import POINT
-from farmd.mirror.datapath.kernelmounts import mounted_in, top, unmount_all
+from farmd.mirror.datapath.kernel_mounts import mounted_in, top, unmount_all
 from tests.mirror.nodes import TwoNodes, begin, equal
 from tests.mirror.test_sharing import run
 
@@ -258,14 +258,14 @@ def test_a_promotion_names_the_programs_that_stayed_in_the_dead_mount(how: str, 
 
 def test_a_program_cannot_send_control_characters_to_roots_terminal_by_its_name(tmp_path: Path) -> None:
     (tmp_path / "comm").write_text("a\x1b[2J\nb\n")
-    assert inuse._name(tmp_path).startswith("a?[2J?b (pid ")
+    assert in_use._name(tmp_path).startswith("a?[2J?b (pid ")
 
 
 def test_status_names_who_has_the_most_descriptors_if_a_start_takes_too_long(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("farmd.daemon.keptprocess._START_S", 0.01)
-    monkeypatch.setattr(inuse, "_MANY_DESCRIPTORS", 900)
+    monkeypatch.setattr("farmd.daemon.runtime.process._START_S", 0.01)
+    monkeypatch.setattr(in_use, "_MANY_DESCRIPTORS", 900)
     config = MirrorConfig("m", "ab" * 16, 1, (Directory("/data"),), "192.0.2.1:7800", "192.0.2.2:7800", keys="/keys")
     save(tmp_path / "m", config)
     (tmp_path / "m" / WANTED).touch()
@@ -277,7 +277,7 @@ def test_status_names_who_has_the_most_descriptors_if_a_start_takes_too_long(
         return str((await mirrors.status("m"))["why"])
 
     with _program("os.setuid(4713); [os.dup(0) for _ in range(900)]", tmp_path, tmp_path) as name:
-        monkeypatch.setattr(inuse, "_processes", lambda: [Path("/proc", name.strip("(pid )"))])
+        monkeypatch.setattr(in_use, "_processes", lambda: [Path("/proc", name.strip("(pid )"))])
         said = asyncio.run(why())
     assert (name in said, "user 4713" in said) == (True, True), said
     assert asyncio.run(why()) == "it does not answer after 0.01 s"

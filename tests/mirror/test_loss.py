@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from farmd.mirror.activitylog import journalfile
+from farmd.mirror.activitylog import journal_file
 from farmd.mirror.datapath.filesystem import EventKind, MirrorFileSystem, MountSettings
 from tests.checksum.rig import disk
 from tests.mirror.certificates import make_credentials
@@ -266,13 +266,13 @@ def test_replication_goes_on_after_a_new_stream(pair: Pair) -> None:
 
 def test_behind_a_checkpoint_the_log_knows_of_no_difference(pair: Pair) -> None:
     (pair.mount / "file").write_text("x")
-    assert journalfile.load(pair.journal, MIRROR).marks
+    assert journal_file.load(pair.journal, MIRROR).marks
     pair.primary.do("checkpoint")
     pair.primary.wait_for("checkpoint")
-    assert not journalfile.load(pair.journal, MIRROR).marks
+    assert not journal_file.load(pair.journal, MIRROR).marks
 
     (pair.mount / "file").write_text("y")
-    assert journalfile.load(pair.journal, MIRROR).marks
+    assert journal_file.load(pair.journal, MIRROR).marks
 
 
 def test_the_first_sync_makes_durable_what_came_before_the_mount(tmp_path: Path) -> None:

@@ -23,7 +23,7 @@ from typing import Any
 
 import pytest
 
-from farmd.base.handles import scoped
+from farmd.base.files.handles import scoped
 from tests.mirror.certificates import make_credentials
 from tests.mirror.operations import name_fd
 from tests.mirror.pair import EngineError, EngineProcess, Pair, connected

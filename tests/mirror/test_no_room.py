@@ -11,13 +11,13 @@ from pathlib import Path
 
 import pytest
 
-from farmd.mirror.node.arbiters import OperatorArbiter
+from farmd.mirror.node.arbitration.arbiters import OperatorArbiter
 from farmd.mirror.protocol.arbiter import Claim, ClaimReason
 from farmd.mirror.protocol.generation import BLANK, Generation
 from farmd.model.nodes import NodeId
 from farmd.model.view import NO_BALLOT
 from farmd.registers.voter import VoterAsk
-from farmd.registers.voterdisk import ALONE, VoterDisk
+from farmd.registers.voter_disk import ALONE, VoterDisk
 from tests.mirror.nodes import TwoNodes, begin, equal
 from tests.mirror.power import Disk
 from tests.mirror.test_disks import write

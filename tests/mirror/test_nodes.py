@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from farmd.config.mirrorfile import FILE
+from farmd.config.mirror.reader import FILE
 from tests.mirror.nodes import VOTERS, MirrorNode, TwoNodes, begin, equal, mutated
 from tests.mirror.trees import differences
 
@@ -177,7 +177,7 @@ def test_giving_up_the_newer_copy_warns_and_names_the_way_back(arbiter: str | No
 
 RESYNC_WAITS = """
 import asyncio, os
-from farmd.mirror.node.resync import Resync
+from farmd.mirror.node.replication.resync import Resync
 run = Resync.run
 async def later(*arguments, **named):
     while os.path.exists("{}"):

@@ -15,9 +15,9 @@ from pathlib import Path
 
 import pytest
 
-from farmd.daemon.mirrorproblems import mirror_problems
+from farmd.daemon.mirrors.problems import mirror_problems
 from farmd.mirror.datapath.image import Image
-from farmd.mirror.datapath.kernelmounts import layers, top
+from farmd.mirror.datapath.kernel_mounts import layers, top
 from farmd.mirror.datapath.packing import pack
 from tests.mirror.nodes import MirrorNode, TwoNodes, begin
 from tests.mirror.trees import differences

@@ -14,13 +14,13 @@ from unittest.mock import patch
 import pytest
 
 from farmd.base.errors import FarmError
-from farmd.cli.mirrordirs import directories_of
-from farmd.config.mirrorfile import IMAGE_FILE, Directory, MirrorConfig
+from farmd.cli.mirror.directories import directories_of
+from farmd.config.mirror.reader import IMAGE_FILE, Directory, MirrorConfig
 from farmd.host import datafolders
-from farmd.mirror.datapath import covers, kernelmounts
+from farmd.mirror.datapath import covers, kernel_mounts
 from farmd.mirror.datapath.image import Image
 from farmd.mirror.datapath.packing import pack, unpack
-from farmd.mirror.node import snapshot
+from farmd.mirror.node.local import snapshot
 from farmd.mirror.protocol.record import MirrorRecord
 from farmd.model.nodes import NodeId
 from tests.mirror.nodes import Failed, TwoNodes, begin
@@ -195,7 +195,7 @@ def test_nothing_is_mounted_through_a_link(top: Path, link: str, target: str, wh
     acts = {
         "cover": lambda: covers.cover(config, top / "m"),
         "backing": lambda: covers.open_copies(config, top / "m"),
-        "primary": kernelmounts.BindMounts(image.point, (("", directory),)).mount,
+        "primary": kernel_mounts.BindMounts(image.point, (("", directory),)).mount,
         "image": image.mount,
     }
     with pytest.raises(FarmError, match=f"{top / link} is a symbolic link"):
@@ -218,7 +218,7 @@ def test_each_directory_of_a_primary_keeps_the_restrictions_of_its_own_disk() ->
         disks = {"data": os.statvfs(one.home).f_flag & HARMLESS, "wal": HARMLESS}
         assert disks["data"] != HARMLESS
         begin(nodes)
-        assert all(map(kernelmounts.is_ours, one.places.values()))
+        assert all(map(kernel_mounts.is_ours, one.places.values()))
         assert {name: os.statvfs(place).f_flag & HARMLESS for name, place in one.places.items()} == disks
 
 

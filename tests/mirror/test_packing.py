@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from farmd.base.errors import FarmError, Refused
-from farmd.config.mirrorfile import IMAGE_FILE
+from farmd.config.mirror.reader import IMAGE_FILE
 from farmd.mirror.datapath import packing
 from farmd.mirror.datapath.packing import pack, refuse_half_removed, unpack
 from tests.mirror.power import Disk

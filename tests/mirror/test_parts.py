@@ -17,11 +17,11 @@ import pytest
 
 from farmd.base import libc
 from farmd.base.errors import KernelError
-from farmd.mirror.activitylog.inodepaths import InodePaths, Unfindable
+from farmd.mirror.activitylog.inode_paths import InodePaths, Unfindable
 from farmd.mirror.datapath import beneath
 from farmd.mirror.datapath.beneath import sync_file_system
 from farmd.mirror.datapath.filesystem import compose
-from farmd.mirror.datapath.kernelmounts import BindMounts, layers
+from farmd.mirror.datapath.kernel_mounts import BindMounts, layers
 from farmd.mirror.datapath.native import excludes
 from farmd.mirror.resync.checksum import ChecksumRun, Options, PassMode, PassProgress, Reads
 from tests.mirror.power import Disk, unmount

@@ -21,7 +21,7 @@ from typing import Any
 import pytest
 
 from farmd.base.errors import FarmError
-from farmd.mirror.node.nodejournal import as_memory_file
+from farmd.mirror.node.local.journal import as_memory_file
 from farmd.mirror.resync.frames import FrameSocket, Meta, Op
 from tests.mirror.pair import EngineProcess
 

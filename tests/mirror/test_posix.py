@@ -17,8 +17,8 @@ from pathlib import Path
 
 import pytest
 
-from farmd.base.durable import exchange
-from farmd.base.handles import scoped
+from farmd.base.files.durable import exchange
+from farmd.base.files.handles import scoped
 from farmd.mirror.datapath.native import excludes
 from tests.checksum.rig import disk
 from tests.mirror.operations import BEYOND, Actor, Planner, compare_with_plain, name_fd, prepare

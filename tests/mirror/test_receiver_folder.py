@@ -13,11 +13,11 @@ from pathlib import Path
 
 import pytest
 
-from farmd.config.mirrorfile import Directory, MirrorConfig
-from farmd.mirror.datapath.copystate import UNTRUSTED
-from farmd.mirror.node.disk import RECEIVER_FOLDER
-from farmd.mirror.node.nodejournal import NodeJournal
-from farmd.mirror.node.snapshot import CopySnapshot
+from farmd.config.mirror.reader import Directory, MirrorConfig
+from farmd.mirror.datapath.copy_state import UNTRUSTED
+from farmd.mirror.node.local.disk import RECEIVER_FOLDER
+from farmd.mirror.node.local.journal import NodeJournal
+from farmd.mirror.node.local.snapshot import CopySnapshot
 from farmd.mirror.protocol import record
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
 from farmd.mirror.resync.checksum import Options, Reads

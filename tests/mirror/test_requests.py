@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from farmd.base.handles import scoped
+from farmd.base.files.handles import scoped
 from tests.mirror.pair import DEADLINE_S, Pair
 from tests.mirror.trees import differences
 from tests.mirror.writing import until

@@ -18,14 +18,14 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import Refused
-from farmd.base.handles import scoped
-from farmd.config.mirrorfile import Directory, MirrorConfig, save
+from farmd.base.files.handles import scoped
+from farmd.config.mirror.reader import Directory, MirrorConfig, save
 from farmd.host import datafolders
-from farmd.mirror.datapath import directoryidentity
+from farmd.mirror.datapath import directory_identity
 from farmd.mirror.datapath.covers import BACKING, backing
 from farmd.mirror.datapath.directories import refuse_subvolumes
-from farmd.mirror.node.clone import DirectoryClone
-from farmd.mirror.node.snapshot import CopySnapshot, share_tree
+from farmd.mirror.node.local.clone import DirectoryClone
+from farmd.mirror.node.local.snapshot import CopySnapshot, share_tree
 from farmd.mirror.protocol.record import MirrorRecord
 from farmd.model.nodes import NodeId
 from tests.mirror.nodes import MirrorNode, TwoNodes, begin, equal
@@ -352,7 +352,7 @@ def test_an_old_snapshot_in_the_place_of_the_directory_is_not_taken_for_the_copy
 
     def start(*, holds_copy: bool) -> None:
         with scoped(os.open(btrfs / "data", os.O_RDONLY)) as fd:
-            directoryidentity.check(btrfs, {"data": fd}, holds_copy=holds_copy)
+            directory_identity.check(btrfs, {"data": fd}, holds_copy=holds_copy)
 
     start(holds_copy=False)
     run("btrfs", "subvolume", "snapshot", btrfs / "data", btrfs / "old")
@@ -420,7 +420,7 @@ def test_another_ext4_that_was_made_in_the_same_second_does_not_pass_for_the_cop
                 scoped(os.open(point, os.O_RDONLY)) as fd,
                 pytest.raises(Refused, match="not the directory") if number == 2 else nullcontext(),
             ):
-                directoryidentity.check(tmp_path, {"data": fd}, holds_copy=number == 2)
+                directory_identity.check(tmp_path, {"data": fd}, holds_copy=number == 2)
         finally:
             run("umount", point)
 

@@ -11,8 +11,8 @@ import tempfile
 import time
 from pathlib import Path
 
-from farmd.config.farmconfig import ServerConfig
-from farmd.config.mirrorfile import WANTED, address, load
+from farmd.config.farm.values import ServerConfig
+from farmd.config.mirror.reader import WANTED, address, load
 from farmd.doctor.examine import daemon_and_mirrors
 from tests.mirror.nodes import DEADLINE_S, MirrorNode, TwoNodes, begin, equal
 

@@ -26,11 +26,11 @@ from typing import Any
 import pytest
 
 from farmd.base.errors import FarmError, Refused
-from farmd.base.handles import scoped
-from farmd.base.lineformat import opened, request_line
-from farmd.config.mirrorfile import IMAGE_FILE, TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED
+from farmd.base.files.handles import scoped
+from farmd.base.net.rpc_format import opened, request_line
+from farmd.config.mirror.reader import IMAGE_FILE, TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED
 from farmd.mirror.node import trial
-from farmd.mirror.node.clone import DirectoryClone, ImageClone
+from farmd.mirror.node.local.clone import DirectoryClone, ImageClone
 from farmd.mirror.node.sandbox import Sandbox
 from farmd.modules.catalogue import trial_script
 from tests.mirror.nodes import DEADLINE_S, MirrorNode, TwoNodes, begin, equal

@@ -19,7 +19,7 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import FarmError
-from farmd.base.handles import scoped
+from farmd.base.files.handles import scoped
 from tests.mirror.nodes import Failed, MirrorNode, TwoNodes, mutated
 from tests.mirror.test_resync import _load
 from tests.mirror.trees import differences
@@ -205,7 +205,7 @@ def test_a_copy_that_verify_found_different_is_not_promoted_without_a_word(way_o
 
 
 NEVER_BEGINS = """
-from farmd.mirror.node.comparisons import Comparisons
+from farmd.mirror.node.replication.comparisons import Comparisons
 Comparisons.verify = lambda self, command: None
 """
 
@@ -222,8 +222,8 @@ def test_a_verify_that_loses_the_peer_before_its_first_step_fails(tmp_path: Path
 
 SLOW_RECHECK = """
 import asyncio
-from farmd.mirror.node.primary import PrimarySide
-from farmd.mirror.node.comparisons import Comparisons
+from farmd.mirror.node.replication.primary import PrimarySide
+from farmd.mirror.node.replication.comparisons import Comparisons
 recheck, await_acks = Comparisons._recheck, PrimarySide.await_acks
 async def slowly(self, *arguments, **more):
     PrimarySide.await_acks = lambda self: asyncio.sleep(600)
@@ -253,19 +253,19 @@ def test_a_verify_that_is_too_slow_under_load_says_what_that_means_and_what_to_d
 
 ONE_LOOK = """
 from farmd.mirror.resync.checksum import PassMode
-from farmd.mirror.node.comparisons import Comparisons
+from farmd.mirror.node.replication.comparisons import Comparisons
 async def find(self, epoch, *, repair):
     return await self._compare_all(PassMode.VERIFY)
 Comparisons._find_differences = find
 """
 NOT_HELD_BACK = """
-from farmd.mirror.node.primary import PrimarySide
+from farmd.mirror.node.replication.primary import PrimarySide
 async def freeze(self):
     pass
 PrimarySide.freeze = PrimarySide.thaw = freeze
 """
 NOT_SETTLED = """
-from farmd.mirror.node.primary import PrimarySide
+from farmd.mirror.node.replication.primary import PrimarySide
 async def await_acks(self):
     pass
 PrimarySide.await_acks = await_acks
@@ -354,7 +354,7 @@ def test_a_verify_that_believes_what_the_kernel_vouches_for_overlooks_a_rotten_d
 
 
 NO_NEW_STREAM = """
-from farmd.mirror.node.resync import Resync
+from farmd.mirror.node.replication.resync import Resync
 before = Resync.attach_stream
 async def stream(self, tree, epoch, *, anew=False):
     if not anew:
@@ -385,13 +385,13 @@ def test_without_a_new_stream_a_repaired_file_gets_no_more_writes(tmp_path: Path
 
 
 NO_RESYNC_BEHIND = """
-from farmd.mirror.node.comparisons import Comparisons
+from farmd.mirror.node.replication.comparisons import Comparisons
 Comparisons._repair_is_open = property(lambda self: False, lambda self, value: None)
-from farmd.mirror.node.nodejournal import NodeJournal
+from farmd.mirror.node.local.journal import NodeJournal
 NodeJournal.set_must_compare_all = lambda self: None
 """
 NOTHING_NOTED = """
-from farmd.mirror.node.nodejournal import NodeJournal
+from farmd.mirror.node.local.journal import NodeJournal
 NodeJournal.set_must_compare_all = lambda self: None
 """
 

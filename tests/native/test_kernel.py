@@ -10,7 +10,7 @@ from dataclasses import replace
 
 import pytest
 
-from farmd.config.farmconfig import Delivery
+from farmd.config.farm.values import Delivery
 from farmd.filter.planes import KernelPlanes
 from farmd.filter.reasons import Verdict
 from farmd.filter.routes import KernelRoutes

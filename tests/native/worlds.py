@@ -11,7 +11,7 @@ from hashlib import sha256
 from ipaddress import ip_address
 from pathlib import Path
 
-from farmd.config.farmconfig import Delivery
+from farmd.config.farm.values import Delivery
 from farmd.filter import tables
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.rules import MAX_GROUPS, MAX_RULES, MAX_VIPS, Address, Affinity, Protocol, Rule

@@ -12,7 +12,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import TypeVar
 
-from farmd.config.farmconfig import FarmConfig
+from farmd.config.farm.values import FarmConfig
 from farmd.filter.control import Filter, Probe, purge
 from farmd.filter.kernel import Program
 from farmd.filter.planes import KernelPlanes

@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import KernelError
-from farmd.config.farmconfig import AttachMode, FarmConfig
+from farmd.config.farm.values import AttachMode, FarmConfig
 from farmd.filter import waiting
 from farmd.filter.control import OBJECT, Filter, purge
 from farmd.filter.kernel import FilterLink, Map, load, xdp_presence

@@ -15,13 +15,15 @@ from pathlib import Path
 
 import pytest
 
-from farmd.config.module import ModuleConfig, ModuleMode, PairConfig
+from farmd.config.module.values import ModuleConfig, ModuleMode, PairConfig
 from farmd.filter import waiting
 from farmd.filter.control import Filter, purge
 from farmd.filter.fence import LocalPrograms
-from farmd.host import cgroups, conntrack, waking
+from farmd.host import cgroups
 from farmd.host.cgroups import ControlGroup
-from farmd.host.waking import wake_each
+from farmd.host.frames import waking
+from farmd.host.frames.waking import wake_each
+from farmd.host.net import conntrack
 from farmd.model.rules import ClientConnection, RuleBook
 from farmd.model.view import ConfigId
 from tests.packet.rig import CLIENT4, CLIENT_MAC, KEY, NODE4, RULES, VIP4, VIP6, Rig

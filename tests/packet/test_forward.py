@@ -16,14 +16,14 @@ from scapy.layers.inet6 import ICMPv6ND_NA, ICMPv6NDOptDstLLAddr, ICMPv6NDOptSrc
 from scapy.layers.l2 import ARP, Dot1Q, Ether
 from scapy.packet import Packet, Raw
 
-from farmd.config.farmconfig import Delivery
+from farmd.config.farm.values import Delivery
 from farmd.filter import tables
 from farmd.filter._libbpf import lib
 from farmd.filter.guard import KernelGuard
 from farmd.filter.planes import KernelPlanes
 from farmd.filter.routes import KernelRoutes
 from farmd.filter.syns import KernelSyns
-from farmd.host import neighbour
+from farmd.host.frames import neighbour
 from farmd.model.buckets import ALL_BUCKETS, BUCKETS, NO_OWNERS
 from farmd.model.nodes import NodeId
 from tests.packet import test_decision, test_sockets

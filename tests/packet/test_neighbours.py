@@ -19,7 +19,7 @@ from scapy.layers.inet6 import (
 from scapy.layers.l2 import ARP, Dot1AD, Dot1Q, Ether
 from scapy.packet import Packet
 
-from farmd.host import neighbour
+from farmd.host.frames import neighbour
 from tests.packet.rig import (
     CLIENT4,
     CLIENT6,

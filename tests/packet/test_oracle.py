@@ -22,7 +22,7 @@ from farmd.model.planes import Planes
 from farmd.model.rules import Affinity, Protocol, Rule, RuleBook
 from tests.native.buckets import bucket_of
 from tests.packet.rig import CLIENT6, CLIENT_MAC, KEY, VIP4, VIP6, VIRTUAL_MAC, Rig
-from tests.unit.test_dataplane import full_farm
+from tests.unit.filter.test_tables import full_farm
 
 pytestmark = pytest.mark.root
 

@@ -18,7 +18,7 @@ from pathlib import Path
 
 import pytest
 
-from farmd.base.handles import scoped
+from farmd.base.files.handles import scoped
 from farmd.cli.errors import ExitCode
 from farmd.lab import netns
 from farmd.lab.farm import Farm

@@ -23,7 +23,7 @@ from pathlib import Path
 
 import pytest
 
-from farmd.config.farmconfig import HEALTH_PORT, Delivery
+from farmd.config.farm.values import HEALTH_PORT, Delivery
 from farmd.lab import netns
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab

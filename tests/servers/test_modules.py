@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from farmd.config.keyring import KeyRing
+from farmd.config.farm.keyring import KeyRing
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.plan import VIP

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from farmd.cluster.protocol.commands import EventType, NodeStatus
+from farmd.cluster.protocol.values.commands import EventType, NodeStatus
 from farmd.model.nodes import NodeId
 from farmd.model.view import roll_of_one
 from tests.sim.world import MS, SECOND, Farm, World

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from farmd.cluster.protocol.requests import Drain, Ready, SetWeight
+from farmd.cluster.protocol.values.requests import Drain, Ready, SetWeight
 from farmd.model.nodes import NodeId
 from farmd.model.view import ConfigId
 from tests.sim.host import Service

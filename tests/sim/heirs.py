@@ -11,7 +11,7 @@ from enum import StrEnum
 from farmd.cluster.protocol import core
 from farmd.cluster.protocol import handover as legacy_module
 from farmd.cluster.protocol.handover import Handover
-from farmd.cluster.protocol.state import State
+from farmd.cluster.protocol.memory.state import State
 from farmd.model.nodes import NodeId
 from tests.sim import reform, storm
 from tests.sim.patching import Patch, patched

@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from farmd.cluster.protocol.core import Node
-from farmd.cluster.protocol.messages import ClusterMessage
-from farmd.cluster.protocol.settings import Orders, Settings
+from farmd.cluster.protocol.values.messages import ClusterMessage
+from farmd.cluster.protocol.values.settings import Orders, Settings
 from farmd.model.nodes import NodeId
 from farmd.model.planes import Planes
 from farmd.model.view import NO_CONFIG, ConfigId, Roll

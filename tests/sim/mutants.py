@@ -6,13 +6,13 @@ from __future__ import annotations
 from contextlib import AbstractContextManager
 from enum import StrEnum
 
-from farmd.cluster.protocol.commands import Command, Send
 from farmd.cluster.protocol.core import Node
 from farmd.cluster.protocol.election import Election
-from farmd.cluster.protocol.leases import Lease, Promises
-from farmd.cluster.protocol.messages import Heard
-from farmd.cluster.protocol.peers import Peer, boot_tag
-from farmd.cluster.protocol.settings import NEVER_NS, Settings
+from farmd.cluster.protocol.memory.leases import Lease, Promises
+from farmd.cluster.protocol.memory.peers import Peer, boot_tag
+from farmd.cluster.protocol.values.commands import Command, Send
+from farmd.cluster.protocol.values.messages import Heard
+from farmd.cluster.protocol.values.settings import NEVER_NS, Settings
 from farmd.model.nodes import BootId, NodeId
 from farmd.model.view import Ballot, Roll
 from tests.sim.patching import Patch, patched

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from farmd.cluster.protocol.commands import NodeStatus
-from farmd.cluster.protocol.requests import Drain, Ready, SetWeight
+from farmd.cluster.protocol.values.commands import NodeStatus
+from farmd.cluster.protocol.values.requests import Drain, Ready, SetWeight
 from farmd.model.nodes import NodeId
 from farmd.model.view import NO_BALLOT, Ballot, View
 from tests.sim.calm import formed, status, wait

@@ -7,8 +7,8 @@ from contextlib import AbstractContextManager
 from enum import StrEnum
 
 from farmd.cluster.protocol import serving
-from farmd.cluster.protocol.settings import Settings
-from farmd.cluster.protocol.state import State
+from farmd.cluster.protocol.memory.state import State
+from farmd.cluster.protocol.values.settings import Settings
 from farmd.model.planes import CLOSED, Planes
 from farmd.model.view import NO_BALLOT, Roll
 from tests.sim.patching import Patch, patched

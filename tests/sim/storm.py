@@ -10,7 +10,7 @@ from __future__ import annotations
 import random
 from dataclasses import dataclass, replace
 
-from farmd.cluster.protocol.requests import Drain, Leave, Ready, SetWeight
+from farmd.cluster.protocol.values.requests import Drain, Leave, Ready, SetWeight
 from farmd.model.nodes import NodeId
 from tests.sim.world import MS, SECOND, SIM_FAST, SIM_TIMING, Farm, World
 

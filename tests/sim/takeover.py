@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-from farmd.config.farmconfig import Timing
+from farmd.config.farm.values import Timing
 from farmd.model.nodes import NodeId
 from tests.sim.world import MS, SECOND, Farm, World
 

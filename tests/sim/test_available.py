@@ -7,9 +7,9 @@ from dataclasses import replace
 
 import pytest
 
-from farmd.cluster.protocol.commands import EventType
-from farmd.cluster.protocol.requests import Drain, SetWeight
-from farmd.config.farmconfig import Profile
+from farmd.cluster.protocol.values.commands import EventType
+from farmd.cluster.protocol.values.requests import Drain, SetWeight
+from farmd.config.farm.values import Profile
 from farmd.model.buckets import ALL_BUCKETS
 from farmd.model.nodes import MemberState, NodeId
 from farmd.model.view import ConfigId

@@ -5,8 +5,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from farmd.cluster.protocol.commands import EventType
-from farmd.cluster.protocol.requests import Drain
+from farmd.cluster.protocol.values.commands import EventType
+from farmd.cluster.protocol.values.requests import Drain
 from farmd.model.buckets import BUCKETS
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId

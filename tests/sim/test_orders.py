@@ -9,9 +9,9 @@ import pytest
 
 from farmd.cluster.protocol import asking
 from farmd.cluster.protocol.asking import Inbox, Wishes, fold
-from farmd.cluster.protocol.messages import Ask
-from farmd.cluster.protocol.requests import Drain, Ready, RequestId, SetWeight, carried_out
-from farmd.cluster.protocol.state import State
+from farmd.cluster.protocol.memory.state import State
+from farmd.cluster.protocol.values.messages import Ask
+from farmd.cluster.protocol.values.requests import Drain, Ready, RequestId, SetWeight, carried_out
 from farmd.model.nodes import NodeId
 from farmd.model.view import View
 from tests.sim.calm import formed, status, wait

@@ -6,10 +6,10 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import Any
 
-from farmd.cluster.protocol.commands import Phase
 from farmd.cluster.protocol.core import Node
 from farmd.cluster.protocol.election import Election
 from farmd.cluster.protocol.transitions import PHASE_TRANSITIONS, STAGE_TRANSITIONS
+from farmd.cluster.protocol.values.commands import Phase
 from tests.sim.arrows import differences, gone
 from tests.sim.host import Host
 from tests.sim.patching import patched

@@ -8,10 +8,10 @@ from itertools import permutations
 
 import pytest
 
-from farmd.cluster.protocol.commands import EventType
-from farmd.cluster.protocol.requests import Depart, Drain, Leave, Ready, SetWeight
 from farmd.cluster.protocol.serving import planes_under
-from farmd.cluster.protocol.settings import Orders
+from farmd.cluster.protocol.values.commands import EventType
+from farmd.cluster.protocol.values.requests import Depart, Drain, Leave, Ready, SetWeight
+from farmd.cluster.protocol.values.settings import Orders
 from farmd.model.buckets import ALL_BUCKETS, BUCKETS
 from farmd.model.nodes import MemberState, NodeId
 from farmd.model.planes import Planes

@@ -8,9 +8,9 @@ from dataclasses import replace
 import pytest
 
 from farmd.cluster.protocol.core import Node
-from farmd.cluster.protocol.messages import ClusterMessage
-from farmd.cluster.protocol.settings import Settings
-from farmd.cluster.protocol.thirdvote import GRANT_NS, StoreAgreement
+from farmd.cluster.protocol.third_vote import GRANT_NS, StoreAgreement
+from farmd.cluster.protocol.values.messages import ClusterMessage
+from farmd.cluster.protocol.values.settings import Settings
 from farmd.model.nodes import BootId, NodeId
 from farmd.model.view import NO_BALLOT, NO_CONFIG, ConfigId
 from tests.sim.calm import status, wait

@@ -7,9 +7,9 @@ import random
 
 import pytest
 
-from farmd.cluster.protocol.leases import Lease
-from farmd.cluster.protocol.requests import Drain, Ready, SetWeight
-from farmd.config.farmconfig import TIMINGS
+from farmd.cluster.protocol.memory.leases import Lease
+from farmd.cluster.protocol.values.requests import Drain, Ready, SetWeight
+from farmd.config.farm.values import TIMINGS
 from farmd.model.nodes import NodeId
 from tests.sim.calm import formed, status, wait
 from tests.sim.test_reform import Watch

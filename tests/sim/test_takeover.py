@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import pytest
 
-from farmd.config.farmconfig import Timing
+from farmd.config.farm.values import Timing
 from farmd.model.nodes import NodeId
 from tests.sim.calm import formed, wait
 from tests.sim.takeover import Loss, takeover_ns

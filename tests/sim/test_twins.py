@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import pytest
 
-from farmd.cluster.protocol.commands import EventType
+from farmd.cluster.protocol.values.commands import EventType
 from farmd.model.nodes import NodeId
 from farmd.model.view import roll_of_one
 from tests.sim.calm import formed, wait

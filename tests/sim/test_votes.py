@@ -9,9 +9,9 @@ from dataclasses import replace
 
 import pytest
 
-from farmd.cluster.protocol.requests import Leave, SetWeight
-from farmd.cluster.protocol.settings import Settings
-from farmd.cluster.protocol.thirdvote import GrantVote, ThirdVote, VoteCommand, VoteRecord
+from farmd.cluster.protocol.third_vote import GrantVote, ThirdVote, VoteCommand, VoteRecord
+from farmd.cluster.protocol.values.requests import Leave, SetWeight
+from farmd.cluster.protocol.values.settings import Settings
 from farmd.model.buckets import ALL_BUCKETS
 from farmd.model.nodes import NodeId
 from farmd.model.view import ConfigId

@@ -9,10 +9,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from farmd.cluster.protocol.commands import Command, WantVote
 from farmd.cluster.protocol.handover import Handover
-from farmd.cluster.protocol.settings import FAR_NS
-from farmd.cluster.protocol.thirdvote import (
+from farmd.cluster.protocol.third_vote import (
     WAY_NS,
     GrantVote,
     ReadVote,
@@ -21,6 +19,8 @@ from farmd.cluster.protocol.thirdvote import (
     VoteRecord,
     WriteVote,
 )
+from farmd.cluster.protocol.values.commands import Command, WantVote
+from farmd.cluster.protocol.values.settings import FAR_NS
 from farmd.model.nodes import NodeId
 from tests.sim.host import Host
 from tests.sim.world import MS, SECOND, Farm, World

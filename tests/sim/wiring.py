@@ -6,9 +6,9 @@ from __future__ import annotations
 import random
 from collections.abc import Sequence
 
-from farmd.cluster.engine.wire import Channel, Dropped, DropReason
-from farmd.cluster.protocol.messages import ClusterMessage
-from farmd.config.keyring import KeyRing
+from farmd.cluster.engine.net.wire import Channel, Dropped, DropReason
+from farmd.cluster.protocol.values.messages import ClusterMessage
+from farmd.config.farm.keyring import KeyRing
 from farmd.model.nodes import BootId, NodeId
 
 

@@ -13,7 +13,10 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
-from farmd.cluster.protocol.commands import (
+from farmd.cluster.protocol.core import Node
+from farmd.cluster.protocol.handover import Handover
+from farmd.cluster.protocol.serving import vouch
+from farmd.cluster.protocol.values.commands import (
     Command,
     Event,
     EventType,
@@ -25,13 +28,10 @@ from farmd.cluster.protocol.commands import (
     WritePlanes,
     WriteTables,
 )
-from farmd.cluster.protocol.core import Node
-from farmd.cluster.protocol.handover import Handover
-from farmd.cluster.protocol.messages import ClusterMessage
-from farmd.cluster.protocol.requests import Request, SetWeight
-from farmd.cluster.protocol.serving import vouch
-from farmd.cluster.protocol.settings import FAR_NS, Settings
-from farmd.config.farmconfig import Profile, Timing
+from farmd.cluster.protocol.values.messages import ClusterMessage
+from farmd.cluster.protocol.values.requests import Request, SetWeight
+from farmd.cluster.protocol.values.settings import FAR_NS, Settings
+from farmd.config.farm.values import Profile, Timing
 from farmd.model.buckets import BUCKETS
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import BootId, NodeId, Role
@@ -111,7 +111,7 @@ class File:
 
     @property
     def placement(self) -> tuple[Placed, ...]:
-        """As `farmd.config.configid.placement`."""
+        """As `farmd.config.farm.config_id.placement`."""
         return tuple(Placed("vip", port, port, *service) for port, service in enumerate(self.services) if service.way)
 
 

@@ -7,7 +7,7 @@ import socket
 from collections.abc import Sequence
 from pathlib import Path
 
-from farmd.config.keyring import KeyRing
+from farmd.config.farm.keyring import KeyRing
 
 
 def write_farm(folder: Path, *, interface: str = "lo", peers: Sequence[str] = ()) -> Path:

@@ -8,7 +8,7 @@ from ipaddress import ip_address
 from pathlib import Path
 
 from farmd.cluster.engine.report import EngineReport, PeerReport
-from farmd.config.farmconfig import TIMINGS, AttachMode, Delivery, FarmConfig, Member, Profile
+from farmd.config.farm.values import TIMINGS, AttachMode, Delivery, FarmConfig, Member, Profile
 from farmd.model.buckets import NO_OWNERS
 from farmd.model.nodes import BootId, MemberState, NodeId, Role
 from farmd.model.planes import Planes

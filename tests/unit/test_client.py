@@ -26,7 +26,7 @@ from farmd.base.errors import (
     reason,
 )
 from farmd.client import Client
-from tests.unit.fakefarmd import Served, clean_environment, farm_status, serving
+from tests.unit.fake_farmd import Served, clean_environment, farm_status, serving
 
 
 @pytest.fixture

@@ -16,11 +16,11 @@ from dataclasses import dataclass
 
 from farmd.base.errors import KernelError
 from farmd.base.phrases import listed
-from farmd.cluster.engine.engineconfig import Endpoints, EngineConfig
-from farmd.cluster.engine.transport import Transport
-from farmd.cluster.engine.wire import Channel
-from farmd.cluster.protocol.commands import Command
+from farmd.cluster.engine.net.transport import Transport
+from farmd.cluster.engine.net.wire import Channel
+from farmd.cluster.engine.settings.engine_config import Endpoints, EngineConfig
 from farmd.cluster.protocol.core import Node
+from farmd.cluster.protocol.values.commands import Command
 from farmd.model.nodes import NodeId
 from farmd.model.view import ConfigId
 

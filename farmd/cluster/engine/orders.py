@@ -6,7 +6,7 @@ from __future__ import annotations
 from typing import Any
 
 from farmd.base.errors import FarmError
-from farmd.cluster.protocol.requests import Depart, Drain, Leave, Ready, Request, SetWeight
+from farmd.cluster.protocol.values.requests import Depart, Drain, Leave, Ready, Request, SetWeight
 from farmd.model.nodes import NodeId
 
 

@@ -24,30 +24,32 @@ from typing import Any
 
 from farmd.base.clock import boot_ns, suspended_ns
 from farmd.base.errors import FarmError
-from farmd.base.line import LineServer
 from farmd.base.log import log
+from farmd.base.net.rpc import LineServer
 from farmd.cluster.engine.alarm import Alarm
-from farmd.cluster.engine.announcer import Announcer, Whereabouts
-from farmd.cluster.engine.configstore import EngineStart, KeyedConfig
-from farmd.cluster.engine.directed import Directed
-from farmd.cluster.engine.engineconfig import UNWRITTEN, VOTE_WANTED, EngineConfig, name_in
-from farmd.cluster.engine.filtercontrols import FilterControls, FilterWriter
-from farmd.cluster.engine.fingerprint import fingerprint
-from farmd.cluster.engine.listenerguard import ListenerGuard
+from farmd.cluster.engine.config_store import EngineStart, KeyedConfig
+from farmd.cluster.engine.filter_controls import FilterControls, FilterWriter
+from farmd.cluster.engine.kernel.announcer import Announcer, Whereabouts
+from farmd.cluster.engine.kernel.directed import Directed
+from farmd.cluster.engine.kernel.listener_guard import ListenerGuard
+from farmd.cluster.engine.kernel.reachability import ServiceWatch, service_interfaces
+from farmd.cluster.engine.kernel.replayer import Replayer
+from farmd.cluster.engine.net.receiver import Receiver
+from farmd.cluster.engine.net.second_farm import open_transport
+from farmd.cluster.engine.net.transport import Transport
+from farmd.cluster.engine.net.wire import Channel, Opened
 from farmd.cluster.engine.offers import Offers
 from farmd.cluster.engine.orders import request_of
 from farmd.cluster.engine.realtime import go_realtime
-from farmd.cluster.engine.receiver import Receiver
-from farmd.cluster.engine.replayer import Replayer
 from farmd.cluster.engine.report import EngineReport, PeerReport, encode_report
-from farmd.cluster.engine.secondfarm import open_transport
-from farmd.cluster.engine.servicewatch import ServiceWatch, service_interfaces
+from farmd.cluster.engine.settings.engine_config import UNWRITTEN, VOTE_WANTED, EngineConfig, name_in
+from farmd.cluster.engine.settings.fingerprint import fingerprint
 from farmd.cluster.engine.succession import OPTION, claim, hand_over
-from farmd.cluster.engine.transport import Transport
 from farmd.cluster.engine.unattended import Unattended
-from farmd.cluster.engine.wire import Channel, Opened
-from farmd.cluster.protocol.binary import read_roll, roll_text
-from farmd.cluster.protocol.commands import (
+from farmd.cluster.protocol.core import Node
+from farmd.cluster.protocol.handover import Handover
+from farmd.cluster.protocol.values.binary import read_roll, roll_text
+from farmd.cluster.protocol.values.commands import (
     Announce,
     Command,
     Event,
@@ -63,12 +65,10 @@ from farmd.cluster.protocol.commands import (
     WriteRoutes,
     WriteTables,
 )
-from farmd.cluster.protocol.core import Node
-from farmd.cluster.protocol.handover import Handover
-from farmd.cluster.protocol.messages import ClusterMessage, Macs
-from farmd.cluster.protocol.requests import Leave
-from farmd.config.farmconfig import FarmConfig
-from farmd.config.keyring import KeyRing
+from farmd.cluster.protocol.values.messages import ClusterMessage, Macs
+from farmd.cluster.protocol.values.requests import Leave
+from farmd.config.farm.keyring import KeyRing
+from farmd.config.farm.values import FarmConfig
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import BootId, NodeId
 from farmd.model.view import NO_BALLOT, ConfigId

@@ -9,8 +9,8 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Any, Self
 
-from farmd.cluster.protocol.binary import read_roll, roll_text
-from farmd.cluster.protocol.commands import PeerStatus, RollStatus
+from farmd.cluster.protocol.values.binary import read_roll, roll_text
+from farmd.cluster.protocol.values.commands import PeerStatus, RollStatus
 from farmd.model.buckets import PLANE_BYTES, plane_bytes
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import SILENT, BootId, MemberState, NodeId

@@ -19,8 +19,8 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from farmd.base.errors import FarmError
-from farmd.base.lineformat import Message
-from farmd.base.servicemanager import tell_systemd
+from farmd.base.net.rpc_format import Message
+from farmd.base.service_manager import tell_systemd
 from farmd.cluster.protocol.handover import Handover
 
 OPTION = "--heir"

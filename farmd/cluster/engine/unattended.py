@@ -28,17 +28,17 @@ from typing import Any, Protocol
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import KernelError
-from farmd.base.line import LineServer
-from farmd.cluster.engine.announcer import Whereabouts, own_macs
+from farmd.base.net.rpc import LineServer
 from farmd.cluster.engine.deputy import Deputy
-from farmd.cluster.engine.engineconfig import EngineConfig
-from farmd.cluster.engine.filtercontrols import FilterControls
-from farmd.cluster.engine.lateundo import LATE_NS, should_step_aside
-from farmd.cluster.protocol.commands import Event, EventType, NodeStatus
+from farmd.cluster.engine.filter_controls import FilterControls
+from farmd.cluster.engine.kernel.announcer import Whereabouts, own_macs
+from farmd.cluster.engine.late_undo import LATE_NS, should_step_aside
+from farmd.cluster.engine.settings.engine_config import EngineConfig
 from farmd.cluster.protocol.core import Node
-from farmd.host.addresses import places
-from farmd.host.linkioctl import number_of
-from farmd.host.routes import KernelWay, way
+from farmd.cluster.protocol.values.commands import Event, EventType, NodeStatus
+from farmd.host.net.addresses import places
+from farmd.host.net.link_ioctl import number_of
+from farmd.host.net.routes import KernelWay, way
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import SILENT, MemberState, NodeId
 from farmd.model.rules import Address

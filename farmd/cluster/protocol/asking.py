@@ -15,10 +15,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
-from farmd.cluster.protocol.commands import EventType, Send
-from farmd.cluster.protocol.fitness import Hindered
-from farmd.cluster.protocol.messages import Ask
-from farmd.cluster.protocol.requests import (
+from farmd.cluster.protocol.memory.fitness import Hindered
+from farmd.cluster.protocol.memory.state import State
+from farmd.cluster.protocol.serving import vouch
+from farmd.cluster.protocol.values.commands import EventType, Send
+from farmd.cluster.protocol.values.messages import Ask
+from farmd.cluster.protocol.values.requests import (
     PROMPT_NS,
     Depart,
     Drain,
@@ -29,9 +31,7 @@ from farmd.cluster.protocol.requests import (
     SetWeight,
     carried_out,
 )
-from farmd.cluster.protocol.serving import vouch
-from farmd.cluster.protocol.settings import FAR_NS
-from farmd.cluster.protocol.state import State
+from farmd.cluster.protocol.values.settings import FAR_NS
 from farmd.model.nodes import NodeId
 from farmd.model.view import NO_DEPARTURES, Departures, View
 

@@ -53,26 +53,13 @@ from __future__ import annotations
 
 from farmd.cluster.protocol import alone
 from farmd.cluster.protocol.asking import Asker, Inbox
-from farmd.cluster.protocol.commands import Command, EventType, Halt, NodeStatus, Send, WriteLease, WritePlanes
 from farmd.cluster.protocol.election import Election
-from farmd.cluster.protocol.fitness import guard, hinder, told
 from farmd.cluster.protocol.handover import Handover, bequeath, inherit
-from farmd.cluster.protocol.messages import (
-    Ask,
-    ClusterMessage,
-    Fetch,
-    Goodbye,
-    Heartbeat,
-    PreVote,
-    PreVoteReply,
-    Promise,
-    Propose,
-    Start,
-)
+from farmd.cluster.protocol.memory.fitness import guard, hinder, told
+from farmd.cluster.protocol.memory.peers import Peer
+from farmd.cluster.protocol.memory.state import ConfigStatus, State
 from farmd.cluster.protocol.offering import offer, withdraw
-from farmd.cluster.protocol.peers import Peer
 from farmd.cluster.protocol.replaying import replay_later
-from farmd.cluster.protocol.requests import Leave, Request
 from farmd.cluster.protocol.serving import (
     adopt,
     beat,
@@ -88,9 +75,22 @@ from farmd.cluster.protocol.serving import (
     next_settling_ns,
     promise,
 )
-from farmd.cluster.protocol.settings import FAR_NS, NEVER_NS, Settings
-from farmd.cluster.protocol.state import ConfigStatus, State
 from farmd.cluster.protocol.status import MemberStates
+from farmd.cluster.protocol.values.commands import Command, EventType, Halt, NodeStatus, Send, WriteLease, WritePlanes
+from farmd.cluster.protocol.values.messages import (
+    Ask,
+    ClusterMessage,
+    Fetch,
+    Goodbye,
+    Heartbeat,
+    PreVote,
+    PreVoteReply,
+    Promise,
+    Propose,
+    Start,
+)
+from farmd.cluster.protocol.values.requests import Leave, Request
+from farmd.cluster.protocol.values.settings import FAR_NS, NEVER_NS, Settings
 from farmd.cluster.protocol.voting import on_prevote, reply, support
 from farmd.model.buckets import PlaneOf, plane_of
 from farmd.model.hindrance import Hindrance

@@ -13,9 +13,8 @@ from dataclasses import replace
 from enum import Enum
 
 from farmd.cluster.protocol.asking import Inbox, Wishes
-from farmd.cluster.protocol.commands import Send
-from farmd.cluster.protocol.messages import Fetch, PreVote, PreVoteReply, Promise, Propose
-from farmd.cluster.protocol.nextview import (
+from farmd.cluster.protocol.memory.state import State
+from farmd.cluster.protocol.next_view import (
     NextView,
     Poll,
     ahead,
@@ -26,8 +25,9 @@ from farmd.cluster.protocol.nextview import (
     unchanged,
 )
 from farmd.cluster.protocol.serving import adopt, begin, start_of
-from farmd.cluster.protocol.settings import FAR_NS, NEVER_NS
-from farmd.cluster.protocol.state import State
+from farmd.cluster.protocol.values.commands import Send
+from farmd.cluster.protocol.values.messages import Fetch, PreVote, PreVoteReply, Promise, Propose
+from farmd.cluster.protocol.values.settings import FAR_NS, NEVER_NS
 from farmd.model.nodes import NodeId
 from farmd.model.view import NO_BALLOT, NO_ROLL, Ballot, Roll, View, successor
 

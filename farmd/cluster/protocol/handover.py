@@ -16,13 +16,13 @@ from __future__ import annotations
 from dataclasses import astuple
 from typing import Any, NewType, TypeVar
 
-from farmd.cluster.protocol.binary import WireError, read_roll, roll_text
-from farmd.cluster.protocol.commands import WantVote, WriteLease, WritePlanes, WriteTables
-from farmd.cluster.protocol.fitness import guard
-from farmd.cluster.protocol.messages import ClusterMessage, Heartbeat, Propose, Start, decode, encode
-from farmd.cluster.protocol.peers import Peer
+from farmd.cluster.protocol.memory.fitness import guard
+from farmd.cluster.protocol.memory.peers import Peer
+from farmd.cluster.protocol.memory.state import State
 from farmd.cluster.protocol.serving import direct
-from farmd.cluster.protocol.state import State
+from farmd.cluster.protocol.values.binary import WireError, read_roll, roll_text
+from farmd.cluster.protocol.values.commands import WantVote, WriteLease, WritePlanes, WriteTables
+from farmd.cluster.protocol.values.messages import ClusterMessage, Heartbeat, Propose, Start, decode, encode
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import BootId, NodeId
 from farmd.model.planes import Planes

@@ -3,9 +3,9 @@
 
 from __future__ import annotations
 
-from farmd.cluster.protocol.commands import EventType
-from farmd.cluster.protocol.settings import NEVER_NS
-from farmd.cluster.protocol.state import State
+from farmd.cluster.protocol.memory.state import State
+from farmd.cluster.protocol.values.commands import EventType
+from farmd.cluster.protocol.values.settings import NEVER_NS
 from farmd.model.nodes import NodeId
 from farmd.model.view import View
 

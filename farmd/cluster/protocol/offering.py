@@ -5,9 +5,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from farmd.cluster.protocol.memory.state import State
 from farmd.cluster.protocol.serving import beat, open_share, planes_under, use_config, without_taken, write
-from farmd.cluster.protocol.settings import Settings
-from farmd.cluster.protocol.state import State
+from farmd.cluster.protocol.values.settings import Settings
 from farmd.model.view import NO_BALLOT
 
 

@@ -14,9 +14,9 @@ unanswered SYNs are given to our stack:
 
 from __future__ import annotations
 
-from farmd.cluster.protocol.commands import ReplaySyns
-from farmd.cluster.protocol.settings import FAR_NS
-from farmd.cluster.protocol.state import State
+from farmd.cluster.protocol.memory.state import State
+from farmd.cluster.protocol.values.commands import ReplaySyns
+from farmd.cluster.protocol.values.settings import FAR_NS
 from farmd.model.buckets import plane_from_bits
 
 LOOK_BACK_NS = 4_000_000_000

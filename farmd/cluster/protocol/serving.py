@@ -9,15 +9,23 @@ from __future__ import annotations
 from collections.abc import Mapping
 from itertools import zip_longest
 
-from farmd.cluster.protocol.commands import Announce, EventType, Send, WriteLease, WritePlanes, WriteRoutes, WriteTables
-from farmd.cluster.protocol.fitness import guard
-from farmd.cluster.protocol.messages import Heartbeat, Promise, Propose, Start
+from farmd.cluster.protocol.memory.fitness import guard
+from farmd.cluster.protocol.memory.peers import Peer
+from farmd.cluster.protocol.memory.state import State
 from farmd.cluster.protocol.news import is_dismissed, tell_failover, tell_view
-from farmd.cluster.protocol.peers import Peer
 from farmd.cluster.protocol.replaying import replay, replay_elsewhere
-from farmd.cluster.protocol.requests import Request
-from farmd.cluster.protocol.settings import HELD_GRACE_NS, NEVER_NS, Settings
-from farmd.cluster.protocol.state import State
+from farmd.cluster.protocol.values.commands import (
+    Announce,
+    EventType,
+    Send,
+    WriteLease,
+    WritePlanes,
+    WriteRoutes,
+    WriteTables,
+)
+from farmd.cluster.protocol.values.messages import Heartbeat, Promise, Propose, Start
+from farmd.cluster.protocol.values.requests import Request
+from farmd.cluster.protocol.values.settings import HELD_GRACE_NS, NEVER_NS, Settings
 from farmd.cluster.protocol.vouching import note_renewal, note_vouching, shares_to_open
 from farmd.model.buckets import ALL_BUCKETS
 from farmd.model.nodes import BootId, NodeId

@@ -3,10 +3,10 @@
 
 from __future__ import annotations
 
-from farmd.cluster.protocol.commands import NodeStatus, PeerStatus, Phase, RollStatus
-from farmd.cluster.protocol.peers import Peer
-from farmd.cluster.protocol.settings import NEVER_NS
-from farmd.cluster.protocol.state import State
+from farmd.cluster.protocol.memory.peers import Peer
+from farmd.cluster.protocol.memory.state import State
+from farmd.cluster.protocol.values.commands import NodeStatus, PeerStatus, Phase, RollStatus
+from farmd.cluster.protocol.values.settings import NEVER_NS
 from farmd.model.nodes import MemberState, NodeId
 from farmd.model.view import NO_ROLL
 

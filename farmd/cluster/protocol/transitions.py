@@ -3,8 +3,8 @@
 
 from __future__ import annotations
 
-from farmd.cluster.protocol.commands import Phase
 from farmd.cluster.protocol.election import Stage
+from farmd.cluster.protocol.values.commands import Phase
 from farmd.model.transitions import ANY, BEGIN, Transitions
 
 PHASE_TRANSITIONS: Transitions = {

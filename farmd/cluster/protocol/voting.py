@@ -3,11 +3,11 @@
 
 from __future__ import annotations
 
-from farmd.cluster.protocol.commands import Send
-from farmd.cluster.protocol.messages import Heartbeat, PreVote, PreVoteReply
-from farmd.cluster.protocol.peers import Peer
+from farmd.cluster.protocol.memory.peers import Peer
+from farmd.cluster.protocol.memory.state import State
 from farmd.cluster.protocol.serving import beat
-from farmd.cluster.protocol.state import State
+from farmd.cluster.protocol.values.commands import Send
+from farmd.cluster.protocol.values.messages import Heartbeat, PreVote, PreVoteReply
 from farmd.model.nodes import NodeId
 from farmd.model.view import NO_BALLOT, Ballot
 

@@ -10,9 +10,9 @@ farmd vouches by asking for this node's weight in the group, and reads the mirro
 
 from __future__ import annotations
 
-from farmd.cluster.protocol.commands import EventType
-from farmd.cluster.protocol.requests import Request, SetWeight
-from farmd.cluster.protocol.state import State
+from farmd.cluster.protocol.memory.state import State
+from farmd.cluster.protocol.values.commands import EventType
+from farmd.cluster.protocol.values.requests import Request, SetWeight
 
 
 def note_vouching(state: State, now_ns: int, request: Request) -> bool:

@@ -10,7 +10,7 @@ import struct
 from collections.abc import Callable
 
 from farmd.base.errors import reason
-from farmd.base.lineformat import Message
+from farmd.base.net.rpc_format import Message
 
 _LENGTH = struct.Struct("<I")
 MAX_BYTES = 256 * 1024
@@ -18,7 +18,7 @@ MAX_BYTES = 256 * 1024
 MESSAGE_NAME = "agent_message"
 """The key under which a message between the two agents has its name, such as "announce".
 
-The name selects the handler in `MirrorPeer.handlers`. `farmd.mirror.node.secondary` lists all names.
+The name selects the handler in `MirrorPeer.handlers`. `farmd.mirror.node.replication.secondary` lists all names.
 Messages of the core have the key "core" instead.
 """
 

@@ -13,11 +13,11 @@ from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from farmd.base.certificates import certificate
-from farmd.base.durable import sync_tree
 from farmd.base.errors import BadRequest, PeerError, Refused, reason
-from farmd.base.tls import mutual
-from farmd.config.mirrorfile import MirrorConfig
+from farmd.base.files.durable import sync_tree
+from farmd.base.net.certificates import certificate
+from farmd.base.net.tls import mutual
+from farmd.config.mirror.reader import MirrorConfig
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey

@@ -22,8 +22,8 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from farmd.base import libc
-from farmd.base.handles import OpenFd, scoped
-from farmd.base.links import open_folder
+from farmd.base.files.handles import OpenFd, scoped
+from farmd.base.files.links import open_folder
 from farmd.mirror.datapath.native import checked, library
 
 _HEAD = struct.Struct("=Ii")

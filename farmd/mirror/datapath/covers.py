@@ -30,14 +30,14 @@ from pathlib import Path
 
 from farmd.base.clock import boot_id
 from farmd.base.errors import FarmError, KernelError, Refused
-from farmd.base.links import open_folder
-from farmd.base.mounttable import Mount, MountEntry, MountTable
+from farmd.base.files.links import open_folder
+from farmd.base.files.mount_table import Mount, MountEntry, MountTable
 from farmd.base.phrases import some_of
-from farmd.config.mirrorfile import Directory, MirrorConfig
-from farmd.mirror.datapath import directoryidentity
-from farmd.mirror.datapath.flagfile import FlagFile
-from farmd.mirror.datapath.inuse import users
-from farmd.mirror.datapath.kernelmounts import (
+from farmd.config.mirror.reader import Directory, MirrorConfig
+from farmd.mirror.datapath import directory_identity
+from farmd.mirror.datapath.flag_file import FlagFile
+from farmd.mirror.datapath.in_use import users
+from farmd.mirror.datapath.kernel_mounts import (
     COVER,
     FUSE_TYPE,
     bind,
@@ -67,7 +67,7 @@ The flag is set in these cases:
 - `farmctl mirror cover`, which runs at boot, cannot cover a directory;
 - farmd's package is removed (`leftbehind`);
 - somebody has removed a cover (`note_unmounted_covers`, `PrimarySide.keep_covered`);
-- a starting agent finds a file that was written after the last agent's stop (`farmd.mirror.node.absence`).
+- a starting agent finds a file that was written after the last agent's stop (`farmd.mirror.node.local.absence`).
 
 `FlagFile.detail` holds the directory's path, if that is known.
 The flag stays set until this copy is promoted, or a resync has overwritten it.
@@ -212,7 +212,7 @@ def refuse_if_cover_moved(folder: Path, directory: Directory) -> None:
     `refuse_if_moved` finds the copy at `backing`, which is not mounted now. So this looks below the path's cover.
     """
     path = Path(directory.path)
-    if path.resolve() == path and directoryidentity.is_remembered(folder, path):
+    if path.resolve() == path and directory_identity.is_remembered(folder, path):
         return  # The path leads to the copy itself: its disk may have been mounted late at boot, over the cover.
     table = MountTable()
     covers = _covers_for(table, path)

@@ -12,18 +12,18 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 
-from farmd.base import btrfs
-from farmd.base.durable import sync_folder
 from farmd.base.errors import FarmError, NotFound, Refused
-from farmd.base.handles import scoped
-from farmd.base.links import open_folder
-from farmd.config import mirrorfile
-from farmd.config.mirrorfile import MirrorConfig
+from farmd.base.files import btrfs
+from farmd.base.files.durable import sync_folder
+from farmd.base.files.handles import scoped
+from farmd.base.files.links import open_folder
+from farmd.config.mirror import reader
+from farmd.config.mirror.reader import MirrorConfig
 from farmd.mirror.datapath import beneath, covers
-from farmd.mirror.datapath.copystate import MUST_COMPARE_ALL, read_record
+from farmd.mirror.datapath.copy_state import MUST_COMPARE_ALL, read_record
 from farmd.mirror.datapath.filesystem import compose
-from farmd.mirror.datapath.flagfile import FlagFile
-from farmd.mirror.datapath.kernelmounts import COVER, abort, layers, top, unmount_fuse
+from farmd.mirror.datapath.flag_file import FlagFile
+from farmd.mirror.datapath.kernel_mounts import COVER, abort, layers, top, unmount_fuse
 
 POINT = "mount"
 """The mount point of the FUSE file system, in the mirror's folder. Bind mounts show it at the directories' paths."""
@@ -55,7 +55,7 @@ def lock(path: Path, wait_s: float = 10.0) -> int:
                 step += f"If that does not help, end what `fuser -v {path}` lists"
                 raise Refused(f"mirror {name}", "it still runs, or a process of its last run hangs", step) from error
         time.sleep(0.05)
-    if not any(path.with_name(file).exists() for file in (mirrorfile.FILE, mirrorfile.STARTED_WITH)):
+    if not any(path.with_name(file).exists() for file in (reader.FILE, reader.STARTED_WITH)):
         os.close(fd)
         raise NotFound(f"mirror {path.parent.name}", "it was removed", "See `farmctl mirror create`")
     return fd
@@ -83,13 +83,13 @@ def flag_uncovered_copies(state: Path, *, at_boot: bool) -> None:
     """
     for record in state.glob("*/record"):
         folder = record.parent
-        was_watched = (folder / mirrorfile.WANTED).exists() and not (folder / UNWATCHED).exists()
+        was_watched = (folder / reader.WANTED).exists() and not (folder / UNWATCHED).exists()
         if at_boot and was_watched and not covers.had_cover(folder):
             set_watched(folder, is_watched=False)
             continue
         with contextlib.suppress(FarmError, OSError):  # `cover_all` or the agent's start reports such a fault.
             found = read_record(record)
-            if not (found and found.is_blank) and covers.uncovered(config := mirrorfile.load_or_recall(folder)):
+            if not (found and found.is_blank) and covers.uncovered(config := reader.load_or_recall(folder)):
                 covers.note_unmounted_covers(config, folder)
                 FlagFile(folder / MUST_COMPARE_ALL).set()
 
@@ -111,7 +111,7 @@ def cover_all(state: Path) -> Iterator[tuple[str, FarmError | OSError | None]]:
     """
     for folder in sorted(path.parent for path in state.glob("*/record")):
         try:
-            if is_running(folder) and not covers.uncovered(config := mirrorfile.load_or_recall(folder)):
+            if is_running(folder) and not covers.uncovered(config := reader.load_or_recall(folder)):
                 yield from ((each.path, None) for each in config.directories)
                 continue
             with scoped(lock(folder / "lock")):
@@ -123,7 +123,7 @@ def cover_all(state: Path) -> Iterator[tuple[str, FarmError | OSError | None]]:
 def _cover_mirror(folder: Path) -> Iterator[tuple[str, FarmError | None]]:
     """Cover one mirror's directories. If that fails, set the flag BYPASSED: programs can write to the copy unseen."""
     try:
-        config = mirrorfile.load_or_recall(folder)
+        config = reader.load_or_recall(folder)
     except FarmError:
         covers.note_bypass(folder)
         raise
@@ -151,7 +151,7 @@ def open_root(config: MirrorConfig, folder: Path) -> int:
 
     Raises FarmError if a directory is missing, in use, part of another mirror, or no longer the mount point it was.
     """
-    if (clash := mirrorfile.clash(config, folder.parent)) is not None:
+    if (clash := reader.clash(config, folder.parent)) is not None:
         raise clash
     for each in config.directories:
         os.close(_open(Path(each.path), config))

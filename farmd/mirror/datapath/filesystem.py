@@ -16,9 +16,9 @@ from pathlib import Path
 from typing import Any
 
 from farmd.base.errors import FarmError, KernelError
-from farmd.base.handles import scoped, through
+from farmd.base.files.handles import scoped, through
 from farmd.mirror.datapath.beneath import pack
-from farmd.mirror.datapath.kernelmounts import BindMounts
+from farmd.mirror.datapath.kernel_mounts import BindMounts
 from farmd.mirror.datapath.native import library, pattern_lines
 from farmd.mirror.protocol.acks import AckMode
 from farmd.model.transitions import BEGIN, Transitions

@@ -21,13 +21,13 @@ from pathlib import Path
 
 from farmd.base import libc
 from farmd.base.errors import KernelError, reason_and_file
-from farmd.base.handles import scoped, through
-from farmd.base.links import open_folder
-from farmd.base.mounttable import MountTable
-from farmd.config.mirrorfile import IMAGE_FILE
+from farmd.base.files.handles import scoped, through
+from farmd.base.files.links import open_folder
+from farmd.base.files.mount_table import MountTable
+from farmd.config.mirror.reader import IMAGE_FILE
 from farmd.mirror.datapath.beneath import open_regular
 from farmd.mirror.datapath.directories import POINT
-from farmd.mirror.datapath.kernelmounts import restrictions_at, top, unmount
+from farmd.mirror.datapath.kernel_mounts import restrictions_at, top, unmount
 
 BLOCK_BYTES = 4096
 OPTIONS = "errors=remount-ro"

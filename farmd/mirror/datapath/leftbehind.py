@@ -12,9 +12,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from farmd.base.errors import FarmError, reason_and_file
-from farmd.config.mirrorfile import load_or_recall
+from farmd.config.mirror.reader import load_or_recall
 from farmd.mirror.datapath import covers
-from farmd.mirror.datapath.copystate import check_removal
+from farmd.mirror.datapath.copy_state import check_removal
 from farmd.mirror.datapath.directories import is_running
 
 

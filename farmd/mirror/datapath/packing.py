@@ -20,16 +20,16 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from farmd.base import libc
-from farmd.base.durable import replace_file, sync_folder
 from farmd.base.errors import FarmError, KernelError, Refused, reason
-from farmd.base.handles import scoped, through_for_others
-from farmd.base.links import shut_out_others
+from farmd.base.files.durable import replace_file, sync_folder
+from farmd.base.files.handles import scoped, through_for_others
+from farmd.base.files.links import shut_out_others
+from farmd.base.files.walk import names_below
 from farmd.base.phrases import in_bytes
-from farmd.base.walk import names_below
-from farmd.config.mirrorfile import IMAGE_FILE
+from farmd.config.mirror.reader import IMAGE_FILE
 from farmd.mirror.datapath.beneath import remove_tree
 from farmd.mirror.datapath.image import BLOCK_BYTES, OPTIONS, loop_on, open_image
-from farmd.mirror.datapath.kernelmounts import without_links
+from farmd.mirror.datapath.kernel_mounts import without_links
 
 PACKING, UNPACKING = "packing", "unpacking"
 """The names of the two marker files."""

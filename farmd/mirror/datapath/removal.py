@@ -16,15 +16,15 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-from farmd.base.durable import sync_folder
 from farmd.base.errors import FarmError, Refused, reason_and_file
-from farmd.base.handles import scoped
-from farmd.config.mirrorfile import FILE, STARTED_WITH, MirrorConfig, load
-from farmd.mirror.datapath.copystate import SNAPSHOT, beside, retired_snapshot
+from farmd.base.files.durable import sync_folder
+from farmd.base.files.handles import scoped
+from farmd.config.mirror.reader import FILE, STARTED_WITH, MirrorConfig, load
+from farmd.mirror.datapath.copy_state import SNAPSHOT, beside, retired_snapshot
 from farmd.mirror.datapath.covers import backing, open_copies, refuse_if_cover_moved, uncover
 from farmd.mirror.datapath.directories import clear, lock
 from farmd.mirror.datapath.image import Image
-from farmd.mirror.datapath.kernelmounts import mounted_in
+from farmd.mirror.datapath.kernel_mounts import mounted_in
 from farmd.mirror.datapath.packing import unpack
 
 KEEPS_IMAGE = "keeps its image"

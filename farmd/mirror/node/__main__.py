@@ -16,16 +16,17 @@ import sys
 from pathlib import Path
 
 from farmd.base.errors import FarmError, reason_and_file
-from farmd.base.line import LineServer
-from farmd.config.mirrorfile import SOCKET, WANTED, load
+from farmd.base.net.rpc import LineServer
+from farmd.config.mirror.reader import SOCKET, WANTED, load
 from farmd.mirror.datapath.covers import close_copies_on_failure
 from farmd.mirror.datapath.directories import set_watched
-from farmd.mirror.node import absence, shutdown
-from farmd.mirror.node.addresses import AddressWatch
 from farmd.mirror.node.agent import Agent
-from farmd.mirror.node.agentfiles import AgentFiles, core_settings
+from farmd.mirror.node.arbitration.addresses import AddressWatch
 from farmd.mirror.node.calls import ORDER_S, AgentCalls
-from farmd.mirror.node.hangingdisk import watch_for_hanging_disk, watch_for_hanging_receiver
+from farmd.mirror.node.local import absence
+from farmd.mirror.node.local.files import AgentFiles, core_settings
+from farmd.mirror.node.monitors import shutdown
+from farmd.mirror.node.monitors.hanging_disk import watch_for_hanging_disk, watch_for_hanging_receiver
 from farmd.mirror.protocol.commands import MirrorEventType, PublishEvent
 from farmd.mirror.protocol.orders import Stop
 

@@ -27,28 +27,29 @@ from pathlib import Path
 from typing import Any
 
 from farmd.base.clock import boot_ns, utc_text
-from farmd.base.durable import sync_folder
 from farmd.base.errors import FarmError, Refused, TimedOut, reason_and_file
+from farmd.base.files.durable import sync_folder
 from farmd.base.tasks import Tasks
-from farmd.config.mirrorfile import MirrorConfig
+from farmd.config.mirror.reader import MirrorConfig
 from farmd.mirror.connection.peer import MirrorPeer
 from farmd.mirror.datapath import covers
-from farmd.mirror.node import absence, arbiters, disk
-from farmd.mirror.node.agentfiles import AgentFiles, core_settings
-from farmd.mirror.node.child import SpareChild
-from farmd.mirror.node.comparisons import Comparisons
-from farmd.mirror.node.failover import FailoverCheck
-from farmd.mirror.node.nodejournal import NodeJournal
-from farmd.mirror.node.noprimary import PrimaryWatch
-from farmd.mirror.node.oldapplication import OldApplication
-from farmd.mirror.node.primary import PrimarySide
-from farmd.mirror.node.programs import who_is_cut_off
-from farmd.mirror.node.promotion_times import PromotionTimes
-from farmd.mirror.node.questions import ArbiterQuestions
-from farmd.mirror.node.resync import Resync, SourceUnreadable
-from farmd.mirror.node.secondary import SecondarySide
-from farmd.mirror.node.snapshot import CopySnapshot
-from farmd.mirror.node.throttle import Throttle
+from farmd.mirror.node.arbitration import arbiters
+from farmd.mirror.node.arbitration.questions import ArbiterQuestions
+from farmd.mirror.node.arbitration.readiness import FailoverCheck
+from farmd.mirror.node.local import absence, disk
+from farmd.mirror.node.local.child import SpareChild
+from farmd.mirror.node.local.files import AgentFiles, core_settings
+from farmd.mirror.node.local.journal import NodeJournal
+from farmd.mirror.node.local.snapshot import CopySnapshot
+from farmd.mirror.node.monitors.no_primary import PrimaryWatch
+from farmd.mirror.node.monitors.old_application import OldApplication
+from farmd.mirror.node.monitors.programs import who_is_cut_off
+from farmd.mirror.node.monitors.promotion_times import PromotionTimes
+from farmd.mirror.node.replication.comparisons import Comparisons
+from farmd.mirror.node.replication.primary import PrimarySide
+from farmd.mirror.node.replication.resync import Resync, SourceUnreadable
+from farmd.mirror.node.replication.secondary import SecondarySide
+from farmd.mirror.node.replication.throttle import Throttle
 from farmd.mirror.protocol import commands as do
 from farmd.mirror.protocol import events as on
 from farmd.mirror.protocol.core import MirrorCore

@@ -12,17 +12,17 @@ from typing import Any
 
 from farmd.base.clock import utc_of_s
 from farmd.base.errors import BadRequest, FarmError, Refused, TimedOut, error_of
-from farmd.base.lineformat import Message
+from farmd.base.net.rpc_format import Message
 from farmd.base.tasks import Tasks
 from farmd.base.waiting import in_loose_thread
 from farmd.mirror.connection.control import MESSAGE_NAME
 from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.packing import pack
-from farmd.mirror.node.absence import last_write_s
 from farmd.mirror.node.agent import Agent
-from farmd.mirror.node.disk import refuse_read_only, why_shut_down
-from farmd.mirror.node.primary import FORCED_IDLE_WAIT_S, IDLE_WAIT_S
-from farmd.mirror.node.programs import who_uses
+from farmd.mirror.node.local.absence import last_write_s
+from farmd.mirror.node.local.disk import refuse_read_only, why_shut_down
+from farmd.mirror.node.monitors.programs import who_uses
+from farmd.mirror.node.replication.primary import FORCED_IDLE_WAIT_S, IDLE_WAIT_S
 from farmd.mirror.node.status import agent_status, may_restore_snapshot
 from farmd.mirror.protocol.generation import BLANK, Generation
 from farmd.mirror.protocol.orders import Accept, Demote, GiveUp, Order, Promote, ResyncOrder, Stop
@@ -44,7 +44,7 @@ _LOOK_S = 0.05
 
 
 class AgentCalls:
-    """Handles the calls that come over `farmd.base.line`."""
+    """Handles the calls that come over `farmd.base.net.rpc`."""
 
     def __init__(self, agent: Agent) -> None:
         self._agent = agent

@@ -6,8 +6,8 @@ clones are at the paths of their directories. The folders for temporary files, s
 These folders and the clones are writable; all else is read-only.
 There is no network but the loopback. When the script ends, all that it started is killed.
 
-The request comes on standard input, and its answer goes to standard output, both as lines of `farmd.base.lineformat`.
-The script writes to standard error.
+The request comes on standard input, and its answer goes to standard output, both as lines of
+`farmd.base.net.rpc_format`. The script writes to standard error.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ from pathlib import Path
 
 from farmd.base import libc
 from farmd.base.errors import FarmError, KernelError, reason_and_file
-from farmd.base.handles import scoped, through
-from farmd.base.lineformat import Message, answer_line
-from farmd.base.links import open_folder
+from farmd.base.files.handles import scoped, through
+from farmd.base.files.links import open_folder
+from farmd.base.net.rpc_format import Message, answer_line
 from farmd.mirror.datapath.image import mount_device
-from farmd.mirror.datapath.kernelmounts import bind, remount
+from farmd.mirror.datapath.kernel_mounts import bind, remount
 from farmd.mirror.datapath.native import library
 from farmd.mirror.resync.attributes import give_owner_and_mode
 

@@ -14,10 +14,10 @@ from typing import Any
 
 from farmd.base.clock import utc_of_s
 from farmd.mirror.datapath.covers import copy_path
-from farmd.mirror.datapath.kernelmounts import top
+from farmd.mirror.datapath.kernel_mounts import top
 from farmd.mirror.node.agent import Agent
-from farmd.mirror.node.disk import is_image_full, why_unwritable
-from farmd.mirror.node.hangingdisk import HANDOVER_PEER_TIMEOUTS, HANG_PEER_TIMEOUTS
+from farmd.mirror.node.local.disk import is_image_full, why_unwritable
+from farmd.mirror.node.monitors.hanging_disk import HANDOVER_PEER_TIMEOUTS, HANG_PEER_TIMEOUTS
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.generation import BLANK, Cause, History
 from farmd.mirror.protocol.state import MirrorPhase, PeerSync

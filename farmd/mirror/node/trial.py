@@ -26,19 +26,19 @@ from contextlib import ExitStack
 from dataclasses import asdict
 from pathlib import Path
 
-from farmd.base.durable import replace_file
 from farmd.base.errors import DaemonUnreachable, FarmError, KernelError, Refused, reason_and_file
-from farmd.base.handles import scoped, through
-from farmd.base.line import Line
-from farmd.base.lineformat import Message, answer_line, opened, request_line
-from farmd.base.links import private_folder
-from farmd.config.mirrorfile import IMAGE_FILE, SOCKET, TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED, MirrorConfig, load
+from farmd.base.files.durable import replace_file
+from farmd.base.files.handles import scoped, through
+from farmd.base.files.links import private_folder
+from farmd.base.net.rpc import Line
+from farmd.base.net.rpc_format import Message, answer_line, opened, request_line
+from farmd.config.mirror.reader import IMAGE_FILE, SOCKET, TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED, MirrorConfig, load
 from farmd.mirror.datapath.beneath import remove_private
-from farmd.mirror.datapath.copystate import beside
+from farmd.mirror.datapath.copy_state import beside
 from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.image import loop_on
 from farmd.mirror.datapath.native import MOST_PIECES
-from farmd.mirror.node.clone import DirectoryClone, ImageClone, check_room
+from farmd.mirror.node.local.clone import DirectoryClone, ImageClone, check_room
 from farmd.mirror.node.sandbox import CheckedPath, Sandbox
 
 _CLONE, _INSIDE = "trial", "farmd-clone"
@@ -62,7 +62,7 @@ _START_SANDBOX = (
 def main() -> None:
     """Run the trial if farmd has asked for one. Remove all clones, and write the result.
 
-    Request and result are lines of `farmd.base.lineformat`. They are kept in files, so farmd may restart meanwhile.
+    Request and result are lines of `farmd.base.net.rpc_format`. They are kept in files, so farmd may restart meanwhile.
     """
     folder = Path(sys.argv[1]).resolve()
     config = load(folder)

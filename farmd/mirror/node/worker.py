@@ -6,7 +6,7 @@ unconfined child never applies a peer's changes. The child that mounts does read
 answers in a resync. This module has nothing to do with the data path's *workers*, which are threads.
 
 FD is one end of a socket pair; the agent has the other end. Orders, answers and events are the lines of
-`farmd.base.lineformat`. Some orders bring descriptors. If the agent closes its end, the child unmounts by force and
+`farmd.base.net.rpc_format`. Some orders bring descriptors. If the agent closes its end, the child unmounts by force and
 exits.
 
 An agent keeps running when farmd is upgraded. Children that it starts afterwards are of a newer version. So orders and
@@ -30,11 +30,11 @@ from pathlib import Path
 
 from farmd.base import libc
 from farmd.base.errors import FarmError, KernelError
-from farmd.base.lineformat import Message, answer_line, event_line
+from farmd.base.net.rpc_format import Message, answer_line, event_line
 from farmd.mirror.datapath.filesystem import SEE_LOG
 from farmd.mirror.datapath.native import library
-from farmd.mirror.node.mounting import Mounting
-from farmd.mirror.node.receiving import Receiving
+from farmd.mirror.node.local.mounting import Mounting
+from farmd.mirror.node.local.receiving import Receiving
 
 _PR_SET_IO_FLUSHER = 57
 _READ_BYTES = 1 << 16

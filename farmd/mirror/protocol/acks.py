@@ -14,7 +14,8 @@ from enum import StrEnum
 class AckMode(StrEnum):
     """What must have happened before an operation returns, while the peer is in sync.
 
-    The strongest mode comes first. `farmd.mirror.node.failover` relies on that order, and cext/mirror/api.h has it too.
+    The strongest mode comes first. `farmd.mirror.node.arbitration.readiness` relies on that order, and
+    cext/mirror/api.h has it too.
     """
 
     STRICT = "strict"

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Makes the peer's copy equal to the primary's: from the activity log, or by comparing both copies.
 
-`farmd.mirror.node.resync` chooses between these two ways. For the first, start reading in `steps`; `logresync` runs on
-the primary, and `logtarget` on the peer. For the second, start in `checksum`.
+`farmd.mirror.node.replication.resync` chooses between these two ways. For the first, start reading in `steps`;
+`logresync` runs on the primary, and `logtarget` on the peer. For the second, start in `checksum`.
 """

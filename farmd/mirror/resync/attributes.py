@@ -12,7 +12,7 @@ import os
 import stat
 from typing import Any
 
-from farmd.base import handles
+from farmd.base.files import handles
 from farmd.mirror.datapath.beneath import SuppressGone
 from farmd.mirror.datapath.native import checked, library
 

@@ -2,8 +2,8 @@
 """The checksum engine: compares two directories, and can make the target equal to the source. Calls `cext/checksum/`.
 
 A *run*, or *pass*, has two ends (`ChecksumRun`) and a connection that the caller has made. Each node runs one end; only
-`farmd.mirror.node.snapshot` runs both on one node. C does the work, without the GIL. An end may keep a *memo*: a file
-that notes which files were equal, so that the next pass need not read those that are unchanged (`memo.h`).
+`farmd.mirror.node.local.snapshot` runs both on one node. C does the work, without the GIL. An end may keep a *memo*: a
+file that notes which files were equal, so that the next pass need not read those that are unchanged (`memo.h`).
 
 A *copying pass* (`PassMode.COPY`) makes the target equal. While it runs, the target is a mixture of old and new files.
 In a resync the caller must record the target as not consistent before that pass, and as consistent only after it.
@@ -79,8 +79,8 @@ class Options:
     - `memo`: a file outside of the tree. The source notes there what it scanned, the target what it found or made
       equal. None: nothing is noted.
     - `only`: compare nothing but these paths (see `recheck`). Not together with a memo.
-    - `excluded`: leave these patterns out (`farmd.config.exclusions`). Both ends must have the same `excluded` and
-      `only`.
+    - `excluded`: leave these patterns out (`farmd.config.mirror.exclusions`). Both ends must have the same `excluded`
+      and `only`.
     - `resume`: skip what an interrupted run has already found equal.
     - `probe_bytes`: with DIFF, how many bytes the source sends to measure the link's speed.
     """

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from farmd.base import handles
+from farmd.base.files import handles
 from farmd.mirror.activitylog import ranges as ranges_of
 from farmd.mirror.activitylog.extents import BLOCK_BYTES
 from farmd.mirror.activitylog.ranges import Range

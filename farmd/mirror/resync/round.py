@@ -20,11 +20,11 @@ import stat
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
-from farmd.base import handles
+from farmd.base.files import handles
 from farmd.mirror.activitylog import ranges as ranges_of
 from farmd.mirror.activitylog.activitylog import Batch
 from farmd.mirror.activitylog.extents import Extent, ExtentKind
-from farmd.mirror.activitylog.inodepaths import FoundInode, InodePaths, Unfindable, join
+from farmd.mirror.activitylog.inode_paths import FoundInode, InodePaths, Unfindable, join
 from farmd.mirror.activitylog.ranges import Range
 from farmd.mirror.datapath import beneath
 from farmd.mirror.datapath.beneath import sync_file_system

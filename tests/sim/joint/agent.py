@@ -15,17 +15,18 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, cast
 
 from farmd.base.errors import Refused
-from farmd.base.lineformat import Message
+from farmd.base.net.rpc_format import Message
 from farmd.base.tasks import Tasks
 from farmd.mirror.connection.control import MESSAGE_NAME
-from farmd.mirror.node import agent, arbiters
-from farmd.mirror.node.agentfiles import core_settings
+from farmd.mirror.node import agent
+from farmd.mirror.node.arbitration import arbiters
+from farmd.mirror.node.arbitration.questions import ArbiterQuestions
+from farmd.mirror.node.arbitration.readiness import FailoverCheck
 from farmd.mirror.node.calls import AgentCalls
-from farmd.mirror.node.failover import FailoverCheck
-from farmd.mirror.node.lastverify import LastVerify
-from farmd.mirror.node.oldapplication import OldApplication
-from farmd.mirror.node.promotion_times import PromotionTimes
-from farmd.mirror.node.questions import ArbiterQuestions
+from farmd.mirror.node.local.files import core_settings
+from farmd.mirror.node.monitors.old_application import OldApplication
+from farmd.mirror.node.monitors.promotion_times import PromotionTimes
+from farmd.mirror.node.replication.last_verify import LastVerify
 from farmd.mirror.protocol import commands as do
 from farmd.mirror.protocol.acks import AckMode
 from farmd.mirror.protocol.core import MirrorCore

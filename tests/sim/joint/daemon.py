@@ -11,16 +11,16 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, cast
 
 from farmd.base.errors import DaemonUnreachable
-from farmd.base.line import ANSWER_S
-from farmd.base.lineformat import Message
+from farmd.base.net.rpc import ANSWER_S
+from farmd.base.net.rpc_format import Message
 from farmd.cluster.engine.orders import request_of
 from farmd.cluster.engine.report import EngineReport, PeerReport
 from farmd.cluster.protocol.core import Node
-from farmd.config.mirrorfile import MirrorConfig
-from farmd.daemon.mirrormodule import MirrorModule
-from farmd.daemon.mirrors import Mirrors
-from farmd.daemon.shares import ModuleShares
-from farmd.daemon.thirdvote import VoteKeeper
+from farmd.config.mirror.reader import MirrorConfig
+from farmd.daemon.membership.third_vote import VoteKeeper
+from farmd.daemon.mirrors.manager import Mirrors
+from farmd.daemon.modules.pair import MirrorModule
+from farmd.daemon.modules.shares import ModuleShares
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import BootId
 from farmd.model.view import NO_BALLOT

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from farmd.cluster.protocol.requests import Drain, Ready
+from farmd.cluster.protocol.values.requests import Drain, Ready
 from farmd.mirror.protocol.state import MirrorPhase
 from farmd.model.nodes import NodeId
 from tests.sim.joint.server import STORE, JointWorld, Server, Third

@@ -12,16 +12,16 @@ from typing import Any
 
 from farmd.base.errors import FarmError
 from farmd.cluster.protocol import serving
-from farmd.cluster.protocol.leases import Lease
-from farmd.cluster.protocol.settings import NEVER_NS, Settings
-from farmd.cluster.protocol.state import State
-from farmd.cluster.protocol.thirdvote import ThirdVote, VoteRecord
-from farmd.daemon import copyseen
-from farmd.daemon.mirrors import Mirrors
-from farmd.daemon.pairfitness import PairFitness
-from farmd.mirror.node import arbiters
+from farmd.cluster.protocol.memory.leases import Lease
+from farmd.cluster.protocol.memory.state import State
+from farmd.cluster.protocol.third_vote import ThirdVote, VoteRecord
+from farmd.cluster.protocol.values.settings import NEVER_NS, Settings
+from farmd.daemon.mirrors.manager import Mirrors
+from farmd.daemon.modules import replica
+from farmd.daemon.modules.readiness import PairFitness
+from farmd.mirror.node.arbitration import arbiters
 from farmd.mirror.node.calls import AgentCalls
-from farmd.mirror.node.oldapplication import OldApplication
+from farmd.mirror.node.monitors.old_application import OldApplication
 from farmd.mirror.protocol.arbiter import Claim, Register, RegisterAnswer
 from farmd.mirror.protocol.state import MirrorPhase
 from farmd.model.nodes import NodeId
@@ -198,7 +198,7 @@ HUNTS: dict[JointMutant, Hunt] = {
         "taken away and came back",
     ),
     _M.LATE_IS_DEAD: Hunt(
-        _with((copyseen, "_ROLES", copyseen._ROLES | {"silent": CopyRole.AWAY})),
+        _with((replica, "_ROLES", replica._ROLES | {"silent": CopyRole.AWAY})),
         aimed.agent_is_late,
         Third.STORE,
         "the application was ended",

@@ -15,20 +15,20 @@ from typing import Any, TypeVar, cast
 
 from farmd.base.errors import FarmError
 from farmd.checks.probe import CheckFailed, ModuleProbe
-from farmd.cluster.engine.engineconfig import EngineConfig
-from farmd.cluster.protocol.commands import Command, Happened, WantVote
+from farmd.cluster.engine.settings.engine_config import EngineConfig
 from farmd.cluster.protocol.handover import Handover
-from farmd.cluster.protocol.settings import Settings
-from farmd.config import farmfile
-from farmd.config.farmconfig import TIMINGS, FarmConfig
-from farmd.config.mirrorfile import MirrorConfig
-from farmd.config.modulefile import parse_module
-from farmd.config.modulepair import mirror_of
+from farmd.cluster.protocol.values.commands import Command, Happened, WantVote
+from farmd.cluster.protocol.values.settings import Settings
+from farmd.config.farm import reader
+from farmd.config.farm.values import TIMINGS, FarmConfig
+from farmd.config.mirror.reader import MirrorConfig
+from farmd.config.module.pair import mirror_of
+from farmd.config.module.reader import parse_module
 from farmd.model.nodes import NodeId
 from farmd.model.view import NO_BALLOT, Roll
 from farmd.modules.memory import ModuleMemory
 from farmd.registers.store import ANSWER_S, RegisterStore, StoredValue
-from farmd.registers.voterjson import answer_data, read_ask
+from farmd.registers.voter_json import answer_data, read_ask
 from farmd.registers.voters import VoterConnections, VotersStore
 from tests.sim.host import Host, Service
 from tests.sim.joint.agent import CopySteps, SimAgent
@@ -71,7 +71,7 @@ def _config(third: Third, default: int, me: int) -> FarmConfig:
     text += 'role = "witness"\n' * (third is Third.WITNESS)
     more = f'default_primary = "node{default}"' * (default < 2)
     module = parse_module(_MODULE.format(more=more), Path(f"/nonexistent/{NAME}/module.toml"))
-    config = farmfile.parse(text, Path("/nonexistent/farm.toml"), host_name=f"node{me}", modules=[module])
+    config = reader.parse(text, Path("/nonexistent/farm.toml"), host_name=f"node{me}", modules=[module])
     return replace(config, state_dir=Path("/nonexistent"))
 
 

@@ -10,14 +10,17 @@ from types import SimpleNamespace
 from typing import Any
 
 from farmd.base import waiting
-from farmd.base.patience import PatientWriter
+from farmd.base.files.writer import PatientWriter
 from farmd.checks import watch
-from farmd.daemon import keptprocess, portwatch, thirdvote
-from farmd.daemon.pairfitness import PairFitness
+from farmd.daemon.membership import third_vote
+from farmd.daemon.modules.readiness import PairFitness
+from farmd.daemon.network import firewall
+from farmd.daemon.runtime import process
 from farmd.host import systemd
 from farmd.host.cgroups import ControlGroup
 from farmd.mirror.connection.keys import Keys
-from farmd.mirror.node import failover, status
+from farmd.mirror.node import status
+from farmd.mirror.node.arbitration import readiness
 from farmd.modules import catalogue, checking, memory
 from farmd.modules.scripts import ScriptRunner
 from farmd.registers import voters
@@ -53,7 +56,7 @@ def surroundings(rng: random.Random) -> list[Patch]:
     shared: Any = rng
     return [
         (time, "monotonic", _now_s),
-        (thirdvote, "boot_ns", lambda: running().clock.local(running().world.now_ns)),
+        (third_vote, "boot_ns", lambda: running().clock.local(running().world.now_ns)),
         (asyncio, "run_coroutine_threadsafe", run_coroutine_threadsafe),
         (waiting, "_PHASE_S", rng.random()),
         (watch, "random", shared),
@@ -61,20 +64,20 @@ def surroundings(rng: random.Random) -> list[Patch]:
         (voters, "random_bits", lambda: rng.getrandbits(64)),
         # The lines to voters, store and agent.
         (voters._VoterConnection, "_talk", lambda line, question: here().ask_voter(line.voter, question)),
-        (thirdvote, "in_loose_thread", asyncio.to_thread),
-        (thirdvote, "open_store", lambda *_: here().world.store_for(running())),
-        (keptprocess, "Line", AgentLine),
-        (keptprocess, "reap", _nothing),
-        (keptprocess, "state_of", lambda _: "D" if rng.random() < 0.5 else "S"),
+        (third_vote, "in_loose_thread", asyncio.to_thread),
+        (third_vote, "open_store", lambda *_: here().world.store_for(running())),
+        (process, "Line", AgentLine),
+        (process, "reap", _nothing),
+        (process, "state_of", lambda _: "D" if rng.random() < 0.5 else "S"),
         # Files.
         (memory, "load", lambda _: here().memory),
         (memory, "save", _save),
         (memory, "boot_id", lambda: str(here().boots)),
         (PatientWriter, "do", lambda _, action: action()),
-        (thirdvote.Marks, "read", lambda _: thirdvote.Marks()),
+        (third_vote.Marks, "read", lambda _: third_vote.Marks()),
         (Keys, "check", lambda *_: None),
         (status, "why_unwritable", lambda *_: ""),
-        (failover, "why_unwritable", lambda *_: ""),
+        (readiness, "why_unwritable", lambda *_: ""),
         (status, "_mounted", lambda _: {}),
         # The application is one service without scripts.
         (systemd, "start", lambda *_: here().service.start()),
@@ -89,5 +92,5 @@ def surroundings(rng: random.Random) -> list[Patch]:
         (catalogue, "is_database", lambda _: False),
         (PairFitness, "run", _nothing),
         (PairFitness, "_look", _nothing),
-        (portwatch, "refusal", _nothing),
+        (firewall, "refusal", _nothing),
     ]

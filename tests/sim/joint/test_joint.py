@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from farmd.modules.pairstate import PAIR_TRANSITIONS
+from farmd.modules.pair_state import PAIR_TRANSITIONS
 from farmd.modules.takeover import TakeoverMachine
 from tests.sim.arrows import differences, gone
 from tests.sim.joint import aimed

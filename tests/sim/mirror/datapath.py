@@ -376,7 +376,7 @@ class SimDataPath:
             self._let_return()
 
     def set_gate(self, gate: AckGate) -> None:
-        """As `farmd.mirror.node.primary` carries the command out."""
+        """As `farmd.mirror.node.replication.primary` carries the command out."""
         self.gate = gate
         if gate is AckGate.ALONE:
             self.go_alone()

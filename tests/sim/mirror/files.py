@@ -25,7 +25,7 @@ from pathlib import Path
 
 from greenlet import getcurrent, greenlet
 
-from farmd.base import handles
+from farmd.base.files import handles
 from farmd.mirror.activitylog.extents import BLOCK_BYTES, EXTENT_BYTES
 from farmd.mirror.datapath import beneath
 from farmd.mirror.datapath.native import punch

@@ -17,10 +17,10 @@ from typing import TYPE_CHECKING, cast
 from farmd.base.errors import PeerError
 from farmd.mirror.activitylog.activitylog import ActivityLog, Batch
 from farmd.mirror.activitylog.extents import Bitmap
-from farmd.mirror.activitylog.logkeeper import LogKeeper
-from farmd.mirror.resync import logresync
+from farmd.mirror.activitylog.log_keeper import LogKeeper
+from farmd.mirror.resync import log_resync
 from farmd.mirror.resync.frames import FrameSocket, Meta, MustCompareAll, Op
-from farmd.mirror.resync.logtarget import LogResyncTarget
+from farmd.mirror.resync.log_target import LogResyncTarget
 from tests.sim.mirror.files import end, files_of, pause
 from tests.sim.mirror.ledger import Violation
 from tests.sim.mirror.network import Frame, LinkBroken
@@ -127,7 +127,7 @@ class _Keeper:
         self._data_path.frozen = False
 
 
-class _DrawnResync(logresync.LogResync):
+class _DrawnResync(log_resync.LogResync):
     """Draws whether a round was quick and whether it sent much. The clock and the model's few blocks cannot say it."""
 
     chance: Callable[[], float]
@@ -182,7 +182,7 @@ class ResyncReceiver:
         target = LogResyncTarget(
             root, FrameSocket(cast(socket.socket, self.socket)), data_path.host.invalidate_old_record
         )
-        self._call = self._files.begin(data_path.disk, lambda: target.run(logresync.differences_by_path(root, bitmap)))
+        self._call = self._files.begin(data_path.disk, lambda: target.run(log_resync.differences_by_path(root, bitmap)))
         self._files.go_on()
 
     def apply(self, data: bytes) -> bool:

@@ -2,7 +2,7 @@
 """What a primary's data path does beside operations: resyncs, checkpoints and comparisons, each in many steps.
 
 A resync from the log is shipped code: see `fromlog`. Checkpoints and comparisons are models. They do what
-`farmd.mirror.activitylog.logkeeper` and `farmd.mirror.node.resync` do in threads.
+`farmd.mirror.activitylog.log_keeper` and `farmd.mirror.node.replication.resync` do in threads.
 """
 
 from __future__ import annotations

@@ -21,11 +21,11 @@ from farmd.mirror.protocol.generation import Cause, Generation
 from farmd.mirror.protocol.messages import BecomeTarget, Done
 from farmd.mirror.protocol.orders import Promote
 from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
-from farmd.mirror.resync import logresync, steps
+from farmd.mirror.resync import log_resync, steps
 from farmd.mirror.resync import round as round_module
 from farmd.mirror.resync.frames import Meta
-from farmd.mirror.resync.logresync import LogResync
-from farmd.mirror.resync.logtarget import LogResyncTarget
+from farmd.mirror.resync.log_resync import LogResync
+from farmd.mirror.resync.log_target import LogResyncTarget
 from farmd.mirror.resync.round import RoundSender, RoundWork
 from farmd.mirror.resync.steps import ResyncProgress, ResyncStep
 from farmd.model.nodes import NodeId
@@ -291,10 +291,10 @@ _PATCHES: dict[Mutant | ModelFault, list[Patch]] = {
     Mutant.TARGET_UNSYNCED: [(LogResyncTarget, "_confirm", _never_durable)],
     Mutant.PATH_UNMARKED: [(LogResync, "_mark", _nothing)],
     Mutant.STRAY_NAME_KEPT: [(LogResyncTarget, "_keep_only", _nothing)],
-    Mutant.STALE_COPY: [(logresync, "resync_steps", _without(ResyncStep.FREEZE))],
-    Mutant.SETTLED_IN_CACHE: [(logresync, "resync_steps", _without(ResyncStep.SYNC_DISKS))],
-    Mutant.ACK_BEFORE_SWITCH: [(logresync, "resync_steps", _without(ResyncStep.ATTACH))],
-    Mutant.THAWED_EARLY: [(logresync, "resync_steps", _thawed_early)],
+    Mutant.STALE_COPY: [(log_resync, "resync_steps", _without(ResyncStep.FREEZE))],
+    Mutant.SETTLED_IN_CACHE: [(log_resync, "resync_steps", _without(ResyncStep.SYNC_DISKS))],
+    Mutant.ACK_BEFORE_SWITCH: [(log_resync, "resync_steps", _without(ResyncStep.ATTACH))],
+    Mutant.THAWED_EARLY: [(log_resync, "resync_steps", _thawed_early)],
     Mutant.DONE_OVERTAKES: [(RoundSender, "await_applied", _nothing)],
     Mutant.LATE_MESSAGES: [(MirrorCore, "_is_late", _messages_count)],
     ModelFault.REMOVAL_UNREPORTED: [(datapath, "reported_whole", _only_what_is_made)],

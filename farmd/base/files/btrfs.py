@@ -1,0 +1,82 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Where Btrfs differs from other file systems: subvolumes, and files that are overwritten in place (`chattr +C`)."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import stat
+import struct
+from pathlib import Path
+
+from farmd.base import libc
+from farmd.base.files import handles
+from farmd.base.files.walk import names_below
+
+_MAGIC, _FS_INFO = 0x9123683E, 0x8400941F
+_GET_FLAGS, _SET_FLAGS, _IN_PLACE = 0x80086601, 0x40086602, 0x00800000
+_FLAGS = struct.Struct("=I")
+_LOOK_UP, _ROOT_INODE = 0xD0009412, 256
+
+
+def has(place: Path | int) -> bool:
+    """Whether a path or a descriptor is on Btrfs. Raises OSError."""
+    return libc.file_system_magic(place) == _MAGIC
+
+
+def is_mount_point(path: Path) -> bool:
+    """Whether `path` is a mount point. `Path.is_mount` says yes for every subvolume, as it goes by device numbers."""
+    if not path.is_mount():
+        return False
+    return not has(path) or _mount_of(path) != _mount_of(path / "..")
+
+
+def _mount_of(path: Path) -> str:
+    with handles.scoped(os.open(path, os.O_PATH | os.O_CLOEXEC)) as fd:
+        return next(line for line in Path(f"/proc/self/fdinfo/{fd}").read_text().splitlines() if "mnt_id" in line)
+
+
+def file_system(folder: Path) -> bytes:
+    """The UUID of the Btrfs that `folder` is on. Raises OSError."""
+    with handles.scoped(os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)) as fd:
+        return fcntl.ioctl(fd, _FS_INFO, bytes(1024))[16:32]
+
+
+def subvolume(fd: int) -> int:
+    """The number of the subvolume that an open file is in; 0 on other file systems. Raises OSError."""
+    if not has(fd):
+        return 0
+    question = bytearray(struct.pack("=QQ4080x", 0, _ROOT_INODE))  # The kernel replaces the 0 by the subvolume.
+    fcntl.ioctl(fd, _LOOK_UP, question)
+    return int(struct.unpack_from("=Q", question)[0])
+
+
+def subvolume_below(directory: Path) -> Path | None:
+    """A subvolume below `directory`, if there is one. Other mounts are not entered. Raises OSError."""
+    if not has(directory):
+        return None
+    device = directory.stat().st_dev
+    for path, about in names_below(directory, enters=lambda about: about.st_dev == device):
+        if stat.S_ISDIR(about.st_mode) and about.st_dev != device and not is_mount_point(Path(path)):
+            return Path(path)
+    return None
+
+
+def has_nocow(fd: int) -> bool:
+    """Whether a file on Btrfs is overwritten in place; of a folder: whether new files in it are. Raises OSError."""
+    return bool(_flags(fd) & _IN_PLACE)
+
+
+def overwrite_in_place(fd: int) -> None:
+    """Let an empty file be overwritten without new room later, as on other file systems. Raises OSError."""
+    if has(fd):
+        set_nocow(fd, True)
+
+
+def set_nocow(fd: int, wanted: bool) -> None:
+    """Set `has_nocow` of an empty file or a folder. Files that differ in it cannot share blocks. Raises OSError."""
+    fcntl.ioctl(fd, _SET_FLAGS, _FLAGS.pack(_flags(fd) & ~_IN_PLACE | _IN_PLACE * wanted))
+
+
+def _flags(fd: int) -> int:
+    return int(_FLAGS.unpack(fcntl.ioctl(fd, _GET_FLAGS, bytes(_FLAGS.size)))[0])

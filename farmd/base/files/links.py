@@ -1,0 +1,112 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Lets root work below folders of other users, who can put a symbolic link in the place of any name there.
+
+On Debian the user postgres owns the folders above PostgreSQL's data. So farmd resolves a directory's path once, when it
+creates the mirror (`real_path`). From then on it follows no link in that path (`open_folder`).
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import stat
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from farmd.base.files.handles import scoped, through_for_others
+
+_MOST_LINKS = 40
+
+
+def open_folder(path: Path, *, make: bool = False) -> int:
+    """Open a folder with O_PATH, through no symbolic link. `make`: make missing folders on the way.
+
+    Raises OSError: ELOOP for a link. It asks the folder's own file system nothing, so a dead mount cannot block it.
+    """
+    fd, reached = os.open("/", os.O_PATH), Path("/")
+    for name in path.absolute().parts[1:]:
+        reached /= name
+        with scoped(fd) as above:
+            try:
+                if make:
+                    with suppress(FileExistsError):
+                        os.mkdir(name, dir_fd=above)
+                fd = os.open(name, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=above)
+            except OSError as error:
+                if error.errno == errno.ENOTDIR and reached.is_symlink():
+                    raise OSError(errno.ELOOP, f"{reached} is a symbolic link", str(path)) from error
+                raise OSError(error.errno, error.strerror, str(path)) from error
+    return fd
+
+
+@contextmanager
+def private_folder(path: Path, *, make: bool = True) -> Iterator[Path]:
+    """A folder that no other user can enter. Without `make` it must exist. Raises OSError.
+
+    Gives a path that leads to this folder even if the owner of the folder above renames or replaces it.
+    """
+    if make:
+        with scoped(open_folder(path.parent)) as above:
+            try:
+                os.mkdir(path.name, 0o700, dir_fd=above)
+            except FileExistsError as error:
+                raise OSError(errno.EEXIST, "Move it away: farmd needs this path", str(path)) from error
+    with scoped(open_folder(path)) as fd:
+        about = os.fstat(fd)
+        if about.st_uid != os.geteuid() or about.st_mode & 0o077:
+            raise OSError(errno.EPERM, "other users can enter this folder", str(path))
+        yield Path(through_for_others(fd))
+
+
+def shut_out_others(folder: Path) -> None:
+    """Let only root use `folder`, even through a descriptor that is open already. Raises OSError.
+
+    Call this before `cp -a` fills a user's folder; cp gives the folder its owner and mode last. Otherwise: 1. the user
+    exchanges a new name with a file of root's; 2. cp sets the owner by name, and so gives him that file.
+    """
+    os.chown(folder, os.geteuid(), -1)
+    folder.chmod(0o700)
+
+
+def real_path(path: Path, followed: list[Path] | None = None) -> Path:
+    """`path` without symbolic links. Its last folders may be missing. Raises OSError.
+
+    Each link on the way must pass `may_lead`. Otherwise its owner would choose which folder root works in.
+    """
+    followed = followed or []
+    if len(followed) > _MOST_LINKS:
+        raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), str(path))
+    real = Path("/")
+    for name in path.absolute().parts[1:]:
+        real = real.parent if name == ".." else real / name
+        if (link := read_link(real)) is not None:
+            owner, text = link
+            followed.append(real)
+            target = real_path(real.parent / text, followed)
+            if not may_lead(owner, target):
+                cause = (
+                    f"this link belongs to user {owner}, and leads to {target}, which is not a folder of that user. "
+                )
+                raise OSError(errno.EPERM, f"{cause}If it is right, run `chown -h root {real}`", str(real))
+            real = target
+    return real
+
+
+def read_link(path: Path) -> tuple[int, str] | None:
+    """The owner and the text of the link `path`, both of the same link. None if no link is there. Raises OSError."""
+    with (
+        suppress(FileNotFoundError),
+        scoped(open_folder(path.parent)) as above,
+        scoped(os.open(path.name or ".", os.O_PATH | os.O_NOFOLLOW, dir_fd=above)) as fd,
+    ):
+        if stat.S_ISLNK((about := os.fstat(fd)).st_mode):
+            return about.st_uid, os.readlink("", dir_fd=fd)
+    return None
+
+
+def may_lead(owner: int, real: Path) -> bool:
+    """Whether a link of this owner may lead to `real`: root's may, others only to their owner's folder."""
+    with suppress(OSError), scoped(open_folder(real)) as fd:
+        return owner in (0, os.fstat(fd).st_uid)
+    return owner == 0

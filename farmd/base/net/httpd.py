@@ -1,0 +1,395 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The one HTTP server. It serves the local API on a unix socket, and farm-web, health URLs and metrics on the network.
+
+This module binds the API's socket itself, so that nobody can connect before the socket has its mode.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import fcntl
+import json
+import logging
+import os
+import socket
+import ssl
+import stat
+import struct
+from collections import Counter
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from ipaddress import IPv4Address, IPv6Address
+from pathlib import Path
+from typing import Any
+
+import h11
+import uvicorn
+from starlette.requests import ClientDisconnect, Request
+from starlette.types import ASGIApp
+from uvicorn.protocols.http.h11_impl import H11Protocol
+from uvicorn.server import ServerState
+
+from farmd.base.errors import BadRequest, FarmError, KernelError, Refused, reason
+from farmd.base.net.accepting import BACKLOG, Acceptor
+
+OWN, ANYBODY = 0o117, 0o111
+"""The umask of a socket: mode 0660 for root and its group, or 0666 for every user of this server."""
+_HANDSHAKE_S = 5.0
+_MOST_HEADERS = 100
+_BLANKS = b" " * 32
+"""h11 takes quadratic time for a run of blanks in a bad header: half a second for 16,000."""
+_TO_BLANKS = bytes.maketrans(b"\t\r\n", b"   ")
+"""Line ends count as blanks: h11 joins a line that begins with a blank to the line before."""
+_SMALL_BODY_BYTES, _MOST_LARGE_BODIES = 32 << 10, 16
+"""A body is kept in memory before its sender is checked. One more large body closes the connection of another."""
+_BEGIN_S = 0.01
+"""When the server stops, connections that it has just accepted get this long to be let in."""
+_PASSED_ON = "FARMD_LISTENERS"
+"""In the environment: the sockets, by name, that this process has from before it became another program (execve)."""
+
+
+@dataclass(frozen=True, slots=True)
+class ClientLimits:
+    """What strangers may take where anybody can connect."""
+
+    connections: int = 64
+    """When one more comes, another is closed: the oldest of the address (or local user) that has the most connections.
+    One that waits for an answer is spared, unless its address has over a quarter of all connections. So a stranger who
+    holds connections open keeps nobody out."""
+    patience_s: float = 3.0
+    """For a whole connection, answer included."""
+    head_bytes: int = 2048
+    """The longest request line with its headers. Parsing so much costs about as much as answering a short request."""
+    waits_for_answers: bool = False
+    """An answer may take any time, and a connection may be used again. `patience_s` then limits only how long a client
+    may send no request. Without this a connection gets one answer: else a stranger could order thousands at once."""
+
+
+_ANYBODY_HERE = ClientLimits(connections=256, patience_s=10.0, head_bytes=16384, waits_for_answers=True)
+"""For a socket that every user of this server may open: no user may take all descriptors of this process."""
+
+
+class HttpServer:
+    """Serves an ASGI application at a listening socket, from `start` to `stop`."""
+
+    def __init__(
+        self,
+        app: ASGIApp,
+        listener: socket.socket,
+        limits: ClientLimits | None = None,
+        tls: ssl.SSLContext | None = None,
+    ) -> None:
+        """Without `limits` clients are trusted."""
+        self._listener = listener
+        self._tls = tls
+        self._limits = limits
+        self._state = ServerState()
+        self._acceptor: Acceptor | None = None
+        # uvicorn's protocol without its server: that one takes over signals and closes connections that it has just
+        # accepted.
+        self._config = uvicorn.Config(
+            app,
+            http="h11",
+            ws="none",
+            lifespan="off",
+            interface="asgi3",
+            proxy_headers=False,
+            log_config=None,
+            log_level="error",  # Strangers must not be able to fill the log.
+        )
+        self._config.load()
+        logging.getLogger("uvicorn.error").addFilter(_is_no_cut)
+
+    async def start(self) -> None:
+        """Begin to answer. The caller still has to close the listening socket."""
+        self._acceptor = Acceptor(self._listener, self._let_in)
+        self._acceptor.begin()
+
+    async def stop(self, grace_s: float = 1.0) -> None:
+        """Take no new connection, let requests under way end for `grace_s` seconds, then cut them."""
+        if self._acceptor is None:
+            return
+        await self._acceptor.end(_BEGIN_S)
+        for connection in list(self._state.connections):
+            connection.shutdown()
+        if self._state.tasks:
+            await asyncio.wait(self._state.tasks, timeout=grace_s)
+        for task in self._state.tasks:
+            task.cancel()
+        for connection in list(self._state.connections):
+            with contextlib.suppress(AttributeError):  # of a TLS connection that was closed twice (CPython 3.11)
+                connection.transport.abort()
+        await asyncio.sleep(0)  # the loop closes their sockets in its next turn
+
+    async def _let_in(self, caller: socket.socket) -> None:
+        await asyncio.get_running_loop().connect_accepted_socket(
+            lambda: _Connection(self._config, self._state, self._limits),
+            caller,
+            ssl=self._tls,
+            ssl_handshake_timeout=_HANDSHAKE_S if self._tls else None,
+        )
+
+
+def _is_no_cut(record: logging.LogRecord) -> bool:
+    """uvicorn logs a request that `stop` or its client cuts as if the application had failed."""
+    return not (record.exc_info and isinstance(record.exc_info[1], asyncio.CancelledError | ClientDisconnect))
+
+
+class _StrangersParser(h11.Connection):
+    """Refuses requests that are cheap to send and dear to parse: long ones, and those in many small chunks."""
+
+    def __init__(self, head_bytes: int) -> None:
+        super().__init__(h11.SERVER)
+        self._head_bytes = head_bytes
+
+    def next_event(self) -> h11.Event | type[h11.NEED_DATA] | type[h11.PAUSED]:
+        head = self.trailing_data[0].partition(b"\r\n\r\n")[0] if self.their_state is h11.IDLE else b""
+        if len(head) > self._head_bytes or head.count(b"\n") > _MOST_HEADERS:
+            raise h11.RemoteProtocolError("too many or too long headers")
+        if _BLANKS in head.translate(_TO_BLANKS):
+            raise h11.RemoteProtocolError("too many blanks")
+        # Before h11 has read the request: after a HEAD it would refuse the body of our answer, with a line in the log.
+        if b"\ntransfer-encoding:" in head.lower():
+            raise h11.RemoteProtocolError("a body needs Content-Length")
+        return super().next_event()
+
+
+class _Connection(H11Protocol):
+    """A client's connection. It ends itself when it exceeds its limits."""
+
+    def __init__(self, config: uvicorn.Config, state: ServerState, limits: ClientLimits | None) -> None:
+        super().__init__(config, state, {})
+        self._limits = limits
+        if limits is not None:
+            self.conn = _StrangersParser(limits.head_bytes)
+        self._end: asyncio.TimerHandle | None = None
+        self._seen: object = None
+        self.caller = ""
+        """The client's address, or its number as a user of this server."""
+        self.began_s = self.loop.time()
+        self.has_large_body = False
+
+    @property
+    def is_answering(self) -> bool:
+        """Whether a request has come and its answer is not complete."""
+        return self.cycle is not None and not self.cycle.response_complete
+
+    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
+        super().connection_made(transport)
+        peer = transport.get_extra_info("socket")
+        if peer is not None and peer.family == socket.AF_UNIX:
+            _, uid, _ = struct.unpack("3i", peer.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
+            self.app_state = {"uid": uid}  # A request has it as `request.state.uid`.
+            self.caller = str(uid)
+        elif self.client is not None:
+            self.caller = self.client[0]
+        if self._limits is None:
+            return
+        self._end = self.loop.call_later(self._limits.patience_s, self._judge)
+        most = self._limits.connections
+        if len(self.connections) > most and len(others := self._others()) >= most:
+            self._close_one_of(others)
+
+    def _others(self) -> list[_Connection]:
+        others = (each for each in self.connections if isinstance(each, _Connection) and each is not self)
+        return [each for each in others if not each.transport.is_closing()]
+
+    @staticmethod
+    def _close_one_of(others: list[_Connection]) -> None:
+        """See `ClientLimits.connections`."""
+        crowd = Counter(each.caller for each in others)
+
+        def worth(each: _Connection) -> tuple[bool, int, float]:
+            is_spared = each.is_answering and not each.cycle.more_body and crowd[each.caller] <= len(others) // 4
+            return is_spared, -crowd[each.caller], each.began_s
+
+        min(others, key=worth).transport.abort()
+
+    def handle_events(self) -> None:
+        before = self.cycle
+        super().handle_events()
+        if self._limits is None or self.cycle is before:
+            return
+        self.cycle.keep_alive &= self._limits.waits_for_answers
+        self.has_large_body = int(dict(self.headers).get(b"content-length", 0)) > _SMALL_BODY_BYTES
+        if self.has_large_body:
+            large = [each for each in self._others() if each.has_large_body and each.is_answering]
+            if len(large) >= _MOST_LARGE_BODIES:
+                self._close_one_of(large)
+
+    def _judge(self) -> None:
+        assert self._limits is not None
+        has_asked, self._seen = self.cycle is not self._seen, self.cycle
+        if self._limits.waits_for_answers and (self.is_answering or has_asked):
+            self._end = self.loop.call_later(self._limits.patience_s, self._judge)
+        else:
+            self.transport.abort()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        if self._end is not None:
+            self._end.cancel()
+        super().connection_lost(exc)
+
+
+async def serve(
+    app: ASGIApp, path: Path, stop: asyncio.Event, umask: int = OWN, passes_on: Callable[[], bool] = lambda: False
+) -> None:
+    """Serve `app` at `path` until `stop` is set; requests under way get a second to end, then the socket is removed.
+
+    If then `passes_on`, the socket stays for the program that this process becomes: clients wait for it meanwhile.
+
+    Raises:
+        Refused: another farmd serves this socket.
+        KernelError: the socket cannot be made.
+    """
+    with listening(path, umask) as listener:
+        server = HttpServer(app, listener, _ANYBODY_HERE if umask == ANYBODY else None)
+        await server.start()
+        try:
+            await stop.wait()
+        finally:
+            await server.stop()
+            if passes_on():
+                pass_on(str(path), listener)
+
+
+def listening_at(address: IPv4Address | IPv6Address, port: int, what: str) -> socket.socket:
+    """A listening TCP socket for `what`. Raises KernelError: the address is taken, or not this host's."""
+    made = socket.socket(socket.AF_INET6 if address.version == 6 else socket.AF_INET, socket.SOCK_STREAM)
+    try:
+        made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        made.bind((str(address), port))
+        made.listen(BACKLOG)
+        made.setblocking(False)
+    except OSError as error:
+        made.close()
+        cause = f"it cannot be listened on ({reason(error)})"
+        step = "Choose another address or port in farm.toml, or end what listens there"
+        raise KernelError(f"{what} on {address} port {port}", cause, step) from error
+    return made
+
+
+@contextlib.contextmanager
+def listening(path: Path, umask: int = OWN) -> Iterator[socket.socket]:
+    """A listening socket at `path`, and its file's removal at the end.
+
+    A lock file beside the socket says whether its daemon lives: the kernel drops the lock with the process, so a dead
+    daemon's socket file is told from a live one's without a race between two that start together.
+    """
+    with _lock(path), inherited(str(path)) or _made(path, umask) as listener:
+        try:
+            yield listener
+        finally:
+            if str(path) not in _passed_on():
+                path.unlink(missing_ok=True)
+
+
+def _made(path: Path, umask: int) -> socket.socket:
+    _remove_stale(path)
+    listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+    # Under another name until it listens, so that a client that finds the socket can connect to it.
+    unready = f"{path}.new"
+    before = os.umask(umask)
+    try:
+        Path(unready).unlink(missing_ok=True)
+        listener.bind(unready)
+        listener.listen(BACKLOG)
+        os.rename(unready, path)
+    except OSError as error:
+        listener.close()
+        raise _cannot(path, error) from error
+    finally:
+        os.umask(before)
+    return listener
+
+
+def _passed_on() -> dict[str, int]:
+    passed: dict[str, int] = json.loads(os.environ.get(_PASSED_ON, "{}"))
+    return passed
+
+
+def pass_on(name: str, listener: socket.socket) -> None:
+    """Leave a listening socket to the program that this process becomes: clients wait there until it answers them."""
+    number = os.dup(listener.fileno())
+    os.set_inheritable(number, True)
+    os.environ[_PASSED_ON] = json.dumps(_passed_on() | {name: number})
+
+
+def inherited(name: str) -> socket.socket | None:
+    """The socket that this process left under `name` before it became this program. It is given once."""
+    passed = _passed_on()
+    number = passed.pop(name, None)
+    if number is None:
+        return None
+    os.environ[_PASSED_ON] = json.dumps(passed)
+    os.set_inheritable(number, False)
+    left = socket.socket(fileno=number)
+    left.setblocking(False)
+    return left
+
+
+@contextlib.contextmanager
+def _lock(path: Path) -> Iterator[None]:
+    try:
+        path.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
+        lock = os.open(f"{path}.lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    except OSError as error:
+        raise _cannot(path, error) from error
+    try:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError as error:
+            raise _live(path) from error
+        yield
+    finally:
+        os.close(lock)
+
+
+def _remove_stale(path: Path) -> None:
+    try:
+        if not stat.S_ISSOCK(path.lstat().st_mode):
+            raise Refused(
+                str(path),
+                "a file that is not a socket is in the way",
+                "Move it, or set another api_socket in farm.toml",
+            )
+    except FileNotFoundError:
+        return
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as probe:
+        # BlockingIOError: somebody listens, with a full backlog.
+        answer = probe.connect_ex(str(path))
+    if answer in (0, errno.EAGAIN):
+        raise _live(path)
+    path.unlink(missing_ok=True)
+
+
+def _live(path: Path) -> FarmError:
+    return Refused(
+        f"API socket {path}",
+        "another process serves it",
+        "Stop that farmd first, or set another api_socket in farm.toml",
+    )
+
+
+def _cannot(path: Path, error: OSError) -> FarmError:
+    step = "Run farmd as root and make sure that the folder can be written"
+    return KernelError(f"API socket {path}", f"cannot be made: {reason(error)}", step)
+
+
+async def read_object(request: Request, most_bytes: int) -> dict[str, Any]:
+    """The JSON object in a request's body; an empty body counts as `{}`. Raises BadRequest."""
+    raw = bytearray()
+    async for chunk in request.stream():
+        raw += chunk
+        if len(raw) > most_bytes:
+            raise BadRequest("request body", f"it is longer than {most_bytes} bytes", "Send a shorter one")
+    try:
+        values = json.loads(raw or b"{}")
+        json.dumps(values, ensure_ascii=False).encode()  # Half a character, `"\\ud800"`, fits into no file or log.
+    except (ValueError, RecursionError) as error:
+        raise BadRequest("request body", f"it is not JSON ({error})", "Send a JSON object") from error
+    if not isinstance(values, dict):
+        raise BadRequest("request body", "it is not a JSON object", "Send an object, such as {}")
+    return values

@@ -1,0 +1,48 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What farmd's processes send each other: one JSON object on each line.
+
+    {"ask": "report", "n": 7, ...}           a request; with `"fds": 2`, two descriptors were sent with it
+    {"n": 7, ...}                            its answer
+    {"n": 7, "error": [...], "accept": ""}   its refusal: code, subject, cause, next step; what a person may accept
+    {"event": {"type": "lost", ...}}         what the called process reports on its own
+
+`farmd.base.net.rpc` has both ends for asyncio. This module imports no asyncio, so that a mirror's children stay small.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+from farmd.base.errors import FarmError, error_of
+
+Message = dict[str, Any]
+
+
+def request_line(what: str, number: int, arguments: Message, fd_count: int = 0) -> bytes:
+    """The line that asks for `what`. Its answer will have the same `number`."""
+    return _line({"ask": what, "n": number, **arguments} | ({"fds": fd_count} if fd_count else {}))
+
+
+def answer_line(number: int, answer: Message | FarmError) -> bytes:
+    """The line that answers or refuses request `number`."""
+    if isinstance(answer, FarmError):
+        answer = {"error": [answer.code, answer.subject, answer.cause, answer.next_step], "accept": answer.accept}
+    return _line({"n": number, **answer})
+
+
+def event_line(event: Message) -> bytes:
+    """The line that reports an event."""
+    return _line({"event": event})
+
+
+def opened(answer: Message) -> Message | FarmError:
+    """The answer itself, or the error if it is a refusal."""
+    if "error" not in answer:
+        return answer
+    code, subject, cause, next_step = answer["error"]
+    return error_of(code, subject, cause, next_step, answer.get("accept", ""))
+
+
+def _line(message: Message) -> bytes:
+    return json.dumps(message).encode() + b"\n"

@@ -1,0 +1,103 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`farmctl backup` and `restore`: the cluster's settings and keys, for the day when all servers are lost."""
+
+from __future__ import annotations
+
+import json
+import os
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from farmd.base.errors import BadRequest, NotPermitted, Refused, reason
+from farmd.base.phrases import listed
+from farmd.base.places import DEFAULT_CONFIG
+from farmd.cli.cluster.init import start_units
+from farmd.cli.files import write_new
+from farmd.cli.session import Session, verb
+
+if TYPE_CHECKING:
+    from farmd.config.farm.values import FarmConfig
+
+
+def _files_outside_revisions(config: FarmConfig) -> dict[str, Path]:
+    """The files that a backup needs besides a revision: accounts, OpenID settings, the console's certificate."""
+    accounts, *named = "accounts.json", "openid.toml", "console.pem", "console.key"
+    return {accounts: config.state_dir / accounts} | {name: config.path.with_name(name) for name in named}
+
+
+@verb()
+def backup(
+    session: Session, file: Annotated[Path, typer.Argument(metavar="FILE", readable=False, help="The file to make")]
+) -> None:
+    """Write settings, modules, keys and accounts into FILE.
+
+    FILE must not exist yet. Whoever has FILE can act as any server of the cluster. It has no data of applications.
+    """
+    from farmd.base.clock import utc_text
+    from farmd.config.farm import reader
+    from farmd.revisions import folder
+    from farmd.revisions.revision import Revision
+
+    if os.geteuid() != 0:
+        raise NotPermitted("the cluster's keys", "only root may read them", "Run the same command with sudo")
+    config = reader.load(DEFAULT_CONFIG)
+    saved = Revision(1, utc_text(), config.me.name, "restored from a backup", folder.read(config))
+    others = {}
+    for name, place in _files_outside_revisions(config).items():
+        with suppress(FileNotFoundError):
+            others[name] = place.read_text()
+    write_new(file, json.dumps(saved.encode() | {"others": others}, indent=1).encode())
+    text = f"{file} has the configuration, modules, keys and accounts of farm {config.farm}. "
+    text += "Store the file outside of the cluster."
+    session.tell("Backup", {"path": str(file)}, text)
+
+
+@verb()
+def restore(
+    session: Session,
+    file: Annotated[Path, typer.Argument(metavar="FILE", readable=False, help="The file that `farmctl backup` wrote")],
+) -> None:
+    """Make this server a member again, from a backup.
+
+    Use this command when no server of the cluster is left. Run it on each new server. The new server must have the
+    address of an old server, and takes the place of that old server. If a server of the cluster is left, run `farmctl
+    replace` there instead.
+    """
+    from farmd.base.files.durable import replace_file
+    from farmd.config.farm import reader
+    from farmd.joining import founding
+    from farmd.revisions.archive import RevisionArchive
+    from farmd.revisions.files import FARM_TOML
+    from farmd.revisions.revision import Revision
+
+    founding.check_new(founding.FOLDER)
+    try:
+        data = json.loads(file.read_text())
+        saved, others = Revision.decode(data), data.get("others", {})
+    except (OSError, ValueError, LookupError, TypeError) as error:
+        raise BadRequest(
+            str(file), f"it is not a backup of a cluster ({reason(error)})", "Name a file that `farmctl backup` wrote"
+        ) from error
+    members = reader.parse(saved.files.farm_toml, file, host_name=saved.made_by).members
+    places = {one.addresses[0]: one.name for one in members}
+    own = next((address for address in founding.own_addresses() if address in places), None)
+    if own is None:
+        old = listed([f"{name} at {address}" for address, name in places.items()])
+        cause = f"it has none of the addresses in the backup: {old}"
+        raise Refused("this server", cause, "Give it one of these addresses first")
+    name = places[own]
+    founding.write(founding.FOLDER, saved.files, name, str(own))
+    config = reader.load(founding.FOLDER / FARM_TOML)
+    RevisionArchive(config.state_dir).add(saved)
+    for other, place in _files_outside_revisions(config).items():
+        if other in others:
+            mode = 0o640 if other.startswith("console") else 0o600  # farm-web reads the certificate and its key.
+            replace_file(place, others[other].encode(), mode=mode, group=place.parent.stat().st_gid)
+    start_units()
+    session.done(
+        f"{name} is a member again; the farm serves as soon as all its servers have started: see `farmctl status`",
+        node=name,
+    )

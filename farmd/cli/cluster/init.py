@@ -1,0 +1,283 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`farmctl init`, `invite` and `join`: from bare servers to a cluster."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from ipaddress import ip_address
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from farmd.base.errors import BadRequest, FarmError, Refused
+from farmd.cli.cluster.configuration import AloneOption
+from farmd.cli.cluster.drain import warn_of_old_copies
+from farmd.cli.output import note
+from farmd.cli.session import Session, verb, wait_until
+from farmd.model.nodes import SILENT
+
+if TYPE_CHECKING:
+    from farmd.doctor.finding import Finding
+    from farmd.joining.farm_text import NewMember
+    from farmd.model.rules import Address
+
+_UNITS_S = 30
+_SERVES_S = 90
+"""How long to wait until this node serves. After repeated failures, the farm keeps a node out for up to a minute."""
+
+
+@verb()
+def init(
+    session: Session,
+    vip: Annotated[str, typer.Option("--vip", metavar="ADDRESS", help="The address that the servers will share")],
+    port: Annotated[int, typer.Option("--port", min=1, max=65535, help="The TCP port that they serve there")],
+    name: Annotated[
+        str, typer.Option("--name", help="The cluster's name; clusters on one network need different names")
+    ] = "web",
+) -> None:
+    """Make this server the first one of a new cluster.
+
+    Checks the server, writes /etc/farmd, starts farmd, and prints the line that lets the next server in. To undo it,
+    run `systemctl stop farmd farm-engine farm-web farm-drain` and `farmd --purge`, and move /etc/farmd/farm.toml away.
+    """
+    from farmd.joining import farm_text, founding
+    from farmd.joining.caller import PORT
+    from farmd.revisions.files import ClusterFiles
+
+    try:
+        address = ip_address(vip)
+    except ValueError as error:
+        raise BadRequest("--vip", f"{vip!r} is not an IP address", "Give an address that no server has yet") from error
+    if _is_member_already(session, address, port):
+        return
+    founding.check_new(founding.FOLDER)
+    own = founding.address_beside(address)
+    founding.check_free(address, own)
+    me = farm_text.NewMember(os.uname().nodename, 0, str(own))
+    files = ClusterFiles(_first_text(name, me, address, port), founding.new_keys(name))
+    founding.write(founding.FOLDER, files, me.name, me.address)
+    note(f"this server is {me.name} at {me.address}; its files are in {founding.FOLDER}")
+    _examine(founding.FOLDER)
+    _start(session, me.name)
+    invited = session.client().invite().data
+    missing = _missing_service(session)
+    serves = f"{me.name} has {vip}, but {missing}" if missing else f"{me.name} serves {vip}:{port}"
+    text = (
+        f"{serves}.\n\n"
+        f"The console is at https://{own}:{PORT}. Make an account for yourself first: farmctl user add NAME\n\n"
+    )
+    session.tell("Invitation", invited, text + invitation(invited), node=me.name)
+
+
+@verb(any_node=True)
+def invite(session: Session, alone: AloneOption = False) -> None:
+    """Print the command that lets one more server join. That command works once, for ten minutes.
+
+    With --alone this server goes on without the servers that it cannot reach. Make sure that those servers are off.
+    """
+    if alone:
+        give_up_lost(session)
+    answer = session.client().invite(alone=alone)
+    session.show(answer, invitation(answer.data))
+
+
+@verb()
+def join(
+    session: Session,
+    address: Annotated[str, typer.Argument(metavar="ADDRESS", help="The address of any server of the cluster")],
+    token: Annotated[str, typer.Argument(metavar="TOKEN", help="The token that `farmctl init` or `invite` printed")],
+    witness: Annotated[
+        bool, typer.Option("--witness", help="This server only votes and serves no clients; it may be a small machine")
+    ] = False,
+) -> None:
+    """Let this server join the cluster of ADDRESS.
+
+    The cluster serves its clients meanwhile. First both servers check that they can work together. Nothing changes
+    before that check has passed. To undo the join, run `farmctl remove NODE` on another server. A cluster of two
+    servers and a witness goes on when either server fails.
+    """
+    from farmd import __version__
+    from farmd.config.farm import reader
+    from farmd.doctor import ask_host, examine, host
+    from farmd.joining import caller, echo, founding, frames
+    from farmd.joining.token import JoinToken
+    from farmd.revisions.archive import RevisionArchive
+    from farmd.revisions.files import FARM_TOML
+    from farmd.revisions.revision import Revision
+
+    known = JoinToken.parse(token)
+    try:
+        there = ip_address(address)
+        if _is_member_already(session, there):
+            return
+        founding.check_new(founding.FOLDER)
+        own = str((founding.address_towards if witness else founding.address_beside)(there))
+    except ValueError as error:
+        raise BadRequest(
+            "ADDRESS", f"{address!r} is not an IP address", "Copy the line that the other server printed"
+        ) from error
+    _judge(host.judge_without_filter(ask_host.ask(examine.PINS)) if witness else examine.bare())
+    authority = caller.authority_of(address, known)
+    name = os.uname().nodename
+    about = {"secret": known.secret.hex(), "name": name, "address": own, "version": __version__, "is_witness": witness}
+    member = caller.RemoteServer(address, authority)
+    _stop_web()
+    with echo.answering(own, member.heartbeat_port(), caller.PORT), frames.answering(ip_address(own)):
+        got = member.post("/v1/join", "Admission", about)
+    name, revision = got["name"], Revision.unpack(got["revision"])
+    founding.write(founding.FOLDER, revision.files, name, own)
+    RevisionArchive(reader.load(founding.FOLDER / FARM_TOML).state_dir).add(revision)
+    note(f"this server is {name} at {own}, and belongs to the cluster {got['farm']} now")
+    _start(session, name)
+    tell_missing_vote(session)
+    missing = _missing_service(session)
+    does = "votes" if witness else f"is in, but {missing}" if missing else "serves"
+    session.done(f"{name} {does}. See `farmctl status`; let another server in with `farmctl invite`.", node=name)
+
+
+def _is_member_already(session: Session, address: Address, port: int | None = None) -> bool:
+    """Whether this server is already in the cluster that has `address`, as when a playbook runs again.
+
+    An interrupted `init` or `join` may have written the files without starting farmd. Then this function starts farmd.
+    Raises Refused if the cluster does not serve `port`, or has removed this server.
+    """
+    from farmd.config.farm import reader
+    from farmd.joining import founding
+    from farmd.revisions.files import FARM_TOML
+
+    try:
+        config = reader.load(founding.FOLDER / FARM_TOML)
+    except FarmError:  # farm.toml is missing or invalid.
+        return False
+    others = {one for member in config.members if member.id != config.me.id for one in member.addresses}
+    if address not in {*config.vips, *others}:
+        return False
+    name, farm = config.me.name, config.farm
+    if port is not None and not any(rule.vip == address and port in rule.ports for rule in config.rules):
+        cause = f"cluster {farm}, which this server is in, serves other ports there"
+        step = f"Add a [[rule]] for port {port} to {founding.FOLDER / FARM_TOML}, then run `farmctl apply`"
+        raise Refused(f"{address}:{port}", cause, step)
+    status = None
+    with suppress(FarmError):  # farmd does not run.
+        status = session.client().status().data
+    if status is not None and status["farm"] == farm:
+        for problem in status["problems"]:
+            if problem.get("explains_all"):  # The cluster has removed this server.
+                raise Refused(name, problem["text"], problem["next_step"])
+        session.done(f"{name} is in cluster {farm} already: nothing to do.", node=name)
+        return True
+    _start(session, name)
+    session.done(f"{name} was a member of cluster {farm} already, and had not started. It runs now.", node=name)
+    return True
+
+
+def invitation(data: Mapping[str, str]) -> str:
+    """The text that shows the `farmctl join` command for a new server."""
+    line = f"farmctl join {data['address']} {data['token']}"
+    return f"To let another server join, run this line on it within ten minutes:\n\n    {line}\n"
+
+
+def give_up_lost(session: Session) -> None:
+    """For `--alone`: if this node reaches no majority, order `ready --alone`, and wait for a lease.
+
+    Otherwise this node would wait for the lost servers after its next reboot.
+    """
+    client = session.client()
+    members = client.status().data["members"]
+    is_silent = [member["state"] in SILENT for member in members if member["voter"]]
+    if 2 * sum(is_silent) < len(is_silent):
+        return  # A majority is there, even if this server has no lease at the moment.
+    me = next(member["name"] for member in members if member["self"])
+    warn_of_old_copies(client, me)
+    with suppress(Refused):  # There is a majority.
+        client.ready(me, alone=True)
+        wait_until(lambda: client.status().data["lease"]["valid"], _SERVES_S)
+
+
+def tell_missing_vote(session: Session) -> None:
+    """Warn if, for lack of a vote, the death of one server would stop all servers or prevent a module's failover."""
+    with suppress(FarmError):  # The command has done its work, whatever farmd answers now.
+        for problem in session.client().status().data["problems"]:
+            if problem.get("order") in ("third-vote", "voters"):
+                note(f"farmctl: {problem['text']}. {problem['next_step']}")
+
+
+def _first_text(farm: str, me: NewMember, vip: Address, port: int) -> str:
+    """The farm.toml of the first server, with a delivery that its network allows."""
+    from farmd.config.farm import reader
+    from farmd.config.farm.values import Delivery
+    from farmd.joining import farm_text, founding, frames
+
+    router = founding.gateway() if vip.version == 4 else None
+    if router is None:
+        why = "this server has no default route" if vip.version == 4 else "the VIP is an IPv6 address"
+        note(
+            f"{why}, so farm.toml has no `gateway`: if one of two servers fails, the other server stops serving, too. "
+            "Before the second server joins, set `gateway` there to your router's address, and run `farmctl apply`. "
+            "Or let a third server join"
+        )
+    text = farm_text.first(farm, me, vip, port, router)
+    if frames.floods(ip_address(me.address), router, reader.virtual_mac(farm)):
+        return text
+    note('this network does not bring every client to every server, so farm.toml has delivery = "directed"')
+    return farm_text.with_delivery(text, Delivery.DIRECTED)
+
+
+def _examine(folder: Path) -> None:
+    """Run the doctor's checks. If this server cannot serve, remove the new files and raise Refused."""
+    from farmd.config.farm import reader
+    from farmd.doctor import examine
+    from farmd.joining import founding
+    from farmd.revisions.files import FARM_TOML
+
+    try:
+        _judge(examine.examine(reader.load(folder / FARM_TOML)))
+    except Refused:
+        founding.remove(folder)
+        raise
+
+
+def _judge(findings: Iterable[Finding]) -> None:
+    """Raises Refused if a finding says that this server cannot serve."""
+    from farmd.doctor.finding import Level
+
+    for finding in findings:
+        if finding.level is Level.FAIL:
+            raise Refused(finding.check, finding.text, finding.fix or "Run `farmctl doctor`")
+        if finding.level is Level.WARN:
+            note(f"{finding.check}: {finding.text}")
+
+
+def _missing_service(session: Session) -> str:
+    """A text about the first service that does not run on this server yet, with the next step; else ""."""
+    services = session.client().status().data.get("services", ())
+    return next((f"{one['why']} yet. Start your service" for one in services if not one["served"]), "")
+
+
+def _stop_web() -> None:
+    """Free farm-web's port, which `join` needs for its network test. farm-web may still run for a former cluster."""
+    with suppress(FileNotFoundError):
+        subprocess.run(["systemctl", "stop", "farm-web"], capture_output=True, timeout=_UNITS_S, check=False)
+
+
+def start_units() -> None:
+    """Restart farmd (which starts the engine), farm-web and farm-drain. Raises FarmError."""
+    # One command for all units: systemd then restarts all of them even if farmctl is interrupted.
+    command = ["systemctl", "restart", "farmd", "farm-web", "farm-drain"]
+    with suppress(subprocess.TimeoutExpired):  # The server is busy; systemd goes on starting the units.
+        done = subprocess.run(command, capture_output=True, text=True, timeout=_UNITS_S, check=False)
+        if done.returncode:
+            raise FarmError("farmd", f"it does not start: {done.stderr.strip()}", "See `journalctl -u farmd`")
+    note("farmd starts")
+
+
+def _start(session: Session, name: str) -> None:
+    """Start the units, and wait until this node is in the phase "serving". Raises FarmError."""
+    start_units()
+    if not wait_until(lambda: session.client().status().data["phase"] == "serving", _SERVES_S):
+        step = "See `farmctl status`. When it serves, `farmctl invite` prints the line for the next server"
+        raise FarmError(name, f"it does not serve after {_SERVES_S} s", step)

@@ -1,0 +1,415 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The commands of `farmctl mirror`, which replicates directories between two nodes."""
+
+from __future__ import annotations
+
+import secrets
+import sys
+import time
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from farmd.base.errors import FarmError, Refused, TimedOut
+from farmd.base.phrases import counted
+from farmd.base.places import DEFAULT_STATE_DIR
+from farmd.cli.errors import Unhealthy
+from farmd.cli.mirror.directories import directories_of
+from farmd.cli.mirror.render import bar, findings, link_warnings, next_steps, step_after_verify, summary, warnings_of
+from farmd.cli.options import AcceptOption, EmptyOption, YesOption, ask_before_first, family, promotion
+from farmd.cli.output import note, say, say_json, warn
+from farmd.cli.session import Session, verb, wait_until
+from farmd.config.mirror.reader import MirrorConfig, as_text, check, size
+
+if TYPE_CHECKING:
+    from farmd.client import Client
+
+_MIRRORS = DEFAULT_STATE_DIR / "mirrors"
+_POLL_S = 0.2
+_START_S = 20.0
+_ORDER_S = 60.0
+
+MirrorArgument = Annotated[str, typer.Argument(metavar="NAME", help="The mirror's name")]
+_FORCE_HELP = "Even if programs have files open there, or the disk hangs (the last writes may then be lost)"
+ForceOption = Annotated[bool, typer.Option("--force", help=_FORCE_HELP)]
+ForceStopOption = Annotated[bool, typer.Option("--force", help=f"{_FORCE_HELP}, or the primary would stop serving")]
+ArbiterOption = Annotated[
+    str,
+    typer.Option(
+        "--arbiter",
+        help="Who decides which copy counts: operator (a person), witness:HOST:PORT, file:/PATH, "
+        "https://HOST/BUCKET, etcd://HOST:2379",
+    ),
+]
+AckOption = Annotated[
+    str,
+    typer.Option(
+        "--ack",
+        help="What waits for the other node: strict (write, fsync, rename), barrier (fsync, rename), async (nothing)",
+    ),
+]
+ExcludeOption = Annotated[
+    list[str] | None,
+    typer.Option("--exclude", metavar="[NAME:]PATTERN", help="Do not replicate such files: '*.tmp', /PATH; repeatable"),
+]
+
+
+@verb()
+def keygen(
+    session: Session,
+    name: MirrorArgument,
+    out: Annotated[Path, typer.Option("--out", help="A folder that does not exist yet")],
+) -> None:
+    """Make keys for a new mirror: for both nodes, and for a witness.
+
+    Copy OUT/node-1 to node 1 and OUT/node-2 to node 2. Name that folder in `create --keys` there. The key that signed
+    the certificates is not kept.
+    """
+    from farmd.mirror.connection.keys import make
+
+    folders = make(out, name)
+    text = (
+        f"keys are in {out}. Copy {out}/node-1 to server 1 and {out}/node-2 to server 2, for instance as\n"
+        f"/etc/farmd/{name}, and name that folder there: farmctl mirror create {name} --keys /etc/farmd/{name} ..."
+    )
+    session.tell("MirrorKeys", {"folders": [str(folder) for folder in folders]}, text)
+
+
+@verb()
+def create(
+    session: Session,
+    name: MirrorArgument,
+    directory: Annotated[
+        list[str],
+        typer.Option("--directory", metavar="[NAME=]PATH", help="What to replicate; it must exist; repeatable"),
+    ],
+    node: Annotated[int, typer.Option("--node", help="Which node of the mirror this server is: 1 or 2")],
+    listen: Annotated[str, typer.Option("--listen", metavar="HOST:PORT", help="This node's address")],
+    peer: Annotated[str, typer.Option("--peer", metavar="HOST:PORT", help="The other node's address")],
+    identity: Annotated[
+        str | None, typer.Option("--id", help="On the second node: the id that `create` printed on the first")
+    ] = None,
+    keys: Annotated[
+        Path | None, typer.Option("--keys", help="The folder that `mirror keygen` made for this node")
+    ] = None,
+    no_tls: Annotated[
+        bool, typer.Option("--no-tls", help="Neither encrypt nor authenticate: only for a private link")
+    ] = False,
+    arbiter: ArbiterOption = "operator",
+    ack: AckOption = "strict",
+    exclude: ExcludeOption = None,
+    image: Annotated[
+        str | None,
+        typer.Option("--image", metavar="SIZE", help="Replicate one file that holds an ext4 file system, e.g. 20G"),
+    ] = None,
+) -> None:
+    """Write this node's settings for a new mirror. Nothing starts yet.
+
+    Give both nodes the same --exclude and --image. With --image the first promotion moves the files of the first
+    directory into an image; the other node receives it by replication. The primary mounts the image over the directory.
+
+    One mirror can have several directories, on any file systems. Writes keep their order across these directories,
+    and the directories fail over together. Each directory has a name, which must be the same on both nodes. Without
+    NAME= the name is the last part of the path. The paths may differ between the nodes.
+    """
+    if (keys is None) != no_tls:
+        raise typer.BadParameter("give --keys FOLDER, or --no-tls for a private link")
+    config = MirrorConfig(
+        name=name,
+        mirror=identity or secrets.token_hex(16),
+        node=node,
+        directories=directories_of(directory, exclude or [], size(image) if image else 0),
+        listen=listen,
+        peer=peer,
+        arbiter=arbiter,
+        ack=ack,
+        keys=str(keys.resolve()) if keys else None,
+    )
+    answer = _client(session).create_mirror(as_text(check(config)))
+    session.show(answer, f"mirror {name} is created. {next_steps(config, is_first=identity is None)}")
+
+
+@verb()
+def start(session: Session, name: MirrorArgument) -> None:
+    """Run this node's part of the mirror from now on.
+
+    It starts again after every reboot. The node becomes secondary by itself. It becomes primary only when you run
+    `farmctl mirror promote` here, or `swap` on the other node, or when the primary's disk fails or hangs while both
+    are in sync.
+    """
+    _order(session, name, "start", {})
+
+
+@verb()
+def cover(
+    session: Session,
+    state: Annotated[Path, typer.Option("--state", help="Folder of this server's mirrors")] = _MIRRORS,
+    at_boot: Annotated[bool, typer.Option("--at-boot", help="No service has started since the server booted")] = False,
+) -> None:
+    """Hide mirrored directories, so that no write bypasses the mirror.
+
+    farmd's package runs this command at boot, before services start. Without the cover, what a service writes there
+    would be on this server only. When this node is primary, the mirror is mounted above the cover.
+
+    If a directory had no cover, its mirror's next resync compares everything. With `--at-boot` that holds only in
+    two cases: the mirror or its agent had been stopped before the shutdown, or the agent never ran between two boots.
+    """
+    from farmd.mirror.datapath.directories import cover_all, flag_uncovered_copies
+
+    flag_uncovered_copies(state.resolve(), at_boot=at_boot)
+    found = list(cover_all(state.resolve()))
+    covered = [path for path, error in found if error is None]
+    session.tell("Covers", {"paths": covered}, "\n".join(f"{path} is covered" for path in covered))
+    if failed := [f"{path} is not covered: {str(error).removeprefix(f'{path}: ')}" for path, error in found if error]:
+        raise Refused("farmctl mirror cover", "; ".join(failed), "Fix that, then run it again")
+
+
+@verb()
+def remove(
+    session: Session,
+    name: MirrorArgument,
+    force: Annotated[bool, typer.Option("--force", help="Even if this copy is half-synced")] = False,
+) -> None:
+    """Forget this node's part of a stopped mirror. Its directories become ordinary ones again, with their files.
+
+    The other node keeps its part, and goes on without this one. Refused if this copy is half-synced: its files may be
+    a mixture of old and new ones.
+    """
+    _order(session, name, "remove", {"force": True} if force else {})
+
+
+@verb()
+def stop(session: Session, name: MirrorArgument, force: ForceStopOption = False) -> None:
+    """Stop this node's part of the mirror.
+
+    A primary first flushes all writes to its disk. If the copies are in sync, the other node flushes them too. A
+    primary that waits for the arbiter, or is giving up its role already, stops as in a crash. A secondary refuses to
+    stop if the primary would be unable to go on without it; --force overrules that.
+    """
+    _order(session, name, "stop", {"force": force})
+
+
+@verb()
+def status(
+    session: Session,
+    name: Annotated[
+        str | None, typer.Argument(metavar="[NAME]", help="The mirror's name  [default: all mirrors of this node]")
+    ] = None,
+    check: Annotated[
+        bool,
+        typer.Option(
+            "--check",
+            help="Exit 3 if a mirror is not in sync, has a bad disk or differing files, or is not ready for a failover",
+        ),
+    ] = False,
+) -> None:
+    """Show who is primary, and whether both copies are equal."""
+    client = _client(session)
+    answer = client.mirror(name) if name else client.mirrors()
+    found: list[dict[str, Any]] = [answer.data] if name else answer.data["mirrors"]
+    warnings = [*answer.warnings, *(text for each in found for text in warnings_of(each))]
+    if session.json:
+        say_json(answer.raw | {"warnings": warnings})
+    else:
+        for each in found:
+            say(summary(each))
+        warn(warnings)
+        if not found:
+            note("farmctl: this server has no mirror")
+    wrong = [each for each in found if not each["in_sync"]]
+    if check and wrong:
+        causes = "; ".join(f"{each['name']}: {each['why']}" for each in wrong)
+        raise Unhealthy("mirror", f"not in sync: {causes}", "See `farmctl mirror status` on both nodes")
+    if check and (troubled := [each["name"] for each in found if each.get("has_disk_trouble")]):
+        cause = f"{', '.join(troubled)}: a disk has trouble, or `verify` has found differences"
+        raise Unhealthy("mirror", cause, "See the line `trouble` above")
+    if check and (troubled := [each["name"] for each in found if each.get("has_failover_trouble")]):
+        raise Unhealthy("mirror", f"{', '.join(troubled)}: not ready for a failover", "See the line `trouble` above")
+
+
+@verb()
+def promote(
+    session: Session,
+    name: MirrorArgument,
+    accept: AcceptOption = "nothing",
+    yes: YesOption = False,
+    force: EmptyOption = False,
+) -> None:
+    """Make this node primary, so that programs can use its directory.
+
+    Refused if farmd knows that this copy lacks writes; the refusal says what would be lost. With the default arbiter
+    (`operator`) farmd may not know it: if the other node is not connected, first make sure that it is switched off.
+    For a new mirror, run it with `--accept first` on the node that has the files.
+    """
+    ask_before_first(session, accept, f"mirror {name}", yes=yes)
+    _order(session, name, "promote", promotion(accept, force=force))
+    warn(warnings_of(_client(session).mirror(name).data))
+    _warn_of_dead_mounts()
+
+
+def _warn_of_dead_mounts() -> None:
+    from farmd.mirror.datapath.in_use import users_of_dead_mounts
+
+    if found := ", ".join(users_of_dead_mounts(within_s=5)):
+        step = "Restart those that use this mirror (`systemctl restart`, not `start`): their open files no longer work"
+        warn([f"these programs still hold files of a mount that has ended: {found}. {step}"])
+
+
+@verb()
+def demote(session: Session, name: MirrorArgument, force: ForceOption = False) -> None:
+    """Stop being primary. Afterwards neither node is primary, and no program can use the directory."""
+    _order(session, name, "demote", {"force": force})
+
+
+@verb(any_node=True)
+def swap(session: Session, name: MirrorArgument, force: ForceOption = False) -> None:
+    """On the primary: make the other node primary instead.
+
+    Nothing is lost, unless this node's disk hangs and you give --force.
+    """
+    client = _client(session)
+    warn([text for each in client.mirrors().data["mirrors"] if each["name"] == name for text in link_warnings(each)])
+    _order(session, name, "swap", {"force": force})
+    if not wait_until(lambda: bool(client.mirror(name).data.get("peer", {}).get("primary")), _START_S):
+        cause = "the other node has not said that it is primary"
+        if trouble := client.mirror(name).data.get("trouble"):
+            cause += f" ({trouble})"
+        raise TimedOut(f"swap of {name}", cause, f"See `farmctl mirror status {name}` there")
+
+
+@verb(any_node=True)
+def resync(
+    session: Session,
+    name: MirrorArgument,
+    give_up: Annotated[
+        bool,
+        typer.Option(
+            "--give-up", help="On a node that is not primary: lose its own changes, and take the other node's copy"
+        ),
+    ] = False,
+    no_wait: Annotated[bool, typer.Option("--no-wait", help="Return at once")] = False,
+    limit: Annotated[
+        float | None,
+        typer.Option(
+            "--limit", metavar="MB/S", help="Start no resync; only limit how fast resyncs send, until `mirror stop`"
+        ),
+    ] = None,
+) -> None:
+    """On the primary: make the other copy equal to this one.
+
+    Everything is compared, and what differs is sent. After a split brain, run it with `--give-up` on the node whose
+    changes you give up. Those changes are lost.
+    """
+    if limit is not None:
+        _order(session, name, "resync", {"rate_bytes_s": round(limit * 1e6)})
+        return
+    _order(session, name, "resync", {"give_up": give_up})
+    if give_up or no_wait:
+        return
+    client = _client(session)
+    time.sleep(2 * _POLL_S)
+    peer_lost_at_s, told = 0.0, ""
+    while not (data := client.mirror(name).data)["in_sync"]:
+        if data["role"] != "primary":
+            _clear_progress(session)
+            cause = f"this node is not primary any more ({data['why']})"
+            raise FarmError(f"resync of {name}", cause, f"See `farmctl mirror status {name}`")
+        if data.get("resync_halted"):
+            _clear_progress(session)
+            raise Unhealthy(f"resync of {name}", data["trouble"] or "the resync cannot go on", f"Now {data['why']}")
+        if data.get("resync_lacks_room"):
+            _clear_progress(session)
+            step = "Make room there, or remove files here. The resync then goes on by itself"
+            raise Unhealthy(f"resync of {name}", "the other node's disk has no room for this copy", step)
+        if data["trouble"] != told and (told := data["trouble"]):
+            _clear_progress(session)
+            warn([told])
+        peer_lost_at_s = 0.0 if data["peer"]["connected"] else peer_lost_at_s or time.monotonic()
+        if peer_lost_at_s and time.monotonic() - peer_lost_at_s > _START_S:
+            _clear_progress(session)
+            step = "Start the other node: the resync then begins by itself"
+            raise TimedOut(f"resync of {name}", data["trouble"] or data["why"], step)
+        _progress(session, data)
+        time.sleep(_POLL_S)
+    _clear_progress(session)
+    if data["trouble"] not in ("", told):
+        warn([data["trouble"]])
+    moved = data["last_resync"] or {}
+    session.tell("MirrorResync", moved, f"in sync; {moved.get('bytes_moved', 0) / 1e6:,.1f} MB differed")
+
+
+@verb(any_node=True)
+def verify(
+    session: Session,
+    name: MirrorArgument,
+    repair: Annotated[bool, typer.Option("--repair", help="Send the other node the files that differ")] = False,
+) -> None:
+    """On the primary: name the files that differ.
+
+    Programs may go on using the directory. With `--repair` the other node gets this node's version of those files.
+    Programs that write must wait during the repair. Exit 3 if a file still differs, or could not be compared.
+    """
+    result = _compare(session, name, "verify", {"repair": repair})
+    errors = result["counters"]["errors"] + result["counters"]["files_changing"]
+    if errors or (result["differences"] and not repair):
+        words = ("file was repaired", "files were repaired") if repair else ("file differs", "files differ")
+        cause = f"{counted(result['differences'], *words)}, {errors} could not be compared"
+        if bad := result.get("disk_errors"):
+            cause += f"; the primary's disk cannot read {bad} of them"
+        raise Unhealthy(f"mirror {name}", cause, step_after_verify(name, result, repaired=repair))
+
+
+@verb()
+def diff(session: Session, name: MirrorArgument) -> None:
+    """Name the files that differ; estimate the time of a resync."""
+    _compare(session, name, "diff")
+
+
+def _compare(session: Session, name: str, what: str, body: dict[str, Any] | None = None) -> dict[str, Any]:
+    client = _client(session)
+    number = client.order_mirror(name, what, body or {}).data["job"]
+    while True:
+        data = client.mirror(name).data
+        if (job := data.get("job")) is None:
+            cause = f"the mirror's agent ended meanwhile ({data['why']})"
+            raise FarmError(f"{what} of {name}", cause, f"Run `farmctl mirror start {name}`, then try again")
+        if job["number"] != number or job["state"] != "running":
+            break
+        _progress(session, data)
+        time.sleep(_POLL_S)
+    _clear_progress(session)
+    result: dict[str, Any] = job["result"]
+    if job["state"] == "failed" or job["number"] != number:
+        cause = result.get("error", f"another {what} began").removeprefix(f"{what}: ")
+        raise FarmError(f"{what} of {name}", cause, "Try again")
+    session.tell(f"Mirror{what.capitalize()}", result, findings(what, result))
+    return result
+
+
+def _order(session: Session, name: str, what: str, body: dict[str, Any]) -> None:
+    answer = _client(session).order_mirror(name, what, body)
+    session.show(answer, answer.data["text"], stream=what == "resync")
+
+
+def _client(session: Session) -> Client:
+    """Return a client for farmd's API. Its timeout is long enough for an order."""
+    return session.override(timeout=max(session.timeout_s, _ORDER_S)).client()
+
+
+def _progress(session: Session, data: dict[str, Any]) -> None:
+    if session.json or not sys.stderr.isatty():
+        return
+    sys.stderr.write("\r\x1b[K" + bar(data))
+    sys.stderr.flush()
+
+
+def _clear_progress(session: Session) -> None:
+    if not session.json and sys.stderr.isatty():
+        sys.stderr.write("\r\x1b[K")
+
+
+mirror = family(
+    "Directories replicated between two nodes. Needs root.",
+    *(keygen, create, start, cover, stop, remove, status, promote, demote, swap, resync, verify, diff),
+)

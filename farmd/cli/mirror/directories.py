@@ -1,0 +1,60 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Reads the options `--directory [NAME=]PATH` and `--exclude [NAME:]PATTERN` of `farmctl mirror create`."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+from farmd.base.errors import BadRequest, NotFound, reason
+from farmd.base.files import btrfs
+from farmd.base.files.handles import scoped
+from farmd.base.files.links import open_folder, real_path
+from farmd.config.mirror.reader import Directory, named
+
+
+def directories_of(words: list[str], exclude: list[str], image_bytes: int) -> tuple[Directory, ...]:
+    """Return the directories that `[NAME=]PATH` and `[NAME:]PATTERN` describe. Raises NotFound, BadRequest."""
+    from farmd.mirror.datapath.directory_identity import label
+
+    found: list[Directory] = []
+    for word in words:
+        told, _, rest = word.rpartition("=") if not Path(word).is_dir() else ("", "", word)
+        path = Path(rest)
+        if not path.is_dir():
+            raise NotFound(rest, "there is no such directory", "Make it, then try again")
+        try:
+            path = real_path(path)
+            with scoped(open_folder(path)) as fd:
+                seen = label(fd)
+        except OSError as error:
+            raise BadRequest(str(error.filename), reason(error), "Or name the directory itself") from error
+        own = btrfs.is_mount_point(path)
+        found.append(
+            Directory(str(path), told, image_bytes=0 if found else image_bytes, own_mount=own, created_with=seen)
+        )
+    directories = named(tuple(found))
+    _refuse_duplicates(directories)
+    names = [each.name or Path(each.path).name for each in found]  # `named` drops the name of an only directory
+    return tuple(
+        replace(each, exclude=_patterns_of(name, exclude, names)) for each, name in zip(directories, names, strict=True)
+    )
+
+
+def _refuse_duplicates(directories: tuple[Directory, ...]) -> None:
+    """Raises BadRequest if two paths lead to one directory, for instance by a bind mount."""
+    seen: dict[tuple[int, int], str] = {}
+    for each in directories:
+        st = Path(each.path).stat()
+        if (other := seen.setdefault((st.st_dev, st.st_ino), each.path)) != each.path:
+            raise BadRequest(each.path, f"it is the same directory as {other}", "Name each directory once")
+
+
+def _patterns_of(name: str, exclude: list[str], names: list[str]) -> tuple[str, ...]:
+    """The patterns for the directory `name`: those that begin with `name:`, and those without a directory's name."""
+    told = [pattern.partition(":") for pattern in exclude]
+    return tuple(
+        rest if before in names and colon else before + colon + rest
+        for before, colon, rest in told
+        if before not in names or not colon or before == name
+    )

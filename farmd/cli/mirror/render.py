@@ -1,0 +1,212 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Turns a node's answers into text for `farmctl mirror`: a summary, a progress bar, a list of differences."""
+
+from __future__ import annotations
+
+import shlex
+from pathlib import Path
+from typing import Any
+
+from farmd.base.phrases import counted, in_bytes, listed
+from farmd.cli.output import duration
+from farmd.config.mirror.reader import MirrorConfig
+
+_WIDTH = 24
+_ANY = ("", "*", "0.0.0.0", "::")
+
+
+def summary(data: dict[str, Any]) -> str:
+    """The text of `farmctl mirror status`: first the role and why, then the details."""
+    if not data["node"]:  # The mirror's settings cannot be read.
+        return f"{data['name']}  {data['role'].upper()}  {data['why']}"
+    lines = [f"{data['name']}  node {data['node']}  {data['role'].upper()}  {data['why']}"]
+    lines += _directories(data) + _copies(data)
+    if data["exclude"]:
+        lines.append(f"  excluded    {', '.join(data['exclude'])}")
+    if "cover_trouble" in data:
+        lines.append(f"  trouble     {data['cover_trouble']}")
+    if "generation" not in data:  # The mirror's agent does not run, or does not answer.
+        return "\n".join(lines)
+    peer = data["peer"]
+    arbiter = "a majority of the farm's voters" if data["arbiter"].startswith("voters:") else data["arbiter"]
+    # Only the primary measures the lag.
+    lag = f", {in_bytes(data['lag']['bytes'])} behind" if data["in_sync"] and data["role"] == "primary" else ""
+    lines += [
+        f"  generation  {data['generation']}",
+        f"  peer        {peer['address']} {'connected' if peer['connected'] else 'not connected'}"
+        + ("" if data["encrypted"] else ", not encrypted"),
+        f"  ack         {data['ack']}{lag}; arbiter {arbiter}",
+    ]
+    return "\n".join(lines + _work(data))
+
+
+def warnings_of(data: dict[str, Any]) -> list[str]:
+    """The warnings that go with a mirror's status on this server."""
+    from farmd.mirror.datapath.directories import namespace_warnings
+
+    return [*namespace_warnings(data.get("mounted", {})), *link_warnings(data)]
+
+
+def link_warnings(data: dict[str, Any]) -> list[str]:
+    """A warning if links lead out of the mirror, to data that the other node lacks."""
+    if not data.get("outside"):
+        return []
+    from farmd.model.mirror_warnings import outside
+
+    problem = outside(data["name"], data["outside"])
+    return [f"{problem['text']}. {problem['next_step']}"]
+
+
+def _copies(data: dict[str, Any]) -> list[str]:
+    """Where people can read this node's copy. On the primary that is the directory itself."""
+    places = data.get("copies", {}).values()
+    return [f"  copy here   {', '.join(places)} (read-only)"] if places and data["role"] != "primary" else []
+
+
+def _directories(data: dict[str, Any]) -> list[str]:
+    several = data.get("directories", ())[1:]
+    if not several:
+        return [f"  directory   {data['directory']}{_mode(data)}"]
+    every = data["directories"]
+    width = max(len(each["path"]) for each in every)
+    shown = [f"{each['path']:<{width}}  as {each['name']}" for each in every]
+    return [f"  directories {shown[0]}", *(f"{'':14}{each}" for each in shown[1:])]
+
+
+def _mode(data: dict[str, Any]) -> str:
+    return f" (an image of {in_bytes(data['image_bytes'])})" if data["image_bytes"] else ""
+
+
+def next_steps(config: MirrorConfig, *, is_first: bool) -> str:
+    """The commands to run after `create` on the first node, or on the second."""
+    start = f"farmctl mirror start {config.name}"
+    promote = f"farmctl mirror promote {config.name} --accept first"
+    where = f"on the node whose files you want to keep (they replace the other node's files):\n  {promote}"
+    if not is_first:
+        known = (
+            "After `start` this node becomes a copy as soon as the other node is primary. That DELETES or overwrites "
+            f"what is in {listed([str(path) for path in config.paths])} now: first save what you need."
+        )
+        return f"\n{known}\nNext, on both nodes:\n  {start}\nIf the mirror is new, {where}"
+    keys = ""
+    if config.keys:
+        place = _others_keys(config, config.keys)
+        keys = f" (first copy the folder node-{config.other}, which `farmctl mirror keygen` made, to {place} there)"
+    return f"Next, on node {config.other}{keys}:\n  {_for_the_other(config)}\nOn both nodes:\n  {start}\nThen, {where}"
+
+
+def _others_keys(config: MirrorConfig, keys: str) -> str:
+    """Where the other node has its keys: at the same path, unless the folder still has the name that `keygen` gave."""
+    path = Path(keys)
+    return str(path.with_name(f"node-{config.other}")) if path.name == f"node-{config.node}" else keys
+
+
+def _for_the_other(config: MirrorConfig) -> str:
+    """The `create` command for the other node, quoted for a shell."""
+    words = ["farmctl", "mirror", "create", config.name, "--node", str(config.other)]
+    for each in config.directories:
+        words += ["--directory", f"{each.name}={each.path}" if config.several else each.path]
+    host, _, port = config.listen.rpartition(":")
+    words += ["--listen", config.peer, "--peer", f"HOST:{port}" if host.strip("[]") in _ANY else config.listen]
+    words += ["--keys", _others_keys(config, config.keys)] if config.keys else ["--no-tls"]
+    for option, value, usual in (("--arbiter", config.arbiter, "operator"), ("--ack", config.ack, "strict")):
+        words += [option, value] if value != usual else []
+    for pattern in config.identity["exclude"]:
+        words += ["--exclude", pattern]
+    words += ["--image", str(config.image_bytes)] if config.image_bytes else []
+    return shlex.join([*words, "--id", config.mirror])
+
+
+def _work(data: dict[str, Any]) -> list[str]:
+    """Lines about changes to send, the running or last resync, and trouble."""
+    lines = []
+    if data["dirty"]:
+        marked = in_bytes(data["dirty"]["bytes"])
+        files = counted(data["dirty"]["files"], "file or folder", "files or folders")
+        if data["dirty"]["more"] and not (data["dirty"]["bytes"] or data["dirty"]["files"]):
+            lines.append("  to send     not known yet; the resync will compare everything")
+        elif data["dirty"]["more"]:
+            lines.append(f"  to send     at least {marked} in {files}; the resync will compare everything")
+        else:
+            lines.append(f"  to send     {files} may differ since the peer was lost")
+    if data["role"] == "target":
+        lines.append(f"  resync      under way; `farmctl mirror status {data['name']}` on the primary shows how far")
+    elif data["resync"]:
+        lines.append(f"  resync      {bar(data)}")
+        if data["pace"]:
+            rate = f"{in_bytes(data['pace']['rate_bytes_s'])}/s at most" if data["pace"]["rate_bytes_s"] else "no limit"
+            lines.append(f"  pace        {rate}: {data['pace']['why']}")
+    elif data["last_resync"] and data["role"] == "primary":  # A node knows only the resyncs that it has sent.
+        last = data["last_resync"]
+        names = counted(last["names"], "file or folder", "files or folders")
+        moved = f"{in_bytes(last['bytes_moved'])} in {names}, {duration(last['seconds'])}"
+        lines.append(f"  last resync {moved}")
+    if data["trouble"]:
+        lines.append(f"  trouble     {data['trouble']}")
+    if data["split"]:
+        lines += ["  this node's history:", *_history(data["history"])]
+        lines += ["  the peer's history:", *_history(data["peer_history"])]
+    return lines
+
+
+def bar(data: dict[str, Any]) -> str:
+    """One line about the running resync or comparison: share done, bytes sent, time to go."""
+    work = data["resync"]
+    if work is None:
+        return data["why"] or ""
+    share = work.get("share", 0.0)
+    if "phase" not in work:  # A resync from the activity log has no counters.
+        return f"{work['what']}: under way for {duration(work['seconds'])}"
+    if not share:
+        return f"{work['what']}: {work['phase']}, {counted(work.get('names', 0), 'name')}"
+    filled = "#" * round(_WIDTH * share)
+    to_go = f"{duration(work['eta_s'])} to go" if work["eta_s"] is not None else "time unknown"
+    return f"{work['what']} [{filled:<{_WIDTH}}] {share:4.0%} {in_bytes(work['bytes_sent'])} sent, {to_go}"
+
+
+def findings(what: str, result: dict[str, Any]) -> str:
+    """The result of `verify` or `diff` as text."""
+    counters = result["counters"]
+    lines = [f"{one['kind']}: {one['path'] or '.'}" for one in result["findings"]]
+    compared = f"{counted(counters['files_seen'], 'name')} compared"
+    if what == "verify":
+        verdict = "both copies are equal" if result["equal"] else counted(result["differences"], "differs", "differ")
+        lines.append(f"{compared}: {verdict}" + ("; now made equal" if _mended(result) else ""))
+    else:
+        differ = counted(counters["files_differing"], "name differs", "names differ")
+        moved = f"{differ}, {in_bytes(counters['bytes_differing'])} would be sent"
+        lines.append(f"{compared}: {moved}; about {duration(result['estimate_s'])}")
+    return "\n".join(lines)
+
+
+def step_after_verify(name: str, result: dict[str, Any], *, repaired: bool) -> str:
+    """What to do if files still differ after `verify`, or could not be compared."""
+    if result.get("disk_errors"):
+        return (
+            f"Do not resync here: the other node may have the only good copy. Run `farmctl mirror swap {name}` here"
+            f", see `dmesg` here, and then run `farmctl mirror resync {name}` there"
+        )
+    if result["counters"]["errors"]:
+        return (
+            "Neither --repair nor a resync helps with what is unreadable: shorten paths longer than 32 KiB, "
+            "remove files whose extended attributes exceed 256 KiB, or whose attribute names exceed 64 KiB in all, "
+            "and unmount what is mounted in the directory on either node. Then run it again"
+        )
+    if result["differences"] and not repaired:
+        return (
+            "farmd cannot know which copy is right: save both versions outside the mirror, and look at both. "
+            f"If this node's is right, run `farmctl mirror verify {name} --repair`: it overwrites the secondary's. "
+            f"If the secondary's is right, `swap`, and run `farmctl mirror resync {name}` on the new primary"
+        )
+    return "A program kept changing or holding the files marked `changing`. Run it again when they are not in use"
+
+
+def _mended(result: dict[str, Any]) -> bool:
+    return bool(result["repaired"] and result["differences"])
+
+
+def _history(history: list[dict[str, Any]]) -> list[str]:
+    return [
+        f"    {entry['generation']}  {entry['cause']} on node {entry['node']} at {entry['at']}"
+        for entry in history[-6:]
+    ]

@@ -1,0 +1,177 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`farmctl module new|edit|undo|convert|package`: writing a module."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import shutil
+import subprocess
+import tempfile
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from farmd.base.errors import BadRequest, ConfigError, FarmError, NotFound, Refused, writing
+from farmd.base.places import DEFAULT_CONFIG
+from farmd.cli.errors import tell
+from farmd.cli.module.install import (
+    ConfigOption,
+    SetOption,
+    SourceArgument,
+    has_mirror,
+    put_in_force,
+    refuse_other_edits,
+)
+from farmd.cli.output import note
+from farmd.cli.session import Session, verb
+
+ModuleNameArgument = Annotated[str, typer.Argument(metavar="MODULE", help="A module's name")]
+_EDITORS = ("sensible-editor", "nano", "vi")
+
+
+@verb()
+def new(session: Session, name: ModuleNameArgument) -> None:
+    """Make a folder with a first module.toml. Fill it in, then run `farmctl module add` with it."""
+    from farmd.config.module.folder import check_name
+    from farmd.config.module.reader import MODULE_FILE
+    from farmd.config.module.writer import FIRST
+
+    check_name(name)
+    path = Path(name) / MODULE_FILE
+    with writing(path, "Choose another name, or run it in another folder"):
+        (path.parent / "bin").mkdir(parents=True, exist_ok=True)
+        with path.open("x") as file:
+            file.write(FIRST.format(name=name))
+    session.tell(
+        "ModuleFiles", {"path": str(path)}, f"{path} is written. Edit it, then run `farmctl module add {name}/`"
+    )
+
+
+@verb()
+def edit(
+    session: Session, module: ModuleNameArgument, settings: SetOption = None, config: ConfigOption = DEFAULT_CONFIG
+) -> None:
+    """Change a module in your editor.
+
+    With --set, change a macro of a SafeKit package (.safe) instead. An edit with a mistake changes nothing. The
+    previous version is kept: see `farmctl module undo`.
+    """
+    from farmd.config.module import store
+    from farmd.config.module.folder import load_any
+    from farmd.config.module.reader import MODULE_FILE
+    from farmd.config.safekit.package import USERCONFIG, is_package, load_package, parse_settings
+
+    folder = _folder(config, module)
+    refuse_other_edits(session, config, module)
+    with tempfile.TemporaryDirectory(prefix="farmctl-") as temporary:
+        draft = Path(temporary) / module
+        shutil.copytree(folder, draft)
+        opened, macros = _files(draft), parse_settings(settings or [])
+        if macros and is_package(folder):
+            macros = load_package(folder).macros | macros
+        while not macros:
+            edited = draft / (USERCONFIG if is_package(folder) else MODULE_FILE)
+            _open_editor(edited)
+            try:
+                with store.named_as(folder, draft):
+                    load_any(draft)
+                break
+            except ConfigError as error:
+                tell(error, edited.read_text(errors="replace"))
+                typer.confirm("Edit it again?", default=True, abort=True, err=True)
+        if not macros and _files(draft) == opened:
+            session.done("nothing has changed")
+            return
+        if _files(folder) != opened:
+            kept = shutil.move(draft, tempfile.mkdtemp(prefix="farmctl-edit-"))
+            step = f"See `farmctl history`, and edit it again. Your edit is kept in {kept}"
+            raise Refused(f"module {module}", "somebody has changed it while your editor was open", step)
+        with store.undone_if_refused(config, module):
+            store.add(config, draft, macros, module)
+            put_in_force(session, config, f"the change of module {module} is in force", module, is_edit=True)
+
+
+@verb()
+def undo(session: Session, module: ModuleNameArgument, config: ConfigOption = DEFAULT_CONFIG) -> None:
+    """Undo a module's last change, or bring a removed module back.
+
+    A second undo undoes the first one. To go further back, use `farmctl rollback REVISION`.
+    To bring back a module of mode mirror, run `farmctl module add` on the server with the data.
+    """
+    from farmd.config.module import store
+    from farmd.revisions.folder import earlier_module
+
+    refuse_other_edits(session, config, module)
+    with earlier_module(config, module) as before:
+        if has_mirror(before) and not (config.absolute().parent / "modules" / module).is_dir():
+            cause = (
+                "bringing it back would stop its application, and farmd no longer knows which server has the right data"
+            )
+            step = "Run `farmctl module add` on the server with the data. `farmctl history` has its old settings"
+            raise Refused(f"module {module}", cause, step)
+        with store.undone_if_refused(config, module, "refused-undo"):  # Keep an earlier refused edit.
+            store.add(config, before, {}, module)
+            put_in_force(session, config, f"module {module} is as it was before", module, is_edit=True)
+
+
+@verb()
+def convert(session: Session, source: SourceArgument, settings: SetOption = None) -> None:
+    """Print a package of SafeKit as a module.toml. It also names what a module.toml cannot do."""
+    from farmd.config.module import store
+    from farmd.config.module.folder import load_any
+    from farmd.config.module.writer import as_plain, lost_in_toml, render_module
+    from farmd.config.safekit.package import parse_settings
+
+    with tempfile.TemporaryDirectory(prefix="farmctl-") as folder:
+        staged = Path(folder) / source.absolute().name.removesuffix(store.PACKAGE_SUFFIX)
+        store.stage(source, staged, parse_settings(settings or []))
+        with store.named_as(source, staged):
+            module = load_any(staged)
+    text, lost = render_module(as_plain(module)), list(lost_in_toml(module))
+    session.tell("ModulePlan", {"text": text, "notes": lost}, text.rstrip())
+    for remark in lost:
+        note(f"farmctl: {remark}")
+
+
+@verb()
+def package(
+    session: Session,
+    module: ModuleNameArgument,
+    output: Annotated[Path | None, typer.Option("--output", "-o", help="The file  [default: MODULE.safe]")] = None,
+    config: ConfigOption = DEFAULT_CONFIG,
+) -> None:
+    """Write a module into one file, to add it elsewhere."""
+    from farmd.config.module import store
+    from farmd.config.safekit.package import pack
+
+    path = output or Path(f"{module}{store.PACKAGE_SUFFIX}")
+    with writing(path, "Remove it, or name another file with --output"):
+        pack(_folder(config, module), path)
+    text = f"{path} is written. On another server: farmctl module add {path.name}"
+    session.tell("ModuleFiles", {"path": str(path)}, text)
+
+
+def _folder(config: Path, module: str) -> Path:
+    from farmd.config.module.folder import MODULES, name_problem
+
+    folder = config.absolute().parent / MODULES / module
+    if name_problem(module) or not folder.is_dir():
+        raise NotFound(f"module {module}", f"there is no such module in {folder.parent}", "See `farmctl module list`")
+    return folder
+
+
+def _open_editor(path: Path) -> None:
+    command = os.environ.get("VISUAL") or os.environ.get("EDITOR") or next(filter(shutil.which, _EDITORS), "")
+    if not command:
+        raise BadRequest(
+            "EDITOR", "this server has no editor that farmctl knows", "Install nano, or set the variable EDITOR"
+        )
+    status = subprocess.run([*shlex.split(command), str(path)], check=False).returncode
+    if status:
+        raise FarmError(command, f"it ended with status {status}", "Nothing has changed")
+
+
+def _files(folder: Path) -> dict[Path, bytes]:
+    return {path.relative_to(folder): path.read_bytes() for path in folder.rglob("*") if path.is_file()}

@@ -1,0 +1,383 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`farmctl module`: applications that farmd starts, watches and restarts."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import replace
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from farmd.base.errors import BadRequest, FarmError, NotFound, TimedOut
+from farmd.cli.module.authoring import convert, edit, new, package, undo
+from farmd.cli.module.install import PROMOTION_S, add, check, remove
+from farmd.cli.module_text import condition, modules_table, require_started, start_failure
+from farmd.cli.options import AcceptOption, EmptyOption, YesOption, ask_before_first, family, promotion
+from farmd.cli.output import local_clock, note, say, say_json, table
+from farmd.cli.report.elsewhere import primary_of
+from farmd.cli.report.status import list_modules
+from farmd.cli.session import Session, verb, wait_until
+from farmd.config.module.values import BootPolicy
+
+if TYPE_CHECKING:
+    from farmd.client import Client
+    from farmd.model.answers import ModuleData
+
+_FOLLOW_S = 0.5
+_QUIET_S = 2.0
+"""Only after this time does farmctl print what a module waits for: every start waits for something for a moment."""
+_LOG_EVENTS = 1000
+
+
+def module_names(incomplete: str) -> list[str]:
+    """Names of this node's modules, for the shell's completion."""
+    try:
+        modules = Session.from_environment().client().modules().data["modules"]
+    except FarmError:
+        return []
+    return [one["name"] for one in modules if one["name"].startswith(incomplete)]
+
+
+ModuleArgument = Annotated[str, typer.Argument(metavar="MODULE", autocompletion=module_names, help="A module's name")]
+FollowOption = Annotated[bool, typer.Option("-f", "--follow", help="Go on, and show the next scripts too")]
+WaitOption = Annotated[
+    float, typer.Option("--wait", metavar="SECONDS", min=0, help="Wait at most this long; 0: return at once")
+]
+
+
+@verb(any_node=True)
+def show(session: Session, module: ModuleArgument) -> None:
+    """Show one module with its checks."""
+    answer = session.client().module(module)
+    data, style = answer.data, session.style
+    lines = [modules_table([data], answer.generated_at, style)]
+    lines += [f"  {name:<9} {', '.join(data[name])}" for name in ("services", "vips") if data[name]]
+    if data["checks"]:
+        rows = [(one["resource"], one["state"], one["text"]) for one in data["checks"]]
+        colours = {"up": "green", "down": "red", "init": "yellow"}
+        lines += ["", table(("RESOURCE", "STATE", "SEEN"), rows, style=style, colours=colours)]
+    session.show(answer, "\n".join(lines))
+
+
+@verb(any_node=True)
+def start(session: Session, module: ModuleArgument, wait: WaitOption = 60) -> None:
+    """Start a module on this node, and wait until it is ready.
+
+    Exit 7 if the module still waits for something when the time of --wait is over.
+    """
+    _order(session, module, "start", "Ready", wait)
+
+
+@verb(any_node=True)
+def stop(session: Session, module: ModuleArgument, wait: WaitOption = 60) -> None:
+    """Stop a module on this node. New clients go to the other nodes first. It stays stopped.
+
+    Open connections end: to let them finish, run `farmctl drain` before. On the last node, this stops the service.
+    In mode mirror the other node takes it over. To stop it everywhere, stop it on the secondary first.
+    """
+    before = session.client().module(module).data
+    _order(session, module, "stop", "STOP", wait)
+    if before["state"] == "PRIM" and (peer := before.get("peer")):
+        note(f"farmctl: {module} moves to {peer}, unless it is stopped there or its takeover is manual")
+
+
+@verb(any_node=True)
+def restart(session: Session, module: ModuleArgument, wait: WaitOption = 60) -> None:
+    """Stop and start a module's application on this node. In mode farm new clients go to other nodes first."""
+    _order(session, module, "restart", "Ready", wait)
+
+
+@verb(any_node=True)
+def stopstart(session: Session, module: ModuleArgument, wait: WaitOption = 60) -> None:
+    """Stop a module on this node, then start it again.
+
+    Unlike after `restart`, the module first waits for everything that it needs before a start.
+    """
+    _order(session, module, "stopstart", "Ready", wait)
+
+
+@verb(any_node=True)
+def forcestop(session: Session, module: ModuleArgument, wait: WaitOption = 60) -> None:
+    """End a module's scripts and processes at once, then stop it."""
+    _order(session, module, "forcestop", "STOP", wait)
+
+
+@verb(any_node=True)
+def pause(session: Session, module: ModuleArgument) -> None:
+    """Pause a module's checks on this node.
+
+    While you work on the application, a failed check does not restart or stop it. Clients still go only to nodes where
+    the application is healthy. If this server fails, another server takes over. Only `farmctl module resume` ends the
+    pause.
+    """
+    answer = session.client().order_module(module, "pause")
+    session.show(answer, answer.data["text"])
+    if (data := session.client().module(module).data)["state"] in ("PRIM", "ALONE") and (peer := data.get("peer")):
+        note(f"farmctl: unless {module} is stopped on {peer}, it moves there if this server fails, leaves or reboots")
+        note(f"farmctl: a restore of its files needs `farmctl --node {peer} module stop {module}` first")
+
+
+@verb(any_node=True)
+def resume(session: Session, module: ModuleArgument) -> None:
+    """End the pause of a module's checks on this node.
+
+    farmd again restarts or moves the module when a check fails.
+    """
+    answer = session.client().order_module(module, "resume")
+    session.show(answer, answer.data["text"])
+
+
+@verb(any_node=True)
+def boot(
+    session: Session,
+    module: ModuleArgument,
+    policy: Annotated[BootPolicy, typer.Argument(help="auto: the module starts if it ran before")],
+) -> None:
+    """Choose whether a module starts when this node does.
+
+    This choice overrides `boot` in the module's module.toml.
+    """
+    answer = session.client().order_module(module, f"boot-{policy}")
+    session.show(answer, answer.data["text"])
+
+
+@verb(any_node=True)
+def swap(session: Session, module: ModuleArgument, wait: WaitOption = 120) -> None:
+    """Mode mirror: let the module's other node run it.
+
+    Run this command on the primary. farmctl waits until the module is healthy on the other node.
+
+    The swap is refused if farmd finds that the application could not start there, or that a firewall drops its port.
+    The swap fails if the application does not start there, or if that node fails meanwhile.
+    """
+    here = session.client()
+    try:
+        mine = here.module(module).data
+    except NotFound as error:
+        if primary := primary_of(session, module):
+            raise NotFound(error.subject, error.cause, f"Run `farmctl --node {primary} module swap {module}`") from None
+        raise
+    there = _other_node(session, mine) if wait else None
+    if there is None:
+        _order(session, module, "swap", "SECOND", wait)
+        return
+    answer = _patient(session).client().order_module(module, "swap")
+    mine = _arrived(here, there, module, wait)
+    session.show(answer, f"{module} runs on {mine['peer']} now. Here {condition(mine)}")
+
+
+def _other_node(session: Session, data: ModuleData) -> Client | None:
+    """A client for the module's peer. None if the peer cannot be asked, as in a farm without farm-web."""
+    if "peer" not in data:
+        return None
+    there = replace(session, node=data["peer"]).client()
+    try:
+        there.module(data["name"])
+    except FarmError as error:
+        note(f"farmctl: {data['peer']} cannot be asked whether {data['name']} starts there: {error.cause}")
+        return None
+    return there
+
+
+def _arrived(here: Client, there: Client, module: str, wait_s: float) -> ModuleData:
+    """Wait until the peer serves the module and this node is secondary. Returns the module here; raises FarmError."""
+    first = here.module(module)
+    mine, me, peer = first.data, first.node, first.data["peer"]
+    failure = on_peer = ""
+    has_left = is_back = runs_there = False
+
+    def is_settled() -> bool:
+        nonlocal mine, on_peer, failure, has_left, is_back, runs_there
+        try:
+            theirs = there.module(module).data
+            on_peer = f"there {condition(theirs)}"
+        except FarmError as error:
+            theirs, on_peer = None, f"{peer} cannot be asked ({error.cause})"
+        mine = here.module(module).data
+        has_left = has_left or mine["state"] == "SECOND"
+        # The module may leave and come back while farmctl waits for the answer of a dead peer.
+        is_back = mine["serving"] and (has_left or (theirs is None and mine["state"] == "ALONE"))
+        if theirs is None:
+            return is_back
+        failure, runs_there = start_failure(theirs), theirs["serving"]
+        if failure:
+            return mine["serving"] or bool(theirs.get("fails") or start_failure(mine))
+        return is_back or (theirs["serving"] and (mine["state"], mine["readiness"]) == ("SECOND", "Ready"))
+
+    is_over = wait_until(is_settled, wait_s)
+    if failure:
+        now = "The module runs here again" if mine["serving"] else f"Here {condition(mine)}"
+        where = f"on {peer}. If it is in a replicated file, fix it on {me}"
+        step = f"{now}. Fix that {where}. Then run `farmctl --node {peer} module start {module}`"
+        raise FarmError(f"module {module}", f"it did not start on {peer}: {failure}", step)
+    if is_back:
+        step = f"The module runs on {me}. See `farmctl status`, and swap again when both copies are in sync"
+        raise FarmError(f"module {module}", f"the swap to {peer} failed: {on_peer}", step)
+    if not is_over and mine["state"] in ("PRIM", "ALONE"):
+        text = f"it is still on {me} after {wait_s:g} s: {condition(mine)}"
+        step = f"farmctl has not called the swap off. See `farmctl --node {me} module show {module}`"
+        raise TimedOut(f"module {module}", text, step)
+    if not is_over:
+        late = f"it runs on {peer}, but this copy is not in sync" if runs_there else f"it is not healthy on {peer}"
+        text = f"{late} after {wait_s:g} s: {on_peer}; here {condition(mine)}"
+        raise TimedOut(f"module {module}", text, f"See `farmctl --node {peer} module show {module}`")
+    return mine
+
+
+@verb(any_node=True)
+def prim(
+    session: Session,
+    module: ModuleArgument,
+    accept: AcceptOption = "",
+    wait: WaitOption = 60,
+    yes: YesOption = False,
+    force: EmptyOption = False,
+) -> None:
+    """Mode mirror: run the module on this node now. farmd does that by itself when it is safe.
+
+    For a new module, run it with `--accept first` on the server that has the data. The other server's files are
+    replaced.
+    """
+    ask_before_first(session, accept, f"module {module}", yes=yes)
+    _order(session, module, "prim", "Ready", wait, promotion(accept, force=force) if accept else None)
+
+
+@verb(any_node=True)
+def waitstate(
+    session: Session,
+    module: ModuleArgument,
+    wanted: Annotated[str, typer.Argument(metavar="STATE", help="STOP, WAIT, ALONE, UP, PRIM, SECOND or Ready")],
+    wait: WaitOption = 300,
+) -> None:
+    """Wait until a module on this node is in STATE. Exit status 7 if that takes too long."""
+    known = ("STOP", "WAIT", "ALONE", "UP", "PRIM", "SECOND", "Ready")
+    target = next((one for one in known if one.lower() == wanted.lower()), "")
+    if not target:
+        raise BadRequest("STATE", f"there is no state {wanted!r}", f"Give one of {', '.join(known)}")
+    data = _wait(session, module, target, wait, ends_early=False)
+    session.tell("Module", data, condition(data))
+
+
+def _wait(session: Session, module: str, target: str, wait_s: float, *, ends_early: bool) -> ModuleData:
+    """Wait until the module is in the state `target` or, with `ends_early`, until its start fails. Raises TimedOut."""
+    client = session.client()
+    data = client.module(module).data
+    tell_at_s, told = time.monotonic() + _QUIET_S, ""
+
+    def is_settled() -> bool:
+        nonlocal data, told
+        data = client.module(module).data
+        is_there = target in (data["readiness"], data["state"])
+        if (is_there and (target == "Ready" or data["readiness"] != "Transient")) or (
+            ends_early and start_failure(data)
+        ):
+            return True
+        if ends_early and data["waits_for"] not in ("", told) and time.monotonic() >= tell_at_s:
+            told = data["waits_for"]
+            note(condition(data))
+        return False
+
+    if not wait_until(is_settled, wait_s):
+        why = f", and waits: {data['waits_for']}" if data["waits_for"] else ""
+        text = f"it is still {data['state']} ({data['readiness']}) after {wait_s:g} s{why}"
+        raise TimedOut(f"module {module}", text, data.get("way_out") or f"See `farmctl module show {module}`")
+    return data
+
+
+def _patient(session: Session) -> Session:
+    """`session` with a timeout that is long enough for an order that moves a module."""
+    return replace(session, timeout_s=max(session.timeout_s, PROMOTION_S))
+
+
+def _order(
+    session: Session, module: str, verb_: str, target: str, wait_s: float, body: dict[str, Any] | None = None
+) -> None:
+    patient = _patient(session) if verb_ in ("swap", "prim") else session
+    answer = patient.client().order_module(module, verb_, body)
+    data = _wait(session, module, target, wait_s, ends_early=True) if wait_s else None
+    if data is not None and target != "STOP":
+        require_started(data)
+    session.show(answer, answer.data["text"] if data is None else condition(data))
+
+
+@verb(any_node=True)
+def state(session: Session, module: ModuleArgument) -> None:
+    """Print a module's state on this node, such as `UP (Ready)`."""
+    answer = session.client().module(module)
+    session.show(answer, f"{answer.data['state']} ({answer.data['readiness']})")
+
+
+@verb(any_node=True)
+def why(session: Session, module: ModuleArgument) -> None:
+    """Show why farmd stopped, restarted or moved a module here. The newest decision is the last."""
+    answer = session.client().module(module)
+    lines = []
+    for one in answer.data["decisions"]:
+        values = ", ".join(f"{name} = {value}" for name, value in one["resources"].items())
+        lines.append(f"{local_clock(one['at'], '%Y-%m-%d %H:%M:%S')}  {one['action']}: {one['cause']}")
+        if one["rule"]:
+            lines.append(f"                     rule {one['rule']}{f', because {values}' if values else ''}")
+    if answer.data["trouble"]:
+        lines.append(f"{module} {answer.data['trouble']}")
+    if answer.data["waits_for"]:
+        lines.append(f"{module} waits: {answer.data['waits_for']}")
+    nothing = f"this server's events have no decision about {module}: see `farmctl story`"
+    session.show(answer, "\n".join(lines) or nothing)
+
+
+@verb(any_node=True)
+def output(session: Session, module: ModuleArgument, follow: FollowOption = False) -> None:
+    """Show what the module's last script wrote on this node.
+
+    This includes the output of the programs that the script started.
+    """
+    client = session.client()
+    answer = client.module_output(module)
+    if session.json and not follow:
+        say_json(answer.raw)
+        return
+    shown = ""
+    while True:
+        data = answer.data
+        if data["run"] != shown:
+            note(f"--- {data['run']}")
+            shown = data["run"]
+        if data["text"]:
+            say(data["text"].rstrip("\n"))
+        if not follow:
+            return
+        following = next((run for run in data["runs"] if run > shown), "")
+        if data["text"] or not following:
+            time.sleep(_FOLLOW_S)
+            answer = client.module_output(module, shown, data["end"])
+        else:
+            answer = client.module_output(module, following, 0)
+
+
+@verb(any_node=True, hidden=True)
+def logs(session: Session, module: ModuleArgument, follow: FollowOption = False) -> None:
+    """Another name for `farmctl module output`."""
+    output(session, module, follow)
+
+
+@verb(any_node=True)
+def log(
+    session: Session,
+    module: ModuleArgument,
+    limit: Annotated[int, typer.Option("--limit", metavar="N", min=1, max=_LOG_EVENTS, help="At most N lines")] = 100,
+) -> None:
+    """Show what happened to a module on this node, newest last."""
+    answer = session.client().events(-_LOG_EVENTS, _LOG_EVENTS)
+    found = [event for event in answer.data["events"] if event["data"].get("module") == module][-limit:]
+    lines = [f"{local_clock(event['at'])}  {event['text']}" for event in found]
+    session.tell("EventList", {"events": found}, "\n".join(lines) or f"nothing has happened to {module} lately")
+
+
+module = family(
+    "Applications that farmd starts, watches and restarts.",
+    *(show, start, stop, restart, stopstart, forcestop, pause, resume, boot, swap, prim),
+    *(state, waitstate, why, log, output, logs),
+    *(add, new, edit, undo, check, convert, package, remove),
+    list_modules,
+)

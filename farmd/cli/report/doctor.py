@@ -1,0 +1,75 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`farmctl doctor`: checks this node, its interface and its switch. Works with farmd down."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import asdict
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from farmd.base.places import DEFAULT_CONFIG
+from farmd.cli.errors import Unhealthy
+from farmd.cli.output import Style, note
+from farmd.cli.session import Session, verb, wait_for_start
+
+if TYPE_CHECKING:
+    from farmd.doctor.finding import Finding
+
+_COLOURS = {"ok": "green", "warn": "yellow", "fail": "red"}
+
+
+@verb()
+def doctor(
+    session: Session,
+    config: Annotated[
+        Path, typer.Option("--config", metavar="FILE", readable=False, help="This node's farm.toml")
+    ] = DEFAULT_CONFIG,
+    flood_test: Annotated[
+        bool, typer.Option("--flood-test", help="Only test the switch; run it on two nodes or more at the same time")
+    ] = False,
+    seconds: Annotated[
+        float, typer.Option("--for", metavar="SECONDS", min=1, max=600, help="How long the flooding test takes")
+    ] = 10,
+) -> None:
+    """Check whether this server is fit for the farm.
+
+    It looks at the kernel, the network, the other nodes, farmd and the mirrors. Each finding is ok, warn or fail, and
+    says what to do. Needs root and changes nothing. Only the mirrors' check needs farmd. Exit 3 if a finding is fail.
+    """
+    from farmd.config.farm import reader
+    from farmd.doctor import examine
+    from farmd.doctor.finding import Level, worst
+
+    alone = reader.without_farm(config)
+    server = alone or reader.load(config).server
+    if flood_test:
+        note(f"testing for {seconds:g} s; run the same on another node now")
+        findings = list(examine.flooding(reader.load(config), seconds))
+    else:
+        wait_for_start(server.api_socket)
+        findings = list(examine.bare() if alone else examine.examine(reader.load(config)))
+        findings += examine.daemon_and_mirrors(server, is_in_farm=not alone)
+    level = worst(findings)
+    report = {"level": level, "findings": [asdict(finding) for finding in findings]}
+    session.tell("DoctorReport", report, render(findings, session.style), node=server.name)
+    if level is Level.FAIL:
+        failed = sum(finding.level is Level.FAIL for finding in findings)
+        cause = f"{failed} check{'' if failed == 1 else 's'} failed"
+        raise Unhealthy(server.name, cause, "Do what the lines with -> say, then run `farmctl doctor` again")
+
+
+def render(findings: list[Finding], style: Style) -> str:
+    """The findings as text, in the given order. Each fix is on a line of its own."""
+    width = max((len(finding.check) for finding in findings), default=0)
+    lines = []
+    for finding in findings:
+        level = style(f"{finding.level.upper():<4}", _COLOURS[finding.level])
+        lines.append(f"{level}  {finding.check:<{width}}  {finding.text}")
+        if finding.fix:
+            lines.append(f"{'':<4}  {'':<{width}}  -> {finding.fix}")
+    counts = Counter(finding.level for finding in findings)
+    lines.append(", ".join(f"{counts[level]} {level}" for level in counts))
+    return "\n".join(lines)

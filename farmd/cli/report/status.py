@@ -1,0 +1,411 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`farmctl status`: shows whether the farm is healthy, and what is wrong. Also `farmctl module list`."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import TYPE_CHECKING, Annotated
+
+from farmd.base.errors import DaemonUnreachable, FarmError, TimedOut
+from farmd.base.phrases import counted
+from farmd.cli.errors import Unhealthy
+from farmd.cli.module_text import MODULE_HEADS, READINESS_COLOURS, module_cells, modules_table
+from farmd.cli.output import Style, age, duration, note, say, table
+from farmd.cli.report.elsewhere import ask_pairs, modules_of, with_their_problems
+from farmd.cli.session import Session, verb
+from farmd.model.hindrance import MEANINGS
+from farmd.model.nodes import MemberState, Role
+
+if TYPE_CHECKING:
+    import typer
+
+    from farmd.cli.report.elsewhere import Said
+    from farmd.client import Answer
+    from farmd.model.answers import FarmStatus, GroupShare, MemberData, MirrorData
+
+_DEFAULT_WATCH_S = 2.0
+_POLL_S = 0.25
+_CLEAR_SCREEN = "\x1b[H\x1b[2J"
+
+STATE_COLOURS = {
+    "UP": "green",
+    "DRAINING": "yellow",
+    "DRAINED": "yellow",
+    "JOINING": "yellow",
+    "LEFT": "yellow",
+    "UNHEARD": "yellow",
+    "UNFIT": "red",
+    "FAILED": "red",
+    "UNSEEN": "red",
+}
+_GOOD_STATES = (MemberState.UP, MemberState.DRAINING, MemberState.DRAINED)
+_SHARE_HEADS = ("WEIGHT", "SHARE")
+_MARKS = {"error": ("!!", "red"), "warning": ("!", "yellow")}
+
+
+def spell_out_watch(arguments: Sequence[str]) -> Iterator[str]:
+    """Give `--watch` its value when none was written after it: our option parser knows no optional values."""
+    for index, argument in enumerate(arguments):
+        if argument in ("--", "exec"):  # what follows belongs to another program
+            yield from arguments[index:]
+            return
+        following = arguments[index + 1] if index + 1 < len(arguments) else ""
+        bare = argument == "--watch" and not re.fullmatch(r"[0-9.]+", following)
+        yield f"--watch={_DEFAULT_WATCH_S:g}" if bare else argument
+
+
+@verb(any_node=True)
+def status(
+    session: Session,
+    watch: Annotated[
+        float | None,
+        typer.Option("--watch", metavar="[SECONDS]", min=0.1, help="Show it again every SECONDS, by default 2"),
+    ] = None,
+    wait: Annotated[
+        bool, typer.Option("--wait", help="Wait until the farm is healthy; exit 3 if it is not in time")
+    ] = False,
+    wait_duration: Annotated[
+        float, typer.Option("--wait-duration", metavar="SECONDS", min=0, help="How long --wait waits")
+    ] = 300,
+    check: Annotated[bool, typer.Option("--check", help="Exit 3 if the farm is not healthy")] = False,
+) -> None:
+    """Show the farm as this node sees it, problems first.
+
+    The farm is healthy when all of this is true. Every node that should serve is up, or somebody has drained it. This
+    node has a valid lease, so it may serve. Each rule has a program that listens for its clients here. Some node serves
+    each module, unless somebody stopped the module. Each started mirror can be used, and its copies are in sync. No
+    problem is marked `!!`, as for example a full disk is, or a database without a standby. No node waits to leave.
+
+    SHARE is the part of new clients that a node gets now. It follows WEIGHT, but is 0 if the node is drained, unhealthy
+    or a standby. SINCE is how long the answering node has seen a node in that state. HEARD is the time since a node's
+    last heartbeat.
+
+    Modules of mode mirror are shown as both of their nodes see them. --json has only what this node says.
+    """
+    if watch is not None:
+        _watch(session, watch)
+    try:
+        answer, said = _wait_until_healthy(session, wait_duration) if wait else _look(session)
+    except DaemonUnreachable:
+        _print_what_runs(session)
+        raise
+    _print(session, answer, said)
+    reasons = unhealthy(answer.data, said)
+    if reasons and (wait or check):
+        waited = f" after {duration(wait_duration)}" if wait else ""
+        step = _next_step(answer.data, reasons[0])
+        subject = f"farm {answer.data['farm']}" if answer.data["farm"] else answer.node
+        raise Unhealthy(subject, f"not healthy{waited}: {'; '.join(reasons)}", step)
+
+
+@verb(any_node=True, name="list")
+def list_modules(session: Session) -> None:
+    """Show the modules on this node, and what is wrong."""
+    answer = session.client().modules()
+    modules = answer.data["modules"]
+    shown = modules_table(modules, answer.generated_at, session.style)
+    session.show(answer, shown if modules else "This node has no modules. `farmctl module add` shows ready ones.")
+
+
+def unhealthy(status: FarmStatus, said: Said | None = None) -> list[str]:
+    """Why the farm is not healthy, seen from the node that answered; empty if it is."""
+    errors = [one["text"] for one in status["problems"] if one["severity"] == "error" or one.get("is_departure")]
+    return errors if _is_explained(status) else _failures(status) or errors or _single_copies(status, said or {})
+
+
+def _single_copies(status: FarmStatus, said: Said) -> list[str]:
+    """A reason for each mirror that a reboot of its primary would take down, also on the nodes that were asked."""
+    theirs = (each for there in said.values() if not isinstance(there, str) for each in there.get("mirrors", ()))
+    mirrors = (*status.get("mirrors", ()), *(each for each in theirs if each["name"] in status["pairs"]))
+    names = {each["name"] for each in mirrors if each["wanted"] and not each["in_sync"]}
+    return [f"mirror {name} is not in sync" for name in sorted(names)]
+
+
+def _is_explained(status: FarmStatus) -> bool:
+    """Whether one problem causes all the rest. A removed server hears nobody, but the others have not failed."""
+    return any(one.get("explains_all") for one in status["problems"])
+
+
+def _failures(status: FarmStatus) -> list[str]:
+    """The reasons why a mirror, a service, a module or a node does not serve."""
+    dark = [each for each in status.get("mirrors", ()) if each["wanted"] and not each["serving"]]
+    reasons = [f"mirror {each['name']}: {each['why']}" for each in dark]
+    split = (each["name"] for each in status.get("mirrors", ()) if each["wanted"] and each.get("split"))
+    reasons += [f"mirror {name}: split brain, both copies may have changes" for name in split]
+    services = (*status.get("services", ()), *status.get("ports", ()))
+    reasons += dict.fromkeys(each["why"] for each in services if not each["served"])
+    if not status["farm"]:
+        return reasons + ["this server takes no clients until it is back in the farm"] * (status["phase"] == "left")
+    reasons += [f"nobody serves {name}" for name in _unserved(status)]
+    if status["view"] is None or not status["view"]["started"]:
+        others = any(each["state"] == MemberState.UP and each["role"] == Role.NODE for each in status["members"])
+        reasons.append(
+            "the other nodes have not let this node in yet" if others else "the nodes have not agreed on who serves"
+        )
+    me = next((member for member in status["members"] if member["self"]), None)
+    if not status["lease"]["valid"] and (me is None or me["role"] == Role.NODE):
+        reasons.append("this node has no lease")
+    for member in status["members"]:
+        if member["role"] == Role.NODE and member["state"] not in _GOOD_STATES:
+            state_text = "has left the farm" if member["state"] == MemberState.LEFT else f"is {member['state']}"
+            reasons.append(f"{member['name']} {state_text}")
+        else:
+            reasons += _hindered(member)
+    return list(dict.fromkeys(reasons))
+
+
+def _unserved(status: FarmStatus) -> Iterator[str]:
+    """Modules that have clients on no node, though nobody stopped them here."""
+    for module in status.get("modules", ()):
+        shares = [each for one in status["members"] for each in one["groups"] if each["group"] == module["name"]]
+        if (module["wanted"] or module["trouble"]) and shares and not any(each["buckets"] for each in shares):
+            yield module["name"]
+
+
+def _hindered(member: MemberData) -> Iterator[str]:
+    """A sentence for each group in which `member` is hindered, unless it is recovering and gets clients again."""
+    for share in member["groups"]:
+        why = share.get("hindrance")
+        if why and not share["effective_weight"]:
+            yield f"{member['name']} gets no new clients of group {share['group']} ({MEANINGS.get(why, why)})"
+        elif why == "unattended":
+            yield f"farmd does not run on {member['name']}, which keeps the clients of group {share['group']}"
+        elif why and why != "recovering":
+            yield f"no server can serve all of group {share['group']} ({MEANINGS.get(why, why)})"
+
+
+def _modules(answer: Answer[FarmStatus], said: Said, style: Style) -> str:
+    """The table of this node's modules and other nodes' mirror modules. Next steps are left to `_problems`."""
+    modules, now = answer.data.get("modules", []), answer.generated_at
+    if not said:
+        return modules_table(modules, now, style, with_steps=False) if modules else ""
+    found = [*((one["name"], answer.node, one) for one in modules), *modules_of(answer.data, said)]
+    rows = sorted((name, node, *module_cells(one, now, with_step=False)) for name, node, one in found)
+    return table(("MODULE", "NODE", *MODULE_HEADS), rows, style=style, colours=READINESS_COLOURS)
+
+
+def render(answer: Answer[FarmStatus], style: Style, said: Said | None = None) -> str:
+    """The status as text."""
+    status, now = answer.data, answer.generated_at
+    blocks = [_headline(answer, style, said), _problems(status, style), _modules(answer, said or {}, style)]
+    if status["farm"] and not _is_explained(status):
+        blocks += [_facts(status, now), _members(status, now, style), _groups(status), _moved_away(status)]
+    if status["rules"]:
+        head = ("RULE", "VIP", "PORT", "AFFINITY", "GROUP")
+        rows = [
+            (rule["name"], rule["vip"], f"{rule['ports']}/{rule['protocol']}", rule["affinity"], rule["group"])
+            for rule in status["rules"]
+        ]
+        blocks.append(table(head, rows))
+    blocks.append(_mirrors(status.get("mirrors", ())))
+    here = {one["name"] for one in status.get("modules", [])} | status.get("pairs", {}).keys()
+    drills = [one for one in status.get("drills", []) if one["module"] in here]
+    blocks += [f"{one['text']}, {age(one['at'], now)} ago" for one in drills]
+    mine = ((one["name"], answer.node, one) for one in status.get("modules", []))
+    for _, node, module in (*mine, *modules_of(status, said or {})):
+        trial = None if isinstance(module, str) else module.get("trial")
+        if trial and trial["at"] and trial["good"]:  # A failed trial is among the problems.
+            blocks.append(f"{node}: {trial['text']}, {age(trial['at'], now)} ago")
+    return "\n\n".join(block for block in blocks if block)
+
+
+def _mirrors(mirrors: Sequence[MirrorData]) -> str:
+    lines = [(each["name"], each["role"].upper(), each["directory"], each["why"]) for each in mirrors]
+    return table(("MIRROR", "ROLE", "DIRECTORY", "WHY"), lines) if lines else ""
+
+
+def _headline(answer: Answer[FarmStatus], style: Style, said: Said | None) -> str:
+    status = answer.data
+    reasons = unhealthy(status, said)
+    verdict = style("healthy", "green") if not reasons else style("NOT HEALTHY", "red") + f": {'; '.join(reasons)}"
+    if status["phase"] == "left":
+        return f"{style(answer.node, 'bold')} has left the farm: {verdict}"
+    if not status["farm"]:
+        step = "`farmctl init` makes it the first server of a cluster; `farmctl join` lets it into one"
+        hint = "" if status.get("mirrors") else f"\n   -> {step}"  # A mirror needs no farm.
+        return f"{style(answer.node, 'bold')}, in no farm: {verdict}{hint}"
+    return f"farm {style(status['farm'], 'bold')} as {answer.node} sees it ({status['phase']}): {verdict}"
+
+
+def _problems(status: FarmStatus, style: Style) -> str:
+    """Errors first. Problems with the same next step stand together, above that step."""
+    by_step: dict[tuple[str, str], list[str]] = {}
+    for problem in sorted(status["problems"], key=lambda problem: problem["severity"] != "error"):
+        mark, colour = _MARKS.get(problem["severity"], ("!", "yellow"))
+        by_step.setdefault((mark, problem["next_step"]), []).append(f"{style(f'{mark:<2}', colour)} {problem['text']}")
+    return "\n".join(line for (_, step), texts in by_step.items() for line in (*texts, f"   -> {step}"))
+
+
+def _facts(status: FarmStatus, now: str) -> str:
+    view, lease = status["view"], status["lease"]
+    if view is None:
+        seen = "none yet"
+    else:
+        since = f" {age(view['since'], now)} ago" if view["since"] else ""
+        seen = f"epoch {view['epoch']}, {'started' if view['started'] else 'not in force yet, proposed'}{since}"
+    outside = status["delivery"] == "external"
+    over = "ended: the health URLs of this node say 503" if outside else "ended: this node accepts nothing"
+    if any(member["self"] and member["role"] != Role.NODE for member in status["members"]):
+        over = "none needed: a witness only votes"
+    left = f"valid, {duration(lease['left_seconds'])} left" if lease["valid"] else over
+    facts = [
+        ("view", seen),
+        ("lease", left),
+        ("voters", _voters(status)),
+        ("profile", f"{status['profile']}{'' if status['exclusive'] else ', exclusive=false'}"),
+        ("delivery", status["delivery"]),
+        ("VIPs", ", ".join(status["vips"])),
+        ("filter", "none: a load balancer outside decides, by the health URLs" if outside else ""),
+        ("health", status.get("health", "")),
+        ("story", _story(status, now)),
+    ]
+    for attached in status["filter"]:
+        how = f"{attached['interface']} {attached['mode']}"
+        facts.append(("filter", f"{how} ({attached['reason']})" if attached["reason"] else how))
+    return "\n".join(f"  {name:<9} {text}" for name, text in facts if text)
+
+
+def _voters(status: FarmStatus) -> str:
+    """The voters in force; "" if all members vote, and no change of the voters is under way."""
+    names = [member["name"] for member in status["members"] if member["voter"]]
+    if "voter_change" in status:
+        return f"{', '.join(names)} (a change of the voters has not ended)"
+    return ", ".join(names) if len(names) < len(status["members"]) else ""
+
+
+def _story(status: FarmStatus, now: str) -> str:
+    """The last failover."""
+    if not (told := status.get("stories", [])):
+        return ""
+    text = told[-1]["text"]
+    if not status["problems"]:  # The problem that the story mentions has ended since.
+        text = text.partition(" It is not healthy yet")[0]
+    return f"{age(told[-1]['at'], now)} ago: {text} (farmctl story {told[-1]['id']})"
+
+
+def _members(status: FarmStatus, now: str, style: Style) -> str:
+    """One line a member. Its weight and share are here if the farm has only one group."""
+    single = len(status["groups"]) == 1
+    witness = any(member["role"] != Role.NODE for member in status["members"])
+    numbers = [*(_SHARE_HEADS if single else ()), "CONNECTIONS"]
+    head = ["NODE", *(["ROLE"] if witness else []), "STATE", "SINCE", *numbers, "HEARD"]
+    rows = [
+        [
+            member["name"],
+            *([member["role"]] if witness else []),
+            member["state"].upper(),
+            age(member["since"], now),
+            *(next(map(_share, member["groups"]), ("", "")) if single else ()),
+            _number(member["connections"]),
+            _heard(member),
+        ]
+        for member in status["members"]
+    ]
+    return table(head, rows, right=numbers, style=style, colours=STATE_COLOURS)
+
+
+def _groups(status: FarmStatus) -> str:
+    """With several groups: one line for each node that has a weight in a group. Columns would not fit a terminal."""
+    rows = [
+        (group, member["name"], *_share(share))
+        for group in status["groups"]
+        for member in status["members"]
+        for share in member["groups"]
+        if share["group"] == group and (share["weight"] or share["buckets"])
+    ]
+    return table(("GROUP", "NODE", *_SHARE_HEADS), rows, right=_SHARE_HEADS) if len(status["groups"]) > 1 else ""
+
+
+def _share(share: GroupShare) -> tuple[str, str]:
+    return str(share["weight"]), f"{share['share']:.1%}"
+
+
+def _moved_away(status: FarmStatus) -> str:
+    """The connections for which a drain waits."""
+    return "\n".join(
+        f"{one['name']} still serves {counted(count, 'connection')} of clients that have moved to other nodes"
+        for one in status["members"]
+        if (count := one["held_connections"])
+    )
+
+
+def _number(value: int | None) -> str:
+    return "" if value is None else str(value)
+
+
+def _heard(member: MemberData) -> str:
+    if member["self"]:
+        return "self"
+    heard = member["last_heard_seconds"]
+    return "never" if heard is None else duration(round(heard, 2))
+
+
+def _look(session: Session) -> tuple[Answer[FarmStatus], Said]:
+    answer = session.client().status()
+    said = ask_pairs(session, answer.data)
+    return replace(answer, data=with_their_problems(answer.node, answer.data, said)), said
+
+
+def _print(session: Session, answer: Answer[FarmStatus], said: Said, *, stream: bool = False) -> None:
+    session.show(answer, render(answer, session.style, said), stream=stream)
+
+
+def _print_what_runs(session: Session) -> None:
+    """Print modules and mirrors when farmd gives no status. They may still run although the engine is down."""
+    if session.json:
+        return
+    with suppress(FarmError):  # farmd itself does not answer.
+        answer, mirrors = session.client().modules(), session.client().mirrors().data["mirrors"]
+        if modules := [one | {"serving": False} for one in answer.data["modules"]]:
+            say(modules_table(modules, answer.generated_at, session.style) + "\n")
+        if mirrors:
+            say(_mirrors(mirrors) + "\n")
+
+
+def _watch(session: Session, every_s: float) -> None:
+    while True:
+        try:
+            answer, said = _look(session)
+        except (DaemonUnreachable, TimedOut) as error:
+            # A daemon that restarts is a thing to watch, not a reason to stop watching.
+            if isinstance(error, DaemonUnreachable):
+                _print_what_runs(session)
+            note(f"farmctl: {error}")
+        else:
+            if not session.json:
+                say(_CLEAR_SCREEN if session.style.colour else "")
+            _print(session, answer, said, stream=True)
+        time.sleep(every_s)
+
+
+def _wait_until_healthy(session: Session, wait_s: float) -> tuple[Answer[FarmStatus], Said]:
+    """The first healthy status, or the last one when the time is up; raises the error if the last request failed."""
+    deadline = time.monotonic() + wait_s
+    told = ""
+    while True:
+        failure: FarmError | None = None
+        try:
+            answer, said = _look(session)
+            text = "; ".join(unhealthy(answer.data, said))
+        except (DaemonUnreachable, TimedOut) as error:
+            failure, text = error, f"farmd does not answer yet ({error.cause})"
+        if not text:
+            return answer, said
+        if time.monotonic() >= deadline:
+            if failure is not None:
+                raise failure
+            return answer, said
+        if text != told:
+            note(f"waiting: {text}")
+            told = text
+        time.sleep(_POLL_S)
+
+
+def _next_step(status: FarmStatus, reason: str) -> str:
+    """The step of the problem that says `reason`. Without such a problem, errors come before warnings."""
+    problems = sorted(status["problems"], key=lambda one: (reason not in one["text"], one["severity"] != "error"))
+    return problems[0]["next_step"] if problems else "See `farmctl events` for what happened"

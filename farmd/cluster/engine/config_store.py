@@ -1,0 +1,183 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Keeps the configuration in force on the disk, with its keys, while farm.toml has a newer one."""
+
+from __future__ import annotations
+
+import json
+import os
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Self
+
+from farmd.base.errors import FarmError
+from farmd.base.files.durable import replace_file
+from farmd.base.lack import may_be_gone
+from farmd.cluster.engine.net.transport import is_taken
+from farmd.cluster.engine.settings.engine_config import EngineConfig, has_third_vote
+from farmd.cluster.engine.settings.fingerprint import fingerprint
+from farmd.cluster.engine.settings.key_file import read_key_file
+from farmd.cluster.protocol.values.binary import read_roll
+from farmd.cluster.protocol.values.settings import Orders
+from farmd.config.farm import reader
+from farmd.config.farm.config_id import agreed_text, config_id, with_agreed
+from farmd.config.farm.keyring import KeyRing
+from farmd.config.farm.values import FarmConfig
+from farmd.model.nodes import NodeId
+from farmd.model.view import NO_CONFIG, ConfigId, Roll
+
+if TYPE_CHECKING:
+    from farmd.filter.generations import Generations
+
+
+@dataclass(frozen=True, slots=True)
+class KeyedConfig:
+    """A valid farm.toml, with the keys that belong to it."""
+
+    config: FarmConfig
+    ring: KeyRing
+    id: ConfigId = field(init=False)
+    """Which configuration this is."""
+
+    def __post_init__(self) -> None:
+        """Compute the id once, as it is a digest over everything."""
+        object.__setattr__(self, "id", config_id(self.config, self.ring.hash_key))
+
+    @classmethod
+    def load(cls, path: Path) -> Self:
+        """The farm.toml at `path` and its key file as they are now. Raises ConfigError."""
+        config = reader.load(path)
+        return cls(config, read_key_file(config.key_file))
+
+    @property
+    def engine_config(self) -> EngineConfig:
+        """What the engine needs of it."""
+        return EngineConfig.of(self.config, self.ring.hash_key)
+
+
+class ConfigStore:
+    """In the state folder: `configurations/` with `ID.json`, `ID.key` and `in-force`; `voters`; `orders.json`."""
+
+    def __init__(self, state_dir: Path) -> None:
+        self._folder = state_dir / "configurations"
+        self._voters = state_dir / "voters"
+        self._orders = state_dir / "orders.json"
+
+    def keep(self, known: KeyedConfig) -> None:
+        """Write `known` to the disk. Raises OSError."""
+        self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        name = f"{known.id:016x}"
+        replace_file(self._folder / f"{name}.key", known.ring.render().encode())
+        replace_file(self._folder / f"{name}.json", agreed_text(known.config).encode())
+
+    def put_in_force(self, config_id: ConfigId, newest: ConfigId) -> None:
+        """Note that `config_id` is in force, and delete all but that and `newest`. Raises OSError."""
+        if config_id != self.in_force():  # Each new engine reports it, and the disk may hang.
+            replace_file(self._folder / "in-force", f"{config_id:016x}".encode())
+        for path in self._folder.glob("*.*"):
+            if path.stem not in (f"{config_id:016x}", f"{newest:016x}"):
+                path.unlink()
+
+    def in_force(self) -> ConfigId:
+        """What was in force last; NO_CONFIG if nobody knows."""
+        with suppress(OSError, ValueError):
+            return ConfigId(int((self._folder / "in-force").read_text(), 16))
+        return NO_CONFIG
+
+    def find(self, config_id: ConfigId, newest: FarmConfig) -> KeyedConfig | None:
+        """The kept configuration `config_id`, with this server's own settings from `newest`; None if there is none."""
+        path = self._folder / f"{config_id:016x}.json"
+        try:
+            config = with_agreed(newest, path.read_text())
+            known = KeyedConfig(config, KeyRing.parse(path.with_suffix(".key").read_text(), path))
+        except (OSError, ValueError, LookupError, FarmError):
+            return None
+        return known if known.id == config_id else None
+
+    def ports(self, newest: FarmConfig) -> set[int]:
+        """The heartbeat ports of all kept configurations. This server's engine may have each of them open."""
+        ports = set()
+        for path in self._folder.glob("*.json"):
+            with suppress(OSError, ValueError, LookupError, FarmError):
+                ports.add(with_agreed(newest, path.read_text()).port)
+        return ports
+
+    def orders(self, newest: ConfigId) -> Orders:
+        """What `write_orders` got last; without the weights if they were set under another configuration."""
+        with suppress(OSError, ValueError, LookupError, TypeError):
+            data = json.loads(self._orders.read_text())
+            weights = tuple(map(bytes.fromhex, data["weights"])) if data["file"] == f"{newest:016x}" else ()
+            return Orders(frozenset(map(NodeId, data["drained"])), weights)
+        return Orders()
+
+    def write_orders(self, config_id: ConfigId, orders: Orders) -> None:
+        """Write them durably. Raises OSError."""
+        data = {
+            "file": f"{config_id:016x}",
+            "drained": sorted(orders.drained),
+            "weights": [table.hex() for table in orders.weights],
+        }
+        replace_file(self._orders, json.dumps(data).encode())
+
+    def roll(self) -> str | None:
+        """The voters' roll on this disk, as `write_roll` got it. None: there is none, or it is damaged or unreadable.
+
+        Raises OSError for a lack of descriptors or memory.
+        """
+        with may_be_gone(), suppress(ValueError):
+            text = self._voters.read_text()
+            read_roll(text)
+            return text
+        return None
+
+    @property
+    def has_roll(self) -> bool:
+        """There is a roll on this disk, even if it cannot be read now."""
+        return os.path.exists(self._voters)
+
+    def write_roll(self, text: str) -> None:
+        """Write the roll durably. Raises OSError."""
+        self._voters.parent.mkdir(parents=True, exist_ok=True)
+        replace_file(self._voters, text.encode())
+
+
+@dataclass(frozen=True, slots=True)
+class EngineStart:
+    """What an engine starts with. The daemon sends it the present state (`offer`) as soon as it is connected."""
+
+    configs: tuple[EngineConfig, ...] = ()
+    """What farm.toml says, and behind it the configuration that was in force last if that is another one.
+    If their ports differ, the order is reversed: the new port has not passed its trial (`offers`).
+    So it is if farm.toml gives up the store of the third vote: the peer may still ask that store."""
+    roll: Roll | None = None
+    """The voters' roll on this node's disk."""
+
+    @classmethod
+    def read(cls, newest: KeyedConfig, tables: Generations | None) -> Self:
+        """From the state folder. A configuration without tables in the filter cannot be used, so it is left out."""
+        shelf = ConfigStore(newest.config.state_dir)
+        force = shelf.in_force()
+        older = None if force in (NO_CONFIG, newest.id) else shelf.find(force, newest.config)
+        if older is not None and fingerprint(older.config) != fingerprint(newest.config):
+            older = None  # This host is set up for `newest`. Under `older` it would own clients that it cannot answer.
+        known = [one for one in (newest, older) if one is not None and (tables is None or tables.has(one.id))]
+        text = shelf.roll()
+        configs = [one.engine_config for one in known]
+        if older is not None and _needs_peers(older.config, newest.config):
+            configs.reverse()
+        if configs:
+            orders = shelf.orders(configs[0].settings.config_id)
+            configs[0] = replace(configs[0], settings=replace(configs[0].settings, orders=orders))
+        return cls(tuple(configs), None if text is None else read_roll(text))
+
+    def without_taken_port(self, newest: FarmConfig) -> tuple[Self, FarmConfig]:
+        """This start, and `newest` with the port to open first. A waiting port that a process holds is left out."""
+        port = self.configs[0].endpoints.port if self.configs else newest.port
+        if port != newest.port and is_taken(newest.me.addresses, newest.port):
+            return replace(self, configs=self.configs[:1]), replace(newest, port=port)
+        return self, newest
+
+
+def _needs_peers(older: FarmConfig, newest: FarmConfig) -> bool:
+    """Whether an engine must not begin with `newest` by itself, because the other members may still go by `older`."""
+    return older.port != newest.port or (has_third_vote(older) and older.third_vote != newest.third_vote)

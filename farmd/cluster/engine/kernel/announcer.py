@@ -1,0 +1,161 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Tells neighbours (hosts and routers of the same network) at which MAC address the VIPs are now.
+
+They may remember another one: of a server that had the VIP alone, of keepalived, of an earlier `delivery`, or of a node
+that is lost.
+
+In `flood` and `multicast` a frame says "at the virtual MAC" and comes from the interface's own address: a switch must
+never learn where the virtual MAC is. Neighbours that missed it, or that heard the former server later, are reminded
+once a minute. In `directed` it says "here", and nobody is reminded: a neighbour may know any living node.
+
+The announcement is sent in a few rounds, because a frame may get lost and some neighbours ignore a change that follows
+another too closely. Each round is sent in small bursts, because the engine's loop must not be late and switches limit
+broadcasts.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from ipaddress import ip_address
+from typing import Any, Self
+
+from farmd.cluster.engine.settings.engine_config import EngineConfig
+from farmd.host.frames import neighbour
+from farmd.host.net.link_ioctl import mac_of
+from farmd.model.rules import Address
+
+ROUNDS_S = (0.0, 0.3, 1.5)
+"""When each round begins, after the first."""
+REMIND_S = 60.0
+_BURST = 16
+_PAUSE_S = 0.005
+
+
+@dataclass(frozen=True, slots=True)
+class Whereabouts:
+    """What neighbours are told: these addresses, on these interfaces, at this MAC (None: at the interface's own)."""
+
+    vips: tuple[Address, ...]
+    interfaces: tuple[str, ...]
+    virtual_mac: bytes | None
+
+    @classmethod
+    def of(cls, told: Mapping[str, Any]) -> Self:
+        """From the daemon's message on the line."""
+        mac = bytes.fromhex(told["mac"])
+        return cls(tuple(map(ip_address, told["vips"])), tuple(told["interfaces"]), mac or None)
+
+
+class Announcer:
+    """Sends gratuitous ARP and unsolicited Neighbour Advertisements for every VIP on every service interface."""
+
+    def __init__(self, places: Whereabouts, may: Callable[[], bool], speaks: Callable[[], bool]) -> None:
+        """`may`: whether this node serves, else it sends nothing; `speaks`: whether it speaks for the whole farm."""
+        self._places = places
+        self._own_macs = own_macs(places)
+        """This node's MAC addresses when it last announced the VIPs, or when the engine started."""
+        self._may = may
+        self._speaks = speaks
+        self._timers: list[asyncio.TimerHandle] = []
+        self._reminder: asyncio.TimerHandle | None = None
+        # Opened once: to close a packet socket takes the kernel tens of milliseconds, in which no heartbeat is sent.
+        self._wire: socket.socket | None = None
+
+    def configure(self, places: Whereabouts) -> None:
+        """Take over the places of the present farm.toml, and announce them if they have changed.
+
+        Every node announces a move to another virtual MAC, because the spokesman misses it while its daemon is away.
+        Without a virtual MAC, a node announces itself if it got another MAC address while its daemon was away.
+        """
+        has_moved = places.virtual_mac not in (None, self._places.virtual_mac)
+        has_moved |= places.virtual_mac is None and own_macs(self._places) != self._own_macs
+        news, self._places = places != self._places, places
+        if has_moved or (news and self._speaks()):
+            self.announce()
+
+    def move(self, before: EngineConfig | None, now: EngineConfig) -> None:
+        """Another configuration is in force. The core says when neighbours should hear of it.
+
+        If both configurations have the same virtual MAC, the VIPs stay where they are: that may be the spare MAC.
+        """
+        if before is None or before.virtual_mac != now.virtual_mac:
+            self._places = replace(self._places, virtual_mac=now.virtual_mac)
+
+    def announce(self) -> None:
+        """Begin the rounds again, and return at once."""
+        self._cancel()
+        self._own_macs = own_macs(self._places)
+        self._timers = [asyncio.get_running_loop().call_later(delay_s, self._round) for delay_s in ROUNDS_S]
+
+    def obey(self, told: Mapping[str, Any]) -> None:
+        """Carry out the daemon's message `announce`."""
+        if "claimed" in told:
+            self._contradict(spokesman_only=told.get("spokesman_only", False))
+        else:
+            self.announce()
+
+    def _contradict(self, *, spokesman_only: bool) -> None:
+        """Another host claims a VIP: announce the VIPs at once, unless rounds are under way.
+
+        Every node does that, because the spokesman hears of no claim while its daemon is away. In `directed` only the
+        spokesman does: there each node would name its own MAC address, and so contradict the others.
+        """
+        any_node = not spokesman_only and self._places.virtual_mac is not None
+        if (any_node or self._speaks()) and not self._timers:
+            self.announce()
+
+    def remind(self) -> None:
+        """Repeat the announcement of the virtual MAC every `REMIND_S` from now on."""
+        self._reminder = asyncio.get_running_loop().call_later(REMIND_S, self.remind)
+        if self._places.virtual_mac is not None and self._speaks():
+            self._round()
+
+    def stop(self) -> None:
+        """Send no more, for good."""
+        self._cancel()
+        if self._reminder is not None:
+            self._reminder.cancel()
+        if self._wire is not None:
+            self._wire.close()
+            self._wire = None
+
+    def _cancel(self) -> None:
+        for timer in self._timers:
+            timer.cancel()
+        self._timers = []
+
+    def _round(self) -> None:
+        self._timers = [timer for timer in self._timers if timer.when() > asyncio.get_running_loop().time()]
+        self._burst(list(announcements(self._places)))
+
+    def _burst(self, frames: list[tuple[str, bytes]]) -> None:
+        if not frames or not self._may():
+            return
+        self._wire = self._wire or open_wire()
+        for interface, frame in frames[:_BURST]:
+            with suppress(OSError):  # The interface is down or full: the next round comes.
+                self._wire.sendto(frame, (interface, 0))
+        if rest := frames[_BURST:]:
+            self._timers.append(asyncio.get_running_loop().call_later(_PAUSE_S, self._burst, rest))
+
+
+def open_wire() -> socket.socket:
+    """A socket that sends whole frames and receives none."""
+    return socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_NONBLOCK, 0)
+
+
+def own_macs(places: Whereabouts) -> dict[str, bytes]:
+    """The MAC address of each service interface now."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ask:
+        return {name: mac_of(name, ask) for name in places.interfaces}
+
+
+def announcements(places: Whereabouts) -> Iterator[tuple[str, bytes]]:
+    """Every (interface, frame) of one round; interfaces that are gone are left out."""
+    for name, own in own_macs(places).items():
+        for vip in places.vips if any(own) else ():
+            yield name, neighbour.announcement(places.virtual_mac or own, vip, own)

@@ -1,0 +1,106 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The engine's part in delivery `directed`: routes into the filter, and MAC addresses from node to node.
+
+Engines of other deliveries write routes, too, and start the rest as soon as a farm.toml wants `directed`. So a view can
+put `directed` in force. An engine never stops this again: after a change to another delivery, neighbours may still send
+to one node only.
+
+Nodes tell each other their MAC addresses themselves, once a second and at once to a node whose own have changed. (The
+first message of a node that has just started is not believed until it has shown that it is not a replay.) The
+kernel's neighbour table would know them too, but only on links that carry heartbeats, and after a NIC was replaced it
+believes in the old one for half a minute.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
+from typing import TYPE_CHECKING
+
+from farmd.cluster.protocol.values.commands import WriteRoutes
+from farmd.cluster.protocol.values.messages import ClusterMessage, Macs
+from farmd.config.farm.values import FarmConfig
+from farmd.host.net.link_ioctl import mac_of
+from farmd.model.buckets import NO_OWNERS
+from farmd.model.nodes import NodeId
+
+if TYPE_CHECKING:
+    import socket
+
+    from farmd.cluster.engine.settings.engine_config import EngineConfig
+    from farmd.filter.planes import KernelPlanes
+    from farmd.filter.routes import KernelRoutes
+
+_EVERY_S = 1.0
+_SEARCHING_EVERY_S = 0.2
+"""While some node is unknown: a farm that has just formed should not wait."""
+
+MessageSender = Callable[[ClusterMessage, NodeId | None], None]
+
+
+class Directed:
+    """Learns and tells at which MAC addresses the nodes are."""
+
+    def __init__(
+        self,
+        config: FarmConfig,
+        planes: KernelPlanes,
+        routes: KernelRoutes,
+        interfaces: Sequence[str],
+        ask: socket.socket,
+        send: MessageSender,
+    ) -> None:
+        """`interfaces` in the order of farm.toml; `ask`: any socket."""
+        self._groups = len(config.groups)
+        self._others = {member.id for member in config.nodes if member.id != config.me.id}
+        self._planes, self._routes = planes, routes
+        self._interfaces = interfaces
+        self._ask = ask
+        self._send = send
+        self._known: dict[NodeId, tuple[bytes, ...]] = {}
+        self._timer: asyncio.TimerHandle | None = None
+
+    def configure(self, interfaces: Sequence[str]) -> None:
+        """Take over the interfaces of the present farm.toml: they may change while the engine runs."""
+        if list(interfaces) != list(self._interfaces):
+            self._known.clear()  # The peers' addresses were written for the old interfaces.
+        self._interfaces = interfaces
+        self._tell(None)
+
+    def forget_routes(self) -> None:
+        """Send nothing on until a view says to whom."""
+        for group in range(self._groups):
+            self._routes.write(group, NO_OWNERS, NO_OWNERS)
+
+    def prepare(self, configs: Iterable[EngineConfig]) -> None:
+        """If a view could put `directed` in force, begin to send on, and to tell the others where this node is."""
+        if self._timer is None and any(config.settings.directed for config in configs):
+            self._planes.send_on()
+            self._repeat()
+
+    def _repeat(self) -> None:
+        self._tell(None)
+        pause_s = _EVERY_S if self._others <= self._known.keys() else _SEARCHING_EVERY_S
+        self._timer = asyncio.get_running_loop().call_later(pause_s, self._repeat)
+
+    def stop(self) -> None:
+        """Fall silent; the filter keeps what it has."""
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def write(self, command: WriteRoutes) -> None:
+        """A view has started."""
+        for group, (owners, following) in enumerate(zip(command.owners, command.following, strict=True)):
+            self._routes.write(group, owners, following)
+
+    def learn(self, sender: NodeId, message: Macs) -> None:
+        """A peer tells its MAC addresses. If they are new to us, it probably lacks ours, too: tell it."""
+        if self._known.get(sender) == message.macs:
+            return
+        for place, mac in enumerate(message.macs[: len(self._interfaces)]):
+            self._routes.write_mac(place, sender, mac)
+        self._known[sender] = message.macs
+        self._tell(sender)
+
+    def _tell(self, to: NodeId | None) -> None:
+        self._send(Macs(tuple(mac_of(name, self._ask) for name in self._interfaces)), to)

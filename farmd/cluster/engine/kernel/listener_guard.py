@@ -1,0 +1,194 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Notices that an application is gone, and that it is back.
+
+At every new client and at datagrams, the filter checks that a socket listens (`ebpf/guard.h`). So the first client
+after the application's death raises the alarm. A node that has given a group away gets no new clients of it, so there
+this module looks for the listener itself until it is back.
+
+Of a rule with several ports some may be unused for good, and a client of such a port is refused. The application is
+gone when nobody listens on any of them: then the rule is given away like one with a single port.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
+
+from farmd.base.clock import boot_ns
+from farmd.base.errors import KernelError
+from farmd.cluster.protocol.values.commands import Event, EventType, GuardClients
+from farmd.host.net.listeners import is_served
+from farmd.model.hindrance import Hindrance
+from farmd.model.rules import Address, Protocol, Rule
+
+if TYPE_CHECKING:
+    from farmd.cluster.engine.kernel.replayer import Replayer
+    from farmd.filter.guard import KernelGuard
+
+_LOOK_EVERY_S = 0.05
+_REST = 20
+"""The pause after a look is this many times as long as the look: hundreds of rules may be missing."""
+_RESTART_NS = 2_000_000_000
+"""How long clients are held back for an application that no other node can serve."""
+_RANGE_AGAIN_S = 1.0
+"""How long a range whose application lives raises no further alarm: a port scan may try all of its ports."""
+
+Hinder = Callable[[int, Hindrance, int], None]
+
+
+class ListenerGuard:
+    """One node's watch over the applications behind its rules. A rule is watched, or it is
+
+    - missing: nobody listens for it any more, so its group is given away;
+    - quiet: a client has just tried an unused port of its range, so it raises no alarm for a while.
+
+    When nobody listens, the filter holds new clients back. Another node answers them, or this one, if the application
+    is back soon: it may be restarted on all nodes at once.
+    """
+
+    def __init__(
+        self,
+        guard: KernelGuard,
+        hinder: Hinder,
+        tell: Callable[[Event], None],
+        replayer: Replayer | None = None,
+    ) -> None:
+        """`hinder(group, hindrance, rules)` tells the farm how many rules are hindered; `tell` tells people.
+
+        `replayer` gives an application that is back those of its clients that were held back.
+        """
+        self._rules: dict[int, Rule] = {}
+        self._guard = guard
+        self._hinder = hinder
+        self._tell = tell
+        self._replayer = replayer
+        self._relieved = GuardClients()
+        self._timer: asyncio.TimerHandle | None = None
+        self._quiet: dict[int, asyncio.TimerHandle] = {}
+        """Ranges with an unused port that a client tried, and when they may raise an alarm again."""
+        self.missing: dict[int, int] = {}
+        """Rules by index that nobody here listens for any more, and since when (CLOCK_BOOTTIME)."""
+
+    def start(self) -> None:
+        """Begin to watch."""
+        self._write()
+        asyncio.get_running_loop().add_reader(self._guard.fileno(), self._alarmed)
+
+    def stop(self) -> None:
+        """The filter may refuse clients again: nobody would hear an alarm."""
+        asyncio.get_running_loop().remove_reader(self._guard.fileno())
+        self._guard.watch((), (), ())
+        if self._timer is not None:
+            self._timer.cancel()
+        self._forget_quiet()
+
+    def _forget_quiet(self) -> None:
+        for timer in self._quiet.values():
+            timer.cancel()
+        self._quiet.clear()
+
+    def set_rules(self, rules: Sequence[Rule], groups: int) -> None:
+        """The filter has these rules and `groups` groups now. Missing rules stay missing, under their new indices."""
+        missing = {_service(self._rules[index]): since_ns for index, since_ns in self.missing.items()}
+        self.missing = {rule.index: missing[_service(rule)] for rule in rules if _service(rule) in missing}
+        self._forget_quiet()
+        self._rules = {rule.index: rule for rule in rules}
+        if missing:
+            for group in range(groups):  # Also one that has no rules any more: a module has taken them.
+                self._say(group)
+        self._write()
+
+    def listened(self, rules: Sequence[Rule]) -> set[int]:
+        """The indices of those new `rules` for which an application has listened here under the old rules."""
+        known = {_service(rule) for rule in self._rules.values() if self._guard.has_listened(rule.index)}
+        return {rule.index for rule in rules if _service(rule) in known}
+
+    def others_could_take(self, groups: GuardClients) -> None:
+        """Other nodes could take the clients of exactly these groups."""
+        self._relieved = groups
+        self._write()
+
+    def _write(self) -> None:
+        # Some ports of a range may be unused for good, so its clients are not held back while the rule is served.
+        known = {index for index, rule in self._rules.items() if len(rule.ports) == 1 and index not in self.missing}
+        hold = known | set(filter(self._is_patient, self.missing))
+        self._guard.watch(self._rules, self._rules.keys() - self.missing.keys() - self._quiet.keys(), hold)
+
+    def _is_patient(self, index: int) -> bool:
+        """Whether to hold a missing rule's clients back: another node, or a restart, may soon answer them."""
+        return self._rules[index].group in self._relieved.groups or boot_ns() - self.missing[index] < _RESTART_NS
+
+    def _say(self, group: int) -> None:
+        missing = sum(self._rules[index].group == group for index in self.missing)
+        self._hinder(group, Hindrance.NO_LISTENER, missing)
+
+    def _alarmed(self) -> None:
+        self._lose(self._guard.alarms())
+
+    def examine(self, rules: Sequence[int]) -> None:
+        """Check rules that farmd has found unserved. No client has come yet that would have raised the alarm."""
+        known = self._rules.keys() & set(rules)
+        self._lose({index for index in known if not self._is_served(self._rules[index], unsure=True)})
+
+    def _lose(self, rules: set[int]) -> None:
+        lost = []
+        for index in sorted(rules & self._rules.keys() - self.missing.keys() - self._quiet.keys()):
+            rule = self._rules[index]
+            if len(rule.ports) > 1 and self._is_served(rule, unsure=True):
+                self._quiet[index] = asyncio.get_running_loop().call_later(_RANGE_AGAIN_S, self._hear, index)
+                continue
+            self.missing[index] = boot_ns()
+            lost.append(rule)
+        # Tell the core once for each group: an application may have hundreds of rules, and the lease runs meanwhile.
+        for group in sorted({rule.group for rule in lost}):
+            self._say(group)
+        if lost:
+            self._write()
+        for rule in lost:
+            self._tell(Event(EventType.SERVICE_LOST, f"nothing listens on {rule.place} any more", {"rule": rule.name}))
+        if self.missing and self._timer is None:
+            self._look_later()
+
+    def _hear(self, index: int) -> None:
+        """From now on a client at an unused port of this range raises an alarm again."""
+        del self._quiet[index]
+        self._write()
+
+    def _is_served(self, rule: Rule, *, unsure: bool) -> bool:
+        """Whether a listener serves `rule`, or NAT does, as farmd has found. `unsure` if the kernel does not say."""
+        if not self._guard.has_listened(rule.index):
+            return True
+        try:
+            return is_served(rule.protocol, rule.vip, rule.ports)
+        except KernelError:
+            return unsure
+
+    def _look_later(self, after_s: float = _LOOK_EVERY_S) -> None:
+        self._timer = asyncio.get_running_loop().call_later(after_s, self._look)
+
+    def _look(self) -> None:
+        """Find listeners that are back. The filter must be told, so that it reports their next death."""
+        self._timer = None
+        begin_ns = boot_ns()
+        served = [index for index in self.missing if self._is_served(self._rules[index], unsure=False)]
+        back = [(self._rules[index], self.missing.pop(index)) for index in served]
+        if back:
+            self._write()
+        for group in sorted({rule.group for rule, _ in back}):
+            if self._replayer is not None:
+                self._replayer.answer(group, min(since for rule, since in back if rule.group == group) - _RESTART_NS)
+        for rule, since_ns in back:
+            gone_ms = (boot_ns() - since_ns) // 1_000_000
+            text = f"something listens on {rule.place} again, after {gone_ms / 1000:.1f} s"
+            self._tell(Event(EventType.SERVICE_BACK, text, {"rule": rule.name, "gone_ms": gone_ms}))
+        for group in sorted({rule.group for rule, _ in back}):
+            self._say(group)
+        if self.missing:
+            self._write()  # The time for holding clients back may be over.
+            self._look_later(max(_LOOK_EVERY_S, _REST * (boot_ns() - begin_ns) / 1e9))
+
+
+def _service(rule: Rule) -> tuple[Address, Protocol, range]:
+    """What stays the same when rules are renumbered."""
+    return rule.vip, rule.protocol, rule.ports

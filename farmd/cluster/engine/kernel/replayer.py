@@ -1,0 +1,54 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Carries out `ReplaySyns` in portions, so that a flood of SYNs never keeps the engine from its heartbeats."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from farmd.cluster.protocol.values.commands import Event, EventType, ReplaySyns
+from farmd.model.buckets import ALL_BUCKETS
+
+if TYPE_CHECKING:
+    from farmd.filter.syns import KernelSyns
+
+_PORTION = 64
+"""SYNs in one turn of the loop: 1 to 3 ms."""
+
+
+class Replayer:
+    """Answers clients that nobody has answered, and tells people how many there were."""
+
+    def __init__(self, syns: KernelSyns, tell: Callable[[Event], None]) -> None:
+        self._syns = syns
+        self._tell = tell
+        self._commands: deque[tuple[tuple[int, ...], int]] = deque()
+        self._count = 0
+
+    def begin(self, command: ReplaySyns) -> None:
+        """Answer the first portion now and the rest in further turns of the loop."""
+        self._commands.append((command.planes, self._syns.first(command.since_ns)))
+        if len(self._commands) == 1:
+            self._go_on()
+
+    def answer(self, group: int, since_ns: int) -> None:
+        """Answer the clients that have waited for a group's application since `since_ns`."""
+        self.begin(ReplaySyns((*[0] * group, ALL_BUCKETS), since_ns))
+
+    def _go_on(self) -> None:
+        planes, at = self._commands[0]
+        count, at = self._syns.replay(planes, at, _PORTION)
+        self._count += count
+        if at:
+            self._commands[0] = planes, at
+        else:
+            self._commands.popleft()
+            if self._count:
+                who = "client" if self._count == 1 else "clients"
+                text = f"answered {self._count} {who} whose first packet came while nobody served them"
+                self._tell(Event(EventType.CLIENTS_ANSWERED, text, {"clients": self._count}))
+            self._count = 0
+        if self._commands:
+            asyncio.get_running_loop().call_soon(self._go_on)

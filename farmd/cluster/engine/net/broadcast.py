@@ -1,0 +1,109 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Sends a member its datagrams in broadcast frames.
+
+The IP packet inside is still addressed to that member, so all other hosts throw it away. It arrives even while another
+host claims the member's address, or sends from its MAC address. A switch or this kernel then brings ordinary frames to
+that other host, for eight seconds or more.
+"""
+
+from __future__ import annotations
+
+import socket
+import struct
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from ipaddress import ip_address
+
+from farmd.base.errors import KernelError
+from farmd.base.net.checksum import internet_checksum, packet_checksum
+from farmd.cluster.protocol.values.commands import PeerStatus
+from farmd.host.net.addresses import interface_of
+from farmd.model.nodes import MemberState, NodeId
+from farmd.model.rules import Address
+
+_EVERYBODY = b"\xff" * 6
+_UDP = 17
+_CLASS = 0xC0
+"""The traffic class that `farmd.cluster.engine.net.transport` gives all heartbeats."""
+_HOPS = 1
+_DETOUR_NS, _SOON_NS = 10_000_000_000, 1_000_000_000
+"""A *detour* is a time in which a member gets broadcast frames. It ends ten seconds after its last reason."""
+
+
+class Thefts:
+    """Tells from the detours whether another host steals a member's frames.
+
+    A long detour proves nothing: each late heartbeat of a busy server prolongs it. In a theft the broadcast frames
+    arrive, so the detour ends. Then the member misses our heartbeats again, and the next detour begins within a second.
+    """
+
+    def __init__(self) -> None:
+        self._astray: frozenset[NodeId] = frozenset()
+        self._ended_ns: dict[NodeId, int] = {}
+        """When the member's last detour ended."""
+        self._again_ns: dict[NodeId, int] = {}
+        """When a detour last began within a second after the end of the one before."""
+
+    def note(self, now_ns: int, astray: frozenset[NodeId]) -> None:
+        """These members get broadcast frames now, and no others."""
+        self._ended_ns |= dict.fromkeys(self._astray - astray, now_ns)
+        for node in (astray - self._astray) & self._ended_ns.keys():
+            if now_ns - self._ended_ns[node] < _SOON_NS:
+                self._again_ns[node] = now_ns
+        self._astray = astray
+
+    def warnings(self, now_ns: int, name: Callable[[NodeId], str], peers: Iterable[PeerStatus]) -> tuple[str, ...]:
+        """Warn of each member that is heard, but has lately needed one detour right after another.
+
+        A member that starts, fails or is unfit explains detours, also those of other members. So there is no warning
+        while a member is unfit, and a detour counts only if it began after the last change of any member's state.
+        """
+        peers = tuple(peers)
+        if any(peer.state is MemberState.UNFIT for peer in peers):
+            return ()
+        since_ns = max([now_ns - _DETOUR_NS - _SOON_NS, *(peer.since_ns for peer in peers)])
+        return tuple(
+            f"frames for {name(peer.node)} seem to go to another host, which uses that server's MAC address or "
+            "IP address. Find out which port of the switch that host is at. If the cause was only a loose "
+            "cable or a busy server, this warning ends after about ten seconds"
+            for peer in peers
+            if self._again_ns.get(peer.node, since_ns) > since_ns and now_ns - (peer.last_heard_ns or 0) < _SOON_NS
+        )
+
+
+class BroadcastFrames:
+    """Needs CAP_NET_RAW; without it nothing is sent."""
+
+    def __init__(self) -> None:
+        self._wire: socket.socket | None = None
+
+    def send(self, source: tuple[str, int], to: tuple[str, int], datagram: bytes) -> None:
+        """Send from one of this host's addresses and ports to another host's."""
+        with suppress(OSError, KernelError):  # Broadcast is only the second way: the ordinary frame may still arrive.
+            if self._wire is None:
+                self._wire = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK, 0)
+            own, other = ip_address(source[0]), ip_address(to[0])
+            where = (interface_of(own), 0x0800 if own.version == 4 else 0x86DD, 0, 0, _EVERYBODY)
+            self._wire.sendto(packet(own, other, udp(own, other, source[1], to[1], datagram)), where)
+
+    def close(self) -> None:
+        """Send no more."""
+        if self._wire is not None:
+            self._wire.close()
+
+
+def udp(source: Address, destination: Address, port: int, to_port: int, payload: bytes) -> bytes:
+    """`payload` behind a UDP header."""
+    header = struct.pack("!HHH", port, to_port, 8 + len(payload))
+    checksum = packet_checksum(source.packed, destination.packed, _UDP, header + b"\0\0" + payload)
+    checksum = checksum or 0xFFFF  # 0 says that there is none.
+    return header + checksum.to_bytes(2) + payload
+
+
+def packet(source: Address, destination: Address, content: bytes) -> bytes:
+    """`content`, a UDP datagram, behind an IP header."""
+    ends = source.packed + destination.packed
+    if source.version == 6:
+        return struct.pack("!IHBB", 6 << 28 | _CLASS << 20, len(content), _UDP, _HOPS) + ends + content
+    head = struct.pack("!BBHHHBB", 0x45, _CLASS, 20 + len(content), 0, 0, _HOPS, _UDP)
+    return head + internet_checksum(head + b"\0\0" + ends).to_bytes(2) + ends + content

@@ -1,0 +1,193 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Takes datagrams off the engine's sockets, hands on what members say, and bounds what anybody else can cost.
+
+A host that sends from a member's address can make us decrypt rubbish. The engine runs before all ordinary processes, so
+it spends a quarter of its time on that at the most: a socket that brought too much rubbish rests for a moment, and for
+a second it takes only datagrams with the numbers that members use next. So heartbeats get through a flood. A node that
+has just started may be heard only between two such seconds (*sieges*).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+
+from farmd.base.clock import boot_ns
+from farmd.base.errors import PeerError
+from farmd.base.phrases import listed
+from farmd.cluster.engine.net.transport import SocketAddress, Transport
+from farmd.cluster.engine.net.wire import Channel, Dropped, DropReason, Opened, sender_of
+from farmd.cluster.protocol.values.commands import PeerStatus
+from farmd.model.nodes import SILENT, MemberState, NodeId
+
+_BATCH = 64
+"""Datagrams taken from one socket before the loop looks at its timers again."""
+_WAKE_NS = 30_000
+"""What a turn of the event loop costs, on top of the datagrams."""
+_PATIENCE_NS = 1_000_000
+_SHARE = 4
+"""One part in so many of the time may be spent on worthless datagrams."""
+_REMEMBER_NS = 10_000_000_000
+_SIEGE_NS = 1_000_000_000
+_BACKLOG = 2048
+"""So many copies may come in a rush without an attack. A peer's kernel keeps some hundred datagrams for a server that
+does not answer ARP, and sends them when the cable is back. Another network has brought them long before."""
+_QUIET_NS = 2 * _SIEGE_NS
+"""After this time without rubbish, the next rubbish is a new matter."""
+_NUMBERS_S = 0.01
+"""How often a siege renews the numbers that it lets in. Until then copies from other heartbeat networks get in, too."""
+_STRANGE = frozenset({DropReason.SHORT, DropReason.FOREIGN, DropReason.UNKNOWN_KEY, DropReason.FORGED})
+"""A sender that knows a key causes none of these. Replayed datagrams are recognised by their number."""
+_OF_ANOTHER_KEY = (DropReason.UNKNOWN_KEY, DropReason.FORGED)
+_NOT_HEARD = SILENT | {MemberState.UNHEARD}
+
+
+class Budget:
+    """Says when to rest, so that rubbish takes no more than its share of the time."""
+
+    def __init__(self, now_ns: int) -> None:
+        self._wasted_ns = 0
+        self._since_ns = now_ns
+
+    def rest_ns(self, now_ns: int, took_ns: int, worthless: float) -> int:
+        """How long not to read after datagrams that took `took_ns`, a part `worthless` (0 to 1) of them rubbish."""
+        self._wasted_ns += int((took_ns + _WAKE_NS) * worthless)
+        if self._wasted_ns < _PATIENCE_NS:
+            return 0
+        rest_ns = _SHARE * self._wasted_ns - (now_ns - self._since_ns)
+        self._wasted_ns, self._since_ns = 0, now_ns + max(0, rest_ns)
+        return max(0, rest_ns)
+
+
+class Receiver:
+    """Reads one socket at a time, when the event loop says that there is something."""
+
+    def __init__(
+        self,
+        transport: Transport,
+        channel: Channel,
+        name: Callable[[NodeId], str],
+        begin: Callable[[], object],
+        deliver: Callable[[int, Opened], None],
+        heard: Callable[[int, int], None],
+        answered: Callable[[NodeId, int], None] = lambda *_: None,
+    ) -> None:
+        """`begin` is called before a socket is read, `deliver` with the time and a message.
+
+        `heard` gets the time and the place of the network that a peer was heard on.
+        `answered` gets a peer that has answered a challenge, and the port from which it did.
+        """
+        self._transport = transport
+        self._channel = channel
+        self._name = name
+        self._begin = begin
+        self._deliver = deliver
+        self._heard = heard
+        self._answered = answered
+        self._budget = Budget(boot_ns())
+        self._warnings: dict[str, int] = {}
+        """Each warning, and when there was last a reason for it."""
+        self._suspects: dict[str, NodeId] = {}
+        """The member that each warning of another key names. While that member is heard, its key is right."""
+        self._stranger = ""
+        """The address that rubbish came from last."""
+        self._copies = 0
+        """Datagrams in batches that had nothing new, since the last quiet time."""
+        self._rubbish_ns = 0
+        """When rubbish or such a batch came last."""
+        self._siege: asyncio.TimerHandle | None = None
+        self._siege_end_ns = 0
+        self._numbers: set[int] = set()
+        """In a siege, only datagrams with these sequence numbers are let in."""
+
+    def listen(self) -> None:
+        """Read every socket whenever something waits in it, and close those that are not needed any more."""
+        for own in self._transport.take_unbound():
+            asyncio.get_running_loop().remove_reader(own)
+            own.close()
+        for own in self._transport.sockets:
+            self._listen_to(own)
+
+    def _listen_to(self, own: socket.socket) -> None:
+        if own.fileno() >= 0:
+            asyncio.get_running_loop().add_reader(own, self._read, own)
+
+    def _read(self, own: socket.socket) -> None:
+        self._begin()
+        began_ns = boot_ns()
+        if began_ns - self._rubbish_ns > _QUIET_NS:
+            self._stranger, self._copies = "", 0
+        count = worthless = 0
+        for datagram, source in self._transport.receive(own, _BATCH):
+            now_ns = boot_ns()
+            count += 1
+            opened = self._channel.open(datagram, now_ns, self._transport.nodes_at(source))
+            if isinstance(opened, Opened) or opened.reason is DropReason.DUPLICATE:
+                self._heard(now_ns, self._transport.network(own))
+            if isinstance(opened, Opened):
+                self._deliver(now_ns, opened)
+            elif opened.reason is not DropReason.PIECE:
+                worthless += 1
+                self._refuse(own, source, datagram, opened)
+        now_ns = boot_ns()
+        if worthless == _BATCH:
+            self._copies, self._rubbish_ns = self._copies + worthless, now_ns
+            if self._copies > _BACKLOG:  # Somebody replays datagrams.
+                self._stranger = source[0]
+        if rest_ns := self._budget.rest_ns(now_ns, now_ns - began_ns, worthless / max(count, 1)):
+            loop = asyncio.get_running_loop()
+            loop.remove_reader(own)
+            loop.call_later(rest_ns / 1e9, self._listen_to, own)
+            if self._stranger and self._siege is None:
+                self._siege_end_ns = now_ns + _SIEGE_NS
+                self._hold_out()
+                text = f"somebody without the cluster's key floods this server from the address {self._stranger}"
+                self._warnings[f"{text}. Find out which port of the switch it comes from"] = boot_ns()
+
+    def _hold_out(self) -> None:
+        """Go on with the siege, or end it."""
+        if boot_ns() > self._siege_end_ns:
+            self._siege, self._stranger, self._numbers = None, "", set()
+            self._transport.admit()
+            return
+        if (numbers := self._channel.expected()) != self._numbers:
+            self._numbers = numbers
+            with suppress(OSError):  # The kernel has no room for the filter: the other bounds have to do.
+                self._transport.admit(numbers)
+        self._siege = asyncio.get_running_loop().call_later(_NUMBERS_S, self._hold_out)
+
+    def is_besieged(self, now_ns: int) -> bool:
+        """Whether a siege goes on, or has only paused. A living peer that was away may not be heard then."""
+        return bool(self._siege_end_ns) and now_ns < self._siege_end_ns + _SIEGE_NS
+
+    def warnings(self, peers: Sequence[PeerStatus] = ()) -> tuple[str, ...]:
+        """What the administrator has to fix."""
+        now_ns = boot_ns()
+        recent = (text for text, at_ns in self._warnings.items() if at_ns > now_ns - _REMEMBER_NS)
+        heard = {peer.node for peer in peers if peer.state not in _NOT_HEARD}
+        standing = (text for text in recent if self._suspects.get(text) not in heard)
+        return (*standing, *self._transport.thefts.warnings(now_ns, self._name, peers))
+
+    def _refuse(self, own: socket.socket, source: SocketAddress, datagram: bytes, dropped: Dropped) -> None:
+        if dropped.reply is not None:
+            self._transport.reply(own, source, dropped.reply)
+        if dropped.reason is DropReason.ANSWER:
+            self._answered(sender_of(datagram), source[1])
+        if dropped.reason in _STRANGE:
+            self._stranger, self._rubbish_ns = source[0], boot_ns()
+        if dropped.reason is DropReason.OVERTAKEN:
+            cause = "this server was restored from a snapshot, with its memory, so its peers ignore its messages as old"
+            raise PeerError("the membership engine", cause, "Nothing to do: another engine starts")
+        if dropped.reason in _OF_ANOTHER_KEY and (sender := sender_of(datagram)) in self._transport.nodes_at(source):
+            text = f"{self._name(sender)} ({source[0]}), or somebody with its address, uses another farm.key"
+            step = "If this persists, copy the right file over the wrong one, and run `farmctl reload` there"
+            warning = f"{text}: it is ignored. {step}"
+            self._warnings[warning], self._suspects[warning] = boot_ns(), sender
+        if dropped.reason is DropReason.MISNUMBERED:
+            number = sender_of(datagram)
+            whose = listed([self._name(node) for node in self._transport.nodes_at(source)])
+            text = f"{whose} ({source[0]}), or somebody with its address, sends as member number {number}"
+            step = "If this persists, compare the numbers of the members in farm.toml on all servers"
+            self._warnings[f"{text}, which is {self._name(number)} here: it is ignored. {step}"] = boot_ns()

@@ -1,0 +1,55 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Keeps a new server from serving beside the farm that it belongs to.
+
+Its farm.toml may lack members, as when a template names only the hosts that it was run for. Then it would know of no
+other node, be a majority of its own, and answer every client a second time. But the other nodes' farm.toml names it, so
+their heartbeats come here. A server that has never served together with others first listens for such heartbeats for a
+moment.
+"""
+
+from __future__ import annotations
+
+import secrets
+import select
+
+from farmd.base.clock import boot_ns
+from farmd.base.errors import Refused
+from farmd.cluster.engine.net.transport import Transport
+from farmd.cluster.engine.net.wire import Channel, Dropped
+from farmd.cluster.protocol.values.messages import Heartbeat
+from farmd.config.farm.keyring import KeyRing
+from farmd.config.farm.values import FarmConfig
+from farmd.model.nodes import BootId, NodeId
+from farmd.model.view import Roll
+
+_NUMBERS = range(1 << 16)
+_AT_ONCE = 64
+
+
+def open_transport(config: FarmConfig, ring: KeyRing, roll: Roll | None, *, is_heir: bool) -> Transport:
+    """The engine's sockets. `roll` is on this server's disk; an heir goes on where an engine has served.
+
+    Raises Refused if a node that `config` does not name serves, and sends heartbeats to this server.
+    """
+    transport = Transport(config)
+    if not is_heir and (roll is None or roll.voters == {config.me.id}):
+        _refuse_second_farm(config, ring, transport)
+    return transport
+
+
+def _refuse_second_farm(config: FarmConfig, ring: KeyRing, transport: Transport) -> None:
+    named = {member.id for member in config.members}
+    channel = Channel(ring, config.farm, config.me.id, BootId(secrets.randbits(64)), frozenset(map(NodeId, _NUMBERS)))
+    end_ns = boot_ns() + 2 * config.timing.lease_ns
+    while (left_ns := end_ns - boot_ns()) > 0:
+        for own in select.select(transport.sockets, [], [], left_ns / 1e9)[0]:
+            for datagram, source in transport.receive(own, _AT_ONCE):
+                opened = channel.open(datagram, boot_ns())
+                if isinstance(opened, Dropped):
+                    if opened.reply is not None:
+                        transport.reply(own, source, opened.reply)
+                elif opened.sender in named:
+                    return  # A member that our farm.toml names: we join its farm.
+                elif isinstance(opened.message, Heartbeat) and opened.message.leased:
+                    cause = f"it does not name member {opened.sender} ({source[0]}), which serves in this farm"
+                    raise Refused(str(config.path), cause, "Give this server the farm.toml of the others")

@@ -1,0 +1,67 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Has the kernel drop datagrams that come from no member, before they cost the engine anything.
+
+A classic BPF program on the socket, which needs no privilege, looks at the source address in the IP header. In a flood
+from members' addresses it looks at our sequence number instead: strangers cannot tell which one comes next.
+"""
+
+from __future__ import annotations
+
+import socket
+import struct
+from collections.abc import Iterable
+from ipaddress import ip_address
+
+from farmd.host.frames.packet_filter import (
+    JUMP_IF_EQUAL,
+    LOAD_HALF,
+    LOAD_WORD,
+    RETURN,
+    WHOLE,
+    Field,
+    Instruction,
+    accept_if,
+    attach,
+)
+
+_NETWORK_HEADER = 0x100000000 - 0x100000
+"""SKF_NET_OFF: offsets from here count from the beginning of the IP header."""
+_SOURCE_AT = {4: 12, 6: 8}
+_PORT_AT = {socket.AF_INET: 20 + 2, socket.AF_INET6: 2}
+"""Where a raw socket has the destination port: only IPv4 brings its header. Engines send no IP options."""
+_NUMBER_AT = 8 + 24
+"""Where the lower half of the sequence number is: behind the UDP header, in `farmd.cluster.engine.net.wire.HEADER`."""
+
+
+def accept_only(own: socket.socket, sources: Iterable[str]) -> None:
+    """Let only datagrams from these addresses into `own`, from now on."""
+    attach(own, _from(own, sources))
+
+
+def accept_strangers(raw: socket.socket, sources: Iterable[str], port: int) -> None:
+    """Let only datagrams for `port` that come from none of these addresses into a raw socket for UDP."""
+    program = [(RETURN, 0, 0, 0) if one[0] == RETURN else one for one in _from(raw, sources)]
+    attach(raw, [*program, *accept_if([(LOAD_HALF, _PORT_AT[raw.family], port)])])
+
+
+def _from(own: socket.socket, sources: Iterable[str]) -> list[Instruction]:
+    """Instructions that accept a packet from one of these addresses."""
+    version = 6 if own.family == socket.AF_INET6 else 4
+    program: list[Instruction] = []
+    for address in map(ip_address, sources):
+        if address.version == version:
+            program += accept_if(_words(_NETWORK_HEADER + _SOURCE_AT[version], address.packed))
+    return program
+
+
+def accept_numbered(own: socket.socket, numbers: Iterable[int]) -> None:
+    """Let only datagrams with these sequence numbers into `own`, from now on."""
+    program: list[Instruction] = [(LOAD_WORD, 0, 0, _NUMBER_AT)]
+    for number in numbers:
+        program += (JUMP_IF_EQUAL, 0, 1, number & 0xFFFFFFFF), (RETURN, 0, 0, WHOLE)
+    attach(own, program)
+
+
+def _words(at: int, packed: bytes) -> list[Field]:
+    """Each 32-bit word of `packed`."""
+    return [(LOAD_WORD, at + 4 * place, word) for place, (word,) in enumerate(struct.iter_unpack(">I", packed))]

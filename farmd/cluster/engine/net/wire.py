@@ -1,0 +1,385 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Messages as datagrams: encrypted, authentic, never accepted twice, never from an earlier session.
+
+An *incarnation* is one run of a node's engine; its boot id names it. We have a *session* with the incarnation of each
+node that answered our challenge last.
+
+Header, 28 bytes, authenticated as associated data, big-endian:
+
+    magic and version 4 | key id 1 | frame 1 | sender 2 | cluster id 4 | boot id 8 | sequence number 8
+
+The rest is AES-256-GCM-SIV under a key that HKDF-SHA256 derives for this sender and this incarnation, with 4 zero bytes
+and the sequence number as nonce. An incarnation counts up, and a new one has a new key. So no disk, no clock and no
+random nonce is needed.
+
+A sequence number must be above the last one of the same incarnation, so a copy of a datagram (from a second network, or
+from an attacker) is dropped. By how much it is above can be told only with the key. So in a flood the kernel picks out
+members' datagrams by the numbers that come next, also if the attacker sees each one. A new incarnation is believed only
+after it has answered a challenge: we send it a fresh nonce, and it sends the nonce back. That costs one round trip at a
+start and stops the replay of whole old sessions. Whoever holds a key of the ring can speak for any node.
+
+A long message travels in *pieces*, because anybody can fill the memory in which a kernel joins IP fragments. All pieces
+have the message's sequence number. Each has its own number (from 1) and the count of pieces behind the header, and its
+own number instead of the nonce's 4 zero bytes.
+
+A server that is restored from a snapshot with its memory repeats old sequence numbers. With plain GCM a listener could
+then forge messages; with GCM-SIV it only sees whether two messages are equal. A peer that notices the old numbers tells
+the server so, once a second. The restored engine ends, and the next one is a new incarnation.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import secrets
+import struct
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import dataclass
+from enum import IntEnum, StrEnum
+
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+
+from farmd.cluster.engine.net.cipher import STEP_BYTES, SenderCipher, next_numbers
+from farmd.cluster.protocol.values.binary import WireError
+from farmd.cluster.protocol.values.messages import ClusterMessage, decode, encode
+from farmd.config.farm.keyring import KeyRing
+from farmd.model.nodes import BootId, NodeId
+
+MAGIC = b"FMD\x02"
+HEADER = struct.Struct(">4sBBHIQQ")
+TAG_BYTES = 16
+MAX_DATAGRAM = 65_507
+PIECE_BYTES = 1150
+"""A datagram with this much of a message fits into the smallest MTU of IPv6."""
+_PIECE = struct.Struct(">HH")
+CHALLENGE_LIFE_NS = 2_000_000_000
+_CHALLENGE = struct.Struct(">HQQ")
+_MOST_CIPHERS = 512
+_MOST_CHALLENGES = 64
+"""For one node at a time: an attacker who recorded its earlier incarnations may replay them all."""
+_MOST_COPIES = 8
+"""A datagram comes once by each network. A new incarnation is challenged on every one of them."""
+_LATE = 64 << 8 * STEP_BYTES - 1
+"""64 steps of average size. A datagram that far behind is neither merely late nor a copy from a second network."""
+_RESEAL_NS = 40_000_000
+_TELL_NS = 1_000_000_000
+
+
+class Frame(IntEnum):
+    """What a datagram carries."""
+
+    MESSAGE = 1
+    CHALLENGE = 2
+    """For (node, boot id): prove that you are alive by returning this nonce."""
+    ANSWER = 3
+    PAST = 4
+    """For (node, boot id): you have reached this sequence number. If yours is lower, you were restored."""
+    PIECE = 5
+
+
+class DropReason(StrEnum):
+    """Why a datagram yields no message."""
+
+    SHORT = "short"
+    FOREIGN = "foreign"
+    """Not our protocol, version or farm."""
+    UNKNOWN_SENDER = "unknown-sender"
+    UNKNOWN_KEY = "unknown-key"
+    FORGED = "forged"
+    """It does not decrypt: another key, or it was changed on its way."""
+    DUPLICATE = "duplicate"
+    """Its sequence number was seen, or a later one was."""
+    NEW_BOOT = "new-boot"
+    """An incarnation that we do not know yet; it has been challenged."""
+    CHALLENGE = "challenge"
+    """Not a message: a peer asks us to prove that we are alive."""
+    ANSWER = "answer"
+    """Not a message: a peer has proved it."""
+    PIECE = "piece"
+    """Not a message yet: more pieces of it must come. This is not counted."""
+    MISNUMBERED = "misnumbered"
+    """Authentic, but the number in it belongs to a member with another address."""
+    OVERTAKEN = "overtaken"
+    """A peer has seen a higher sequence number of this incarnation than it has sent: this server went back in time."""
+    MALFORMED = "malformed"
+    """Authentic, but no message of ours: a peer with another version?"""
+
+
+@dataclass(frozen=True, slots=True)
+class Opened:
+    """An authentic, fresh message."""
+
+    sender: NodeId
+    boot: BootId
+    message: ClusterMessage
+
+
+_FRAMES = frozenset(Frame)
+
+
+@dataclass(frozen=True, slots=True)
+class Dropped:
+    """No message. If `reply` is there, send it to where the datagram came from."""
+
+    reason: DropReason
+    reply: bytes | None = None
+
+
+@dataclass(slots=True)
+class _Session:
+    boot: BootId
+    seq: int
+    told_ns: int = -_TELL_NS
+    """When the sender was told last that it is behind."""
+
+
+@dataclass(slots=True)
+class _Challenge:
+    nonce: int
+    until_ns: int
+    datagram: bytes = b""
+    sealed_ns: int = 0
+
+
+def cluster_id(farm: str) -> int:
+    """The farm's 32-bit number on the wire, from its name."""
+    return int.from_bytes(hashlib.sha256(b"farmd cluster " + farm.encode()).digest()[:4], "big")
+
+
+def sender_of(datagram: bytes) -> NodeId:
+    """Whose number a datagram carries, true or not."""
+    return NodeId(HEADER.unpack_from(datagram)[3])
+
+
+class Channel:
+    """One incarnation of one node on the wire.
+
+    `counters` counts what was dropped, by reason. `nonce` draws 64 random bits; it is a parameter for tests only.
+    """
+
+    def __init__(
+        self,
+        ring: KeyRing,
+        farm: str,
+        me: NodeId,
+        boot: BootId,
+        members: frozenset[NodeId],
+        *,
+        nonce: Callable[[], int] = lambda: secrets.randbits(64),
+    ) -> None:
+        self._ring = ring
+        self._cluster = cluster_id(farm)
+        self._me = me
+        self._boot = boot
+        self._members = members - {me}
+        self._nonce = nonce
+        self._seq = 0
+        self._sealer = self._derive(ring.active, me, boot)
+        self._ciphers: dict[tuple[int, NodeId, BootId], SenderCipher] = {}
+        self._sessions: dict[NodeId, _Session] = {}
+        self._challenges: dict[NodeId, dict[BootId, _Challenge]] = {}
+        self.counters: Counter[DropReason] = Counter()
+
+    def listen_to(self, members: frozenset[NodeId]) -> None:
+        """Listen to these from now on, and to nobody else."""
+        self._members = members - {self._me}
+
+    def expected(self) -> set[int]:
+        """The sequence numbers that may come next from senders that have proved that they know a key."""
+        members = []
+        for node, session in self._sessions.items():
+            for number in self._ring.keys:  # A member may begin to seal with another key of the ring at any time.
+                if (name := (number, node, session.boot)) not in self._ciphers:
+                    self._ciphers[name] = self._derive(*name)
+                members.append((self._ciphers[name], session.seq))
+        new = [
+            (cipher, cipher.seq)
+            for (_, node, boot), cipher in self._ciphers.items()
+            if boot in self._challenges.get(node, ())
+        ]
+        return next_numbers(members) | next_numbers(new)
+
+    def rekey(self, ring: KeyRing) -> None:
+        """Go on with other keys. Sessions and sequence numbers stay, since every key makes nonces new."""
+        # Keep the ciphers of unchanged keys: in a flood, only senders that `expected` knows are heard.
+        same = {number for number, key in ring.keys.items() if self._ring.keys.get(number) == key}
+        self._ciphers = {name: cipher for name, cipher in self._ciphers.items() if name[0] in same}
+        self._ring = ring
+        self._sealer = self._derive(ring.active, self._me, self._boot)
+
+    def seal(self, message: ClusterMessage) -> list[bytes]:
+        """`message` as datagrams, which may go to any number of peers over any number of networks."""
+        body = encode(message)
+        if len(body) <= PIECE_BYTES:
+            return [self._seal(Frame.MESSAGE, body)]
+        header, starts = self._next_header(Frame.PIECE), range(0, len(body), PIECE_BYTES)
+        return [
+            self._encrypt(header + _PIECE.pack(number, len(starts)), body[at : at + PIECE_BYTES], number)
+            for number, at in enumerate(starts, start=1)
+        ]
+
+    def probe(self, node: NodeId) -> bytes | None:
+        """A challenge that only tests the way to `node` and back. None if `node` was never heard."""
+        if (session := self._sessions.get(node)) is None:
+            return None
+        return self._seal(Frame.CHALLENGE, _CHALLENGE.pack(node, session.boot, self._nonce()))
+
+    def open(self, datagram: bytes, now_ns: int, at_source: frozenset[NodeId] | None = None) -> Opened | Dropped:
+        """What a received datagram says. Never raises, whatever the bytes.
+
+        `at_source`: the members whose address it came from; only they are believed. None: any is.
+        """
+        result = self._open(datagram, now_ns, at_source)
+        if isinstance(result, Dropped) and result.reason is not DropReason.PIECE:
+            self.counters[result.reason] += 1
+        return result
+
+    def _seal(self, frame: Frame, body: bytes) -> bytes:
+        return self._encrypt(self._next_header(frame), body)
+
+    def _next_header(self, frame: Frame) -> bytes:
+        self._seq = self._sealer.after(self._seq)
+        return HEADER.pack(MAGIC, self._ring.active, frame, self._me, self._cluster, self._boot, self._seq)
+
+    def _encrypt(self, header: bytes, body: bytes, piece: int = 0) -> bytes:
+        return header + self._sealer.aead.encrypt(_gcm_nonce(self._seq, piece), body, header)
+
+    def _open(self, datagram: bytes, now_ns: int, at_source: frozenset[NodeId] | None) -> Opened | Dropped:
+        if not HEADER.size + TAG_BYTES <= len(datagram) <= MAX_DATAGRAM:
+            return Dropped(DropReason.SHORT)
+        magic, key_id, frame, number, cluster, boot_number, seq = HEADER.unpack_from(datagram)
+        sender, boot = NodeId(number), BootId(boot_number)
+        if magic != MAGIC or cluster != self._cluster or frame not in _FRAMES:
+            return Dropped(DropReason.FOREIGN)
+        if sender not in self._members and (sender != self._me or boot == self._boot):
+            return Dropped(DropReason.UNKNOWN_SENDER)
+        if key_id not in self._ring.keys:
+            return Dropped(DropReason.UNKNOWN_KEY)
+        session = self._sessions.get(sender)
+        if session is not None and session.boot == boot and seq <= session.seq:
+            return self._tell_past(session, sender, datagram, now_ns)
+        known = self._ciphers.get((key_id, sender, boot))
+        if known is not None and (seq < known.seq or (seq == known.seq and known.copies >= _MOST_COPIES)):
+            return Dropped(DropReason.DUPLICATE)  # Somebody replays an incarnation that has ended.
+        is_astray = sender == self._me or (at_source is not None and sender not in at_source)
+        if frame == Frame.PIECE and (is_astray or (known and known.has_had(seq, _piece_number(datagram)))):
+            return Dropped(DropReason.DUPLICATE)
+        body = self._decrypt(key_id, sender, boot, seq, datagram)
+        if body is None:
+            return Dropped(DropReason.FORGED)
+        if is_astray:
+            return Dropped(DropReason.MISNUMBERED)
+        if frame == Frame.PIECE and not body:
+            return Dropped(DropReason.PIECE)
+        if session is not None and session.boot == boot:
+            session.seq = seq
+        return self._dispatch(Frame(frame), sender, boot, seq, body, now_ns)
+
+    def _dispatch(
+        self, frame: Frame, sender: NodeId, boot: BootId, seq: int, body: bytes, now_ns: int
+    ) -> Opened | Dropped:
+        if frame is Frame.CHALLENGE:
+            return self._answer(body)
+        if frame is Frame.ANSWER:
+            return self._believe(sender, boot, seq, body, now_ns)
+        if frame is Frame.PAST:
+            return Dropped(DropReason.OVERTAKEN if self._is_past(body) else DropReason.DUPLICATE)
+        session = self._sessions.get(sender)
+        if session is None or session.boot != boot:
+            return Dropped(DropReason.NEW_BOOT, self._challenge(sender, boot, now_ns))
+        try:
+            return Opened(sender, boot, decode(body))
+        except WireError:
+            return Dropped(DropReason.MALFORMED)
+
+    def _challenge(self, sender: NodeId, boot: BootId, now_ns: int) -> bytes:
+        """Ask a new incarnation to return a fresh nonce. Older challenges stay valid, so that a replay evicts none."""
+        known = self._challenges.setdefault(sender, {})
+        for old in [one for one, challenge in known.items() if challenge.until_ns <= now_ns]:
+            del known[old]
+        if boot not in known:
+            if len(known) >= _MOST_CHALLENGES:
+                del known[next(iter(known))]
+            known[boot] = _Challenge(self._nonce(), now_ns + CHALLENGE_LIFE_NS)
+        challenge = known[boot]
+        # Each sealing uses a number up. Replays must not drive this node past the numbers that flooded peers admit.
+        if not challenge.datagram or now_ns - challenge.sealed_ns >= _RESEAL_NS:
+            challenge.datagram = self._seal(Frame.CHALLENGE, _CHALLENGE.pack(sender, boot, challenge.nonce))
+            challenge.sealed_ns = now_ns
+        return challenge.datagram
+
+    def _answer(self, body: bytes) -> Dropped:
+        """Return the nonce if it is meant for this very incarnation."""
+        if len(body) != _CHALLENGE.size:
+            return Dropped(DropReason.MALFORMED)
+        node, boot, _ = _CHALLENGE.unpack(body)
+        mine = (node, boot) == (self._me, self._boot)
+        return Dropped(DropReason.CHALLENGE, self._seal(Frame.ANSWER, body) if mine else None)
+
+    def _believe(self, sender: NodeId, boot: BootId, seq: int, body: bytes, now_ns: int) -> Dropped:
+        """Begin a session with a sender that has returned our nonce in time."""
+        if len(body) != _CHALLENGE.size:
+            return Dropped(DropReason.MALFORMED)
+        node, named, nonce = _CHALLENGE.unpack(body)
+        challenge = self._challenges.get(sender, {}).get(boot)
+        fresh = challenge is not None and challenge.nonce == nonce and now_ns < challenge.until_ns
+        if fresh and (node, named) == (sender, boot):
+            self._sessions[sender] = _Session(boot, seq)
+            del self._challenges[sender]
+            self._ciphers = {key: cipher for key, cipher in self._ciphers.items() if key[1] != sender or key[2] == boot}
+        return Dropped(DropReason.ANSWER)
+
+    def _tell_past(self, session: _Session, sender: NodeId, datagram: bytes, now_ns: int) -> Dropped:
+        """Drop an old datagram. Tell its sender if it is far behind; only once a second, as anybody can replay it."""
+        _, key_id, _, _, _, _, seq = HEADER.unpack_from(datagram)
+        if session.seq - seq < _LATE or now_ns < session.told_ns + _TELL_NS:
+            return Dropped(DropReason.DUPLICATE)
+        if self._decrypt(key_id, sender, session.boot, seq, datagram) is None:
+            return Dropped(DropReason.FORGED)  # It must not use up the notice that a restored server needs.
+        session.told_ns = now_ns
+        notice = self._seal(Frame.PAST, _CHALLENGE.pack(sender, session.boot, session.seq))
+        return Dropped(DropReason.DUPLICATE, notice)
+
+    def _is_past(self, body: bytes) -> bool:
+        """Whether a peer has seen a higher number of ours than we have sent. A replayed PAST never names one."""
+        if len(body) != _CHALLENGE.size:
+            return False
+        node, boot, seq = _CHALLENGE.unpack(body)
+        return bool((node, boot) == (self._me, self._boot) and seq > self._seq)
+
+    def _decrypt(self, key_id: int, sender: NodeId, boot: BootId, seq: int, datagram: bytes) -> bytes | None:
+        """The body; None if the datagram is not authentic; b"" if it is a piece of a message that is incomplete."""
+        key = (key_id, sender, boot)
+        known = self._ciphers.get(key)
+        cipher = known or self._derive(*key)
+        is_piece = HEADER.unpack_from(datagram)[2] == Frame.PIECE
+        number, count = _PIECE.unpack_from(datagram, HEADER.size) if is_piece else (0, 0)
+        size = HEADER.size + is_piece * _PIECE.size
+        try:
+            body = cipher.aead.decrypt(_gcm_nonce(seq, number), datagram[size:], datagram[:size])
+        except InvalidTag:
+            return None
+        # Only what decrypted is kept, so that forged boot ids cannot fill the cache.
+        is_believed = sender in self._sessions and self._sessions[sender].boot == boot
+        if is_believed or len(self._ciphers) < _MOST_CIPHERS:
+            self._ciphers[key] = cipher
+        if is_piece and not (body := cipher.join(seq, number, count, body)):
+            return b""  # `cipher.seq` stays, so that `expected` still names the other pieces.
+        cipher.copies = cipher.copies + 1 if seq == cipher.seq else 1
+        cipher.seq = max(cipher.seq, seq)
+        return body
+
+    def _derive(self, key_id: int, sender: NodeId, boot: BootId) -> SenderCipher:
+        info = b"farmd" + struct.pack(">IH", self._cluster, sender)
+        derived = HKDF(algorithm=SHA256(), length=64, salt=struct.pack(">Q", boot), info=info)
+        return SenderCipher(derived.derive(self._ring.keys[key_id]))
+
+
+def _gcm_nonce(seq: int, piece: int) -> bytes:
+    return struct.pack(">IQ", piece, seq)
+
+
+def _piece_number(datagram: bytes) -> int:
+    return int(_PIECE.unpack_from(datagram, HEADER.size)[0])

@@ -1,0 +1,134 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What the engine needs of a farm.toml, and its JSON form: the daemon reads the file and sends this to the engine."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import astuple, dataclass
+from ipaddress import ip_address
+from typing import Any, Self
+
+from farmd.cluster.protocol.values.settings import Settings
+from farmd.config.farm.config_id import config_id, placement
+from farmd.config.farm.values import ClusterConfig, Delivery, FarmConfig, Profile, Timing
+from farmd.model.nodes import NodeId, Role
+from farmd.model.placement import Placed
+from farmd.model.rules import Affinity, Protocol, Rule
+from farmd.model.view import ConfigId, weights_table
+
+UNWRITTEN = "voters.unwritten"
+"""An event that is not for people: the daemon should ask for `unwritten`, write it to the disk, and say `written`."""
+VOTE_WANTED = "vote.wanted"
+"""An event that is not for people: the daemon should ask for `vote`, which says whether the third vote is wanted."""
+
+
+@dataclass(frozen=True, slots=True)
+class Endpoints:
+    """Where heartbeats are sent to: each member's address in every heartbeat network, and the port."""
+
+    port: int
+    addresses: Mapping[NodeId, tuple[str, ...]]
+
+
+@dataclass(frozen=True, slots=True)
+class EngineConfig:
+    """What the engine needs of one farm.toml."""
+
+    settings: Settings
+    endpoints: Endpoints
+    rules: tuple[Rule, ...] = ()
+    virtual_mac: bytes | None = None
+    """Where neighbours are told that VIPs are; None: at a node's own address."""
+
+    @classmethod
+    def of(cls, config: FarmConfig, hash_key: bytes) -> Self:
+        """What the engine needs of `config`."""
+        settings = Settings(
+            me=config.me.id,
+            role=config.me.role,
+            voters=config.voters,
+            nodes=frozenset(member.id for member in config.nodes),
+            witnesses=frozenset(member.id for member in config.members if member.role is Role.WITNESS),
+            weights=tuple(weights_table(weights) for weights in config.weights),
+            timing=config.timing,
+            profile=config.profile,
+            third_vote=has_third_vote(config),
+            store=config.third_vote if has_third_vote(config) else "",
+            drain_deadline_ns=int(config.drain_deadline_s * 1e9),
+            directed=config.delivery is Delivery.DIRECTED,
+            config_id=config_id(config, hash_key),
+            groups=tuple(group.name for group in config.groups),
+            placement=placement(config, hash_key),
+            copies=config.copies,
+            names={member.id: member.name for member in config.members},
+        )
+        places = {member.id: tuple(map(str, member.addresses)) for member in config.members}
+        return cls(settings, Endpoints(config.port, places), config.rules, config.shared_mac)
+
+    def encode(self) -> dict[str, Any]:
+        """As plain JSON values."""
+        settings = self.settings
+        return {
+            "me": settings.me,
+            "role": settings.role,
+            "voters": sorted(settings.voters),
+            "nodes": sorted(settings.nodes),
+            "witnesses": sorted(settings.witnesses),
+            "weights": [table.hex() for table in settings.weights],
+            "timing": astuple(settings.timing),
+            "profile": settings.profile,
+            "third_vote": settings.third_vote,
+            "store": settings.store,
+            "drain_deadline_ns": settings.drain_deadline_ns,
+            "directed": settings.directed,
+            "file": settings.config_id,
+            "groups": settings.groups,
+            "placement": [astuple(one) for one in settings.placement],
+            "copies": [[group, *sorted(nodes)] for group, nodes in settings.copies.items()],
+            "rules": [[str(rule.vip), *astuple(rule)[:2], *astuple(rule)[3:]] for rule in self.rules],
+            "members": [[node, settings.name(node), *places] for node, places in self.endpoints.addresses.items()],
+            "port": self.endpoints.port,
+            "mac": (self.virtual_mac or b"").hex(),
+        }
+
+    @classmethod
+    def decode(cls, data: Mapping[str, Any]) -> Self:
+        """The inverse of `encode`. KeyError, TypeError or ValueError: the daemon speaks another version."""
+        settings = Settings(
+            me=NodeId(data["me"]),
+            role=Role(data["role"]),
+            voters=frozenset(map(NodeId, data["voters"])),
+            nodes=frozenset(map(NodeId, data["nodes"])),
+            witnesses=frozenset(map(NodeId, data["witnesses"])),
+            weights=tuple(map(bytes.fromhex, data["weights"])),
+            timing=Timing(*data["timing"]),
+            profile=Profile(data["profile"]),
+            third_vote=data["third_vote"],
+            store=data.get("store", ""),  # The farmd of an earlier release does not send it.
+            drain_deadline_ns=data["drain_deadline_ns"],
+            directed=data["directed"],
+            config_id=ConfigId(data["file"]),
+            groups=tuple(data["groups"]),
+            placement=tuple(Placed(*one) for one in data["placement"]),
+            copies={group: frozenset(map(NodeId, nodes)) for group, *nodes in data["copies"]},
+            names={NodeId(node): name for node, name, *_ in data["members"]},
+        )
+        places = {NodeId(node): tuple(places) for node, _, *places in data["members"]}
+        rules = tuple(map(_rule, data["rules"]))
+        return cls(settings, Endpoints(data["port"], places), rules, bytes.fromhex(data["mac"]) or None)
+
+
+def has_third_vote(config: ClusterConfig) -> bool:
+    """Only two nodes need a third vote: of three, two are a majority."""
+    return bool(config.third_vote) and len(config.members) == len(config.nodes) == len(config.voters) == 2
+
+
+def _rule(data: Sequence[Any]) -> Rule:
+    vip, index, name, protocol, port, affinity, group, last_port = data
+    return Rule(index, name, ip_address(vip), Protocol(protocol), port, Affinity(affinity), group, last_port)
+
+
+def name_in(configs: Iterable[EngineConfig], node: NodeId) -> str:
+    """What people call a member of any of these configurations."""
+    known = (config.settings.names for config in configs)
+    return next((names[node] for names in known if node in names), f"node {node}")

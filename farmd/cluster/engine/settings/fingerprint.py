@@ -1,0 +1,47 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Tells which changes of farm.toml need another engine. All others come into force by a view."""
+
+from __future__ import annotations
+
+import hashlib
+from dataclasses import replace
+
+from farmd.base.errors import Refused
+from farmd.config.farm.values import FarmConfig
+from farmd.config.module.pair import check_contents
+
+
+def fingerprint(config: FarmConfig) -> str:
+    """A hash over what a running engine cannot change: farm, number, role, whether it filters, and `pin_dir`."""
+    parts = (
+        config.farm,
+        config.me.id,
+        config.me.role,
+        config.filters,
+        str(config.pin_dir),
+    )
+    return hashlib.sha256(repr(parts).encode()).hexdigest()[:16]
+
+
+def check_change(before: FarmConfig, after: FarmConfig) -> None:
+    """Refused if `after` cannot take the place of `before`, however it is done.
+
+    Servers with different names of the farm do not hear each other.
+    """
+    if after.farm != before.farm:
+        step = (
+            f'Write `name = "{before.farm}"` in [farm] again. Or rename it, which interrupts its clients: 1. Run '
+            f"`farmctl leave --force --within 1` on each server that is still in {before.farm}. "
+            "2. Only then write the new name there, and restart farmd. 3. Wait until `farmctl status` says healthy. "
+            "`rollback` cannot go back past a new name: edit farm.toml and apply it instead"
+        )
+        raise Refused(f"farm {before.farm}", f"it cannot be called {after.farm} while it serves", step)
+    pairs = {module.name: module.pair for module in before.modules}
+    for module in after.modules:
+        check_contents(module.name, pairs.get(module.name), module.pair)
+
+
+def needing_new_engine(before: FarmConfig, after: FarmConfig) -> list[str]:
+    """Servers that need another engine if `after` takes the place of `before`: connections to their VIPs are reset."""
+    old = {member.name: fingerprint(replace(before, me=member)) for member in before.members}
+    return [one.name for one in after.members if old.get(one.name, "") not in ("", fingerprint(replace(after, me=one)))]

@@ -1,0 +1,67 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Tells a failed switch from a failed node. Pure.
+
+All nodes lose a switch together, but they notice it, and get it back, one after the other. The first nodes that are
+back must not give up the last node: that would reset its connections. Patience only delays a view, so no promise rests
+on it.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from farmd.cluster.protocol.values.settings import FAR_NS, NEVER_NS
+
+if TYPE_CHECKING:
+    from farmd.cluster.protocol.memory.state import State
+
+_SWITCH_NS = 3_000_000_000
+"""The ports of a switch that reboots come back within this time of each other."""
+
+
+@dataclass(slots=True)
+class SwitchPatience:
+    """From when on one voter may give members up."""
+
+    silent_ns: int = NEVER_NS
+    """... that are silent."""
+    unfit_ns: int = FAR_NS
+    """... that say that clients cannot reach them."""
+    _outage_ns: int | None = FAR_NS
+    """Since when this voter hears no majority, or all members are unfit. None: no outage. FAR_NS: since its start."""
+    _first_ns: int = NEVER_NS
+    """When an outage ended. It moves on to a later outage only once every member has been heard since."""
+    _begun_ns: int = NEVER_NS
+    """When that outage began."""
+    _back_ns: int = NEVER_NS
+    """When the last outage ended."""
+    _left_ns: int = 0
+    """For how long that member could still be waited for at `_back_ns`."""
+
+    def note(self, state: State, now_ns: int, *, has_majority: bool) -> None:
+        """Call it before each decision about the members."""
+        members, since_ns = state.view.members, self._outage_ns
+        unfit = state.unfit_nodes() & members
+        # If all carriers are lost for less than `contact_ns`, the majority remains. So wait that long, and one
+        # heartbeat more, in which a node notices that its carrier is back.
+        self.unfit_ns = min(self.unfit_ns, now_ns + state.contact_ns + state.heartbeat_ns) if unfit else FAR_NS
+        if not has_majority or (unfit and unfit == members):
+            self._outage_ns = now_ns if since_ns is None else since_ns
+            return
+        self._outage_ns = None
+        if since_ns is None or since_ns == FAR_NS:
+            return
+        # Ports may bounce while a switch boots, so a later outage renews the wait for a member that is still silent.
+        # All waits for it add up to `_SWITCH_NS` at most. Otherwise a flapping link would keep a dead node in the view.
+        if all(state.peers[node].mutual_ns >= self._first_ns for node in members - {state.me}):
+            self._begun_ns, self._first_ns, self._left_ns = since_ns, now_ns, max(state.promise_ns, _SWITCH_NS)
+        else:
+            self._left_ns -= since_ns - self._back_ns
+        self._back_ns = now_ns
+        if self._left_ns > 0:
+            self.silent_ns = now_ns + min(max(state.promise_ns, now_ns - self._begun_ns), self._left_ns)
+
+    def believes_unfit(self, now_ns: int) -> bool:
+        """Whether members that report being unfit are left out now."""
+        return now_ns >= max(self.unfit_ns, self.silent_ns)

@@ -1,0 +1,134 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a node knows about one other member from the heartbeats it got."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from farmd.cluster.protocol.values.messages import Heard, Heartbeat
+from farmd.cluster.protocol.values.settings import NEVER_NS
+from farmd.model.nodes import BootId, NodeId
+from farmd.model.view import NO_BALLOT, Ballot, Roll
+
+_SEARCH_NS, _DETOUR_NS = 30_000_000_000, 10_000_000_000
+"""How long a silent peer gets broadcast frames, and how long they go on after the last reason for them."""
+
+
+def boot_tag(boot: BootId) -> int:
+    """The part of a boot id that heartbeats carry: an echo of an older incarnation must not count for a newer one."""
+    return boot & 0xFFFFFFFF
+
+
+@dataclass(slots=True)
+class Peer:
+    """One other member. All times are receive times on this node's clock, `NEVER_NS` if it has not happened."""
+
+    id: NodeId
+    last: Heartbeat | None = None
+    """Its newest heartbeat."""
+    heard_ns: int = NEVER_NS
+    met_ns: int = NEVER_NS
+    """When this incarnation was heard first."""
+    mutual_ns: int = NEVER_NS
+    """Its newest heartbeat that said it hears this incarnation of ours: contact both ways."""
+    steady_ns: int = NEVER_NS
+    """Since when contact both ways has had no gap."""
+    back_ns: int = NEVER_NS
+    """When contact with this incarnation came back after a gap. Its lease, or ours, may have ended in the gap."""
+    supported_seq: int = 0
+    supported_ballot: Ballot = NO_BALLOT
+    """The newest of its heartbeats that we stand by as a voter, and under which view (rule 2)."""
+    idle_ns: int = NEVER_NS
+    """Since when it has said, under our view, that it holds no lease; NEVER_NS while that is not so."""
+    disk: Roll | None = None
+    """The roll on its disk, as it last told a proposer here."""
+    gone_boot: BootId | None = None
+    """The incarnation that said goodbye."""
+    failed: bool = False
+    """It fell out of a view without a goodbye and has not been let in since."""
+    resent_ns: int = NEVER_NS
+    """When we last helped it to a view that it missed."""
+    astray_ns: int = NEVER_NS
+    """When it last seemed that what we send does not reach it."""
+
+    @property
+    def ballot(self) -> Ballot:
+        """The view it has adopted, as far as we know."""
+        return self.last.ballot if self.last else NO_BALLOT
+
+    @property
+    def boot(self) -> BootId | None:
+        """Its incarnation, as far as we know."""
+        return self.last.boot if self.last else None
+
+    @property
+    def line(self) -> BootId | None:
+        """The boot id of the first engine in its line of heirs: see `Heartbeat.line`."""
+        return self.last.line or self.last.boot if self.last else None
+
+    @property
+    def left(self) -> bool:
+        """It said goodbye and has not come back since."""
+        return self.gone_boot is not None and (self.last is None or self.last.boot == self.gone_boot)
+
+    @property
+    def proposes(self) -> bool:
+        """It says that it may propose."""
+        return self.last is not None and self.last.proposes
+
+    def refuses(self, roll: Roll) -> bool:
+        """The peer cannot adopt a view with `roll`: `roll` does not cover its disk's roll, and its view is older."""
+        return self.disk is not None and self.ballot < roll.since and not roll.covers(self.disk)
+
+    def accept(self, now_ns: int, heartbeat: Heartbeat) -> bool:
+        """Take in a heartbeat; False if it is older than what we have, or comes from an incarnation that has left."""
+        if heartbeat.boot == self.gone_boot:
+            return False
+        if self.last is None or heartbeat.boot != self.last.boot:
+            self.steady_ns = self.mutual_ns = NEVER_NS
+            self.supported_ballot, self.met_ns = NO_BALLOT, now_ns
+        elif heartbeat.seq <= self.last.seq:
+            return False
+        self.last = heartbeat
+        self.heard_ns = now_ns
+        return True
+
+    def in_contact(self, now_ns: int, gap_ns: int) -> None:
+        """Its heartbeat says it hears us; a silence longer than `gap_ns` before it starts the steady time again."""
+        if now_ns - self.mutual_ns > gap_ns:
+            self.steady_ns = now_ns
+            self.back_ns = NEVER_NS if self.mutual_ns == NEVER_NS else now_ns
+        self.mutual_ns = now_ns
+
+    def says_of(self, node: NodeId, boot: BootId) -> Heard | None:
+        """What its newest heartbeat says about that incarnation of `node`; None if it does not hear that one."""
+        heard, tag = () if self.last is None else self.last.heard, boot_tag(boot)
+        return next((one for one in heard if one.node == node and one.boot_tag == tag), None)
+
+    def is_astray(self, now_ns: int, gap_ns: int, since_ns: int, *, misses_ours: bool = False) -> bool:
+        """Whether our datagrams may go astray.
+
+        They may if the peer is `deaf`, has not said for `gap_ns` that it hears us, or misses our latest heartbeats.
+        A host that claims the peer's address, or sends from its MAC address, gets the frames that are meant for the
+        peer. We stop trying when the peer has been silent for long, counted from `since_ns` at the earliest.
+        """
+        silent_ns = now_ns - max(self.mutual_ns, since_ns)
+        deaf = self.last is not None and self.last.deaf
+        if (deaf or misses_ours or gap_ns < silent_ns) and silent_ns < _SEARCH_NS and not self.left:
+            self.astray_ns = now_ns
+        return now_ns - self.astray_ns < _DETOUR_NS
+
+    def forgive(self, now_ns: int, for_ns: int) -> None:
+        """We did not run for a while: that this peer was not heard meanwhile says nothing about it (rule 8)."""
+        if self.heard_ns != NEVER_NS:
+            self.heard_ns = min(now_ns, self.heard_ns + for_ns)
+        if self.mutual_ns != NEVER_NS:
+            self.mutual_ns = min(now_ns, self.mutual_ns + for_ns)
+
+    def heard(self, ballot: Ballot) -> Heard | None:
+        """Our entry about it for a heartbeat of ours under `ballot`."""
+        if self.last is None:
+            return None
+        supported = self.supported_ballot == ballot and ballot != NO_BALLOT
+        seq = self.supported_seq if supported else self.last.seq
+        return Heard(self.id, boot_tag(self.last.boot), seq, supported)

@@ -1,0 +1,419 @@
+# SPDX-License-Identifier: Apache-2.0
+"""All that one node remembers, and the questions that its parts ask of it."""
+
+from __future__ import annotations
+
+from collections.abc import Set as AbstractSet
+from dataclasses import dataclass, field, replace
+from typing import NamedTuple
+
+from farmd.cluster.protocol.memory.fitness import Fitness
+from farmd.cluster.protocol.memory.hold_down import HoldDown
+from farmd.cluster.protocol.memory.leases import Lease, Promises
+from farmd.cluster.protocol.memory.patience import SwitchPatience
+from farmd.cluster.protocol.memory.peers import Peer
+from farmd.cluster.protocol.values.commands import Command, Event, EventType, GuardClients, Happened, Remember
+from farmd.cluster.protocol.values.messages import Propose, Start
+from farmd.cluster.protocol.values.requests import RequestId
+from farmd.cluster.protocol.values.settings import FAR_NS, NEVER_NS, Settings
+from farmd.model.buckets import NO_OWNERS, PlaneOf
+from farmd.model.nodes import BootId, NodeId, Role
+from farmd.model.planes import CLOSED, Planes
+from farmd.model.view import NO_BALLOT, NO_CONFIG, Ballot, ConfigId, Roll, View, first_roll
+
+
+class Peers(dict[NodeId, Peer]):
+    """By number. Looking up an unknown node gives a peer that was never heard."""
+
+    def __missing__(self, node: NodeId) -> Peer:
+        return Peer(node)
+
+
+class ConfigStatus(NamedTuple):
+    """What the shell of a node must know of configurations and voters."""
+
+    config_ids: AbstractSet[ConfigId]
+    """The configurations that this node could use."""
+    tables: ConfigId
+    """The configuration whose tables the filter uses; NO_CONFIG before the first view."""
+    voters: frozenset[NodeId]
+    """All nodes that may be needed for a majority."""
+    unwritten: Roll | None
+    """What should be written to the disk."""
+
+
+@dataclass(slots=True, eq=False)
+class State:
+    """The memory of a node. `out` collects the commands of the event that is being handled, in order."""
+
+    settings: Settings
+    boot: BootId
+    born_ns: int
+    plane_of: PlaneOf
+    disk: Roll | None
+    """The roll that a power loss would leave here; None on a node that never wrote one."""
+    me: NodeId = field(init=False)
+    peers: Peers = field(init=False)
+    configs: dict[ConfigId, Settings] = field(init=False)
+    """The configurations that this node could use: the one in force and its present farm.toml, if it has them."""
+    newest: ConfigId = field(init=False)
+    """What this node's farm.toml says now."""
+    tables: Settings | None = None
+    """The configuration whose tables the filter uses; None until this engine has adopted a view."""
+    tables_ns: int = NEVER_NS
+    """Since when the filter uses them; NEVER_NS if it did before this engine came."""
+    proven: Ballot | None = None
+    """`since` of the newest roll under which some node got a lease: that roll is in force."""
+    waiting: tuple[NodeId, Propose] | None = None
+    """A proposal whose roll is on its way to the disk."""
+    writing: Roll | None = None
+    """The roll that is being written. Only one at a time, so that each roll covers the roll that it replaces."""
+    promises: Promises = field(init=False)
+    lease: Lease = field(init=False)
+    hold_down: HoldDown = field(init=False)
+    fitness: Fitness = field(init=False)
+    contact_ns: int = field(init=False)
+    """This and the next two times are read on every heartbeat, so they are computed once."""
+    promise_ns: int = field(init=False)
+    heartbeat_ns: int = field(init=False)
+    line: BootId = field(init=False)
+    """See `Heartbeat`."""
+    seq: int = 0
+    out: list[Command] = field(default_factory=list)
+
+    # The view that was adopted.
+    view: View = field(init=False)
+    adopted_ns: int = field(init=False)
+    shares: tuple[int, ...] = field(init=False)
+    contested: tuple[int, ...] = field(init=False)
+    """Buckets that open as `fresh`; none once they have settled."""
+    answered: tuple[RequestId, ...] = ()
+    started: bool = False
+    started_ns: int | None = None
+    start: Start | None = None
+    """The START of the adopted view, to be passed on to peers that missed it."""
+    last_started: View | None = None
+    replaced: View | None = None
+    """The view that was in force before the last one that started."""
+    failed_heard_ns: int | None = None
+    """When a member that this view gave up was last heard; None once our share is open."""
+
+    # Voting.
+    voting: bool = False
+    """A voter whose restart wait is over."""
+    clear: bool = False
+    clear_at_ns: int = NEVER_NS
+    reserved: Ballot = NO_BALLOT
+    """The highest ballot that this voter agreed to or adopted."""
+    top_counter: int = 0
+    patience: SwitchPatience = field(default_factory=SwitchPatience)
+
+    # Serving.
+    planes: tuple[Planes, ...] = field(init=False)
+    written_deadline_ns: int = 0
+    renewed_ns: int = NEVER_NS
+    """From when the last lease counts."""
+    vouched: frozenset[str] = frozenset()
+    """Groups of databases that may be opened, by name (`vouching`)."""
+    opened: bool = False
+    """Our share of the adopted view is open."""
+    lost: bool = False
+    """The lease ran out while serving, and an event has said so."""
+    holding: bool = False
+    """It may have connections of buckets that moved away."""
+    fresh: bool = False
+    """Another live node may have connections of buckets that are ours now."""
+    held_since_ns: int = NEVER_NS
+    unanswered: tuple[int, ...] = field(init=False)
+    """Buckets whose SYNs this node answers at `replay_ns`, if they are unanswered then."""
+    replay_ns: int = FAR_NS
+    gap_ns: int = 0
+    """Only SYNs after this time are answered at `replay_ns`, and older ones a while later; 0: all at once."""
+    counted: bool = False
+    """`established` and `held` were counted under the adopted view."""
+    established: int = 0
+    held: int = 0
+
+    # Leaving, being of no use to clients, and serving alone.
+    leaving: bool = False
+    halted: bool = False
+    unfit: bool = False
+    """Clients cannot reach this node: its service network is down, or its host lacks a VIP, interface or filter."""
+    unfit_since_ns: int = 0
+    deaf: bool = False
+    """This node hears peers only by other networks: its service network is down, or another host gets its frames."""
+    relieved: GuardClients = field(default_factory=GuardClients)
+    """The groups of which another node can serve more rules, as the filter was told last."""
+    alone: bool = False
+    gateway: bool = False
+    seen_leased_ns: int = NEVER_NS
+    """When farmd last reported on the gateway while this node had a lease."""
+    gateway_since_ns: int = NEVER_NS
+    """Since when the gateway has answered without a break."""
+    gateway_asked_ns: int = FAR_NS
+    """When the gateway was last asked; `FAR_NS` if farmd does not say."""
+    vote_until_ns: int = 0
+    """Until then the third vote is ours; 0: it is not."""
+    wants_vote: bool = False
+
+    def __post_init__(self) -> None:
+        settings, groups = self.settings, len(self.settings.weights)
+        self.me, self.line = settings.me, self.boot
+        self.peers = Peers()
+        self.configs = {}
+        self.learn(settings)
+        self.newest = settings.config_id
+        self.promises = Promises()
+        self.hold_down = HoldDown(settings.timing)
+        self.fitness = Fitness(settings.timing)
+        roll = self.disk or first_roll(settings.everyone)
+        self.lease = Lease()
+        self.add_peers(roll.voters)
+        if self.disk is not None:
+            self.reserved = self.disk.since
+        self.top_counter = self.reserved.counter
+        owners = (NO_OWNERS,) * groups
+        self.view = View(
+            NO_BALLOT,
+            frozenset(),
+            settings.orders.drained & settings.nodes,
+            settings.orders.weights or settings.weights,
+            owners,
+            settings.config_id,
+            roll,
+            lease_ns=settings.timing.lease_ns,
+        )
+        self.keep_time()
+        self.adopted_ns = self.born_ns
+        self.shares = self.contested = self.unanswered = (0,) * groups
+        self.planes = (CLOSED,) * groups
+
+    @property
+    def serves(self) -> bool:
+        """It is a member of the adopted view."""
+        return self.me in self.view.members
+
+    @property
+    def is_node(self) -> bool:
+        """It may serve at all."""
+        return self.settings.role is Role.NODE
+
+    @property
+    def decides_alone(self) -> bool:
+        """The roll on disk makes this node a majority: the other voters were taken out, or a person gave them up."""
+        return self.disk is not None and self.disk.quorum({self.me})
+
+    def beside(self, now_ns: int) -> frozenset[NodeId]:
+        """Peers that serve outside of our view: a person told this node to decide alone, although they were healthy."""
+        if not self.decides_alone:
+            return frozenset()
+        return frozenset(
+            node
+            for node, peer in self.peers.items()
+            if peer.last is not None and peer.last.leased and node not in self.view.members and self.hears(now_ns, node)
+        )
+
+    def is_invited(self, now_ns: int) -> bool:
+        """We serve, and so does a peer that a person told to decide alone. It will invite us into its next view."""
+        return self.lease.deadline_ns > now_ns and any(
+            peer.last is not None
+            and peer.last.leased
+            and peer.ballot > self.view.ballot
+            and node not in self.view.members
+            and self.alive(now_ns, node)
+            for node, peer in self.peers.items()
+        )
+
+    def keep_time(self) -> None:
+        """Go by the times of the configuration here, but count leases and promises as the adopted view says."""
+        timing = replace(self.settings.timing, lease_ns=self.view.lease_ns)
+        self.contact_ns = self.settings.contact_ns
+        self.heartbeat_ns = timing.heartbeat_ns
+        self.promise_ns = self.promises.length_ns = timing.promise_ns
+        self.lease.new_view(self.view.roll, timing.lease_ns)
+
+    def alive(self, now_ns: int, node: NodeId) -> bool:
+        """`node` hears us and we hear it."""
+        return node == self.me or now_ns - self.peers[node].mutual_ns <= self.contact_ns
+
+    def hears(self, now_ns: int, node: NodeId) -> bool:
+        """We hear `node`, whether it hears us or not."""
+        return node == self.me or now_ns - self.peers[node].heard_ns <= self.contact_ns
+
+    def hears_majority(self, now_ns: int) -> bool:
+        """This voter hears a majority both ways (rule 4)."""
+        if not self.voting or self.halted or self.alone_blocks(now_ns):
+            return False
+        if not self._can_plan(now_ns):
+            return False
+        alive = {node for node in (self.me, *self.peers) if self.alive(now_ns, node)}
+        return any(self.me in roll.voters and roll.quorum(alive) for roll in (self.roll, self.present_roll))
+
+    def alone_blocks(self, now_ns: int) -> bool:
+        """This node serves alone, and can change no view by a majority until its peer is back."""
+        return self.alone and not self.decides_alone and not any(self.alive(now_ns, node) for node in self.peers)
+
+    def waits_outside(self, now_ns: int) -> bool:
+        """Other nodes serve and lead the farm without this node. It must not propose itself in before its hold-down."""
+        if not self.is_node or self.leaving or self.lease.deadline_ns > now_ns or self.outvotes(now_ns):
+            return False
+        return any(
+            peer.last is not None
+            and peer.last.leased
+            and (peer.last.proposes or peer.last.alone)
+            and (not self.serves or peer.ballot > self.view.ballot)
+            and self.alive(now_ns, node)
+            for node, peer in self.peers.items()
+        )
+
+    def proposes(self, now_ns: int) -> bool:
+        """This voter may change the view."""
+        return self.hears_majority(now_ns) and not self.waits_outside(now_ns)
+
+    def unfit_nodes(self) -> frozenset[NodeId]:
+        """Nodes that say that clients cannot reach them."""
+        peers = (node for node, peer in self.peers.items() if peer.last is not None and peer.last.unfit)
+        return frozenset((*peers, self.me) if self.unfit else peers)
+
+    @property
+    def misses_somebody(self) -> bool:
+        """Whether connections of any bucket may be orphaned: a node failed or left, or this node has just come back."""
+        before = self.replaced
+        if before is None or self.me not in before.members:
+            return True
+        return bool(before.members - self.view.members) or any(peer.failed for peer in self.peers.values())
+
+    @property
+    def roll(self) -> Roll:
+        """The roll needed for a change. The disk's roll is ahead of the view's if a proposal failed after we wrote."""
+        roll = self.disk or self.view.roll
+        return roll.founded() if roll.since == NO_BALLOT == self.proven else roll
+
+    @property
+    def present_roll(self) -> Roll:
+        """The roll needed for a change that must not wait for disks: that of the adopted view."""
+        if self.decides_alone:
+            return self.roll
+        return self.view.roll if self.view.roll.since > NO_BALLOT < self.view.ballot else self.roll
+
+    def quickest_roll(self, now_ns: int) -> Roll:
+        """`present_roll`, unless too few voters can agree to it. A voter that restarted knows only its disk's roll."""
+        present = self.present_roll
+        able = {node for node in present.voters if self.alive(now_ns, node) and not self.peers[node].refuses(present)}
+        return present if present.quorum(able) else self.roll
+
+    def has_roll(self, roll: Roll) -> bool:
+        """Whether a view with `roll` can be adopted without a write: it is the disk's roll or the adopted view's."""
+        if self.disk is None:  # A node that has served alone has a view, but nothing on its disk.
+            return False
+        return roll == self.disk or (self.view.ballot > NO_BALLOT and roll == self.view.roll)
+
+    def agrees(self, roll: Roll, *, started: bool) -> bool:
+        """Whether a view with `roll` may be adopted. An empty disk takes only a started view or a farm's first view."""
+        founds = roll.since == NO_BALLOT
+        if self.disk is None:
+            return started or founds
+        return self.has_roll(roll) or (roll.covers(self.disk) and not founds)
+
+    def prove(self) -> None:
+        """A node has a lease under our view, so a majority of each list has adopted its roll."""
+        self.proven = self.view.roll.since
+
+    def learn(self, settings: Settings) -> None:
+        """Note a configuration that this node could use, and listen to the nodes that it names."""
+        self.configs[settings.config_id] = settings
+        self.add_peers(settings.everyone)
+
+    def add_peers(self, nodes: frozenset[NodeId]) -> None:
+        """Hear these from now on."""
+        for node in sorted(nodes - self.peers.keys() - {self.me}):
+            self.peers[node] = Peer(node)
+
+    @property
+    def has_config(self) -> bool:
+        """Whether this node has the configuration in force."""
+        return self.view.config_id in self.configs
+
+    def offers(self) -> tuple[ConfigId, ...]:
+        """The configurations that this node could use: its present farm.toml, then the one in force if that differs."""
+        known = dict.fromkeys((self.newest, self.view.config_id))
+        return tuple(config_id for config_id in known if config_id in self.configs)
+
+    def _offered(self, node: NodeId) -> tuple[ConfigId, ...]:
+        if node == self.me:
+            return self.offers()
+        last = self.peers[node].last
+        return last.config_ids if last is not None else ()
+
+    def has(self, node: NodeId, config_id: ConfigId) -> bool:
+        """`node` could use this configuration, as far as we know."""
+        return config_id in self._offered(node)
+
+    def ready(self, config_id: ConfigId) -> bool:
+        """Whether `config_id` can come into force: every member that it names has it as its present farm.toml.
+
+        A configuration that names less than half of the serving members cannot. It may be an old file that came back
+        with its server, or lack the other nodes by mistake. A node that is removed on purpose is drained first.
+        """
+        if config_id not in self.configs:
+            return False
+        named = self.view.members & self.configs[config_id].nodes
+        is_half = 2 * len(named) >= len(self.view.members - self.view.drained)
+        return bool(named) and is_half and all(self._offered(node)[:1] == (config_id,) for node in named)
+
+    def outvotes(self, now_ns: int) -> bool:
+        """Whether our farm.toml should come into force though it names no member of the view: most voters have it.
+
+        The members are servers that were removed and run on. They never get that file, and they let in no node that
+        lacks theirs.
+        """
+        if self.has_config or self.newest not in self.configs or not self.view.members:
+            return False
+        nodes = self.configs[self.newest].nodes
+        alive = (node for node in (self.me, *self.peers) if self.alive(now_ns, node))
+        alike = {node for node in alive if self._offered(node)[:1] == (self.newest,)}
+        return not nodes & self.view.members and bool(nodes & alike) and self.roll.quorum(alike)
+
+    def _can_plan(self, now_ns: int) -> bool:
+        """We have the configuration in force or a ready successor. Otherwise a live peer that has it should lead."""
+        config_id = self.view.config_id
+        if not self.configs:
+            return False
+        if config_id in self.configs or not self.view.members or self.ready(self.newest) or self.outvotes(now_ns):
+            return True
+        return not any(self.alive(now_ns, node) and self.has(node, config_id) for node in self.peers)
+
+    def remember(self, roll: Roll) -> None:
+        """Have `roll` written, unless another is being written."""
+        if self.writing is None:
+            self.add_peers(roll.voters)
+            self.writing = roll
+            self.out.append(Remember(roll))
+
+    def config_status(self) -> ConfigStatus:
+        """For the shell."""
+        tables = NO_CONFIG if self.tables is None else self.tables.config_id
+        return ConfigStatus(self.configs.keys(), tables, self.roll.voters, self.writing)
+
+    def know(self, ballot: Ballot) -> None:
+        """Remember the highest ballot counter seen anywhere, so that the next one is above it."""
+        self.top_counter = max(self.top_counter, ballot.counter)
+
+    def tell(self, kind: EventType, text: str, **data: object) -> None:
+        """Let people know."""
+        self.out.append(Happened(Event(kind, text, data)))
+
+    def name(self, node: NodeId) -> str:
+        """What people call `node`."""
+        return self.settings.name(node)
+
+    def check_invariants(self) -> None:
+        """Raise AssertionError if the node contradicts itself (for tests and simulation)."""
+        for planes, share in zip(self.planes, self.shares, strict=True):
+            assert planes.own & planes.held == 0, "a bucket is both owned and held"
+            assert planes.fresh & ~planes.own == 0, "a bucket is fresh but not owned"
+            assert planes.own & ~share == 0, "a bucket is open that the adopted view gives to another node (rule 5)"
+            assert self.is_node or planes.claims == 0, "a witness serves"
+        assert not self.opened or (self.started and self.lease.proven), "opened without START and lease (rule 6)"
+        assert self.voting or not self.clear, "a voter echoes leases in its restart wait (rule 7)"
+        assert self.reserved >= self.view.ballot, "a ballot was adopted below one that was refused (rule 4)"

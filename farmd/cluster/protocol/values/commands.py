@@ -1,0 +1,229 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What the core asks its shell to do, and what it shows of itself."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import StrEnum
+
+from farmd.cluster.protocol.values.messages import ClusterMessage
+from farmd.model.nodes import BootId, MemberState, NodeId
+from farmd.model.planes import Planes
+from farmd.model.view import NO_ROLL, Ballot, ConfigId, Roll, View
+
+
+@dataclass(frozen=True, slots=True)
+class WritePlanes:
+    """Write every group's planes to the kernel."""
+
+    planes: tuple[Planes, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class WriteLease:
+    """Let the filter accept until `deadline_ns` (CLOCK_BOOTTIME); 0 closes it at once."""
+
+    deadline_ns: int
+
+
+@dataclass(frozen=True, slots=True)
+class WriteRoutes:
+    """For delivery `directed`: which node owns a bucket, and which to ask after us (`farmd.model.routes`)."""
+
+    owners: tuple[bytes, ...]
+    following: tuple[bytes, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class ReplaySyns:
+    """Replay to our stack the unanswered SYNs of these buckets (a plane a group) that came at or after `since_ns`."""
+
+    planes: tuple[int, ...]
+    since_ns: int
+
+
+@dataclass(frozen=True, slots=True)
+class GuardClients:
+    """Do not refuse new clients of these groups, by number: another node takes them, as it can serve more rules."""
+
+    groups: frozenset[int] = frozenset()
+
+
+@dataclass(frozen=True, slots=True)
+class WriteTables:
+    """Switch the filter to the tables of this configuration. The daemon has written them already."""
+
+    config_id: ConfigId
+
+
+@dataclass(frozen=True, slots=True)
+class Remember:
+    """Write `roll` to the disk, and call `Node.remembered` when it is durable. Later commands do not wait."""
+
+    roll: Roll
+
+
+@dataclass(frozen=True, slots=True)
+class WantVote:
+    """Get the third vote for this node, and keep it. If not `wanted`: end the grant (`Node.vote`), then free it."""
+
+    wanted: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Announce:
+    """Tell neighbours where the VIPs are: they may know them at another place."""
+
+
+@dataclass(frozen=True, slots=True)
+class Send:
+    """Send `message` to one member, or to every other one if `to` is None."""
+
+    to: NodeId | None
+    message: ClusterMessage
+    astray: frozenset[NodeId] | None = None
+    """Members that do not seem to hear us: they get broadcast frames, too. None: the same members as before."""
+
+
+class EventType(StrEnum):
+    """What happened, for people and for scripts."""
+
+    VIEW_STARTED = "view.started"
+    CONFIG_IN_FORCE = "config.in-force"
+    """This node uses another configuration than before."""
+    CONFIG_LACKING = "config.lacking"
+    MEMBER_JOINED = "member.joined"
+    MEMBER_LEFT = "member.left"
+    MEMBER_FAILED = "member.failed"
+    MEMBER_DRAINED = "member.drained"
+    MEMBER_READY = "member.ready"
+    FAILOVER_DONE = "failover.done"
+    """Buckets of a failed member were taken over: how long each phase of that took here."""
+    CLIENTS_ANSWERED = "clients.answered"
+    """New clients had sent SYNs while their buckets had no owner; this node answered them when it took over."""
+    SERVICE_LOST = "service.lost"
+    """Nothing listens any more where a rule leads; its group's clients go to nodes that can serve all of it."""
+    SERVICE_BACK = "service.back"
+    WEIGHT_CHANGED = "weight.changed"
+    SHARE_GIVEN = "share.given"
+    """A node cannot serve a group, so other nodes take its new clients."""
+    SHARE_TAKEN = "share.taken"
+    SHARE_DOUBTED = "share.doubted"
+    """This node keeps the group of a database closed until its farmd vouches for it."""
+    LEASE_LOST = "lease.lost"
+    LEASE_REGAINED = "lease.regained"
+    ALONE_STARTED = "alone.started"
+    ALONE_ENDED = "alone.ended"
+    ENGINE_STALLED = "engine.stalled"
+    ENGINE_ORPHANED = "engine.orphaned"
+    """No daemon came back: this node gives its clients away, and leaves the farm a while later."""
+    UNDO_LATE = "undo.late"
+    """This node has not undone an unconfirmed change in time: it gives its clients away, so that the others can."""
+    REQUEST_DONE = "request.done"
+    REQUEST_EXPIRED = "request.expired"
+
+
+@dataclass(frozen=True, slots=True)
+class Event:
+    """Something people want to know: one short sentence, and the same as JSON-ready data."""
+
+    type: EventType
+    text: str
+    data: dict[str, object]
+
+
+@dataclass(frozen=True, slots=True)
+class Happened:
+    """Record `event`."""
+
+    event: Event
+
+
+@dataclass(frozen=True, slots=True)
+class Halt:
+    """This node has left the farm: stop the engine."""
+
+
+Command = (
+    WritePlanes
+    | WriteLease
+    | WriteTables
+    | Remember
+    | WriteRoutes
+    | ReplaySyns
+    | GuardClients
+    | WantVote
+    | Announce
+    | Send
+    | Happened
+    | Halt
+)
+"""Executed strictly in list order: planes are released before the message that promises it (rule 5)."""
+
+
+class Phase(StrEnum):
+    """What a node is doing, in one word."""
+
+    SERVING = "serving"
+    """In the view, with a lease."""
+    WAITING = "waiting"
+    """Without a lease: no majority, or the view has not started."""
+    JOINING = "joining"
+    """The farm runs without this node, which waits to be let in."""
+    LEAVING = "leaving"
+    CLOSED = "closed"
+    """Left the farm."""
+
+
+@dataclass(frozen=True, slots=True)
+class PeerStatus:
+    """One member as this node sees it (this node included). Times in nanoseconds of this node's clock."""
+
+    node: NodeId
+    state: MemberState
+    since_ns: int
+    last_heard_ns: int | None
+    """None for this node itself and for members never heard."""
+    boot: BootId | None
+    ballot: Ballot
+    leased: bool
+    established: int
+    held: int
+    config_ids: tuple[ConfigId, ...]
+    """The configurations that the member could use. The first is that of its present farm.toml."""
+    hindered: bytes = b""
+    """By group, the `Hindrance` that the member reports; groups beyond the end have none."""
+
+
+@dataclass(frozen=True, slots=True)
+class RollStatus:
+    """Who votes, and what a change of the voters waits for."""
+
+    roll: Roll = NO_ROLL
+    """That of the adopted view; before the first view, that on the disk."""
+    differs_since_ns: int | None = None
+    """Since when `roll` is not what the configuration wants; None while it is."""
+    late: frozenset[NodeId] = frozenset()
+    """Live nodes that were asked to write a roll longer ago than usual, and have not written it."""
+
+
+@dataclass(frozen=True, slots=True)
+class NodeStatus:
+    """A frozen picture of one node."""
+
+    view: View
+    started: bool
+    started_ns: int | None
+    """When the view was adopted as started here."""
+    phase: Phase
+    deadline_ns: int
+    exclusive: bool
+    """False while a node of an `available` farm serves without its peer's consent."""
+    planes: tuple[Planes, ...]
+    peers: tuple[PeerStatus, ...]
+    """By number."""
+    founded: bool
+    """This node has a roll on its disk. Until then the farm's first view needs every server."""
+    voters: RollStatus
+    is_asking: bool
+    """A request that this node got is neither carried out nor given up yet."""

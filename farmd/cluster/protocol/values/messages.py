@@ -1,0 +1,403 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What nodes say to each other, and its binary form.
+
+Numbers are big-endian. Every message starts with one byte that names its kind. A set of nodes is a 64-bit mask. Planes
+and owner maps are deflated; what comes out is bounded before it is unpacked. `decode` raises `WireError` for a message
+that it cannot read, and raises nothing else.
+
+Servers with this release and with the next one are one farm, so messages only grow: a new value goes to the end, a new
+flag into the next bit, and an older release passes over what it does not know. Only `Macs` has no room at its end.
+"""
+
+from __future__ import annotations
+
+import struct
+import zlib
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from functools import lru_cache
+from typing import Any, NamedTuple
+
+from farmd.cluster.protocol.values import packing
+from farmd.cluster.protocol.values.binary import (
+    BALLOT,
+    BYTE,
+    NUMBER,
+    Reader,
+    WireError,
+    flag_of,
+    mask_of,
+    node_of,
+    nodes_of,
+    pack_ballot,
+    pack_roll,
+)
+from farmd.cluster.protocol.values.requests import Depart, Drain, Leave, Ready, Request, RequestId, SetWeight
+from farmd.model.buckets import BUCKETS, NOBODY
+from farmd.model.hindrance import Hindrance
+from farmd.model.nodes import MAX_NODES, MAX_WEIGHT, BootId, NodeId
+from farmd.model.rules import MAX_GROUPS
+from farmd.model.view import Ballot, ConfigId, Departures, Roll, View
+
+# ---- messages ------------------------------------------------------------------------------------
+
+
+class Heard(NamedTuple):
+    """`node`, in the incarnation with this tag, was heard lately; `seq` is its newest heartbeat that counts.
+
+    With `supported` the sender is a voter that promised to stand by that heartbeat (rule 2). A tuple, not a dataclass,
+    as a node in a farm of 64 unpacks 40,000 of them a second.
+    """
+
+    node: NodeId
+    boot_tag: int
+    seq: int
+    supported: bool
+
+
+_UNKNOWN = BootId(0)
+
+
+@dataclass(frozen=True, slots=True)
+class Heartbeat:
+    """Rule 1. The flags are facts about the sender at the time it was sent."""
+
+    boot: BootId
+    seq: int
+    ballot: Ballot
+    """The view that the sender has adopted; it has released everything that this view does not give it."""
+    started: bool
+    """It has the view's START."""
+    clear: bool
+    """A voter whose promises under earlier views are all over: its echoes may carry a lease (rule 6)."""
+    proposes: bool
+    """A voter that hears a majority both ways, so it may propose."""
+    leased: bool
+    holding: bool
+    """It holds connections of buckets that moved away."""
+    alone: bool
+    """It serves without its peer's consent (see `alone.py`)."""
+    leaving: bool
+    unfit: bool
+    """Clients cannot reach it (`State.unfit`)."""
+    counted: bool
+    """`established` and `held` were counted under this view. Until then a zero does not mean that a drain is done."""
+    established: int
+    held: int
+    heard: tuple[Heard, ...]
+    config_ids: tuple[ConfigId, ...] = ()
+    """The configurations that the sender could use. The first is that of its present farm.toml (`State.offers`)."""
+    hindered: bytes = b""
+    """By group, why it cannot serve new clients there (`Hindrance`); groups beyond the end are fine."""
+    burdens: bytes = b""
+    """By group, how much of it the node cannot serve (`fitness.py`)."""
+    line: BootId = _UNKNOWN
+    """The boot id of the first engine in a line of heirs. Voters support an heir at once, without waiting for their
+    promises to its ancestors to end."""
+    deaf: bool = False
+    """It hears others, but not on its service network: what is sent to it there may go elsewhere."""
+    writing: bool = False
+    """It waits for its disk to take a roll. Only `status` reads this: it tells people whose disk holds a change up."""
+
+
+@dataclass(frozen=True, slots=True)
+class PreVote:
+    """May I propose under `ballot`? A voter that agrees will adopt nothing lower from then on."""
+
+    ballot: Ballot
+    roll: Roll
+    """The view's roll. A voter with a later one on its disk refuses."""
+
+
+@dataclass(frozen=True, slots=True)
+class PreVoteReply:
+    """Answer to `PreVote(ballot)`, also to a proposal that came too late.
+
+    `highest` is the highest ballot that the voter has promised or adopted, `remaining` the time in microseconds that it
+    still stands by each node it supports.
+    """
+
+    ballot: Ballot
+    granted: bool
+    adopted: Ballot
+    highest: Ballot
+    remaining: tuple[tuple[NodeId, int], ...]
+    roll: Roll | None = None
+    """What the voter's disk says."""
+
+
+@dataclass(frozen=True, slots=True)
+class Fetch:
+    """Send me the view that you have adopted."""
+
+
+@dataclass(frozen=True, slots=True)
+class Propose:
+    """Rule 5. Also how a node that missed a view gets it later, then with `started`."""
+
+    view: View
+    started: bool
+    answered: tuple[RequestId, ...]
+    """The last request of each node that this view or an earlier one has carried out."""
+
+
+@dataclass(frozen=True, slots=True)
+class Promise:
+    """I have adopted `ballot` and released what it does not give me.
+
+    `claims` (a plane a group) are the buckets of which the sender may have connections.
+    """
+
+    ballot: Ballot
+    voting: bool
+    claims: tuple[int, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Start:
+    """Rule 6. `contested` has a plane a group: buckets that a live node other than the owner claims.
+
+    `holders` names those nodes, in layers by group (`farmd.model.routes`); only a directed farm sends it.
+    """
+
+    ballot: Ballot
+    contested: tuple[int, ...]
+    holders: tuple[tuple[bytes, ...], ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Goodbye:
+    """This incarnation has closed everything and will not be heard again."""
+
+    boot: BootId
+
+
+@dataclass(frozen=True, slots=True)
+class Ask:
+    """Please carry out `request` in the next view."""
+
+    id: RequestId
+    request: Request
+    after: int = 0
+    """The number of the same engine's request that must be carried out first; 0: none."""
+
+
+@dataclass(frozen=True, slots=True)
+class Macs:
+    """The sender's MAC address on each service interface, in the order of its farm.toml (delivery `directed`).
+
+    For the engine's shell; the core has no use for it.
+    """
+
+    macs: tuple[bytes, ...]
+
+
+ClusterMessage = Heartbeat | PreVote | PreVoteReply | Fetch | Propose | Promise | Start | Goodbye | Ask | Macs
+
+# ---- codec ---------------------------------------------------------------------------------------
+
+_HEARTBEAT = struct.Struct(">QIHIIB")
+_HEARD = struct.Struct(">BII?")
+_REMAINING = struct.Struct(">BI")
+_REQUEST_ID = struct.Struct(">BQI")
+_REQUEST = struct.Struct(">BBBBI")
+"""Kind, node, weight, group, `Ask.after`. With weight 1, a drain begins a departure and a ready cancels it."""
+_VIEW = struct.Struct(">BQQB")
+_MAC_BYTES, _MAX_MACS = 6, 8
+_NO_GROUP = 255
+_BOOLS = b"\x00\x01"
+_MAX_REQUESTS = 2 * MAX_NODES
+_FLAGS = (
+    "started", "clear", "proposes", "leased", "holding", "alone", "leaving", "unfit", "counted", "deaf", "writing",
+)  # fmt: skip
+_REQUEST_KINDS: tuple[type[Request], ...] = (Drain, Ready, SetWeight, Leave)
+
+
+def _heartbeat(message: Heartbeat) -> bytes:
+    flags = sum(1 << bit for bit, name in enumerate(_FLAGS) if getattr(message, name))
+    head = _HEARTBEAT.pack(
+        message.boot, message.seq, flags, message.established, message.held, len(message.heard)
+    )  # fmt: skip
+    heard = (_HEARD.pack(*one) for one in message.heard)
+    config_ids = (NUMBER.pack(config_id) for config_id in message.config_ids)
+    tail = (BYTE.pack(len(message.config_ids)), *config_ids, BYTE.pack(len(message.hindered)), message.hindered)
+    burdens = (BYTE.pack(len(message.burdens)), message.burdens, NUMBER.pack(message.line))
+    return b"".join((head, pack_ballot(message.ballot), *heard, *tail, *burdens))
+
+
+# Most of a heartbeat is as it was in the sender's last one, so those parts are read once.
+
+
+@lru_cache(maxsize=256)
+def _read_ballot(packed: bytes) -> Ballot:
+    return Reader(packed).ballot()
+
+
+@lru_cache(maxsize=256)
+def _read_flags(flags: int) -> dict[str, Any]:
+    return {name: bool(flags >> bit & 1) for bit, name in enumerate(_FLAGS)}
+
+
+@lru_cache(maxsize=256)
+def _read_abilities(packed: bytes) -> dict[str, Any]:
+    reader = Reader(packed)
+    config_ids = tuple(map(ConfigId, reader.many(2, reader.number)))
+    hindered = reader.block(reader.take(BYTE)[0])
+    if len(hindered) > MAX_GROUPS or max(hindered, default=0) > max(Hindrance):
+        raise WireError(f"a heartbeat that is hindered by {hindered.hex()}")
+    burdens = reader.block(reader.take(BYTE)[0])
+    line = BootId(reader.number())
+    return {"config_ids": config_ids, "hindered": hindered, "burdens": burdens, "line": line}
+
+
+def _read_heartbeat(reader: Reader) -> Heartbeat:
+    boot, seq, flags, established, held, count = reader.take(_HEARTBEAT)
+    if count >= MAX_NODES:
+        raise WireError(f"a heartbeat with {count} peers")
+    ballot = _read_ballot(reader.block(BALLOT.size))
+    entries = reader.block(count * _HEARD.size)
+    nodes, flags_of = entries[:: _HEARD.size], entries[_HEARD.size - 1 :: _HEARD.size]
+    if max(nodes, default=0) >= MAX_NODES or flags_of.strip(_BOOLS):
+        raise WireError("a heartbeat that hears strangers")
+    heard = tuple(map(Heard._make, _HEARD.iter_unpack(entries)))
+    same: dict[str, Any] = _read_flags(flags) | _read_abilities(reader.rest())
+    return Heartbeat(BootId(boot), seq, ballot, established=established, held=held, heard=heard, **same)
+
+
+def _prevote_reply(message: PreVoteReply) -> bytes:
+    remaining = (_REMAINING.pack(node, microseconds) for node, microseconds in message.remaining)
+    ballots = (pack_ballot(ballot) for ballot in (message.ballot, message.adopted, message.highest))
+    disk = b"\0" if message.roll is None else b"\1" + pack_roll(message.roll)
+    return b"".join((BYTE.pack(message.granted), *ballots, BYTE.pack(len(message.remaining)), *remaining, disk))
+
+
+def _read_prevote_reply(reader: Reader) -> PreVoteReply:
+    granted = reader.flag()
+    ballot, adopted, highest = reader.ballot(), reader.ballot(), reader.ballot()
+    remaining = reader.many(MAX_NODES, lambda: reader.take(_REMAINING))
+    pairs = tuple((node_of(node), microseconds) for node, microseconds in remaining)
+    return PreVoteReply(ballot, granted, adopted, highest, pairs, reader.roll() if reader.flag() else None)
+
+
+def _propose(message: Propose) -> bytes:
+    view = message.view
+    # The list of answered requests also names each node that waits to leave: with boot id 0, and number 1 if drained.
+    departures = (RequestId(node, _UNKNOWN, node in view.departures.drained) for node in view.departures.waiting)
+    answered = [_REQUEST_ID.pack(one.node, one.boot, one.number) for one in (*message.answered, *sorted(departures))]
+    head = _VIEW.pack(message.started, mask_of(view.members), mask_of(view.drained), len(answered))
+    idle = view.hindered or (frozenset(),) * len(view.weights)
+    each = zip(view.weights, view.owners, idle, strict=True)
+    groups = b"".join(weights + owners + NUMBER.pack(mask_of(nodes)) for weights, owners, nodes in each)
+    rules = b"".join(map(NUMBER.pack, (view.config_id, mask_of(view.lacking), view.lease_ns))) + pack_roll(view.roll)
+    return b"".join((pack_ballot(view.ballot), head, *answered, rules, zlib.compress(groups)))
+
+
+def _read_propose(reader: Reader) -> Propose:
+    ballot = reader.ballot()
+    started, members, drained, count = reader.take(_VIEW)
+    if count > _MAX_REQUESTS:
+        raise WireError(f"{count} requests in one view")
+    requests = [_request_id(reader) for _ in range(count)]
+    is_drained = {one.node: one.number for one in requests if one.boot == _UNKNOWN}
+    departures = Departures(frozenset(is_drained), frozenset(filter(is_drained.get, is_drained)))
+    config_id, lacking, lease_ns, roll = ConfigId(reader.number()), reader.number(), reader.number(), reader.roll()
+    groups = packing.inflate(reader.rest(), MAX_NODES + BUCKETS + NUMBER.size)
+    weights = tuple(group[:MAX_NODES] for group in groups)
+    owners = tuple(group[MAX_NODES : -NUMBER.size] for group in groups)
+    hindered = tuple(nodes_of(*NUMBER.unpack(group[-NUMBER.size :])) for group in groups)
+    view = View(
+        ballot, nodes_of(members), nodes_of(drained), weights, owners, config_id, roll, nodes_of(lacking), lease_ns
+    )
+    view = replace(view, hindered=hindered if any(hindered) else (), departures=departures)
+    if any(set(group) - view.members - {NOBODY} for group in owners):
+        raise WireError("buckets owned by nodes that are not members")
+    return Propose(view, flag_of(started), tuple(one for one in requests if one.boot != _UNKNOWN))
+
+
+def _read_macs(reader: Reader) -> Macs:
+    packed = reader.rest()
+    if len(packed) % _MAC_BYTES or len(packed) > _MAX_MACS * _MAC_BYTES:
+        raise WireError(f"{len(packed)} bytes are not MAC addresses")
+    return Macs(tuple(packed[at : at + _MAC_BYTES] for at in range(0, len(packed), _MAC_BYTES)))
+
+
+def _request_id(reader: Reader) -> RequestId:
+    node, boot, number = reader.take(_REQUEST_ID)
+    return RequestId(node_of(node), BootId(boot), number)
+
+
+def _ask(message: Ask) -> bytes:
+    request, asked = message.request, message.id
+    node = 0 if isinstance(request, Leave) else request.node
+    weight, group = (request.weight, request.group) if isinstance(request, SetWeight) else (0, None)
+    if isinstance(request, Depart):
+        request, weight = Drain(request.node) if request.is_wanted else Ready(request.node), 1
+    kind = _REQUEST_KINDS.index(type(request))
+    body = _REQUEST.pack(kind, node, weight, _NO_GROUP if group is None else group, message.after)
+    return _REQUEST_ID.pack(asked.node, asked.boot, asked.number) + body
+
+
+def _read_ask(reader: Reader) -> Ask:
+    asked = _request_id(reader)
+    kind, node, weight, group, after = reader.take(_REQUEST)
+    if kind >= len(_REQUEST_KINDS) or weight > MAX_WEIGHT or (group >= MAX_GROUPS and group != _NO_GROUP):
+        raise WireError(f"a request of kind {kind}, weight {weight}, group {group}")
+    wanted = _REQUEST_KINDS[kind]
+    if wanted is Leave:
+        return Ask(asked, Leave(), after)
+    if wanted is SetWeight:
+        return Ask(asked, SetWeight(node_of(node), weight, None if group == _NO_GROUP else group), after)
+    if weight:
+        return Ask(asked, Depart(node_of(node), wanted is Drain), after)
+    return Ask(asked, (Drain if wanted is Drain else Ready)(node_of(node)), after)
+
+
+def encode(message: ClusterMessage) -> bytes:
+    """`message` as bytes. Invariant: `decode(encode(m)) == m`."""
+    match message:
+        case Heartbeat():
+            return b"\x01" + _heartbeat(message)
+        case PreVote(ballot, roll):
+            return b"\x02" + pack_ballot(ballot) + pack_roll(roll)
+        case PreVoteReply():
+            return b"\x03" + _prevote_reply(message)
+        case Fetch():
+            return b"\x04"
+        case Propose():
+            return b"\x05" + _propose(message)
+        case Promise(ballot, voting, claims):
+            return b"\x06" + pack_ballot(ballot) + BYTE.pack(voting) + packing.pack_planes(claims)
+        case Start(holders=holders) if any(holders):
+            return b"\x0a" + pack_ballot(message.ballot) + packing.pack_holders(message.contested, holders)
+        case Start(ballot, contested):
+            return b"\x07" + pack_ballot(ballot) + packing.pack_planes(contested)
+        case Goodbye(boot):
+            return b"\x08" + NUMBER.pack(boot)
+        case Ask():
+            return b"\x09" + _ask(message)
+        case Macs(macs):
+            return b"\x0b" + b"".join(macs)
+
+
+_READERS: dict[int, Callable[[Reader], ClusterMessage]] = {
+    1: _read_heartbeat,
+    2: lambda reader: PreVote(reader.ballot(), reader.roll()),
+    3: _read_prevote_reply,
+    4: lambda reader: Fetch(),
+    5: _read_propose,
+    6: lambda reader: Promise(reader.ballot(), reader.flag(), packing.unpack_planes(reader.rest())),
+    7: lambda reader: Start(reader.ballot(), packing.unpack_planes(reader.rest())),
+    8: lambda reader: Goodbye(BootId(reader.take(NUMBER)[0])),
+    9: _read_ask,
+    10: lambda reader: Start(reader.ballot(), *packing.unpack_holders(reader.rest())),
+    11: _read_macs,
+}
+
+
+def decode(data: bytes) -> ClusterMessage:
+    """The message in `data`; WireError if it is none."""
+    reader = Reader(data)
+    (kind,) = reader.take(BYTE)
+    if kind not in _READERS:
+        raise WireError(f"there is no message kind {kind}")
+    return _READERS[kind](reader)

@@ -1,0 +1,127 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a node is told about its farm before it starts, and the times that follow from it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+
+from farmd.config.farm.values import TIMINGS, Profile, Timing
+from farmd.model.nodes import NodeId, Role
+from farmd.model.placement import Placed
+from farmd.model.view import NO_CONFIG, ConfigId
+
+FAR_NS = 1 << 62
+"""Later than anything: the wake-up time of what has nothing to wait for."""
+NEVER_NS = -FAR_NS
+"""Earlier than anything: the time of what has not happened yet."""
+RESTART_MARGIN_NS = 50_000_000
+
+HELD_GRACE_NS = 10_000_000_000
+"""After a new view, held buckets stay this long, unless the whole drain deadline is shorter. farmd resets only the
+connections that it has counted in that view, and a new configuration first restarts farmd."""
+
+
+@dataclass(frozen=True, slots=True)
+class Orders:
+    """The drains and weights of the last view that this node knew. A farm that starts over keeps them."""
+
+    drained: frozenset[NodeId] = frozenset()
+    weights: tuple[bytes, ...] = ()
+    """As `View.weights`; none: those of the configuration."""
+
+
+@dataclass(frozen=True, slots=True)
+class Settings:
+    """One node's place in its farm. Times in nanoseconds.
+
+    `weights` has one `View.weights` entry a group: the configured weights, used until a view says otherwise.
+    """
+
+    me: NodeId
+    role: Role
+    voters: frozenset[NodeId]
+    nodes: frozenset[NodeId]
+    """Every member that may serve; not the witnesses."""
+    witnesses: frozenset[NodeId]
+    weights: tuple[bytes, ...]
+    timing: Timing
+    profile: Profile = Profile.EXCLUSIVE
+    third_vote: bool = False
+    """Two nodes that lose each other ask a store which of them goes on (`farmd.cluster.protocol.third_vote`)."""
+    store: str = ""
+    """Which store that is. Empty without a third vote, and from the farmd of an earlier release."""
+    drain_deadline_ns: int = 3_600_000_000_000
+    """After this long, connections of moved buckets are no longer kept."""
+    directed: bool = False
+    """Neighbours send to one node, which passes packets on to their owners (delivery `directed`)."""
+    config_id: ConfigId = NO_CONFIG
+    """Which configuration this is."""
+    groups: tuple[str, ...] = ()
+    """Names, by which groups keep their weights and buckets when another configuration comes into force."""
+    placement: tuple[Placed, ...] = ()
+    """Which clients share a bucket."""
+    copies: Mapping[int, frozenset[NodeId]] = field(default_factory=dict)
+    """By group of a database, the two nodes that have its data."""
+    names: Mapping[NodeId, str] = field(default_factory=dict)
+    """For the text of events; a node without a name is called by its number."""
+
+    orders: Orders = Orders()
+    """The drains and weights with which an engine starts."""
+
+    def __post_init__(self) -> None:
+        if self.me not in self.everyone:
+            raise ValueError(f"node {self.me} is not one of its own farm: {sorted(self.everyone)}")
+        if not self.voters or not self.voters <= self.everyone:
+            raise ValueError(f"voters must be members, and at least one: {sorted(self.voters)}")
+        if len(self.groups) != len(self.weights):
+            raise ValueError(f"{len(self.weights)} groups, but {self.groups}")
+        if not self.weights:
+            raise ValueError("a farm has at least one group, so weights has at least one entry")
+
+    @property
+    def everyone(self) -> frozenset[NodeId]:
+        """Serving members and witnesses."""
+        return self.nodes | self.witnesses
+
+    @property
+    def fenced(self) -> frozenset[int]:
+        """Groups of databases: when another node takes them, this one must not answer their clients any more."""
+        return frozenset(self.copies)
+
+    @property
+    def may_be_alone(self) -> bool:
+        """Without a majority the gateway or the third vote may let this node serve alone."""
+        return self.profile is Profile.AVAILABLE or self.third_vote
+
+    @property
+    def contact_ns(self) -> int:
+        """A peer that was not heard for this long is no longer listed as heard: about three heartbeats."""
+        return self.timing.lease_ns * 3 // 5
+
+    @property
+    def restart_ns(self) -> int:
+        """How long a voter stays silent after a start (rule 7): until any promise that it may have given is over.
+
+        The view before the start set the length of those promises, perhaps by another configuration.
+        """
+        longest_ns = max(self.timing.lease_ns, *(timing.lease_ns for timing in TIMINGS.values()))
+        return replace(self.timing, lease_ns=longest_ns).promise_ns + RESTART_MARGIN_NS
+
+    @property
+    def lead_ns(self) -> int:
+        """How long before a promise runs out its node may be proposed away (rule 4): time for a round trip."""
+        return self.timing.heartbeat_ns // 4
+
+    @property
+    def retry_ns(self) -> int:
+        """Unanswered election messages are sent again after this long."""
+        return self.timing.heartbeat_ns // 8
+
+    def name(self, node: NodeId) -> str:
+        """What people call `node`."""
+        return self.names.get(node, f"node {node}")
+
+    def in_group(self, group: int | None) -> str:
+        """Words for the end of a sentence about one of several groups; none if it is about all of them."""
+        return "" if group is None or len(self.groups) < 2 else f" in group {self.groups[group]}"

@@ -1,0 +1,177 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Reads `farm.toml`: text in, a `FarmConfig` or every problem of the file out.
+
+In three steps, each of which reports all that it finds: TOML syntax (`tomllib` stops at the first error, so there is
+one), shape (`farmshape`), meaning (`farmcheck`). Places are looked up only when there is something to report.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from dataclasses import replace
+from hashlib import sha256
+from pathlib import Path as FilePath
+from typing import TYPE_CHECKING
+
+from farmd.base.errors import ConfigError
+from farmd.base.places import DEFAULT_CONFIG
+from farmd.config.farm.values import TIMINGS, Delivery, FarmConfig, Listen, Member, Notify, ServerConfig
+from farmd.config.module.values import ModuleConfig
+from farmd.config.toml_text import config_error, read_text, tables
+from farmd.model.nodes import NodeId, Role
+from farmd.model.rules import Address, Group, Rule
+
+if TYPE_CHECKING:
+    from farmd.config.farm.schema import FarmFile, RuleTable
+
+
+def load(path: FilePath, *, host_name: str | None = None) -> FarmConfig:
+    """The configuration in the file at `path`, with the modules beside it.
+
+    Raises ConfigError, also for a file that cannot be read.
+    """
+    from farmd.config.module.folder import load_modules
+
+    return parse(read_text(path), path, host_name=host_name, modules=load_modules(path))
+
+
+def load_with(path: FilePath, folder: FilePath) -> FarmConfig:
+    """The configuration as it would be with the module in `folder`, instead of one of that name. Raises ConfigError."""
+    from farmd.config.module.folder import load_any, load_modules
+
+    new = load_any(folder)
+    others = [module for module in load_modules(path) if module.name != new.name]
+    return parse(read_text(path), path, modules=[*others, new])  # A conflict is told as its mistake.
+
+
+def parse(
+    text: str, path: FilePath, *, host_name: str | None = None, modules: Sequence[ModuleConfig] = ()
+) -> FarmConfig:
+    """The configuration that `text` describes; `path` is where it came from, and relative paths start at its folder.
+
+    `host_name` is the name of this node if `[node]` does not give one; None asks the kernel. Raises ConfigError.
+    """
+    from farmd.config.farm.schema import FarmFile
+    from farmd.config.farm.validation import mistakes
+    from farmd.config.schema_errors import read_shape
+
+    host_name = os.uname().nodename if host_name is None else host_name
+    file = read_shape(FarmFile, text, path)
+    if found := mistakes(file, host_name):
+        raise config_error(found, text, path)
+    if modules:
+        from farmd.config.module.folder import Merge, circles
+        from farmd.config.module.pair import pair_problems, with_nodes
+
+        if circle := tuple(circles(modules)):
+            raise ConfigError(circle)
+        modules = with_nodes(file, modules)
+        merge = Merge(file, modules)
+        found = mistakes(merge.file, host_name, [module.name for module in modules if module.has_one_owner])
+        if problems := (*merge.problems(found), *pair_problems(file, modules)):
+            raise ConfigError(problems)
+        file = merge.file
+    return replace(_config(file, path, host_name), modules=tuple(modules))
+
+
+def without_farm(path: FilePath) -> ServerConfig | None:
+    """The settings of a server that is in no farm: `DEFAULT` does not exist, or the file has only a `[node]` table.
+
+    None if there is a farm in it, or a mistake that `load` will report. Raises ConfigError for a mistake in `[node]`.
+    """
+    text = ""
+    if path != DEFAULT_CONFIG or path.exists():
+        try:
+            text = read_text(path)
+            if tables(text, path).keys() != {"node"}:
+                return None
+        except ConfigError:
+            return None
+    from farmd.config.farm.schema import ServerFile
+    from farmd.config.schema_errors import read_shape
+
+    node = read_shape(ServerFile, text, path).node
+    folder = path.absolute().parent
+    return ServerConfig(node.name or os.uname().nodename, folder / node.api_socket, folder / node.state_dir)
+
+
+def virtual_mac(farm: str, delivery: Delivery = Delivery.FLOOD) -> bytes:
+    """The MAC address that a farm's VIPs resolve to by default: locally administered, `02:fa:...`.
+
+    In delivery `multicast` it is the group address beside it, `03:fa:...`.
+    """
+    first = b"\x03" if delivery is Delivery.MULTICAST else b"\x02"
+    return first + b"\xfa" + sha256(farm.encode()).digest()[:4]
+
+
+def _config(file: FarmFile, path: FilePath, host_name: str) -> FarmConfig:
+    from farmd.config.farm.validation import default_voters, group_names
+
+    farm, node = file.farm, file.node
+    numbered = sorted(file.member, key=lambda table: table.number)
+    members = tuple(Member(NodeId(t.number), t.name, t.role, tuple(t.addresses), t.weight) for t in numbered)
+    ids = {member.name: member.id for member in members}
+    names = group_names(file)
+    overrides = {group.name: group.weights for group in file.group}
+    serving = [member for member in members if member.role is Role.NODE]
+    folder = path.absolute().parent
+    return FarmConfig(
+        path=path,
+        farm=farm.name,
+        key_file=folder / farm.key_file,
+        profile=farm.profile,
+        timing=TIMINGS[farm.timing],
+        delivery=farm.delivery,
+        virtual_mac=farm.virtual_mac or virtual_mac(farm.name, farm.delivery),
+        gateway=farm.gateway,
+        third_vote=farm.third_vote,
+        port=farm.port,
+        me=next(member for member in members if member.name == (node.name or host_name)),
+        members=members,
+        voters=frozenset(ids[name] for name in farm.voters or default_voters(numbered)),
+        vips=tuple(vip.address for vip in file.vip),
+        groups=tuple(Group(index, name) for index, name in enumerate(names)),
+        rules=tuple(_rule(index, rule, names.index(rule.group)) for index, rule in enumerate(file.rule, start=1)),
+        weights=tuple({m.id: overrides.get(name, {}).get(m.name, m.weight) for m in serving} for name in names),
+        interfaces=tuple(node.interfaces),
+        attach_mode=node.attach_mode,
+        drop_without_rule=farm.drop_without_rule,
+        drain_deadline_s=float(farm.drain_deadline_s),
+        api_socket=folder / node.api_socket,
+        engine_socket=folder / node.engine_socket,
+        pin_dir=folder / node.pin_dir,
+        state_dir=folder / node.state_dir,
+        metrics=None if file.metrics is None else file.metrics.listen,
+        health=_health(file),
+        notify=_notify(file, folder),
+        outside_vips=_outside_vips(file),
+    )
+
+
+def _rule(index: int, table: RuleTable, group: int) -> Rule:
+    last = table.port[-1] if len(table.port) > 1 else None
+    return Rule(index, table.name, table.vip, table.protocol, table.port[0], table.affinity, group, last)
+
+
+def _notify(file: FarmFile, folder: FilePath) -> Notify | None:
+    table = file.notify
+    if table is None:
+        return None
+    password_file = None if table.password_file is None else folder / table.password_file
+    return Notify(tuple(table.mail), table.smtp, table.sender or "", table.user, password_file, tuple(table.webhooks))
+
+
+def _health(file: FarmFile) -> Listen | None:
+    from farmd.config.farm.schema import HealthTable
+
+    if file.health is not None:
+        return file.health.listen
+    return HealthTable().listen if file.farm.delivery is Delivery.EXTERNAL else None
+
+
+def _outside_vips(file: FarmFile) -> frozenset[Address]:
+    """Most balancers rewrite the destination or open connections of their own, so that is the default."""
+    if file.farm.delivery is not Delivery.EXTERNAL:
+        return frozenset()
+    return frozenset(vip.address for vip in file.vip if not vip.on_host)

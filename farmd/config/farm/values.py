@@ -1,0 +1,303 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What `farm.toml` and the modules beside it say, as values. `farmd.config.farm.reader` reads them.
+
+`ClusterConfig` is about the servers, and `ApplicationsConfig` about what runs on them. Neither knows the other.
+`FarmConfig` has both, for the code that needs both.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, replace
+from enum import StrEnum
+from pathlib import Path
+
+from farmd.config.module.values import ModuleConfig
+from farmd.model.nodes import NodeId, Role
+from farmd.model.rules import ALL_PORTS, NO_RULE, Address, Affinity, Group, Protocol, Rule
+
+MEMBERSHIP_PORT = 4804
+"""UDP port of the membership protocol unless the file says otherwise."""
+METRICS_PORT = 4805
+"""TCP port of /metrics, beside it: the range that Prometheus exporters share, 9100 to 9999, has no number left."""
+HEALTH_PORT = 4806
+"""TCP port of the health URLs."""
+MAX_VOTERS = 7
+"""Up to this many nodes all vote; in larger farms the lowest numbers do."""
+
+
+class Profile(StrEnum):
+    """What counts more when a majority cannot be had."""
+
+    EXCLUSIVE = "exclusive"
+    """At most one node serves a bucket, always. Needs a majority of voters."""
+    AVAILABLE = "available"
+    """Two nodes without a witness: the one that still reaches the gateway serves everything, perhaps both do."""
+
+
+class AttachMode(StrEnum):
+    """How the filter is attached to an interface."""
+
+    AUTO = "auto"
+    NATIVE = "native"
+    GENERIC = "generic"
+
+
+class Delivery(StrEnum):
+    """How every node comes to see a VIP's packets."""
+
+    FLOOD = "flood"
+    """The VIP resolves to a virtual unicast MAC that nobody uses as a source, so the switch floods."""
+    MULTICAST = "multicast"
+    """The VIP resolves to a multicast MAC, which the switch brings to every node."""
+    DIRECTED = "directed"
+    """The VIP resolves to a node's own MAC; a node sends on to the owner what is not its own."""
+    EXTERNAL = "external"
+    """A load balancer or router in front picks the node; farmd filters nothing and tells it by health URLs."""
+
+
+@dataclass(frozen=True, slots=True)
+class Timing:
+    """The protocol's clockwork, in nanoseconds."""
+
+    heartbeat_ns: int
+    lease_ns: int
+    hold_down_ns: int = 3_000_000_000
+    """How long a newcomer must be steadily heard before it is let in; doubles with every flap."""
+    hold_down_max_ns: int = 60_000_000_000
+    clock_error: float = 0.01
+    """Bound of the relative error of any node's clock rate (rho)."""
+
+    @property
+    def promise_ns(self) -> int:
+        """How long a voter stands by a node it has heard: the lease, as the slowest holder's clock may count it."""
+        return int(self.lease_ns * (1 + self.clock_error) / (1 - self.clock_error)) + 1
+
+
+TIMINGS = {
+    "default": Timing(heartbeat_ns=100_000_000, lease_ns=500_000_000),
+    "fast": Timing(heartbeat_ns=50_000_000, lease_ns=300_000_000),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Member:
+    """A configured server: one `[[member]]` table."""
+
+    id: NodeId
+    name: str
+    role: Role
+    addresses: tuple[Address, ...]
+    """Where it listens for the membership protocol: one address for each heartbeat network."""
+    weight: int
+
+
+@dataclass(frozen=True, slots=True)
+class Listen:
+    """Where a TCP port is served."""
+
+    address: Address
+    port: int
+
+
+@dataclass(frozen=True, slots=True)
+class ServerConfig:
+    """What a server's daemon needs, in a farm or not."""
+
+    name: str
+    api_socket: Path
+    state_dir: Path
+
+
+@dataclass(frozen=True, slots=True)
+class Notify:
+    """Who is told of failovers."""
+
+    mail: tuple[str, ...] = ()
+    """Addresses."""
+    smtp: tuple[str, int] = ("localhost", 25)
+    sender: str = ""
+    user: str = ""
+    password_file: Path | None = None
+    webhooks: tuple[str, ...] = ()
+    """URLs, which may hold secrets."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClusterConfig:
+    """The servers that belong together and how they reach each other and their clients, seen from one of them.
+
+    It says nothing of what runs on them. `me` is one of `members`; numbers, names and addresses are unique.
+    """
+
+    path: Path
+    farm: str
+    key_file: Path
+    profile: Profile
+    timing: Timing
+    delivery: Delivery
+    virtual_mac: bytes
+    """6 bytes; locally administered, derived from the farm's name unless the file gives one.
+
+    A group address in delivery `multicast`, else unicast; delivery `directed` has no use for it."""
+    gateway: Address | None
+    port: int
+    me: Member
+    members: tuple[Member, ...]
+    """By number, this node and witnesses included."""
+    voters: frozenset[NodeId]
+    interfaces: tuple[str, ...]
+    """Where the filter is attached; empty on a witness."""
+    attach_mode: AttachMode
+    api_socket: Path
+    engine_socket: Path
+    pin_dir: Path
+    """A folder on a bpffs where links and maps are pinned."""
+    state_dir: Path
+    metrics: Listen | None = None
+    """Where Prometheus may ask; None: nowhere."""
+    third_vote: str = ""
+    """The store that decides which of two servers goes on without the other (`storeplace`); "": none."""
+    health: Listen | None = None
+    """Where load balancers may ask whether this node should get new clients; None: nowhere."""
+    notify: Notify | None = None
+
+    @property
+    def server(self) -> ServerConfig:
+        """What the daemon needs, in a farm or not."""
+        return ServerConfig(self.me.name, self.api_socket, self.state_dir)
+
+    @property
+    def run_dir(self) -> Path:
+        """For what is about this boot only: a folder that can be written when disks are full, and is gone after it."""
+        return self.engine_socket.parent
+
+    @property
+    def filters(self) -> bool:
+        """Whether this node has a filter: no witness has, and none where a load balancer outside decides."""
+        return self.me.role is Role.NODE and self.delivery is not Delivery.EXTERNAL
+
+    @property
+    def shared_mac(self) -> bytes | None:
+        """The MAC address that every VIP is at; None where each node answers with its own."""
+        return None if self.delivery is Delivery.DIRECTED else self.virtual_mac
+
+    @property
+    def spare_mac(self) -> bytes | None:
+        """Where VIPs are once a switch has learned the virtual MAC; None where that cannot be."""
+        *head, last = self.virtual_mac
+        return bytes((*head, last ^ 1)) if self.delivery is Delivery.FLOOD else None
+
+    @property
+    def nodes(self) -> tuple[Member, ...]:
+        """The members that serve: all but witnesses."""
+        return tuple(member for member in self.members if member.role is Role.NODE)
+
+    def member(self, name: str) -> Member | None:
+        """The member called `name`, if there is one."""
+        return next((member for member in self.members if member.name == name), None)
+
+
+@dataclass(frozen=True, kw_only=True)
+class ApplicationsConfig:
+    """What runs on a cluster: a list of modules, and the numbered tables that the filter needs for their traffic.
+
+    The reader makes the tables from the VIPs and rules of all modules. It adds the `[[vip]]` and `[[rule]]` tables of
+    `farm.toml`, which are for applications that farmd does not start. Groups and rules are in index order, every rule
+    names a VIP and a group that exist, and `weights[g]` names every serving member.
+    """
+
+    modules: tuple[ModuleConfig, ...] = ()
+    """Applications under farmd's care, each with its VIPs, rules, scripts and checks."""
+    vips: tuple[Address, ...]
+    groups: tuple[Group, ...]
+    rules: tuple[Rule, ...]
+    weights: tuple[dict[NodeId, int], ...]
+    """Configured weight of every serving member, by group index."""
+    drop_without_rule: bool
+    """VIP traffic that no rule names: drop it, or (False) let the client-ip owner's stack answer."""
+    drain_deadline_s: float
+    """After this long, connections of moved buckets are no longer kept."""
+    outside_vips: frozenset[Address] = frozenset()
+    """VIPs that a balancer outside has and this host has not: it rewrites them to a node's own address."""
+
+    @property
+    def single(self) -> frozenset[str]:
+        """The modules whose clients are all on one node at a time."""
+        return frozenset(module.name for module in self.modules if module.has_one_owner)
+
+    @property
+    def host_vips(self) -> tuple[Address, ...]:
+        """The VIPs that farmd puts on each host."""
+        return tuple(vip for vip in self.vips if vip not in self.outside_vips)
+
+    def placing_rules(self) -> tuple[Rule, ...]:
+        """The rules by which the filter places all TCP and UDP that it accepts.
+
+        Without `drop_without_rule`, the ports that no rule names go by client-ip in group 0. Their index is `NO_RULE`.
+        """
+        found = list(self.rules)
+        for vip in () if self.drop_without_rule else self.vips:
+            for protocol in Protocol:
+                taken = [rule.ports for rule in self.rules if (rule.vip, rule.protocol) == (vip, protocol)]
+                for first, last in _gaps(taken):
+                    found.append(Rule(NO_RULE, "", vip, protocol, first, Affinity.CLIENT_IP, 0, last))
+        return tuple(found)
+
+
+@dataclass(frozen=True, kw_only=True)
+class FarmConfig(ClusterConfig, ApplicationsConfig):
+    """A valid `farm.toml` with the modules beside it: a cluster, and what runs on it."""
+
+    @property
+    def fenced(self) -> frozenset[int]:
+        """The groups of modules with data: only the node that has the group may answer its clients."""
+        return frozenset(self.copies)
+
+    @property
+    def has_database(self) -> bool:
+        """Whether this node is one of the two nodes of a module with data."""
+        return any(module.pair is not None and self.me.name in module.pair.nodes for module in self.modules)
+
+    @property
+    def copies(self) -> dict[int, frozenset[NodeId]]:
+        """By group of a module with data, the two nodes that have them."""
+        pairs = {module.name: module.pair.nodes for module in self.modules if module.pair is not None}
+        return {
+            group.index: frozenset(member.id for member in self.members if member.name in pairs[group.name])
+            for group in self.groups
+            if group.name in pairs
+        }
+
+    def reached(self, host: str) -> str:
+        """Where this node serves the clients of `host`: at its own address, if a balancer outside has that VIP."""
+        outside = next((vip for vip in self.outside_vips if str(vip) == host), None)
+        if outside is None:
+            return host
+        own = self.me.addresses
+        return str(next((address for address in own if address.version == outside.version), own[0]))
+
+
+def given_up(before: ApplicationsConfig, after: ApplicationsConfig) -> list[str]:
+    """What `before` serves and `after` does not, as `192.0.2.10:80/tcp`. Ports without a rule count if they pass."""
+    served = sorted(after.placing_rules(), key=lambda rule: rule.port)
+
+    def gaps(old: Rule) -> Iterator[range]:
+        start = old.ports.start
+        for rule in served:
+            if (rule.vip, rule.protocol) == (old.vip, old.protocol):
+                yield range(start, min(rule.ports.start, old.ports.stop))
+                start = max(start, rule.ports.stop)
+        yield range(start, old.ports.stop)
+
+    ended = ((old, gap) for old in before.placing_rules() for gap in gaps(old) if gap)
+    return [replace(old, port=gap[0], last_port=gap[-1]).served_at for old, gap in ended]
+
+
+def _gaps(taken: Iterable[range]) -> Iterator[tuple[int, int]]:
+    """First and last of all ports between those that are taken."""
+    free = ALL_PORTS.start
+    for ports in (*sorted(taken, key=lambda ports: ports.start), range(ALL_PORTS.stop, ALL_PORTS.stop)):
+        if free < ports.start:
+            yield free, ports.start - 1
+        free = ports.stop

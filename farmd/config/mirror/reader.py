@@ -1,0 +1,419 @@
+# SPDX-License-Identifier: Apache-2.0
+"""One node's settings for a mirror: `mirror.toml` in the mirror's folder, such as `/var/lib/farmd/mirrors/NAME`.
+
+farmd writes the file for `farmctl mirror create`, or for a module. The folder also holds the files of the mirror's
+agent (`farmd.mirror.node`).
+
+A mirror may have several directories, with one order of all writes, one state and one promotion. Then each directory
+has a name that is the same on both nodes. Its path may differ.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import re
+from collections.abc import Iterator
+from dataclasses import asdict, dataclass, fields, replace
+from pathlib import Path, PurePosixPath
+from typing import Any
+
+from farmd.base.errors import BadRequest, ConfigError, FarmError, NotFound, Refused
+from farmd.base.files.durable import replace_file
+from farmd.config.mirror import exclusions
+from farmd.config.module.values import host_port
+from farmd.config.positions import Mistake
+from farmd.config.store_url import check_place
+from farmd.config.toml_text import config_error, read_text
+from farmd.model.nodes import NodeId
+
+FILE = "mirror.toml"
+STARTED_WITH = "started-with"
+"""The settings of the agent's last start. They name the directories while FILE has a mistake."""
+WANTED = "wanted"
+"""A file of this name exists as long as farmd must keep the mirror's agent running, also after a reboot."""
+SOCKET = "node.sock"
+MODULE_KEYS = "mirror-keys"
+"""The folder with the keys of modules' mirrors, beside the folder of all mirrors."""
+IMAGE_FILE = "farmd.image"
+"""Image mode: the only file in the replicated directory."""
+TRIAL_WANTED, TRIAL_RUNNING, TRIAL_RESULT = "trial-wanted", "trial-running", "trial-result"
+"""Files that farmd shares with the process that starts an application on a clone (`farmd.mirror.node.trial`)."""
+ACKS = ("strict", "barrier", "async")
+MIN_IMAGE_BYTES = 16 << 20
+_NAME = re.compile(r"[a-z0-9][a-z0-9-]{0,31}")
+_ID = re.compile(r"[0-9a-f]{32}")
+_CORRECT = "Correct it and try again"
+_PART = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
+
+
+@dataclass(frozen=True, slots=True)
+class Directory:
+    """One replicated directory, as applications see it while this node is primary."""
+
+    path: str
+    name: str = ""
+    """The same on both nodes. Empty if the mirror has only this directory."""
+    exclude: tuple[str, ...] = ()
+    """Patterns of files that are not replicated (`farmd.config.mirror.exclusions`). The same on both nodes."""
+    image_bytes: int = 0
+    """Image mode: the directory holds one file of this size, which the primary mounts over it. 0: file mode."""
+    own_mount: bool = False
+    """The directory was a mount point when the mirror was created. The agent starts only if it still is one."""
+    created_with: str = ""
+    """Which directory `farmctl mirror create` found at the path (`directoryidentity.label`). Empty for a module."""
+
+
+@dataclass(frozen=True, slots=True)
+class MirrorConfig:
+    """One node's settings for its mirror. Addresses are `HOST:PORT`, times in seconds."""
+
+    name: str
+    mirror: str
+    """The mirror's identity: 32 hexadecimal digits, the same on both nodes. Nodes of other mirrors are refused."""
+    node: int
+    """1 or 2; the other number is the peer's."""
+    directories: tuple[Directory, ...]
+    """One directory, or several that each have a name."""
+    listen: str
+    peer: str
+    arbiter: str = "operator"
+    """`operator`, `witness:HOST:PORT`, `file:PATH` on a disk that both nodes see, or another store (`storeplace`).
+
+    A farm gives its modules' mirrors `voters:NUMBER=HOST:PORT,...`: the disks of a majority of these decide."""
+    ack: str = "strict"
+    keys: str | None = None
+    """Folder with `ca.pem`, `node.pem` and `node.key`; None: nothing is encrypted or authenticated."""
+    peer_timeout_s: float = 5.0
+    """A peer that is silent for this long counts as lost. 1 at least."""
+    hold_s: float = 30.0
+    """A primary steps down when neither the peer nor the arbiter has answered for this long. Suspended I/O fails."""
+    freeze_s: float = 5.0
+    """The last round of a resync, or a verify's second comparison, freezes changes for this long at most.
+
+    A resync that compares everything begins with this limit, and doubles it for each new try, three times at most.
+    """
+    rate_bytes_s: int = 0
+    """Limit for what resyncs send, in bytes per second; 0: none."""
+    slowdown: float = 2.0
+    """A resync, verify or diff slows down when writes take this many times as long as without it; 0: never."""
+
+    @property
+    def other(self) -> int:
+        """The peer's number."""
+        return 3 - self.node
+
+    @property
+    def shape(self) -> dict[str, Any]:
+        """The settings that must be equal on both nodes. Otherwise one node would delete files that the other keeps."""
+        alike: dict[str, Any] = {"exclude": sorted(self.exclude) if self.several else list(self.exclude)}
+        names = {"directories": sorted(each.name for each in self.directories)} if self.several else {}
+        return alike | {"image": self.image_bytes > 0 and (self.directories[0].name or True)} | names
+
+    @property
+    def identity(self) -> dict[str, Any]:
+        """The first part of every status: which mirror this is, and its directories."""
+        named = [{"path": each.path, "name": each.name, "exclude": list(each.exclude)} for each in self.directories]
+        shown = [f"{each.name}:{pattern}" for each in self.directories for pattern in each.exclude]
+        return {
+            "name": self.name,
+            "mirror": self.mirror,
+            "node": self.node,
+            "directory": self.directory,
+            "directories": named,
+            "exclude": shown if self.several else list(self.exclude),
+            "image_bytes": self.image_bytes,
+        }
+
+    @property
+    def stopped(self) -> dict[str, Any]:
+        """The status of a mirror whose agent does not run."""
+        return {**self.identity, "role": "stopped", "in_sync": False, "why": "it does not run on this node"}
+
+    @property
+    def several(self) -> bool:
+        """Whether the mirror has more than one directory."""
+        return len(self.directories) > 1
+
+    @property
+    def directory(self) -> str:
+        """Path of the only or first directory."""
+        return self.directories[0].path
+
+    @property
+    def paths(self) -> tuple[Path, ...]:
+        """Paths of all directories."""
+        return tuple(Path(each.path) for each in self.directories)
+
+    @property
+    def image_bytes(self) -> int:
+        """Image mode: size in bytes of the image, which is the first directory. 0: file mode."""
+        return self.directories[0].image_bytes
+
+    @property
+    def exclude(self) -> tuple[str, ...]:
+        """Patterns in the form that the C code reads (`cext/exclude.h`), for one tree that holds all directories."""
+        if not self.several:
+            return self.directories[0].exclude
+        return tuple(f"//{each.name}/{pattern}" for each in self.directories for pattern in each.exclude)
+
+    def has_module(self, folder: Path) -> bool:
+        """Whether farmd has made this mirror for a module. `folder`: the mirror's own."""
+        return Path(self.keys or "/").resolve().is_relative_to((folder.parent.parent / MODULE_KEYS).resolve())
+
+    def shown_path(self, path: bytes) -> bytes:
+        """Turn a path in the replicated tree into one for people: with several directories, the path on this server."""
+        name, _, rest = path.partition(b"/")
+        for each in self.directories if self.several else ():
+            if os.fsencode(each.name) == name:
+                return os.path.join(os.fsencode(each.path), rest) if rest else os.fsencode(each.path)
+        return path
+
+
+def address(text: str) -> tuple[str, int]:
+    """Split `HOST:PORT`. Raises BadRequest."""
+    try:
+        return host_port(text)
+    except ValueError as error:
+        raise BadRequest(text, "this is not HOST:PORT", "Write for example 192.0.2.1:7800") from error
+
+
+def voter_places(text: str) -> dict[NodeId, tuple[str, int]]:
+    """Split `NUMBER=HOST:PORT,...`. Raises BadRequest."""
+    found = {}
+    for each in text.split(","):
+        number, _, place = each.partition("=")
+        if not number.isdigit():
+            raise BadRequest(text, "this is not NUMBER=HOST:PORT,...", "Have the farm write it: `farmctl reload`")
+        found[NodeId(int(number))] = address(place)
+    return found
+
+
+def size(text: str) -> int:
+    """Convert `512M`, `20G`, `2T` or a plain number to bytes. Raises BadRequest."""
+    found = re.fullmatch(r"([0-9]+)([KMGT]?)(?:i?B)?", text.strip(), re.IGNORECASE)
+    if not found:
+        raise BadRequest(text, "this is not a size", "Write for example 512M, 20G or 2T")
+    return int(found[1]) << 10 * "_KMGT".index(found[2].upper() or "_")
+
+
+def check(config: MirrorConfig) -> MirrorConfig:
+    """Return `config` if all its values are valid. Raises BadRequest."""
+    for _, error in _faults(config):
+        raise error
+    return config
+
+
+def _faults(config: MirrorConfig) -> Iterator[tuple[tuple[str | int, ...], BadRequest]]:
+    """Every invalid value, with its place in the file."""
+    top: dict[str, tuple[bool, str]] = {
+        "name": (bool(_NAME.fullmatch(config.name)), "a name has lower-case letters, digits and '-', 32 at most"),
+        "node": (config.node in (1, 2), "a mirror's nodes are 1 and 2"),
+        "mirror": (bool(_ID.fullmatch(config.mirror)), "an identity has 32 hexadecimal digits"),
+        "slowdown": (config.slowdown == 0 or 1 < config.slowdown <= 100, "give 0 (off), or above 1 and at most 100"),
+        "peer_timeout_s": (
+            config.peer_timeout_s >= 1,
+            "give 1 or more: a peer with a slow disk may be silent for 0.6 s",
+        ),
+        "ack": (config.ack in ACKS, f"the ways to acknowledge are {', '.join(ACKS)}"),
+    }
+    for key, (right, cause) in top.items():
+        if not right:
+            yield (key,), BadRequest(f"{key} {getattr(config, key)}", cause, _CORRECT)
+    yield from _directory_faults(config)
+    for key in ("listen", "peer", "arbiter"):
+        try:
+            _arbiter(config.arbiter) if key == "arbiter" else address(getattr(config, key))
+        except BadRequest as error:
+            yield (key,), error
+    if config.arbiter.startswith(("witness:", "voters:")) and config.keys is None:
+        cause = "a witness takes no claim without a certificate, and this mirror has no keys"
+        yield ("arbiter",), BadRequest(config.arbiter, cause, "Make keys: farmctl mirror keygen")
+
+
+def _directory_faults(config: MirrorConfig) -> Iterator[tuple[tuple[str | int, ...], BadRequest]]:
+    for number, each in enumerate(config.directories):
+        place, path = ("directory", number), PurePosixPath(each.path)
+        if not path.is_absolute() or path == PurePosixPath("/") or ".." in path.parts:
+            cause = "the path must begin with / and name a directory"
+            yield (*place, "path"), BadRequest(each.path, cause, _CORRECT)
+        for at, error in _exclude_faults(each):
+            yield (*place, *at), error
+        if each.image_bytes and each.image_bytes < MIN_IMAGE_BYTES:
+            cause = f"an image has at least {MIN_IMAGE_BYTES >> 20} MiB"
+            yield (*place, "image_bytes"), BadRequest(f"image of {each.image_bytes} bytes", cause, _CORRECT)
+        if each.image_bytes and number:
+            cause = "only the first directory of a mirror can be an image"
+            yield (*place, "image_bytes"), BadRequest("image", cause, "Name this one first")
+        for before in config.directories[:number]:
+            if (fault := _pair_fault(before, each)) is not None:
+                yield (*place, fault[0]), BadRequest(*fault[1:])
+        if config.several and not _PART.fullmatch(each.name):
+            cause = "the name of one of several directories has letters, digits, '.', '_' and '-', 64 at most"
+            yield (*place, "name"), BadRequest(f"directory {each.path}", cause, "Give it one: NAME=PATH")
+
+
+def _exclude_faults(each: Directory) -> Iterator[tuple[tuple[str | int, ...], BadRequest]]:
+    for number, pattern in enumerate(each.exclude):
+        cause = exclusions.fault(pattern)
+        if cause is None and number >= exclusions.MAX_PATTERNS:
+            cause = f"more than {exclusions.MAX_PATTERNS} patterns"
+        if cause is not None:
+            yield ("exclude", number), BadRequest(f"exclude {pattern!r}", cause, _CORRECT)
+    if each.image_bytes and each.exclude:
+        cause = "in image mode the whole image is replicated: nothing can be excluded"
+        yield ("exclude",), BadRequest("exclude", cause, "Leave out the patterns, or the image")
+
+
+def _pair_fault(one: Directory, other: Directory) -> tuple[str, str, str, str] | None:
+    """Why these two directories cannot be in one mirror: field, subject, cause, next step. None: they can."""
+    if (how := overlap(one.path, other.path)) is not None:
+        return "path", other.path, f"it {how} {one.path}", "Name each directory once, and none below another"
+    if one.name == other.name:
+        step = "Give one of them another name: NAME=PATH"
+        return "name", f"directory {other.path}", f"{one.path} has the name {other.name!r} already", step
+    return None
+
+
+def overlap(path: str, other: str) -> str | None:
+    """Where `other` lies, seen from `path`: it "is the same as", "is below" or "holds" it. None if neither."""
+    one, two = PurePosixPath(path), PurePosixPath(other)
+    if one == two:
+        return "is the same as"
+    return "is below" if one in two.parents else "holds" if two in one.parents else None
+
+
+def _arbiter(text: str) -> None:
+    kind, _, where = text.partition(":")
+    if kind == "witness":
+        address(where)
+    elif kind == "voters":
+        voter_places(where)
+    elif text != "operator":
+        try:
+            check_place(text)
+        except BadRequest as error:
+            step = "Use operator, witness:HOST:PORT, file:/PATH, https://HOST/BUCKET or etcd://HOST:2379"
+            raise BadRequest(error.subject, error.cause, step) from error
+
+
+def load(folder: Path) -> MirrorConfig:
+    """Read the mirror's settings from `folder`. Raises NotFound, or ConfigError with line and column.
+
+    A changed `path` is a mistake, too: farmd would hide the wrong directory, and leave the copy open to programs.
+    """
+    path, last = folder / FILE, _recalled(folder)
+    if not path.exists():
+        if last is not None:
+            step = f"Put it back, or copy {folder / STARTED_WITH} there and check its `arbiter`."
+            raise ConfigError.of_file(path, "it is missing", step)
+        step = "See `farmctl mirror status` and `farmctl mirror create`"
+        raise NotFound(f"mirror {folder.name}", f"{path} does not exist", step)
+    config = parse(read_text(path), path)
+    if last is not None and set(last.paths) != set(config.paths):
+        step = f"Write {', '.join(map(str, last.paths))} again. For other directories, remove and create the mirror."
+        raise ConfigError.of_file(path, "the `path` of a mirror that has run cannot change", step)
+    return config
+
+
+def _recalled(folder: Path) -> MirrorConfig | None:
+    with contextlib.suppress(ConfigError):
+        return parse(read_text(folder / STARTED_WITH), folder / STARTED_WITH)
+    return None
+
+
+def load_or_recall(folder: Path) -> MirrorConfig:
+    """As `load`. But if the file has a mistake, return the settings of the agent's last start, if there are any."""
+    try:
+        return load(folder)
+    except ConfigError:
+        if (last := _recalled(folder)) is None:
+            raise
+        return last
+
+
+def mirror_names(state: Path) -> list[str]:
+    """The mirrors that have a folder in `state`, even if somebody has moved their mirror.toml away."""
+    return sorted({path.parent.name for file in (FILE, STARTED_WITH) for path in state.glob(f"*/{file}")})
+
+
+def remember(folder: Path, config: MirrorConfig) -> None:
+    """Keep the settings that the agent has started with, for `load_or_recall`."""
+    path, text = folder / STARTED_WITH, as_text(config).encode()
+    with contextlib.suppress(OSError):  # A full disk must not keep the mirror from starting.
+        if not path.exists() or path.read_bytes() != text:
+            replace_file(path, text)
+
+
+def parse(text: str, path: Path) -> MirrorConfig:
+    """Read `text`, the contents of `path`. Raises ConfigError with line and column of every problem."""
+    from farmd.config.mirror.schema import MirrorFile
+    from farmd.config.schema_errors import read_shape
+
+    file = read_shape(MirrorFile, text, path).model_dump(exclude_unset=True)
+    directories = (Directory(**each | {"exclude": tuple(each.get("exclude", ()))}) for each in file.pop("directory"))
+    config = MirrorConfig(**file, directories=named(tuple(directories)))
+    found = [
+        Mistake(place, f"{error.subject}: {error.cause}", f"{error.next_step}.") for place, error in _faults(config)
+    ]
+    if found:
+        raise config_error(found, text, path)
+    return config
+
+
+def named(directories: tuple[Directory, ...]) -> tuple[Directory, ...]:
+    """Fill in missing names. One of several directories gets the last part of its path; an only one has no name."""
+    if len(directories) == 1:
+        return (replace(directories[0], name=""),)
+    return tuple(replace(each, name=each.name or PurePosixPath(each.path).name) for each in directories)
+
+
+def as_data(config: MirrorConfig) -> dict[str, Any]:
+    """Return all values, JSON-ready."""
+    return json.loads(json.dumps(asdict(config)))  # type: ignore[no-any-return]
+
+
+def as_text(config: MirrorConfig) -> str:
+    """Return the file's contents. Default values are left out, except for `arbiter`, which people edit."""
+    lines = ["# Written by farmd, for `farmctl mirror create` or for a module.", *_lines(config)]
+    for each in config.directories:
+        lines += ["", "[[directory]]", *_lines(each)]
+    return "\n".join([*lines, ""])
+
+
+def _lines(values: MirrorConfig | Directory) -> Iterator[str]:
+    for field in fields(values):
+        value = getattr(values, field.name)
+        if field.name != "directories" and (value != field.default or field.name == "arbiter"):
+            # Texts, numbers, truth values and lists of texts are written alike in JSON and TOML.
+            yield f"{field.name} = {json.dumps(value, ensure_ascii=False)}"
+
+
+def clash(config: MirrorConfig, state: Path) -> Refused | None:
+    """The refusal if another mirror below `state` has one of these directories, or one inside or around it."""
+    for name in mirror_names(state):
+        if name == config.name:
+            continue
+        with contextlib.suppress(FarmError):  # a file that cannot be read names no directory
+            for theirs in load_or_recall(state / name).paths:
+                for mine in config.paths:
+                    if (how := overlap(str(theirs), str(mine))) is not None:
+                        cause = f"it {how} {theirs} of mirror {name}: both would write there"
+                        return Refused(str(mine), cause, "A directory is in one mirror; choose another")
+    return None
+
+
+def save(folder: Path, config: MirrorConfig, *, replace_it: bool = False) -> None:
+    """Write the settings to `folder`, which is made.
+
+    Raises Refused if it has settings already: its record may belong to the only good copy. `replace_it` allows it, for
+    new settings of the same mirror. A running agent adopts a new `listen`, `peer` or `arbiter`; the other settings
+    count from its next start.
+    """
+    path = folder / FILE
+    if path.exists() and not replace_it:
+        step = "If the other server was set up anew, `create` it there with `--id` and that file's value of `mirror`"
+        raise Refused(f"mirror {config.name}", f"{path} exists", f"{step}. For a second mirror, choose another name")
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    replace_file(path, as_text(check(config)).encode())

@@ -1,0 +1,170 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The modules of a farm: one folder each beside `farm.toml`, and what they add to the farm's VIPs, groups and rules."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from farmd.base.errors import BadRequest, ConfigError, Problem
+from farmd.config.module.reader import load_module
+from farmd.config.module.values import CheckKind, ModuleConfig
+from farmd.config.positions import Mistake
+from farmd.config.toml_text import tables
+from farmd.model.nodes import Role
+
+if TYPE_CHECKING:
+    from farmd.config.farm.schema import FarmFile, GroupTable, RuleTable
+
+MODULES = "modules"
+"""The folder beside `farm.toml` that has a folder for each module."""
+_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,30}")
+_RULE = re.compile(r"(?m)^[ \t]*\[\[\s*rule\s*\]\].*(?:(?:\n[ \t\r]*(?:#.*)?)*\n[ \t]*[^\s#\[].*)*(?:\r?\n)*")
+"""A `[[rule]]` up to its last key. Comments below that belong to the next table."""
+
+
+def load_modules(farm_toml: Path) -> tuple[ModuleConfig, ...]:
+    """Every module beside `farm_toml`, by name. Raises ConfigError with the problems of all."""
+    folder = farm_toml.absolute().parent / MODULES
+    found: list[ModuleConfig] = []
+    problems: list[Problem] = []
+    if not folder.is_dir():
+        return ()
+    for path in sorted(folder.iterdir()):
+        if not path.is_dir() or path.name.startswith("."):
+            continue
+        if wrong := name_problem(path.name):
+            problems.append(Problem(str(path), 0, 0, *wrong))
+            continue
+        try:
+            found.append(load_any(path))
+        except ConfigError as error:
+            problems += error.problems
+    if problems:
+        raise ConfigError(tuple(problems))
+    return tuple(found)
+
+
+def load_any(folder: Path) -> ModuleConfig:
+    """The module in `folder`, in either syntax. Raises ConfigError."""
+    from farmd.config.safekit.package import is_package, load_package
+
+    return load_package(folder).config if is_package(folder) else load_module(folder)
+
+
+def name_problem(name: str) -> tuple[str, str] | None:
+    """Why a module cannot have this name, and the next step."""
+    if not _NAME.fullmatch(name):
+        hint = "Use up to 31 letters, digits, hyphens and underscores, a letter or digit first."
+        return f'a module cannot be named "{name[:60]}"', hint
+    if name == "default":
+        return 'a module cannot be named "default", which is a group of every farm', "Take another name."
+    return None
+
+
+def check_name(name: str) -> None:
+    """Raises BadRequest if a module cannot have this name."""
+    if wrong := name_problem(name):
+        raise BadRequest(f"module {name}", *wrong)
+
+
+def circles(modules: Sequence[ModuleConfig]) -> Iterator[Problem]:
+    """Modules that wait for each other: none of them would ever start."""
+    needs = {
+        module.name: [one.target for one in module.checks if one.kind is CheckKind.MODULE and one.action == "wait"]
+        for module in modules
+    }
+    for module in modules:
+        way = [module.name]
+        while (following := next((one for one in needs.get(way[-1], ()) if one in needs), "")) and following not in way:
+            way.append(following)
+        if following == module.name:
+            cause = f"it waits for itself: {' waits for '.join([*way, module.name])}"
+            yield Problem(str(module.file), 0, 0, cause, "Take one of these checks away.")
+            return
+
+
+class Merge:
+    """`farm.toml` with what its modules add: a group for each module that needs one, named like it.
+
+    A module's rule takes the place of one in `farm.toml` for the same VIP, protocol and port: `farmctl init` wrote it
+    before there was a module.
+    """
+
+    def __init__(self, file: FarmFile, modules: Sequence[ModuleConfig]) -> None:
+        from farmd.config.farm.schema import VipTable
+
+        taken = {(rule.vip, rule.protocol, rule.ports) for module in modules for rule in module.rules}
+        own_rules = [rule for rule in file.rule if (rule.vip, rule.protocol, rule.port) not in taken]
+        self._own = (len(file.vip), len(file.group), len(own_rules))
+        self._homes: dict[str, list[ModuleConfig]] = {"vip": [], "group": [], "rule": []}
+        vips = list(file.vip)
+        groups, rules = list(file.group), own_rules
+        known = {vip.address for vip in vips}
+        for module in modules:
+            for address in (vip for vip in module.vips if vip not in known):
+                vips.append(VipTable.model_construct(address=address))
+                known.add(address)
+                self._homes["vip"].append(module)
+            if module.has_group:
+                groups.append(_group(module, file))
+                self._homes["group"].append(module)
+            for rule in _rules(module):
+                rules.append(rule)
+                self._homes["rule"].append(module)
+        self.file = file.model_copy(update={"vip": vips, "group": groups, "rule": rules})
+
+    def problems(self, found: Sequence[Mistake]) -> Iterator[Problem]:
+        """Mistakes of the merged file that come from a module, with the module's file as their place."""
+        own = dict(zip(self._homes, self._own, strict=True))
+        for one in found:
+            table, index = (one.path[0], one.path[1]) if len(one.path) > 1 else ("", 0)
+            place = MODULES
+            if table in own and isinstance(index, int) and index >= own[str(table)]:
+                place = str(self._homes[str(table)][index - own[str(table)]].file)
+            yield Problem(place, 0, 0, one.cause, one.next_step)
+
+
+def without_replaced_rules(text: str, modules: Sequence[ModuleConfig], removed: str) -> str:
+    """The valid farm.toml `text` without the rules whose place the module `removed` took, if its mode is `mirror`.
+
+    Such a rule would count again, and spread clients over two databases that know nothing of each other.
+    """
+    from farmd.config.farm.schema import RuleTable
+
+    rules = (rule for module in modules if module.name == removed and module.pair for rule in module.rules)
+    taken = {(rule.vip, rule.protocol, rule.ports) for rule in rules}
+
+    def kept(found: re.Match[str]) -> str:
+        rule = RuleTable.model_validate(tables(found[0])["rule"][0])
+        return "" if (rule.vip, rule.protocol, rule.port) in taken else found[0]
+
+    return _RULE.sub(kept, text)
+
+
+def _group(module: ModuleConfig, file: FarmFile) -> GroupTable:
+    from farmd.config.farm.schema import GroupTable
+
+    weights = dict(module.weights)
+    if module.has_one_owner:
+        # Nobody has its clients until the node that runs it asks for them.
+        weights = {member.name: 0 for member in file.member if member.role is Role.NODE}
+    return GroupTable.model_construct(name=module.name, weights=weights)
+
+
+def _rules(module: ModuleConfig) -> Iterator[RuleTable]:
+    from farmd.config.farm.schema import RuleTable
+
+    several = len(module.vips) > 1
+    for rule in module.rules:
+        place = f".{module.vips.index(rule.vip) + 1}" if several else ""
+        yield RuleTable.model_construct(
+            name=f"{module.name}.{rule.name}{place}",
+            vip=rule.vip,
+            protocol=rule.protocol,
+            port=rule.ports,
+            affinity=rule.affinity,
+            group=module.name,
+        )

@@ -1,0 +1,145 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What follows for a module of mode `mirror` from the farm that it is in: its mirror, and who keeps the register.
+
+The register decides whose data count when the two nodes have lost each other. It is on the disks of a majority of the
+farm's voters: the same majority that lets one of the two have the module's clients. Two servers without a third ask the
+store that has their farm's third vote.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from farmd.base.errors import Problem, Refused
+from farmd.config.farm.values import FarmConfig, Member
+from farmd.config.mirror.reader import Directory, MirrorConfig, overlap
+from farmd.config.module.values import ModuleConfig, PairConfig
+from farmd.model.nodes import NodeId, Role
+from farmd.model.rules import at_port
+
+if TYPE_CHECKING:
+    from farmd.config.farm.schema import FarmFile, MemberTable
+
+_NAME = re.compile(r"[a-z0-9][a-z0-9-]*")
+REGISTER_PORT = 4808
+"""TCP port on which each server answers what registers hold."""
+
+
+def register_places(config: FarmConfig) -> dict[NodeId, str]:
+    """Where the farm's voters answer for registers. Empty: two servers are not a majority without each other."""
+    voters = [member for member in config.members if member.id in config.voters and len(config.members) > 2]
+    return {member.id: place_of(member, REGISTER_PORT) for member in voters}
+
+
+def mirror_of(config: FarmConfig, module: ModuleConfig, keys: Path) -> MirrorConfig | None:
+    """This node's part of the module's mirror; None if the module is on two other nodes."""
+    pair = module.pair
+    if pair is None or config.me.name not in pair.nodes:
+        return None
+    number = pair.nodes.index(config.me.name) + 1
+    peer = next(member for member in config.members if member.name == pair.nodes[2 - number])
+    voters = ",".join(f"{number}={place}" for number, place in register_places(config).items())
+    identity = hashlib.sha256(f"{config.farm}\n{module.name}".encode()).hexdigest()[:32]
+    store = config.third_vote
+    if store.startswith("file:"):
+        store += f"/{identity}"  # A farm's third vote names a folder, a mirror's arbiter a file.
+    return MirrorConfig(
+        name=module.name,
+        mirror=identity,
+        node=number,
+        directories=_directories(pair),
+        listen=place_of(config.me, pair.port),
+        peer=place_of(peer, pair.port),
+        arbiter=f"voters:{voters}" if voters else store or "operator",
+        keys=str(keys / f"node-{number}"),
+    )
+
+
+def check_contents(module: str, old: PairConfig | None, new: PairConfig | None) -> None:
+    """Refused if other files would be replicated, by another port, or between other nodes: a mirror keeps these.
+
+    New files would not be on the second server. A new node would lose what it has in these directories, and nobody
+    would have been asked.
+    """
+    if not (old and new):
+        return
+    again = f"run `farmctl module remove {module}`, and add it again with the new settings: its files stay"
+    step = f"If you have edited its module.toml, undo that edit first. Then {again}"
+    if (old.directories, old.exclude, old.port) != (new.directories, new.exclude, new.port):
+        raise Refused(f"module {module}", "directories, exclude and mirror_port cannot change once it is added", step)
+    if old.image_bytes != new.image_bytes:
+        raise Refused(f"module {module}", "its image cannot be added, removed or resized afterwards", step)
+    if not old.nodes or not new.nodes or old.nodes == new.nodes:  # A package may leave them to the farm.
+        return
+    if set(old.nodes) == set(new.nodes):
+        cause = f"{' and '.join(new.nodes)} are in another order, but the order says which copy is whose"
+        raise Refused(f"module {module}", cause, f"Write them in the old order: {', '.join(old.nodes)}")
+    cause = "its nodes cannot change once it is added: a new node would lose what it has in these directories"
+    raise Refused(f"module {module}", cause, f"{step}. For a server that is lost there is `farmctl replace`")
+
+
+def _directories(pair: PairConfig) -> tuple[Directory, ...]:
+    """Each by its whole path, as two may end alike: `/etc/postgresql` and `/var/lib/postgresql`."""
+    several = len(pair.directories) > 1
+    first, *others = (
+        Directory(path, path.strip("/").replace("/", "-") if several else "", pair.exclude) for path in pair.directories
+    )
+    return replace(first, image_bytes=pair.image_bytes), *others
+
+
+def place_of(member: Member, port: int) -> str:
+    """`HOST:PORT` at a member's first address."""
+    return at_port(member.addresses[0], port)
+
+
+def with_nodes(file: FarmFile, modules: Sequence[ModuleConfig]) -> list[ModuleConfig]:
+    """`modules`, where those of mode `mirror` that name no nodes get the farm's two."""
+    nodes = tuple(member.name for member in sorted(file.member, key=_number) if member.role is Role.NODE)
+    if len(nodes) != 2:
+        return list(modules)
+    return [
+        replace(module, pair=replace(module.pair, nodes=nodes)) if module.pair and not module.pair.nodes else module
+        for module in modules
+    ]
+
+
+def _number(member: MemberTable) -> int:
+    return member.number
+
+
+def pair_problems(file: FarmFile, modules: Sequence[ModuleConfig]) -> Iterator[Problem]:
+    """What is wrong with modules of mode `mirror` in this farm, or between two of them."""
+    nodes = {member.name for member in file.member if member.role is Role.NODE}
+    before: list[tuple[ModuleConfig, PairConfig]] = []
+    for module in modules:
+        if (pair := module.pair) is None:
+            continue
+        place = str(module.file)
+        if not _NAME.fullmatch(module.name):
+            step = "Use lower-case letters, digits and hyphens for a module of mode mirror."
+            yield Problem(place, 0, 0, f'a mirror cannot be named "{module.name}"', step)
+        if not pair.nodes:
+            two = ", ".join(sorted(nodes))
+            step = f'Write nodes = ["...", "..."] with two of {two}, or for a package --set NODES=A,B.'
+            yield Problem(place, 0, 0, f"a mirror needs exactly two nodes, and the farm has {len(nodes)}", step)
+        for name in (name for name in (*pair.nodes, pair.default_primary) if name and name not in nodes):
+            step = f"Name two of {', '.join(sorted(nodes))}."
+            yield Problem(place, 0, 0, f'"{name}" is not a node of this farm', step)
+        for other, theirs in before:
+            if not {*pair.nodes} & {*theirs.nodes}:
+                continue
+            if pair.port == theirs.port:
+                cause = f"the mirror of module {other.name} uses port {pair.port} already"
+                step = f"Write mirror_port = {pair.port + 1}, or for a package --set MIRROR_PORT={pair.port + 1}."
+                yield Problem(place, 0, 0, cause, step)
+            for mine in pair.directories:
+                for path in theirs.directories:
+                    if (how := overlap(path, mine)) is not None:
+                        cause = f"{mine} {how} {path} of module {other.name}"
+                        yield Problem(place, 0, 0, cause, "A directory belongs to one module.")
+        before.append((module, pair))

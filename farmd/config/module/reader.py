@@ -1,0 +1,309 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Reads `module.toml`: text in, a `ModuleConfig` or every problem of the file out."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from dataclasses import replace
+from ipaddress import ip_address
+from pathlib import Path as FilePath
+from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
+
+from farmd.config.module.values import (
+    CheckKind,
+    CheckPhase,
+    ModuleAction,
+    ModuleCheck,
+    ModuleConfig,
+    ModuleMode,
+    ModuleRule,
+    PairConfig,
+    Safeguards,
+    host_port,
+    service_checks,
+)
+from farmd.config.positions import Mistake
+from farmd.config.toml_text import config_error, read_text
+from farmd.model.rules import ports_text
+
+if TYPE_CHECKING:
+    from farmd.config.module.schema import CheckTable, ModuleFile
+
+MODULE_FILE = "module.toml"
+_WAITS = (CheckKind.PING, CheckKind.INTERFACE, CheckKind.MODULE)
+"""Kinds that are about what the application needs: by default it waits for it."""
+_ONLY_FOR = {
+    "speaks": ("tcp",),
+    "status": ("http",),
+    "text": ("http", "dns"),
+    "slower_than": ("http",),
+    "certificate": ("http",),
+    "at_least": ("process",),
+    "at_most": ("process",),
+    "arguments": ("process", "script"),
+}
+"""Keys of a check that mean something for some kinds only."""
+
+
+def load_module(folder: FilePath) -> ModuleConfig:
+    """The module in `folder`, which gives it its name. Raises ConfigError."""
+    path = folder / MODULE_FILE
+    return parse_module(read_text(path, "Write one, or remove the folder."), path)
+
+
+def parse_module(text: str, path: FilePath) -> ModuleConfig:
+    """The module that `text` describes; the folder of `path` is the module's. Raises ConfigError."""
+    from farmd.config.module.schema import ModuleFile
+    from farmd.config.schema_errors import read_shape
+
+    file = read_shape(ModuleFile, text, path)
+    if found := [*_mistakes(file)]:
+        raise config_error(found, text, path)
+    return _module(file, path.parent)
+
+
+def _module(file: ModuleFile, folder: FilePath) -> ModuleConfig:
+    vips = tuple(vip.address for vip in file.vip)
+    rules = tuple(
+        ModuleRule(f"{ports_text(rule.port)}-{rule.protocol}", vip, rule.protocol, rule.port, rule.affinity)
+        for rule in file.rule
+        for vip in (vips if rule.vip is None else (rule.vip,))
+    )
+    return ModuleConfig(
+        name=folder.name,
+        folder=folder,
+        mode=file.mode,
+        services=tuple(file.services),
+        vips=vips,
+        rules=rules,
+        weights=file.weights,
+        checks=(*service_checks(file.services), *(_check(table) for table in file.check)),
+        failover=file.failover,
+        default_rules=file.default_rules,
+        boot=file.boot,
+        boot_delay_s=file.boot_delay,
+        when_all_fail=file.when_all_fail,
+        slow_start_s=file.slow_start,
+        guard=Safeguards(file.max_loop, file.loop_interval, file.script_timeout),
+        environment=file.environment,
+        unit_settings=file.settings,
+        pair=_pair(file) if file.mode is ModuleMode.MIRROR else None,
+    )
+
+
+def _pair(file: ModuleFile) -> PairConfig:
+    return PairConfig(
+        nodes=tuple(file.nodes),
+        directories=tuple(file.directories),
+        exclude=tuple(file.exclude),
+        works_in=file.works_in,
+        port=file.mirror_port,
+        by_itself=file.takeover == "auto",
+        default_primary=file.default_primary,
+        trial_at=file.trial_at,
+        image_bytes=file.image,
+    )
+
+
+def usual_check(kind: CheckKind, target: str, interval_s: float | None, phase: CheckPhase | None) -> ModuleCheck:
+    """A check of which the file says no more; None: nor that."""
+    waits = kind in _WAITS if phase is None else phase is CheckPhase.BEFORE
+    action = ModuleAction.WAIT if waits else ModuleAction.RESTART
+    if kind is CheckKind.ADDRESS and not waits:
+        action = ModuleAction.STOPSTART
+    return ModuleCheck(
+        kind=kind,
+        name=_default_name(target),
+        target=target,
+        phase=CheckPhase.BEFORE if waits else CheckPhase.RUNNING,
+        action=action,
+        interval_s=interval_s or 5.0,
+        timeout_s=min(interval_s or 5.0, 5.0),
+        fall=1 if kind is CheckKind.PROCESS else 3,
+    )
+
+
+def _check(table: CheckTable) -> ModuleCheck:
+    key, target = _target(table)
+    usual = usual_check(_kinds()[key], target, table.interval, table.when)
+    return replace(
+        usual,
+        name=table.name or usual.name,
+        # A restart makes no certificate younger, and clients are better served than not.
+        action=table.action or (usual.action if table.certificate is None else ModuleAction.NONE),
+        timeout_s=table.timeout or usual.timeout_s,
+        rise=table.rise,
+        fall=table.fall or usual.fall,
+        speaks=table.speaks,
+        status=table.status,
+        text=table.text,
+        slow_s=table.slower_than,
+        certificate_s=table.certificate,
+        at_least=table.at_least,
+        at_most=table.at_most,
+        arguments=table.arguments,
+    )
+
+
+def _default_name(target: str) -> str:
+    """What a check is called that has no name: its target, without what failover rules cannot say."""
+    return re.sub(r"[^A-Za-z0-9.]+", "-", target.partition("://")[2] or target).strip("-.")[:60] or "check"
+
+
+def _kinds() -> dict[str, CheckKind]:
+    from farmd.config.module.schema import CHECK_KEYS
+
+    return CHECK_KEYS
+
+
+def _target(table: CheckTable) -> tuple[str, str]:
+    """The key that says what the check looks at, and its value."""
+    return next((key, str(value)) for key in _kinds() if (value := getattr(table, key)) is not None)
+
+
+# -- what entries mean to each other ------------------------------------------------------------------------------
+
+
+def _mistakes(file: ModuleFile) -> Iterator[Mistake]:
+    if file.rule and not file.vip:
+        yield Mistake(("rule", 0), "there is a rule but no VIP", "Add [[vip]] with its address.")
+    addresses = [vip.address for vip in file.vip]
+    for i, address in enumerate(addresses):
+        if address in addresses[:i]:
+            yield Mistake(("vip", i, "address"), f"{address} is listed twice", "Remove one of the two.")
+    for i, rule in enumerate(file.rule):
+        if rule.vip is not None and rule.vip not in addresses:
+            listed = ", ".join(map(str, addresses))
+            yield Mistake(("rule", i, "vip"), f"{rule.vip} is not a VIP of this module", f"Its VIPs are {listed}.")
+    for unit, settings in file.settings.items():
+        if unit not in file.services:
+            yield Mistake(("settings", unit), f'"{unit}" is not a service of this module', "Name one of `services`.")
+        for name, value in settings.items():
+            if not name.isalnum() or not value.isprintable():
+                step = 'Write them as in the unit\'s [Service] section: Nice = "5".'
+                yield Mistake(("settings", unit, name), f'"{name[:40]}" is not a setting of a service', step)
+    yield from _pair_mistakes(file)
+    yield from _check_mistakes(file)
+    yield from _rule_mistakes(file)
+
+
+PAIR_KEYS = (
+    "nodes",
+    "directories",
+    "exclude",
+    "image",
+    "works_in",
+    "mirror_port",
+    "takeover",
+    "default_primary",
+    "trial_at",
+)
+"""Keys that mean something in mode `mirror` only."""
+
+
+def _pair_mistakes(file: ModuleFile) -> Iterator[Mistake]:
+    from farmd.config.mirror import exclusions
+
+    if file.mode is not ModuleMode.MIRROR:
+        for key in (key for key in PAIR_KEYS if key in file.model_fields_set):
+            step = 'Add mode = "mirror", or remove it.'
+            yield Mistake((key,), f'"{key}" means nothing in mode "{file.mode}"', step)
+        return
+    if file.nodes and len(set(file.nodes)) != 2:
+        yield Mistake(("nodes",), "a mirror has two nodes", 'Write nodes = ["node1", "node2"].')
+    elif file.nodes and file.default_primary and file.default_primary not in file.nodes:
+        step = f"Its nodes are {' and '.join(file.nodes)}."
+        yield Mistake(("default_primary",), f'"{file.default_primary}" is not a node of this mirror', step)
+    if not file.directories:
+        step = 'Write directories = ["/srv/db"]; for an application without data use mode = "light".'
+        yield Mistake(("directories",), "nothing says which directories both nodes should have", step)
+    for i, path in enumerate(file.directories):
+        if not path.startswith("/") or ".." in path.split("/") or not path.strip("/"):
+            yield Mistake(("directories", i), f'"{path[:60]}" is not a directory', 'Write one such as "/srv/db".')
+    if file.image and file.exclude:
+        yield Mistake(("exclude",), "nothing can be excluded from an image", 'Remove "exclude" or "image".')
+    for i, pattern in enumerate(file.exclude):
+        if (fault := exclusions.fault(pattern)) is not None:
+            yield Mistake(("exclude", i), fault, 'Write one such as "*.tmp" or "/cache".')
+
+
+def _check_mistakes(file: ModuleFile) -> Iterator[Mistake]:
+    names: set[str] = set()
+    for i, table in enumerate(file.check):
+        given = [key for key in _kinds() if getattr(table, key) is not None]
+        if len(given) != 1:
+            what = f"has {' and '.join(given)}" if given else "does not say what to check"
+            yield Mistake(("check", i), f"this check {what}", f"Give it exactly one of {', '.join(_kinds())}.")
+            continue
+        key, target = given[0], str(getattr(table, given[0]))
+        if wrong := _wrong_target(key, target):
+            yield Mistake(("check", i, key), f'"{key}" {wrong[0]}', wrong[1])
+            continue
+        for name, kinds in _ONLY_FOR.items():
+            if name in table.model_fields_set and key not in kinds:
+                yield Mistake(
+                    ("check", i, name), f'"{name}" means nothing for {key}', f"It is for {' and '.join(kinds)}."
+                )
+        if table.certificate is not None and target.startswith("http:"):
+            yield Mistake(("check", i, "certificate"), "http:// has no certificate", "Write https://, or remove it.")
+        check = _check(table)
+        if (check.phase is CheckPhase.BEFORE) != (
+            check.action is ModuleAction.WAIT
+        ) and check.action is not ModuleAction.NONE:
+            step = 'Use action = "wait" with when = "before", and another action with when = "running".'
+            yield Mistake(("check", i, "action"), f'"{check.action}" does not fit when = "{check.phase}"', step)
+        if check.resource in names:
+            yield Mistake(("check", i), f"two checks are named {check.resource}", 'Add name = "..." to one of them.')
+        names.add(check.resource)
+
+
+def _wrong_target(key: str, target: str) -> tuple[str, str] | None:
+    """What is wrong with a check's target, and the next step."""
+    try:
+        if key == "http":
+            parts = urlsplit(target)
+            if parts.scheme not in ("http", "https") or not parts.hostname or (parts.port or 1) < 1:
+                raise ValueError(f'is "{target[:60]}", not a URL')
+        elif key == "tcp":
+            host_port(target)
+        elif key == "dns":
+            name, at, server = target.partition("@")
+            if not name or not at:
+                raise ValueError(f'is "{target[:60]}", not a name and a server')
+            host_port(server, 53)
+        elif key == "process":
+            re.compile(target)
+        elif key in ("ping", "address"):
+            ip_address(target)
+        elif key == "script" and (target.startswith("/") or ".." in target.split("/")):
+            raise ValueError(f'is "{target[:60]}", outside of the module')
+    except re.error as error:
+        return f"is not a regular expression: {error}", "Write a process's name."
+    except ValueError as error:
+        text = str(error)
+        return (text if text.startswith("is ") else f'is "{target[:60]}", not an IP address', _EXAMPLES[key])
+    return None
+
+
+_EXAMPLES = {
+    "http": 'Write one such as "http://192.0.2.1/health".',
+    "tcp": 'Write one such as "192.0.2.1:80".',
+    "dns": 'Write one such as "www.example.com@192.0.2.1".',
+    "process": "Write a process's name.",
+    "ping": 'Write one such as "192.0.2.1".',
+    "address": 'Write one such as "192.0.2.1".',
+    "script": "Put the script into the module's folder bin and write its name.",
+}
+
+
+def _rule_mistakes(file: ModuleFile) -> Iterator[Mistake]:
+    from farmd.config.module.failover_rules import RuleError, parse_rules
+
+    try:
+        parse_rules(file.failover, has_peer=file.mode is ModuleMode.MIRROR)
+    except RuleError as error:
+        line = file.failover.count("\n", 0, error.offset) + 1
+        where = f" in line {line} of the rules" if "\n" in file.failover else ""
+        yield Mistake(("failover",), f"{error.cause}{where}", f"{error.next_step}.")

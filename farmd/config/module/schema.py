@@ -1,0 +1,159 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The shape of `module.toml` for pydantic: keys, types and ranges, each entry taken by itself."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Annotated
+
+from pydantic import Field, PlainValidator
+
+from farmd.base.errors import BadRequest
+from farmd.config.durations import seconds
+from farmd.config.farm.schema import (
+    FilePath,
+    Name,
+    OneAddress,
+    Table,
+    Weight,
+    choice,
+    ports_value,
+    refuse,
+    shown,
+)
+from farmd.config.mirror.reader import MIN_IMAGE_BYTES, size
+from farmd.config.mirror.schema import MAX_DIRECTORIES
+from farmd.config.module.values import (
+    MIRROR_PORT,
+    AllFail,
+    BootPolicy,
+    CheckKind,
+    CheckPhase,
+    ModuleAction,
+    ModuleMode,
+)
+from farmd.model.rules import MAX_VIPS, Affinity, Protocol
+
+CHECK_KEYS = {
+    "process": CheckKind.PROCESS,
+    "service": CheckKind.SERVICE,
+    "tcp": CheckKind.TCP,
+    "http": CheckKind.HTTP,
+    "ping": CheckKind.PING,
+    "interface": CheckKind.INTERFACE,
+    "address": CheckKind.ADDRESS,
+    "script": CheckKind.SCRIPT,
+    "module": CheckKind.MODULE,
+    "dns": CheckKind.DNS,
+}
+"""The key of a `[[check]]` that says what it looks at -> its kind."""
+MAX_CHECKS = 100
+MAX_SERVICES = 32
+_ACTIONS = ("restart", "stopstart", "swap", "stop", "wait", "none")
+TAKEOVERS = ("auto", "manual")
+"""Whether the secondary of a mirror takes over by itself."""
+
+
+def _duration(value: object) -> float:
+    if isinstance(value, int | float) and not isinstance(value, bool):
+        value = f"{value:g}s"
+    if not isinstance(value, str):
+        raise refuse(f"is {shown(value)}, not a duration", 'Write one such as "10s" or "500ms".')
+    try:
+        return seconds(value, "ms") if value[-1:] == "s" else seconds(value)
+    except ValueError as error:
+        raise refuse(str(error), 'Write one such as "10s", "500ms" or "24h".') from None
+
+
+def _unit(value: object) -> str:
+    if not isinstance(value, str) or not value or value.startswith("-") or any(c.isspace() or c == "/" for c in value):
+        raise refuse(f"is {shown(value)}, not the name of a systemd unit", "See `systemctl list-units --type=service`.")
+    return value
+
+
+def _image(value: object) -> int:
+    with suppress(BadRequest):
+        if (size_bytes := size(str(value))) >= MIN_IMAGE_BYTES:
+            return size_bytes
+    raise refuse(f"is {shown(value)}, not a size of {MIN_IMAGE_BYTES >> 20}M or more", 'Write one such as "20G".')
+
+
+Duration = Annotated[float, PlainValidator(_duration)]
+Unit = Annotated[str, PlainValidator(_unit)]
+
+
+class ModuleVipTable(Table):
+    """`[[vip]]`: an address that all nodes share, for this module."""
+
+    address: OneAddress
+
+
+class ModuleRuleTable(Table):
+    """`[[rule]]`: traffic that is shared out, and by what."""
+
+    port: Annotated[range, PlainValidator(ports_value)]
+    protocol: Annotated[Protocol, choice(Protocol, tuple(Protocol))] = Protocol.TCP
+    affinity: Annotated[Affinity, choice(Affinity, tuple(Affinity))] = Affinity.CLIENT_IP
+    vip: OneAddress | None = None
+    """None: every VIP of the module."""
+
+
+class CheckTable(Table):
+    """`[[check]]`: one of the keys of `CHECK_KEYS` says what it looks at."""
+
+    process: str | None = None
+    service: Unit | None = None
+    tcp: str | None = None
+    http: str | None = None
+    ping: str | None = None
+    interface: str | None = None
+    address: str | None = None
+    script: FilePath | None = None
+    module: Name | None = None
+    dns: str | None = None
+    name: Name | None = None
+    when: Annotated[CheckPhase | None, choice(CheckPhase, tuple(CheckPhase))] = None
+    action: Annotated[ModuleAction | None, choice(ModuleAction, _ACTIONS)] = None
+    interval: Duration | None = None
+    timeout: Duration | None = None
+    rise: Annotated[int, Field(ge=1, le=100)] = 1
+    fall: Annotated[int | None, Field(ge=1, le=100)] = None
+    speaks: Annotated[str, choice(str, ("postgresql", "mysql"))] = ""
+    status: Annotated[int | None, Field(ge=100, le=599)] = None
+    text: str | None = None
+    slower_than: Duration | None = None
+    certificate: Duration | None = None
+    at_least: Annotated[int, Field(ge=0, le=10000)] = 1
+    at_most: Annotated[int | None, Field(ge=0, le=10000)] = None
+    arguments: str | None = None
+
+
+class ModuleFile(Table):
+    """All of `module.toml`."""
+
+    mode: Annotated[ModuleMode, choice(ModuleMode, tuple(ModuleMode))] = ModuleMode.FARM
+    services: Annotated[list[Unit], Field(max_length=MAX_SERVICES)] = Field(default=[])
+    boot: Annotated[BootPolicy, choice(BootPolicy, tuple(BootPolicy))] = BootPolicy.AUTO
+    boot_delay: Duration = 0.0
+    when_all_fail: Annotated[AllFail, choice(AllFail, tuple(AllFail))] = AllFail.KEEP
+    slow_start: Duration = 0.0
+    max_loop: Annotated[int, Field(ge=0, le=1000)] = 3
+    loop_interval: Duration = 86400.0
+    script_timeout: Duration = 300.0
+    failover: str = ""
+    default_rules: bool = True
+    environment: dict[str, str] = Field(default={})
+    settings: dict[str, dict[str, str]] = Field(default={})
+    weights: dict[str, Weight] = Field(default={})
+    nodes: Annotated[list[Name], Field(max_length=2)] = Field(default=[])
+    directories: Annotated[list[str], Field(max_length=MAX_DIRECTORIES)] = Field(default=[])
+    exclude: list[str] = Field(default=[])
+    image: Annotated[int, PlainValidator(_image)] = 0
+    works_in: str = ""
+    mirror_port: Annotated[int, Field(ge=1, le=65535)] = MIRROR_PORT
+    takeover: Annotated[str, choice(str, TAKEOVERS)] = TAKEOVERS[0]
+    default_primary: str = ""
+    trial_at: Annotated[str, Field(pattern=r"^(([01]\d|2[0-3]):[0-5]\d)?$")] = ""
+    vip: Annotated[list[ModuleVipTable], Field(max_length=MAX_VIPS)] = Field(default=[])
+    rule: Annotated[list[ModuleRuleTable], Field(max_length=200)] = Field(default=[])
+    check: Annotated[list[CheckTable], Field(max_length=MAX_CHECKS)] = Field(default=[])

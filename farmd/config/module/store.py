@@ -1,0 +1,269 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Puts modules beside `farm.toml` and takes them away; earlier versions are kept."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import tempfile
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+from pathlib import Path
+
+from farmd.base.errors import BadRequest, ConfigError, FarmError, NotFound, error_of, writing
+from farmd.base.files.durable import exchange, replace_file, sync_folder, sync_tree
+from farmd.base.phrases import listed, suggestion
+from farmd.config.farm import reader
+from farmd.config.farm.values import FarmConfig
+from farmd.config.module.failover_rules import CLUSTER, REMOTE, parse_rules, resources_of
+from farmd.config.module.folder import MODULES, check_name, load_any, load_modules, without_replaced_rules
+from farmd.config.module.pair import check_contents
+from farmd.config.module.reader import MODULE_FILE
+from farmd.config.module.values import MIRROR_PORT, ModuleConfig
+from farmd.config.safekit.document import PORT_MACRO
+from farmd.config.safekit.package import is_package, read_macros, unpack, write_macros
+from farmd.config.toml_text import read_text
+
+KEPT = 3
+"""Earlier versions of a module."""
+PACKAGE_SUFFIX = ".safe"
+"""Also of modules of ours that were packed: a zip with their files."""
+_OLD, _REFUSED = ".earlier", "refused"
+_REFUSALS = ("refused", "config", "kernel", "bad-request", "not-permitted")
+"""Codes of errors after which no server has the change. After others one may have it."""
+
+
+def add(farm_toml: Path, source: Path, macros: Mapping[str, str] | None = None, name: str = "") -> str:
+    """Copy the module in `source`, a folder or a `.safe` package, beside `farm_toml`, if the farm is valid with it.
+
+    Returns its name, which is that of the source unless given. `macros` are for packages.
+
+    Raises ConfigError, and changes nothing then; FarmError if the folder cannot be written.
+    """
+    name = name or source.name.removesuffix(PACKAGE_SUFFIX)
+    folder = farm_toml.absolute().parent / MODULES
+    with prepared(farm_toml, source, macros or {}, name) as staged:
+        sync_tree(staged)
+        if (folder / name).is_dir():
+            exchange(staged, folder / name)  # At no moment is the module missing.
+            try:
+                _put_aside(folder, name, staged)
+            except OSError:
+                exchange(staged, folder / name)
+                raise
+        else:
+            os.rename(staged, folder / name)
+        sync_folder(folder)
+    return name
+
+
+@contextmanager
+def prepared(farm_toml: Path, source: Path, macros: Mapping[str, str], name: str) -> Iterator[Path]:
+    """The module in `source` as the folder that it would become beside `farm_toml`. Raises as `add`."""
+    check_name(name)
+    folder = farm_toml.absolute().parent / MODULES
+    with writing(folder, "Run farmctl as root"):
+        folder.mkdir(mode=0o755, exist_ok=True)
+        with tempfile.TemporaryDirectory(prefix=".new-", dir=folder) as staging:
+            staged = Path(staging) / name
+            with named_as(source, staged):
+                stage(source, staged, macros)
+                _settle_port(staged, farm_toml, is_given=PORT_MACRO in macros)
+                config = reader.load_with(farm_toml, staged)
+                check_rules(next(module for module in config.modules if module.name == name))
+                _check_units(config, name)
+                _check_data(config, name, folder / name)
+            yield staged
+
+
+@contextmanager
+def undone_if_refused(farm_toml: Path, name: str, kept_as: str = _REFUSED) -> Iterator[None]:
+    """If farmd refuses what this block has made of a module, the files here are as before.
+
+    Else each later change of anything would bring them along, and be refused, too.
+    `kept_as` names the folder for the refused files, beside the module's earlier versions.
+    """
+    folder = farm_toml.absolute().parent / MODULES
+    current, refused = folder / name, folder / _OLD / name / kept_as
+    before = current.stat().st_ino if current.exists() else 0
+    try:
+        yield
+    except FarmError as error:
+        now = current.stat().st_ino if current.exists() else 0
+        if error.code not in _REFUSALS or now == before:
+            raise
+        with writing(folder, "Run farmctl as root"):
+            refused.parent.mkdir(parents=True, exist_ok=True)
+            if now:
+                shutil.rmtree(refused, ignore_errors=True)
+                os.rename(current, refused)
+            if before:
+                os.rename(earlier(farm_toml, name), current)
+            sync_folder(folder)
+        kept = f"; what was refused is in {refused}" if now else ""
+        result = "is as it was before" if before else "is not added"
+        step = f"{error.next_step.rstrip('.')}. Module {name} {result}{kept}"
+        raise error_of(error.code, error.subject, error.cause, step) from error
+
+
+@contextmanager
+def dropping_replaced_rules(farm_toml: Path, name: str) -> Iterator[bool]:
+    """Write `without_replaced_rules`, and yield whether there were any. They come back if farmd refuses the block."""
+    old = new = ""
+    with suppress(ConfigError):  # The module may be removed because its files have a mistake.
+        text = read_text(farm_toml)
+        old, new = text, without_replaced_rules(text, reader.load(farm_toml).modules, name)
+
+    def change(before: str, after: str) -> None:
+        if before != after and read_text(farm_toml) == before:  # Another revision may have come meanwhile.
+            with writing(farm_toml, "Run farmctl as root"):
+                replace_file(farm_toml, after.encode())
+
+    change(old, new)
+    try:
+        yield new != old
+    except FarmError as error:
+        if error.code in _REFUSALS:
+            change(new, old)
+        raise
+
+
+def _settle_port(staged: Path, farm_toml: Path, *, is_given: bool) -> None:
+    """Give a package's mirror a port that no other module has: packages cannot name one. `is_given`: a person did."""
+    pair = load_any(staged).pair if is_package(staged) and not is_given else None
+    if pair is None:
+        return
+    macros = read_macros(staged)
+    ports = {module.name: module.pair.port for module in load_modules(farm_toml) if module.pair}
+    mine = ports.pop(staged.name, 0)
+    first = pair.port if PORT_MACRO in macros else mine or pair.port
+    port = next(port for port in (first, *range(MIRROR_PORT, 65536)) if port not in ports.values())
+    if port != pair.port:
+        write_macros(staged, macros | {PORT_MACRO: str(port)})
+
+
+def check_rules(module: ModuleConfig) -> None:
+    """Refuse a failover rule about a check that the module does not have: it would never do anything.
+
+    Packages of SafeKit name what only that has.
+    """
+    known = [check.resource for check in module.checks]
+    for rule in parse_rules(module.failover) if module.source == MODULE_FILE else ():
+        for name in resources_of(rule.condition):
+            name = name.removeprefix(REMOTE)
+            if not (name in known or name == CLUSTER or name.startswith("custom.") or name.endswith(("?", "*"))):
+                step = suggestion(name, known, f"Its checks are {listed(known) or 'none'}")
+                raise BadRequest(f"rule {rule.label}", f"module {module.name} has no check {name}", step)
+
+
+def _check_units(config: FarmConfig, name: str) -> None:
+    """Refuse a unit that another module runs on the same servers: each would stop and restart it for both.
+
+    A farm that has such modules already still starts.
+    """
+    module, *others = sorted(config.modules, key=lambda one: one.name != name)
+    for other in others:
+        apart = module.pair and other.pair and not set(module.pair.nodes) & set(other.pair.nodes)
+        shared = {one.removesuffix(".service") for one in module.services} & {
+            one.removesuffix(".service") for one in other.services
+        }
+        if shared and not apart:
+            cause = f"{min(shared)} belongs to module {other.name}, and a stop of one would stop the other"
+            step = f"Use one module: add these VIPs and rules with `farmctl module edit {other.name}`"
+            raise BadRequest(f"module {name}", cause, step)
+
+
+def _check_data(config: FarmConfig, name: str, current: Path) -> None:
+    """Refuse other directories than those of the `current` version, and one that is not here.
+
+    A mistyped one would be made and replicated, and the data would not.
+    """
+    pair = next(module.pair for module in config.modules if module.name == name)
+    with suppress(ConfigError):  # What is wrong with the current version may be fixed just now.
+        check_contents(name, load_any(current).pair, pair)
+    if pair is None or config.me.name not in pair.nodes:
+        return
+    for path in pair.directories:
+        if not Path(path).is_dir():
+            step = "Correct it (for a package: --set DIRECTORY=PATH), or add the module on the server that has the data"
+            raise BadRequest(f"module {name}", f"there is no directory {path} on {config.me.name}", step)
+
+
+def is_source(path: Path) -> bool:
+    """Whether a person means files by this: `nginx` is a ready module, also where a folder of that name lies about."""
+    has_module = is_package(path) or (path / MODULE_FILE).is_file()
+    return has_module or path.suffix == PACKAGE_SUFFIX or len(path.parts) > 1
+
+
+@contextmanager
+def named_as(source: Path, staged: Path) -> Iterator[None]:
+    """Mistakes in the copy `staged` are told about `source`, which people know."""
+    try:
+        yield
+    except ConfigError as error:
+        problems = (replace(one, file=one.file.replace(str(staged), str(source))) for one in error.problems)
+        raise ConfigError(tuple(problems)) from None
+
+
+def stage(source: Path, target: Path, macros: Mapping[str, str]) -> None:
+    """Copy or unpack a module's files into the new folder `target`. Raises ConfigError, BadRequest, OSError."""
+    if source.is_dir():
+        shutil.copytree(source, target, symlinks=False)
+        for script in (target / "bin").glob("*"):  # Editors make files that nobody may run.
+            script.chmod(0o755)
+    elif source.suffix == PACKAGE_SUFFIX:
+        unpack(source, target)
+    else:
+        raise BadRequest(str(source), "it is neither a folder nor a .safe package", "Name one of them")
+    if not macros:
+        return
+    if not is_package(target):
+        raise BadRequest("--set", "only SafeKit's packages have macros", "Edit module.toml")
+    write_macros(target, read_macros(target) | dict(macros))
+
+
+def remove(farm_toml: Path, name: str) -> Path:
+    """Take a module out of the configuration; where its files are kept. Raises NotFound."""
+    folder = farm_toml.absolute().parent / MODULES
+    kept = keep(folder, name)
+    if kept is None:
+        raise NotFound(f"module {name}", f"there is no such module in {folder}", "See `farmctl module list`")
+    sync_folder(folder)
+    return kept
+
+
+def earlier(farm_toml: Path, name: str) -> Path:
+    """The files of a module before it was changed last. Raises NotFound."""
+    old = farm_toml.absolute().parent / MODULES / _OLD / name
+    versions = sorted((one for one in old.glob("*") if one.name.isdigit()), key=lambda path: int(path.name))
+    if not versions:
+        raise NotFound(f"module {name}", "no earlier version of it is kept", "See `farmctl module list`")
+    return versions[-1]
+
+
+def was_mirrored(farm_toml: Path, directories: Sequence[str]) -> bool:
+    """Whether a module that was put aside here has mirrored one of `directories`, or a part of one."""
+    mirrored: list[Path] = []
+    for version in (farm_toml.absolute().parent / MODULES / _OLD).glob("*/[0-9]*"):
+        with suppress(FarmError):  # A version with a mistake was never in force.
+            if pair := load_any(version).pair:
+                mirrored += map(Path, pair.directories)
+    return any(old.is_relative_to(new) or old in Path(new).parents for old in mirrored for new in directories)
+
+
+def keep(folder: Path, name: str) -> Path | None:
+    """Put a module's files aside and drop the oldest versions; None if there is no such module."""
+    current = folder / name
+    return _put_aside(folder, name, current) if current.is_dir() else None
+
+
+def _put_aside(folder: Path, name: str, version: Path) -> Path:
+    old = folder / _OLD / name
+    old.mkdir(parents=True, exist_ok=True)
+    versions = sorted(int(one.name) for one in old.iterdir() if one.name.isdigit())
+    for number in versions[: -KEPT + 1]:
+        shutil.rmtree(old / str(number))
+    kept = old / str(versions[-1] + 1 if versions else 1)
+    os.rename(version, kept)
+    return kept

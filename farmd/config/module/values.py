@@ -1,0 +1,285 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A module as values: an application under farmd's care. `modulefile` and `userconfig` read it from files.
+
+Both syntaxes, `module.toml` and SafeKit's `userconfig.xml`, end in one `ModuleConfig`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from enum import StrEnum
+from pathlib import Path
+
+from farmd.model.rules import Address, Affinity, Protocol
+
+MIRROR_PORT = 7800
+"""TCP port of a module's mirror unless the file says otherwise; each mirror on a server has its own."""
+
+
+class ModuleMode(StrEnum):
+    """On how many nodes a module runs."""
+
+    FARM = "farm"
+    """On every node; its clients are shared out."""
+    LIGHT = "light"
+    """On one node at a time; another one takes it over."""
+    MIRROR = "mirror"
+    """On one of two nodes; the other has a copy of its directories and takes over by itself."""
+
+
+class BootPolicy(StrEnum):
+    """What a module does when its server starts."""
+
+    ON = "on"
+    OFF = "off"
+    AUTO = "auto"
+    """As it was before the server went down."""
+
+
+class AllFail(StrEnum):
+    """Who gets the clients when the application is sick on every node."""
+
+    KEEP = "keep"
+    """Nodes keep their clients: a sick answer may be better than none."""
+    REFUSE = "refuse"
+    """Nobody serves them: a balancer or a person in front sees at once that the service is down."""
+
+
+class CheckKind(StrEnum):
+    """What a check looks at; also the class of its resource `class.id`."""
+
+    PROCESS = "proc"
+    SERVICE = "service"
+    TCP = "tcp"
+    HTTP = "http"
+    PING = "ping"
+    INTERFACE = "intf"
+    ADDRESS = "ip"
+    SCRIPT = "custom"
+    MODULE = "module"
+    DNS = "dns"
+
+
+class CheckPhase(StrEnum):
+    """When a check runs."""
+
+    BEFORE = "before"
+    """From before the application's start until after its end: the module waits while it fails."""
+    RUNNING = "running"
+    """While the application runs."""
+
+
+class ModuleAction(StrEnum):
+    """What a failure leads to. Weakest first: the strongest counts if several are due."""
+
+    NONE = "none"
+    RESTART = "restart"
+    """Stop and start the application; the module's state stays."""
+    STOPSTART = "stopstart"
+    """Stop and start the whole module."""
+    SWAP = "swap"
+    """Mode `mirror`: let the other node have it, or `stopstart` if that cannot take it now."""
+    WAIT = "wait"
+    """Stop, and start again when what is missing is back."""
+    STOP = "stop"
+
+    @property
+    def strength(self) -> int:
+        """Its place in this order."""
+        return list(ModuleAction).index(self)
+
+
+@dataclass(frozen=True, slots=True)
+class ModuleCheck:
+    """One check. `target` is what it looks at: an address and port, a URL, a pattern, a name, a script's path."""
+
+    kind: CheckKind
+    name: str
+    target: str
+    phase: CheckPhase = CheckPhase.RUNNING
+    action: ModuleAction = ModuleAction.RESTART
+    interval_s: float = 2.0
+    timeout_s: float = 2.0
+    rise: int = 1
+    """Good looks in a row until the resource is up."""
+    fall: int = 3
+    """Bad looks in a row until the resource is down. The node gives its clients away at the first one."""
+    speaks: str = ""
+    """tcp: `postgresql` if such a server must answer; "": a connection is enough."""
+    status: int | None = None
+    """http: the status that is right; None: 200 to 399."""
+    text: str | None = None
+    """http: what the page must contain. dns: the address that must be among the answers."""
+    slow_s: float | None = None
+    """http: an answer that takes longer is a failure."""
+    certificate_s: float | None = None
+    """http: the server's certificate has to last for this long."""
+    at_least: int = 1
+    at_most: int | None = None
+    """proc: how many processes are right."""
+    arguments: str | None = None
+    """proc: a regular expression for the command line. custom: the script's arguments."""
+    services: tuple[str, ...] = ()
+    """restart: only these of the module's services; none: all."""
+    goes_on: bool = False
+    """custom: the script never ends and sets its resource itself, as SafeKit's checkers do."""
+    family: str = ""
+    """The class of its resource if that is not `kind`: SafeKit calls services `proc`."""
+
+    @property
+    def resource(self) -> str:
+        """The resource that this check sets: `class.id`."""
+        return f"{self.family or self.kind}.{self.name}"
+
+
+@dataclass(frozen=True, slots=True)
+class ModuleRule:
+    """Traffic of a module that is shared out: the first and last port of each rule, on each of its VIPs."""
+
+    name: str
+    vip: Address
+    protocol: Protocol
+    ports: range
+    affinity: Affinity = Affinity.CLIENT_IP
+
+
+@dataclass(frozen=True, slots=True)
+class Safeguards:
+    """What keeps a module from being restarted forever, and its scripts from hanging forever."""
+
+    max_loop: int = 3
+    """Restarts for a failure within `loop_interval_s`; the next failure stops the module."""
+    loop_interval_s: float = 86400.0
+    """0: no limit."""
+    script_s: float = 300.0
+    """A script that runs longer is killed with all that it started."""
+
+
+@dataclass(frozen=True, slots=True)
+class PairConfig:
+    """What a module of mode `mirror` has beside the others. Alike on all nodes."""
+
+    nodes: tuple[str, ...]
+    """Two names; none, before it is known which farm it is in: then the farm's two nodes."""
+    directories: tuple[str, ...]
+    """What both nodes have; the application finds it on the primary only."""
+    exclude: tuple[str, ...] = ()
+    """What stays on its node (`farmd.config.mirror.exclusions`)."""
+    port: int = MIRROR_PORT
+    """TCP port on which the two nodes reach each other's copy."""
+    by_itself: bool = True
+    """The secondary takes over without a person."""
+    default_primary: str = ""
+    """The node that gets the module back when both copies are in sync; empty: it stays where it is."""
+    works_in: str = ""
+    """Where the first service works, if it works with its data. Elsewhere it has other data, and must not serve."""
+    trial_at: str = ""
+    """`03:30`: the time of day at which the secondary starts the application on a clone of its copy; empty: never."""
+    image_bytes: int = 0
+    """The first directory is in image mode, in an image of this size; 0: all are in file mode."""
+
+
+@dataclass(frozen=True, slots=True)
+class ModuleConfig:
+    """A valid module. Invariant: every rule's VIP is in `vips`; names of checks are unique within their kind."""
+
+    name: str
+    folder: Path
+    """Where its files are: `module.toml` or `conf/userconfig.xml`, and `bin/` with its scripts."""
+    mode: ModuleMode = ModuleMode.FARM
+    services: tuple[str, ...] = ()
+    """systemd units, in the order of their start."""
+    vips: tuple[Address, ...] = ()
+    rules: tuple[ModuleRule, ...] = ()
+    weights: Mapping[str, int] = field(default_factory=dict)
+    """Node -> weight, where it differs from the node's own."""
+    checks: tuple[ModuleCheck, ...] = ()
+    failover: str = ""
+    """Failover rules in SafeKit's language, beside the default ones."""
+    default_rules: bool = True
+    boot: BootPolicy = BootPolicy.AUTO
+    boot_delay_s: float = 0.0
+    when_all_fail: AllFail = AllFail.KEEP
+    slow_start_s: float = 0.0
+    """For this long a node whose application is healthy again gets fewer clients than its share."""
+    guard: Safeguards = Safeguards()
+    environment: Mapping[str, str] = field(default_factory=dict)
+    """What its scripts find in their environment."""
+    unit_settings: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
+    """By unit, what is otherwise in its [Service] section while farmd has it."""
+    strict_scripts: bool = True
+    """A start script that fails is a failure of the module. SafeKit's packages call `safekit stop` instead."""
+    runs_scripts: bool = True
+    """False: a SafeKit module without <user>, whose scripts never run."""
+    pair: PairConfig | None = None
+    """Mode `mirror`, and only then."""
+    source: str = "module.toml"
+    """The file in its folder that says all this."""
+
+    @property
+    def has_one_owner(self) -> bool:
+        """Whether it runs on one node at a time, with all of its clients."""
+        return self.pair is not None or self.mode is ModuleMode.LIGHT
+
+    @property
+    def units(self) -> tuple[str, ...]:
+        """Its services, and those that its scripts start: packages of SafeKit name these in checks only."""
+        watched = (
+            check.target
+            for check in self.checks
+            if check.kind is CheckKind.SERVICE and check.family == "proc" and check.phase is CheckPhase.RUNNING
+        )
+        return tuple(dict.fromkeys((*self.services, *watched)))
+
+    @property
+    def own_units(self) -> tuple[str, ...]:
+        """Those that farmd may kill: its services, and what a package of SafeKit gives its scripts to start and stop.
+
+        A unit that a check only watches may be there for others, too.
+        """
+        named = "" if self.strict_scripts else self.environment.get("SERVICES", "")
+        return (*self.services, *named.replace(",", " ").split())
+
+    @property
+    def has_group(self) -> bool:
+        """Whether nodes agree on who has it: on who serves its clients, or on where a job runs that must run once."""
+        return bool(self.rules) or self.mode is ModuleMode.LIGHT
+
+    @property
+    def summary(self) -> str:
+        """What it does, in a sentence."""
+        ports = sorted({rule.name for rule in self.rules})
+        where = "on one node at a time" if self.has_one_owner else "on every node"
+        serves = f"serves {', '.join(ports)} on {', '.join(map(str, self.vips))}"
+        serves = serves if ports else "has no clients of its own"
+        return f"Runs {where}, {serves}, {len(self.checks)} check{'' if len(self.checks) == 1 else 's'}."
+
+    @property
+    def file(self) -> Path:
+        """The file that says all this."""
+        return self.folder / self.source
+
+    @property
+    def scripts(self) -> Path:
+        """The folder of its scripts."""
+        return self.folder / "bin"
+
+
+def service_checks(services: Iterable[str]) -> tuple[ModuleCheck, ...]:
+    """Every service of a module is watched: by its end, which the kernel tells, and every few seconds."""
+    return tuple(
+        ModuleCheck(CheckKind.SERVICE, unit.removesuffix(".service"), unit, interval_s=10.0, timeout_s=10.0, fall=1)
+        for unit in services
+    )
+
+
+def host_port(text: str, default: int | None = None) -> tuple[str, int]:
+    """`192.0.2.1:80`, `[2001:db8::1]:80` or `name:80` in two parts. Raises ValueError with the end of a sentence."""
+    host, colon, port = text.rpartition(":")
+    if default is not None and (not colon or text.count(":") > 1) and not host.startswith("["):
+        return text.strip("[]"), default
+    bracketed = host.startswith("[") and host.endswith("]")
+    if not host or not port.isdigit() or not 1 <= int(port) <= 65535 or (":" in host and not bracketed):
+        raise ValueError(f'is "{text[:60]}", not an address and a port such as "192.0.2.1:80"')
+    return host.strip("[]"), int(port)

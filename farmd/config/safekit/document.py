@@ -1,0 +1,223 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`userconfig.xml` as a tree of elements with their places; macros filled in. What they mean is `userconfig`'s.
+
+The parser is expat. `<!DOCTYPE safe>` is fine; a document type with a subset, and entities, are refused, so no text can
+grow and no file is read. Everything is bounded.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from xml.parsers import expat
+from xml.sax.saxutils import escape, quoteattr
+
+from farmd.config.module.values import MIRROR_PORT
+
+MAX_BYTES = 512 * 1024
+MAX_DEPTH = 20
+MAX_ELEMENTS = 5000
+_MACRO = re.compile(r"%([A-Za-z_][A-Za-z0-9_]{0,63})%")
+_MAX_MACROS = 10
+"""Macros whose values name macros again."""
+_VIP = "VIRTUAL_IP"
+"""The macro for a VIP that the file leaves empty, as published packages for mirrors do."""
+_SERVICES = "SERVICES"
+"""Units that a package starts, if it has this macro."""
+_DIRECTORY = "DIRECTORY"
+"""The macro for the only replicated directory: published packages name that of another distribution."""
+_NODES, PORT_MACRO = "NODES", "MIRROR_PORT"
+"""Macros for what no package says of a mirror: its two nodes in a larger farm, and their port."""
+
+
+class XmlMistake(Exception):
+    """Something wrong in the file, with its place: line and column from 1."""
+
+    def __init__(self, line: int, column: int, cause: str, next_step: str) -> None:
+        super().__init__(cause)
+        self.line = line
+        self.column = column
+        self.cause = cause
+        self.next_step = next_step
+
+
+@dataclass(slots=True)
+class SafeElement:
+    """An element: attributes with macros filled in, and where it begins."""
+
+    name: str
+    attributes: dict[str, str]
+    line: int
+    column: int
+    children: list[SafeElement] = field(default_factory=list)
+    text: str = ""
+    text_line: int = 0
+    """Where its text begins."""
+    empty: dict[str, str] = field(default_factory=dict)
+    """Attributes that are empty because of a macro -> the macro."""
+
+    def every(self, name: str) -> list[SafeElement]:
+        """Its children of that name."""
+        return [child for child in self.children if child.name == name]
+
+    def first(self, name: str) -> SafeElement | None:
+        """Its first child of that name."""
+        return next(iter(self.every(name)), None)
+
+    def walk(self) -> Iterator[SafeElement]:
+        """This element and all below it, in the file's order."""
+        yield self
+        for child in self.children:
+            yield from child.walk()
+
+
+def parse_xml(text: str) -> SafeElement:
+    """The root element. Raises XmlMistake."""
+    if len(text) > MAX_BYTES:
+        raise XmlMistake(
+            1, 1, f"the file has more than {MAX_BYTES // 1024} KiB", "Check that this is a userconfig.xml."
+        )
+    reader = _TreeReader()
+    try:
+        reader.parser.Parse(text.encode(), True)
+    except expat.ExpatError as error:
+        cause = f"this is not XML: {expat.errors.messages.get(error.code, str(error))}"
+        raise XmlMistake(error.lineno, error.offset + 1, cause, "Correct it.") from None
+    assert reader.root is not None
+    return reader.root
+
+
+class _TreeReader:
+    """expat's events to a tree."""
+
+    def __init__(self) -> None:
+        self.root: SafeElement | None = None
+        self._open: list[SafeElement] = []
+        self._count = 0
+        self.parser = parser = expat.ParserCreate("utf-8")
+        parser.StartDoctypeDeclHandler = self._doctype
+        parser.EntityDeclHandler = self._entity
+        parser.StartElementHandler = self._start
+        parser.EndElementHandler = self._end
+        parser.CharacterDataHandler = self._characters
+
+    def _mistake(self, cause: str, next_step: str) -> XmlMistake:
+        return XmlMistake(self.parser.CurrentLineNumber, self.parser.CurrentColumnNumber + 1, cause, next_step)
+
+    def _doctype(self, name: str, system: str | None, public: str | None, subset: bool) -> None:
+        if subset or system or public:
+            raise self._mistake("the document type has definitions of its own", "Write <!DOCTYPE safe>, or nothing.")
+
+    def _entity(self, *_: object) -> None:
+        raise self._mistake("entities are not allowed", "Write the text itself, or a <macro>.")
+
+    def _start(self, name: str, attributes: dict[str, str]) -> None:
+        self._count += 1
+        if self._count > MAX_ELEMENTS or len(self._open) >= MAX_DEPTH:
+            raise self._mistake(
+                "there are too many elements, or they are nested too deeply", "Check that this is a userconfig.xml."
+            )
+        parser = self.parser
+        element = SafeElement(name, attributes, parser.CurrentLineNumber, parser.CurrentColumnNumber + 1)
+        if self._open:
+            self._open[-1].children.append(element)
+        else:
+            self.root = element
+        self._open.append(element)
+
+    def _end(self, _: str) -> None:
+        self._open.pop()
+
+    def _characters(self, text: str) -> None:
+        element = self._open[-1]
+        if not element.text:
+            element.text_line = self.parser.CurrentLineNumber
+        element.text += text
+
+
+def fill_macros(root: SafeElement, given: Mapping[str, str], environment: Mapping[str, str]) -> dict[str, str]:
+    """Replace `%NAME%` everywhere in the tree; the macros and their values.
+
+    What is `given` counts before what the file says, and that before the environment. Raises XmlMistake for one that
+    nobody has defined.
+    """
+    macros = own_macros(root)
+    if unknown := [name for name in given if name not in macros]:
+        known = ", ".join(macros) or "none"
+        raise XmlMistake(root.line, root.column, f'there is no macro "{unknown[0]}"', f"The file's macros are {known}.")
+    if _SERVICES in given:
+        # Packages name the process as it is called where they were made, such as mysqld. Here it may be mariadbd.
+        for element in root.walk():
+            if element.name == "proc" and element.attributes.get("name") in (macros[_SERVICES], f"%{_SERVICES}%"):
+                element.attributes |= {"name": f"%{_SERVICES}%", "service": "yes"}
+    macros |= given
+    fill = _MacroFiller(macros, environment).fill
+    for element in root.walk():
+        if element.name == "macro":
+            continue
+        for name, value in element.attributes.items():
+            element.attributes[name] = filled = fill(value, element)
+            if not filled and (macro := _MACRO.search(value)):
+                element.empty[name] = macro[1]
+        if element.name == "failover":
+            element.text = fill(element.text, element)
+    return macros
+
+
+def own_macros(root: SafeElement) -> dict[str, str]:
+    """All macros that can be set, with the file's values; what packages leave open becomes one, also in the tree."""
+    macros = {one.attributes.get("name", ""): one.attributes.get("value", "") for one in root.every("macro")}
+    for element in root.walk():
+        if element.name == "virtual_addr" and not element.attributes.get("addr"):
+            element.attributes["addr"] = f"%{_VIP}%"
+            macros.setdefault(_VIP, "")
+    replicated = [element for element in root.walk() if element.name == "replicated"]
+    if len(replicated) == 1 and _DIRECTORY not in macros:
+        macros[_DIRECTORY] = replicated[0].attributes.get("dir", "")
+        replicated[0].attributes["dir"] = f"%{_DIRECTORY}%"
+    for service in (one for one in root.every("service") if one.attributes.get("mode") == "mirror"):
+        macros = {_NODES: "", PORT_MACRO: str(MIRROR_PORT)} | macros
+        service.attributes |= {"nodes": f"%{_NODES}%", "port": f"%{PORT_MACRO}%"}
+    return macros
+
+
+class _MacroFiller:
+    """Puts values in the place of `%NAME%`: `MAX_BYTES` at most in the whole file, or a few lines would fill memory."""
+
+    def __init__(self, macros: Mapping[str, str], environment: Mapping[str, str]) -> None:
+        self._known = {**environment, **macros}
+        self._left = MAX_BYTES
+
+    def fill(self, text: str, where: SafeElement) -> str:
+        """`text` with the values of its macros. Raises XmlMistake."""
+
+        def value(match: re.Match[str]) -> str:
+            name = match[1]
+            if name not in self._known:
+                cause, step = f'there is no macro "{name}"', f'Add <macro name="{name}" value="..."/>.'
+                raise XmlMistake(where.line, where.column, cause, step)
+            self._left -= len(self._known[name])
+            if self._left < 0:
+                cause = f"the values of macros have more than {MAX_BYTES // 1024} KiB"
+                raise XmlMistake(where.line, where.column, cause, "Give them shorter ones.")
+            return self._known[name]
+
+        for _ in range(_MAX_MACROS):
+            if not _MACRO.search(text):
+                return text
+            text = _MACRO.sub(value, text)
+        raise XmlMistake(
+            where.line, where.column, "its macros name each other in a circle", "Give one of them a value."
+        )
+
+
+def render_xml(element: SafeElement, depth: int = 0) -> str:
+    """The tree as text again: what scripts find as `safeconf.xml`."""
+    attributes = "".join(f" {name}={quoteattr(value)}" for name, value in element.attributes.items())
+    indent = "  " * depth
+    inner = "".join(render_xml(child, depth + 1) for child in element.children)
+    text = escape(element.text.strip())
+    if not inner and not text:
+        return f"{indent}<{element.name}{attributes}/>\n"
+    return f"{indent}<{element.name}{attributes}>{text}\n{inner}{indent}</{element.name}>\n"

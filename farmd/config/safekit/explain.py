@@ -1,0 +1,49 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Explains a SafeKit package line by line: what each element and attribute leads to here."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from farmd.config.safekit.document import SafeElement, XmlMistake, own_macros, parse_xml
+from farmd.config.safekit.package import USERCONFIG
+from farmd.config.safekit.vocabulary import TAGS, WordEffect
+
+
+@dataclass(frozen=True, slots=True)
+class Explained:
+    """One word of the file."""
+
+    line: int
+    word: str
+    """`<rule>`, or `port="80"` of it."""
+    effect: WordEffect
+    says: str
+
+
+def explain(package: Path) -> tuple[list[Explained], dict[str, str]]:
+    """Every word of an unpacked package, and the macros that can be set, with its own values.
+
+    Nothing of a file that is not XML: the reader says it, with its place.
+    """
+    try:
+        tree = parse_xml((package / USERCONFIG).read_text(errors="replace"))
+    except XmlMistake:
+        return [], {}
+    return list(explain_tree(tree)), own_macros(tree)
+
+
+def explain_tree(tree: SafeElement) -> Iterator[Explained]:
+    """Every element and attribute in the file's order. What SafeKit does not know either is left to the reader."""
+    for element in tree.walk():
+        tag = TAGS.get(element.name)
+        if tag is None:
+            continue
+        yield Explained(element.line, f"<{element.name}>", tag.effect, tag.says)
+        for name, value in element.attributes.items():
+            word = tag.attributes.get(name)
+            if word is not None:
+                effect = WordEffect.IDLE if value in word.harmless else word.effect
+                yield Explained(element.line, f'  {name}="{value[:40]}"', effect, word.says)

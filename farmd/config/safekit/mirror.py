@@ -1,0 +1,62 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a SafeKit package for a mirror says of its directories and its two nodes."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+
+from farmd.config.mirror import exclusions
+from farmd.config.module.values import MIRROR_PORT, PairConfig
+from farmd.config.safekit.document import SafeElement
+
+_SUFFIX = re.compile(r"\.\*\\(\.[A-Za-z0-9_-]+)\$?")
+"""`.*\\.tmp$`: the only regular expressions that published packages have."""
+_NOBODY = ("alone", "lastprim")
+"""Values for the default primary that name no node."""
+
+Wrong = Callable[[SafeElement, str, str], None]
+"""Notes a mistake: where, cause, next step."""
+
+
+def pair_of(service: SafeElement, wrong: Wrong) -> PairConfig:
+    """The pair of a `<service mode="mirror">`. Its nodes are the farm's two, unless somebody says."""
+    found = [element for element in service.walk() if element.name == "replicated"]
+    directories = tuple(element.attributes.get("dir", "").rstrip("/") for element in found)
+    for element, path in zip(found, directories, strict=True):
+        if not path.startswith("/"):
+            wrong(element, f'dir="{path[:60]}" is not a directory', "Write its whole path.")
+    if not found:
+        wrong(service, "nothing says which directories both servers should have", 'Add <rfs><replicated dir="..."/>.')
+    nodes = re.findall(r"[^,\s]+", service.attributes.get("nodes", ""))
+    port = service.attributes.get("port", str(MIRROR_PORT))
+    if len(set(nodes)) not in (0, 2) or len(nodes) > 2:
+        wrong(service, f"a mirror has two nodes, not {', '.join(nodes)[:60]}", "Write `--set NODES=node1,node2`.")
+    if not re.fullmatch(r"[1-9]\d{0,4}", port) or int(port) > 65535:
+        wrong(service, f'"{port[:20]}" is not a port', "Write `--set MIRROR_PORT=7801`.")
+        port = str(MIRROR_PORT)
+    primary = service.attributes.get("defaultprim", "alone")
+    return PairConfig(
+        nodes=tuple(nodes),
+        directories=directories,
+        exclude=tuple(_pattern(one, wrong) for one in service.walk() if one.name == "notreplicated"),
+        port=int(port),
+        by_itself=service.attributes.get("failover", "on") != "off",
+        default_primary="" if primary in _NOBODY else primary,
+    )
+
+
+def _pattern(element: SafeElement, wrong: Wrong) -> str:
+    """What stays on its node, as farmd writes it."""
+    expression = element.attributes.get("regexpath")
+    if expression is None:
+        pattern = "/" + element.attributes.get("path", "").strip("/")
+    elif simple := _SUFFIX.fullmatch(expression):
+        pattern = f"*{simple[1]}"
+    else:
+        step = 'Write path="..." for each, or a module.toml with `exclude`.'
+        wrong(element, f'regexpath="{expression[:60]}" is more than an ending such as .*\\.tmp$', step)
+        return "*.tmp"
+    if (fault := exclusions.fault(pattern)) is not None:
+        wrong(element, f'"{pattern[:60]}": {fault}', "Correct it.")
+    return pattern

@@ -1,0 +1,391 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Reads SafeKit's `userconfig.xml`: text in, the same `ModuleConfig` out as of a `module.toml`, or every problem."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, replace
+from ipaddress import ip_address
+from pathlib import Path
+from typing import TypeVar
+
+from farmd.base.errors import ConfigError, Problem
+from farmd.base.phrases import suggestion
+from farmd.config.durations import seconds
+from farmd.config.module.failover_rules import RuleError, parse_rules
+from farmd.config.module.values import (
+    BootPolicy,
+    CheckKind,
+    CheckPhase,
+    ModuleAction,
+    ModuleCheck,
+    ModuleConfig,
+    ModuleMode,
+    ModuleRule,
+    Safeguards,
+)
+from farmd.config.safekit.document import SafeElement, XmlMistake, fill_macros, parse_xml
+from farmd.config.safekit.mirror import pair_of
+from farmd.config.safekit.vocabulary import TAGS, WordEffect
+from farmd.model.nodes import MAX_WEIGHT
+from farmd.model.rules import ALL_PORTS, Address, Affinity, Protocol, at_port, ports_text
+
+_FILTERS = {"on_addr": Affinity.CLIENT_IP, "on_port": Affinity.CLIENT_IP_PORT, "on_ipid": Affinity.PACKET_ID}
+_BOOTS = {"on": BootPolicy.ON, "off": BootPolicy.OFF, "auto": BootPolicy.AUTO, "ignore": BootPolicy.AUTO}
+_ACTIONS = {
+    "restart": ModuleAction.RESTART,
+    "stopstart": ModuleAction.STOPSTART,
+    "stop": ModuleAction.STOP,
+    "wait": ModuleAction.WAIT,
+    "noaction": ModuleAction.NONE,
+}
+_STANDBY = ("second", "sec")
+_NEVER = {ModuleMode.FARM: ("prim", *_STANDBY), ModuleMode.LIGHT: _STANDBY, ModuleMode.MIRROR: _STANDBY}
+"""Roles that no node with the application has: what is for them never runs."""
+_CHAIN = 'Write a power in that range. If the other servers should only wait for the first to fail, use mode="light".'
+_HANDLER = " For a handler of your own write a <custom> check, whose script calls `safekit restart`."
+
+
+@dataclass(frozen=True, slots=True)
+class SafeModule:
+    """What a `userconfig.xml` says, and the tree that scripts find as `safeconf.xml`."""
+
+    config: ModuleConfig
+    tree: SafeElement
+    macros: dict[str, str]
+
+
+def parse_userconfig(text: str, path: Path, folder: Path, macros: Mapping[str, str]) -> SafeModule:
+    """The module that `text` describes. `folder` is the module's and gives it its name. Raises ConfigError."""
+    problems: list[XmlMistake] = []
+    try:
+        tree = parse_xml(text)
+        problems += _vocabulary(tree)
+        if not problems:
+            values = fill_macros(tree, macros, os.environ)
+            return SafeModule(_UserconfigReader(tree, folder).module(), tree, values)
+    except XmlMistake as error:
+        problems.append(error)
+    except _Several as error:
+        problems += error.mistakes
+    raise ConfigError(tuple(Problem(str(path), one.line, one.column, one.cause, one.next_step) for one in problems))
+
+
+def _vocabulary(tree: SafeElement) -> list[XmlMistake]:
+    """Elements and attributes that SafeKit does not know, or that farmd cannot do."""
+    found = []
+    if tree.name != "safe":
+        found.append(XmlMistake(tree.line, tree.column, f"the file begins with <{tree.name}>", "It should be <safe>."))
+        return found
+    for element in tree.walk():
+        tag = TAGS[element.name]
+        for child in element.children:
+            if child.name not in TAGS or child.name not in tag.children:
+                found.append(_unknown(child, child.name, tag.children, f"<{element.name}> cannot have <{child.name}>"))
+                return found  # What is below it has no meaning.
+        if tag.effect is WordEffect.NOT_HERE:
+            found.append(_here(element, f"<{element.name}> does not work here: {tag.says}", "Remove it."))
+            continue
+        for name, value in element.attributes.items():
+            word = tag.attributes.get(name)
+            if word is None:
+                found.append(
+                    _unknown(element, name, tuple(tag.attributes), f'<{element.name}> has no attribute "{name}"')
+                )
+            elif word.effect is WordEffect.NOT_HERE and value not in word.harmless:
+                found.append(_here(element, f'{name}="{value}" does not work here: {word.says}', "Remove it."))
+    return found
+
+
+def _unknown(element: SafeElement, word: str, known: tuple[str, ...], cause: str) -> XmlMistake:
+    otherwise = f"It can have {', '.join(known)}." if known else "Remove it."
+    return _here(element, cause, suggestion(word, known, otherwise))
+
+
+def _here(element: SafeElement, cause: str, next_step: str) -> XmlMistake:
+    return XmlMistake(element.line, element.column, cause, next_step)
+
+
+_T = TypeVar("_T")
+
+
+class _Several(Exception):
+    """All mistakes of meaning."""
+
+    def __init__(self, mistakes: list[XmlMistake]) -> None:
+        super().__init__()
+        self.mistakes = mistakes
+
+
+class _UserconfigReader:
+    """From a tree whose words are all right to a module. Mistakes are collected, so that one run shows all."""
+
+    def __init__(self, tree: SafeElement, folder: Path) -> None:
+        self._folder = folder
+        self._mistakes: list[XmlMistake] = []
+        self._empty: set[str] = set()
+        """Macros without a value that needs one."""
+        services = tree.every("service")
+        if len(services) != 1:
+            raise _here(tree, f"there are {len(services)} <service> elements", "Write exactly one.")
+        self._service = services[0]
+        self._mode = self._choice(self._service, "mode", {one.value: one for one in ModuleMode}, "")
+
+    def module(self) -> ModuleConfig:
+        service, mode = self._service, self._mode
+        user, failover = service.first("user"), service.first("failover")
+        vips = tuple(dict.fromkeys(self._vips()))
+        config = ModuleConfig(
+            name=self._folder.name,
+            folder=self._folder,
+            mode=mode,
+            vips=vips,
+            rules=tuple(self._rules(vips)),
+            weights=self._weights(),
+            checks=tuple(self._unique([*self._processes(), *self._checks()])),
+            failover="" if failover is None else failover.text,
+            default_rules=failover is None or self._is_on(failover, "extends", default=True),
+            boot=self._choice(service, "boot", _BOOTS, "ignore"),
+            boot_delay_s=self._seconds(service, "boot_delay", "0s"),
+            guard=Safeguards(
+                max_loop=self._number(service, "maxloop", 3, 0, 1000),
+                loop_interval_s=self._seconds(service, "loop_interval", "24h", "h"),
+                script_s=300.0 if user is None else self._seconds(user, "nicestoptimeout", "300s"),
+            ),
+            environment=dict(self._variables(user)),
+            strict_scripts=False,
+            runs_scripts=user is not None,
+            pair=pair_of(service, self._wrong) if mode is ModuleMode.MIRROR else None,
+            source="conf/userconfig.xml",
+        )
+        self._check_failover(failover)
+        if self._mistakes:
+            raise _Several(self._mistakes)
+        return config
+
+    def _variables(self, user: SafeElement | None) -> Iterator[tuple[str, str]]:
+        for one in () if user is None else user.every("var"):
+            if not one.attributes.get("name"):
+                self._wrong(one, "a <var> has no name", 'Write <var name="..." value="..."/>.')
+            yield one.attributes.get("name", ""), one.attributes.get("value", "")
+
+    # -- who gets which client --------------------------------------------------------------------------------------
+
+    def _vips(self) -> Iterator[Address]:
+        for element in self._service.walk():
+            if element.name == "virtual_addr":
+                address = self._address(element, "addr")
+                if address is not None:
+                    yield address
+
+    def _rules(self, vips: tuple[Address, ...]) -> Iterator[ModuleRule]:
+        found = [element for element in self._service.walk() if element.name == "rule"]
+        if not found and vips and any(element.name == "real_interface" for element in self._service.walk()):
+            for protocol in Protocol:
+                yield from (ModuleRule(f"any-{protocol}", vip, protocol, ALL_PORTS) for vip in vips)
+        for element in found:
+            if element.attributes.get("proto") == "arp":
+                continue
+            protocol = self._choice(element, "proto", {one.value: one for one in Protocol}, "")
+            affinity = self._choice(element, "filter", _FILTERS, "")
+            port = element.attributes.get("port", "*")
+            ports = ALL_PORTS if port == "*" else self._ports(element)
+            wanted = element.attributes.get("virtual_addr", "*")
+            meant = vips if wanted == "*" else tuple(vip for vip in vips if str(vip) == wanted)
+            if not meant and not self._empty:
+                self._wrong(element, f'there is no VIP "{wanted}"', "Write one of the <virtual_addr>, or *.")
+            yield from (ModuleRule(f"{ports_text(ports)}-{protocol}", vip, protocol, ports, affinity) for vip in meant)
+
+    def _ports(self, element: SafeElement) -> range:
+        port = self._number(element, "port", 0, 1, ALL_PORTS[-1])
+        return range(port, port + 1)
+
+    def _weights(self) -> dict[str, int]:
+        groups = [element for element in self._service.walk() if element.name == "group"]
+        weights = [
+            {
+                host.attributes.get("name", ""): self._number(host, "power", 1, 0, MAX_WEIGHT, _CHAIN)
+                for host in cluster.every("host")
+            }
+            for group in groups
+            for cluster in group.every("cluster") or [SafeElement("cluster", {}, 0, 0)]
+        ]
+        if any(one != weights[0] for one in weights):
+            step = "Make a module of each group, with the same VIP."
+            self._wrong(groups[1], "its groups have different weights, and a module has one group", step)
+        return weights[0] if weights else {}
+
+    # -- checks -----------------------------------------------------------------------------------------------------
+
+    def _processes(self) -> Iterator[ModuleCheck]:
+        for element in self._service.walk():
+            if element.name != "proc":
+                continue
+            phase = self._phase(element, "class", "both")
+            if phase is None:
+                continue
+            name = element.attributes.get("name", "")
+            names = _words(name) if self._is_on(element, "service", default=False) else ()
+            most = self._number(element, "atmax", -1, -1, 100000)
+            check = ModuleCheck(
+                kind=CheckKind.SERVICE if names else CheckKind.PROCESS,
+                name=_ident(name),
+                target=self._pattern(element, "nameregex") or re.escape(name),
+                phase=phase,
+                action=self._action(element, "stopstart", phase),
+                interval_s=10.0,
+                timeout_s=10.0,
+                fall=1,
+                at_least=self._number(element, "atleast", 1, 0, 100000),
+                at_most=None if most < 0 else most,
+                arguments=self._pattern(element, "argregex"),
+                services=_words(element.attributes.get("restart_services", "")),
+                family="proc",
+            )
+            yield from (replace(check, name=_ident(one), target=one) for one in names) if names else (check,)
+
+    def _checks(self) -> Iterator[ModuleCheck]:
+        for group in self._service.every("check"):
+            for element in group.children:
+                if element.name == "splitbrain":
+                    continue
+                kind = CheckKind(element.name)
+                usual = "pre" if kind in (CheckKind.PING, CheckKind.INTERFACE, CheckKind.MODULE) else "both"
+                phase = self._phase(element, "when", usual)
+                if phase is not None:
+                    yield self._one_check(element, kind, phase)
+        for address in (one for one in self._service.walk() if one.name == "virtual_addr"):
+            if self._is_on(address, "check", default=True) and (vip := self._address(address, "addr")) is not None:
+                action = ModuleAction.STOPSTART
+                yield ModuleCheck(CheckKind.ADDRESS, str(vip), str(vip), action=action, interval_s=10.0, timeout_s=5.0)
+
+    def _one_check(self, element: SafeElement, kind: CheckKind, phase: CheckPhase) -> ModuleCheck:
+        to = element.first("to") or SafeElement("to", {}, element.line, element.column)
+        usual = {CheckKind.SCRIPT: "noaction", CheckKind.ADDRESS: "stopstart"}.get(kind, "restart")
+        target = self._target(element, kind, to)
+        return ModuleCheck(
+            kind=kind,
+            name=_ident(element.attributes.get("ident") or target),
+            target=target,
+            phase=phase,
+            action=self._action(element, "wait" if phase is CheckPhase.BEFORE and usual == "restart" else usual, phase),
+            interval_s=self._seconds(to, "interval", "10s"),
+            timeout_s=self._seconds(to, "timeout", "5s"),
+            fall=2,
+            arguments=element.attributes.get("arg"),
+            goes_on=kind is CheckKind.SCRIPT,
+        )
+
+    def _target(self, element: SafeElement, kind: CheckKind, to: SafeElement) -> str:
+        if kind is CheckKind.SCRIPT:
+            return element.attributes.get("exec", "")
+        if kind is CheckKind.MODULE:
+            return element.attributes.get("name", "")
+        address = self._address(to, "local_addr" if kind is CheckKind.INTERFACE else "addr")
+        if kind is not CheckKind.TCP:
+            return str(address)
+        port = self._number(to, "port", 0, 1, ALL_PORTS[-1])
+        return at_port(str(address), port)
+
+    def _phase(self, element: SafeElement, name: str, usual: str) -> CheckPhase | None:
+        """When it runs; None: never."""
+        word = element.attributes.get(name, usual)
+        if word in _NEVER.get(self._mode, ()):
+            return None
+        return CheckPhase.BEFORE if word == "pre" else CheckPhase.RUNNING
+
+    def _action(self, element: SafeElement, usual: str, phase: CheckPhase) -> ModuleAction:
+        action = self._choice(element, "action", _ACTIONS, usual, _HANDLER)
+        if (phase is CheckPhase.BEFORE) != (action is ModuleAction.WAIT) and action is not ModuleAction.NONE:
+            step = "A check that runs before the application starts needs action wait. A later check cannot have it."
+            self._wrong(element, f'action="{element.attributes.get("action", usual)}" does not fit this check', step)
+        return action
+
+    def _unique(self, checks: list[ModuleCheck]) -> Iterator[ModuleCheck]:
+        """A check that the file names twice, as a VIP's own and by hand, is one."""
+        yield from {check.resource: check for check in reversed(checks)}.values()
+
+    def _check_failover(self, element: SafeElement | None) -> None:
+        if element is None:
+            return
+        try:
+            parse_rules(element.text, has_peer=self._mode is ModuleMode.MIRROR)
+        except RuleError as error:
+            line = element.text_line + element.text.count("\n", 0, error.offset)
+            column = error.offset - element.text.rfind("\n", 0, error.offset)
+            self._mistakes.append(XmlMistake(line, column, error.cause, f"{error.next_step}."))
+
+    # -- values -----------------------------------------------------------------------------------------------------
+
+    def _wrong(self, element: SafeElement, cause: str, next_step: str) -> None:
+        self._mistakes.append(_here(element, cause, next_step))
+
+    def _is_empty(self, element: SafeElement, name: str) -> bool:
+        """Whether a value is missing because a macro is empty. That is said once, whatever it is used for."""
+        macro = element.empty.get(name)
+        if macro is None:
+            return False
+        if macro not in self._empty:
+            self._empty.add(macro)
+            self._wrong(element, f"the macro {macro} is empty", f"Give it a value: `--set {macro}=...`.")
+        return True
+
+    def _choice(self, element: SafeElement, name: str, known: Mapping[str, _T], usual: str, otherwise: str = "") -> _T:
+        word = element.attributes.get(name, usual)
+        if word not in known:
+            step = suggestion(word, tuple(known), f"It is one of {', '.join(known)}.{otherwise}")
+            self._wrong(element, f'{name}="{word}" in <{element.name}> is not known', step)
+            return next(iter(known.values()))
+        return known[word]
+
+    def _is_on(self, element: SafeElement, name: str, *, default: bool) -> bool:
+        words = {"on": True, "yes": True, "off": False, "no": False}
+        return self._choice(element, name, words, "on" if default else "off")
+
+    def _number(
+        self, element: SafeElement, name: str, usual: int, low: int, high: int, step: str = "Correct it."
+    ) -> int:
+        if self._is_empty(element, name):
+            return low
+        text = element.attributes.get(name, str(usual)).strip()
+        if not re.fullmatch(r"-?\d{1,9}", text) or not low <= int(text) <= high:
+            self._wrong(element, f'{name}="{text[:40]}" in <{element.name}> is not a number from {low} to {high}', step)
+            return low
+        return int(text)
+
+    def _seconds(self, element: SafeElement, name: str, usual: str, unit: str = "s") -> float:
+        try:
+            return seconds(element.attributes.get(name, usual), unit)
+        except ValueError as error:
+            self._wrong(element, f"{name} in <{element.name}> {error}", 'Write one such as "10s".')
+            return 1.0
+
+    def _address(self, element: SafeElement, name: str) -> Address | None:
+        if self._is_empty(element, name):
+            return None
+        text = element.attributes.get(name, "").strip("[] ")
+        try:
+            return ip_address(text)
+        except ValueError:
+            cause = f'{name}="{text[:60]}" in <{element.name}> is not an IP address'
+            self._wrong(element, cause, "Write an address, not a name.")
+            return None
+
+    def _pattern(self, element: SafeElement, name: str) -> str | None:
+        text = element.attributes.get(name)
+        try:
+            re.compile(text or "")
+        except re.error as error:
+            self._wrong(element, f'{name}="{text}" is not a regular expression: {error}', "Correct it.")
+            return None
+        return text or None
+
+
+def _words(text: str) -> tuple[str, ...]:
+    return tuple(word for word in re.split(r"[,\s]+", text) if word)
+
+
+def _ident(text: str) -> str:
+    return re.sub(r"[^A-Za-z0-9.:_-]+", "-", text).strip("-") or "check"

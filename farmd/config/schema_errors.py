@@ -1,0 +1,127 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Reads a TOML file by its shape. What pydantic finds wrong with it is said in the words of the file."""
+
+from __future__ import annotations
+
+from pathlib import Path as FilePath
+from typing import Any, TypeVar
+
+from pydantic import ValidationError
+from pydantic_core import ErrorDetails
+
+from farmd.base.phrases import listed, suggestion
+from farmd.config.farm.schema import FarmFile, Table, known_keys, shown, tables_of
+from farmd.config.positions import EntryPart, Mistake, Path
+from farmd.config.toml_text import config_error, tables
+
+_T = TypeVar("_T", bound=Table)
+
+_EXPECTED = {
+    "string_type": "a string",
+    "int_type": "a whole number",
+    "int_from_float": "a whole number",
+    "float_type": "a number",
+    "bool_type": "true or false",
+    "list_type": "an array",
+    "dict_type": "a table",
+    "model_type": "a table",
+    "model_attributes_type": "a table",
+}
+"""pydantic's error types that mean "of another type", and what was expected."""
+
+
+_BOUNDS = {
+    "ge": "It must be at least {}.",
+    "gt": "It must be more than {}.",
+    "le": "It can be at most {}.",
+    "lt": "It must be less than {}.",
+    "min_length": "It needs at least {}.",
+    "max_length": "It can have at most {}.",
+}
+"""pydantic's bounds, as they stand in an error's context."""
+
+
+def read_shape(shape: type[_T], text: str, path: FilePath) -> _T:
+    """`text`, the contents of `path`, as tables of this shape. Raises ConfigError with the place of each mistake."""
+    data = tables(text, path)
+    try:
+        return shape.model_validate(data)
+    except ValidationError as error:
+        raise config_error(_shape_mistakes(error, data, shape), text, path) from None
+
+
+def _shape_mistakes(error: ValidationError, data: dict[str, Any], shape: type[Table]) -> list[Mistake]:
+    """Every error of `error`, which came of `data`. A key that is missing because it is misspelt is one, not two."""
+    details = error.errors(include_url=False)
+    unknown = [_shape_finding(detail, data, shape) for detail in details if detail["type"] == "extra_forbidden"]
+    misspelt = {(mistake.path[:-1], mistake.next_step) for mistake in unknown}
+    found = []
+    for detail in details:
+        path: Path = tuple(detail["loc"])
+        if detail["type"] != "missing" or (path[:-1], f'Did you mean "{path[-1]}"?') not in misspelt:
+            found.append(_shape_finding(detail, data, shape))
+    return found
+
+
+def _shape_finding(detail: ErrorDetails, data: dict[str, Any], shape: type[Table]) -> Mistake:
+    """pydantic's error in our words."""
+    path: Path = tuple(detail["loc"])
+    key, context = path[-1], detail.get("ctx", {})
+    named = next(step for step in reversed(path) if isinstance(step, str))
+    where = _label(path, data)
+    if detail["type"] == "extra_forbidden":
+        return _unknown_key(path, where, shape)
+    if detail["type"] == "missing":
+        if len(path) == 1 and key not in tables_of(shape):
+            return Mistake((), f"there is no {key}", f"Add {key} = ... above the first table.")
+        if len(path) == 1:
+            header = f"[{key}]" if key == "farm" else f"[[{key}]]"
+            return Mistake((), f"there is no {header} table", f"Add {header} with {_required(str(key), shape)}.")
+        return Mistake(path, f"{where} has no {key}", f"Add {key} = ... to it.", EntryPart.KEY)
+    if detail["type"] == "farm":
+        place = f" in {where}" if len(path) > 1 else ""
+        return Mistake(path, f'"{named}"{place} {context["what"]}', str(context["next_step"]))
+    subject = f'"{named}" in {where}' if len(path) > 1 and where != named else f'"{named}"'
+    if expected := _EXPECTED.get(detail["type"]):
+        if named in tables_of(shape) and len(path) <= 2:
+            return _not_a_table(path, named, detail["input"])
+        return Mistake(path, f"{subject} is {shown(detail['input'])}, not {expected}", f"Write {expected}.")
+    given = detail["input"]
+    value = f"has {len(given)} entries" if isinstance(given, list) else f"is {shown(given)}"
+    for bound, words in _BOUNDS.items():
+        if bound in context:
+            return Mistake(path, f"{subject} {value}", words.format(f"{context[bound]:g}"))
+    return Mistake(path, f"{subject} {value}", f"{detail['msg']}.")
+
+
+def _not_a_table(path: Path, table: str, value: object) -> Mistake:
+    if table in ("farm", "node", "metrics", "health", "notify"):
+        return Mistake(path, f'"{table}" is {shown(value)}, not a table', f"Write [{table}] on a line, once.")
+    if isinstance(value, dict):
+        return Mistake(path, f'"{table}" is a single table', f"Write [[{table}]] on a line, once for each.")
+    return Mistake(path, f'"{table}" is {shown(value)}, not tables', f"Write [[{table}]] on a line, once for each.")
+
+
+def _required(table: str, shape: type[Table]) -> str:
+    return listed([name for name, field in tables_of(shape)[table].model_fields.items() if field.is_required()])
+
+
+def _unknown_key(path: Path, where: str, shape: type[Table]) -> Mistake:
+    key = str(path[-1])
+    table = None if len(path) == 1 else str(path[0])
+    known = known_keys(table, shape)
+    if table is None:
+        choices = f"The tables are {', '.join(known)}." if shape is FarmFile else f"It can be {', '.join(known)}."
+        return Mistake(path, f'unknown table or key "{key}"', suggestion(key, known, choices), EntryPart.KEY)
+    choices = f"It can have {', '.join(known)}."
+    return Mistake(path, f'unknown key "{key}" in {where}', suggestion(key, known, choices), EntryPart.KEY)
+
+
+def _label(path: Path, data: dict[str, Any]) -> str:
+    """How a person calls the table that `path` leads into: `[farm]`, or `[[rule]] "web"`."""
+    table = str(path[0])
+    if len(path) < 2 or not isinstance(path[1], int):
+        return f"[{table}]"
+    entry = data[table][path[1]]
+    name = (entry.get("name") or entry.get("address")) if isinstance(entry, dict) else None
+    return f'[[{table}]] "{name}"' if isinstance(name, str) else f"[[{table}]] number {path[1] + 1}"

@@ -1,0 +1,194 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The board of the first page: a row for each service, a column for each server, and in each cell a slab. Pure.
+
+A slab is filled (the server `serves`), outlined (it is `ready`), dashed (`busy`), outlined in the colour of warnings
+(it `waits`), hatched (`gone`), or empty: the service is not on that server.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+from urllib.parse import quote
+
+from farmd.console.seen import GONE, Seen, share
+from farmd.console.texts import count, moment, say
+from farmd.console.views.copies import CopyPair, mirrors, pair
+from farmd.model.answers import MemberData, MirrorData, ModuleData, RuleData
+from farmd.model.nodes import MemberState
+
+
+@dataclass(frozen=True, slots=True)
+class Statement:
+    """One of the three answers at the head of a page. `act` is a label and where it leads."""
+
+    mark: str
+    tone: str
+    says: str
+    detail: str = ""
+    act: tuple[str, str] | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Slab:
+    """What one server does for one service: a state, a word and a remark."""
+
+    state: str
+    word: str = ""
+    note: str = ""
+
+
+class ServiceKind(StrEnum):
+    """What stands in a row of the board, and the folder of its pages."""
+
+    MODULE = "modules"
+    RULES = "rules"
+    """Rules of farm.toml that belong to no module: farmd shares their clients out and does nothing else."""
+    MIRROR = "mirrors"
+
+
+@dataclass(frozen=True, slots=True)
+class Service:
+    """Something that the cluster does for clients. `name` is that of its module, group or mirror."""
+
+    kind: ServiceKind
+    name: str
+    title: str
+    what: str
+
+    @property
+    def href(self) -> str:
+        """Its page."""
+        return f"/{self.kind}/{quote(self.name, safe='')}"
+
+
+def services(seen: Seen) -> list[Service]:
+    """Modules, then rules without a module, then mirrors without one."""
+    modules = seen.module_names()
+    found = [Service(ServiceKind.MODULE, name, name, reach(seen.rules(name))) for name in modules]
+    for group in seen.status["groups"]:
+        if group not in modules and (rules := seen.rules(group)):
+            title = rules[0]["name"] if len(rules) == 1 else rules[0]["vip"]
+            found.append(Service(ServiceKind.RULES, group, title, reach(rules).removeprefix(f"{title}, ")))
+    for name in sorted({one["name"] for said in seen.everybody() for one in said.get("mirrors", [])}):
+        if name not in modules:
+            directory = next(one["directory"] for _, one in mirrors(seen, name))
+            found.append(Service(ServiceKind.MIRROR, name, name, directory))
+    return found
+
+
+def reach(rules: Sequence[RuleData]) -> str:
+    """The virtual IP and the ports of these rules, as a page shows them."""
+    by_vip: dict[str, list[str]] = {}
+    for rule in rules:
+        by_vip.setdefault(rule["vip"], []).append(rule["ports"])
+    if not by_vip:
+        return ""
+    vip, ports = next(iter(by_vip.items()))
+    named = say("overview.any_port") if "any" in ports else say("overview.ports", ports=", ".join(dict.fromkeys(ports)))
+    return say("overview.rule_what", vip=vip, ports=named)
+
+
+def slabs(seen: Seen, service: Service) -> list[Slab]:
+    """A slab for each serving member, in their order."""
+    return [_slab(seen, service, member) for member in seen.nodes]
+
+
+def _slab(seen: Seen, service: Service, member: MemberData) -> Slab:
+    copies = None if service.kind is ServiceKind.RULES else pair(seen, service.name)
+    if copies is not None and member["name"] not in (*copies.servers, *copies.told):
+        return Slab("")
+    if member["state"] in GONE:
+        if service.kind is ServiceKind.MODULE and _is_light(seen, service.name):
+            return Slab("")
+        since = say("state.since", at=moment(member["since"], seen.at)) if member["since"] else ""
+        return Slab("gone", say("state.silent"), since)
+    if service.kind is ServiceKind.MIRROR and copies is not None:
+        found = dict(mirrors(seen, service.name)).get(member["name"])
+        return Slab("") if found is None else _of_mirror(found, copies)
+    if service.kind is ServiceKind.MODULE:
+        module = seen.module(service.name, member["name"])
+        if module is None:
+            # If it did not answer, its share is known from the view.
+            return Slab("") if seen.of(member["name"]) is not None else _of_share(member, service.name)
+        if module["wanted"] and not seen.has_lease(member["name"]):
+            return Slab("waits", say("state.no_clients"), say("state.no_majority"))
+        if copies is not None and copies.is_new:
+            return Slab("waits", say("state.waits"), say("data.no_data_yet"))
+        if (own := _of_module(module, copies)) is not None:
+            return own
+        if share(member, service.name) is None:  # It has no address for clients.
+            return Slab("serves", say("state.runs"))
+    if not seen.has_lease(member["name"]):
+        return Slab("waits", say("state.no_clients"), say("state.no_majority"))
+    return _of_share(member, service.name)
+
+
+def _is_light(seen: Seen, module: str) -> bool:
+    """Whether a module runs on one server at a time. The others do not know whether a silent server had it."""
+    modules = (one for said in seen.everybody() for one in said.get("modules", []))
+    return any(one["name"] == module and one["mode"] == "light" for one in modules)
+
+
+def _of_share(member: MemberData, group: str) -> Slab:
+    left = "" if member["connections"] is None else say("state.left", n=count("connection", member["connections"]))
+    if member["state"] == MemberState.DRAINING:
+        return Slab("busy", say("state.drains"), left)
+    if member["state"] == MemberState.DRAINED:
+        return Slab("waits", say("state.drained"))
+    part = share(member, group)
+    if part is None:
+        return Slab("")
+    if part["buckets"]:
+        return Slab("serves", f"{part['share']:.0%}".replace("%", " %"), say("state.clients"))
+    return Slab("waits", say("state.no_clients"), part.get("hindrance", "").replace("-", " "))
+
+
+def _of_module(module: ModuleData, copies: CopyPair | None) -> Slab | None:
+    """What its own state says; None if it is healthy and shares clients with others."""
+    state, readiness = module["state"], module["readiness"]
+    if state == "STOP":
+        return Slab("", say("state.stopped"), module["trouble"])
+    if state == "WAIT" and readiness == "NotReady":
+        return Slab("waits", say("state.waits"), module["waits_for"])
+    if readiness == "Transient":
+        return Slab("busy", say("state.catching" if state == "SECOND" else "state.starting"))
+    if readiness == "NotReady":
+        bad = next((check["text"] for check in module["checks"] if check["state"] != "up"), "")
+        return Slab("waits", say("state.no_clients"), bad)
+    if state == "SECOND":  # The standby of a light module has no copy.
+        return Slab("ready", say("state.ready"), "" if copies is None else copies.second_has)
+    if state == "PRIM":
+        return Slab("serves", say("state.serves"), say("state.primary"))
+    if state == "ALONE":
+        is_mirror = module["mode"] == "mirror"
+        return (
+            Slab("serves", say("state.alone"), say("state.only_copy"))
+            if is_mirror
+            else Slab("serves", say("state.runs"))
+        )
+    return None
+
+
+def _of_mirror(mirror: MirrorData, copies: CopyPair) -> Slab:
+    role, in_sync = mirror["role"], mirror["in_sync"]
+    if role == "primary":
+        if not mirror["serving"]:
+            return Slab("waits", say("state.waits"), mirror["why"])
+        if in_sync:
+            return Slab("serves", say("state.serves"), say("state.primary"))
+        return Slab("serves", say("state.alone"), say("state.only_copy"))
+    if role == "stopped":
+        return Slab("", say("state.stopped"), mirror["why"] if mirror["wanted"] else "")
+    if in_sync:
+        return Slab("ready", say("state.ready"), copies.second_has)
+    return Slab("waits", say("state.waits"), mirror["why"])
+
+
+def state_of(member: MemberData, now: str) -> str:
+    """A member's state in words."""
+    at = moment(member["since"], now)
+    if member["state"] == MemberState.UP and not at:
+        return say("node.up_now")
+    return say(f"node.{member['state']}", at=at)

@@ -1,0 +1,56 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Comparing the two copies of a mirror: how far it is, and what differs. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from farmd.console.texts import count, say
+from farmd.console.views.copies import CopyPair, progress
+
+_SHOWN = 20
+
+
+@dataclass(frozen=True, slots=True)
+class CopyComparison:
+    """The one that goes on, or else the last one."""
+
+    tone: str
+    """`good`, `bad`, or `warn` while it goes on."""
+    says: str
+    detail: str = ""
+    done: float | None = None
+    """From 0 to 1; None: it has ended."""
+    names: tuple[tuple[str, str], ...] = ()
+    """What differs: a path, and how."""
+    can_mend: bool = False
+
+
+def comparison(copies: CopyPair) -> CopyComparison | None:
+    """What the primary says of it; None if nobody has ordered one since the mirror began to run."""
+    told: Mapping[str, Any] = copies.told.get(copies.primary, {})
+    job = told.get("job")
+    if not job or job["what"] != "verify":
+        return None
+    if job["state"] == "running":
+        work = told.get("resync") or {}
+        detail = progress(work) if work.get("share") else ""
+        return CopyComparison("warn", say("compare.running"), detail, work.get("share", 0.0))
+    result = job["result"]
+    if job["state"] == "failed":
+        return CopyComparison("bad", say("compare.failed"), copies.named(f"{result.get('error', '')}."))
+    names = tuple(
+        (one["path"], say(f"compare.{one['kind']}", node=copies.primary, other=copies.second))
+        for one in result["findings"]
+    )
+    seen = say("compare.seen", n=f"{result['counters']['files_seen']:,}")
+    if result["equal"]:
+        return CopyComparison("good", say("compare.equal"), seen)
+    differing = count("name", result["differences"])
+    if result["repaired"] and result["differences"]:
+        return CopyComparison("good", say("compare.mended", names=differing), seen, names=names[:_SHOWN])
+    if not result["differences"]:
+        return CopyComparison("warn", say("compare.partly"), seen, names=names[:_SHOWN])
+    return CopyComparison("bad", say("compare.differ", names=differing), seen, names=names[:_SHOWN], can_mend=True)

@@ -1,0 +1,127 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Events of all nodes as one list for people. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, replace
+from datetime import datetime
+
+from farmd.base.phrases import with_node_name
+from farmd.console.seen import Seen
+from farmd.console.texts import say
+from farmd.console.views import story as storypage
+from farmd.model.answers import EventData
+
+_SAME_S = 3.0
+"""If two nodes tell the same within this time, it is one thing that happened."""
+_MEASURED = re.compile(r"(?<![\d.])\d+\.\d+(?![\d.])")
+"""Each node measures for itself."""
+_ROUTINE = (
+    "clients.answered",
+    "config.accepted",
+    "config.in-force",
+    "engine.found",
+    "engine.replaced",
+    "engine.stalled",
+    "engine.started",
+    "engine.succeeded",
+    "failover.done",
+    "filter.attached",
+    "mirror.primary",
+    "mirror.process.found",
+    "mirror.process.started",
+    "mirror.resigned",
+    "mirror.resync.started",
+    "mirror.secondary",
+    "mirror.started",
+    "module.adopted",
+    "module.clients_woken",
+    "module.share",
+    "module.standby",
+    "module.state",
+    "module.stray",
+    "module.takes_over",
+    "request.done",
+    "share.",
+    "user.logged_in",
+    "view.started",
+    "weight.changed",
+)
+"""The beginnings of kinds that are steps of something: an order, a change or a story tells the whole of it."""
+_BAD = ("failed", "lost", "stalled", "trouble", "silent", "rejected", "not-kept")
+_GOOD = ("joined", "regained", "back", "mended", "heard", "ready")
+
+
+@dataclass(frozen=True, slots=True)
+class EventLine:
+    """One line: when, on which nodes, what, and who ordered it."""
+
+    at: datetime
+    """In this server's time zone."""
+    mark: str
+    nodes: str
+    text: str
+    by: str
+    why: str
+    """The story's page, if there is one."""
+
+
+KINDS: Mapping[str, Callable[[EventLine], bool]] = {
+    "failures": lambda line: line.mark == "down" or bool(line.why),
+    "people": lambda line: bool(line.by),
+}
+"""What people may want to see alone."""
+
+
+def latest(seen: Seen, limit: int) -> list[EventLine]:
+    """The last ones that change something for people."""
+    events = {
+        node: [event for event in told if not event["type"].startswith(_ROUTINE)] for node, told in seen.events.items()
+    }
+    return lines(replace(seen, events=events), limit=limit)
+
+
+def lines(seen: Seen, find: str = "", limit: int = 200, only: str = "") -> list[EventLine]:
+    """Events of all nodes, newest first; `find`: words that a line must have; `only`: one of `KINDS`."""
+    events, farms = seen.events, seen.farm_modules
+    merged: list[tuple[datetime, list[str], EventData]] = []
+    recent: dict[tuple[str, str, str], tuple[datetime, list[str], EventData]] = {}
+    every = ((datetime.fromisoformat(event["at"]), node, event) for node, found in events.items() for event in found)
+    for at, node, event in sorted(every, key=lambda one: one[0]):
+        about = event["data"].get("mirror") or event["data"].get("module")
+        # What runs on one node at a time may go to the other one soon after.
+        own = node if about and about not in farms else ""
+        key = (event["type"], _MEASURED.sub("", event["text"]), own)
+        known = recent.get(key)
+        if known is not None and (at - known[0]).total_seconds() <= _SAME_S and node not in known[1]:
+            known[1].append(node)
+            continue
+        recent[key] = (at, [node], event)
+        merged.append(recent[key])
+    made = (_line(seen, at, nodes, event) for at, nodes, event in reversed(merged))
+    words = find.casefold().split()
+    matching = (
+        line for line in made if all(word in f"{line.nodes} {line.text} {line.by}".casefold() for word in words)
+    )
+    wanted = filter(KINDS.get(only), matching)
+    return [line for line, _ in zip(wanted, range(limit), strict=False)]
+
+
+def days(found: Iterable[EventLine]) -> list[tuple[str, list[EventLine]]]:
+    """The same under their days."""
+    grouped: dict[str, list[EventLine]] = {}
+    for line in found:
+        grouped.setdefault(f"{line.at.day} {say(f'month.{line.at.month}')} {line.at.year}", []).append(line)
+    return list(grouped.items())
+
+
+def _line(seen: Seen, at: datetime, nodes: list[str], event: EventData) -> EventLine:
+    last = event["type"].rpartition(".")[2].replace("_", "-")
+    mark = "down" if any(word in last for word in _BAD) else "served" if any(word in last for word in _GOOD) else ""
+    by, story = str(event["data"].get("by", "")), str(event["data"].get("story", ""))
+    named = "" if len(nodes) == len(seen.events) > 1 else ", ".join(nodes)
+    text = event["text"] if len(nodes) > 1 else with_node_name(nodes[0], event["text"])
+    text = seen.sentence(text, by, str(event["data"].get("user", "")))
+    return EventLine(at.astimezone(), mark, named, text, by, storypage.href(story) if story else "")

@@ -1,0 +1,149 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The page of a server. Pure."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from farmd.console.fates import at_risk, fates
+from farmd.console.seen import GONE, Seen
+from farmd.console.texts import count, moment, say, some
+from farmd.console.views.board import Slab, Statement, services, slabs, state_of
+from farmd.console.views.copies import pairs
+from farmd.console.views.overview import after_a_loss, dark, no_spare_vote, node_href, to_mend, unserved
+from farmd.model.answers import MemberData
+from farmd.model.nodes import MemberState, Role
+
+
+def answers(seen: Seen, member: MemberData) -> list[Statement]:
+    """Does it serve, what if it fails, what to do next."""
+    name, words = member["name"], state_of(member, seen.at)
+    if member["state"] in GONE:
+        gone = say("nodepage.gone_detail", at=moment(member["since"], seen.at))
+        return [
+            Statement("down", "bad", say("nodepage.gone", node=name), gone),
+            *([] if member["role"] == Role.WITNESS else [_taken_over(seen)]),
+            Statement("next", "", say("nodepage.switch_on", node=name), say("nodepage.switch_on_detail")),
+        ]
+    connections = count("connection", member["connections"] or 0)
+    detail = say("nodepage.fine_detail", state=words[:1].upper() + words[1:], connections=connections)
+    if member["role"] == Role.WITNESS:
+        first = Statement("served", "good", say("overview.witness", name=name), words)
+    elif name == seen.asked and not seen.has_lease(name):
+        first = dark(seen)
+    elif any(part["buckets"] for part in member["groups"]):
+        first = Statement("served", "good", say("nodepage.fine", node=name), detail)
+    else:
+        first = Statement("ready", "warn", say("nodepage.not_serving", node=name), detail)
+    return [first, _if_it_fails(seen, member), _next(seen, member)]
+
+
+def _taken_over(seen: Seen) -> Statement:
+    """Who has the clients of a silent server."""
+    others = [one["name"] for one in seen.living if one["state"] == MemberState.UP and seen.has_lease(one["name"])]
+    if not others:
+        return Statement("copies1", "bad", say("nodepage.not_taken"))
+    if down := unserved(seen):
+        return Statement("down", "bad", say("nodepage.unserved", services=some(down)))
+    return Statement("copies2" if len(others) > 1 else "copies1", "", say("nodepage.taken", nodes=some(others)))
+
+
+def _is_needed(seen: Seen, member: MemberData) -> bool:
+    """Whether the other servers would have too few votes without it."""
+    return seen.needs_vote_of(member) and any(one != member for one in seen.living)
+
+
+def _if_it_fails(seen: Seen, member: MemberData) -> Statement:
+    if _is_needed(seen, member):
+        return Statement("copies1", "warn", say("nodepage.if_fails_dark"), no_spare_vote(seen))
+    if member["role"] == Role.WITNESS:
+        return Statement("copies2", "good", say("nodepage.if_fails_witness"))
+    others = [one["name"] for one in seen.living if one != member and one["state"] == MemberState.UP]
+    if not others:
+        return Statement("copies1", "warn", say("nodepage.if_fails_none"))
+    if names := at_risk(seen).get(member["name"]):
+        says = say("nodepage.if_fails_some", services=some(names))
+        return Statement("copies1", "warn", says, say("nodepage.if_fails_some_detail"))
+    if len(others) == 1:
+        return Statement(
+            "copies2", "good", say("nodepage.if_fails_one", node=others[0]), say("nodepage.if_fails_detail")
+        )
+    return Statement("copies2", "good", say("nodepage.if_fails", n=len(others)), say("nodepage.if_fails_detail"))
+
+
+def _next(seen: Seen, member: MemberData) -> Statement:
+    name, state = member["name"], member["state"]
+    said = seen.of(name)
+    if said is None:
+        return Statement("next", "", say("nodepage.no_answer", node=name))
+    if name == seen.asked and not seen.has_lease(name) and (loss := after_a_loss(seen)) is not None:
+        return loss
+    for problem in said["problems"]:
+        if seen.only_says_lost(problem):
+            continue  # That is said on the other server's page.
+        return to_mend(seen, name, problem, node_href(name))
+    if _is_needed(seen, member):
+        return Statement("next", "", say("nodepage.leave_on"), say("nodepage.leave_on_detail"))
+    here = next((one.name for one in pairs(seen) if one.primary == name), "")
+    if here and state in (MemberState.DRAINED, MemberState.DRAINING):
+        says = say("nodepage.still_primary", module=here)
+        return Statement("next", "", says, say("nodepage.still_primary_detail"))
+    if state == MemberState.DRAINED:
+        says = say("nodepage.may_switch_off", node=name)
+        return Statement("next", "", says, say("nodepage.may_switch_off_detail"))
+    if state == MemberState.DRAINING:
+        return Statement("next", "", say("nodepage.wait_drained"), say("nodepage.wait_drained_detail"))
+    return Statement("done", "", say("overview.nothing_to_do"), say("nodepage.before_off"))
+
+
+def runs(seen: Seen, member: MemberData) -> list[dict[str, Any]]:
+    """What the server does for each service."""
+    place = next((index for index, one in enumerate(seen.nodes) if one["name"] == member["name"]), None)
+    if place is None:
+        return []
+    found: list[dict[str, Any]] = []
+    for service in services(seen):
+        slab: Slab = slabs(seen, service)[place]
+        if slab.word:
+            fate = fates(seen, service).get(member["name"])
+            found.append({"service": service, "slab": slab, "fails": "" if fate is None else fate.says})
+    return found
+
+
+def contact(seen: Seen, member: MemberData) -> list[tuple[str, str, bool]]:
+    """When it heard each other member last, by its own word if it answers; and whether that member is present."""
+    said = seen.of(member["name"])
+    others = [] if said is None else [one for one in said["members"] if one["name"] != member["name"]]
+    return [(one["name"], _ago(one["last_heard_seconds"]), one["state"] not in GONE) for one in others]
+
+
+def _ago(seconds: float | None) -> str:
+    return say("nodepage.never") if seconds is None else say("nodepage.ago", s=f"{seconds:.1f}")
+
+
+def _used(used: float, whole: float) -> str:
+    return say("nodepage.used", used=f"{used / 1e9:.1f}", all=f"{whole / 1e9:.1f}", share=f"{100 * used / whole:.0f}")
+
+
+def facts(seen: Seen, member: MemberData) -> list[tuple[str, str]]:
+    """The server's number, how busy and full it is, its filter and lease."""
+    said = seen.of(member["name"])
+    found = [(say("nodepage.number"), str(member["number"]))]
+    found += [(say("nodepage.address"), member["address"])] if "address" in member else []
+    for told in [] if said is None else said.get("machine", ()):
+        found += [
+            (say("nodepage.up"), moment(told["up_since"], seen.at)),
+            (say("nodepage.load"), say("nodepage.load_of", load=f"{told['load']:.1f}", cores=told["cores"])),
+            (say("nodepage.memory"), _used(told["memory_used_bytes"], told["memory_bytes"])),
+            (say("nodepage.disk"), _used(told["disk_used_share"] * told["disk_bytes"], told["disk_bytes"])),
+            (say("nodepage.version"), say("nodepage.versions", farmd=told["version"], kernel=told["kernel"])),
+        ]
+    if said is None or member["role"] == Role.WITNESS:
+        return found
+    for one in said["filter"]:
+        found.append((say("nodepage.filter"), say("nodepage.filter_on", interface=one["interface"], mode=one["mode"])))
+    lease = said["lease"]
+    left = (
+        say("nodepage.lease_left", s=f"{lease['left_seconds']:.1f}") if lease["valid"] else say("nodepage.lease_none")
+    )
+    return [*found, (say("nodepage.lease"), left)]

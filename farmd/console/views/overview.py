@@ -1,0 +1,290 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The first page: who serves, is the data safe, what to do next. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any
+from urllib.parse import quote
+
+from farmd.base.phrases import with_node_name
+from farmd.console.fates import at_risk
+from farmd.console.seen import GONE, Seen
+from farmd.console.texts import count, ended, say, some
+from farmd.console.views.board import Service, ServiceKind, Slab, Statement, services, slabs, state_of
+from farmd.console.views.copies import CopyPair, pair, pairs
+from farmd.model.answers import MemberData, ProblemData
+from farmd.model.nodes import MemberState, Role
+
+_CLICKS = {
+    "resume": ("order.resume", "/order/resume?modules={module}&node={node}"),
+    "start": ("order.start", "/order/start?modules={module}&node={node}"),
+    "ready": ("order.ready", "/order/ready?node={node}"),
+    "alone": ("order.alone", "/order/alone?node={node}"),
+    "confirm": ("config.keep_it", "/configuration"),
+    "third-vote": ("order.third", "/order/third-vote"),
+}
+"""What the orders in problems are in the console: a label and a page."""
+
+
+def tab(answers: Sequence[Statement]) -> str:
+    """What the tab's icon says: good, warn or bad."""
+    tones = [answer.tone for answer in answers]
+    return next((tone for tone in ("bad", "warn") if tone in tones), "good")
+
+
+def answers(seen: Seen) -> list[Statement]:
+    """The three answers."""
+    if not seen.status["members"]:
+        return [Statement("down", "warn", say("overview.no_cluster"), say("overview.no_cluster_detail"))]
+    return [_who_serves(seen), _is_data_safe(seen), _what_next(seen)]
+
+
+def unserved(seen: Seen) -> list[str]:
+    """The services whose clients nobody answers, without those that people have stopped."""
+    return [one.title for one in services(seen) if not (_is_served(seen, one) or _is_stopped(seen, one))]
+
+
+def _who_serves(seen: Seen) -> Statement:
+    if seen.living and not any(seen.has_lease(member["name"]) for member in seen.living):
+        return dark(seen)
+    if down := unserved(seen):
+        says = say("overview.down", module=down[0]) if len(down) == 1 else say("overview.down_many", n=len(down))
+        return Statement("down", "bad", says, say("overview.down_detail"))
+    lost = [member for member in seen.nodes if member["state"] in (*GONE, MemberState.UNFIT)]
+    lost = [member for member in lost if member["state"] != MemberState.LEFT]
+    stopped = [one.title for one in services(seen) if _is_stopped(seen, one)]
+    running = count("service", len(services(seen)) - len(stopped))
+    detail = say("overview.running_detail", services=running, servers=count("server", len(seen.living)))
+    if stopped:
+        says = say("overview.stopped" if len(stopped) == 1 else "overview.stopped_many", names=some(stopped))
+        return Statement("ready", "", says, say("overview.stopped_detail", running=detail))
+    if lost:
+        detail = say("overview.lost_detail", node=_names(lost), state=state_of(lost[0], seen.at))
+        return Statement("served", "good", say("overview.still_running"), detail)
+    return Statement("served", "good", say("overview.running"), detail)
+
+
+def dark(seen: Seen) -> Statement:
+    """The server that was asked may not serve."""
+    present, whole, needed = seen.votes
+    detail = say("overview.dark_detail", present=present, all=whole, needed=needed)
+    return Statement("down", "bad", say("overview.dark", node=seen.asked), detail)
+
+
+def _is_served(seen: Seen, service: Service) -> bool:
+    """Whether a server has clients of it. One that starts has none yet, and may start for minutes."""
+    if service.kind is ServiceKind.MIRROR and (copies := pair(seen, service.name)) is not None:
+        return any(copy["serving"] for node, copy in copies.told.items() if node == copies.primary or not copies.away)
+    return any(cell.state == "serves" or cell.word == say("state.drains") for cell in slabs(seen, service))
+
+
+def _is_stopped(seen: Seen, service: Service) -> bool:
+    """Whether people have stopped it on each server that has it: that is not a failure."""
+    return {cell for cell in slabs(seen, service) if cell.word} == {Slab("", say("state.stopped"))}
+
+
+def _is_data_safe(seen: Seen) -> Statement:
+    copies = [one for one in pairs(seen) if not one.is_new]
+    if doubts := [found for one in copies if (found := doubt(seen, one) or _missing(one)) is not None]:
+        return min(doubts, key=lambda one: one.tone != "bad")
+    if not copies:
+        return _may_one_fail(seen)
+    if unknown := _unknown_data(seen):
+        return unknown
+    if lags := next((one for one in copies if one.ack == "async"), None):
+        return lagging(lags)
+    detail = "overview.safe_detail" if all(one.ack == "strict" for one in copies) else "overview.durable_detail"
+    return Statement("copies2", "good", say("overview.safe"), say(detail, names=", ".join(one.name for one in copies)))
+
+
+def doubt(seen: Seen, copies: CopyPair) -> Statement | None:
+    """What speaks against the data of a mirror, besides that a second copy is missing; None if nothing does."""
+    name = copies.name
+    if not copies.told:
+        detail = say("data.no_answer_detail", nodes=some(copies.servers))
+        return Statement("down", "bad", say("data.no_answer", name=name), detail)
+    if newest := copies.newest_away:
+        detail = say("overview.newest_away_detail", name=name, node=newest)
+        return Statement("copies1", "bad", say("overview.newest_away", node=newest), detail)
+    if not (copies.holder or copies.in_sync):
+        if copies.silent:
+            detail = say("data.maybe_away_detail", name=name, node=copies.speaker)
+            return Statement("copies1", "bad", say("data.maybe_away", node=copies.silent), detail)
+        if all(copy.get("newer") == "neither" for copy in copies.told.values()) and not copies.primary:
+            return Statement("copies2", "warn", say("data.unused", name=name), say("data.unused_detail"))
+        return Statement("copies1", "warn", say("data.unknown", name=name), ended(seen.sentence(copies.why)))
+    if not copies.in_sync:
+        return None
+    if copies.differences:
+        detail = say("data.differ_detail", names=count("name", copies.differences), node=copies.primary)
+        return Statement("copies1", "warn", say("data.differ", name=name), detail)
+    for node, copy in copies.told.items():
+        if copy.get("has_disk_trouble"):
+            detail = seen.sentence(with_node_name(node, copies.named(copy["trouble"])))
+            return Statement("copies1", "warn", say("data.trouble", name=name), ended(detail))
+    return None
+
+
+def lagging(copies: CopyPair) -> Statement:
+    """The copies are in sync, but writes do not wait for the second one."""
+    detail = say("module.data_safe_detail", node=copies.second, has=copies.second_has)
+    return Statement("copies2", "", say("data.lags", name=copies.name), detail)
+
+
+def _missing(copies: CopyPair) -> Statement | None:
+    if copies.in_sync:
+        return None
+    why = f": {copies.why}" if copies.why else ""
+    detail = say("overview.copy_missing_detail", name=copies.name, node=copies.holder, why=why)
+    return Statement("copies1", "warn", say("overview.copy_missing"), detail)
+
+
+def _unknown_data(seen: Seen) -> Statement | None:
+    """Two servers that do not answer may have a mirror without a module: no other server knows of that."""
+    if len(mute := [member for member in seen.nodes if seen.of(member["name"]) is None]) < 2:
+        return None
+    return Statement("copies1", "warn", say("overview.unknown", nodes=_names(mute)), say("overview.unknown_detail"))
+
+
+def no_spare_vote(seen: Seen) -> str:
+    """The votes, and what follows if one more is lost."""
+    present, whole, needed = seen.votes
+    return say("overview.none_may_fail_detail", present=present, all=whole, needed=needed)
+
+
+def _may_one_fail(seen: Seen) -> Statement:
+    """The second answer of a cluster without mirrors."""
+    living = seen.living
+    if seen.may_lose_one:
+        for node, names in at_risk(seen).items():
+            says = say("overview.at_risk", node=node, services=some(names))
+            return Statement("copies1", "warn", says, say("overview.at_risk_detail"))
+        return Statement("copies2", "good", say("overview.any_may_fail"), say("overview.any_may_fail_detail"))
+    present, _, needed = seen.votes
+    if len(living) > 1:
+        return Statement("copies1", "warn", say("overview.none_may_fail"), no_spare_vote(seen))
+    if present < needed:
+        return _unknown_data(seen) or Statement("copies1", "", say("overview.no_data"), say("module.no_data_detail"))
+    if len(seen.nodes) > 1 and living:
+        detail = say("overview.one_left_detail", node=living[0]["name"])
+        return Statement("copies1", "warn", say("overview.one_left"), detail)
+    detail = say("overview.unprotected_detail", node=seen.asked)
+    return Statement("copies1", "warn", say("overview.unprotected"), detail)
+
+
+def after_a_loss(seen: Seen) -> Statement | None:
+    """What to do about the servers that fell silent; None if none did."""
+    if not (lost := seen.lost):
+        return None
+    name = lost[0]["name"]
+    # A server that is cut off hears nobody, however healthy the others are.
+    says = say("nodepage.switch_on" if seen.has_lease(seen.asked) else "overview.look_at", node=_names(lost))
+    detail = say("nodepage.switch_on_detail" if len(lost) == 1 else "overview.switch_on_many")
+    return Statement("next", "", says, detail, (say("overview.look_node", node=name), node_href(name)))
+
+
+def _what_next(seen: Seen) -> Statement:
+    if (loss := after_a_loss(seen)) is not None:
+        return loss
+    if new := next((one for one in pairs(seen) if one.is_new), None):
+        service = next(one for one in services(seen) if one.name == new.name)
+        act = (say("overview.look_node", node=new.name), service.href)
+        return Statement("next", "", say("data.whose", name=new.name), say("data.whose_detail"), act)
+    if problems := urgent(seen):
+        return to_mend(seen, *problems[0])
+    if len(seen.nodes) == 1:
+        detail = say("overview.add_second_detail", node=seen.asked)
+        act = (say("overview.add_server"), "/add/server")
+        return Statement("next", "", say("overview.add_second"), detail, act)
+    return Statement("done", "", say("overview.nothing_to_do"), say("overview.nothing_detail"))
+
+
+def urgent(seen: Seen) -> list[tuple[str, ProblemData]]:
+    """The problems that need somebody: not that a server is lost, or that a copy catches up, which answers say."""
+    busy = {one.name for one in pairs(seen) if one.catches_up}
+    return [
+        (node, one)
+        for node, one in seen.problems()
+        if not seen.only_says_lost(one) and (one["severity"] == "error" or one.get("module") not in busy)
+    ]
+
+
+def to_mend(seen: Seen, node: str, problem: ProblemData, here: str = "") -> Statement:
+    """What `node` says is wrong: one order with one button. The page `here` needs no way to itself."""
+    act = way_out(seen, node, problem)
+    text = seen.sentence(with_node_name(node, problem["text"]))
+    return Statement("next", "", text, _how(problem), None if act[1] == here else act)
+
+
+def _how(problem: ProblemData) -> str:
+    """What to do besides pressing the button, which is there instead of a command of farmctl."""
+    if problem.get("order") in _CLICKS:
+        return say(f"mend.{problem['order']}")
+    return "" if problem.get("order") == "look" else ended(problem["next_step"])
+
+
+def way_out(seen: Seen, node: str, problem: ProblemData) -> tuple[str, str]:
+    """The page for the order that helps; else that of the module that the problem speaks of, or of the server."""
+    module = problem.get("module", "")
+    if problem.get("order") in _CLICKS:
+        label, href = _CLICKS[problem["order"]]
+        return say(label), href.format(module=quote(module, safe=""), node=quote(problem.get("node", node), safe=""))
+    modules = (one for one in services(seen) if one.kind is ServiceKind.MODULE)
+    about = next((one for one in modules if one.name == module), None)
+    name, href = (node, node_href(node)) if about is None else (about.title, about.href)
+    return say("overview.look_node", node=name), href
+
+
+def other_problems(seen: Seen) -> list[Statement]:
+    """What is wrong besides what the third answer says."""
+    new = {one.name for one in pairs(seen) if one.is_new}
+    problems = [one for one in urgent(seen) if one[1].get("module") not in new]
+    tones = {"error": "bad", "warning": "warn"}
+    found = [replace(to_mend(seen, *one), mark="down", tone=tones[one[1]["severity"]]) for one in problems]
+    return found if seen.lost or new else found[1:]
+
+
+def board(seen: Seen) -> dict[str, object]:
+    """Modules in rows, servers in columns."""
+    columns = [
+        {
+            "name": member["name"],
+            "down": member["state"] in GONE,
+            "note": state_of(member, seen.at),
+            "href": node_href(member["name"]),
+        }
+        for member in seen.nodes
+    ]
+    rows = [{"service": one, "slabs": slabs(seen, one)} for one in services(seen)]
+    return {"columns": columns, "rows": rows}
+
+
+def planned(seen: Seen) -> list[dict[str, Any]]:
+    """Orders for later, the next one first, with the server that gives each."""
+    told = ((node, said) for node in seen.events if (said := seen.of(node)) is not None)
+    orders = [{**one, "node": node} for node, said in told for one in said.get("planned", ())]
+    return sorted(orders, key=lambda one: one["at"])
+
+
+def votes(seen: Seen) -> list[str]:
+    """Witnesses, and how many votes are there."""
+    witnesses = [member["name"] for member in seen.status["members"] if member["role"] == Role.WITNESS]
+    said = [say("overview.witness", name=", ".join(witnesses))] if witnesses else []
+    present, whole, _ = seen.votes
+    return [*said, say("overview.votes", present=present, all=whole)] if whole else said
+
+
+def may_choose_third_vote(seen: Seen) -> bool:
+    """Whether two servers can have a store that decides between them."""
+    return sum(member["voter"] for member in seen.status["members"]) == 2
+
+
+def node_href(name: str) -> str:
+    """A node's page."""
+    return f"/nodes/{quote(name, safe='')}"
+
+
+def _names(members: list[MemberData]) -> str:
+    return some([member["name"] for member in members])

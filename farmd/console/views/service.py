@@ -1,0 +1,275 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The page of a module, of rules without a module, or of a mirror. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from farmd.console.fates import fates
+from farmd.console.seen import GONE, Seen, share
+from farmd.console.texts import moment, say, some
+from farmd.console.views import story
+from farmd.console.views.board import Service, ServiceKind, Slab, Statement, slabs
+from farmd.console.views.charts import Curve, curve
+from farmd.console.views.copies import CopyPair, mirrors, pair, progress
+from farmd.console.views.overview import doubt, lagging, no_spare_vote, to_mend, urgent
+from farmd.model.answers import CheckData
+from farmd.model.callers import AccessRole
+from farmd.model.explanation import Explanation
+
+_TAKEOVERS = 5
+
+
+def answers(seen: Seen, service: Service) -> list[Statement]:
+    """Who serves it, is its data safe, what to do next."""
+    if (copies := pair(seen, service.name)) is not None and copies.is_new:
+        first = Statement("ready", "warn", say("data.nobody_yet"), say("data.nobody_yet_detail"))
+        return [first, Statement("next", "", say("data.whose", name=service.title), say("data.whose_detail"))]
+    cells = dict(zip((member["name"] for member in seen.nodes), slabs(seen, service), strict=True))
+    return [_who(seen, service, cells), _data(seen, service), _next(seen, service)]
+
+
+def _who(seen: Seen, service: Service, cells: dict[str, Slab]) -> Statement:
+    serving = [name for name, cell in cells.items() if cell.state == "serves"]
+    if not serving:
+        why = next((f"{name}: {cell.note or cell.word}." for name, cell in cells.items() if cell.word), "")
+        return Statement("down", "bad", say("module.serving_none"), why)
+    if len(serving) == 1:
+        module = seen.module(service.name, serving[0])
+        since = "" if module is None else say("module.since", at=moment(module["since"], seen.at))
+        return Statement("served", "good", say("module.serving_one", node=serving[0]), since)
+    detail = say("module.serving_detail") if seen.rules(service.name) else ""
+    if len(serving) == len(cells):
+        return Statement("served", "good", say("module.serving_all", n=len(cells)), detail)
+    says = say("module.serving_some", n=len(serving), all=len(cells))
+    return Statement("served", "good", says, detail)
+
+
+def _data(seen: Seen, service: Service) -> Statement:
+    if (copies := pair(seen, service.name)) is None:
+        return Statement("copies2", "", say("module.no_data"), say("module.no_data_detail"))
+    if (found := doubt(seen, copies)) is not None:
+        return found
+    if copies.in_sync:
+        if copies.ack == "async":
+            return lagging(copies)
+        # A problem may say that it has data outside of the mirror.
+        has_problem = any(one.get("module") == service.name for _, one in seen.problems())
+        detail = say("module.data_safe_detail", node=copies.second, has=copies.second_has)
+        return Statement("copies2", "good", say("module.data_mirrored" if has_problem else "module.data_safe"), detail)
+    if copies.resync is not None and copies.primary:
+        return Statement("copies1", "warn", say("data.catches_up", node=copies.second), f"{progress(copies.resync)}.")
+    detail = say("module.data_alone_detail", node=copies.holder, module=service.title)
+    if copies.why:
+        detail += f" {seen.sentence(copies.why)}."
+    return Statement("copies1", "warn", say("module.data_alone"), detail)
+
+
+def _next(seen: Seen, service: Service) -> Statement:
+    if (copies := pair(seen, service.name)) is not None and copies.silent:
+        detail = say("module.starts_by_itself" if copies.newest_away else "nodepage.switch_on_detail")
+        if service.kind is ServiceKind.MIRROR and not copies.primary:
+            detail = say("module.by_hand")
+        return Statement("next", "", say("nodepage.switch_on", node=copies.silent), detail)
+    for node, problem in urgent(seen):
+        if problem.get("module") == service.name:
+            return to_mend(seen, node, problem, service.href)
+    cells = zip(seen.nodes, slabs(seen, service), strict=True)
+    lost = [one["name"] for one, cell in cells if cell.state == "gone"]
+    is_tight = service.kind is not ServiceKind.MIRROR and len(seen.living) > 1 and not seen.may_lose_one
+    if lost := lost or [one["name"] for one in seen.status["members"] if is_tight and one["state"] in GONE]:
+        detail = no_spare_vote(seen) if is_tight else say("nodepage.switch_on_detail")
+        if len(seen.living) == 1:
+            detail = say("overview.one_left_detail", node=seen.living[0]["name"])
+        return Statement("next", "", say("nodepage.switch_on", node=some(lost)), detail)
+    detail = no_spare_vote(seen) if is_tight else _outlook(seen, service, copies)
+    return Statement("done", "", say("overview.nothing_to_do"), detail)
+
+
+def _outlook(seen: Seen, service: Service, copies: CopyPair | None) -> str:
+    """What happens next without anybody's help, while the cluster has a vote to spare."""
+    if copies is not None and copies.catches_up:
+        return say("data.catches_up_detail")
+    if service.kind is ServiceKind.MIRROR:
+        return say("module.by_hand")
+    known = fates(seen, service)
+    for node, fate in known.items():
+        if not fate.goes_on:
+            return say("module.at_risk", node=node, fate=fate.says)
+    cells = zip(seen.nodes, slabs(seen, service), strict=True)
+    serving = [one["name"] for one, cell in cells if cell.state == "serves"]
+    if not serving:
+        return ""
+    if copies is not None:
+        return say("module.rehearse", module=service.name)
+    return say("module.moves", node=serving[0]) if len(serving) == 1 else say("module.nothing_detail")
+
+
+def halves(seen: Seen, service: Service, copies: CopyPair) -> dict[str, Any]:
+    """The two copies side by side, the one that serves first, and the link between them."""
+    cells = dict(zip((member["name"] for member in seen.nodes), slabs(seen, service), strict=True))
+    names = sorted({*copies.told, *copies.away}, key=lambda name: (name != copies.primary, name))
+    resync, other = copies.resync, next((name for name in names if name != copies.primary), "")
+    if copies.in_sync:
+        state = "data.not_the_same" if copies.differences else "data.in_sync" if copies.ack == "strict" else ""
+        link = {"state": "ok", "top": say(f"data.link_{copies.ack}"), "bottom": state and say(state)}
+    elif resync is not None:
+        link = {"state": "busy", "top": say("data.catches_up", node=other), "bottom": progress(resync)}
+    else:
+        is_met = any(copy.get("peer", {}).get("connected") for copy in copies.told.values())
+        key = "data.no_data_yet" if copies.is_new else "data.not_equal" if is_met else "data.no_contact"
+        link = {"state": "cut", "top": say(key), "bottom": ""}
+    share = round(100 * resync["share"]) if resync else 0
+    return {"sides": [{"name": name, "slab": cells[name]} for name in names], "link": link, "share": share}
+
+
+def data_facts(seen: Seen, service: Service, copies: CopyPair) -> list[tuple[str, str]]:
+    """What those want to know who look after the data."""
+    if not copies.told:
+        return []
+    told = copies.told[copies.speaker]
+    paths = [one["path"] for one in told.get("directories", ())] or [told["directory"]]
+    found = [(say("data.folder"), ", ".join(paths))]
+    if "ack" in told:
+        found.append((say("data.returns"), say(f"data.ack_{told['ack']}")))
+    states = [(node, seen.module(service.name, node), copy) for node, copy in copies.told.items()]
+    said = (f"{node} {copy['role'] if module is None else module['state']}" for node, module, copy in states)
+    found.append((say("data.states"), ", ".join(said)))
+    return [*found, (say("data.generation"), told["generation"])] if "generation" in told else found
+
+
+def rows(seen: Seen, service: Service, role: AccessRole, shares: Sequence[Mapping[str, int]]) -> list[dict[str, Any]]:
+    """One for each server that has it, with the orders that this person may give there; `shares` over time."""
+    least = AccessRole.ADMIN if service.kind is ServiceKind.MIRROR else AccessRole.CONTROL
+    return [
+        {
+            "name": member["name"],
+            "slab": slab,
+            "share": part["share"] if (part := share(member, service.name)) else None,
+            "connections": None if member["state"] in GONE else member["connections"],
+            "curve": curve(shares, member["name"], "chart.share"),
+            "checks": _checks(seen, service, member["name"]),
+            "remarks": list(_remarks(seen, service, member["name"])),
+            "orders": list(_orders(seen, service, member["name"], role)) if role.may(least) else [],
+            "more": list(_switches(seen, service, member["name"])) if role.may(least) else [],
+        }
+        for member, slab in zip(seen.nodes, slabs(seen, service), strict=True)
+        if slab.word
+    ]
+
+
+def _checks(seen: Seen, service: Service, node: str) -> dict[str, Any] | None:
+    module = seen.module(service.name, node)
+    if module is None or not module["checks"]:
+        return None
+    good = sum(check["state"] == "up" for check in module["checks"])
+    text = say("module.checks_good", n=good, all=len(module["checks"]))
+    return {"text": text, "good": good == len(module["checks"])}
+
+
+def _orders(seen: Seen, service: Service, node: str, role: AccessRole) -> Iterator[tuple[str, str]]:
+    """Labels and the orders' names."""
+    if (mirror := dict(mirrors(seen, service.name)).get(node)) is not None and service.kind is ServiceKind.MIRROR:
+        if mirror["role"] == "primary" and mirror["in_sync"]:
+            yield say("order.swap"), "swap"
+        elif role is AccessRole.ADMIN and (copies := pair(seen, service.name)) is not None and not copies.primary:
+            what = "first" if copies.is_new else "prim"
+            yield say(f"order.{what}"), what
+    elif (module := seen.module(service.name, node)) is not None:
+        if module["wanted"]:
+            if module["state"] == "PRIM":
+                yield say("order.swap"), "swap"
+            if module["mode"] == "mirror" and module["state"] == "WAIT" and role is AccessRole.ADMIN:
+                what = "first" if (copies := pair(seen, service.name)) is not None and copies.is_new else "prim"
+                yield say(f"order.{what}"), what
+            yield say("order.restart"), "restart"
+            yield say("order.stop"), "stop"
+        else:
+            yield say("order.start"), "start"
+
+
+def _switches(seen: Seen, service: Service, node: str) -> Iterator[tuple[str, str]]:
+    """The orders that are seldom needed, each with its way back."""
+    if (module := seen.module(service.name, node)) is not None and "paused" in module:
+        what = "resume" if module["paused"] else "pause"
+        yield say(f"order.{what}"), what
+        what = "boot-auto" if module["at_boot"] == "off" else "boot-off"
+        yield say(f"order.{what}"), what
+
+
+def _remarks(seen: Seen, service: Service, node: str) -> Iterator[str]:
+    """What a person has switched off on a server, so that nobody forgets it."""
+    if (module := seen.module(service.name, node)) is not None:
+        if module.get("paused"):
+            yield say("module.paused")
+        if module.get("at_boot") == "off":
+            yield say("module.not_at_boot")
+
+
+def takeovers(seen: Seen, service: Service) -> list[dict[str, Any]]:
+    """When it moved, why, and how long clients waited, newest first. A farm moves when a server is lost."""
+    modules = seen.module_names()
+    is_farm = bool(seen.rules(service.name)) and (
+        service.kind is ServiceKind.RULES or service.name in seen.farm_modules
+    )
+    told = {one["id"]: one for said in seen.everybody() for one in said.get("stories", [])}
+    found = [one for one in told.values() if one["about"] == service.name or (is_farm and one["about"] not in modules)]
+    return [
+        {
+            "when": moment(one["at"], seen.at),
+            "cause": one["cause"],
+            "href": story.href(one["id"]),
+            "waited": "" if one["waited_ms"] is None else say("story.seconds", s=f"{one['waited_ms'] / 1000:.2f}"),
+            "budget": story.budget(one["budget"]),
+        }
+        for one in sorted(found, key=lambda one: one["at"], reverse=True)[:_TAKEOVERS]
+    ]
+
+
+def rehearsals(seen: Seen, service: Service) -> list[dict[str, Any]]:
+    """The last drill that each node has led, and how the last start on a clone of each copy went; newest first."""
+    drills = [drill for said in seen.everybody() for drill in said.get("drills", [])]
+    found = [(one["at"], one["good"], one["text"]) for one in drills if one["module"] == service.name]
+    for member in seen.nodes:
+        module = seen.module(service.name, member["name"])
+        if module is not None and (trial := module.get("trial")) and trial["at"]:
+            found.append((trial["at"], trial["good"], f"{member['name']}: {trial['text']}"))
+    newest = sorted(found, reverse=True)[:_TAKEOVERS]
+    return [{"when": moment(at, seen.at), "good": good, "text": seen.sentence(text)} for at, good, text in newest]
+
+
+def checks(seen: Seen, service: Service) -> list[tuple[str, CheckData, Curve | None]]:
+    """What each node's checks saw last, and how long they took."""
+    return [
+        (member["name"], check, curve([{"": ms} for ms in check.get("took_ms", [])], "", "chart.took"))
+        for member in seen.nodes
+        if (module := seen.module(service.name, member["name"]))
+        for check in module["checks"]
+    ]
+
+
+def decisions(seen: Seen, service: Service) -> list[dict[str, str]]:
+    """What was decided on any node, newest first."""
+    found = [
+        {"at": one["at"], "when": moment(one["at"], seen.at), "node": member["name"]}
+        | {"action": one["action"], "cause": one["cause"]}
+        for member in seen.nodes
+        if (module := seen.module(service.name, member["name"]))
+        for one in module["decisions"]
+    ]
+    return sorted(found, key=lambda one: one["at"], reverse=True)[:20]
+
+
+def who_answers(seen: Seen, explained: Explanation) -> dict[str, Any]:
+    """Which server answers a client, as slabs, and whether the kernel's program agrees."""
+    owner = explained["owner"]
+    cells = [
+        Slab("serves", say("module.who_answers")) if member["name"] == owner else Slab("", say("module.who_drops"))
+        for member in seen.nodes
+    ]
+    proof = explained["proof"]
+    if proof is None:
+        return {"owner": owner, "slabs": cells, "proof": explained["why"]}
+    key = "module.who_proof" if proof["agrees"] else "module.who_differs"
+    return {"owner": owner, "slabs": cells, "proof": say(key, node=proof["node"])}

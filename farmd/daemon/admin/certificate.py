@@ -1,0 +1,94 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Renews this server's certificate when the address or the authority has changed, or the certificate expires soon.
+
+Every server has the authority's key, so that it can renew its certificate and let new servers in. When a server is
+removed, the cluster gets a new authority, so the removed server's key is worthless.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+from starlette.requests import Request
+
+from farmd.base.errors import BadRequest, writing
+from farmd.config.farm.values import FarmConfig
+from farmd.daemon.runtime.controller import ApiPath, Part, PartStatus, TellEvent
+from farmd.daemon.runtime.routes import Body
+from farmd.joining import certificates, founding
+from farmd.model.answers import Operation, ProblemData
+from farmd.revisions.files import AUTHORITY, AUTHORITY_KEY
+
+_LOOK_S = 3600.0
+_WARNED_DAYS = 30
+_ENDING = (
+    (
+        AUTHORITY,
+        "the certificate of the cluster's authority ends {days}; then servers refuse each other's orders",
+        "Run `farmctl rekey`",
+    ),
+    (
+        founding.NAMED,
+        "the certificate that this server's console shows to browsers that use a host name ends {days}",
+        "Give it another one with `farmctl certificate`",
+    ),
+)
+"""Certificates that no server can renew by itself: the file, the warning, and the next step."""
+
+
+class ServerCertificate(Part):
+    """Keeps this server's certificate valid. Does nothing in a cluster made by hand, which has no authority."""
+
+    def __init__(self, config: FarmConfig, tell: TellEvent) -> None:
+        self.name = "certificate"
+        self.endpoints = (ApiPath("/v1/certificate", "Operation", self._take_named, "POST"),)
+        self._config = config
+        self._folder = config.path.absolute().parent
+        self._tell = tell
+
+    async def run(self) -> None:
+        """Check the certificate once an hour, until cancelled."""
+        while True:
+            await asyncio.to_thread(self._look)
+            await asyncio.sleep(_LOOK_S)
+
+    async def show(self) -> PartStatus:
+        """Warn of certificates that expire soon and that only a person can renew."""
+        problems = []
+        for file, what, step in _ENDING:
+            with suppress(OSError, ValueError):
+                left = certificates.days_left((self._folder / file).read_text())
+                if left <= _WARNED_DAYS:
+                    text = what.format(days=f"in {left:.0f} days" if left > 0 else "now, or has ended")
+                    problems.append(ProblemData(severity="warning", text=text, next_step=step))
+        return PartStatus(problems=problems)
+
+    async def _take_named(self, request: Request) -> Operation:
+        """Store the certificate that the console shows to browsers that ask for a host name."""
+        body = await Body.read(request, {"chain", "key"})
+        chain, key = body.value("chain", str), body.value("key", str)
+        try:
+            fits = certificates.belong_together(chain, key)
+        except ValueError as error:
+            raise BadRequest(
+                "the certificate", f"it cannot be read: {error}", "Give PEM files without a password"
+            ) from error
+        if not fits:
+            raise BadRequest("the key", "it belongs to another certificate", "Give the first certificate's key")
+        with writing(self._folder, "Make room there"):
+            await asyncio.to_thread(founding.show, self._folder, {founding.NAMED_KEY: key, founding.NAMED: chain})
+        return Operation(accepted=True, text="the console shows this certificate to browsers that use a host name")
+
+    def _look(self) -> None:
+        address = str(self._config.me.addresses[0])
+        try:
+            keys = {name: (self._folder / name).read_text() for name in (AUTHORITY, AUTHORITY_KEY)}
+        except FileNotFoundError:
+            return
+        with suppress(OSError, ValueError):
+            own, key = ((self._folder / name).read_text() for name in (founding.CERTIFICATE, founding.KEY))
+            if certificates.is_good(own, keys[AUTHORITY], address) and certificates.belong_together(own, key):
+                return
+        founding.certify(self._folder, keys, self._config.me.name, address)
+        self._tell("certificate.renewed", f"this server has a new certificate for {address}")

@@ -1,0 +1,211 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A drill: a module of mode mirror goes to its other node and back, for real, and is timed (`timedswap`).
+
+In a standby drill the application only starts on a clone of the secondary's copy (`standbytrial`), unseen by clients.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from urllib.parse import quote
+
+from starlette.requests import Request
+
+from farmd.base.clock import utc_text
+from farmd.base.errors import FarmError, Refused, TimedOut
+from farmd.base.files.durable import replace_file
+from farmd.base.files.writer import PatientWriter
+from farmd.base.phrases import listed
+from farmd.client import module_path
+from farmd.daemon.modules.trial import FAILED, PASSED
+from farmd.daemon.runtime.controller import ApiPath, Part, PartStatus, TellEvent
+from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.daemon.runtime.routes import Body
+from farmd.model.answers import DrillData, ModuleData, Operation, TimedSwapData, TrialData
+from farmd.model.callers import AccessRole, Caller
+
+_POLL_S = 0.1
+_TRIAL_POLL_S = 0.5
+_LONGEST_S = 120.0
+_ANSWER_S = 90.0
+"""How long an application that was started may take until it answers clients."""
+_REACH_S = 15.0
+"""How long an application that is healthy on its own node may take until it answers the other node."""
+_SERVES, _FOLLOWS = ("PRIM", "Ready"), ("SECOND", "Ready")
+_DONE, _FAILED = "module.drilled", "module.drill_failed"
+
+
+class DrillDesk(Part):
+    """Runs one drill at a time, and logs its result as an event.
+
+    Keeps how each module's last failover drill went, or why a drill broke off.
+    """
+
+    def __init__(self, nodes: ClusterNodes, tell: TellEvent, file: Path) -> None:
+        """`file` keeps each module's last result, also after the event log has dropped the event."""
+        self.name = "drills"
+        self._file, self._disk = file, PatientWriter()
+        self._last: dict[str, DrillData] = {}
+        with suppress(OSError, ValueError):
+            self._last = json.loads(file.read_text())
+        self.endpoints = (ApiPath("/v1/drills/{module}", "Operation", self._begin, "POST", AccessRole.CONTROL),)
+        self._nodes = nodes
+        self._tell = tell
+        self._asked: asyncio.Queue[tuple[str, str, str, bool, Caller]] = asyncio.Queue(1)
+        self._running = ""
+
+    async def run(self) -> None:
+        """Run the requested drills one after the other, until cancelled."""
+        while True:
+            self._running = ""
+            module, first, second, only_standby, by = await self._asked.get()
+            self._running = module
+            try:
+                await (self._try(module, second, by) if only_standby else self._drill(module, first, second, by))
+            except FarmError as error:
+                states = await self._states(module)
+                now = _said(states)
+                if states.get(second, ("", ""))[0] in ("PRIM", "ALONE"):
+                    now += f". To move it back, run `farmctl module swap {module}` on {second}"
+                self._end(module, [], f"{module} did not complete its drill: {error.cause}. Now {now}")
+
+    async def _begin(self, request: Request) -> Operation:
+        module = str(request.path_params["module"])
+        if self._running or self._asked.full():
+            step = "Wait for its end: see `farmctl events`"
+            raise Refused(f"module {module}", f"a drill of {self._running or 'a module'} is under way", step)
+        only_standby = (await Body.read(request, {"standby"})).value("standby", bool, default=False)
+        first, second = await self._pair(module)
+        if only_standby:
+            await self._refuse_known_errors(module, second)
+        by = Caller(f"a drill by {request.state.caller.name}", AccessRole.CONTROL)  # Events and stories name it.
+        self._asked.put_nowait((module, first, second, only_standby, by))
+        if only_standby:
+            return Operation(accepted=True, text=f"{module} starts on a clone of the copy of {second}")
+        return Operation(accepted=True, text=f"{module} goes from {first} to {second} and back")
+
+    async def _refuse_known_errors(self, module: str, standby: str) -> None:
+        """Raises Refused if the standby has an error of the module. A trial has no network, so it might pass."""
+        for problem in (await self._nodes.call(standby, "GET", "/v1/status")).data["problems"]:
+            if problem.get("module") == module and problem["severity"] == "error":
+                step = f"On {standby}: {problem['next_step']}. Drill again when `farmctl status` no longer shows this"
+                raise Refused(f"standby {standby}", problem["text"], step)
+
+    async def _drill(self, module: str, first: str, second: str, by: Caller) -> None:
+        await self._swap(module, first, second, by)
+        try:
+            there = await self._timed(module, first, second)
+        except FarmError as error:
+            back = f"The drill has moved it back to {first}"
+            try:
+                await self._swap(module, second, first, by)
+            except FarmError as hindrance:
+                back = f"The drill could not move it back: {hindrance.cause}"
+            raise FarmError(f"module {module}", f"{error.cause}. {back}", "See `farmctl status`") from error
+        await self._swap(module, second, first, by)
+        ways = (there, await self._timed(module, second, first))
+        pauses_ms = [way["pause_ms"] for way in ways]
+        waited, asked = listed([f"{pause} ms" for pause in pauses_ms]), ways[0]["asked"]
+        seen = f"clients waited {waited} for an answer at {asked}" if asked else f"no node served it for {waited}"
+        text = f"{module} went from {first} to {second} and back in a drill: {seen}"
+        self._end(module, pauses_ms, text)
+
+    async def show(self) -> PartStatus:
+        """The last drill of each module."""
+        return PartStatus(tuple(self._last.values()))
+
+    def _end(self, module: str, pauses_ms: Sequence[int], text: str) -> None:
+        """Log and store the result of a drill. An empty `pauses_ms` means that the drill has failed."""
+        good = bool(pauses_ms)
+        self._tell(_DONE if good else _FAILED, text, {"module": module} | ({"pauses_ms": pauses_ms} if good else {}))
+        self._last[module] = DrillData(module=module, at=utc_text(), good=good, text=text)
+        with suppress(OSError):  # The event has the result, even if the file lacks it.
+            self._disk.do(partial(replace_file, self._file, json.dumps(self._last).encode()))
+
+    async def _swap(self, module: str, source: str, target: str, by: Caller) -> None:
+        await self._nodes.call(source, "POST", _swap_path(module), {}, within_s=_LONGEST_S, caller=by)
+        await self._wait(module, {target: _SERVES, source: _FOLLOWS})
+
+    async def _timed(self, module: str, node: str, primary: str) -> TimedSwapData:
+        """Wait for what `node`, the old primary, has measured. The new primary is ready before it answers clients."""
+        unwell_s = time.monotonic()
+        for _ in range(round(_ANSWER_S / _POLL_S)):
+            way: TimedSwapData = (await self._nodes.call(node, "GET", _swap_path(module))).data
+            if not way["running"]:
+                break
+            if not (await self._nodes.call(primary, "GET", module_path(module))).data["serving"]:
+                unwell_s = time.monotonic()
+            elif time.monotonic() - unwell_s > _REACH_S:
+                cause = f"it is healthy on {primary}, but does not answer {node}: {way['trouble']}"
+                raise FarmError("its new primary", f"{cause}. See the firewall of {primary}", "Open the port")
+            await asyncio.sleep(_POLL_S)
+        if way["trouble"] or way["running"]:
+            cause = f"it does not answer {node}: {way['trouble'] or f'no answer came within {_ANSWER_S:g} s'}"
+            raise FarmError("its new primary", cause, "See `farmctl status`")
+        return way
+
+    async def _try(self, module: str, node: str, by: Caller) -> None:
+        await self._nodes.call(node, "POST", f"{module_path(module)}/trial", {}, caller=by)
+        while True:
+            await asyncio.sleep(_TRIAL_POLL_S)
+            trial: TrialData = (await self._nodes.call(node, "GET", module_path(module))).data["trial"]
+            if not trial["running"]:
+                break
+        if node in self._nodes.others:  # A trial on this node has logged its own event.
+            self._tell(PASSED if trial["good"] else FAILED, trial["text"], {"module": module})
+
+    async def _pair(self, module: str) -> tuple[str, str]:
+        """The names of the primary and the secondary. Raises Refused unless both are Ready and the module serves."""
+        modules = await self._modules(module)
+        states = _states(modules)
+        found = {state: name for name, state in states.items()}
+        if found.keys() >= {_SERVES, _FOLLOWS}:
+            if not modules[found[_SERVES]]["serving"]:
+                step = f"A drill needs a module that serves: see `farmctl --node {found[_SERVES]} module show {module}`"
+                raise Refused(f"module {module}", f"it serves no clients on {found[_SERVES]}", step)
+            return found[_SERVES], found[_FOLLOWS]
+        step = "A drill needs PRIM and SECOND, both Ready: see `farmctl module list`"
+        raise Refused(f"module {module}", f"it is not protected now: {_said(states)}", step)
+
+    async def _states(self, module: str) -> dict[str, tuple[str, str]]:
+        """The module's state and readiness on each node that has the module and answers."""
+        return _states(await self._modules(module))
+
+    async def _modules(self, module: str) -> dict[str, ModuleData]:
+        answers = await self._nodes.call_all("GET", module_path(module))
+        return {node: answer.data for node, answer in answers.items() if not isinstance(answer, FarmError)}
+
+    async def _wait(self, module: str, wanted: Mapping[str, tuple[str, str]]) -> None:
+        states: Mapping[str, tuple[str, str]] = {}
+        try:
+            async with asyncio.timeout(_LONGEST_S):
+                while True:
+                    found = await self._modules(module)
+                    if (states := _states(found)) == wanted:
+                        return
+                    for node, data in found.items():
+                        if data["trouble"]:
+                            raise FarmError(f"module {module}", f"on {node} it {data['trouble']}", "Fix that")
+                    await asyncio.sleep(_POLL_S)
+        except TimeoutError as error:
+            step = f"See `farmctl module log {module}`"
+            raise TimedOut(f"module {module}", f"after {_LONGEST_S:g} s {_said(states)}", step) from error
+
+
+def _swap_path(module: str) -> str:
+    return f"/v1/drills/{quote(module, safe='')}/swap"
+
+
+def _states(found: Mapping[str, ModuleData]) -> dict[str, tuple[str, str]]:
+    return {node: (data["state"], data["readiness"]) for node, data in found.items()}
+
+
+def _said(states: Mapping[str, tuple[str, str]]) -> str:
+    said = ", ".join(f"{name} is {state} ({readiness})" for name, (state, readiness) in states.items())
+    return said or "no node that has it answers"

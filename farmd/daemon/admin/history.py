@@ -1,0 +1,137 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Each node's connections and shares of clients: a number per second for 15 minutes, per 10 s for 6 hours."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+from collections import deque
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from itertools import groupby
+from typing import Any
+
+from starlette.requests import Request
+
+from farmd.base.errors import FarmError
+from farmd.base.waiting import to_next
+from farmd.cluster.engine.report import EngineReport
+from farmd.config.farm.values import FarmConfig
+from farmd.daemon.runtime.controller import ApiPath, Part
+from farmd.daemon.runtime.routes import Query
+from farmd.model.buckets import BUCKETS
+from farmd.model.nodes import SILENT
+from farmd.model.view import NO_BALLOT, View
+
+FINE_S, COARSE_S = 900, 21600
+_STEP = 10
+_RESTART_S = 60
+"""A series is continued if it was saved less than this long ago: farmd restarts for each change and upgrade."""
+
+NodeNumbers = Mapping[str, int]
+"""Numbers by node; without the nodes that did not answer."""
+
+
+class NodeSeries:
+    """The numbers in memory. Pure: `add` is called once a second."""
+
+    def __init__(self) -> None:
+        self._fine: deque[NodeNumbers] = deque(maxlen=FINE_S)
+        self._coarse: deque[NodeNumbers] = deque(maxlen=COARSE_S // _STEP)
+        self._count = 0
+
+    def add(self, now: NodeNumbers) -> None:
+        """Add the numbers of one second. The long series keeps the maximum of each ten seconds."""
+        self._fine.append(now)
+        self._count += 1
+        if self._count % _STEP == 0:
+            self._coarse.append(_greatest(list(self._fine)[-_STEP:]))
+
+    def points(self, seconds: int, count: int) -> tuple[list[NodeNumbers], int]:
+        """The last `seconds` as at most `count` points, oldest first, and the seconds per point. Points are maxima."""
+        is_fine = seconds <= FINE_S
+        found = list(self._fine if is_fine else self._coarse)[-(seconds if is_fine else seconds // _STEP) :]
+        width = max(1, -(-len(found) // count))
+        points = [_greatest(found[at : at + width]) for at in range(0, len(found), width)]
+        return points, width if is_fine else width * _STEP
+
+    def packed(self) -> list[list[tuple[int, NodeNumbers]]]:
+        """Both series for `unpack`, run-length encoded because shares seldom change."""
+        return [[(len(list(same)), one) for one, same in groupby(kept)] for kept in (self._fine, self._coarse)]
+
+    def unpack(self, told: Sequence[Sequence[tuple[int, NodeNumbers]]]) -> None:
+        """Continue the series that `packed` returned."""
+        for kept, runs in zip((self._fine, self._coarse), told, strict=True):
+            for count, one in runs:
+                kept.extend([one] * count)
+
+
+def _greatest(moments: list[NodeNumbers]) -> NodeNumbers:
+    if all(moment is moments[0] for moment in moments):
+        return moments[0]  # Reuse the object to save memory: shares seldom change, and a large farm has many.
+    names = {name for moment in moments for name in moment}
+    return {name: max(moment.get(name, 0) for moment in moments) for name in sorted(names)}
+
+
+class ConnectionHistory(Part):
+    """Notes the connections and shares of each node every second."""
+
+    def __init__(self, config: FarmConfig, report: Callable[[], Awaitable[EngineReport]]) -> None:
+        self.name = "history"
+        self.endpoints = (ApiPath("/v1/history", "ConnectionHistory", self._answer),)
+        self._names = {member.id: member.name for member in config.nodes}
+        self._report = report
+        self._groups = config.groups
+        self._connections, self._shares = NodeSeries(), NodeSeries()
+        self._file = config.run_dir / "history.json"
+        with suppress(OSError, ValueError, TypeError):
+            if time.time() - self._file.stat().st_mtime < _RESTART_S:
+                connections, shares = json.loads(self._file.read_text())
+                self._connections.unpack(connections)
+                self._shares.unpack(shares)
+        self._now: NodeNumbers = {}
+        """Percent of clients, by group and node (`web/node1`), as the view with this ballot says."""
+        self._ballot = NO_BALLOT
+
+    async def run(self) -> None:
+        """Note every second what heartbeats say. At the end, save the series for the next farmd."""
+        try:
+            while True:
+                with suppress(FarmError):
+                    self._note(await self._report())
+                await asyncio.sleep(to_next(1))
+        finally:
+            with suppress(OSError):
+                self._file.write_text(json.dumps([self._connections.packed(), self._shares.packed()]))
+
+    def _note(self, report: EngineReport) -> None:
+        # A silent node counts as having no connections.
+        counts = ((peer.id, 0 if peer.state in SILENT else peer.connections) for peer in report.peers)
+        found = ((self._names.get(node), count) for node, count in counts)
+        self._connections.add({name: count for name, count in found if name is not None and count is not None})
+        if report.view is not None:
+            self._shares.add(self._shares_in(report.view))
+
+    def _shares_in(self, view: View) -> NodeNumbers:
+        if view.ballot != self._ballot:
+            self._ballot = view.ballot
+            self._now = {
+                f"{group.name}/{name}": round(100 * owners.count(node) / BUCKETS)
+                for group, owners in zip(self._groups, view.owners, strict=False)
+                for node, name in self._names.items()
+            }
+        return self._now
+
+    async def _answer(self, request: Request) -> Mapping[str, Any]:
+        query = Query(request, {"seconds", "points", "group"})
+        seconds = query.number("seconds", int, FINE_S, low=1, high=COARSE_S)
+        count = query.number("points", int, 60, low=1, high=FINE_S)
+        group = request.query_params.get("group", "")
+        points, step_s = (self._shares if group else self._connections).points(seconds, count)
+        if group:
+            points = [
+                {name.removeprefix(f"{group}/"): share for name, share in one.items() if name.startswith(f"{group}/")}
+                for one in points
+            ]
+        return {"seconds": seconds, "step_seconds": step_s, "points": points}

@@ -1,0 +1,47 @@
+# SPDX-License-Identifier: Apache-2.0
+"""How busy this server is, and how full."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from pathlib import Path
+
+from farmd import __version__
+from farmd.base.clock import utc_of_boot_ns
+from farmd.daemon.runtime.controller import Part, PartStatus
+from farmd.model.answers import MachineData
+
+_MEMORY = Path("/proc/meminfo")
+
+
+class ServerLoad(Part):
+    """Figures of the whole server, for people who look at its page."""
+
+    def __init__(self, state_dir: Path) -> None:
+        """The figures of the disk are those of the file system that holds `state_dir`."""
+        self.name = "machine"
+        self._state_dir = state_dir
+
+    async def show(self) -> PartStatus:
+        """This server's figures, as a list with one entry."""
+        return PartStatus([self._figures()])
+
+    def _figures(self) -> MachineData:
+        memory = dict(line.split(":", 1) for line in _MEMORY.read_text().splitlines())
+        disk = shutil.disk_usage(self._state_dir if self._state_dir.exists() else "/")
+        return MachineData(
+            up_since=utc_of_boot_ns(0),
+            load=os.getloadavg()[0],
+            cores=os.cpu_count() or 1,
+            memory_bytes=_kib(memory["MemTotal"]),
+            memory_used_bytes=_kib(memory["MemTotal"]) - _kib(memory["MemAvailable"]),
+            disk_bytes=disk.total,
+            disk_used_share=round(disk.used / (disk.used + disk.free), 3),
+            version=__version__,
+            kernel=os.uname().release,
+        )
+
+
+def _kib(text: str) -> int:
+    return int(text.split()[0]) << 10

@@ -1,0 +1,64 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Errands are slow farmctl commands that farmd runs for the console: `farmctl remove` and `farmctl doctor`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from starlette.requests import Request
+
+from farmd.base.errors import NotFound, Refused
+from farmd.config.farm.values import FarmConfig
+from farmd.daemon.runtime.controller import ApiPath, Part
+from farmd.daemon.runtime.routes import Body
+from farmd.host.launch import Launcher
+from farmd.model.answers import Operation
+from farmd.model.callers import AccessRole
+
+_REMOVAL, _CHECKUP = "removal", "checkup"
+
+
+class Errands(Part):
+    """Starts errands as separate processes, because farmd may restart meanwhile, and shows their output."""
+
+    def __init__(self, config: FarmConfig, launcher: Launcher) -> None:
+        self.name = "errands"
+        self.endpoints = (
+            ApiPath("/v1/errands/{errand}", "Errand", self._show),
+            ApiPath("/v1/checkup", "Operation", self._examine, "POST", AccessRole.CONTROL),
+            ApiPath("/v1/members/{member}/remove", "Operation", self._remove, "POST"),
+        )
+        self._config = config
+        self._launcher = launcher
+
+    async def _show(self, request: Request) -> Mapping[str, Any]:
+        """The output so far of the last errand of this kind on this server."""
+        name = str(request.path_params["errand"])
+        if name not in (_REMOVAL, _CHECKUP):
+            raise NotFound(name, "there is no such errand", f"Ask for {_REMOVAL} or {_CHECKUP}")
+        says = self._says(name)
+        return {"text": says.read_text(errors="replace") if says.exists() else ""}
+
+    async def _examine(self, request: Request) -> Operation:
+        await Body.read(request, set())
+        await self._begin(_CHECKUP, "doctor", "--config", str(self._config.path))
+        return Operation(accepted=True, text=f"{self._config.me.name} is being examined")
+
+    async def _remove(self, request: Request) -> Operation:
+        body, name = await Body.read(request, {"force", "alone"}), str(request.path_params["member"])
+        if not re.fullmatch(r"\w[\w.-]{0,63}", name):  # The name goes into a command line.
+            raise NotFound(f"node {name}", "the cluster has no such member", "See `farmctl status`")
+        if name == self._config.me.name:
+            raise Refused(f"node {name}", "a server cannot remove itself", "Open the console of another server")
+        options = [f"--{option}" for option in ("force", "alone") if body.value(option, bool, default=False)]
+        await self._begin(_REMOVAL, "remove", *options, "--socket", str(self._config.api_socket), "--", name)
+        return Operation(accepted=True, text=f"{name} is being removed")
+
+    async def _begin(self, name: str, *words: str) -> None:
+        await self._launcher.farmctl(f"farm-{name}", words, self._says(name))
+
+    def _says(self, name: str) -> Path:
+        return self._config.state_dir / f"{name}.txt"

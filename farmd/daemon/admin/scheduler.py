@@ -1,0 +1,155 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Orders for later, such as for the night: kept on this server's disk, and given on time in their planner's name."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+import secrets
+import time
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import asdict, dataclass
+from datetime import datetime
+from typing import Any
+
+from starlette.requests import Request
+
+from farmd.access.accounts import Accounts
+from farmd.base.clock import seconds_until, utc_of_s
+from farmd.base.errors import BadRequest, FarmError, NotFound
+from farmd.base.files.durable import replace_file
+from farmd.config.farm.values import FarmConfig
+from farmd.daemon.runtime.controller import ApiPath, Part, PartStatus, TellEvent
+from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.daemon.runtime.routes import Body
+from farmd.model.answers import Operation, PlannedData
+from farmd.model.callers import AccessRole, Caller
+
+_CLOCK = re.compile(r"([01]\d|2[0-3]):[0-5]\d")
+_PATH = re.compile(r"/v1/[!-~]+")
+_LOOK_S = 30.0
+"""Longest sleep, because the wall clock may be set meanwhile."""
+_LATE_S = 900.0
+"""An order that is overdue by more than this is dropped: the server was off at its time."""
+_ANSWER_S = 60.0
+_MOST = 50
+
+
+@dataclass(frozen=True, slots=True)
+class PlannedOrder:
+    """What somebody wants at `at_s` (seconds since 1970): requests to the API, in their order."""
+
+    id: str
+    at_s: float
+    what: str
+    by: str
+    role: str
+    calls: Sequence[Mapping[str, Any]]
+
+
+class PlannedOrders(Part):
+    """Keeps this server's planned orders, and gives each at its time."""
+
+    def __init__(
+        self, config: FarmConfig, nodes: ClusterNodes, accounts: Callable[[], Accounts], tell: TellEvent
+    ) -> None:
+        self.name = "planned"
+        control = AccessRole.CONTROL
+        self.endpoints = (
+            ApiPath("/v1/planned", "Operation", self._plan, "POST", control),
+            ApiPath("/v1/planned/{order}", "Operation", self._forget, "DELETE", control),
+        )
+        self._me = config.me.name
+        self._file = config.state_dir / "planned.json"
+        self._nodes = nodes
+        self._accounts = accounts
+        self._tell = tell
+        self._orders = self._read()
+        self._changed = asyncio.Event()
+        self._writing = asyncio.Lock()
+
+    async def run(self) -> None:
+        """Give each order at its time, and never twice."""
+        while True:
+            now_s = time.time()
+            for order in [one for one in self._orders if one.at_s <= now_s]:
+                if await self._keep(done=order):
+                    await self._give(order, now_s)
+            self._changed.clear()
+            left_s = min((one.at_s - time.time() for one in self._orders), default=_LOOK_S)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(min(max(left_s, 0.0), _LOOK_S)):
+                    await self._changed.wait()
+
+    async def show(self) -> PartStatus:
+        """What is to come, the next one first."""
+        orders = sorted(self._orders, key=lambda one: one.at_s)
+        return PartStatus([PlannedData(id=one.id, at=utc_of_s(one.at_s), what=one.what, by=one.by) for one in orders])
+
+    async def _give(self, order: PlannedOrder, now_s: float) -> None:
+        about = {"by": order.by}
+        if now_s - order.at_s > _LATE_S:
+            self._tell(
+                "planned.missed",
+                f"{order.what}: this planned order was not given, as farmd did not run here then",
+                about,
+            )
+            return
+        # Use the planner's present role: the account may have been removed or demoted. Root has no account. "ops on
+        # node1" is the account ops, who asked through node1.
+        account = self._accounts().get(order.by.partition(" on ")[0])
+        caller = Caller(order.by, AccessRole(order.role) if account is None else account.role)
+        try:
+            for call in order.calls:
+                await self._nodes.call(
+                    self._me, call["method"], call["path"], call["body"], within_s=_ANSWER_S, caller=caller
+                )
+        except FarmError as error:
+            self._tell("planned.failed", f"{order.what}: this planned order failed: {error}", about)
+
+    async def _plan(self, request: Request) -> Operation:
+        body = await Body.read(request, {"at", "what", "calls"})
+        at, what, calls = body.value("at", str), body.value("what", str)[:200], body.value("calls", list)
+        if not _CLOCK.fullmatch(at):
+            raise BadRequest("at", f"{at[:20]!r} is not a time of day", "Give one such as 02:00")
+        if len(self._orders) >= _MOST:
+            raise BadRequest("your order", f"{_MOST} are planned already", "Cancel a planned order first")
+        if not all(map(_is_call, calls)):
+            raise BadRequest("calls", "one of them is not an API request", "Give method, path and body of each")
+        caller, now = request.state.caller, datetime.now().astimezone()
+        at_s = round(now.timestamp() + seconds_until(at, now))
+        order = PlannedOrder(secrets.token_hex(8), at_s, what, caller.name, str(caller.role), calls)
+        await self._keep(new=order)
+        return Operation(accepted=True, text=f"planned for {at}: {what}")
+
+    async def _forget(self, request: Request) -> Operation:
+        order = next((one for one in self._orders if one.id == request.path_params["order"]), None)
+        if order is None or not await self._keep(done=order):
+            raise NotFound("this order", "it is not planned any more", "See the overview")
+        return Operation(accepted=True, text=f"not planned any more: {order.what}")
+
+    def _read(self) -> list[PlannedOrder]:
+        try:
+            return [PlannedOrder(**one) for one in json.loads(self._file.read_text())]
+        except (OSError, ValueError, TypeError):
+            return []
+
+    async def _keep(self, *, new: PlannedOrder | None = None, done: PlannedOrder | None = None) -> bool:
+        """Add `new` and remove `done`, first on the disk. Returns whether `done` was still planned."""
+        async with self._writing:  # Else the later of two writes would bring back what the earlier one removed.
+            was_planned = done in self._orders
+            orders = [one for one in (*self._orders, new) if one is not None and one != done]
+            text = json.dumps([asdict(one) for one in orders])
+            await asyncio.to_thread(replace_file, self._file, text.encode())
+            self._orders = orders
+        self._changed.set()
+        return was_planned
+
+
+def _is_call(call: Any) -> bool:
+    """Whether `call` is well-formed. This matters: on the local socket, a request without a pass is root's."""
+    if not isinstance(call, dict) or call.keys() != {"method", "path", "body"} or not isinstance(call["body"], dict):
+        return False
+    return call["method"] in ("POST", "PUT", "DELETE") and bool(_PATH.fullmatch(str(call["path"])))

@@ -1,0 +1,339 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Tells why something failed over: follows the events, asks all nodes what they did, keeps and sends the story."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import asdict
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any, cast
+from urllib.parse import quote
+
+from starlette.requests import Request
+
+from farmd.base.clock import utc_text
+from farmd.base.errors import NotFound, Refused
+from farmd.base.files.durable import replace_file
+from farmd.client import Answer
+from farmd.config.farm.values import FarmConfig
+from farmd.daemon.runtime.controller import ApiPath, Part, PartStatus
+from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.daemon.runtime.routes import Body, Query
+from farmd.daemon.server import Daemon
+from farmd.host.processes import up_since_ms
+from farmd.model.answers import EventData, Operation, ProblemData, TestimonyData
+from farmd.model.storydata import BudgetPart, StoryData, StoryList
+from farmd.stories.book import BEFORE_MS, LEAVES, LONGEST_MS, QUIET_MS, STANDBY, Draft, StoryBook, has_gone_again
+from farmd.stories.moments import FarmNames, Moment, moments_of, utc_ms, utc_of_ms
+from farmd.stories.notice import send
+from farmd.stories.sentence import LEFT, after_start, news, tell
+from farmd.stories.timeline import silence, timeline
+
+_LOOK_S = 0.5
+"""Seconds between checks while a story is open."""
+_IDLE_S = 60.0
+_ANSWER_S = 2.0
+"""Seconds to wait for another node's answer: a story must not wait for a dead node."""
+_BOOT_MS = 120_000
+"""Time that a server may need from its start until it can take a module over."""
+_MOST_EVENTS = 1000
+_KEPT = 200
+"""How many stories the state folder keeps."""
+_SHOWN = 5
+"""How many stories `status` shows."""
+_CAUGHT_UP = "mirror.secondary"
+"""A copy is up to date again. That may come long after its story is over."""
+
+
+class StoryDesk(Part):
+    """Follows this node's events, makes stories of them, and answers the API's questions about stories."""
+
+    def __init__(self, config: FarmConfig, daemon: Daemon, nodes: ClusterNodes) -> None:
+        self.name = "stories"
+        self.endpoints = (
+            ApiPath("/v1/stories", "StoryList", self._list),
+            ApiPath("/v1/stories/test", "Operation", self._test, "POST"),
+            ApiPath("/v1/stories/{story}", "Story", self._show),
+            ApiPath("/v1/testimony", "Testimony", self._testify),
+        )
+        self._config = config
+        self._daemon = daemon
+        self._nodes = nodes
+        self._names = FarmNames(
+            {int(member.id): member.name for member in config.members},
+            {rule.name: config.groups[rule.group].name for rule in config.rules},
+            {module.name for module in config.modules},
+        )
+        self._folder = config.state_dir / "stories"
+        self._unwritten: dict[str, StoryData] = {}
+        """By id: the stories that the disk has refused. They are written with the next story."""
+        self._unfinished = self._folder / "unfinished"
+        self._after = daemon.events.last_id
+        self._book = StoryBook(config.me.name)
+        self._unsent = ""
+        """Why the last message could not be sent."""
+
+    async def run(self) -> None:
+        """Follow the events until cancelled."""
+        self._take_up()
+        try:
+            for draft in self._book.drafts:  # A rule that was deleted meanwhile has no service that could come back.
+                if draft.awaits.startswith("service.") and not (await self._compose(draft, ask=False))["needs_help"]:
+                    draft.awaits = ""
+            await self._follow()
+        finally:
+            self._put_down()
+
+    def _take_up(self) -> None:
+        """Resume the last farmd's unfinished stories. They may be about the very shutdown that ended that farmd."""
+        with suppress(OSError, LookupError, TypeError, ValueError):
+            kept = json.loads(self._unfinished.read_text())
+            self._unfinished.unlink()
+            self._book.take_up(Draft(**{**one, "nodes": tuple(one["nodes"])}) for one in kept["drafts"])
+            self._after = int(kept["after"])
+
+    def _put_down(self) -> None:
+        if drafts := [asdict(one) for one in self._book.drafts]:
+            with suppress(OSError):
+                self._folder.mkdir(parents=True, exist_ok=True)
+                replace_file(self._unfinished, json.dumps({"after": self._after, "drafts": drafts}).encode())
+
+    async def _follow(self) -> None:
+        events = self._daemon.events
+        while True:
+            found = await events.wait(self._after, _MOST_EVENTS, _LOOK_S if self._book.drafts else _IDLE_S)
+            for event, moment in zip(found, moments_of(self._config.me.name, found, self._names), strict=True):
+                self._after = event["id"]
+                self._book.hear(event["id"], moment)
+                if moment.kind == "member.joined":
+                    await self._hear_late(moment.member)
+                elif moment.kind == _CAUGHT_UP:
+                    await self._hear_late(mirror=moment.mirror)
+            for draft in self._book.due(_now_ms()):
+                await self._write(draft)
+
+    async def show(self) -> PartStatus:
+        """This node's newest stories, without the ordered ones: many planned moves must not hide a failure."""
+        problems = []
+        if self._unsent:
+            step = "Fix that, then run `farmctl story test`"
+            problems.append(
+                ProblemData(
+                    severity="warning", text=f"a message of [notify] was not sent: {self._unsent}", next_step=step
+                )
+            )
+        unwanted = [story for story in self._kept() if not story["ordered"]]
+        return PartStatus([_brief(story) for story in unwanted[-_SHOWN:]], tuple(problems))
+
+    # -- telling ----------------------------------------------------------------------------------------------------
+
+    async def _write(self, draft: Draft) -> None:
+        """Compose the story from all nodes and save it. Unless a person ordered the move, tell people what is new."""
+        story = await self._compose(draft)
+        await asyncio.to_thread(self._keep, story)
+        new = "" if story["ordered"] else news(draft, story["text"])
+        if not new or (story["about"] == self._config.me.name and story not in await self._all([story])):
+            return
+        self._daemon.tell("story.told", new, {"story": story["id"]})
+        if await self._send({**story, "text": new}):
+            draft.known = story["text"]
+
+    async def _all(self, own: list[StoryData]) -> list[StoryData]:
+        """This node's stories and those of the others."""
+        answers = await self._ask_others("/v1/stories?here=1")
+        return without_last_words([*own, *(one for answer in answers.values() for one in answer["stories"])])
+
+    async def _gather(self, draft: Draft, *, ask: bool) -> tuple[list[Moment], set[str]]:
+        """What this node and all nodes that answer did, in order of time; and the names of those that answered."""
+        since_ms, until_ms = draft.began_ms - BEFORE_MS, _now_ms()
+        me = self._config.me.name
+        moments = moments_of(me, self._during(since_ms, until_ms), self._names)
+        answers = await self._ask_others(f"/v1/testimony?since={since_ms}&until={until_ms}") if ask else {}
+        starts = {me: up_since_ms()}
+        for node, said in answers.items():
+            with suppress(LookupError, TypeError, ValueError):  # The node has another version: leave it out.
+                ahead_ms = int(said["now_ms"]) - (until_ms + _now_ms()) // 2
+                moments += moments_of(node, said["events"], self._names, ahead_ms)
+                starts[node] = int(said["up_since_ms"]) - ahead_ms
+        for node, at_ms in starts.items():
+            if at_ms > draft.began_ms - _BOOT_MS:
+                kind = "server.started" if at_ms > draft.began_ms else "server.young"
+                moments.append(Moment(node, at_ms, kind, "restarts"))
+        if draft.is_over:  # Drop later moments. Keep those of lost nodes that name no module, and our last catch-up.
+            until_ms = draft.last_ms + QUIET_MS
+            gone = {one.member for one in moments if one.kind in ("member.failed", *LEAVES) and one.at_ms <= until_ms}
+            well = [one for one in moments if (one.node, one.kind, one.mirror) == (me, _CAUGHT_UP, draft.module)]
+            moments = [
+                one
+                for one in moments
+                if one.at_ms <= until_ms or (one.node in gone and not one.module) or one in well[-1:]
+            ]
+        moments.sort(key=lambda one: one.at_ms)
+        return moments, {me, *answers}
+
+    async def _compose(self, draft: Draft, *, ask: bool = True) -> StoryData:
+        moments, heard = await self._gather(draft, ask=ask)
+        if (fallen := silence(draft, moments)) is not None:
+            moments = sorted((*moments, fallen), key=lambda one: one.at_ms)
+        told = tell(draft, moments)
+        module = next((one for one in self._config.modules if one.name == draft.module), None)
+        has_one_owner = module is not None and module.has_one_owner
+        columns = [member.name for member in self._config.nodes]
+        if module is not None and module.pair is not None:
+            columns = list(module.pair.nodes)
+        return StoryData(
+            id=draft.ident,
+            at=utc_text(utc_of_ms(draft.began_ms)),
+            about=draft.module or ", ".join(draft.nodes),
+            nodes=list(draft.nodes),
+            text=told.text,
+            cause=told.cause,
+            is_over=draft.is_over,
+            ordered=draft.ordered or told.is_ordered,
+            needs_help=told.needs_help,
+            waited_ms=told.waited_ms,
+            budget=[BudgetPart(ms=ms, what=what) for ms, what in told.budget],
+            columns=columns,
+            rows=timeline(draft, moments, columns, has_one_owner=has_one_owner),
+            silent=[name for name in columns if name not in heard],
+        )
+
+    async def _hear_late(self, node: str = "", mirror: str = "") -> None:
+        """`node` is back, or this node's copy of `mirror` is up to date: compose again the stories that lack that."""
+        for story in self._kept():
+            began_ms = utc_ms(story["at"])
+            is_new = _now_ms() - began_ms < LONGEST_MS
+            is_mended = story["about"] == mirror and story["needs_help"] and story["is_over"]
+            if node in story["silent"] or (is_new and (is_mended or story["cause"] == f"{node} {LEFT}")):
+                module = "" if story["about"] == ", ".join(story["nodes"]) else story["about"]
+                last_ms = began_ms + max((row["at_ms"] for row in story["rows"]), default=0)
+                number = int(story["id"].rpartition("-")[2])
+                first = (one for one in self._daemon.events.since(number - 1, 1) if one["id"] == number)
+                began = next(iter(moments_of(self._config.me.name, first, self._names)), None)
+                if began is None or began.module != module:
+                    continue  # The first event is gone, or its rule is a module's now. Keep the story as it is.
+                if has_gone_again(moments_of(self._config.me.name, self._during(began_ms, _now_ms()), self._names)):
+                    continue  # A server knows only its last start, and that may belong to a later story.
+                nodes, kind = tuple(story["nodes"]), began.kind
+                draft = Draft(story["id"], module, nodes, began_ms, last_ms, story["ordered"], kind, is_over=True)
+                await asyncio.to_thread(self._keep, await self._compose(draft))
+
+    async def _send(self, story: StoryData) -> bool:
+        """Send the story by mail and webhooks. False if all of them failed."""
+        notify = self._config.notify
+        if notify is None:
+            return True
+        failed = await asyncio.to_thread(lambda: list(send(notify, self._config.farm, story)))
+        self._unsent = "; ".join(f"{error.subject}: {error.cause}" for error in failed)
+        if failed:
+            self._daemon.tell("story.unsent", self._unsent, {"story": story["id"]})
+        return len(failed) < bool(notify.mail) + len(notify.webhooks)
+
+    async def _ask_others(self, path: str) -> dict[str, Mapping[str, Any]]:
+        """What the other nodes answer to a GET of this path, by name; without the nodes that do not answer."""
+        answers = await self._nodes.call_all("GET", path, within_s=_ANSWER_S)
+        me = self._config.me.name
+        return {name: one.data for name, one in answers.items() if isinstance(one, Answer) and name != me}
+
+    # -- keeping ----------------------------------------------------------------------------------------------------
+
+    def _keep(self, story: StoryData) -> None:
+        self._unwritten = dict([*self._unwritten.items(), (story["id"], story)][-_KEPT:])
+        with suppress(OSError):
+            self._folder.mkdir(parents=True, exist_ok=True)
+            for ident, each in list(self._unwritten.items()):
+                replace_file(self._folder / f"{ident}.json", json.dumps(each).encode())
+                self._unwritten.pop(ident, None)
+            for old in self._files()[:-_KEPT]:
+                old.unlink(missing_ok=True)
+
+    def _files(self) -> list[Path]:
+        """Oldest first."""
+        return sorted(self._folder.glob("*.json"), key=lambda path: int(path.stem.rpartition("-")[2]))
+
+    def _kept(self) -> list[StoryData]:
+        found: list[StoryData] = []
+        started_ms = up_since_ms()
+        for path in self._files():
+            with suppress(OSError, ValueError):
+                story: StoryData = json.loads(path.read_text())
+                if utc_ms(story["at"]) < started_ms:  # A power cut may have left it unfinished.
+                    story["text"], story["is_over"] = after_start(story["text"], self._config.me.name), True
+                found.append(story)
+        return list(({one["id"]: one for one in found} | self._unwritten).values())
+
+    # -- answering --------------------------------------------------------------------------------------------------
+
+    async def _list(self, request: Request) -> StoryList:
+        """The stories of all nodes, without their timelines. With `?here=1`, only this node's stories."""
+        query = Query(request, {"here"})
+        going_on = {draft.ident: await self._compose(draft, ask=False) for draft in self._book.drafts}
+        stories = [*(one for one in self._kept() if one["id"] not in going_on), *going_on.values()]
+        if not query.number("here", int, 0):
+            stories = await self._all(stories)
+        return StoryList(stories=[_brief(one) for one in sorted(stories, key=lambda one: one["at"])])
+
+    async def _show(self, request: Request) -> StoryData:
+        wanted = str(request.path_params["story"])
+        for draft in self._book.drafts:
+            if draft.ident == wanted:
+                return await self._compose(draft)
+        for story in self._kept():
+            if story["id"] == wanted:
+                return story
+        teller = wanted.rpartition("-")[0]
+        if teller in self._nodes.others:
+            return cast(StoryData, (await self._nodes.call(teller, "GET", f"/v1/stories/{quote(wanted)}")).data)
+        raise NotFound(f"story {wanted}", "there is no such story", "See `farmctl story`")
+
+    async def _testify(self, request: Request) -> TestimonyData:
+        query = Query(request, {"since", "until"})
+        now_ms = _now_ms()
+        events = self._during(query.number("since", int, now_ms - BEFORE_MS), query.number("until", int, now_ms))
+        return TestimonyData(now_ms=now_ms, up_since_ms=up_since_ms(), events=events[-_MOST_EVENTS:])
+
+    async def _test(self, request: Request) -> Operation:
+        await Body.read(request, set())
+        if self._config.notify is None:
+            step = 'Write a table [notify] with mail = ["you@example.com"] into farm.toml, then run `farmctl apply`'
+            raise Refused("messages about failovers", "farm.toml does not say where they go", step)
+        me = self._config.me.name
+        now_ms = _now_ms()
+        draft = Draft("", "", (me,), now_ms, now_ms, ordered=True, is_over=True)
+        text = f"This is a test: {me} can tell you when something fails over."
+        await self._send({**await self._compose(draft, ask=False), "text": text})
+        if self._unsent:
+            raise Refused("the test message", self._unsent, "Look at the table [notify] in farm.toml")
+        return Operation(accepted=True, text="the test message was sent; see whether it arrives")
+
+    def _during(self, since_ms: int, until_ms: int) -> list[EventData]:
+        since, until = (utc_text(datetime.fromtimestamp(at_ms / 1000, UTC)) for at_ms in (since_ms, until_ms))
+        return [one for one in self._daemon.events.during(since, until) if one["type"] != STANDBY]
+
+
+def _now_ms() -> int:
+    return time.time_ns() // 1_000_000
+
+
+def _brief(story: StoryData) -> StoryData:
+    return {**story, "rows": []}
+
+
+def without_last_words(stories: Sequence[StoryData]) -> list[StoryData]:
+    """Drop a lost node's story of its own end if another node tells of that end, too: the other node saw more."""
+
+    def is_told_better(one: StoryData) -> bool:
+        teller = one["id"].rpartition("-")[0]
+        return one["about"] == teller and any(
+            teller in other["about"].split(", ")
+            and teller != other["id"].rpartition("-")[0]
+            and abs(utc_ms(one["at"]) - utc_ms(other["at"])) < BEFORE_MS
+            for other in stories
+        )
+
+    return [one for one in stories if not is_told_better(one)]

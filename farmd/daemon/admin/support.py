@@ -1,0 +1,111 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The support file: status, logs and settings of all servers, for a helper who cannot log in to them."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import sys
+import time
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from starlette.requests import Request
+
+from farmd.base.clock import utc_text
+from farmd.base.errors import FarmError, KernelError
+from farmd.base.files.bundle import bundle
+from farmd.daemon.runtime.controller import ApiPath, Part
+from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.host import command
+from farmd.model.callers import AccessRole
+
+_COMMAND_S = 15.0
+_SERVER_S = 80.0
+"""Seconds to wait for all commands of one server. They are slow on a busy server."""
+_SPARE_S = 15.0
+"""Seconds of `_SERVER_S` kept in reserve, for sending the answer and for a command that is slow to end."""
+_MOST_CHARACTERS = 1 << 20
+"""Limit for each command's output. The end is kept, because it is the newest part."""
+_FARMCTL = {
+    "status.txt": "status",
+    "status.json": "status --json",
+    "events.txt": "events --limit 1000",
+    "stories.txt": "story",
+    "counters.txt": "counters",
+    "configuration.txt": "history",
+    "modules.txt": "module list",
+    "mirrors.txt": "mirror status",
+}
+_SYSTEM = {
+    "journal.txt": "journalctl --no-pager --lines=5000 --output=short-precise --unit=farm*",
+    "kernel.txt": "journalctl --no-pager --lines=500 --output=short-precise --dmesg",
+    "versions.txt": "dpkg-query --show farmd linux-image-* nginx postgresql",
+    "system.txt": "uname -a",
+    "clock.txt": "timedatectl",
+    "disks.txt": "df -h",
+    "memory.txt": "free -m",
+    "links.txt": "ip -details -statistics address",
+    "routes.txt": "ip route show table all",
+    "routing-rules.txt": "ip rule",
+    "neighbours.txt": "ip neighbour",
+    "firewall.txt": "nft list ruleset",
+    "units.txt": "systemctl --no-pager --full status farm*",
+}
+"""Nothing here shows keys, passwords, or what clients send."""
+
+
+class SupportDesk(Part):
+    """Runs a list of commands on every server for an administrator who asks."""
+
+    def __init__(self, api_socket: Path, farm_toml: Path, server: str, nodes: ClusterNodes | None) -> None:
+        """`server` is this server's name. `nodes` is None if this server is in no farm."""
+        self.name = "support"
+        self.endpoints = (
+            ApiPath("/v1/support", "SupportFile", self._pack, least=AccessRole.ADMIN),
+            ApiPath("/v1/support/here", "SupportTexts", self._collect, least=AccessRole.ADMIN),
+        )
+        self._server = server
+        self._nodes = nodes
+        farmctl = [sys.executable, "-P", "-m", "farmd.cli"]
+        self._commands = {name: [*farmctl, "--socket", str(api_socket), *_FARMCTL[name].split()] for name in _FARMCTL}
+        self._commands["doctor.txt"] = [*farmctl, "doctor", "--config", str(farm_toml)]
+        self._commands |= {name: line.split() for name, line in _SYSTEM.items()}
+        self._one_at_a_time = asyncio.Lock()
+
+    async def _pack(self, request: Request) -> Mapping[str, Any]:
+        """A `.tar.gz` in base64. For a server that does not answer, it has a file that says why."""
+        texts: dict[str, Mapping[str, str]] = {}
+        silent: list[str] = []
+        if self._nodes is None:
+            texts[self._server] = await self._collect(request)
+        else:
+            answers = await self._nodes.call_all("GET", "/v1/support/here", within_s=_SERVER_S)
+            for node, answer in answers.items():
+                if isinstance(answer, FarmError):
+                    silent.append(str(answer))
+                texts[node] = {"error.txt": f"{answer}\n"} if isinstance(answer, FarmError) else answer.data
+        folder = f"farmd-support-{utc_text(timespec='seconds').replace(':', '')}"
+        packed = await asyncio.to_thread(bundle, folder, texts)
+        file = base64.b64encode(packed).decode()
+        return {"name": f"{folder}.tar.gz", "file": file, "nodes": list(texts), "silent": silent}
+
+    async def _collect(self, _: Request) -> Mapping[str, str]:
+        """Run the commands one at a time, to spare the clients. A slow server skips those that it has no time for."""
+        end_s = time.monotonic() + _SERVER_S - _SPARE_S
+        async with self._one_at_a_time:
+            return {name: await _answer(argv, end_s - time.monotonic()) for name, argv in self._commands.items()}
+
+
+async def _answer(argv: list[str], left_s: float) -> str:
+    """The command's output, or a line that says why there is none."""
+    if left_s <= 0:
+        return f"{argv[0]} was not run: this server was too slow\n"
+    try:
+        end = await command.run(argv, "", min(_COMMAND_S, left_s))
+    except KernelError as error:
+        return f"{argv[0]}: {error.cause}\n"
+    except TimeoutError:
+        return f"{argv[0]} did not end within {min(_COMMAND_S, left_s):.0f} s\n"
+    return (end.output + end.errors)[-_MOST_CHARACTERS:]

@@ -1,0 +1,166 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Takes another version of farmd's package, and has it installed on this server by `packaging/bin/upgrade-server`."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import binascii
+import hashlib
+import shutil
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from starlette.requests import Request
+
+from farmd.base.clock import utc_of_s
+from farmd.base.errors import BadRequest, KernelError, Refused, writing
+from farmd.daemon.runtime.controller import ApiPath, Part, TellEvent
+from farmd.daemon.runtime.routes import Body
+from farmd.host import command, systemd
+from farmd.host.launch import Launcher
+
+_SCRIPT = Path("/usr/lib/farmd/upgrade-server")
+_SUMS = Path("/var/lib/dpkg/info/farmd.md5sums")
+"""Checksums of the installed package's files."""
+_MOST_BYTES = 200 << 20
+_PIECE_BYTES = 1 << 20
+UNIT = "farm-upgrade"
+UNIT_OF_ALL = "farm-upgrade-all"
+"""The unit that runs `farmctl upgrade` for a person at the console. It survives restarts of farmd."""
+_ALL, _PROGRESS = "all.deb", "progress"
+"""The package that `UNIT_OF_ALL` installs, and the file with its output."""
+_LAST_WORDS = ("all servers ", "farmctl: ")
+"""How the last line of that output begins after success, and after failure."""
+_LOOK_S = 5.0
+_COMING = "coming.deb"
+"""The file for an upload. It is not the file being installed, because two administrators may upgrade at once."""
+
+
+class PackageUpgrade(Part):
+    """Installs a package that an administrator sends."""
+
+    def __init__(self, state_dir: Path, launcher: Launcher, tell: TellEvent) -> None:
+        self.name = "upgrade"
+        self.endpoints = (
+            ApiPath("/v1/upgrade", "Upgrade", self._show),
+            ApiPath("/v1/upgrade", "Upgrade", self._begin, "POST"),
+            ApiPath("/v1/upgrade/package", "Upgrade", self._take, "POST", is_order=False),
+        )
+        self._folder = state_dir / "upgrade"
+        self._launcher = launcher
+        self._tell = tell
+
+    async def run(self) -> None:
+        """Log the end of each upgrade of all servers that was ordered at this server's console."""
+        seen = self._progress_changed_at()
+        while True:
+            await asyncio.sleep(_LOOK_S)
+            last = self._said(_PROGRESS).rpartition("\n")[2]
+            if self._progress_changed_at() != seen and last.startswith(_LAST_WORDS):
+                seen = self._progress_changed_at()
+                self._tell("upgrade.ended", last.removeprefix("farmctl: "))
+
+    async def _show(self, _: Request) -> Mapping[str, Any]:
+        """Which version is installed here, how its upgrade goes, and that of all servers if it was ordered here.
+
+        `files` tells packages apart that were built under one version.
+        """
+        version, status = await _installed()
+        is_whole = status == "installed"  # Else dpkg was interrupted.
+        return {
+            "version": version,
+            "files": hashlib.sha256(await asyncio.to_thread(_SUMS.read_bytes)).hexdigest() if is_whole else "",
+            "runs": systemd.present() and (await systemd.show(UNIT)).runs,
+            "state": self._said("state"),
+            "of_all": self._said(_PROGRESS),
+            "of_all_at": self._progress_changed_at(),
+        }
+
+    def _said(self, name: str) -> str:
+        try:
+            return (self._folder / name).read_text(errors="replace").strip()
+        except OSError:
+            return ""
+
+    def _progress_changed_at(self) -> str:
+        try:
+            return utc_of_s((self._folder / _PROGRESS).stat().st_mtime)
+        except OSError:
+            return ""
+
+    async def _take(self, request: Request) -> Mapping[str, Any]:
+        """Write one piece of an uploaded package to the disk."""
+        body = await Body.read(request, {"offset", "data"}, most_bytes=_PIECE_BYTES)
+        offset = body.value("offset", int)
+        try:
+            data = base64.b64decode(body.value("data", str), validate=True)
+        except binascii.Error as error:
+            raise BadRequest("data", "it is not base64", "Send the file's bytes in base64") from error
+        if not 0 <= offset <= _MOST_BYTES:
+            raise BadRequest("offset", f"{offset} is out of range", "Send a package of farmd")
+        with writing(self._folder / _COMING, "See `df`, then try it again"):
+            self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+            with (self._folder / _COMING).open("r+b" if offset else "wb") as file:
+                file.seek(offset)
+                file.write(data)
+        return {"version": "", "state": "receiving"}
+
+    async def _begin(self, request: Request) -> Mapping[str, Any]:
+        """Begin to install the uploaded package here, or on all servers in turn. farmd is restarted soon after."""
+        body = await Body.read(request, {"sha256", "everywhere"})
+        digest, everywhere = body.value("sha256", str), body.value("everywhere", bool, default=False)
+        if systemd.present() and (await systemd.show(UNIT_OF_ALL if everywhere else UNIT)).runs:
+            raise Refused("the package", "another package is being installed", "See `farmctl status` in a minute")
+        await self._check()
+        words = await asyncio.to_thread(self._prepare_all if everywhere else self._prepare, digest)
+        if everywhere:
+            await self._launcher.farmctl(UNIT_OF_ALL, words, self._folder / _PROGRESS)
+        else:
+            about = "--description=farmd: another version is installed"
+            await _run("systemd-run", "--collect", "--quiet", f"--unit={UNIT}", about, "--", *words)
+        where = " on all servers" if everywhere else ""
+        self._tell("upgrade.begun", f"another version of farmd is being installed{where} (SHA-256 {digest[:12]}...)")
+        return {"version": (await _installed())[0], "state": "starting"}
+
+    def _prepare_all(self, sha256: str) -> list[str]:
+        self._whole(sha256).rename(self._folder / _ALL)
+        return ["upgrade", str(self._folder / _ALL)]
+
+    def _prepare(self, sha256: str) -> list[str]:
+        self._whole(sha256).rename(self._folder / "new.deb")
+        script = self._folder / _SCRIPT.name
+        shutil.copy(_SCRIPT, script)
+        (self._folder / "state").write_text("starting\n")
+        return [str(script), str(self._folder)]
+
+    def _whole(self, sha256: str) -> Path:
+        """The uploaded package; Refused if its checksum is wrong. Move it away at once: another upload may begin."""
+        package = self._folder / _COMING
+        if not package.exists() or hashlib.sha256(package.read_bytes()).hexdigest() != sha256:
+            raise Refused("the package", "it arrived incomplete or damaged", "Send it again")
+        return package
+
+    async def _check(self) -> None:
+        """Raises Refused unless the uploaded package can be installed."""
+        # Not `dpkg-deb --field`: it changes the owner of unpacked files to root, which farmd's service may not do.
+        control = ["sh", "-c", 'dpkg-deb --ctrl-tarfile "$0" | tar -xO ./control', str(self._folder / _COMING)]
+        if "Package: farmd" not in (await command.run(control, "Upgrade this server by hand")).output.splitlines():
+            raise Refused("the file", "it is not a farmd package", "Name the one that `make deb` has written")
+        if not (systemd.present() and await asyncio.to_thread(_SCRIPT.exists)):
+            raise Refused("this server", "farmd was not installed from its package here", "Upgrade it by hand")
+
+
+async def _installed() -> tuple[str, str]:
+    """The version of farmd's package on this server, and dpkg's status of that package."""
+    told = await _run("dpkg-query", "--show", "--showformat=${Version} ${db:Status-Status}", "farmd")
+    version, _, status = told.strip().partition(" ")
+    return version, status
+
+
+async def _run(*argv: str) -> str:
+    end = await command.run([*argv], "Upgrade this server by hand")
+    if end.trouble:
+        raise KernelError(argv[0], end.trouble, "See `journalctl -xe`")
+    return end.output

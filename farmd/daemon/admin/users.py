@@ -1,0 +1,165 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The cluster's accounts: log in, change them, and keep them alike on all nodes."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from starlette.requests import Request
+
+from farmd.access import accounts, secrets
+from farmd.access.accounts import Accounts
+from farmd.access.authenticator import Authenticator, token_text
+from farmd.access.tries import LoginTries
+from farmd.base.errors import BadRequest, FarmError, NotPermitted, reason, writing
+from farmd.base.files.durable import replace_file
+from farmd.daemon.runtime.controller import ApiPath, Part, TellEvent
+from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.daemon.runtime.routes import Body
+from farmd.model.answers import Operation
+from farmd.model.callers import AccessRole
+
+FILE = "accounts.json"
+_WRONG_S = 0.2
+_MOST_BYTES = 1 << 20
+"""Largest list of accounts. It is large because removed accounts stay in it, so that all nodes learn of removals."""
+_COMPARE_S = 30.0
+"""How often a node asks another one for changes that it missed."""
+
+
+class People(Part):
+    """Answers logins and manages accounts. A change is on disk before the caller or a peer learns of it."""
+
+    def __init__(self, folder: Path, guard: Authenticator, nodes: ClusterNodes, tell: TellEvent) -> None:
+        self.name = "people"
+        nobody, admin = AccessRole.NOBODY, AccessRole.ADMIN
+        self.endpoints = (
+            ApiPath("/v1/sessions", "Session", self._log_in, "POST", nobody, is_order=False),
+            ApiPath("/v1/session", "Session", self._who),
+            ApiPath("/v1/ticket", "Ticket", self._ticket),
+            ApiPath("/v1/users", "UserList", self._list, "GET", admin),
+            ApiPath("/v1/users/{user}", "User", self._change, "PUT", admin),
+            ApiPath("/v1/users/{user}", "Operation", self._remove, "DELETE", admin),
+            ApiPath("/v1/accounts", "Accounts", self._give, "GET", admin),
+            ApiPath("/v1/accounts", "Operation", self._take, "POST", admin, is_order=False),
+        )
+        self._file = folder / FILE
+        self._guard = guard
+        self._nodes = nodes
+        self._tell = tell
+        self._tries, self._saving = LoginTries(), asyncio.Lock()
+        self._one_at_a_time = asyncio.Lock()
+        try:
+            self._guard.accounts = accounts.parse(self._file.read_text())
+        except FileNotFoundError:
+            pass
+        except (
+            OSError,
+            ValueError,
+            BadRequest,
+        ) as error:  # The node still serves clients, and fetches the list from a peer.
+            self._tell("users.unreadable", f"{self._file} cannot be read: {reason(error)}")
+
+    async def run(self) -> None:
+        """Ask a random peer now and then for changes that this node has missed."""
+        while True:
+            if others := self._nodes.others:
+                with suppress(FarmError, OSError):
+                    answer = await self._nodes.call(random.choice(others), "GET", "/v1/accounts")
+                    await self._keep(accounts.parse(answer.data["text"]))
+            await asyncio.sleep(_COMPARE_S * random.uniform(0.5, 1.5))
+
+    async def _log_in(self, request: Request) -> Mapping[str, Any]:
+        body = await Body.read(request, {"name", "password", "ticket"})
+        address = request.headers.get("farmd-client", "")
+        if (ticket := body.optional("ticket", str)) is not None:
+            known, renewed = self._guard.admitted(ticket, address)
+            return {"name": known.name, "role": known.role, "session": renewed}
+        self._tries.check(address, time.monotonic())
+        # One login at a time: hashing a password is costly, and guessers must not try in parallel.
+        async with self._one_at_a_time:
+            self._tries.check(address, time.monotonic())  # Logins from there may have failed while this one waited.
+            name, password = body.value("name", str), body.value("password", str)
+            session = await asyncio.to_thread(self._guard.log_in, name, password)
+            if session is None:
+                self._tries.wrong(address, time.monotonic())
+        if session is None:
+            await asyncio.sleep(_WRONG_S)  # Outside of the lock, so that other logins do not wait.
+            raise NotPermitted("login", "name or password is wrong", "Try again, or see `farmctl user password`")
+        account = self._guard.accounts[name]
+        self._tell("user.logged_in", f"{name} has logged in", {"by": name, "from": address})
+        return {"name": name, "role": account.role, "session": session}
+
+    async def _who(self, request: Request) -> Mapping[str, Any]:
+        """The caller's name and role. This renews the session."""
+        caller = request.state.caller
+        shown = request.headers.get("authorization", "").partition(" ")[2]
+        renewed = self._guard.renewed(shown) if shown.startswith("session.") else ""
+        return {"name": caller.name, "role": caller.role, "session": renewed}
+
+    async def _ticket(self, request: Request) -> Mapping[str, Any]:
+        """A ticket with which a console page can continue its session at another server."""
+        shown = request.headers.get("authorization", "").partition(" ")[2]
+        if not shown.startswith("session."):
+            raise NotPermitted("a ticket", "you have no session", "Log in")
+        return {"ticket": self._guard.ticket(shown, request.headers.get("farmd-client", ""))}
+
+    async def _list(self, _: Request) -> Mapping[str, Any]:
+        known = [one for one in self._guard.accounts.values() if one.is_there]
+        return {"users": [{"name": one.name, "role": one.role, "program": one.is_program} for one in known]}
+
+    async def _change(self, request: Request) -> Mapping[str, Any]:
+        """Add an account, or give it another role, password or token."""
+        body = await Body.read(request, {"role", "password", "token"})
+        name = str(request.path_params["user"])
+        role = None
+        if (word := body.optional("role", str)) is not None:
+            if word not in tuple(AccessRole)[1:]:
+                raise BadRequest(
+                    "role", f"there is no role {word!r}", f"Give one of {', '.join(tuple(AccessRole)[1:])}"
+                )
+            role = AccessRole(word)
+        token, secret = "", None
+        if (password := body.optional("password", str)) is not None:
+            secret = await asyncio.to_thread(secrets.of_password, password)
+        elif body.value("token", bool, default=False):
+            token, secret = secrets.new_token()
+        await self._spread(accounts.changed(self._guard.accounts, name, role, secret))
+        now = self._guard.accounts[name]
+        self._tell("user.changed", f"{name} may use the cluster, with the role {now.role}", {"user": name})
+        return {"name": name, "role": now.role, "token": token_text(name, token) if token else ""}
+
+    async def _remove(self, request: Request) -> Operation:
+        name = str(request.path_params["user"])
+        await self._spread(accounts.removed(self._guard.accounts, name))
+        self._tell("user.removed", f"{name} may not use the cluster any more", {"user": name})
+        return Operation(accepted=True, text=f"{name} may not log in any more; open sessions have ended")
+
+    async def _give(self, _: Request) -> Mapping[str, Any]:
+        return {"text": accounts.render(self._guard.accounts)}
+
+    async def _take(self, request: Request) -> Operation:
+        """Merge the list that another node sends after a change."""
+        body = await Body.read(request, {"text"}, most_bytes=_MOST_BYTES)
+        theirs = accounts.parse(body.value("text", str))
+        await self._keep(theirs)
+        return Operation(accepted=True, text="the list of users is up to date")
+
+    async def _spread(self, new: Accounts) -> None:
+        """Save `new` and send it to the other nodes. A node that is away asks when it is back."""
+        await self._keep(new)
+        await self._nodes.call_all("POST", "/v1/accounts", {"text": accounts.render(new)})
+
+    async def _keep(self, other: Accounts) -> None:
+        """Merge `other` into this node's list. The result counts only when it is on the disk."""
+        async with self._saving:
+            if (new := accounts.merged(self._guard.accounts, other)) != self._guard.accounts:
+                with writing(self._file, "Make room there"):
+                    await asyncio.to_thread(replace_file, self._file, accounts.render(new).encode())
+                self._guard.accounts = new

@@ -1,0 +1,96 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The API as an OpenAPI 3.1 document, made from the paths themselves."""
+
+from __future__ import annotations
+
+import builtins
+import re
+import types
+from collections.abc import Sequence
+from typing import Any, NotRequired, get_args, get_origin, get_type_hints, is_typeddict
+
+from farmd import __version__
+from farmd.daemon.runtime.controller import ApiPath
+from farmd.model import answers, explanation, storydata
+
+_ERROR = "Error"
+_PLAIN = {str: "string", int: "integer", float: "number", bool: "boolean", type(None): "null"}
+_PARAMETER = re.compile(r"\{(\w+)(?::\w+)?\}")
+
+
+def describe(paths: Sequence[ApiPath]) -> dict[str, Any]:
+    """The document for these paths. Shapes of answers are those of `farmd.model`."""
+    schemas: dict[str, Any] = {}
+    shapes = vars(answers) | vars(explanation) | vars(storydata)
+    for kind in sorted({_ERROR, *(each.kind for each in paths if each.kind)}):
+        shape = shapes.get(kind) or shapes.get(f"{kind}Data")
+        schemas[kind] = {"type": "object"} if shape is None else _object(shape, schemas)
+    described: dict[str, dict[str, Any]] = {}
+    for each in paths:
+        described.setdefault(_PARAMETER.sub(r"{\1}", each.path), {})[each.method.lower()] = _operation(each)
+    return {
+        "openapi": "3.1.0",
+        "info": {"title": "farmd", "version": __version__, "description": "Every answer is an envelope around `data`."},
+        "servers": [{"url": "https://SERVER:4807"}],
+        "paths": described,
+        "components": {
+            "schemas": schemas,
+            "securitySchemes": {"bearer": {"type": "http", "scheme": "bearer", "description": "`farmctl user token`"}},
+        },
+        "security": [{"bearer": []}],
+    }
+
+
+def _object(shape: Any, schemas: dict[str, Any]) -> dict[str, Any]:
+    """The schema of a TypedDict. The TypedDicts that it refers to are added to `schemas`."""
+    fields = {name: _schema(hint, schemas) for name, hint in get_type_hints(shape).items()}
+    # `__required_keys__` does not see through annotations that are text.
+    marked = get_type_hints(shape, include_extras=True)
+    needed = sorted(name for name, hint in marked.items() if get_origin(hint) is not NotRequired)
+    about = (shape.__doc__ or "").strip().partition("\n")[0]
+    return {"type": "object", "description": about, "properties": fields, "required": needed}
+
+
+def _schema(hint: Any, schemas: dict[str, Any]) -> dict[str, Any]:
+    if hint in _PLAIN:
+        return {"type": _PLAIN[hint]}
+    if is_typeddict(hint):
+        if hint.__name__ not in schemas:
+            schemas[hint.__name__] = {}  # A placeholder, because the type may refer to itself.
+            schemas[hint.__name__] = _object(hint, schemas)
+        return {"$ref": f"#/components/schemas/{hint.__name__}"}
+    parts = [_schema(part, schemas) for part in get_args(hint)]
+    match get_origin(hint):
+        case types.UnionType:
+            return {"anyOf": parts}
+        case builtins.list:
+            return {"type": "array", "items": parts[0]}
+        case builtins.dict:
+            return {"type": "object", "additionalProperties": parts[1]}
+    return {}
+
+
+def _operation(each: ApiPath) -> dict[str, Any]:
+    names = _PARAMETER.findall(each.path)
+    operation: dict[str, Any] = {
+        "operationId": re.sub(r"\W+", "-", each.method.lower() + _PARAMETER.sub(r"\1", each.path)),
+        "description": f"For the role {each.role} and those above it.",
+        "parameters": [{"name": name, "in": "path", "required": True, "schema": {"type": "string"}} for name in names],
+        "responses": {"200": _answer(each.kind), "default": _answer(_ERROR)},
+    }
+    if each.method != "GET":
+        operation["requestBody"] = {"content": {"application/json": {"schema": {"type": "object"}}}}
+    return operation
+
+
+def _answer(kind: str) -> dict[str, Any]:
+    envelope = {
+        "type": "object",
+        "required": ["apiVersion", "kind", "generatedAt", "node", "warnings", "data"],
+        "properties": {
+            "kind": {"const": kind},
+            "data": {"$ref": f"#/components/schemas/{kind}"},
+        },
+    }
+    schema: dict[str, Any] = envelope if kind else {"type": "object"}
+    return {"description": kind or "What the other node answers", "content": {"application/json": {"schema": schema}}}

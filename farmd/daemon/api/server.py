@@ -1,0 +1,278 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The local API: HTTP/1.1 and JSON, the shapes of `farmd.model.answers`. Knows nothing of how farmd works inside.
+
+Programs that may open the local socket may do everything; the socket's mode is the permission (see
+`farmd.base.net.httpd`). Callers by the network's socket may do what the role of their pass allows (`farmd.access`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import pwd
+import re
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import cache
+from typing import Any
+
+from starlette.applications import Starlette
+from starlette.exceptions import HTTPException
+from starlette.requests import Request
+from starlette.responses import JSONResponse, Response
+from starlette.routing import Route
+from starlette.types import ASGIApp, Receive, Scope, Send
+
+from farmd.access import passes
+from farmd.access.authenticator import Authenticator
+from farmd.base.envelope import envelope, error_data
+from farmd.base.errors import BadRequest, ConfigError, FarmError, NotPermitted
+from farmd.daemon.api.openapi import describe
+from farmd.daemon.runtime.attribution import given
+from farmd.daemon.runtime.controller import ApiPath, TellEvent
+from farmd.daemon.runtime.routes import Body, Query
+from farmd.daemon.server_overview import ServerBackend
+from farmd.model.answers import ErrorData, EventList, Operation
+from farmd.model.callers import AccessRole, Caller
+from farmd.model.explanation import Explanation
+from farmd.model.nodes import LEAVE_WITHIN_S, MAX_WEIGHT
+from farmd.model.question import PacketKind, Question
+
+MAX_WAIT_S = 60.0
+"""Longest long poll; a client that wants to wait longer asks again."""
+MAX_EVENTS = 1000
+"""Most events in one answer."""
+_DEFAULT_EVENTS = 100
+
+HTTP_STATUS = {
+    "bad-request": 400,
+    "not-permitted": 403,
+    "not-found": 404,
+    "refused": 409,
+    "config": 422,
+    "failed": 500,
+    "kernel": 500,
+    "peer": 502,
+    "unreachable": 503,
+    "timed-out": 504,
+}
+"""HTTP status by `FarmError.code`."""
+
+_MOST_BYTES = 4 << 20
+"""Largest body of a request that another node passes on."""
+_NETWORK = "farmd.network"
+_DYNAMIC_USERS = range(61184, 65520)
+"""User ids that systemd gives to services without rights, such as farm-web. These users count as callers from the
+network on every socket, whatever group they are in.
+"""
+
+_log = logging.getLogger(__name__)
+
+
+def build(
+    backend: ServerBackend,
+    more: Sequence[ApiPath] = (),
+    guard: Authenticator | None = None,
+    tell: TellEvent | None = None,
+) -> Starlette:
+    """The API as an ASGI application in front of `backend`, with `more` paths of the daemon's parts.
+
+    `guard` identifies callers. An order that logs no event of its own is logged through `tell`.
+    """
+    api = _Api(backend, guard or Authenticator(), tell)
+    handlers: Mapping[Any, Any] = {
+        FarmError: api.on_farm_error,
+        HTTPException: api.on_http_error,
+        Exception: api.on_crash,
+    }
+    control = AccessRole.CONTROL
+    paths = [
+        ApiPath("/v1/status", "FarmStatus", lambda _: backend.status()),
+        ApiPath("/v1/counters", "Counters", lambda _: backend.counters()),
+        ApiPath("/v1/events", "EventList", api.events),
+        ApiPath("/v1/explain", "Explanation", api.explain),
+        ApiPath("/v1/members/{member}/drain", "Operation", api.drain, "POST", control),
+        ApiPath("/v1/members/{member}/ready", "Operation", api.ready, "POST", control),
+        ApiPath("/v1/members/{member}/weight", "Operation", api.set_weight, "POST", control),
+        ApiPath("/v1/reload", "Operation", api.reload, "POST"),
+        ApiPath("/v1/reload", "Operation", lambda _: backend.reloaded()),
+        ApiPath("/v1/leave", "Operation", api.leave, "POST"),
+        *more,
+    ]
+
+    @cache  # Cached, because callers without a pass may ask for it as often as they like.
+    def description() -> bytes:
+        return json.dumps(describe(paths)).encode()
+
+    async def described(_: Request) -> Response:
+        return Response(description(), media_type="application/json")
+
+    paths.append(ApiPath("/v1/openapi", "", described, least=AccessRole.NOBODY))
+    routes = [Route(each.path, api.endpoint(each), methods=[each.method]) for each in paths]
+    return Starlette(routes=routes, exception_handlers=handlers)
+
+
+def from_network(app: ASGIApp) -> ASGIApp:
+    """`app` for the network's socket: a caller without a pass is a stranger there."""
+
+    async def apart(scope: Scope, receive: Receive, send: Send) -> None:
+        await app({**scope, _NETWORK: True}, receive, send)
+
+    return apart
+
+
+class _Api:
+    """Turns requests into calls of the backend, and wraps the results in envelopes."""
+
+    def __init__(self, backend: ServerBackend, guard: Authenticator, tell: TellEvent | None) -> None:
+        self._backend = backend
+        self._guard = guard
+        self._tell = tell
+
+    def endpoint(self, path: ApiPath) -> Callable[[Request], Awaitable[Response]]:
+        """The handler of `path`: checks the caller's role, and wraps the answer in an envelope."""
+
+        async def answer(request: Request) -> Response:
+            uid = getattr(request.state, "uid", 0)
+            is_local = uid not in _DYNAMIC_USERS and not request.scope.get(_NETWORK, False)
+            local = _local_name(uid, request) if is_local else None
+            caller, only = self._guard.caller(request.headers.get("authorization"), local=local)
+            step = f"Log in as somebody with the role {path.role}"
+            if not is_local and caller.role is AccessRole.ADMIN:
+                client = request.headers.get("farmd-client", "")
+                if not await asyncio.to_thread(self._guard.may_administer, client):
+                    caller = Caller(caller.name, AccessRole.CONTROL)
+                    step = (
+                        f"The cluster's keys are being changed, or {self._backend.name} cannot read its farm.key. "
+                        "Run `farmctl doctor` there. If the file is good, wait, or run `farmctl rekey` on a server"
+                    )
+            if only and only != await _digest(request):  # The body is read only if the caller has a pass.
+                raise NotPermitted("your access pass", "it is for another request", "Ask again")
+            if not caller.role.may(path.role):
+                raise NotPermitted(f"{request.method} {request.url.path}", f"{caller.name} may not do that", step)
+            request.state.caller = caller
+            if path.method == "GET" or not path.is_order:
+                data = await path.answer(request)
+            else:
+                with given(caller.name) as order:
+                    data = await path.answer(request)
+                    if self._tell is not None and not order.is_told:
+                        text = f"{path.method} {request.url.path}" if isinstance(data, Response) else data.get("text")
+                        self._tell("order.given", str(text or f"{path.method} {request.url.path}"))
+            return data if isinstance(data, Response) else self._envelope(path.kind, data)
+
+        return answer
+
+    async def events(self, request: Request) -> EventList:
+        query = Query(request, {"after", "limit", "wait"})
+        wait_s = query.number("wait", float, 0.0, low=0, high=MAX_WAIT_S)
+        limit = query.number("limit", int, _DEFAULT_EVENTS, low=1, high=MAX_EVENTS)
+        return await self._backend.events(query.number("after", int, 0), limit, wait_s)
+
+    async def explain(self, request: Request) -> Explanation:
+        query = Query(request, {"client", "port", "vip", "vport", "protocol", "packet", "id"})
+        client, vip = query.address("client"), query.address("vip")
+        vport = query.optional_port("vport")
+        if client is None:
+            raise BadRequest("client", "it is missing", "Add ?client=IP, the address to explain")
+        packet = query.packet()
+        if (vip is None) != (vport is None) and not (packet is PacketKind.ECHO and vport is None):
+            raise BadRequest("vip and vport", "one of them is missing", "Give both, or neither")
+        if vip is not None and vip.version != client.version:
+            raise BadRequest("vip", f"it is IPv{vip.version}, the client is IPv{client.version}", "Use one IP version")
+        ident = query.number("id", int, 0, low=0, high=(1 << 32) - 1) if "id" in request.query_params else None
+        port = query.optional_port("port")
+        return await self._backend.explain(Question(client, port, vip, vport, query.transport(), packet, ident))
+
+    async def drain(self, request: Request) -> Operation:
+        body = await Body.read(request, {"force", "reason"})
+        force = body.value("force", bool, default=False)
+        return await self._backend.drain(_member(request), force, body.optional("reason", str))
+
+    async def ready(self, request: Request) -> Operation:
+        alone = (await Body.read(request, {"alone"})).value("alone", bool, default=False)
+        if alone and not request.state.caller.role.may(AccessRole.ADMIN):
+            step = f"Log in as somebody with the role {AccessRole.ADMIN}"
+            raise NotPermitted("--alone", "it can lose data, so only an administrator may use it", step)
+        return await self._backend.ready(_member(request), alone=alone)
+
+    async def set_weight(self, request: Request) -> Operation:
+        body = await Body.read(request, {"weight", "group"})
+        weight = body.value("weight", int)
+        if not 0 <= weight <= MAX_WEIGHT:
+            raise BadRequest("weight", f"{weight} is out of range", f"Give a whole number from 0 to {MAX_WEIGHT}")
+        return await self._backend.set_weight(_member(request), weight, body.optional("group", str))
+
+    async def reload(self, request: Request) -> Operation:
+        await Body.read(request, set())
+        return await self._backend.reload()
+
+    async def leave(self, request: Request) -> Operation:
+        body = await Body.read(request, {"force", "within_seconds"})
+        within_s = body.value("within_seconds", int, default=LEAVE_WITHIN_S)
+        if within_s < 0:
+            raise BadRequest("within_seconds", f"{within_s} is out of range", "Give a whole number from 0")
+        return await self._backend.leave(body.value("force", bool, default=False), within_s)
+
+    async def on_farm_error(self, _: Request, error: FarmError) -> Response:
+        data: dict[str, Any] = dict(error_data(error))
+        if isinstance(error, ConfigError):
+            data["problems"] = [str(problem) for problem in error.problems]
+        return self._envelope("Error", data, HTTP_STATUS.get(error.code, 500))
+
+    async def on_http_error(self, request: Request, error: HTTPException) -> Response:
+        if error.status_code == 404 and not self._backend.is_member:
+            return await self.on_farm_error(request, self._backend.outside())
+        subject = f"{request.method} {request.url.path}"
+        if error.status_code == 404:
+            cause, next_step = "there is no such path", "Use a path below /v1/, as listed in the API reference"
+        elif error.status_code == 405:
+            allowed = (error.headers or {}).get("Allow", "another method")
+            cause, next_step = "the path does not take this method", f"Use {allowed}"
+        else:
+            cause, next_step = error.detail, "Correct the request and send it again"
+        code = "not-found" if error.status_code == 404 else "bad-request"
+        data = ErrorData(code=code, subject=subject, cause=cause, next_step=next_step)
+        return self._envelope("Error", data, error.status_code, error.headers)
+
+    async def on_crash(self, request: Request, error: Exception) -> Response:
+        subject = f"{request.method} {request.url.path}"
+        _log.error("%s failed inside farmd", subject, exc_info=error)
+        data = ErrorData(
+            code="failed",
+            subject=subject,
+            cause=f"farmd has a fault ({type(error).__name__}: {error})",
+            next_step="Report it with the traceback from `journalctl -u farmd`",
+        )
+        return self._envelope("Error", data, 500)
+
+    def _envelope(
+        self, kind: str, data: Mapping[str, Any], status: int = 200, headers: Mapping[str, str] | None = None
+    ) -> Response:
+        warnings = self._backend.warnings()
+        return JSONResponse(envelope(kind, data, node=self._backend.name, warnings=warnings), status, headers)
+
+
+async def _digest(request: Request) -> str:
+    """The digest of a request, computed in the same way as by the node that passed the request on."""
+    length = request.headers.get("content-length", "")
+    if not length.isdecimal() or int(length[:9]) > _MOST_BYTES:
+        raise BadRequest("request body", "it has no length, or is too long", f"Send {_MOST_BYTES} bytes at most")
+    query = request.scope["query_string"].decode("latin-1")
+    target = request.scope["raw_path"].decode("latin-1") + (f"?{query}" if query else "")
+    return passes.digest(request.method, target, await request.body())
+
+
+def _local_name(uid: int, request: Request) -> str:
+    """The user at the other end of the local socket; for root, the user who called sudo."""
+    works_for = request.headers.get("farmd-for", "")
+    if uid == 0 and re.fullmatch(r"[\w.-]{1,32}", works_for):
+        return works_for
+    try:
+        return pwd.getpwuid(uid).pw_name
+    except KeyError:
+        return f"user {uid}"
+
+
+def _member(request: Request) -> str:
+    return str(request.path_params["member"])

@@ -1,0 +1,402 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Keeps the cluster's files alike on all servers: carries out orders to change them, and fetches missed changes.
+
+A change is first checked on every server that can be reached, then given to all of them. Each server reads it as after
+`farmctl reload`: a view puts it in force once all members have it. A server that was away asks the others when its
+farmd starts. It owns no buckets until it has the configuration that is in force.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import ssl
+import time
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+from farmd.base.clock import boot_ns, utc_text
+from farmd.base.errors import FarmError, Refused, writing
+from farmd.base.files.durable import replace_file
+from farmd.cluster.engine.config_store import ConfigStore
+from farmd.cluster.engine.settings.fingerprint import check_change
+from farmd.config.farm import reader
+from farmd.config.farm.values import FarmConfig, Member
+from farmd.daemon.changes.host_rules import new_faults, refuse_former_mirrors
+from farmd.daemon.changes.initial_data import NO_CONTENT, MirrorContent, check_content, check_new_pairs, new_mirrors
+from farmd.daemon.changes.round import NEWEST, AskServer, ChangeRound
+from farmd.daemon.membership.third_vote import try_store
+from farmd.daemon.runtime.configs import HeardNodes, check_agreed, check_members, check_roll, install, parse_here
+from farmd.daemon.runtime.controller import TellEvent
+from farmd.joining import farm_text
+from farmd.model.nodes import NodeId
+from farmd.model.view import ConfigId
+from farmd.modules import memory
+from farmd.revisions import folder
+from farmd.revisions.archive import RevisionArchive
+from farmd.revisions.change_lock import ChangeLock, check_confirmed, check_taken, overtaken
+from farmd.revisions.files import ClusterFiles, shared
+from farmd.revisions.revision import Revision, RevisionRank, confirmation_of, later, revision_zero
+
+_ASK_S = 10.0
+"""Seconds between asking another server whether it has a newer revision."""
+_OVERDUE_S = 1.0
+"""Seconds between tries of an undo that is due and has failed."""
+_REKEYING_NS = 25_000_000_000
+"""How long servers may have different keys while new keys spread. A server that was stalled needs seconds to ask."""
+_OTHER_ADDRESS = 64
+"""OpenSSL's error code for a certificate that has the right authority but names another address."""
+
+MakeFiles = Callable[[Revision], tuple[ClusterFiles, str]]
+"""Takes the present revision; returns the next revision's files and the change in words. May raise any FarmError."""
+
+
+async def _nobody() -> Mapping[NodeId, ConfigId | None]:
+    return {}
+
+
+class Changed(NamedTuple):
+    """The result of a change. `old` and `new` are the same if there was nothing to change."""
+
+    old: Revision
+    new: Revision
+    later: Sequence[str]
+    """Servers that lack the revision. They fetch it later."""
+    failures: Sequence[str] = ()
+    """Why servers that had agreed did not take the revision."""
+
+
+class ConfigurationKeeper:
+    """Makes and takes revisions on this server.
+
+    After a FarmError a revision may be archived all the same, here or elsewhere. It then still comes into force.
+    """
+
+    def __init__(
+        self,
+        farm_toml: Path,
+        state_dir: Path,
+        tell: TellEvent,
+        reload: Callable[[], None],
+        ask: AskServer,
+        examine: Callable[[FarmConfig, bool], Collection[FarmError]],
+    ) -> None:
+        """`examine` lists why this host could not serve with a configuration.
+
+        If its second argument is True, it lists only what keeps farmd from starting.
+        """
+        self.farm_toml = farm_toml
+        self.archive = RevisionArchive(state_dir)
+        self._state_dir = state_dir
+        self._tell = tell
+        self._reload = reload
+        self._examine = examine
+        self.ask = ask
+        self.heard: HeardNodes = _nobody
+        self._lock = ChangeLock()
+        self.exclusion = ""
+        """Why another server does not accept this server as a member; "" if no server has refused it."""
+        self._strange_ns = 0
+        """Since when every server that answered has had other keys than this server; 0: the keys are the same."""
+        self.misnamed = Counter[str]()
+        """By member: how often in a row the server at its address showed a certificate for another address. Once means
+        nothing: a server whose address has changed renews its certificate.
+        """
+        self.unfit: tuple[RevisionRank, str] | None = None
+        """A revision that this server could not take, and the reason. The reason is "" if it removes this server."""
+        self.behind: dict[Member, str] = {}
+        """Other servers that said that they cannot take a revision, and why."""
+        self.reloaded: dict[RevisionRank, ClusterFiles] = {}  # See `inforce.reloaded`.
+        self._one_at_a_time = asyncio.Lock()
+        """One change is made or taken at a time on this server."""
+
+    def here(self) -> tuple[FarmConfig, ClusterFiles]:
+        """The parsed farm.toml and the cluster's files, as they are on this server's disk now."""
+        config = reader.load(self.farm_toml)
+        return config, folder.read(config)
+
+    def newest(self) -> Revision:
+        """The newest revision on this server; number 0 if nothing was ever applied."""
+        known = self.archive.newest()
+        return revision_zero(self.here()[1]) if known is None else known.revision
+
+    def basis(self) -> Revision:
+        """What a change begins with: the newest revision, with the files that reloads have put in force since."""
+        newest = self.newest()
+        return replace(newest, files=self.reloaded.get(newest.rank, newest.files))
+
+    def newest_config(self) -> FarmConfig:
+        """`basis`, parsed for this server. It lacks edits of farm.toml that are not in force."""
+        return parse_here(self.basis().files, self.farm_toml)
+
+    # -- orders of people -----------------------------------------------------------------------------------------
+
+    async def change(
+        self,
+        make: MakeFiles,
+        by: str,
+        *,
+        alone: bool = False,
+        is_join: bool = False,
+        is_verdict: bool = False,
+        is_trial: bool = False,
+        confirm_s: int = 0,
+        content: MirrorContent = NO_CONTENT,
+    ) -> Changed:
+        """Make the next revision on all servers. `make` derives its files from `basis`.
+
+        Refused if another server has something newer, or without a majority unless `alone`.
+        `is_join`: the new member has just called, so it exists. `is_verdict`: a person confirms or rolls back.
+        `is_trial`: all servers check the change, and none takes it.
+        """
+        async with self._one_at_a_time:
+            is_late = await asyncio.to_thread(self._install)
+            old = await asyncio.to_thread(self.newest)
+            basis = await asyncio.to_thread(self.basis)
+            if not is_verdict:
+                check_confirmed(old)
+            # Call `make` only under the lock: while a revision is installed, some files are old and some are new.
+            files, why = await asyncio.to_thread(make, basis)
+            is_same = old.number and old.files == basis.files == files and not old.confirm_s
+            # A new revision replaces what some nodes have reloaded. That would come into force when the others fail.
+            if is_same and (is_late or len({*(await self.heard()).values()} - {None}) <= 1):
+                if is_late:
+                    self._reload()
+                return Changed(old, old, ())
+            await asyncio.to_thread(self._check_in_time, old, why)
+            made_at = max(utc_text(), later(old.made_at), later(self._lock.latest))
+            new = old.next(files, made_at, by, why, confirm_s)
+            before, after = await self._check_step(basis.files, files, alone=alone)
+            servers = ChangeRound(self.ask, self._lock, new, before, after, alone=alone)
+            try:
+                agreed = await servers.get_majority(old, self.heard)
+                if not (alone or is_join):
+                    await check_agreed(before, after, agreed, self.heard)
+                check_content(after, agreed, content)
+                if not alone:
+                    check_new_pairs(before, after, agreed)
+                await asyncio.to_thread(self._check_in_time, old, why)  # Silent servers make the locks take long.
+                if not is_trial:
+                    await servers.spread(agreed, content, self._take)
+            except FarmError:
+                await servers.release_locks()
+                raise
+            await servers.release_locks()
+        if is_trial:
+            return Changed(old, old, ())
+        if after.me.id in servers.took:
+            self._reload()
+        check_taken(before.voters, servers.took, new, alone, servers.failures)
+        return Changed(old, new, [one.name for one in after.members if one.id not in servers.took], servers.failures)
+
+    # -- what other servers ask -----------------------------------------------------------------------------------
+
+    async def lock(self, new: Revision, based_on: RevisionRank, *, ends: bool, mirrors: Sequence[str] = ()) -> None:
+        """Grant another server the lock for making `new`; with `ends`, release that lock.
+
+        Raises a FarmError if this server has a newer revision, or finds a mistake in the files.
+        `mirrors`: the modules for which `new` gives this server a new mirror.
+        """
+        if ends:
+            self._lock.release(new.rank)
+            return
+        self._lock.grant(await asyncio.to_thread(self.newest), new, based_on, boot_ns())
+        try:
+            after = await asyncio.to_thread(self._check, new.files)
+            await asyncio.to_thread(refuse_former_mirrors, self._state_dir, after.me.name, mirrors)
+            if after.third_vote:
+                old = (await asyncio.to_thread(self.basis)).files
+                await try_store(await asyncio.to_thread(parse_here, old, self.farm_toml), after, old, new.files)
+        except FarmError:
+            self._lock.release(new.rank)
+            raise
+
+    async def take(self, new: Revision, *, needs_lock: bool = False, begins: str = "") -> None:
+        """Use `new` from now on. Refused if this server has a newer revision.
+
+        `needs_lock`: `new` is being made right now, so the server that makes it must still hold the lock here.
+
+        `begins`: a module whose new mirror begins with this server's files.
+        """
+        async with self._one_at_a_time:
+            newest = await asyncio.to_thread(self.newest)
+            if newest.rank == new.rank and self.archive.is_installed(newest):
+                return
+            if newest.rank > new.rank or (needs_lock and not self._lock.is_for(new.rank, boot_ns())):
+                raise overtaken(newest)
+            await asyncio.to_thread(partial(self._check, new.files, is_agreed=True))
+            await asyncio.to_thread(self._take, new, begins)
+        self._reload()
+
+    # -- by itself ------------------------------------------------------------------------------------------------
+
+    async def watch(self, others: Sequence[Member], *, is_in_force: bool = False) -> None:
+        """Fetch newer revisions and undo unconfirmed ones, until cancelled. `is_in_force`: see `_begin`."""
+        await self.catch_up(others, is_in_force=is_in_force)
+        while True:
+            left_s = await asyncio.to_thread(self.confirm_left_s)
+            if left_s is not None and left_s <= 0:
+                left_s = _OVERDUE_S
+            await asyncio.sleep(_ASK_S if left_s is None else min(_ASK_S, left_s))
+            with suppress(FarmError):  # The disk may have been full when the newest revision came.
+                await self._finish()
+            if others:
+                await asyncio.gather(*map(self._fetch, {random.choice(others), *self.behind}))
+            await self.take_back_unconfirmed()
+
+    async def _finish(self) -> None:
+        async with self._one_at_a_time:
+            await asyncio.to_thread(self._begin)
+            if not await asyncio.to_thread(self._install):
+                return
+        self._reload()
+
+    async def catch_up(self, others: Sequence[Member], *, is_in_force: bool = False) -> None:
+        """Fetch what this server missed while it was away. A farmd that cannot start still does this."""
+        with suppress(FarmError):  # The disk may be full; `watch` tries again.
+            await asyncio.to_thread(self._begin, is_in_force=is_in_force)
+        await asyncio.gather(*map(self._fetch, others))
+        await self.take_back_unconfirmed()
+
+    async def take_back_unconfirmed(self) -> None:
+        """If the newest revision was not confirmed in time, go back to the revision before it."""
+        left_s = await asyncio.to_thread(self.confirm_left_s)
+        if left_s is None or left_s > 0:
+            return
+        newest = self.newest()
+        if before := self.archive.before(newest):  # If this server lacks it, another server makes the undo.
+            undo = newest.taken_back(before)
+            try:
+                await self.take(undo)
+            except FarmError as error:
+                if self.newest().rank <= undo.rank:  # Otherwise a confirmation has come at the last moment.
+                    self._note_unfit(undo, error.cause, f"this server cannot undo revision {newest.number}: {error}")
+
+    def confirm_left_s(self) -> float | None:
+        """How long the newest revision still waits for `farmctl confirm`; None if it does not."""
+        known = self.archive.newest()
+        if known is None or not known.revision.confirm_s:
+            return None
+        return known.since_s + known.revision.confirm_s - time.time()
+
+    def is_undo_empty(self) -> bool:
+        """Whether the undo of the newest revision would leave all files as they are."""
+        newest = self.newest()
+        before = self.archive.before(newest)
+        return before is not None and newest.taken_back(before).files == newest.files
+
+    async def _fetch(self, member: Member) -> None:
+        with suppress(FarmError, LookupError, TypeError, ValueError):  # The peer is away or has another version.
+            newest = await asyncio.to_thread(self.newest)
+            try:
+                answer = await self.ask(member, NEWEST, {"place": list(newest.rank)})
+            except FarmError as error:
+                self.behind.pop(member, None)
+                if isinstance(error.__cause__, ssl.SSLCertVerificationError):
+                    if error.__cause__.verify_code == _OTHER_ADDRESS:
+                        self.misnamed[member.name] += 1
+                    else:
+                        self._strange_ns = self._strange_ns or boot_ns()
+                        if boot_ns() - self._strange_ns >= _REKEYING_NS:
+                            self.exclusion = f"{member.name} has other keys than this server"
+                raise
+            self.exclusion = ""
+            self._strange_ns = 0
+            del self.misnamed[member.name]
+            self.behind.pop(member, None)
+            if why := answer.get("why_unfit"):
+                self.behind[member] = str(why)
+            if answer["revision"]:
+                await self._take_theirs(member, Revision.unpack(answer["revision"]))
+
+    async def _take_theirs(self, member: Member, new: Revision) -> None:
+        try:
+            await self.take(new)
+        except FarmError as error:
+            me = (await asyncio.to_thread(self.here))[0].me
+            is_member = farm_text.has_member(new.files.farm_toml, me.name)
+            if not is_member:
+                if (await self.heard()).get(member.id) is not None:
+                    return  # The peer sends heartbeats to this server: a reload has added it, and makes no revision.
+                self.exclusion = f"revision {new.number} of the configuration has no member {me.name}"
+            text = f"this server cannot use revision {new.number}, which {member.name} has: {error}"
+            self._note_unfit(new, error.cause if is_member else "", text)
+
+    def _note_unfit(self, revision: Revision, why: str, event_text: str) -> None:
+        """Set `unfit`. The event is told once, though this server tries the revision again and again."""
+        if self.unfit != (revision.rank, why):
+            self.unfit = revision.rank, why
+            self._tell("configuration.rejected", event_text)
+
+    # -- how it is done -------------------------------------------------------------------------------------------
+
+    async def _check_step(self, old: ClusterFiles, new: ClusterFiles, *, alone: bool) -> tuple[FarmConfig, FarmConfig]:
+        """Check a change on this server, before other servers are asked. Returns the configuration before and after."""
+        after = await asyncio.to_thread(self._check, new)
+        before = await asyncio.to_thread(parse_here, old, self.farm_toml)
+        check_change(before, after)
+        await try_store(before, after, old, new)
+        if not alone:
+            check_members(before, after)
+            mirrors = new_mirrors(before, after, after.me)
+            await asyncio.to_thread(refuse_former_mirrors, self._state_dir, after.me.name, mirrors)
+            await asyncio.to_thread(check_roll, before, after, ConfigStore(self._state_dir))
+        return before, after
+
+    def _check_in_time(self, old: Revision, why: str) -> None:
+        """Refused if the change `why` confirms `old` too late. Other servers may have undone `old` already."""
+        if why == confirmation_of(old.number) and (self.confirm_left_s() or 0) < 0:
+            cause = f"the {old.confirm_s} s for confirming revision {old.number} are over, so farmd undoes it"
+            raise Refused("the change", cause, f"To have it again, run `farmctl rollback {old.number}`")
+
+    def _check(self, files: ClusterFiles, *, is_agreed: bool = False) -> FarmConfig:
+        """Raises a FarmError if this server could not use `files`.
+
+        Faults that the newest revision has, too, are ignored: they would block every change. `is_agreed`: the other
+        servers use `files` already, so only faults that keep farmd from starting count.
+        """
+        config = parse_here(files, self.farm_toml)
+        if found := self._examine(config, is_agreed):
+            known: Collection[FarmError] = ()
+            with suppress(FarmError):
+                known = self._examine(self.newest_config(), is_agreed)
+            for fault in new_faults(found, known):
+                raise fault
+        return config
+
+    def _begin(self, *, is_in_force: bool = False) -> None:
+        """If the archive is empty, archive the files that farmd started with as revision 0, so that later edits show.
+
+        `is_in_force`: these files are in force. They then also replace a revision 0 that is the newest revision.
+        """
+        if self.archive.newest() is None or (is_in_force and self.newest().number == 0):
+            files = self.archive.used() or self.here()[1]  # Somebody may have edited the files since farmd came up.
+            zero = revision_zero(replace(files, farm_toml=shared(files.farm_toml)))
+            with writing("the archive of the configuration", "See `df`, then apply the change again"):
+                self.archive.set_installed(zero)  # Before `add`, or the next start might overwrite an edit.
+                self.archive.add(zero)
+
+    def _install(self) -> bool:
+        """Install the files of the newest revision. Returns False if they were installed already."""
+        tell = partial(self._tell, "configuration.edited")
+        return install(self.farm_toml, self.archive, tell, self.reloaded.values())
+
+    def _take(self, new: Revision, begins: str = "") -> None:
+        """Archive `new`, then install its files. After a power cut in between, `folder.finish` installs them."""
+        self._begin()
+        with writing(f"revision {new.number} of the configuration", "See `df`, then apply it again"):
+            self.archive.add(new)
+            self._install()
+            if f"{begins}/module.toml" in new.files.modules:
+                # Write the mark last: the mark of a failed change would choose the first content for a later change.
+                mark = self._state_dir / "modules" / begins / memory.FIRST
+                mark.parent.mkdir(parents=True, exist_ok=True)
+                replace_file(mark, b"")
+        self._lock.release(new.rank)
+        text = f"revision {new.number} of the configuration, by {new.made_by}: {new.why}"
+        self._tell("configuration.changed", text, {"revision": new.number, "by": new.made_by})

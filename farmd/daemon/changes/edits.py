@@ -1,0 +1,71 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Computes the cluster's files after a rollback, or after a module is added, changed or removed. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+
+from farmd.base.errors import Refused
+from farmd.config.farm.values import FarmConfig
+from farmd.config.module.folder import check_name, without_replaced_rules
+from farmd.joining import farm_text
+from farmd.revisions.files import ClusterFiles, StoredFile, same_members
+
+MODULE_TOML = "/module.toml"
+
+
+def back_to(
+    number: int, old: ClusterFiles, files: ClusterFiles, since: Iterable[ClusterFiles] = ()
+) -> tuple[ClusterFiles, str]:
+    """The files `old` of revision `number`, with today's members and keys. Refused if only those differ.
+
+    A rollback gives the same files as the timed undo (`undone_to`), but it neither adds nor removes a server.
+    The later revisions `since` show whether a server was renamed, or was removed before a new server got its number.
+    """
+    back = earlier = files.with_those_of(old)
+    stayed = [{was["name"] for was, _ in same_members(old.farm_toml, one.farm_toml)} for one in (*since, files)]
+    for name in farm_text.gone(old.farm_toml, files.farm_toml) - set.intersection(*stayed):
+        back = without_member(back, name)
+    back = files.undone_to(back)
+    back = replace(back, farm_toml=farm_text.with_servers_of(back.farm_toml, files.farm_toml))
+    if back == files and back != earlier:
+        cause = "it differs only in servers, their names or their addresses, and a rollback leaves those as they are"
+        step = (
+            "If the change waits for `farmctl confirm`, run that first. Correct a name or an address in farm.toml, "
+            "and run `farmctl apply`. `farmctl remove NODE` takes a server out"
+        )
+        raise Refused(f"revision {number}", cause, step)
+    if back == files and back != old:
+        cause = "it differs only in its keys, and a rollback leaves those as they are"
+        raise Refused(f"revision {number}", cause, "To undo an earlier change, name a revision of `farmctl history`")
+    kept = ["the keys"] * (earlier != old) + ["the servers and their addresses"] * (back != earlier)
+    return back, f"back to revision {number}" + (f", except for {', '.join(kept)}" if kept else "")
+
+
+def with_module(
+    files: ClusterFiles, config: FarmConfig, module: str, text: str | None, packed: Mapping[str, StoredFile] | None
+) -> tuple[ClusterFiles, str]:
+    """`files` with the module's `packed` files, or with `text` as its module.toml. With neither, it is removed."""
+    check_name(module)
+    others = {path: file for path, file in files.modules.items() if not path.startswith(f"{module}/")}
+    if packed is not None:
+        what = "changed" if len(others) < len(files.modules) else "added"
+        return replace(files, modules={**others, **packed}), f"module {module} is {what}"
+    if text is None:
+        farm_toml = without_replaced_rules(files.farm_toml, config.modules, module)
+        return replace(files, farm_toml=farm_toml, modules=others), f"module {module} is removed"
+    path = f"{module}{MODULE_TOML}"
+    what = "changed" if path in files.modules else "added"
+    changed = {**files.modules, path: StoredFile(text.encode())}
+    return replace(files, modules=changed), f"module {module} is {what}"
+
+
+def without_member(files: ClusterFiles, name: str) -> ClusterFiles:
+    """`files` without the member `name`, its vote and its weights. NotFound without such a member."""
+    modules = dict(files.modules)
+    for path, file in files.modules.items():
+        if path.endswith(MODULE_TOML):
+            text = farm_text.without_weight(file.data.decode(errors="surrogateescape"), name)
+            modules[path] = replace(file, data=text.encode(errors="surrogateescape"))
+    return replace(files, farm_toml=farm_text.without_member(files.farm_toml, name), modules=modules)

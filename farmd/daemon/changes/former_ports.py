@@ -1,0 +1,79 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Remembers the ports of mirror modules, and finds rules that spread a removed module's clients over several nodes.
+
+A removed module leaves two copies of its data, and such a rule lets both take writes. farmd cannot see when the second
+copy is gone. So a module's file stays in the state folder until a person deletes it.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from farmd.base.errors import Refused
+from farmd.base.files.durable import replace_file
+from farmd.config.farm.values import FarmConfig
+from farmd.daemon.policy.traffic import START, START_ELSEWHERE
+from farmd.model.answers import ProblemData
+from farmd.model.rules import Rule
+
+_FOLDER = "mirrored-ports"
+
+
+def note_ports(config: FarmConfig) -> None:
+    """Write the ports of each mirror module down. If the disk refuses, the next farmd tries again."""
+    for module in (one for one in config.modules if one.pair):
+        file = config.state_dir / _FOLDER / module.name
+        ports = [(str(rule.vip), rule.protocol, rule.ports.start, rule.ports.stop) for rule in module.rules]
+        data = json.dumps(ports).encode()
+        with suppress(OSError):
+            if not file.exists() or file.read_bytes() != data:
+                file.parent.mkdir(parents=True, exist_ok=True)
+                replace_file(file, data)
+
+
+def two_writers(config: FarmConfig) -> Iterator[Refused]:
+    """An error for each rule that gives a former mirror module's port to several nodes. Another module may do that."""
+    modules, mirrored = {one.name for one in config.modules}, {one.name for one in config.modules if one.pair}
+    files: list[Path] = []
+    with suppress(OSError):
+        files = sorted(one for one in (config.state_dir / _FOLDER).glob("[!.]*") if one.name not in mirrored)
+    for file in files:
+        for rule in _on_ports(config.rules, file):
+            is_shared = sum(weight > 0 for weight in config.weights[rule.group].values()) > 1
+            if is_shared and config.groups[rule.group].name not in modules - {file.name}:
+                cause = f"without the mirror of module {file.name}, it can send clients to two databases"
+                step = (
+                    f"Take that rule out: `farmctl module remove {file.name}` does so while the module is there. "
+                    f"Only if several servers may serve that port at once, delete {file} on each server"
+                )
+                yield Refused(f"rule {rule.place}", cause, step)
+
+
+def with_two_writers(config: FarmConfig, problems: Sequence[ProblemData]) -> list[ProblemData]:
+    """`problems`, after those of `two_writers`. While there are such, no problem advises to start a service."""
+    faults = list(two_writers(config))
+    shown = [ProblemData(severity="error", text=f"{f.subject}: {f.cause}", next_step=f.next_step) for f in faults]
+    for problem in problems:
+        if faults and problem["next_step"].startswith((START, START_ELSEWHERE)):
+            shown.append({**problem, "next_step": f"Do not start a second database: first fix {faults[0].subject}"})
+        else:
+            shown.append(problem)
+    return shown
+
+
+def _on_ports(rules: Sequence[Rule], file: Path) -> list[Rule]:
+    """Those of `rules` that have a port which `file` names; none if the file is damaged."""
+    with suppress(OSError, ValueError, TypeError):
+        noted = json.loads(file.read_bytes())
+        return [
+            rule
+            for rule in rules
+            if any(
+                (vip, protocol) == (str(rule.vip), rule.protocol) and start < rule.ports.stop and rule.port < stop
+                for vip, protocol, start, stop in noted
+            )
+        ]
+    return []

@@ -1,0 +1,224 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Finds settings of a valid farm.toml that do not fit this server or its network. Used before each change."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+
+from farmd.base.errors import FarmError, KernelError, Refused
+from farmd.cluster.engine.config_store import ConfigStore
+from farmd.cluster.engine.net.transport import is_taken
+from farmd.config.farm.values import Delivery, FarmConfig, Profile
+from farmd.config.mirror import reader
+from farmd.daemon.changes.former_ports import two_writers
+from farmd.filter.routes import peer_macs
+from farmd.host import systemd
+from farmd.host.frames import claims
+from farmd.host.frames.gateway import reachable
+from farmd.host.net import addresses, interfaces
+from farmd.host.vips import setup, unfiltered
+from farmd.joining import founding, frames
+from farmd.mirror.datapath.copy_state import has_generation
+
+_SYSTEMD_S = 2.0
+"""How long a change waits for systemd to say whether it knows a unit."""
+_GATEWAY_S = 1.0
+"""How long a change waits for a new gateway to answer."""
+
+
+def new_faults(found: Iterable[FarmError], known: Iterable[FarmError]) -> Iterator[FarmError]:
+    """The faults that are not `known`. A fault of the present configuration must not block every change."""
+    old = set(map(str, known))
+    return (fault for fault in found if str(fault) not in old)
+
+
+def host_faults(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
+    """What `apply` and `reload` test on each server for a change from `now`. Call it in a thread."""
+    yield from setup.obstacles(config).values()
+    yield from mirrored_by_hand(config)
+    yield from two_writers(config)
+    yield from unknown_services(config, now)
+    yield from address_faults(config)
+    yield from taken_port(config, now)
+    yield from lacking_flood(config, now)
+    yield from silent_gateway(config, now)
+
+
+def silent_gateway(config: FarmConfig, now: FarmConfig) -> Iterator[Refused]:
+    """An error if profile `available` gets a new gateway that does not answer. Call it in a thread.
+
+    A server that is alone would lose its lease by that change, and without a lease no undo comes into force.
+    """
+    if config.profile is not Profile.AVAILABLE or config.gateway is None or config.gateway == now.gateway:
+        return
+    link, me = interfaces.facts(interfaces.for_clients(config))[0], config.me
+    with suppress(OSError):  # This server lacks the means to ask, which says nothing about the gateway.
+        if not asyncio.run(reachable(config.gateway, link, _GATEWAY_S, me.addresses[0], config.shared_mac)):
+            cause = f"it does not answer on {link.name}, so {me.name} would not serve without the other server"
+            yield Refused(f"gateway {config.gateway}", cause, "Check `gateway` in farm.toml against `ip route`")
+
+
+def taken_port(config: FarmConfig, now: FarmConfig) -> Iterator[Refused]:
+    """An error if another program has the new heartbeat port. A port that our engine may have is not tested."""
+    is_new = config.port != now.port and config.port not in ConfigStore(now.state_dir).ports(now)
+    if is_new and is_taken(config.me.addresses, config.port):
+        step = "Choose another `port` in farm.toml, or stop that program: `ss -ulnp` names it"
+        yield Refused(f"UDP port {config.port}", f"another program on {config.me.name} uses it", step)
+
+
+def taken_vips(config: FarmConfig, now: FarmConfig) -> Iterator[Refused]:
+    """An error for each VIP that `now` lacks, and for which a host outside of the farm answers. Takes seconds."""
+    new = tuple(vip for vip in config.vips if vip not in now.vips)
+    if not (new and config.filters):
+        return
+    with suppress(KernelError):  # If the network cannot be asked now, `farmctl status` reports a rival later.
+        links = interfaces.facts(interfaces.for_clients(config))
+        for vip, macs in claims.rivals(replace(config, vips=new), links).items():
+            if others := macs - peer_macs(now):  # Nodes that have reloaded earlier may serve the VIP already.
+                cause = f"another host has it: {', '.join(mac.hex(':') for mac in sorted(others))}"
+                yield Refused(f"VIP {vip}", cause, "Give an address that no host has, or first take it off that host")
+
+
+def address_faults(config: FarmConfig) -> Iterator[KernelError]:
+    """An error for each address that does not fit this server.
+
+    These are: a member address that it lacks; a reserved VIP; a VIP whose network is only on cards without the filter;
+    a virtual MAC that one of its cards has.
+    """
+    there = addresses.places()
+    for address in (one for one in config.me.addresses if one not in there):
+        cause = f"{config.me.name} does not have it, so no node could reach it there"
+        step = "Correct its [[member]] in farm.toml, or first add the address to the server, beside the old one"
+        yield KernelError(f"address {address}", cause, step)
+    for vip in config.vips if config.filters else ():
+        if cause := founding.why_reserved(vip):
+            yield KernelError(f"VIP {vip}", cause, "Give an address that a server could have")
+    yield from unfiltered.unfiltered(config).values()
+    for link in interfaces.every() if config.delivery is Delivery.FLOOD else ():
+        if link.mac in (config.virtual_mac, config.spare_mac):
+            cause = (
+                f"{link.name} of {config.me.name} has the address {link.mac.hex(':')}, "
+                "so switches would bring all clients there"
+            )
+            step = (
+                "Remove virtual_mac from farm.toml, or choose one that no host has. "
+                "farmd also uses that address with its last bit flipped, so no host may have that one either"
+            )
+            yield KernelError(f"virtual_mac {config.virtual_mac.hex(':')}", cause, step)
+
+
+def refuse_wrong_card(edited: FarmConfig, now: FarmConfig) -> None:
+    """Refused if the `interfaces` of `edited` miss a VIP's network, and those of `now` do not."""
+    if edited.interfaces == now.interfaces:
+        return
+    with suppress(KernelError):
+        interfaces.facts(interfaces.for_clients(now))  # farmd must not go back to a card that is gone.
+        known = unfiltered.unfiltered(replace(edited, interfaces=now.interfaces))
+        for vip, fault in unfiltered.unfiltered(edited).items():
+            if vip not in known:
+                raise Refused(fault.subject, f"with this edit of [node], {fault.cause}", fault.next_step)
+
+
+def mirrored_by_hand(config: FarmConfig) -> Iterator[Refused]:
+    """An error for each directory of a module that overlaps one of a mirror that a person has made on this server."""
+    pairs = [one.pair for one in config.modules if one.pair and config.me.name in one.pair.nodes]
+    state = config.state_dir / "mirrors"
+    for name in reader.mirror_names(state) if pairs else ():
+        try:
+            mirror = reader.load_or_recall(state / name)
+        except FarmError:
+            continue  # A file that cannot be read names no directory.
+        if mirror.has_module(state / name):
+            continue
+        step = (
+            f"Stop the application. Run `farmctl mirror stop {mirror.name}` and `farmctl mirror remove {mirror.name}` "
+            "on both servers: the files stay. Then start the application where the mirror was primary, "
+            "and add the module there"
+        )
+        for path in (path for pair in pairs for path in pair.directories):
+            for theirs in mirror.directories:
+                if how := reader.overlap(theirs.path, os.path.realpath(path)):
+                    cause = f"mirror {mirror.name} replicates it on {config.me.name} already"
+                    if path != theirs.path:
+                        cause = f"it {how} {theirs.path}, which mirror {mirror.name} replicates on {config.me.name}"
+                    yield Refused(path, cause, step)
+
+
+def refuse_former_mirrors(state_dir: Path, server: str, new: Iterable[str]) -> None:
+    """Refused if this `server` still has a mirror with the name of a `new` one: its old copy would count as newer."""
+    for name in new:
+        if has_generation(state_dir / "mirrors" / name):
+            step = (
+                f"Try again when `farmctl mirror status` on {server} no longer lists it. "
+                "farmd removes the mirror of a removed module by itself; if this persists, see `farmctl events` there"
+            )
+            raise Refused(f"module {name}", f"{server} still has an earlier mirror of this name", step)
+
+
+def lacking_flood(config: FarmConfig, now: FarmConfig) -> Iterator[KernelError]:
+    """An error if `config` has a virtual MAC that `now` does not use, and the switch does not bring its frames here.
+
+    This is the test of `farmctl init`. It takes up to 2 s, and finds nothing if no neighbour answers over IPv4.
+    """
+    is_new = (config.delivery, config.virtual_mac) != (now.delivery, now.virtual_mac)
+    if not (is_new and config.filters and config.shared_mac is not None):
+        return
+    floods = config.delivery is Delivery.FLOOD
+    # Many routers ignore ARP that names a group address, so with multicast the test asks only another node.
+    known = [config.gateway if floods else None, *(node.addresses[0] for node in config.nodes if node != config.me)]
+    neighbour = next((one for one in known if one is not None and one.version == 4), None)
+    link = interfaces.facts(interfaces.for_clients(config))[0]
+    if not frames.floods_to(link, neighbour, config.virtual_mac):
+        cause = f"frames for the virtual MAC do not reach {config.me.name}, so its clients would get no answer"
+        what = "unknown unicast" if floods else f"frames for {config.virtual_mac.hex(':')}"
+        step = f'Let the switch flood {what} to the ports of all nodes, or use delivery = "directed"'
+        yield KernelError(f'delivery "{config.delivery}"', cause, step)
+
+
+def unknown_services(config: FarmConfig, now: FarmConfig) -> Iterator[Refused]:
+    """An error for each service that `config` adds to a module of `now`, if this server needs the unit and lacks it.
+
+    It finds nothing if systemd does not answer. Call it in a thread.
+    """
+    had = {one.name: one.services for one in now.modules}
+    me = config.me.name
+    if config.me not in config.nodes or not systemd.present():
+        return
+    mine = [one for one in config.modules if one.name in had and (one.pair is None or me in one.pair.nodes)]
+    with suppress(FarmError, TimeoutError):
+        for module in mine:
+            for unit in (one for one in module.services if one not in had[module.name]):
+                if asyncio.run(asyncio.wait_for(systemd.show(unit), _SYSTEMD_S)).load == "not-found":
+                    step = f"Correct the name in {module.source}, or first install the service there"
+                    yield Refused(f"module {module.name}", f'systemd on {me} knows no service "{unit}"', step)
+
+
+def services_warning(before: FarmConfig, after: FarmConfig) -> str:
+    """What `diff` and `apply` add for each service that a module loses; "" if no module loses one."""
+    kept = {one.name: one.services for one in after.modules}
+    return "".join(
+        f"\n\nfarmd stops the service {unit}: module {module.name} no longer names it"
+        for module in before.modules
+        for unit in module.services
+        if module.name in kept and unit not in kept[module.name]
+    )
+
+
+def delivery_warning(before: FarmConfig, after: FarmConfig) -> str:
+    """What `diff` and `apply` add for a change to a delivery that needs a switch or a balancer; "" for any other."""
+    if after.delivery in (before.delivery, Delivery.DIRECTED):
+        return ""
+    if after.delivery is Delivery.EXTERNAL:
+        return (
+            '\n\nWith delivery "external" clients get no answer unless a load balancer brings them to the nodes'
+            "\n`status` cannot tell whether one does. `farmctl apply --confirm 60` takes the change back by itself"
+        )
+    return (
+        f'\n\nWith delivery "{after.delivery}" clients get no answer unless the switch brings each frame to all nodes'
+        "\n`farmctl apply --confirm 60` takes the change back by itself; `farmctl doctor --flood-test` tests the switch"
+    )

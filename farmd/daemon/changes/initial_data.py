@@ -1,0 +1,61 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Whose files a new mirror begins with, as part of a change of the configuration. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import NamedTuple
+
+from farmd.base.errors import BadRequest, Refused
+from farmd.config.farm.values import FarmConfig, Member
+from farmd.model.nodes import NodeId
+
+
+class MirrorContent(NamedTuple):
+    """A module whose mirror is new, and the server whose files are its first content."""
+
+    module: str
+    node: str
+
+    def on(self, member: Member) -> str:
+        """The module's name if `member` has the first content, else ""."""
+        return self.module if member.name == self.node else ""
+
+
+NO_CONTENT = MirrorContent("", "")
+
+
+def check_content(after: FarmConfig, agreed: Collection[NodeId], content: MirrorContent) -> None:
+    """Raise Refused unless the server with the first content is in `agreed`, the servers that agree to this change.
+
+    Otherwise the module would wait until a person promotes a copy.
+    """
+    module, node = content
+    pair = next((one.pair for one in after.modules if one.name == module), None)
+    if module and (pair is None or node not in pair.nodes):
+        raise BadRequest("first", f"module {module} keeps no data on {node}", "Name one of its two servers")
+    if module and not any(member.name == node and member.id in agreed for member in after.members):
+        cause = f"{node} has the module's data, but does not answer"
+        raise Refused(f"module {module}", cause, "Try again when it does")
+
+
+def check_new_pairs(before: FarmConfig, after: FarmConfig, agreed: Collection[NodeId]) -> None:
+    """Raise Refused unless both servers of each new mirror are in `agreed`.
+
+    A server that is away may still have the mirror of a removed module. Its old copy would then count as the newer one.
+    """
+    for module, node in absent_from_new_pairs(before, after, agreed):
+        cause = f"a new mirror needs both of its servers, and {node} does not answer"
+        raise Refused(f"module {module}", cause, f"Bring {node} back, then try again; nothing was changed")
+
+
+def absent_from_new_pairs(before: FarmConfig, after: FarmConfig, agreed: Collection[NodeId]) -> list[tuple[str, str]]:
+    """Module and server, for each server of a new mirror that is not in `agreed`."""
+    away = (member for member in after.members if member.id not in agreed)
+    return [(name, member.name) for member in away for name in new_mirrors(before, after, member)]
+
+
+def new_mirrors(before: FarmConfig, after: FarmConfig, member: Member) -> list[str]:
+    """The modules for which `member` gets a new mirror."""
+    known = {one.name for one in before.modules if one.pair}
+    return [one.name for one in after.modules if one.pair and one.name not in known and member.name in one.pair.nodes]

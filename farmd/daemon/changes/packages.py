@@ -1,0 +1,80 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A module that comes through the API as one file: what it would do in this farm, and its files."""
+
+from __future__ import annotations
+
+import base64
+import binascii
+import tempfile
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from farmd.base.errors import BadRequest, FarmError
+from farmd.config.module import store
+from farmd.config.module.folder import load_any
+from farmd.config.safekit.explain import Explained, explain
+from farmd.config.safekit.package import is_package, unpack
+from farmd.daemon.runtime.routes import Body
+from farmd.model.answers import ErrorData
+from farmd.revisions import folder
+from farmd.revisions.files import StoredFile
+
+
+@dataclass(frozen=True, slots=True)
+class SentPackage:
+    """A file that somebody has sent."""
+
+    file: Path
+    words: Sequence[Explained]
+    macros: Mapping[str, str]
+    """The package's own macros."""
+    changed: Mapping[str, str]
+    """Macros that the caller changed. A form sends all macros, but farmd may choose values for the unchanged ones."""
+
+
+def examine(body: Body, farm_toml: Path) -> dict[str, Any]:
+    """Explain a package, and check whether it fits this farm. Raises FarmError.
+
+    In the answer, `words` explain its userconfig.xml, `macros` are all that can be set, `text` says what the module
+    does, and `problem` says why it cannot be added like this.
+    """
+    text, problem = "", None
+    with _opened(body) as sent:
+        try:
+            with store.prepared(farm_toml, sent.file, sent.changed, body.value("module", str)) as staged:
+                text = load_any(staged).summary
+        except FarmError as error:
+            subject = error.subject.removeprefix(f"{sent.file}/")
+            problem = ErrorData(code=error.code, subject=subject, cause=error.cause, next_step=error.next_step)
+    words = [{"line": one.line, "word": one.word.strip(), "effect": one.effect, "text": one.says} for one in sent.words]
+    return {"words": words, "macros": {**sent.macros, **sent.changed}, "text": text, "problem": problem}
+
+
+def files_of(body: Body, farm_toml: Path) -> Mapping[str, StoredFile]:
+    """The package's files as a revision holds them, by path below `modules/`. Raises FarmError."""
+    with (
+        _opened(body) as sent,
+        store.prepared(farm_toml, sent.file, sent.changed, body.value("module", str)) as staged,
+    ):
+        return dict(folder.modules_in(staged.parent))
+
+
+@contextmanager
+def _opened(body: Body) -> Iterator[SentPackage]:
+    macros = body.values.get("macros", {})
+    if not isinstance(macros, dict):
+        raise BadRequest("macros", "the value is not a JSON object", "Send their names and values")
+    try:
+        data = base64.b64decode(body.value("package", str), validate=True)
+    except binascii.Error as error:
+        raise BadRequest("package", "it is not base64", "Send the file's bytes in base64") from error
+    with tempfile.TemporaryDirectory() as name:
+        file, unpacked = Path(name) / f"package{store.PACKAGE_SUFFIX}", Path(name) / "module"
+        file.write_bytes(data)
+        unpack(file, unpacked)
+        words, own = explain(unpacked) if is_package(unpacked) else ([], {})
+        changed = {str(macro): str(value).strip() for macro, value in macros.items() if value != own.get(macro)}
+        yield SentPackage(file, words, own, changed)

@@ -1,0 +1,151 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What the server that makes a revision asks of the other servers: first their locks, then to take the revision.
+
+`farmd.revisions.change_lock` says why the locks are needed. `ConfigurationKeeper` answers on the other servers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+
+from farmd.base.clock import boot_ns
+from farmd.base.errors import DaemonUnreachable, FarmError, PeerError, TimedOut, error_of
+from farmd.config.farm.values import FarmConfig, Member
+from farmd.daemon.changes.initial_data import MirrorContent, absent_from_new_pairs, new_mirrors
+from farmd.daemon.runtime.configs import HeardNodes, check_reached
+from farmd.model.nodes import NodeId
+from farmd.revisions.change_lock import LOCK_NS, ChangeLock, has_majority
+from farmd.revisions.revision import Revision
+
+LOCK, TAKE, NEWEST = (f"/v1/configuration/{what}" for what in ("lock", "take", "newest"))
+"""What servers ask each other."""
+_TRIES = 10
+_RETRY_S = 1.0
+_AWAY = (PeerError, DaemonUnreachable, TimedOut)
+
+AskServer = Callable[[Member, str, Mapping[str, Any]], Awaitable[Mapping[str, Any]]]
+"""POSTs to another server's API and returns the answer's data. Raises FarmError; `_AWAY` if the server is away."""
+
+
+class ChangeRound:
+    """Brings one new revision to the servers. Call `get_majority`, then `spread`, and in any case `release_locks`."""
+
+    def __init__(
+        self, ask: AskServer, lock: ChangeLock, new: Revision, before: FarmConfig, after: FarmConfig, *, alone: bool
+    ) -> None:
+        """`lock` is this server's own. `new` changes the configuration from `before` to `after`.
+
+        `alone`: the change needs no majority.
+        """
+        self._ask = ask
+        self._lock = lock
+        self._new = new
+        self._before = before
+        self._after = after
+        self._me = after.me
+        self._alone = alone
+        stay = {member.id for member in after.members}
+        # Ask at the old addresses: a server that gets a new address can then object to a typing error in it.
+        self._asked = [member for member in before.members if member.id in stay]
+        self.took: set[NodeId] = set()
+        """The servers that have taken the revision."""
+        self.failures: list[str] = []
+        """Why servers that had granted their lock did not take the revision."""
+
+    async def get_majority(self, old: Revision, heard: HeardNodes) -> set[NodeId]:
+        """Get the locks for replacing `old`, and return the servers that granted theirs.
+
+        Raises a FarmError if a server refuses, or if the change needs a majority and has none.
+        """
+        until_ns = boot_ns() + LOCK_NS * 2 // 3  # Soon after that, the first locks run out.
+        agreed = await self._get_locks(self._asked, old)
+        if self._alone:
+            return agreed
+        for _ in range(_TRIES):
+            absent = absent_from_new_pairs(self._before, self._after, agreed)
+            if (has_majority(self._before.voters, agreed) and not absent) or boot_ns() > until_ns:
+                break
+            await asyncio.sleep(_RETRY_S)  # Their farmd may be restarting after the last change.
+            agreed |= await self._get_locks([one for one in self._asked if one.id not in agreed], old)
+        await check_reached(self._before, self._asked, agreed, heard)
+        return agreed
+
+    async def spread(
+        self, agreed: Collection[NodeId], content: MirrorContent, take_here: Callable[[Revision, str], None]
+    ) -> None:
+        """Give the revision to the other servers in `agreed`. Then take it on this server by `take_here`, in a thread.
+
+        If no other server took it, this server takes it only if it needs no other for a majority. An error of
+        `take_here` is raised only if no server has the revision: otherwise the revision spreads all the same.
+        """
+        me = self._me
+        others = [member for member in self._asked if member.id in agreed and member.id != me.id]
+        reasons = await asyncio.gather(*(self._give(member, content.on(member)) for member in others))
+        self.took = {member.id for member, why in zip(others, reasons, strict=True) if not why}
+        self.failures = [why for why in reasons if why]
+        if not (self.took or self._alone or has_majority(self._before.voters, {me.id})):
+            return
+        try:
+            await asyncio.to_thread(take_here, self._new, content.on(me))
+            self.took.add(me.id)
+        except FarmError as error:
+            if not self.took:
+                raise
+            self.failures.append(f"on {me.name} {error.cause}")
+
+    async def release_locks(self) -> None:
+        """Release the locks of all servers that have not taken the revision: a silent one may have granted its lock.
+
+        A server that takes the revision releases its lock itself. A lock that nobody releases runs out.
+        """
+        self._lock.release(self._new.rank)
+        question = {"revision": self._new.pack(), "based_on": list(self._new.rank), "ends": True}
+        locked = [member for member in self._asked if member.id not in self.took]
+        await asyncio.gather(*(self._ask(member, LOCK, question) for member in locked), return_exceptions=True)
+
+    async def _get_locks(self, members: Sequence[Member], old: Revision) -> set[NodeId]:
+        """Get the lock from `members`, and return the servers that granted it.
+
+        Servers are asked in the order of their ids until one grants it, then the rest at once. So of two simultaneous
+        changes, one wins.
+        """
+        agreed: set[NodeId] = set()
+        question = {"revision": self._new.pack(), "based_on": list(old.rank), "ends": False}
+
+        async def ask(member: Member) -> None:
+            with suppress(*_AWAY):
+                if member.id == self._me.id:
+                    self._lock.grant(old, self._new, old.rank, boot_ns())
+                else:
+                    await self._ask_for_lock(member, question)
+                agreed.add(member.id)
+
+        waiting = sorted(members, key=lambda member: member.id)
+        while waiting and not agreed:
+            await ask(waiting.pop(0))
+        for answer in await asyncio.gather(*map(ask, waiting), return_exceptions=True):
+            if isinstance(answer, BaseException):
+                raise answer
+        return agreed
+
+    async def _ask_for_lock(self, member: Member, question: Mapping[str, Any]) -> None:
+        # A server that has missed a module's removal cannot tell by itself that the module is new.
+        if not self._alone and (names := new_mirrors(self._before, self._after, member)):
+            question = {**question, "new_mirrors": "\n".join(names)}
+        try:
+            await self._ask(member, LOCK, question)
+        except _AWAY:
+            raise
+        except FarmError as error:  # Add the server's name, so that people know where to fix it.
+            raise error_of(error.code, f"{member.name}: {error.subject}", error.cause, error.next_step) from error
+
+    async def _give(self, member: Member, begins: str) -> str:
+        """Why `member` has not taken the revision; "" if it has."""
+        try:
+            await self._ask(member, TAKE, {"revision": self._new.pack()} | ({"first": begins} if begins else {}))
+        except FarmError as error:
+            return f"{member.name} went away" if isinstance(error, _AWAY) else f"on {member.name} {error.cause}"
+        return ""

@@ -1,0 +1,424 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The API's paths below /v1/configuration: for `farmctl apply` and its like, and for the other servers."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any
+
+from starlette.requests import Request
+
+from farmd.base.errors import BadRequest, FarmError, Refused
+from farmd.base.phrases import listed
+from farmd.cluster.engine.config_store import ConfigStore
+from farmd.cluster.engine.settings.fingerprint import check_change
+from farmd.cluster.protocol.values.binary import read_roll
+from farmd.config.farm.values import FarmConfig
+from farmd.config.store_url import part_of
+from farmd.daemon.changes import packages, rules
+from farmd.daemon.changes.coordinator import ConfigurationKeeper
+from farmd.daemon.changes.edits import MODULE_TOML, back_to, with_module, without_member
+from farmd.daemon.changes.host_rules import taken_vips
+from farmd.daemon.changes.initial_data import MirrorContent
+from farmd.daemon.changes.round import LOCK, NEWEST, TAKE
+from farmd.daemon.changes.warnings import node_warning, undo_warning, warnings, weights_warning
+from farmd.daemon.membership.third_vote import make_store_folder
+from farmd.daemon.policy.preflight import refuse_dark_weights
+from farmd.daemon.runtime.configs import (
+    check_attachment,
+    check_key,
+    check_node_table,
+    check_numbers,
+    check_roles,
+    parse_here,
+)
+from farmd.daemon.runtime.controller import ApiPath, Part, PartStatus
+from farmd.daemon.runtime.routes import Body
+from farmd.joining import certificates, farm_text
+from farmd.model.answers import Operation, ProblemData
+from farmd.model.callers import AccessRole
+from farmd.model.view import View
+from farmd.revisions import folder, rekeying
+from farmd.revisions.change_lock import check_confirmed, overtaken
+from farmd.revisions.files import ClusterFiles, difference, edited, shared, summary
+from farmd.revisions.rekeying import KeyStep
+from farmd.revisions.revision import Revision, RevisionRank, confirmation_of
+
+_MOST_BYTES = 1 << 20
+_CHANGES = ("revision", "confirm", "remove", "third_vote", "keys", "module", "farm_toml")
+"""One call may give one of these. If it gives none, the files on this server's disk are applied."""
+_OF_MODULE = ("module_toml", "package", "macros")
+"""Fields that give a module's content: its text, or a package. Without any of them the module is removed."""
+_CONTENT = ("data_of", "data_on")
+"""A new mirror's module, and the server whose files become its content. Without them a person is asked later."""
+_LONGEST_CONFIRM_S = 24 * 3600
+_UNDO_S = 5
+"""A healthy server undoes an unconfirmed change within this many seconds after the undo is due."""
+
+
+async def _no_view() -> None:
+    return None
+
+
+class ConfigurationApi(Part):
+    """Answers people who see or change the configuration, and the other servers."""
+
+    def __init__(
+        self,
+        keeper: ConfigurationKeeper,
+        config: FarmConfig,
+        held_up: Callable[[], str] = str,
+        *,
+        is_in_force: bool,
+        view: Callable[[], Awaitable[View | None]] = _no_view,
+    ) -> None:
+        """`held_up`: see `Daemon.why_held_up`."""
+        self.name = "configuration"
+        admin = AccessRole.ADMIN
+        self.endpoints = (
+            ApiPath("/v1/configuration", "Configuration", self._current, least=admin),
+            ApiPath("/v1/configuration", "Change", self._change, "POST"),
+            ApiPath("/v1/configuration/difference", "Change", self._compare, "POST", is_order=False),
+            ApiPath("/v1/packages", "Package", self._examine, "POST", is_order=False),
+            ApiPath("/v1/configuration/revisions", "RevisionList", self._all, least=admin),
+            ApiPath("/v1/configuration/revisions/{number:int}", "Revision", self._one, least=admin),
+            ApiPath(LOCK, "Operation", self._lock, "POST", is_order=False),
+            ApiPath(TAKE, "Operation", self._take, "POST", is_order=False),
+            ApiPath(NEWEST, "NewestRevision", self._newest, "POST", is_order=False),
+        )
+        self._keeper, self._held_up = keeper, held_up
+        self._config = config
+        self._is_in_force = is_in_force
+        self._view = view if is_in_force else _no_view  # Otherwise the view's groups are not those of `config`.
+        self._former: list[str] = []
+        """Former members that still know the keys: farm.toml was edited, or `farmctl remove` was cut short."""
+        self._began_with = keeper.newest().rank
+
+    async def run(self) -> None:
+        """Keep up with the other servers."""
+        self._former = await asyncio.to_thread(self._find_former)
+        others = [member for member in self._config.members if member != self._config.me]
+        await self._keeper.watch(others, is_in_force=self._is_in_force)
+
+    async def show(self) -> PartStatus:
+        """Problems with other servers, former members, edits that were put aside, and unconfirmed changes."""
+        problems = []
+        if self._keeper.exclusion:
+            text = f"this server or another one is out of the cluster: {self._keeper.exclusion}"
+            step = (
+                "If the others work together without this server, run `farmctl leave` here and move farm.toml away. "
+                "Then run here the line that `farmctl invite` prints on a member. "
+                "If only the other server was away while the keys changed, run `farmctl replace` with its name"
+            )
+            problems.append(ProblemData(severity="error", text=text, next_step=step))
+        for name in sorted(name for name, times in self._keeper.misnamed.items() if times > 1):
+            text = f"the server at {name}'s address has a certificate for another address"
+            step = (
+                f"If {name}'s address has changed, compare `farmctl history` here and there: one server lacks that "
+                f'change. Otherwise write name = "{name}" below [node] in its farm.toml, and restart farmd there'
+            )
+            problems.append(ProblemData(severity="error", text=text, next_step=step))
+        behind = {self._config.me: await asyncio.to_thread(self._why_unfit)} | self._keeper.behind
+        for member, why in behind.items():
+            if why:
+                text = f"{member.name} cannot take the newest revision of the configuration: {why}"
+                step = f"Fix that on {member.name}: it then takes the revision by itself"
+                step += ". If the mistake is in the revision, correct it on another server and run `farmctl apply`"
+                problems.append(ProblemData(severity="warning", text=text, next_step=step))
+        if self._former:
+            text = f"farm.toml no longer has {listed(self._former)}, which may still know the cluster's keys"
+            problems.append(ProblemData(severity="warning", text=text, next_step="Run `farmctl rekey`"))
+        for kept in await asyncio.to_thread(folder.edits_aside, self._keeper.farm_toml):
+            text = f"an edit is not in force: farmd has put it aside as {kept}, and `farmctl events` says why"
+            problems.append(ProblemData(severity="warning", text=text, next_step=folder.saved_edit_advice("apply")))
+        if (left_s := await asyncio.to_thread(self._keeper.confirm_left_s)) is not None:
+            problems.append(_unconfirmed(left_s, await asyncio.to_thread(self._keeper.is_undo_empty)))
+        return PartStatus(problems=problems)
+
+    def _find_former(self) -> list[str]:
+        with suppress(FarmError, LookupError, ValueError):  # No revision, or one of another version.
+            known = [one.revision.files for one in self._keeper.archive.all()]
+            still_out = rekeying.former_members(known, self._keeper.basis().files)  # A reload makes no revision.
+            return [name for name in rekeying.former_members(known, known[-1]) if name in still_out]
+        return []
+
+    # -- for people -----------------------------------------------------------------------------------------------
+
+    async def _current(self, _: Request) -> Mapping[str, Any]:
+        newest = await asyncio.to_thread(self._keeper.newest)
+        # Only the daemon that starts after a change knows whether that change is in force.
+        is_in_force = newest.rank == self._began_with and self._is_in_force
+        files = (await asyncio.to_thread(self._keeper.basis)).files
+        about = await asyncio.to_thread(self._keeper.archive.summary, newest)
+        known = {"revision": about, "farm_toml": files.farm_toml, "is_in_force": is_in_force}
+        known["is_reloaded"] = files != newest.files
+        known["confirm_left_s"] = await asyncio.to_thread(self._keeper.confirm_left_s)
+        texts = {path.rpartition("/")[0]: file for path, file in files.modules.items() if path.endswith(MODULE_TOML)}
+        modules = {name: file.data.decode(errors="replace") for name, file in texts.items() if "/" not in name}
+        is_settled = await asyncio.to_thread(self._is_settled)
+        # A removal that is not in force yet has not restarted farmd.
+        former = self._former if newest.rank == self._began_with else await asyncio.to_thread(self._find_former)
+        behind = await asyncio.to_thread(self._why_behind, newest)
+        return known | {"former": former, "modules": modules, "is_settled": is_settled, "why_behind": behind}
+
+    def _why_behind(self, newest: Revision) -> str:
+        """Why this server does not use the cluster's newest revision; "" if it knows of no reason."""
+        is_placed = not newest.number or self._keeper.archive.is_installed(newest)
+        late = "its files are not in their place yet: the disk may be full or read-only"
+        return self._why_unfit() or ("" if is_placed else late)
+
+    def _why_unfit(self) -> str:
+        """Why this server could not take a newer revision than it uses; "" if there is none."""
+        unfit = self._keeper.unfit
+        if unfit is None or self._keeper.exclusion:
+            return self._held_up()
+        known = self._keeper.archive.newest()
+        if known is None or unfit[0] > known.revision.rank:
+            return unfit[1]
+        is_only_archived = unfit[0] == known.revision.rank and not self._keeper.archive.is_installed(known.revision)
+        return unfit[1] if is_only_archived else self._held_up()
+
+    def _is_settled(self) -> bool:
+        """Whether the voters' roll on this server is free of former members."""
+        roll = ConfigStore(self._config.state_dir).roll()
+        return roll is None or read_roll(roll).voters <= self._config.voters
+
+    async def _all(self, _: Request) -> Mapping[str, Any]:
+        archive = self._keeper.archive
+        return {"revisions": await asyncio.to_thread(lambda: [archive.summary(one.revision) for one in archive.all()])}
+
+    async def _one(self, request: Request) -> Mapping[str, Any]:
+        known = await asyncio.to_thread(self._keeper.archive.all)
+        one = await asyncio.to_thread(self._keeper.archive.find, request.path_params["number"])
+        before = next((old.revision.files for old in known if old.revision.rank.digest == one.follows), one.files)
+        changes = told = difference(before, one.files)
+        if changes and one.rank == known[-1].revision.rank:  # `farmctl apply` asks this if its answer was lost.
+            with suppress(FarmError):  # The previous revision's files may no longer be valid.
+                told = await asyncio.to_thread(self._changes, before, one.files)
+        return {
+            "revision": await asyncio.to_thread(self._keeper.archive.summary, one),
+            "farm_toml": one.files.farm_toml,
+            "difference": changes,
+            "with_warnings": told,
+        }
+
+    async def _change(self, request: Request) -> Mapping[str, Any]:
+        """Make the next revision: of the files on this server, with another farm.toml, or of an earlier revision."""
+        body = await Body.read(
+            request, {*_CHANGES, *_OF_MODULE, "confirm_s", "alone", "based_on", *_CONTENT}, most_bytes=_MOST_BYTES
+        )
+        confirm_s = body.value("confirm_s", int, default=0)
+        if not 0 <= confirm_s <= _LONGEST_CONFIRM_S:
+            raise BadRequest("confirm_s", f"{confirm_s} is out of range", "Give seconds, one day at most")
+        caller = request.state.caller.name
+        by = caller if " on " in caller else f"{caller} on {self._config.me.name}"
+        alone = body.value("alone", bool, default=False)
+        content = MirrorContent(*(body.value(name, str, default="") for name in _CONTENT))
+        changes, after, view = "", self._config, await self._view()
+        heard = await self._keeper.heard() if _asked(body) == ["revision"] else {}
+
+        def make(old: Revision) -> tuple[ClusterFiles, str]:
+            # Compute the difference now: farmd restarts right after the change, which could cut off a slow answer.
+            nonlocal changes, after
+            files, why, after = self._proposed(body, old, view)
+            changes = self._changes(old.files, files, view) if files != old.files else ""
+            if _asked(body) in ([], ["farm_toml"]):
+                rules.check_edit(body, old.files, files, self._keeper)
+            elif _asked(body) == ["revision"]:
+                rules.check_rollback(old, files, self._keeper, heard)
+            if confirm_s:
+                rules.check_undo(self._keeper.newest().files, files, self._keeper.farm_toml)
+                changes += undo_warning(self._keeper.newest().files, old.files, files)
+            return files, why
+
+        is_verdict = body.value("confirm", bool, default=False) or body.optional("revision", int) is not None
+        made = await self._keeper.change(
+            make, by, alone=alone, is_verdict=is_verdict, confirm_s=confirm_s, content=content
+        )
+        own = node_warning(self._config, after, is_applied=made.new != made.old)
+        if made.new == made.old:
+            lead = "no change waits for a confirmation here; " if _asked(body) == ["confirm"] else ""
+            return _said(made.new, lead + self._nothing_new(made.new) + own, "")
+        text = f"revision {made.new.number} is on all servers"
+        members = view.members if view and not made.failures else ()
+        serving = [one.name for one in self._config.nodes if one.name in made.later and one.id in members]
+        if made.failures:
+            text += f" but {', '.join(made.later)}: {'; '.join(made.failures)}. They fetch it as soon as they can"
+        elif made.later:
+            text += f" but {', '.join(made.later)}: they fetch it {'later' if serving else 'before they serve again'}"
+        if is_verdict:
+            text += f"; {made.new.why}" if _asked(body) == ["confirm"] else f"; it goes {made.new.why}"
+        if serving:  # The farm waits for each node of its view, and only a farmd can fetch the revision.
+            text += f". If farmd is stopped on {listed(serving)}, start it: the change may wait for that"
+        return _said(made.new, text + own, changes) | {"later": made.later}
+
+    async def _compare(self, request: Request) -> Mapping[str, Any]:
+        """Check what `_change` would make, and say what it changes. With `ask_all` the other servers check it, too."""
+        body = await Body.read(request, {*_CHANGES, *_OF_MODULE, "based_on", "ask_all"}, most_bytes=_MOST_BYTES)
+        newest = await asyncio.to_thread(self._keeper.basis)
+        if body.values.keys() & {"remove", "module"} and body.values.keys().isdisjoint(_OF_MODULE):
+            check_confirmed(newest)  # farmctl asks this before it drains the node, or stops the module.
+        view = await self._view()
+        files, why, after = await asyncio.to_thread(self._proposed, body, newest, view)
+        if body.value("ask_all", bool, default=False):
+            await self._keeper.change(lambda _: (files, why), self._config.me.name, is_trial=True)
+        changes = await asyncio.to_thread(self._changes, newest.files, files, view)
+        more = {"files": edited(newest.files, files), "differing": await self._differing()}
+        own = node_warning(self._config, after, is_applied=bool(changes)).strip()
+        return _said(newest, "this is what would change", changes) | more | {"node_edit": own}
+
+    async def _differing(self) -> list[str]:
+        """The other servers that have loaded a configuration that is neither in force nor this server's."""
+        loaded = await self._keeper.heard()
+        in_force = await asyncio.to_thread(ConfigStore(self._config.state_dir).in_force)
+        known = (None, in_force, loaded.get(self._config.me.id))
+        return [member.name for member in self._config.members if loaded.get(member.id) not in known]
+
+    async def _examine(self, request: Request) -> Mapping[str, Any]:
+        """What a packed module would do here."""
+        body = await Body.read(request, {"module", "package", "macros"}, most_bytes=_MOST_BYTES)
+        return await asyncio.to_thread(packages.examine, body, self._keeper.farm_toml)
+
+    def _changes(self, old: ClusterFiles, new: ClusterFiles, view: View | None = None) -> str:
+        """The difference from `old` to `new`, with warnings. Raises ConfigError if this server cannot use `new`."""
+        after, before = (parse_here(files, self._keeper.farm_toml) for files in (new, old))
+        check_change(before, after)
+        check_numbers(before, after)
+        return difference(old, new) + warnings(before, after) + weights_warning(self._config, after, view)
+
+    def _proposed(self, body: Body, newest: Revision, view: View | None) -> tuple[ClusterFiles, str, FarmConfig]:
+        """As `_wanted`, plus the parsed files. Refused if the farm would not serve, or another host has a new VIP."""
+        files, why = self._wanted(body, newest)
+        after, before = (parse_here(one, self._keeper.farm_toml) for one in (files, newest.files))
+        refuse_dark_weights(self._config, after, view)
+        check_roles(before, after)
+        check_key(self._config, files, (newest.files, self._keeper.archive.used()))  # A reload may have brought a key.
+        for fault in taken_vips(after, before):
+            raise fault
+        return files, why, after
+
+    def _wanted(self, body: Body, newest: Revision) -> tuple[ClusterFiles, str]:
+        """The files that `body` asks for, and the change in words.
+
+        `based_on` is the revision that the caller saw. If there is a newer one, the change is refused.
+        """
+        if body.optional("based_on", int) not in (None, newest.number):
+            raise overtaken(newest)
+        files = newest.files
+        match _asked(body):
+            case [] | ["farm_toml"]:
+                if (text := body.optional("farm_toml", str)) is None:
+                    edited, changed = self._keeper.here()
+                    check_node_table(edited, self._config)
+                    check_attachment(edited, self._config)
+                else:  # Do not parse farm.toml on disk: it may have a mistake that this text corrects.
+                    changed = replace(folder.read(self._config), farm_toml=shared(text))
+                return changed, summary(files, changed) or "the files that are in force already"
+            case ["revision"]:
+                number = body.value("revision", int)
+                since = [one.revision.files for one in self._keeper.archive.all() if one.revision.number > number]
+                return back_to(number, self._keeper.archive.find(number).files, files, since)
+            case ["confirm"] if newest.is_undo:
+                step = f"To have it again, run `farmctl rollback {newest.number - 1}`"
+                raise Refused("the change", f"{newest.why}, so farmd has undone it, except for new keys", step)
+            case ["confirm"]:
+                return files, confirmation_of(newest.number) if newest.confirm_s else "the files in force are kept"
+            case ["remove"]:
+                member = body.value("remove", str)
+                for module in parse_here(files, self._keeper.farm_toml).modules:
+                    if module.pair is not None and member in module.pair.nodes:
+                        step = f"Remove that module first. Or, if {member} is lost, run `farmctl replace {member}`"
+                        raise Refused(f"node {member}", f"module {module.name} has a copy of its data there", step)
+                return without_member(files, member), f"{member} is removed"
+            case ["third_vote"]:
+                place = body.value("third_vote", str)
+                if place:
+                    place = part_of(place, self._config.third_vote)
+                    make_store_folder(place)
+                keys = folder.read(self._config).keys  # With the store's credentials.
+                voted = farm_text.with_third_vote(files.farm_toml, place)
+                return replace(files, farm_toml=voted, keys=keys), f"the third vote is {place or 'removed'}"
+            case ["keys"]:
+                step = KeyStep(body.value("keys", str))
+                return rekeying.after(step, files, self._make_authority), f"new keys: {step}"
+            case ["module"]:
+                name = body.value("module", str)
+                packed = packages.files_of(body, self._keeper.farm_toml) if "package" in body.values else None
+                config = parse_here(files, self._keeper.farm_toml)
+                return with_module(files, config, name, body.optional("module_toml", str), packed)
+            case several:
+                raise BadRequest(listed(several), "these are several changes", "Send one change at a time")
+
+    def _make_authority(self, former: str, its_key: str) -> tuple[str, str]:
+        return certificates.make_authority(self._config.farm, (former, its_key))
+
+    def _nothing_new(self, newest: Revision) -> str:
+        text = f"revision {newest.number} has the same files already"
+        edited = self._keeper.farm_toml.with_name(folder.EDITED)
+        if edited.exists():
+            text += f"; farmd did NOT apply an edit that is kept in {edited}: `farmctl events` says when and why"
+        return text
+
+    # -- for the other servers ------------------------------------------------------------------------------------
+
+    async def _lock(self, request: Request) -> Operation:
+        body = await Body.read(request, {"revision", "based_on", "ends", "new_mirrors"}, most_bytes=_MOST_BYTES)
+        based_on, mirrors = _rank(body.value("based_on", list)), body.lines("new_mirrors")
+        await self._keeper.lock(_revision(body), based_on, ends=body.value("ends", bool), mirrors=mirrors)
+        return Operation(accepted=True, text="go on")
+
+    async def _take(self, request: Request) -> Operation:
+        body = await Body.read(request, {"revision", "first"}, most_bytes=_MOST_BYTES)
+        new = _revision(body)
+        await self._keeper.take(new, needs_lock=True, begins=body.value("first", str, default=""))
+        return Operation(accepted=True, text=f"this server uses revision {new.number}")
+
+    async def _newest(self, request: Request) -> Mapping[str, Any]:
+        """This server's newest revision, if the asking server has an older one; and why it cannot take a newer one."""
+        body = await Body.read(request, {"place"})
+        newest = await asyncio.to_thread(self._keeper.newest)
+        packed = newest.pack() if newest.rank > _rank(body.value("place", list)) else ""
+        return {"revision": packed, "why_unfit": await asyncio.to_thread(self._why_unfit)}
+
+
+def _asked(body: Body) -> list[str]:
+    return [name for name in _CHANGES if (value := body.values.get(name)) is not None and value is not False]
+
+
+def _unconfirmed(left_s: float, is_undo_empty: bool) -> ProblemData:
+    """The problem that a change waits `left_s` more seconds for its confirmation. Below 0, its undo is due."""
+    if left_s < -_UNDO_S:
+        text = f"this server should have undone the unconfirmed change {round(-left_s)} s ago, and has not"
+        step = "See `farmctl events` for the cause, such as a full disk. Fix that: the undo then goes on by itself"
+        return ProblemData(severity="error", text=text, next_step=step)
+    text = f"farmd undoes the last change of the configuration in {max(0, round(left_s))} s"
+    step = "Keep it with `farmctl confirm`, or take it back now with `farmctl rollback`"
+    if is_undo_empty:
+        text = f"the last change of the configuration waits {max(0, round(left_s))} s more for its confirmation"
+        step = "Run `farmctl confirm`: new names, addresses and keys stay in any case"
+    return ProblemData(severity="warning", text=text, next_step=step, order="confirm")
+
+
+def _said(revision: Revision, text: str, changes: str) -> dict[str, Any]:
+    return {"revision": revision.number, "text": text, "difference": changes, "later": []}
+
+
+def _revision(body: Body) -> Revision:
+    try:
+        return Revision.unpack(body.value("revision", str))
+    except (LookupError, TypeError, ValueError) as error:
+        step = "Install the same farmd on all servers"
+        raise BadRequest("revision", f"it cannot be read: {error}", step) from error
+
+
+def _rank(values: list[Any]) -> RevisionRank:
+    try:
+        made_at, is_undo, digest = values
+        return RevisionRank(str(made_at), bool(is_undo), str(digest))
+    except (TypeError, ValueError) as error:
+        raise BadRequest(
+            "place", "its value does not identify a revision", "Install the same farmd on all servers"
+        ) from error

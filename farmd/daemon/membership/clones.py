@@ -1,0 +1,95 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Names a server that sends a member's heartbeats from an address that is not a member's: usually that member's clone.
+
+The kernel drops these datagrams before the engine sees them (`farmd.cluster.engine.net.source_filter`). A raw socket
+gets copies. farmd reads a few of them each second, so a flood costs little, but may hide the clone.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import socket
+from collections.abc import Iterator
+from contextlib import ExitStack, suppress
+
+from farmd.base.clock import boot_ns
+from farmd.cluster.engine.net.source_filter import accept_strangers
+from farmd.cluster.engine.net.wire import Channel, Dropped, DropReason, sender_of
+from farmd.daemon.network.address_conflicts import Offenders
+from farmd.daemon.runtime.configs import LocalConfigs
+from farmd.daemon.runtime.controller import Part, PartStatus, TellEvent
+from farmd.model.answers import ProblemData
+from farmd.model.nodes import BootId
+
+_LOOK_S = 1.0
+_LOOKS = 3
+"""A sender counts as a clone after this many checks in a row: a member may use a new address not yet known here."""
+_SHOWN_S = 10.0
+_AT_ONCE = 64
+_PACKET_BYTES = 2048
+_UDP_BYTES = 8
+_MAYBE = "It may be a clone or a replay of heartbeats, or that address in farm.toml is wrong"
+_STEP = (
+    "If it is the real server, correct its address in this server's farm.toml and run `farmctl apply` here. "
+    "If it is a clone, switch it off, or run `systemctl disable --now farmd farm-engine` there"
+)
+
+
+class CloneWatch(Part):
+    """Listens at this server's own addresses."""
+
+    name = "clones"
+
+    def __init__(self, configs: LocalConfigs, tell: TellEvent) -> None:
+        self._configs, self._tell = configs, tell
+        config = self._config = configs.current.config
+        self._members = {member.id: member for member in config.members}
+        boot = BootId(secrets.randbits(64))
+        self._channel = Channel(configs.current.ring, config.farm, config.me.id, boot, frozenset(self._members))
+        self._clones = Offenders[str](_SHOWN_S)
+
+    async def run(self) -> None:
+        """Listen until cancelled."""
+        with ExitStack() as stack:
+            ears = [stack.enter_context(ear) for ear in self._open()]
+            looks: dict[str, int] = {}
+            while True:
+                await asyncio.sleep(_LOOK_S)
+                looks = {text: looks.get(text, 0) + 1 for ear in ears for text in self._heard(ear)}
+                for text, count in looks.items():
+                    if count >= _LOOKS and self._clones.see(text):
+                        self._tell("member.cloned", text)
+
+    async def show(self) -> PartStatus:
+        """A warning for each clone."""
+        found = self._clones.now()
+        return PartStatus(problems=[ProblemData(severity="warning", text=text, next_step=_STEP) for text in found])
+
+    def _open(self) -> Iterator[socket.socket]:
+        members = [str(address) for member in self._config.members for address in member.addresses]
+        for address in self._config.me.addresses:
+            family = socket.AF_INET if address.version == 4 else socket.AF_INET6
+            with suppress(OSError), ExitStack() as undo:  # `HostKeeper` reports an address that this server lacks.
+                ear = socket.socket(family, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.IPPROTO_UDP)
+                undo.enter_context(ear)
+                accept_strangers(ear, members, self._config.port)
+                ear.bind((str(address), 0))
+                undo.pop_all()
+                yield ear
+
+    def _heard(self, ear: socket.socket) -> set[str]:
+        """A sentence for each foreign address that sends a member's heartbeats. These may be mere replays."""
+        found = set()
+        known = {str(address) for member in self._configs.newest.config.members for address in member.addresses}
+        with suppress(OSError):  # The socket has no more packets.
+            for _ in range(_AT_ONCE):
+                packet, (source, *_rest) = ear.recvfrom(_PACKET_BYTES)
+                ip_bytes = 4 * (packet[0] & 0xF) if ear.family == socket.AF_INET else 0
+                datagram = packet[ip_bytes + _UDP_BYTES :]
+                opened = self._channel.open(datagram, boot_ns(), frozenset())
+                if source not in known and opened == Dropped(DropReason.MISNUMBERED):
+                    member = self._members[sender_of(datagram)]
+                    own = " and ".join(map(str, member.addresses))
+                    found.add(f"{source} sends as {member.name}, which has {own} in farm.toml: it is ignored. {_MAYBE}")
+        return found

@@ -1,0 +1,79 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Tells the engine whether the gateway answers. In a farm of two without a third vote, that decides who serves."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+
+from farmd.base.clock import boot_ns
+from farmd.base.errors import FarmError
+from farmd.config.farm.values import FarmConfig
+from farmd.daemon.membership.lockout import Lockout
+from farmd.daemon.runtime.controller import Part, PartStatus
+from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.host.frames.gateway import reachable
+from farmd.model.answers import ProblemData
+from farmd.model.interfaces import InterfaceFacts
+from farmd.model.nodes import SILENT
+from farmd.model.rules import Address
+
+_EVERY_S = 0.2
+_MISSES = 3
+"""`status` names the gateway after this many questions in a row without an answer."""
+
+
+class GatewayWatch(Part):
+    """Runs in profile `available`."""
+
+    def __init__(
+        self,
+        gateway: Address,
+        facts: Callable[[], InterfaceFacts],
+        config: FarmConfig,
+        engine: EngineSupervisor,
+        lockout: Lockout,
+    ) -> None:
+        """`facts` returns the interface through which the gateway is asked. Its MAC address may change."""
+        self.name = "gateway"
+        self._facts = facts
+        self._question = _EVERY_S, config.me.addresses[0], config.shared_mac
+        self._engine, self._lockout = engine, lockout
+        self._gateway, self._interface, self._me = gateway, facts().name, config.me
+        self._misses = 0
+
+    def unreachable(self) -> str:
+        """Names the gateway if it does not answer; else ""."""
+        return f"the gateway {self._gateway}" if self._misses >= _MISSES else ""
+
+    async def show(self) -> PartStatus:
+        """A gateway that does not answer: a warning, or an error if this node serves nobody because of that."""
+        if not self.unreachable():
+            return PartStatus()
+        me, silent = self._me.name, f"the gateway {self._gateway} does not answer on {self._interface}"
+        step = f"Check `gateway` in farm.toml against `ip route`, then the router and the cable of {me}"
+        if await self._is_dark():
+            text = f"{me} does not go on without the other server, because {silent}"
+            return PartStatus(problems=[ProblemData(severity="error", text=text, next_step=step)])
+        text = f"{silent}: if the other server fails, {me} stops serving, too"
+        return PartStatus(problems=[ProblemData(severity="warning", text=text, next_step=step)])
+
+    async def _is_dark(self) -> bool:
+        """Whether this node has neither a lease nor its peer, in a farm that has served."""
+        with suppress(FarmError):
+            report = await self._engine.report()
+            is_alone = all(peer.state in SILENT for peer in report.peers if peer.id != self._me.id)
+            return report.founded and is_alone and report.deadline_ns <= report.at_ns
+        return False
+
+    async def run(self) -> None:
+        """Ask the gateway and tell the engine the result, until cancelled. A server that is locked out reports "no"."""
+        while True:
+            with suppress(FarmError, OSError):
+                may_be_alone = await self._lockout.may_be_alone()
+                asked_ns = boot_ns()
+                answers = may_be_alone and await reachable(self._gateway, self._facts(), *self._question)
+                self._misses = self._misses + 1 if may_be_alone and not answers else 0
+                await self._engine.ask("gateway", reachable=answers, asked_ns=asked_ns)
+            await asyncio.sleep(_EVERY_S)

@@ -1,0 +1,188 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Lets servers into the cluster: gives out invitations, and adds an invited server by making a new revision."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import json
+import secrets
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from ipaddress import ip_address
+from typing import Any, NamedTuple
+
+from starlette.requests import Request
+
+from farmd import __version__
+from farmd.base.clock import boot_ns
+from farmd.base.errors import NotFound, NotPermitted, Refused, writing
+from farmd.base.files.durable import replace_file
+from farmd.config.farm import reader
+from farmd.config.farm.values import FarmConfig, Member
+from farmd.daemon.changes.coordinator import ConfigurationKeeper
+from farmd.daemon.runtime.controller import ApiPath, Part, TellEvent
+from farmd.daemon.runtime.routes import Body
+from farmd.joining import echo, farm_text, frames
+from farmd.joining.caller import PORT
+from farmd.joining.farm_text import NewMember
+from farmd.joining.token import VALID_S, JoinToken
+from farmd.model.answers import Operation
+from farmd.model.callers import AccessRole
+from farmd.model.nodes import MAX_NODES, Role
+from farmd.revisions.files import AUTHORITY, AUTHORITY_KEY, ClusterFiles
+from farmd.revisions.revision import Revision
+
+_REACH = "/v1/join/reach"
+
+
+class Invitation(NamedTuple):
+    """What the server that shows a token may do."""
+
+    until_ns: int
+    """CLOCK_BOOTTIME."""
+    replaced: str = ""
+    """The member whose place the new server takes."""
+    alone: bool = False
+    """The new server may join without a majority of the voters, because the missing voters are lost for good."""
+
+
+class ClusterAdmission(Part):
+    """Invites new servers and lets them in."""
+
+    def __init__(self, keeper: ConfigurationKeeper, config: FarmConfig, tell: TellEvent) -> None:
+        self.name = "admission"
+        self.endpoints = (
+            ApiPath("/v1/invitations", "Invitation", self._invite, "POST"),
+            ApiPath("/v1/join", "MeetingPoint", self._meet, least=AccessRole.NOBODY),
+            ApiPath("/v1/join", "Admission", self._join, "POST", AccessRole.NOBODY, is_order=False),
+            ApiPath(_REACH, "Operation", self._reach, "POST", is_order=False),
+        )
+        self._keeper = keeper
+        self._path = keeper.farm_toml
+        self._tell = tell
+        self._own, self._port = str(config.me.addresses[0]), config.port
+        self._invitations = config.run_dir / "invitations"
+        self._one_at_a_time = asyncio.Lock()
+
+    async def _invite(self, request: Request) -> Mapping[str, Any]:
+        body = await Body.read(request, {"replaced", "alone"})
+        replaced, alone = body.value("replaced", str, default=""), body.value("alone", bool, default=False)
+        config, files = await asyncio.to_thread(self._keeper.newest_config), self._keeper.newest().files
+        if AUTHORITY_KEY not in files.keys:
+            cause = f"{self._path.with_name(AUTHORITY_KEY)} is missing: the cluster was not made by `farmctl init`"
+            raise Refused("this cluster", cause, "Copy farm.toml and farm.key to the new server instead")
+        if replaced and config.member(replaced) is None:
+            raise NotFound(f"node {replaced}", "the cluster has no such member", "See `farmctl status`")
+        token = JoinToken.new(files.keys[AUTHORITY])
+        self._write({**self._read(), _hash(token.secret): Invitation(boot_ns() + VALID_S * 10**9, replaced, alone)})
+        self._tell("cluster.invited", f"a server may join within {VALID_S // 60} minutes")
+        return {"address": str(config.me.addresses[0]), "token": token.render(), "valid_s": VALID_S}
+
+    async def _meet(self, _: Request) -> Mapping[str, Any]:
+        """The port on which this server will call the server that wants to join."""
+        return {"port": self._port}
+
+    async def _reach(self, request: Request) -> Operation:
+        """Another member asks whether this server reaches the new server, too. Raises Refused if it does not."""
+        address = (await Body.read(request, {"address"})).value("address", str)
+        await self._call(address)
+        return Operation(accepted=True, text=f"{address} answers")
+
+    async def _call(self, address: str) -> None:
+        await asyncio.to_thread(echo.check, self._own, address, self._port, PORT, secrets.token_bytes(16))
+
+    async def _call_from_all(self, others: Sequence[Member], address: str) -> None:
+        """Have all members call the new server: a firewall may let only some through. Silent members are skipped."""
+        await self._call(address)
+        asked = [self._keeper.ask(member, _REACH, {"address": address}) for member in others]
+        for answer in await asyncio.gather(*asked, return_exceptions=True):
+            if isinstance(answer, Refused):
+                raise answer
+
+    async def _join(self, request: Request) -> Mapping[str, Any]:
+        body = await Body.read(request, {"secret", "name", "address", "version", "is_witness"})
+        async with self._one_at_a_time:
+            invitation = self._invited(body.value("secret", str))
+            if body.value("version", str) != __version__:
+                cause = f"it has farmd {body.value('version', str)}, the cluster has {__version__}"
+                raise Refused("the new server", cause, "Install the same version on it")
+            config = await asyncio.to_thread(self._keeper.newest_config)
+            invited = self._read()[self._invited(body.value("secret", str))]  # The token may have expired.
+            replaced = config.member(invited.replaced)
+            name, address = body.value("name", str), body.value("address", str)
+            asked = NewMember(name, 0, address, body.value("is_witness", bool, default=False))
+            new = newcomer(config, asked, replaced)
+            await self._call_from_all([one for one in config.members if one not in (config.me, replaced)], new.address)
+            delivery = config.delivery
+            if not new.is_witness:
+                delivery = await asyncio.to_thread(frames.fitting, config, may_change=len(config.nodes) == 1)
+
+            def make(newest: Revision) -> tuple[ClusterFiles, str]:
+                text = newest.files.farm_toml
+                # Choose the number again: another server may have joined through another member and taken it.
+                now = reader.parse(text, self._path, host_name=config.me.name)
+                known = now.member(new.name)
+                if known is None:
+                    text = farm_text.with_member(text, newcomer(now, asked, None))
+                elif ip_address(new.address) not in known.addresses:
+                    text = farm_text.with_address(text, new.name, new.address)
+                if delivery is not config.delivery:
+                    text = farm_text.with_delivery(text, delivery)
+                return replace(newest.files, farm_toml=text), f"{new.name} ({new.address}) joins"
+
+            made = (await self._keeper.change(make, config.me.name, alone=invited.alone, is_join=True)).new
+            self._write({each: until for each, until in self._read().items() if each != invitation})
+        return {"farm": config.farm, "name": new.name, "revision": made.pack()}
+
+    def _invited(self, secret: str) -> str:
+        """The hash under which the invitation with this secret is kept. Raises NotPermitted if there is none."""
+        try:
+            wanted = _hash(bytes.fromhex(secret))
+        except ValueError:
+            wanted = ""
+        if wanted not in self._read():
+            step = "Get another one with `farmctl invite` on a member"
+            raise NotPermitted("the token", "it was used already, is mistyped, or is older than ten minutes", step)
+        return wanted
+
+    def _read(self) -> dict[str, Invitation]:
+        """The valid invitations, by the hash of their secret. They survive a reload, but not a reboot."""
+        with suppress(OSError, ValueError, TypeError):
+            known = {each: Invitation(*given) for each, given in json.loads(self._invitations.read_text()).items()}
+            return {each: given for each, given in known.items() if given.until_ns > boot_ns()}
+        return {}
+
+    def _write(self, known: Mapping[str, Invitation]) -> None:
+        with writing(self._invitations, "See `df`"):
+            replace_file(self._invitations, json.dumps(known).encode())
+
+
+def newcomer(config: FarmConfig, asked: NewMember, replaced: Member | None) -> NewMember:
+    """The new member: it replaces a lost member, or gets the lowest free number. Refused if name or address is taken.
+
+    A member may join again with its own name and address: its first join was cut short, or it was reinstalled. Its
+    engine cannot be running, because the joining server answers on the engine's port.
+    """
+    name, address = asked.name, asked.address
+    for member in config.members:
+        if replaced is None and member.name == name and address in map(str, member.addresses):
+            replaced = member
+        if member != replaced and (member.name == name or address in map(str, member.addresses)):
+            cause = f"{member.name} with {member.addresses[0]} is a member already"
+            step = (
+                "Give the new server another name (`hostnamectl hostname NAME`) or address; "
+                f"if {member.name} is lost, run `farmctl replace {member.name}` on a member"
+            )
+            raise Refused("the new server", cause, step)
+    if replaced is not None:
+        return NewMember(replaced.name, replaced.id, address, replaced.role is Role.WITNESS)
+    taken = {member.id for member in config.members}
+    if not (free := set(range(MAX_NODES)) - set(taken)):
+        raise Refused(asked.name, f"a cluster has room for {MAX_NODES} servers", "First run `farmctl remove NODE`")
+    return replace(asked, number=min(free))
+
+
+def _hash(secret: bytes) -> str:
+    return hashlib.sha256(secret).hexdigest()

@@ -1,0 +1,278 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Takes this node out of the farm: drains it, waits for its last connections to end, and then lets it leave."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+
+from farmd.base.clock import boot_id, boot_ns
+from farmd.base.errors import FarmError, Refused
+from farmd.base.files.durable import replace_file
+from farmd.base.waiting import in_loose_thread
+from farmd.cluster.engine.report import EngineReport
+from farmd.cluster.engine.settings.engine_config import has_third_vote
+from farmd.config.farm.values import FarmConfig, Profile
+from farmd.daemon.policy.health import shared_groups
+from farmd.daemon.policy.preflight import refuse_dark_leave
+from farmd.daemon.runtime.configs import after_undo
+from farmd.daemon.runtime.controller import TellEvent
+from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.daemon.runtime.requesting import carry_out
+from farmd.model.answers import ProblemData
+from farmd.model.nodes import MemberState
+from farmd.model.view import View
+
+_LOOK_S = 0.25
+_MARK = "departs"
+"""A file in the state folder. It exists while this node waits to leave. It holds the server's boot id, the deadline in
+CLOCK_BOOTTIME nanoseconds, and `_FORCED` if the order had `force`.
+"""
+_FORCED = " forced"
+_TURN_S = 1.0
+"""Nodes that leave together do so in the order of their numbers, this many seconds apart.
+
+Each node must see that the previous node has left, before it decides whether the farm can do without it.
+The lowest node waits one turn, too: another node may have got its order earlier, and be leaving right now.
+"""
+_WHY_READY = "somebody has run `farmctl ready`"
+"""`packaging/bin/drain-before-shutdown` looks for these words."""
+_RESTART_S = 30.0
+"""A farmd that starts this long after the deadline drops the departure: it was started to bring its node back."""
+_HANDOVER_NS = 20_000_000_000
+"""How long a module gets to move to another node, even if the order was to leave at once."""
+_PATIENCE_S = 1.0
+"""How long a leave waits for the disk, and for the other of two servers. Then it goes on without their answer."""
+
+
+async def missed_by_peer(config: FarmConfig, nodes: ClusterNodes) -> str | None:
+    """Names the store or gateway if the other of two servers says that it does not answer there; else "".
+
+    None if that server cannot be asked.
+    """
+    if config.profile is not Profile.AVAILABLE and not has_third_vote(config):
+        return ""
+    for peer in (node for node in config.nodes if node != config.me):
+        with suppress(FarmError):
+            status = (await nodes.call(peer.name, "GET", "/v1/status", within_s=_PATIENCE_S)).data
+            if not all(vote["answers"] for vote in status.get("third_vote", ())):
+                return f"for {peer.name}, the store of the third vote"
+            gateway = f"the gateway {config.gateway}"  # A status tells of the gateway only in words.
+            if any(f"{gateway} does not answer" in problem["text"] for problem in status["problems"]):
+                return f"for {peer.name}, {gateway}"
+            return ""
+    return None
+
+
+class Departure:
+    """Takes this node out of the farm. A second order replaces the first order's deadline.
+
+    The view names the departure, and drains the node for it. `ready` on any node takes the departure out of the view,
+    and then this node stays. Other nodes may leave or fail while this one waits. So it asks again at the end whether
+    the farm can do without it.
+    """
+
+    def __init__(
+        self,
+        engine: EngineSupervisor,
+        config: FarmConfig,
+        tell: TellEvent,
+        movable: Callable[[], frozenset[str]] = frozenset,
+        nodes: ClusterNodes | None = None,
+        missed_here: Callable[[], str] = lambda: "",
+        refuses_writes: Callable[[], bool] | None = None,
+    ) -> None:
+        """`movable` returns the modules that run here, and move to another node when this node is drained.
+
+        `missed_here` names the store or gateway if it does not answer this server.
+        `refuses_writes`: see `VoteKeeper`.
+        """
+        self._nodes, self._missed_here, self._refuses_writes = nodes, missed_here, refuses_writes
+        self._engine = engine
+        self.movable = movable
+        self._me = config.me.id
+        self._config, self._mark = config, config.state_dir / _MARK
+        self._tell = tell
+        self._task: asyncio.Task[None] | None = None
+        self._until_ns = self._handed_over_ns = 0
+        """Two deadlines: for the node's connections to end, and for its modules to move away."""
+        self._is_forced = False
+        self._is_agreed = False
+        """Whether a view has named this departure."""
+        self._is_drained = False
+        self._has_looked = asyncio.Event()
+        self._written = ""
+        """The text that this process has written into the file `_MARK`."""
+
+    def begin(self, within_s: float, *, force: bool = False) -> None:
+        """Begin to drain, and leave within `within_s` seconds; with `force` even if the farm needs this node."""
+        if self._task is not None:
+            self._task.cancel()
+        self._until_ns = boot_ns() + round(within_s * 1e9)
+        self._handed_over_ns = max(self._until_ns, boot_ns() + _HANDOVER_NS)
+        self._is_agreed, self._is_drained, self._is_forced = False, False, force
+        looked = self._has_looked = asyncio.Event()
+        self._task = asyncio.create_task(self._drain_and_leave(), name="departure")
+        self._task.add_done_callback(lambda _: looked.set())
+
+    async def has_drained(self) -> bool | None:
+        """Whether the view that names the departure drains this node. None: no view names it after the first try."""
+        await self._has_looked.wait()
+        return self._is_drained if self._is_agreed else None
+
+    async def unreachable(self) -> str:
+        """See `refuse_dark_leave`. The server that stays needs the answer, so its word counts if it can be asked."""
+        if self._refuses_writes is not None:  # The peer's last write may be minutes old. A full store refuses both.
+            with suppress(FarmError, OSError):
+                if await asyncio.wait_for(in_loose_thread(self._refuses_writes), _PATIENCE_S):
+                    return "the store of the third vote refuses writes"
+        said = None if self._nodes is None else await missed_by_peer(self._config, self._nodes)
+        missed = self._missed_here() if said is None else said
+        return missed and f"{missed} does not answer"
+
+    async def undone(self) -> FarmConfig | None:
+        """See `after_undo`. None also if the disk fails or hangs: such a server must be able to leave."""
+        with suppress(FarmError, OSError):  # includes TimeoutError
+            return await asyncio.wait_for(in_loose_thread(lambda: after_undo(self._config)), _PATIENCE_S)
+        return None
+
+    def resume(self) -> None:
+        """Resume a departure that a restart of farmd has just interrupted."""
+        with suppress(OSError, ValueError):
+            mark = self._mark.read_text()
+            boot, until_ns, *_ = mark.split()
+            rest_s = (int(until_ns) - boot_ns()) / 1e9
+            if boot == boot_id() and rest_s > -_RESTART_S:
+                self.begin(max(rest_s, 0.0), force=mark.endswith(_FORCED))
+                self._is_agreed = True
+
+    @property
+    def is_wanted(self) -> bool:
+        """Whether this node waits to leave, or has begun to."""
+        return self._engine.leaving or (self._task is not None and not self._task.done())
+
+    def take_back(self) -> None:
+        """Cancel the departure after `farmctl ready` on this node. This works even if no view names it yet."""
+        if self._task is not None and not self._engine.leaving and self._task.cancel():
+            self._task = None
+            self._stay(_WHY_READY)
+
+    def problems(self) -> Iterator[ProblemData]:
+        """For `status`: what a departure still waits for."""
+        if not self.is_wanted:
+            return
+        name, left_ns = self._config.me.name, max(self._left_ns(), 0)
+        when = "its modules have moved" if self.movable() else "its last connection ends"
+        yield ProblemData(
+            severity="warning",
+            text=f"{name} leaves the farm when {when}, in {math.ceil(left_ns / 1e9)} s at the latest",
+            next_step=f"Wait. Unless it shuts down, `farmctl ready {name}` keeps it in the farm",
+            order="ready",
+            is_departure=True,
+        )
+
+    def _left_ns(self) -> int:
+        return (self._handed_over_ns if self.movable() else self._until_ns) - boot_ns()
+
+    async def _drain_and_leave(self) -> None:
+        while True:
+            try:
+                report = await self._engine.report()
+                if self._is_taken_back(report):
+                    self._stay(_WHY_READY)
+                    return
+                if await self._is_free(report) and not self.movable():
+                    break
+                self._has_looked.set()
+            except FarmError:
+                # Try again. Either the engine has died, and the supervisor replaces it. Or a `ready` has replaced the
+                # request at once; then the departure counts as the later order.
+                pass
+            if self._left_ns() <= 0:
+                break
+            await asyncio.sleep(_LOOK_S)
+        self._has_looked.set()
+        if not self._is_forced and (why := await self._why_needed()):
+            if why != _WHY_READY:
+                with suppress(FarmError):
+                    await self._engine.ask("request", kind="stay", member=self._me)
+            self._stay(why)
+            return
+        self._engine.leaving = True
+        try:
+            await self._engine.ask("request", kind="leave")
+            self._forget()
+            self._tell("leave.begun", f"{self._config.me.name} leaves the farm now")
+        except FarmError as error:
+            self._engine.leaving = False
+            self._tell("leave.failed", str(error))
+
+    async def _why_needed(self) -> str:
+        """Why this node must stay now; "" if it may go."""
+        undone, unreachable = await self.undone(), await self.unreachable()
+        try:
+            view = (await self._engine.report()).view
+            if view is not None and (others := view.departures.waiting & view.members - {self._me}):
+                await asyncio.sleep(_TURN_S * (1 + sum(node < self._me for node in others)))
+            report = await self._engine.report()
+            heard = report.heard
+            if report.view is not None and {node.id for node in self._config.nodes} & heard - report.view.members:
+                await asyncio.sleep(_TURN_S)  # A node that leaves is out of the view before it says goodbye.
+                report = await self._engine.report()
+            if self._is_taken_back(report):
+                return _WHY_READY
+            refuse_dark_leave(self._config, report, self.movable(), unreachable, undone)
+        except Refused as error:
+            return error.cause
+        except FarmError:
+            pass  # Without an engine this node neither votes nor serves, so it may go.
+        return ""
+
+    def _stay(self, why: str) -> None:
+        self._forget()
+        self._tell("leave.failed", f"{self._config.me.name} stays in the farm: {why}")
+
+    def _forget(self) -> None:
+        self._written = ""
+        with suppress(OSError):  # A mark left over does no harm: no view names that departure any more.
+            self._mark.unlink()
+
+    def _is_taken_back(self, report: EngineReport) -> bool:
+        """Whether a person has ended the departure, on any node."""
+        view = report.view
+        if not self._is_agreed or view is None or self._me not in view.members:
+            return False
+        return self._me not in view.departures.waiting
+
+    async def _is_free(self, report: EngineReport) -> bool:
+        """Whether no connection is left here. First brings the departure into a view. Raises FarmError."""
+        view = report.view
+        if view is None or self._me not in view.members:
+            return True
+        if not self._is_agreed:
+            if (after := await carry_out(self._engine, kind="depart", member=self._me)) is not None:
+                self._is_agreed, self._is_drained = True, self._takes_no_clients(after)
+                await self._write_mark()
+            return False
+        await self._write_mark()
+        mine = [peer for peer in report.peers if peer.id == self._me]
+        if self._me in view.drained:
+            return any(peer.state is MemberState.DRAINED for peer in mine)
+        return not any(peer.connections for peer in mine)  # All other nodes are drained, so this one still serves.
+
+    def _takes_no_clients(self, view: View) -> bool:
+        """A drained node still takes the clients that no other node can serve."""
+        groups = set(shared_groups(self._config)) & set(range(len(view.weights)))  # The view may have newer settings.
+        return self._me in view.drained and not any(view.weight(group, self._me) for group in groups)
+
+    async def _write_mark(self) -> None:
+        """Write the mark if it has changed. If the disk refuses, the next look tries again."""
+        if (text := f"{boot_id()} {self._until_ns}{_FORCED * self._is_forced}") != self._written:
+            self._written = text
+            try:
+                await asyncio.to_thread(replace_file, self._mark, text.encode())
+            except OSError:
+                self._written = ""

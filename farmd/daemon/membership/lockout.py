@@ -1,0 +1,87 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Keeps a server that was removed or replaced from serving beside its cluster when it is switched on again.
+
+Such a server still has its files, but hears nobody, because the others have new keys. In a farm of two, a server that
+hears nobody goes on alone. So it first asks its peer for the peer's certificate authority. Each removal makes a new
+authority, so a newer one means that this server is out.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from contextlib import suppress
+
+from farmd.base.errors import FarmError
+from farmd.base.waiting import to_next
+from farmd.config.farm.values import FarmConfig, Member
+from farmd.daemon.runtime.controller import Part, PartStatus, TellEvent
+from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.joining import caller
+from farmd.joining.certificates import is_later_authority
+from farmd.model.answers import ProblemData
+from farmd.model.nodes import SILENT
+from farmd.revisions.files import AUTHORITY
+
+_LOOK_S = 1.0
+_CALM_S = 5.0
+_ANSWER_S = 1.5
+_ASKED = 2
+_OUT = "this server is out of the cluster, which has newer keys: it serves nobody"
+
+
+class Lockout(Part):
+    """Finds out whether this server was removed from the cluster."""
+
+    def __init__(self, config: FarmConfig, engine: EngineSupervisor, tell: TellEvent) -> None:
+        self.name = "lockout"
+        self._config, self._engine, self._tell = config, engine, tell
+        self._is_out = False
+        self._known = asyncio.Event()
+
+    async def may_be_alone(self) -> bool:
+        """Whether this server is still a member, as far as is known. After farmd's start, waits for the first check."""
+        await self._known.wait()
+        return not self._is_out
+
+    async def show(self) -> PartStatus:
+        """What a person has to know on a server that is out."""
+        if not self._is_out:
+            return PartStatus()
+        step = (
+            "To join again, run `farmctl leave` here, wait a minute, and move farm.toml away. Then run the line that "
+            "`farmctl invite` or `farmctl replace` prints on a member. To stay out, run `apt-get purge farmd`"
+        )
+        return PartStatus(problems=[ProblemData(severity="error", text=_OUT, next_step=step, explains_all=True)])
+
+    async def run(self) -> None:
+        """Check until cancelled. With three or more members no server goes on alone, so checks are less frequent."""
+        every_s = _LOOK_S if len(self._config.members) == 2 else _CALM_S
+        while len(self._config.members) > 1:
+            with suppress(FarmError):  # Without an engine nothing is served either.
+                await self._look()
+                self._known.set()
+            await asyncio.sleep(to_next(every_s))
+        await super().run()
+
+    async def _look(self) -> None:
+        """Find out whether this server is out. If no other server answers, the last result stands."""
+        report, me = await self._engine.report(), self._config.me
+        if any(peer.id != me.id and peer.state not in SILENT for peer in report.peers):
+            self._is_out = False
+            return
+        others = [member for member in self._config.members if member != me]
+        others = random.sample(others, min(len(others), _ASKED))  # farmd has few threads.
+        said = await asyncio.gather(*(asyncio.to_thread(self._is_out_for, member) for member in others))
+        is_out = self._is_out if set(said) == {None} else True in said
+        if is_out and not self._is_out:
+            self._tell("cluster.locked-out", _OUT)
+        self._is_out = is_out
+
+    def _is_out_for(self, member: Member) -> bool | None:
+        """Whether `member` has a newer authority. None if it does not answer, or the cluster has no authority."""
+        for address in member.addresses:
+            with suppress(FarmError, OSError, ValueError):
+                theirs, _ = caller.ask_authority(str(address), _ANSWER_S)
+                return is_later_authority(theirs, (self._config.path.parent / AUTHORITY).read_text())
+        return None

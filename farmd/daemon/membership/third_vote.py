@@ -1,0 +1,295 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Gets the third vote from its store, because the engine only sends datagrams. `ThirdVote` decides what to ask when."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import json
+import secrets
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Self
+
+from farmd.base.clock import boot_ns
+from farmd.base.errors import BadRequest, FarmError, PeerError, Refused, reason_and_file, writing
+from farmd.base.places import DEFAULT_CONFIG
+from farmd.base.waiting import in_loose_thread, is_set_within
+from farmd.cluster.engine.settings.key_file import read_key_file
+from farmd.cluster.protocol.third_vote import GrantVote, ReadVote, ThirdVote, VoteCommand, VoteRecord, WriteVote
+from farmd.config.farm.keyring import KeyRing
+from farmd.config.farm.values import FarmConfig
+from farmd.config.mirror.reader import MirrorConfig
+from farmd.config.store_url import CREDENTIALS
+from farmd.daemon.membership.lockout import Lockout
+from farmd.daemon.membership.store_change import StoreChange
+from farmd.daemon.runtime.controller import Part, PartStatus
+from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.model.answers import ProblemData, ThirdVoteData
+from farmd.model.nodes import MemberState, NodeId
+from farmd.registers.store import (
+    RegisterStore,
+    StoredValue,
+    honours_conditions,
+    no_answer,
+    open_store,
+    parse_credentials,
+    read_credentials,
+)
+from farmd.revisions.archive import RevisionArchive
+from farmd.revisions.files import FARM_KEY, ClusterFiles
+
+_POLL_S = 1.0
+"""Seconds between questions to the engine when it tells nothing: a new engine may have started."""
+_ANSWER_S = 3.0
+_TRY_WRITE_NS = 600 * 10**9
+"""How often a server tries a write while it needs no vote. Seldom: S3 bills each write, and etcd keeps each one."""
+
+
+class VoteKeeper(Part):
+    """Gets the third vote for this node's engine. Runs on both servers of a farm of two."""
+
+    def __init__(
+        self,
+        config: FarmConfig,
+        engine: EngineSupervisor,
+        lockout: Lockout,
+        change: StoreChange,
+        gives_way: Callable[[], bool],
+    ) -> None:
+        """`gives_way` says whether this server serves alone although the peer should."""
+        self.name = "third_vote"
+        self._gives_way = gives_way
+        self._config = config
+        self._engine, self._lockout, self._change = engine, lockout, change
+        self._register = _register(config)
+        self._held = StoredValue()
+        self._marks = Marks()
+        self._news = asyncio.Event()
+        self._trouble = self._write_trouble = ""
+        self._is_needed = False
+        """The engine has lost its peer."""
+        self._next_write_ns = 0
+        self._asking: asyncio.Task[VoteRecord | bool] | None = None
+
+    def look(self) -> None:
+        """Wake up: the engine has begun or ceased to want the vote."""
+        self._news.set()
+
+    def unreachable(self) -> str:
+        """Names the store if it does not answer; else ""."""
+        return "the store of the third vote" if self._trouble or self._write_trouble else ""
+
+    def refuses_writes(self) -> bool:
+        """Try a write now; call it in a thread. Raises FarmError or OSError if the store cannot even be read."""
+        self._try_write(self._open())
+        return bool(self._write_trouble)
+
+    def _open(self) -> RegisterStore:
+        return open_store(self._config.third_vote, read_credentials(self._config.path.with_name(CREDENTIALS)))
+
+    async def show(self) -> PartStatus:
+        """Whether the store answers. People must know that before a failover needs it."""
+        trouble = self._trouble or self._write_trouble
+        problems = [problem] if (problem := await self._change.problem()) else []
+        if trouble:
+            text = f"no third vote: if the other server fails now, this one stops serving, too. {trouble}"
+            step = "Fix that. While both servers run, you can also choose another store with `farmctl third-vote`"
+            if self._is_needed:
+                text = f"no third vote: alone, this server serves only while it writes to the store. {trouble}"
+            problems.append(ProblemData(severity="error", text=text, next_step=step, order="third-vote"))
+        return PartStatus((ThirdVoteData(store=self._config.third_vote, answers=not trouble),), problems)
+
+    async def run(self) -> None:
+        """Keep the vote until cancelled. Raises BadRequest or OSError if the credentials' file is not in order."""
+        try:
+            store = self._open()
+            self._marks = await asyncio.to_thread(Marks.read, self._config)
+        except (BadRequest, OSError) as error:
+            self._trouble = reason_and_file(error)
+            raise
+        while True:
+            with suppress(FarmError):  # No engine runs now.
+                await self._serve(store)
+            await asyncio.sleep(_POLL_S / 10)
+
+    async def _serve(self, store: RegisterStore) -> None:
+        """Get the vote for one engine. Returns when another engine has started."""
+        voice = ThirdVote(self._config.me.id, self._config.timing.clock_error)
+        first = await self._engine.ask("vote")
+        wanted = await self._asks(is_wanted=first["wanted"])
+        commands = voice.want(boot_ns(), wanted)
+        while True:
+            while commands:
+                next_ones: list[VoteCommand] = []
+                for command in commands:
+                    next_ones = await self._carry_out(store, voice, command)
+                commands = next_ones
+            wait_s = min(max(voice.next_ns() - boot_ns(), 0) / 1e9, _POLL_S)
+            await is_set_within(self._news, wait_s)
+            self._news.clear()
+            now = await self._engine.ask("vote")
+            if now["boot"] != first["boot"]:
+                return
+            wanted = await self._asks(is_wanted=now["wanted"])
+            gives_way = self._gives_way() and not await self._has_peer_left()
+            commands = voice.want(boot_ns(), wanted, gives_way=gives_way)
+
+    async def _has_peer_left(self) -> bool:
+        """A peer that has said goodbye does not take the vote, so giving way would only stop the other services."""
+        return any(peer.state is MemberState.LEFT for peer in (await self._engine.report()).peers)
+
+    async def _asks(self, *, is_wanted: bool) -> bool:
+        """Whether to ask the store for the vote. `is_wanted`: the engine has lost its peer."""
+        self._is_needed = is_wanted
+        return await self._change.may_ask() and is_wanted and await self._lockout.may_be_alone()
+
+    async def _carry_out(self, store: RegisterStore, voice: ThirdVote, command: VoteCommand) -> list[VoteCommand]:
+        """Carry out `command`, and return the commands that follow from the result."""
+        if isinstance(command, GrantVote):
+            await self._engine.ask("vote", until_ns=command.until_ns, store=self._config.third_vote)
+            return []
+        try:
+            answer = await self._answer(store, command)
+        except (FarmError, ValueError) as error:
+            self._trouble, self._next_write_ns = str(error), 0
+            return voice.failed(boot_ns())
+        self._trouble = ""
+        return voice.read(boot_ns(), answer) if isinstance(answer, VoteRecord) else voice.wrote(boot_ns(), answer)
+
+    async def _answer(self, store: RegisterStore, command: ReadVote | WriteVote) -> VoteRecord | bool:
+        """Ask the store, one question at a time: a hanging file server blocks each thread that asks it."""
+        if self._asking is None or self._asking.done():
+            self._asking = asyncio.create_task(in_loose_thread(lambda: self._ask(store, command)))
+            if (await asyncio.wait([self._asking], timeout=_ANSWER_S))[0]:
+                return self._asking.result()
+            self._asking.add_done_callback(lambda late: late.cancelled() or late.exception())  # Discard a late error.
+        raise no_answer(self._config.third_vote, f"no answer came within {_ANSWER_S:g} s")
+
+    def _ask(self, store: RegisterStore, command: ReadVote | WriteVote) -> VoteRecord | bool:
+        if isinstance(command, ReadVote):
+            self._held = store.read(self._register)
+            self._marks.check(self._held)
+            record = _record(self._held)
+            if self._marks.is_old(self._held):  # Rewrite the record with the present keys' mark. The holder stays.
+                self._swap(store, replace(record, count=record.count + 1))
+            if not self._is_needed and boot_ns() >= self._next_write_ns:
+                self._try_write(store)
+            return _record(self._held)
+        return _record(self._held) == command.old and self._swap(store, command.new)
+
+    def _try_write(self, store: RegisterStore) -> None:
+        """Write to a register of this server's own: a full store still answers reads. PeerError if the read fails."""
+        held = store.read(name := f"{self._config.farm}-probe-{self._config.me.id}")
+        try:
+            store.swap(name, held, secrets.token_hex().encode())
+            self._write_trouble, self._next_write_ns = "", boot_ns() + _TRY_WRITE_NS
+        except PeerError as error:  # The next look tries again. A failed read would be repeated at once.
+            self._write_trouble, self._next_write_ns = f"It can read but not write {error}", 0
+
+    def _swap(self, store: RegisterStore, new: VoteRecord) -> bool:
+        text = json.dumps({"holder": new.holder, "count": new.count, "keys": self._marks.now})
+        held = store.swap(self._register, self._held, text.encode())
+        self._held, self._write_trouble = held or self._held, ""
+        return held is not None
+
+
+def _register(config: FarmConfig) -> str:
+    return f"{config.farm}-third-vote"
+
+
+def make_store_folder(place: str) -> None:
+    """Make the folder of a `file:` store. This is done only once: later, a missing folder means a missing disk."""
+    if place.startswith("file:"):
+        with writing(place, "Mount it, or name another folder"):
+            Path(place.removeprefix("file:")).mkdir(mode=0o700, exist_ok=True)
+
+
+async def try_store(before: FarmConfig, after: FarmConfig, old: ClusterFiles, new: ClusterFiles) -> None:
+    """Try the store of the third vote if it or its credentials change. Refused if this server cannot rely on it.
+
+    `old` and `new` are the files of `before` and `after`.
+    """
+    login = new.keys.get(CREDENTIALS, "")
+    if not after.third_vote or (after.third_vote, login) == (before.third_vote, old.keys.get(CREDENTIALS, "")):
+        return
+    credentials = parse_credentials(login, Path(CREDENTIALS))
+    await _refuse_unfit(after.third_vote, credentials, f"{after.farm}-trial-{after.me.id}", after.me.name)
+
+
+async def try_arbiter(mirror: MirrorConfig) -> None:
+    """Try a new mirror's arbiter, if that is a bucket or etcd. Refused if this server cannot rely on it."""
+    if mirror.arbiter.startswith(("http", "etcd")):
+        credentials = read_credentials(DEFAULT_CONFIG.with_name(CREDENTIALS))  # The mirror's agent reads these.
+        await _refuse_unfit(mirror.arbiter, credentials, f"{mirror.mirror}-trial-{mirror.node}", "this server")
+
+
+async def _refuse_unfit(place: str, credentials: Mapping[str, str], name: str, server: str) -> None:
+    """Try the store at `place` by writing to its register `name`. `server` is what an error calls this server."""
+    store = open_store(place, credentials)
+    try:
+        is_fit = await asyncio.wait_for(in_loose_thread(lambda: honours_conditions(store, name)), _ANSWER_S)
+    except (PeerError, TimeoutError) as error:
+        cause = error.cause if isinstance(error, PeerError) else f"no answer came within {_ANSWER_S:g} s"
+        step = f"Both servers must reach it: see its address, the firewall, and the credentials in {CREDENTIALS}"
+        raise Refused(f"the store {place}", f"{server} cannot use it: {cause}", step) from error
+    if not is_fit:
+        cause = "it does not honour conditional writes, so it could give its vote to both servers"
+        raise Refused(f"the store {place}", cause, "Update the store's software, or choose another store")
+
+
+@dataclass(frozen=True, slots=True)
+class Marks:
+    """Fingerprints of the cluster's keys, which show which keys wrote the vote's record.
+
+    A removed server does not know the present keys, so it gets no vote.
+    """
+
+    now: str = ""
+    others: frozenset[str] = frozenset()
+    """Marks of all keys in use; there are several while the keys change."""
+    former: frozenset[str] = frozenset()
+
+    @classmethod
+    def read(cls, config: FarmConfig) -> Self:
+        """Make the marks from this server's key file and its archived revisions."""
+        ring = read_key_file(config.key_file)
+        others = frozenset(map(_mark, ring.keys.values()))
+        former: set[str] = set()
+        for one in RevisionArchive(config.state_dir).all():
+            with suppress(FarmError, LookupError):
+                earlier = KeyRing.parse(one.revision.files.keys[FARM_KEY], config.key_file)
+                former.update(map(_mark, earlier.keys.values()))
+        return cls(_mark(ring.keys[ring.active]), others, frozenset(former - others))
+
+    def check(self, held: StoredValue) -> None:
+        """Raises Refused if the record was written with keys that this server never had."""
+        if self._of(held) not in {"", self.now, *self.others, *self.former}:
+            step = "Let it join again: see `farmctl replace`. If both servers say so, delete the vote in the store"
+            raise Refused("this server", "the cluster has newer keys, so this server is out and gets no vote", step)
+
+    def is_old(self, held: StoredValue) -> bool:
+        """Whether the record was written with former keys, which a removed server still knows."""
+        return self._of(held) in self.former
+
+    @staticmethod
+    def _of(held: StoredValue) -> str:
+        data = json.loads(held.data or b"{}")
+        return str(data.get("keys", "")) if isinstance(data, dict) else ""
+
+
+def _mark(key: bytes) -> str:
+    return hashlib.sha256(b"third vote" + key).hexdigest()[:16]
+
+
+def _record(held: StoredValue) -> VoteRecord:
+    """Parse the stored record. Raises ValueError if the store holds something else."""
+    if not held.data:
+        return VoteRecord()
+    try:
+        data = json.loads(held.data)
+        return VoteRecord(NodeId(int(data["holder"])), int(data["count"]))
+    except (TypeError, KeyError) as error:
+        raise ValueError(f"the store holds something else there: {held.data[:40]!r}") from error

@@ -1,0 +1,420 @@
+# SPDX-License-Identifier: Apache-2.0
+"""This server's mirrors: farmd starts an agent for each, watches it, and finds it again after farmd's own restart.
+
+All that farmd knows of a mirror is in the mirror's folder, so it survives a power cut: `mirror.toml` is what `create`
+wrote, and the file `wanted` is there from `start` to `stop`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+import time
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from itertools import count
+from pathlib import Path
+from typing import Any, cast
+
+from starlette.requests import Request
+
+from farmd.base.errors import DaemonUnreachable, FarmError, NotFound, Refused, TimedOut, error_of, writing
+from farmd.base.files.durable import sync_folder
+from farmd.base.net.rpc_format import Message
+from farmd.base.waiting import to_next
+from farmd.config.mirror import reader
+from farmd.config.mirror.reader import FILE, IMAGE_FILE, SOCKET, WANTED, MirrorConfig, as_data, clash, load, parse, save
+from farmd.daemon.membership.third_vote import try_arbiter
+from farmd.daemon.mirrors import problems as mirrorproblems
+from farmd.daemon.mirrors.names import ServerNames
+from farmd.daemon.mirrors.problems import awaits_peer, disk_advice, is_serving, mirror_problems, path_problems, worded
+from farmd.daemon.mirrors.stopped import stopped_status
+from farmd.daemon.mirrors.symlinks import OutsideData, with_real_paths
+from farmd.daemon.runtime.controller import ApiPath, Part, PartStatus, TellEvent
+from farmd.daemon.runtime.events import dated
+from farmd.daemon.runtime.process import MISSED, KeptProcess
+from farmd.daemon.runtime.routes import Body
+from farmd.host.launch import LastingProcess, Launcher
+from farmd.mirror.connection.keys import check_keys
+from farmd.mirror.datapath.copy_state import check_removal
+from farmd.mirror.datapath.covers import refuse_if_cover_moved
+from farmd.mirror.datapath.directories import lock
+from farmd.mirror.datapath.in_use import why_slow
+from farmd.mirror.datapath.removal import KEEPS_IMAGE, delete
+from farmd.model.answers import ProblemData
+from farmd.stories.book import UNWATCHED
+
+_REGISTER_S = 2.5
+"""Seconds to wait for an agent that reads its register: longer than a store may take to answer."""
+_ORDER_S = 45.0
+"""Seconds to wait for an order: longer than the agent's own limit (`farmd.mirror.node.calls.ORDER_S`)."""
+_STATUS_S = 1.0
+"""Seconds to wait for an agent's status. It is short, so that a hanging mirror does not delay `farmctl status`."""
+_SINGLE_STATUS_S = 10.0
+_START_S = 20.0
+_PEER_S = 1.5
+_STOP_S = 20.0
+_LOOK_S = 0.05
+_END_S = 1.0
+"""Seconds that a removal waits for the last processes of a mirror that has just been stopped."""
+_RESCAN_S = 1.0
+_NODE = re.compile(r"\bnode ([12])\b")
+_FIELDS = {
+    "demote": {"force"},
+    "swap": {"force"},
+    "stop": {"force"},
+    "remove": {"force"},
+    "promote": {"accept", "force"},
+    "resync": {"give_up", "rate_bytes_s"},
+    "verify": {"repair"},
+}
+"""For each order, the fields that its request may have."""
+
+
+class Mirrors(Part):
+    """This server's mirrors: keeps their processes, passes orders on to them."""
+
+    def __init__(self, folder: Path, launcher: Launcher, tell: TellEvent) -> None:
+        """`folder` has a subfolder for each mirror; it may be missing until the first one is created."""
+        self.name = "mirrors"
+        self.endpoints = (
+            ApiPath("/v1/mirrors", "MirrorList", self._list),
+            ApiPath("/v1/mirrors", "Mirror", self._create, "POST"),
+            ApiPath("/v1/mirrors/{name}", "MirrorStatus", self._get_status),
+            ApiPath("/v1/mirrors/{name}/{verb}", "Operation", self._post_order, "POST"),
+        )
+        self._folder, self._launcher, self._tell = folder, launcher, tell
+        self._outside = OutsideData()
+        self._processes: dict[str, KeptProcess] = {}
+        self._advice: dict[str, Callable[[], None]] = {}
+        """For each mirror, a function that publishes its event `mirror.signalled`. It is called only when farmd has
+        started the agent again: at a shutdown the event's advice is useless."""
+        self.on_news: dict[str, Callable[[], None]] = {}
+        """For each mirror's name, a function to call at each event of that mirror."""
+        self.nodes: dict[str, tuple[str, ...]] = {}
+        """For each mirror of a module, the server names of its nodes 1 and 2."""
+        self.servers = ServerNames()
+        self.tells_found = True
+        """Whether to publish `mirror.process.found` for an agent that ran already when this farmd started."""
+        self.is_unwanted: dict[str, Callable[[], bool]] = {}
+        """By mirror: whether its module is stopped on both servers."""
+        self.is_explained: dict[str, Callable[[], bool]] = {}
+        """For each mirror of a module: whether the module tells people now why the mirror does not start."""
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether a mirror is to run here."""
+        return any(self._folder.glob(f"*/{WANTED}"))
+
+    async def run(self) -> None:
+        """Keep an agent running for every mirror that is wanted. The agents go on when this task ends."""
+        watching: dict[str, asyncio.Task[None]] = {}
+        try:
+            while True:
+                for name in self._names():
+                    if name not in watching:
+                        watch = self._process(name).run(partial(self._is_wanted, name))
+                        watching[name] = asyncio.create_task(watch, name=f"mirror {name}")
+                for task in watching.values():
+                    if task.done():
+                        task.result()  # Raises. The daemon reports the error and runs this part again.
+                await asyncio.sleep(to_next(_RESCAN_S))
+        finally:
+            for task in watching.values():
+                task.cancel()
+            await asyncio.gather(*watching.values(), return_exceptions=True)
+
+    async def show(self) -> PartStatus:
+        """Every mirror of this server, and its problems."""
+        found = await asyncio.gather(*(self.status(name) for name in self._names()))
+        found = await asyncio.gather(*(self._outside.added_to(each, self.nodes) for each in found))
+        found = [mirrorproblems.with_stopped_module(each, self.is_unwanted.get(each["name"])) for each in found]
+        skipped = {name for name, is_so in self.is_explained.items() if is_so()}
+        problems = [(each, one) for each in found for one in path_problems(each)]
+        problems += ((it, one) for it in found if it["name"] not in skipped for one in mirror_problems(it, self.nodes))
+        told = [{**one, "module": each["name"], **self._about(each, one)} for each, one in problems]
+        brief = [{**each, "why": "it does not start"} if each["name"] in skipped else each for each in found]
+        return PartStatus(brief, cast(list[ProblemData], told))
+
+    # ---- for modules ----
+
+    async def ensure(self, config: MirrorConfig) -> None:
+        """Create this mirror unless it exists already. Do not start it."""
+        if not (self._folder / config.name / FILE).exists():
+            await asyncio.to_thread(self._make, await with_real_paths(config))
+
+    async def keep_running(self, config: MirrorConfig) -> None:
+        """Start a mirror that exists, and keep it running from now on."""
+        await self.update(config)
+        await self._start(config.name)
+
+    async def update(self, config: MirrorConfig) -> None:
+        """Save `config` if it has changed. A running agent adopts only new addresses and a new arbiter."""
+        if (old := self._config(config.name)) != (new := replace(config, directories=old.directories)):
+            await asyncio.to_thread(save, self._folder / config.name, new, replace_it=True)
+
+    def folder(self, name: str) -> Path:
+        """The mirror's own folder: its settings and state, not its replicated directories."""
+        return self._folder / name
+
+    def of_modules(self, keys: Path) -> list[str]:
+        """Names of the mirrors that were made for modules: their keys are below the folder `keys`."""
+        found = []
+        for name in self._names():
+            with suppress(FarmError):  # A mirror.toml with a mistake was not written for a module.
+                found += [name] if str(self._config(name).keys or "").startswith(f"{keys}/") else []
+        return found
+
+    async def drop(self, name: str) -> bool:
+        """Stop and remove a mirror. Returns False if its files stay in an image. Raises FarmError if it is in use."""
+        if (await self.status(name))["role"] != "stopped":
+            await self._stop(name, {"for_removal": True})
+        return not (await self._remove(name, force=True))["keeps_image"]
+
+    # ---- the API ----
+
+    async def _list(self, _: Request) -> Mapping[str, Any]:
+        return {"mirrors": list((await self.show()).data)}
+
+    async def _create(self, request: Request) -> Mapping[str, Any]:
+        body = await Body.read(request, {"mirror"})
+        config = parse(body.value("mirror", str), Path("the new mirror"))
+        await try_arbiter(config)
+        with writing(self._folder, "See whether that disk is full or read-only"):
+            await asyncio.to_thread(self._make, config)
+        self._tell("mirror.created", f"mirror {config.name} is created", {"mirror": config.name})
+        return as_data(config)
+
+    def _make(self, config: MirrorConfig) -> None:
+        """Everything is checked before anything is written."""
+        folder = self._folder / config.name
+        check_keys(config)
+        if config.name in self._names():
+            save(folder, load(folder))  # Raises, because the mirror exists already.
+        if (refused := clash(config, self._folder)) is not None:
+            raise refused
+        if folder.exists():
+            delete(folder)  # what a removal left when the power failed: the new mirror must not read it
+        save(folder, config)
+
+    async def _get_status(self, request: Request) -> Mapping[str, Any]:
+        """The status of one mirror, from its agent. Raises TimedOut if the agent does not answer in time."""
+        name = self._name_in(request)
+        status = await self.status(name, within_s=_SINGLE_STATUS_S)
+        if status["role"] == "silent":
+            raise TimedOut(
+                f"mirror {name}",
+                str(status["why"]),
+                f"Try again; if this persists, see `journalctl -u farm-mirror@{name}`",
+            )
+        return await self._outside.added_to(status, self.nodes)
+
+    async def _post_order(self, request: Request) -> Mapping[str, Any]:
+        name, verb = self._name_in(request), str(request.path_params["verb"])
+        body = (await Body.read(request, _FIELDS.get(verb, set()))).values
+        if verb == "start":
+            return await self._start(name)
+        if verb == "stop":
+            answer = await self._stop(name, body)
+            text = mirrorproblems.will_restart_text(name, self.servers.own)
+            return {**answer, "text": text} if name in self.nodes else answer
+        if verb == "promote" and name in self.nodes:  # Only the module checks whether the other server still serves.
+            raise Refused(f"mirror {name}", "it belongs to a module", f"Run `farmctl module prim {name}` instead")
+        if verb == "remove":
+            return await self._remove(name, force=bool(body.get("force")))
+        return await self.order(name, verb, body)
+
+    async def _start(self, name: str) -> Mapping[str, Any]:
+        """Start the agent, then mark the mirror as wanted. In the other order, `run` would repeat a failed start."""
+        self._config(name)  # Raises if mirror.toml has a mistake, and names its line.
+        await self._process(name).start()
+        self._want(name, wanted=True)
+        status = await self._ready(name)
+        state = "has ended at once" if status["role"] == "stopped" else "runs"
+        return {"accepted": True, "text": f"mirror {name} {state}: {status['why']}"}
+
+    async def _ready(self, name: str) -> Mapping[str, Any]:
+        """Wait until the agent knows its role, and return its status. A person also waits `_PEER_S` for the peer."""
+        for _ in range(round(_START_S / _LOOK_S)):
+            if (status := await self.status(name))["role"] not in ("starting", "silent"):
+                end_s = time.monotonic() + _PEER_S
+                while name not in self.nodes and awaits_peer(status) and time.monotonic() < end_s:
+                    await asyncio.sleep(_LOOK_S)
+                    status = await self.status(name)
+                return status
+            await asyncio.sleep(_LOOK_S)
+        raise TimedOut(f"mirror {name}", f"it is not ready after {_START_S:g} s", f"See `farmctl mirror status {name}`")
+
+    async def _stop(self, name: str, body: Message) -> Mapping[str, Any]:
+        """Stop the agent, and do not start it again. If the agent refuses, the mirror stays wanted."""
+        was_wanted = self._is_wanted(name)
+        self._want(name, wanted=False)
+        await self._process(name).wait_for_launch()  # Else an agent that does not listen yet would run on.
+        try:
+            answer = await self.order(name, "stop", body)
+        except DaemonUnreachable:
+            self._process(name).trouble = ""  # Do not repeat why a start failed: that may be fixed by now.
+            if was_wanted:
+                return {"accepted": True, "text": f"mirror {name} did not run, and will not be started"}
+            raise self._process(name).absence() from None
+        except FarmError:
+            self._want(name, wanted=was_wanted)
+            raise
+        await self._process(name).ended(_STOP_S)
+        return answer
+
+    async def _remove(self, name: str, *, force: bool) -> Mapping[str, Any]:
+        """Remove the mirror's folder and covers. The files in its directories stay. `force`: see `check_removal`."""
+        folder, config = (self._folder / name).resolve(), self._config(name)
+        unit, log = f"farm-mirror-removal@{name}.service", self._folder / f".{name}.removal"
+        program = LastingProcess(unit, "farmd.mirror.datapath.removal", (str(folder),), log)
+        has_begun = await self._launcher.runs(program)  # An earlier order began it, perhaps before a reload.
+        if not has_begun:
+            os.close(await asyncio.to_thread(lock, folder / "lock", _END_S))  # refused while the mirror runs
+        warnings = await asyncio.to_thread(check_removal, config, folder, force=force or has_begun)
+        if not has_begun:
+            try:
+                await self._launcher.start(program)
+            except FarmError:  # If the removal has run, its last words say more than this error.
+                if not await self._launcher.runs(program) and await self._launcher.last_words(program) is None:
+                    raise
+        # Moving the files out of an image may take any time, so then there is no limit.
+        for _ in count() if config.image_bytes else range(round(_STOP_S / _LOOK_S)):
+            if (said := await self._launcher.last_words(program)) is not None:
+                break
+            await asyncio.sleep(_LOOK_S)
+        log.unlink(missing_ok=True)
+        if (folder / FILE).exists():
+            see_log = f"See `journalctl -u {unit}`"
+            for each in config.directories:  # If a moved cover was the reason, say so here, not only in systemd's log.
+                refuse_if_cover_moved(folder, each)
+            raise FarmError(f"mirror {name}", f"it was not removed: {said or 'the removal still runs'}", see_log)
+        ordinary = "is an ordinary directory" if len(config.paths) == 1 else "are ordinary directories"
+        text = f"mirror {name} is forgotten here; {', '.join(map(str, config.paths))} {ordinary} again"
+        if keeps_image := KEEPS_IMAGE in (said or ""):
+            mount = f"mount -o loop {config.directory}/{IMAGE_FILE} {config.directory}"
+            text = f"mirror {name} is forgotten here, but {str(said).rstrip('.')}. "
+            text += f"Its files are still in the image: `{mount}`"
+        text += warnings
+        self._tell("mirror.removed", text, {"mirror": name})
+        return {"accepted": True, "text": text, "mirror": config.mirror, "keeps_image": keeps_image}
+
+    async def order(self, name: str, verb: str, body: Message) -> Mapping[str, Any]:
+        """Give an order and wait until it is carried out. Raises FarmError with the reason of a refusal."""
+        if verb == "promote" and not body.get("by_itself"):  # A module tries again by itself.
+            for _ in range(round(_START_S / _LOOK_S)):  # After a boot or a crash, `run` is about to start the agent.
+                role = (await self.status(name))["role"]
+                if role not in ("stopped", "starting") or not self._is_wanted(name) or self._process(name).trouble:
+                    break
+                await asyncio.sleep(_LOOK_S)
+        try:
+            answer = await self._process(name).ask("order", within_s=_ORDER_S, verb=verb, body=body)
+        except FarmError as error:
+            cause, step = self._named(name, error.cause), self._named(name, error.next_step)
+            raise error_of(error.code, error.subject, cause, step, error.accept) from error
+        return {"accepted": True, **answer["data"], "text": self._named(name, answer["data"].get("text", ""))}
+
+    async def is_replaced(self, name: str, *, by_register: bool = False) -> bool:
+        """Whether the register shows a takeover or, unless `by_register`, this copy is no primary. Raises FarmError."""
+        said = await self._process(name).ask("is-replaced", within_s=_REGISTER_S, by_register=by_register)
+        return bool(said["data"])
+
+    # ---- one mirror ----
+
+    async def status(self, name: str, within_s: float = _STATUS_S) -> Mapping[str, Any]:
+        """The agent's status. `role` is `stopped` if no agent runs, `silent` if it does not answer; see `why` then."""
+        wanted, process = self._is_wanted(name), self._process(name)
+        try:
+            told = (await process.ask("status", within_s=within_s))["data"]
+        except DaemonUnreachable:
+            told = stopped_status(self.folder(name))
+            if wanted:
+                told["why"] = process.trouble or "farmd is starting it. If this persists, see `farmctl events`"
+            if advice := disk_advice(told["why"]):
+                told["why"] += f". {advice}"
+        except FarmError as error:
+            told = stopped_status(self.folder(name)) | {"role": "silent", "why": error.cause, "hangs": process.hangs}
+        said = {key: self._named(name, told[key]) for key in ("why", "trouble") if told.get(key)}
+        return {**told, **said, "wanted": wanted, "serving": is_serving(told)}
+
+    def _names(self) -> list[str]:
+        return reader.mirror_names(self._folder)
+
+    def _name_in(self, request: Request) -> str:
+        name = str(request.path_params["name"])
+        if name not in (names := self._names()):
+            has = f"It has {', '.join(names)}" if names else "It has no mirrors: see `farmctl mirror create`"
+            raise NotFound(f"mirror {name}", "this server has no such mirror", has)
+        return name
+
+    def _config(self, name: str) -> MirrorConfig:
+        return load(self._folder / name)
+
+    def _is_wanted(self, name: str) -> bool:
+        return (self._folder / name / WANTED).exists()
+
+    def _want(self, name: str, *, wanted: bool) -> None:
+        path = self._folder / name / WANTED
+        if wanted:
+            path.touch(mode=0o600)
+        else:
+            path.unlink(missing_ok=True)
+        sync_folder(path.parent)
+
+    def _hear(self, name: str, event: Message) -> None:
+        data = {"mirror": name} | event["data"] | {"at": event["at"]}
+        if "cause" in data:
+            data["cause"] = self._named(name, str(data["cause"]))
+        text = dated(self._named(name, event["text"]), event["at"])
+        tell = partial(self._tell, event["type"], f"{name}: {text}", data)
+        if event["type"] == "mirror.signalled":
+            self._advice[name] = tell
+        else:
+            tell()
+        if name in self.on_news:
+            self.on_news[name]()
+
+    def _hear_process(self, name: str, kind: str, text: str) -> None:
+        if kind == "started" and name in self._advice:
+            self._advice.pop(name)()
+        data = {"mirror": name, "cause": text.partition(";")[0]}
+        if kind == MISSED:
+            self._tell("mirror.process.lost", text, {**data, UNWATCHED: True})
+        elif kind != "found" or self.tells_found:
+            self._tell(f"mirror.process.{kind}", text, data)
+
+    def _named(self, name: str, text: str) -> str:
+        """An agent's text for people: with advice that fits this mirror, and with a server's name for "node 1"."""
+        if _NODE.search(text := worded(name, text, has_module=name in self.nodes)):
+            with suppress(FarmError):  # With a mistake in mirror.toml the numbers stay.
+                nodes = self.nodes.get(name) or self.servers.of(self._config(name))
+                text = _NODE.sub(lambda found: nodes[int(found[1]) - 1], text)
+        return text
+
+    def _about(self, status: Mapping[str, Any], problem: ProblemData) -> dict[str, str]:
+        """The problem's field `node`: the other server, if the only trouble is that it is gone. Otherwise {}."""
+        peer = status.get("peer", {"connected": True})
+        is_ours = status.get("trouble") and status["trouble"] != self._named(status["name"], peer.get("trouble", ""))
+        if problem["severity"] == "error" or peer["connected"] or is_ours or status["name"] not in self.nodes:
+            return {}
+        return {"node": self.nodes[status["name"]][2 - status["node"]]}
+
+    def _process(self, name: str) -> KeptProcess:
+        if name not in self._processes:
+            folder = self._folder / name
+            program = LastingProcess(f"farm-mirror@{name}.service", "farmd.mirror.node", (str(folder),), folder / "log")
+            self._processes[name] = KeptProcess(
+                f"mirror {name}",
+                folder / SOCKET,
+                program,
+                self._launcher,
+                lambda event: self._hear(name, event),
+                partial(self._hear_process, name),
+                f"Start it with `farmctl mirror start {name}`",
+                lambda: check_keys(self._config(name)),
+                why_slow=why_slow,
+            )
+        return self._processes[name]

@@ -1,0 +1,189 @@
+# SPDX-License-Identifier: Apache-2.0
+"""This server's part in the registers of the farm's mirrors (`farmd.registers.majority`).
+
+A separate process serves the registers, because a takeover must not wait for a restarting farmd. farmd keeps that
+process running, and copies registers when the voters change or when this server's disk is new.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from contextlib import suppress
+from pathlib import Path
+
+from farmd.base.errors import FarmError, reason_and_file
+from farmd.base.files.durable import replace_file
+from farmd.base.net.tcp_probe import refusal
+from farmd.cluster.protocol.values.binary import read_roll
+from farmd.config.farm.keyring import KeyRing
+from farmd.config.farm.values import FarmConfig
+from farmd.config.mirror.reader import MODULE_KEYS, address
+from farmd.config.module.pair import REGISTER_PORT, place_of, register_places
+from farmd.daemon.runtime.controller import Part, PartStatus, TellEvent
+from farmd.host.launch import LastingProcess, Launcher
+from farmd.mirror.connection.keys import WITNESS, Keys, make_from_farm
+from farmd.model.answers import ProblemData
+from farmd.model.nodes import NodeId
+from farmd.model.view import NO_BALLOT, Voters
+from farmd.registers.copying import CopyRegisters
+from farmd.registers.voter_disk import VoterDisk, roll_for_registers
+from farmd.registers.voters import VoterConnections, random_bits
+
+UNIT = "farm-registers.service"
+PLACE = "place"
+"""The file with `LISTEN=HOST:PORT` for the unit."""
+_NEXT_STEPS = {
+    "start": f"See `journalctl -u {UNIT}`",
+    "copy": "Start the servers that are off, and make sure that they all reach each other on TCP port 4808",
+}
+_LOOK_S = 5.0
+_COPY_S = 5.0
+_NEW_DISK_S = 10.0
+"""A new disk counts only after this long. By then every change that relied on the lost disk has ended."""
+
+
+class Registers(Part):
+    """Keeps the register service running, and copies the registers to this server's disk if that is new."""
+
+    def __init__(self, config: FarmConfig, keys: Path, launcher: Launcher, tell: TellEvent) -> None:
+        self.name = "registers"
+        self._me = config.me.id
+        self._address = str(config.me.addresses[0])
+        self._place = place_of(config.me, REGISTER_PORT)
+        self._places = register_places(config)
+        self._folder = folder = config.state_dir / "registers"
+        self._keys = Keys(keys / "witness")
+        words = ("--listen", self._place, "--folder", str(folder), "--keys", str(keys / "witness"))
+        self._program = LastingProcess(UNIT, "farmd.registers.server", words, folder / "log")
+        self._launcher, self._tell = launcher, tell
+        self._disk = VoterDisk(folder)
+        self._uncopied = folder / "uncopied"
+        """This file exists from a change of voters without a copy until a copy has succeeded."""
+        self._trouble = {"start": "", "copy": ""}
+
+    @staticmethod
+    def are_here(config: FarmConfig) -> bool:
+        """Whether a mirror uses the voters' registers. Then every member serves them: it may become a voter."""
+        return any(module.pair is not None for module in config.modules) and bool(register_places(config))
+
+    async def run(self) -> None:
+        """Keep the register process running until cancelled. Cancelling leaves it running."""
+        if await asyncio.to_thread(self._write_places):
+            with suppress(FarmError):  # A running process may listen at another address.
+                await self._launcher.end(self._program)
+        filling = asyncio.create_task(self._catch_up(), name="registers of a new disk")
+        try:
+            while True:
+                if filling.done():  # Check again: this server may have become a voter since.
+                    filling = asyncio.create_task(self._catch_up(), name="registers of a new disk")
+                if await refusal(self._address, REGISTER_PORT, _LOOK_S) is not None:
+                    try:
+                        await self._launcher.start(self._program)
+                        self._say("start", "")
+                    except FarmError as error:
+                        self._say("start", f"mirrors cannot ask this server who may serve: {error}")
+                await asyncio.sleep(_LOOK_S)
+        finally:
+            filling.cancel()
+
+    async def show(self) -> PartStatus:
+        """What does not work. The farm serves meanwhile, but may not survive the loss of another server."""
+        found = [(text, _NEXT_STEPS[what]) for what, text in self._trouble.items() if text]
+        problems = [ProblemData(severity="warning", text=text, next_step=step) for text, step in found]
+        with suppress(OSError, ValueError):
+            if await asyncio.to_thread(self._disk.forgot):
+                text = "this server is new: it cannot vote on a mirror's primary until it has copied the earlier votes"
+                step = f"Leave the other servers on until this message is gone; that takes about {_NEW_DISK_S:g} s"
+                problems.append(ProblemData(severity="warning", text=text, next_step=step))
+        return PartStatus(problems=problems)
+
+    async def before_roll(self, old: str | None, new: str) -> bool:
+        """Prepare to replace the roll (list of voters) `old` by `new`. False: not yet, the registers are not copied."""
+        roll = read_roll(new)
+        if old is None:
+            is_first = roll.since == NO_BALLOT and all(len(voters) == 1 for voters in roll.lists)
+            was_voter = self._me in roll.lists[0] and not is_first
+            forgot = frozenset(voters for voters in roll.lists if was_voter and self._me in voters)
+            with suppress(OSError):  # The farm must serve even if its disks refuse writes.
+                await asyncio.to_thread(self._disk.forget, forgot)
+            return True
+        if roll.since == NO_BALLOT or set(roll_for_registers(read_roll(old)).lists) <= set(roll.lists):
+            return True
+        if await self._copied(CopyRegisters(random_bits, roll.settled)):
+            return True
+        # The copy failed. That is safe if old and new majorities always overlap, as when one server came or went.
+        meet = all(_always_meet(voters, roll.lists[-1]) for voters in roll_for_registers(read_roll(old)).lists)
+        return meet and await asyncio.to_thread(self._go_without_copy, old)
+
+    def _go_without_copy(self, old: str) -> bool:
+        """Note that the roll `old` is left without a copy. False if an earlier roll was, too: the changes add up."""
+        with suppress(OSError):
+            if not self._uncopied.exists():
+                replace_file(self._uncopied, old.encode())
+            return self._uncopied.read_text() == old
+        return False
+
+    async def _catch_up(self) -> None:
+        """If this disk is new, copy all registers to it. Also make up for a copy that failed when voters changed."""
+        with suppress(OSError, ValueError):  # Tried again soon.
+            if await asyncio.to_thread(self._uncopied.exists) and await self._copied(CopyRegisters(random_bits)):
+                await asyncio.to_thread(self._uncopied.unlink)
+            while await asyncio.to_thread(self._disk.forgot):
+                await asyncio.sleep(_NEW_DISK_S)
+                if await self._copied(CopyRegisters(random_bits, needed=frozenset({self._me}))):
+                    await asyncio.to_thread(self._disk.forget, frozenset())
+                    self._tell(
+                        "registers.filled", "this server has copied the registers of all mirrors to its new disk"
+                    )
+
+    async def _copied(self, copy: CopyRegisters) -> bool:
+        try:
+            known = json.loads((self._folder / "places").read_text())
+            places = {NodeId(int(number)): address(place) for number, place in known.items()}
+            voters = VoterConnections(places, self._keys.client, WITNESS)
+            try:
+                await voters.carry_out(copy, _COPY_S)
+            finally:
+                await voters.close()
+        except (FarmError, OSError) as error:
+            text = "the registers, which say who may serve each mirror, cannot be copied to a new voter or a new disk"
+            self._say("copy", f"{text}: {reason_and_file(error)}")
+            return False
+        self._say("copy", "")
+        return True
+
+    def _say(self, what: str, trouble: str) -> None:
+        """Note the trouble with `what`. It is logged only when it changes."""
+        if trouble and trouble != self._trouble[what]:
+            self._tell("registers.failed", trouble)
+        self._trouble[what] = trouble
+
+    def _write_places(self) -> bool:
+        """Write the addresses of all voters, former ones included. Returns whether the process must be restarted."""
+        self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        known, place = self._folder / "places", self._folder / PLACE
+        before = json.loads(known.read_text()) if known.exists() else {}
+        now = {str(number): at for number, at in self._places.items()}
+        replace_file(known, json.dumps(before | now).encode())
+        is_new = not before or not place.exists() or place.read_text() != f"LISTEN={self._place}\n"
+        replace_file(place, f"LISTEN={self._place}\n".encode())
+        return is_new
+
+
+def _always_meet(one: Voters, other: Voters) -> bool:
+    """Whether every majority of `one` shares a voter with every majority of `other`."""
+    return len(one) // 2 + len(other) // 2 + 2 > len(one | other)
+
+
+def keys_of(config: FarmConfig, ring: KeyRing) -> Path:
+    """The folder with the keys of this farm's mirrors, made from the keys that all nodes have. Raises OSError.
+
+    They are not made from the bucket hash's key: that key never changes, so a removed server still knows it.
+    """
+    folder = config.state_dir / MODULE_KEYS
+    if any(module.pair is not None for module in config.modules):
+        folder.parent.mkdir(parents=True, exist_ok=True)
+        others = (key for number, key in sorted(ring.keys.items()) if number != ring.active)
+        make_from_farm(folder, config.farm, (ring.keys[ring.active], *others))
+    return folder

@@ -1,0 +1,132 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A module of mode `light`: runs on one node at a time, and another node takes it over.
+
+The owner is the only node with a weight in the module's group. A node takes the weight when its application is healthy.
+It gives the weight up when the application has ended and should not run there any more. A local restart keeps it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextlib import suppress
+
+from farmd.base.errors import FarmError
+from farmd.base.phrases import listed
+from farmd.base.waiting import is_set_within, to_next
+from farmd.cluster.engine.report import EngineReport
+from farmd.config.farm.values import FarmConfig
+from farmd.daemon.modules.shares import own_group
+from farmd.daemon.modules.strays import StraySweep
+from farmd.daemon.policy.traffic import hindrance_of
+from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.model.hindrance import Hindrance
+from farmd.model.nodes import NodeId
+from farmd.modules.keeper import ModuleKeeper
+from farmd.modules.outside import TellWhy
+from farmd.modules.single_owner import OwnerSeen, SingleOwner
+
+_LOOK_S = 0.5
+"""Seconds between checks of the view, if nothing calls `wake` earlier."""
+WILLS = "light"
+"""A folder beside the engine's socket. Its files say how to end this node's jobs while farmd does not run."""
+_BEGINS_S = 3.0
+"""Seconds that a keeper needs to find its application after a restart of farmd. After a boot it may need minutes."""
+
+
+class LightModule:
+    """Tells a module's keeper whether the view lets it run here, and tells the engine how the module is here."""
+
+    def __init__(self, config: FarmConfig, keeper: ModuleKeeper, engine: EngineSupervisor, tell: TellWhy) -> None:
+        self._config, self._keeper, self._engine, self._tell = config, keeper, engine, tell
+        self._before: frozenset[NodeId] = frozenset()
+        """The nodes that had the module's clients last."""
+        self._group = next(group.index for group in config.groups if group.name == keeper.config.name)
+        self._others = {unit for one in config.modules if one.name != keeper.config.name for unit in one.services}
+        """Units that other modules run."""
+        self._names = {member.id: member.name for member in config.nodes}
+        self._owner = SingleOwner()
+        self._news = asyncio.Event()
+        self._seen = OwnerSeen(config.me.id, allowed=False, has_lease=False)
+        self._will = config.engine_socket.with_name(WILLS) / keeper.config.name
+        self._strays = StraySweep(keeper)
+        self._waits_until_s = time.monotonic() + _BEGINS_S
+        keeper.machine.allowed = False
+        keeper.elsewhere = self._owner
+        keeper.on_change = self.wake
+
+    @property
+    def can_move(self) -> bool:
+        """Whether the module runs here, and another node would take it over if this node were drained."""
+        return self._seen.me in self._seen.owners and bool(self._seen.able - {self._seen.me})
+
+    def wake(self) -> None:
+        """Have `run` check the view and the keeper now."""
+        self._news.set()
+
+    async def run(self) -> None:
+        """Follow the view until cancelled. Cancelling leaves the application running."""
+        while True:
+            self._news.clear()
+            with suppress(FarmError):  # Without an engine there is nothing new to act on.
+                await self._step(await self._engine.glance())
+            await is_set_within(self._news, to_next(_LOOK_S))
+
+    async def _step(self, report: EngineReport) -> None:
+        self._seen = seen = self._look(report, allowed=self._keeper.machine.allowed)
+        if not self._keeper.has_begun:
+            if time.monotonic() > self._waits_until_s and seen.me in seen.able - seen.owners:
+                # So that other nodes do not wait for this node.
+                await self._engine.ask("hinder", group=self._group, there=True)
+            return
+        allowed = self._owner.look(time.monotonic(), seen, self._names)
+        if allowed and not seen.allowed and self._before - {seen.me}:
+            who = listed([self._names[node] for node in sorted(self._before)])
+            cause = f"{who} is gone" if report.view and not self._before & report.view.members else f"{who} gave it up"
+            self._tell("module.takes_over", f"takes over: {cause}", cause)
+        self._before = seen.owners or self._before
+        self._keeper.allow(allowed, at_once=False)
+        self._keeper.note_standby()
+        self._leave_will(self._keeper.last_will())
+        machine = self._keeper.machine
+        steps_back = machine.rests_for and seen.able - {seen.me}  # farmd lacks the means to start it here.
+        able = machine.wanted and not machine.waits_for and not steps_back
+        if (seen.me in seen.able) is not able:
+            await self._engine.ask("hinder", group=self._group, there=not able)
+        if seen.has_lease:
+            # The owner keeps its weight while its job runs. Otherwise: 1. The owner is told to stop and gives up the
+            # weight, but its job needs a minute to end. 2. Another node starts the job beside it. A module without
+            # rules takes the weight as soon as its job starts, because no clients can come too early.
+            begins = allowed and not seen.owners and not self._keeper.config.rules
+            keeps = machine.runs and (seen.owners == {seen.me} or begins)
+            keeps = keeps or (seen.me in seen.owners and able and allowed)
+            await own_group(self._engine, self._config, report, self._group, bool(self._keeper.serving) or keeps)
+        await self._strays.look(is_forbidden=self._owner.is_elsewhere, but=self._others)
+
+    def _leave_will(self, text: str) -> None:
+        """Write down how to end the job without farmd; an empty `text` removes the file.
+
+        1. farmd is stopped, and the job goes on. 2. After 90 s the engine leaves the farm, and another node starts the
+        job. The package's `end-light-modules` then ends the job here, as this file says.
+        """
+        with suppress(OSError):
+            if not text:
+                self._will.unlink(missing_ok=True)
+            elif not self._will.exists() or self._will.read_text() != text:
+                self._will.parent.mkdir(mode=0o700, exist_ok=True)
+                self._will.write_text(text)
+
+    def _look(self, report: EngineReport, *, allowed: bool) -> OwnerSeen:
+        me, view = self._config.me.id, report.view
+        if view is None or not self._engine.goes_by_our_config(report) or me not in view.members:
+            return OwnerSeen(me, allowed, has_lease=False)
+        well = {node for node in view.members if hindrance_of(report, node, self._group) is not Hindrance.NOT_WELL}
+        return OwnerSeen(
+            me,
+            allowed,
+            has_lease=report.started and report.deadline_ns > report.at_ns,
+            owners=frozenset(node for node in view.members if view.weights[self._group][node]),
+            able=frozenset(
+                well - view.drained or well
+            ),  # If all healthy nodes are drained, one of them runs the module.
+        )

@@ -1,0 +1,413 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A module of mode `mirror` on one of its two nodes: gives the takeover machine facts, and carries out its commands."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any
+
+from farmd.base.errors import DaemonUnreachable, FarmError, Refused
+from farmd.base.phrases import counted
+from farmd.base.waiting import is_set_within, to_next
+from farmd.client import module_path
+from farmd.cluster.engine.report import EngineReport
+from farmd.config.farm.values import FarmConfig
+from farmd.config.mirror.reader import MirrorConfig
+from farmd.daemon.mirrors.manager import Mirrors
+from farmd.daemon.modules.checkpoint import ApplicationCheckpoint
+from farmd.daemon.modules.mirror_start import MirrorStarter
+from farmd.daemon.modules.pair_clients import PairClients
+from farmd.daemon.modules.plan import undecided
+from farmd.daemon.modules.readiness import PairFitness
+from farmd.daemon.modules.replica import (
+    BLANK,
+    REPLACED,
+    beside_serving_peer,
+    promote_order,
+    refusal_seen,
+    seen_of,
+    without_register,
+)
+from farmd.daemon.modules.shares import others_serve
+from farmd.daemon.modules.strays import StraySweep
+from farmd.daemon.network.firewall import firewall_problem
+from farmd.daemon.policy.traffic import hindrance_of
+from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.filter.control import Filter
+from farmd.model.answers import ProblemData
+from farmd.model.hindrance import Hindrance
+from farmd.model.nodes import NodeId
+from farmd.modules.keeper import ModuleKeeper
+from farmd.modules.machine import ModuleState, Obstacle
+from farmd.modules.outside import TellWhy
+from farmd.modules.pair_state import PairState
+from farmd.modules.takeover import (
+    AllowApplication,
+    AskForHandover,
+    CopyRole,
+    CopySeen,
+    DirectMirror,
+    MirrorVerb,
+    PairSeen,
+    TakeoverMachine,
+    TellPair,
+    can_hand_over,
+)
+from farmd.stories.book import TAKEOVER, UNSERVED_MS
+
+_LOOK_S = 0.5
+"""Seconds between two steps, unless an event wakes the loop earlier."""
+_SOON_S = 0.03
+"""The same while this node waits for the module's clients: no event says when the filter begins to accept them."""
+_RETRY_ALONE_S = 10.0
+"""When the other node has been gone for this long, this node starts a module again that it had given up."""
+_ASK_S = 1.5
+"""A question to the other node's farmd ends after this long: a takeover may be due."""
+_MANUAL = '{peer} was primary last, and the module has takeover = "manual"'
+
+
+class MirrorModule:
+    """Connects three things: the module's keeper, which runs the application, its mirror, and the farm's view."""
+
+    def __init__(
+        self,
+        config: FarmConfig,
+        keeper: ModuleKeeper,
+        mirror: MirrorConfig,
+        engine: EngineSupervisor,
+        mirrors: Mirrors,
+        nodes: ClusterNodes,
+        tell: TellWhy,
+        filter_: Filter | None,
+    ) -> None:
+        """`filter_` has noted which clients had connections to the other node."""
+        self._config, self._mirror, self._nodes, self._filter = config, mirror, nodes, filter_
+        self._keeper, self._engine, self._mirrors, self._tell = keeper, engine, mirrors, tell
+        pair = keeper.config.pair
+        assert pair is not None
+        self._peer = next(each for each in config.nodes if each.name in pair.nodes and each.id != config.me.id)
+        self._machine = TakeoverMachine(
+            self._peer.name,
+            manual=None
+            if pair.by_itself
+            else Obstacle(_MANUAL.format(peer=self._peer.name), f"Run {promote_order(mirror.name)} on this server"),
+            peer_is_default=pair.default_primary == self._peer.name,
+            only_person=without_register(self._peer.name, mirror),
+            is_fenced=config.filters,
+        )
+        self.fitness = PairFitness(keeper.config, mirrors, nodes, self._peer.name, tell)
+        self.clients = PairClients(config, keeper.config.name, self._peer.name, nodes, filter_)
+        self._news = asyncio.Event()
+        self._checkpoint = ApplicationCheckpoint(keeper.config.services, self.wake)
+        self._shall_leave = False
+        """A person wants the other node to be primary, and the application has not written everything yet."""
+        self._group = next((group.index for group in config.groups if group.name == keeper.config.name), None)
+        self._strays = StraySweep(keeper)
+        self._starter = MirrorStarter(mirror, mirrors, keeper, self._checkpoint, tell)
+        self._alone_since_s = time.monotonic()
+        self._unanswered_requests = 0
+        self._peer_said = Hindrance.NONE
+        self._led_s: float | None = None
+        """When this farmd last saw a primary, on either node."""
+        self._has_said_packing = False
+        self.peer_has_clients = False
+        """At the last look, the view gave the module's clients to the other node."""
+        self._peer_is_first = False
+        """This copy is new, and the other node has said that its files become the first copy."""
+        self._seen = PairSeen(CopySeen(CopyRole.AWAY), in_view=False, peer_in_view=False, wanted=False, runs=False)
+        keeper.elsewhere = self._machine
+        keeper.on_change, keeper.hand_over = self.wake, self._hand_over
+        keeper.call_before_start(self.clients.before_start)
+        mirrors.on_news[mirror.name] = self.wake
+        mirrors.nodes[mirror.name] = pair.nodes
+        mirrors.is_unwanted[mirror.name] = lambda: not self._seen.wanted and self._peer_said is Hindrance.NOT_WELL
+
+    @property
+    def peer(self) -> str:
+        """The other node."""
+        return self._peer.name
+
+    @property
+    def first_on(self) -> str:
+        """The node whose files become the first copy; "" if the mirror has begun, or nobody was named."""
+        if self._keeper.first_mark.exists():
+            return self._config.me.name
+        return self._peer.name if self._peer_is_first else ""
+
+    @property
+    def can_move(self) -> bool:
+        """Whether the module runs here, and would move to the other node if this node were drained."""
+        pair = self._keeper.config.pair
+        return self.is_primary and can_hand_over(self._seen) and pair is not None and pair.by_itself
+
+    def problems(self) -> Iterator[ProblemData]:
+        """What would keep the other node from taking the module over, even if everything is fine here."""
+        if self.fitness.problem is not None:
+            yield self.fitness.problem
+        if self._seen.copy.role is CopyRole.PRIMARY and not self._seen.peer_wanted:
+            yield self.fitness.unwilling_peer(self._peer_said, is_paused=self._keeper.is_paused)
+        name, pair = self._keeper.config.name, self._keeper.config.pair
+        if pair is not None and pair.by_itself and (problem := undecided(self._config, name, pair.nodes)):
+            yield problem
+
+    @property
+    def is_primary(self) -> bool:
+        """This node's copy is the one that programs use."""
+        return self._seen.copy.role is CopyRole.PRIMARY
+
+    @property
+    def is_for_peer(self) -> bool:
+        """See `TakeoverMachine.is_for_peer`."""
+        return self._machine.is_for_peer(self._seen)
+
+    def is_standby(self) -> bool:
+        """The other node is primary."""
+        return self._machine.state is PairState.SECOND
+
+    def doubts(self, state: ModuleState) -> bool:
+        """Whether `state` says PRIM only because the application runs.
+
+        A starting farmd adopts a running application before it has asked the mirror. And an application that has
+        lost its files needs some time to end. The other node may be primary during both.
+        """
+        return state is ModuleState.PRIM and self._machine.state in (PairState.WAIT, PairState.SECOND)
+
+    def wake(self) -> None:
+        """Have `run` take its next step at once: something has changed."""
+        self._news.set()
+
+    async def run(self) -> None:
+        """Take steps until cancelled. Cancelling stops neither the application nor the mirror."""
+        if self._keeper.machine.runs and self._copy_of(await self._mirrors.status(self._mirror.name)).role in REPLACED:
+            self._keeper.allow(False, at_once=True)  # The application has lost its files. A step may come too late.
+        with suppress(FarmError, OSError):  # The starter reports what is wrong.
+            await self._mirrors.update(self._mirror)
+        name = self._keeper.config.name
+        beside = [asyncio.create_task(self.fitness.run(lambda: self._seen.copy.role), name=f"fitness of {name}")]
+        if self._filter is not None:
+            beside.append(asyncio.create_task(self.clients.run(self.is_standby), name=f"clients of {name}"))
+        try:
+            while True:
+                self._news.clear()
+                if not await self._step():
+                    await is_set_within(self._news, _SOON_S if self._expects_clients() else to_next(_LOOK_S))
+        finally:
+            for task in beside:
+                task.cancel()
+
+    def _expects_clients(self) -> bool:
+        lacks_them = self._group is not None and self.clients.are_here is False
+        return self.is_primary and self._seen.in_view and bool(self._keeper.serving) and lacks_them
+
+    async def swap(self) -> None:
+        """Begin to hand the module over to the other node. Raises Refused if that node is not ready for it."""
+        copy = self._copy_of(await self._mirrors.status(self._mirror.name))
+        name = f"module {self._keeper.config.name}"
+        if copy.role is not CopyRole.PRIMARY:
+            raise Refused(name, f"it is not primary on {self._config.me.name}", f"Run `swap` on {self._peer.name}")
+        if not copy.connected:
+            step = f"The module stays here. Start {self._peer.name}, or see `farmctl status` there if it runs"
+            raise Refused(name, f"the mirror on {self._peer.name} does not answer", step)
+        if not copy.in_sync:
+            raise Refused(name, f"{self._peer.name} still lacks some data", "Wait until both copies are in sync")
+        if self._seen.peer_drained:
+            step = f"Run `farmctl ready {self._peer.name}` first"
+            raise Refused(name, f"{self._peer.name} is drained, so the module would come back at once", step)
+        if not self._seen.peer_wanted:
+            step = f"Run `farmctl --node {self._peer.name} module start {self._keeper.config.name}` first"
+            raise Refused(name, f"it is stopped on {self._peer.name}, or farmd does not run there", step)
+        if self._seen.in_view and self._seen.peer_in_view:  # Else the peer itself asks, and cannot wait for a check.
+            await self.fitness.refuse_unfit_peer(await firewall_problem(self._config, self._keeper.config, self._peer))
+        self._shall_leave = True
+        self.wake()
+
+    def _hand_over(self) -> bool:
+        """A failover rule wants the other node to be primary. Returns whether the handover has begun."""
+        if can := self.can_move:
+            self._machine.hand_over()
+            self.wake()
+        return can
+
+    async def promote(self, accept: str, *, force: bool = False) -> None:
+        """A person wants this node to be primary, and accepts a loss. Raises FarmError with what would be lost.
+
+        With `force`, an empty copy may replace the peer's files.
+        """
+        try:
+            status = await self._mirrors.status(self._mirror.name)
+            if accept == "first" and status.get("generation") == status.get("peer", {}).get("generation") == BLANK:
+                accept = "stale"  # Both copies are new, but the register may remember a removed module of this name.
+            body = {"accept": accept, "force": force} if accept else {}
+            await self._mirrors.order(self._mirror.name, MirrorVerb.PROMOTE, body)
+        except DaemonUnreachable as error:
+            step = "If it was added just now, run this again in a moment. Otherwise see `farmctl mirror status`"
+            cause = f"its mirror cannot be asked: {error.cause}"
+            raise Refused(f"module {self._keeper.config.name}", cause, step) from error
+        self.wake()
+
+    async def _step(self) -> bool:
+        """Ask the machine once, and carry out its commands. Returns whether one of them was a `DirectMirror`."""
+        commands = self._machine.look(time.monotonic(), self._after_checkpoint(await self._look()))
+        self._keeper.note_others(can=can_hand_over(self._seen))
+        for command in commands:
+            match command:
+                case AllowApplication(allowed, at_once):
+                    self._keeper.allow(allowed, at_once=at_once)
+                case TellPair(kind, text):
+                    self._tell(kind, text, text.partition(": ")[2], self._gap() if kind == TAKEOVER else None)
+                case DirectMirror(verb):
+                    await self._direct(verb)
+                case AskForHandover(if_idle=True):
+                    with suppress(FarmError):
+                        await self._mirrors.order(self._mirror.name, "ask-if-idle", {})
+                case AskForHandover():
+                    await self._ask_for_handover()
+        return any(isinstance(command, DirectMirror) for command in commands)
+
+    def _gap(self) -> dict[str, int]:
+        """Time since a primary was seen, for the takeover's story: a primary without farmd ends without an event."""
+        return {} if self._led_s is None else {UNSERVED_MS: round(1000 * (time.monotonic() - self._led_s))}
+
+    def _after_checkpoint(self, seen: PairSeen) -> PairSeen:
+        """Hide a drain or swap from the machine until the application has written its memory to disk."""
+        if not (self._shall_leave or seen.drained):
+            self._checkpoint.forget()
+        elif seen.runs and can_hand_over(seen) and not self._checkpoint.is_over():
+            return replace(seen, drained=False)
+        elif self._shall_leave:
+            self._shall_leave = False
+            if seen.peer_wanted and not seen.peer_drained:
+                self._machine.hand_over()
+            else:
+                why = f"{self._peer.name} was drained, or the module was stopped there, before the handover"
+                self._tell("module.refused", f"cannot hand over: {why}", why)
+        return seen
+
+    async def _ask_for_handover(self) -> None:
+        """Ask farmd on the other node to end the application and hand over. After two requests without an answer, ask
+        that node's agent to hand over by force: the application loses its files, as when its server is cut off.
+        """
+        self._unanswered_requests += 1
+        try:
+            path, cause = f"{module_path(self._keeper.config.name)}/swap", f"{self._peer.name} was not in the farm"
+            await self._nodes.call(self._peer.name, "POST", path, {"cause": cause}, within_s=_ASK_S)
+            self._unanswered_requests = 0
+        except Refused:
+            self._unanswered_requests = 0  # farmd runs there; the machine will ask again.
+        except FarmError:
+            if self._unanswered_requests > 1:
+                with suppress(FarmError):
+                    await self._mirrors.order(self._mirror.name, "ask", {})
+
+    async def _direct(self, verb: MirrorVerb) -> None:
+        refusal = None
+        try:
+            # The application has ended: another process with open files there must not keep the module from serving.
+            body = {"force": True, "lossless": True} if verb in (MirrorVerb.SWAP, MirrorVerb.DEMOTE) else {}
+            if verb is MirrorVerb.PROMOTE:
+                body = {"by_itself": True}
+            await self._mirrors.order(self._mirror.name, verb, body)
+        except FarmError as error:
+            refusal = refusal_seen(error, self._seen.copy, self.peer if self.peer_has_clients else "", self._mirror)
+        for news in self._machine.answered(time.monotonic(), refusal):
+            if isinstance(news, TellPair):
+                self._tell(news.kind, news.text)
+
+    async def _look(self) -> PairSeen:
+        in_view, peer_in_view, peer_wanted, drained = False, False, True, frozenset[NodeId]()
+        has_clients = peer_has_clients = False
+        with suppress(FarmError):
+            report = await self._engine.report()
+            view = report.view
+            in_view = view is not None and report.started and report.deadline_ns > report.at_ns
+            peer_in_view = view is not None and self._peer.id in view.members
+            drained = drained if view is None else view.drained
+            if in_view and peer_in_view and self._group is not None and self._engine.goes_by_our_config(report):
+                peer_has_clients = others_serve(self._config, report, self._group)
+            peer_wanted = await self._exchange_wanted(report)
+            if self._group is not None and self._group < len(report.planes):
+                has_clients = bool(report.planes[self._group].own)
+        if count := await self.clients.follow(are_here=has_clients, has_lease=in_view, has_peer=peer_in_view):
+            self._tell("module.clients_woken", f"asks {counted(count, 'waiting client')} to connect again")
+        machine = self._keeper.machine
+        if peer_in_view or not in_view:
+            self._alone_since_s = time.monotonic()
+        elif machine.gave_up and time.monotonic() - self._alone_since_s >= _RETRY_ALONE_S:
+            self._keeper.order("start")  # Restarts did not help before, but no other node is left.
+        copy, drains = await self._tend_mirror(), (self._config.me.id in drained, self._peer.id in drained)
+        self.peer_has_clients = peer_has_clients
+        if peer_has_clients:
+            copy = beside_serving_peer(copy, self._peer.name, self._mirror)
+        if copy.peer_serves or copy.role is CopyRole.PRIMARY:
+            self._led_s = time.monotonic()
+        peer_wanted = peer_wanted and not copy.runs_there
+        self._seen = PairSeen(copy, in_view, peer_in_view, machine.wanted, machine.runs, *drains, peer_wanted)
+        return self._seen
+
+    async def _exchange_wanted(self, report: EngineReport) -> bool:
+        """Say in heartbeats whether the module should run here. Returns the same for the peer; True if unknown."""
+        group, wanted = self._group, self._keeper.machine.wanted
+        if group is None or not self._engine.goes_by_our_config(report):
+            return True
+        if (hindrance_of(report, self._config.me.id, group) is Hindrance.NOT_WELL) is wanted:
+            await self._engine.ask("hinder", group=group, there=not wanted, ordered=True)
+        is_heard = report.view is not None and self._peer.id in report.view.members
+        self._peer_said = hindrance_of(report, self._peer.id, group) if is_heard else Hindrance.NONE
+        return self._peer_said < Hindrance.NOT_WELL
+
+    def _copy_of(self, status: Mapping[str, Any]) -> CopySeen:
+        is_consistent = not (status.get("split") or status.get("half_synced"))
+        return seen_of(status, (is_consistent and status.get("trouble")) or status["why"])
+
+    async def _tend_mirror(self) -> CopySeen:
+        """Start the mirror if it does not run, and give a new mirror its first content. Returns the copy's state."""
+        status = await self._mirrors.status(self._mirror.name)
+        if status["role"] == "stopped":
+            if not self._keeper.machine.runs:  # Else the application has lost its files, and must end first.
+                await self._starter.start()
+            return CopySeen(CopyRole.AWAY, obstacle=self._starter.obstacle)
+        seen, is_barred = self._copy_of(status), bool(status.get("barred"))
+        # Barred: the agent takes no connection, as after somebody has unmounted a cover.
+        with suppress(FarmError):  # The application may then run in the backing directory.
+            await self._strays.look(is_forbidden=is_barred or seen.role in REPLACED, at_once=is_barred)
+            if status.get("old_application") and not self._keeper.machine.runs:
+                await self._mirrors.order(self._mirror.name, "application-ended", {})
+        if not (is_new := status.get("generation", BLANK) == BLANK):
+            with suppress(OSError):  # A mark left over would promote this copy after `resync --give-up`.
+                self._keeper.first_mark.unlink(missing_ok=True)
+        elif seen.role is CopyRole.IDLE and self._keeper.first_mark.exists():
+            return CopySeen(CopyRole.AWAY, obstacle=await self._promote_first(is_image=bool(status.get("image_bytes"))))
+        self._peer_is_first = is_new and seen.role is CopyRole.IDLE and seen.connected and await self._ask_if_first()
+        if self._peer_is_first:  # The advice to choose a first copy would be wrong: somebody has chosen.
+            step = f"Wait for that; `farmctl --node {self._peer.name} status` says how it goes"
+            return replace(seen, obstacle=Obstacle(f"the files of {self._peer.name} become the first copy", step))
+        return seen
+
+    async def _ask_if_first(self) -> bool:
+        """Whether the other node is about to make its files the first copy. If it is silent, its last answer holds."""
+        with suppress(FarmError):
+            said = await self._nodes.call(
+                self._peer.name, "GET", module_path(self._keeper.config.name), within_s=_ASK_S
+            )
+            return bool(said.data.get("first_on") == self._peer.name)
+        return self._peer_is_first
+
+    async def _promote_first(self, *, is_image: bool) -> Obstacle:
+        """Make this server's files the first copy, as `module add` has ordered. Returns what the module waits for."""
+        if is_image and not self._has_said_packing:  # The promotion takes long, so first let the status say why.
+            self._has_said_packing = True
+            self.wake()
+            return Obstacle("its files are copied into the image")
+        try:
+            await self.promote("first", force=True)  # The person has agreed to the plan of `module add`.
+        except FarmError as error:
+            give_up = f"{error.next_step}. To give up, run `farmctl module remove {self._keeper.config.name}`"
+            why = f"its files here cannot be the first copy yet: {error.cause}"
+            return Obstacle(why, give_up if error.subject == "the image" else "")
+        self._keeper.first_mark.unlink(missing_ok=True)
+        return Obstacle("its files here become the first copy")

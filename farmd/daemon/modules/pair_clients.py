@@ -1,0 +1,187 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The clients that a mirror's module had on the other node, or before a reboot. After a takeover they are woken.
+
+The filter notes the connections that it sees. It misses those that have been quiet since this server booted, so each
+node also asks the other one when they meet or change roles. In delivery `directed` the switch brings the clients'
+frames to the primary only, so there the secondary asks every few seconds.
+
+farmd saves what it knows when it ends. Otherwise: 1. All servers reboot, and the primary loses its lease first. 2. The
+fence drops the database's goodbye. 3. After the boot nobody knows the clients, and they wait for hours.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from ipaddress import ip_address
+
+from farmd.base.errors import FarmError
+from farmd.base.files.durable import replace_file
+from farmd.base.files.writer import PatientWriter
+from farmd.base.waiting import to_next
+from farmd.client import module_path
+from farmd.config.farm.values import Delivery, FarmConfig
+from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.filter.control import Filter
+from farmd.host.frames.waking import wake_each
+from farmd.host.net import conntrack, sockets
+from farmd.model.answers import ModuleClients
+from farmd.model.rules import ClientConnection, Protocol, RuleBook
+
+_ASK_S = 3.0
+_WAKE_ROUNDS = (1, 2, 3, 5, 7, 10, 15, 20, 30, 50, 100, 200, 400, 800, 1200)
+"""The rounds, each `_ASK_S` long, in which a client is woken again. farmd does not see whether it was reached."""
+
+
+class PairClients:
+    """The clients of one module, which may wait for a server that has forgotten them."""
+
+    def __init__(self, config: FarmConfig, module: str, peer: str, nodes: ClusterNodes, filter_: Filter | None) -> None:
+        self._path = f"{module_path(module)}/clients"
+        self._peer, self._nodes = peer, nodes
+        self._config, self._book, self._filter = config, rule_book(config, module), filter_
+        self._file = config.state_dir / f"clients-of-{module}"
+        self._known: frozenset[ClientConnection] = frozenset()
+        """Clients from before the start of this farmd, or from before this node was fenced."""
+        self._of_peer: frozenset[ClientConnection] = frozenset()
+        """The peer's last answer to this standby."""
+        self._waking: dict[ClientConnection, int] = {}
+        """The clients that this node wakes, each with the number of rounds that have passed for it."""
+        self._has_peer = self._shall_ask = False
+        self.are_here: bool | None = None
+        """Whether this node has the module's clients. None: this farmd has not looked yet."""
+
+    async def run(self, is_standby: Callable[[], bool]) -> None:
+        """Keep the clients in mind until cancelled, and then save them."""
+        with suppress(OSError, ValueError):
+            self._known = frozenset(map(_parse, self._file.read_text().splitlines()))
+            PatientWriter().do(self._file.unlink)
+        self._known |= self._open_here()  # A new module restarts its application, which may have clients already.
+        try:
+            while True:
+                self._shall_ask |= self._config.delivery is Delivery.DIRECTED and is_standby()
+                if self._shall_ask and self._has_peer and (self.are_here or is_standby()):
+                    with suppress(FarmError, ValueError):  # On failure, keep the last answer.
+                        await self.ask()
+                await asyncio.sleep(to_next(_ASK_S))
+                await self._wake_again()
+        finally:
+            with suppress(FarmError, OSError):
+                self._save()
+
+    def _save(self) -> None:
+        here = _here(self._config, self._book)
+        if text := "\n".join(map(_text, here if here and self.are_here else self._take().union(here))):
+            PatientWriter().do(lambda: replace_file(self._file, text.encode()))
+
+    async def ask(self) -> None:
+        """Ask the peer once. Raises FarmError."""
+        said = await self._nodes.call(self._peer, "GET", self._path, within_s=_ASK_S)
+        theirs, self._shall_ask = frozenset(map(_parse, said.data["clients"])), False
+        if self.are_here:
+            self._waking |= dict.fromkeys(theirs - self._open_here(), 0)
+        else:
+            self._of_peer = theirs
+
+    def remembered(self) -> frozenset[ClientConnection]:
+        """The clients that this node would wake if it took over."""
+        if self.are_here or self._filter is None:
+            return frozenset()
+        return self._known.union(self._of_peer, self._filter.take_connections(self._book, keep=True))
+
+    async def follow(self, *, are_here: bool, has_lease: bool, has_peer: bool) -> int:
+        """Note who has the clients now. When they come to this node, return the result of `wake_all`; else 0.
+
+        A node that loses them with its lease keeps them in mind, because the filter notes only those of the peer.
+        Otherwise: 1. The application ends, and the fence drops its resets. 2. This node serves again, and wakes nobody.
+        """
+        before, self.are_here = self.are_here, are_here
+        is_peer_back, self._has_peer = has_peer and not self._has_peer, has_peer
+        self._shall_ask |= is_peer_back or are_here != before
+        if is_peer_back:  # Clients may have been cut off together with the peer.
+            self._waking = dict.fromkeys(self._waking, 0)
+        if self._filter is None:
+            return 0
+        if before and not (are_here or has_lease):
+            self._known |= self._open_here()
+        with suppress(FarmError):
+            return await self.wake_all() if are_here and before is False else 0
+        return 0
+
+    async def before_start(self) -> None:
+        """The application is about to start: end the connections that NAT has passed on to its last run.
+
+        Otherwise: 1. A container ends, and its network vanishes before a client has got the FIN. 2. For five days NAT
+        leads that client's packets to the dead container, and changes the port of the ACK that should wake the client.
+        """
+        with suppress(FarmError, OSError):
+            waiting = await asyncio.to_thread(self._forget_nat)
+            self._known |= waiting
+            self._waking |= dict.fromkeys(waiting, 0)  # `follow` may not see a quick restart.
+
+    def _forget_nat(self) -> set[ClientConnection]:
+        found = conntrack.all_passed_on(self._config.vips)
+        for one in (ours := _of_book(found, self._book)):
+            conntrack.forget(one)
+        return {one for one in ours if found[one]}
+
+    async def wake_all(self) -> int:
+        """This node has taken over: wake the clients. Returns how many have no socket here: only they are reset."""
+        found = await asyncio.to_thread(self._take)
+        await asyncio.to_thread(wake_each, found)
+        self._waking |= dict.fromkeys(lost := found - self._open_here(), 0)
+        return len(lost)
+
+    async def _wake_again(self) -> None:
+        """One round. A client is forgotten after its last round, but not before the peer is back."""
+        ages = self._waking.items()
+        self._waking = {one: age + 1 for one, age in ages if age < _WAKE_ROUNDS[-1] or not self._has_peer}
+        if self.are_here and (due := [one for one, age in self._waking.items() if age in _WAKE_ROUNDS]):
+            await asyncio.to_thread(wake_each, due)
+
+    def _open_here(self) -> set[ClientConnection]:
+        with suppress(FarmError, OSError):
+            return set(_here(self._config, self._book, only_established=True))
+        return set()
+
+    def _take(self) -> frozenset[ClientConnection]:
+        known, self._known, self._of_peer = self._known | self._of_peer, frozenset(), frozenset()
+        return known.union(() if self._filter is None else self._filter.take_connections(self._book))
+
+
+async def clients_here(config: FarmConfig, module: str, pair: PairClients | None = None) -> ModuleClients:
+    """The module's connections on this node, and those that `pair` remembers. Raises KernelError."""
+    found = await asyncio.to_thread(_here, config, rule_book(config, module))
+    remembered = () if pair is None else await asyncio.to_thread(pair.remembered)
+    return ModuleClients(clients=[*map(_text, (*found, *remembered))])
+
+
+def rule_book(config: FarmConfig, module: str) -> RuleBook:
+    """The rules of this module only: other modules may have the same VIP."""
+    return RuleBook([rule for rule in config.rules if config.groups[rule.group].name == module])
+
+
+def _here(config: FarmConfig, book: RuleBook, *, only_established: bool = False) -> list[ClientConnection]:
+    """The connections that have a socket here, or that NAT passes on. Raises KernelError."""
+    found = [
+        ClientConnection(one.client, one.cport, one.vip, one.vport)
+        for one in sockets.connections(config.vips)
+        if one.state is sockets.SocketState.ESTABLISHED or not (only_established or one.lingering)
+    ]
+    with suppress(FarmError):
+        found += conntrack.passed_on(config.vips)
+    return _of_book(found, book)
+
+
+def _of_book(found: Collection[ClientConnection], book: RuleBook) -> list[ClientConnection]:
+    return [one for one in found if book.find(one.vip, Protocol.TCP, one.vip_port) is not None]
+
+
+def _text(one: ClientConnection) -> str:
+    return f"{one.client} {one.client_port} {one.vip} {one.vip_port}"
+
+
+def _parse(text: str) -> ClientConnection:
+    client, client_port, vip, vip_port = text.split()
+    return ClientConnection(ip_address(client), int(client_port), ip_address(vip), int(vip_port))

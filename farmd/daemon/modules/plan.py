@@ -1,0 +1,166 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What adding a ready module would write, and what a person should know before adding it.
+
+Two mistakes are looked for before a running database is touched. An order that was typed on the wrong one of two
+servers would replace the data that count. And a firewall would keep the new mirror from starting, with the database
+stopped for it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from farmd.base.errors import BadRequest, FarmError, Refused
+from farmd.base.net.tcp_probe import refusal
+from farmd.base.phrases import in_bytes, listed
+from farmd.config.farm.values import FarmConfig, Member
+from farmd.config.mirror.reader import size
+from farmd.config.module import store
+from farmd.config.module.pair import REGISTER_PORT, register_places
+from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.host import datafolders
+from farmd.joining.caller import PORT
+from farmd.model.answers import DirectoriesData, PlanData, ProblemData
+from farmd.model.wishes import ReadyWishes
+from farmd.modules import catalogue
+from farmd.revisions.change_lock import has_majority
+
+_KNOCK_S = 1.0
+_WEIGH_S = 10.0
+_IMAGE_SPARE = 1.25
+"""An image must be larger than its data by this factor, because ext4 needs room of its own."""
+_IMAGE_ROOM_BYTES = 256 << 20
+"""A new image has at least so much room: a database begins new log files at once."""
+_FRESH_BYTES = 64e6
+"""Two new databases may differ by so much: PostgreSQL and MariaDB prepare log files ahead."""
+
+
+@dataclass(frozen=True, slots=True)
+class OtherData:
+    """What the other server has now in the directories that will be replicated."""
+
+    note: str
+    loses: str = ""
+    """Why those data may be the better ones, so that a person must agree to their loss; or ""."""
+
+
+async def plan(name: str, wanted: ReadyWishes, config: FarmConfig, nodes: ClusterNodes) -> PlanData:
+    """Plan the module on this server. Raises as `catalogue.plan` does, and Refused if the mirror could not start."""
+    others = [node.name for node in config.nodes if node != config.me]
+    if wanted.other and wanted.other not in others:
+        step = f"Name {' or '.join(others)}" if others else "Let a second server join first: see `farmctl invite`"
+        cause = "that is not one of the other servers of this cluster"
+        if any(one.name == wanted.other and one not in config.nodes for one in config.members):
+            cause = "a witness only votes, and keeps no copy"
+        raise BadRequest(f"--with {wanted.other}", cause, step)
+    ports = {(*one.services, one.name)[0]: one.pair.port for one in config.modules if one.pair}
+    found = await catalogue.plan(name, wanted, config.me.name, ports)
+    data = PlanData(text=found.text, notes=list(found.notes), starts_in_seconds=found.start_s)
+    if wanted.image:
+        await refuse_unfit_image(wanted.image, found.directories[0])
+    if wanted.other:
+        await refuse_closed_ports(config, wanted.other, found.mirror_port)
+        there = await look_there(nodes, wanted.other, found.directories, config.path)
+        data["notes"].append(there.note)
+        if problem := undecided(config, name, (config.me.name, wanted.other)):
+            data["notes"].append(f"{problem['text']}. {problem['next_step']}")
+        data["loses"] = there.loses
+    return data
+
+
+def undecided(config: FarmConfig, module: str, pair: Sequence[str]) -> ProblemData | None:
+    """A warning if one server of `pair` may fail and leave nobody who can decide that the other server goes on."""
+    if register_places(config):
+        voters, both = config.voters, (one for one in config.members if one.name in pair)
+        needed = [one.name for one in both if not has_majority(voters, voters - {one.id})]
+        if not needed:
+            return None
+        why = f" from {listed(needed)}, as the remaining voters are not a majority"
+        step, order = "Name at least three servers in `voters` in farm.toml, and run `farmctl apply`", "voters"
+    elif config.third_vote:
+        return None
+    else:
+        why = ", as the two servers have no third vote"
+        step, order = "Choose a store for that with `farmctl third-vote`, or let a third server join", "third-vote"
+    text = f"module {module} does not fail over by itself{why}"
+    return ProblemData(severity="warning", text=text, next_step=step, module=module, order=order)
+
+
+async def refuse_unfit_image(image: str, directory: str) -> None:
+    """Raises FarmError if the data would not fit into the image, or the image not on their disk.
+
+    Without this check, farmd would stop the application for a mirror that cannot start.
+    """
+    if why := await datafolders.ask("holds", directory, str(size(image))):
+        cause = f"the file system of {directory} cannot hold such a file ({why})"
+        raise Refused(f"--image {image}", cause, "Choose a smaller size")
+    used_bytes, free_bytes = int(await datafolders.ask("weigh", directory)), await datafolders.ask("room", directory)
+    needed = int(used_bytes * _IMAGE_SPARE)
+    if size(image) < (least := needed + _IMAGE_ROOM_BYTES):
+        cause = f"the data take {in_bytes(used_bytes)} already, and need at least {(least >> 20) + 1}M to work in"
+        raise Refused(f"--image {image}", cause, "Choose a size that the data will never reach: an image does not grow")
+    if free_bytes < needed:
+        cause = (
+            f"the data need {in_bytes(needed)} more while they are copied into it, and {in_bytes(free_bytes)} are free"
+        )
+        raise Refused(f"--image {image}", cause, "Make room on their disk")
+
+
+async def weigh(directories: Sequence[str], farm_toml: Path) -> DirectoriesData:
+    """Size and origin of the data in `directories` on this server. With very many files, the size is too low."""
+    origin, is_used = await datafolders.ask("origin", *directories)
+    size_bytes = int(await datafolders.ask("weigh", *directories))
+    was_mirrored = await asyncio.to_thread(store.was_mirrored, farm_toml, directories)
+    return DirectoriesData(bytes=size_bytes, was_mirrored=was_mirrored, origin=origin, is_used=is_used)
+
+
+async def look_there(nodes: ClusterNodes, other: str, directories: Sequence[str], farm_toml: Path) -> OtherData:
+    """Compare the data on `other` with those of this server.
+
+    After the removal of a mirror, only a person can choose between its copies. Sizes and times do not tell which is
+    better: a stale copy has the newest files as soon as somebody starts its database.
+    """
+    doubt = f"a removed module has mirrored these data. Those on {other} may be newer than this server's"
+    try:
+        answer, found = await asyncio.gather(
+            nodes.call(other, "POST", "/v1/directories", {"directories": "\n".join(directories)}, within_s=_WEIGH_S),
+            weigh(directories, farm_toml),
+        )
+    except FarmError as error:
+        note = f"{other} loses what it has in these directories. farmd cannot find out how much: {error.cause}"
+        was_mirrored = await asyncio.to_thread(store.was_mirrored, farm_toml, directories)
+        return OtherData(note, doubt if was_mirrored else "")
+    there, here = int(answer.data["bytes"]), found["bytes"]
+    if not there:
+        return OtherData(f"{other} has nothing in these directories, and gets this server's {in_bytes(here)}")
+    theirs, ours = in_bytes(there), in_bytes(here)
+    note = f"WARNING: {other} loses the {theirs} that it has in these directories, and gets this server's {ours}"
+    if found.get("was_mirrored") or answer.data.get("was_mirrored"):  # One of the two may be newly installed.
+        return OtherData(note, doubt)
+    loses = f"{other} has more data there ({theirs}) than this server ({ours}), and would lose them"
+    return OtherData(note, loses if there > here + _FRESH_BYTES else "")
+
+
+async def refuse_closed_ports(config: FarmConfig, other: str, mirror_port: int) -> None:
+    """Raises Refused if another server answers, but its firewall blocks a port that the mirror needs."""
+    wanted = [(member, REGISTER_PORT) for member in config.members if member.id in register_places(config)]
+    wanted += [(member, mirror_port) for member in config.members if member.name == other]
+    closed = await asyncio.gather(*(_is_closed(member, port) for member, port in wanted if member != config.me))
+    if found := [place for place in closed if place]:
+        step = "Open the port between the farm's servers, there and in this server's firewall; nothing was changed"
+        raise Refused(f"TCP {', '.join(found)}", "this server cannot reach it, and the mirror needs it", step)
+
+
+async def _is_closed(member: Member, port: int) -> str:
+    """`PORT of NAME` if a firewall blocks the port, else "". A server that is off does not count as blocking."""
+    if await _lets_through(member, port) or not await _lets_through(member, PORT):
+        return ""
+    return f"{port} of {member.name}"
+
+
+async def _lets_through(member: Member, port: int) -> bool:
+    """Whether `member` answers on `port`. A refused connection counts, too: nothing may listen there yet."""
+    return isinstance(await refusal(member.addresses[0], port, _KNOCK_S), ConnectionRefusedError | None)

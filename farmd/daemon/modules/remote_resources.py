@@ -1,0 +1,71 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a module's failover rules ask about other nodes: `cluster()`, and `remote.` before a resource's name."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+from farmd.base.errors import FarmError
+from farmd.base.waiting import to_next
+from farmd.client import module_path
+from farmd.config.farm.values import FarmConfig
+from farmd.config.module.failover_rules import CLUSTER, REMOTE, matches, resources_of
+from farmd.config.module.values import ModuleConfig
+from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.model.resources import ResourceState
+from farmd.modules.decisions import failover_rules
+from farmd.modules.keeper import ModuleKeeper
+
+_LOOK_S = 2.0
+_ASK_S = 1.5
+
+
+def far_names(module: ModuleConfig) -> frozenset[str]:
+    """The resources of other nodes that the module's failover rules name, patterns included."""
+    named = (name for rule in failover_rules(module) for name in resources_of(rule.condition))
+    return frozenset(name for name in named if name == CLUSTER or name.startswith(REMOTE))
+
+
+class FarResources:
+    """Collects the states of the far resources of one module, and tells them to its keeper."""
+
+    def __init__(self, config: FarmConfig, keeper: ModuleKeeper, engine: EngineSupervisor, nodes: ClusterNodes) -> None:
+        self._config, self._keeper, self._engine, self._nodes = config, keeper, engine, nodes
+        self._names = far_names(keeper.config)
+        self._known: frozenset[str] = frozenset(name for name in self._names if not name.endswith(("*", "?")))
+        """Resources that are named or were seen before. They are `unknown` while the other node is silent."""
+
+    async def run(self) -> None:
+        """Tell the keeper the states every `_LOOK_S` seconds, until cancelled."""
+        while True:
+            found = await self.look()
+            if self._keeper.has_begun:  # A keeper that has not found its application yet would give up the clients.
+                self._keeper.tell_far(found)
+            await asyncio.sleep(to_next(_LOOK_S))
+
+    async def look(self) -> dict[str, ResourceState]:
+        """The present state of each resource."""
+        found = dict.fromkeys(sorted(self._known), ResourceState.UNKNOWN)
+        with suppress(FarmError):
+            if CLUSTER in self._names:
+                found[CLUSTER] = await self._cluster()
+            if self._names - {CLUSTER}:
+                found |= await self._remote()
+        self._known |= found.keys()
+        return found
+
+    async def _cluster(self) -> ResourceState:
+        view, me = (await self._engine.report()).view, self._config.me.id
+        return ResourceState.DOWN if view is None or not view.members - {me} else ResourceState.UP
+
+    async def _remote(self) -> dict[str, ResourceState]:
+        module = self._keeper.config
+        peer = next(node for node in (module.pair.nodes if module.pair else ()) if node != self._config.me.name)
+        answer = await self._nodes.call(peer, "GET", module_path(module.name), within_s=_ASK_S)
+        states = {
+            f"{REMOTE}{check['resource']}": ResourceState.UP if check.get("untried") else ResourceState(check["state"])
+            for check in answer.data["checks"]
+        }
+        return {one: state for one, state in states.items() if any(matches(name, one) for name in self._names)}

@@ -1,0 +1,148 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Mirrors of modules that are out of the configuration. Their directories become ordinary ones, with their files.
+
+`module remove` stops the module on the servers that answer. No server starts the application after that.
+
+A module can also vanish while it runs, when an unconfirmed change is taken back. That must leave the application
+running. So farmd stops it, removes the mirror, and starts it again. farmd does so only on a server where the
+application has run in this boot, and whose copy is still primary or was never touched.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection
+from contextlib import suppress
+from pathlib import Path
+
+from farmd.base.clock import boot_id
+from farmd.base.errors import FarmError, TimedOut
+from farmd.config.module import store
+from farmd.config.module.folder import load_any
+from farmd.daemon.changes.rules import applied_mirrors, is_put_aside
+from farmd.daemon.mirrors.manager import Mirrors
+from farmd.host import systemd
+from farmd.mirror.datapath.copy_state import has_generation, read_record
+from farmd.modules import memory
+from farmd.modules.outside import TellAbout
+from farmd.revisions.files import AUTHORITY
+from farmd.revisions.folder import archive_of
+
+_DROP_S = 10.0
+"""Seconds between two attempts to end a mirror."""
+_STOP_S = 60.0
+_UNDECIDED = (
+    ". farmd does not start the application here, because the other server may run it. If you are sure that it does "
+    "not, run `farmctl mirror stop {}` here"
+)
+
+
+class FormerMirrors:
+    """Ends the former mirrors on this server."""
+
+    def __init__(
+        self, mirrors: Mirrors, keys: Path, known: Collection[str], farm_toml: Path, folder: Path, tell: TellAbout
+    ) -> None:
+        """`known` names the configured modules with a mirror. `folder` holds what farmd remembers of each module."""
+        self._mirrors, self._keys, self._known = mirrors, keys, known
+        self._farm_toml, self._folder, self._tell = farm_toml, folder, tell
+        self._told: set[str] = set()
+        self._tried: set[str] = set()
+        """An application is stopped for the first attempt only: its mirror may stay for days."""
+
+    def names(self) -> list[str]:
+        """Mirrors of modules that were removed. A module whose folder is merely missing does not count.
+
+        That folder may be missing although an earlier version is kept, if a full disk has kept farmd from restoring it.
+        """
+        unknown = set(self._mirrors.of_modules(self._keys)).difference(self._known)
+        found = {name for name in unknown if is_put_aside(self._farm_toml, name)}
+        return sorted(found - applied_mirrors(self._farm_toml)) if found else []
+
+    async def drop(self) -> None:
+        """End all former mirrors. A mirror that programs still use is tried again until they have ended."""
+        while left := self.names():
+            for name in left:
+                try:
+                    units = [] if name in self._tried else await self._unstopped(name)
+                    self._tried.add(name)
+                    await self._drop(name, units)
+                except FarmError as error:
+                    if name not in self._told:
+                        text = f"is no longer a module, but its mirror stays: {error}"
+                        if name not in self._tried:
+                            text += _UNDECIDED.format(name)
+                        self._tell(name, "module.mirror_stays", text)
+                    self._told.add(name)
+            await asyncio.sleep(_DROP_S)
+
+    async def _unstopped(self, name: str) -> list[str]:
+        """The services that go on here without the mirror. Raises FarmError while nobody knows who is primary."""
+        was = memory.load(self._folder / name)
+        # `trouble`: farmd, not a person, stopped the module. Start its application, too: it may work without farmd.
+        is_stopped = was.wanted is False and not was.trouble
+        ran_here = boot_id() in (was.ran_in, was.displaced_in)
+        if ran_here and not is_stopped and self._is_taken_back(name) and await self._has_the_data(name, was):
+            with suppress(FarmError):
+                return list(load_any(store.earlier(self._farm_toml, name)).services)
+        # Forget the module now, or else: 1. `_drop` stops the agent, which alone can ask the register; 2. farmd is
+        # reloaded, decides again, and starts the application on this server, too.
+        memory.forget(self._folder / name)
+        return []
+
+    def _is_taken_back(self, name: str) -> bool:
+        """Whether the module went with a change that waited for `confirm`. `module remove` is refused meanwhile."""
+        archive = archive_of(self._farm_toml)
+        if not (self._farm_toml.parent / AUTHORITY).exists() or (newest := archive.newest()) is None:
+            return True  # In a hand-made cluster, `module remove` runs on each server, and stops the module there.
+        before = archive.before(newest.revision)
+        return bool(before and before.confirm_s and any(path.startswith(f"{name}/") for path in before.files.modules))
+
+    async def _has_the_data(self, name: str, was: memory.ModuleMemory) -> bool:
+        """Whether this copy is primary, or the mirror has never touched it. Raises FarmError if nobody knows."""
+        folder, record = self._mirrors.folder(name), None
+        with suppress(OSError):
+            record = read_record(folder / "record")
+        if record is None or not (record.consistent or record.half_synced):  # The copy is blank.
+            is_damaged = record is None and has_generation(folder)
+            if is_damaged or was.ran_in:  # If farmd has run the application on it, the copy was given up.
+                return False
+            # A person may have made the peer the first primary while the two agents had no connection.
+            is_running = (await self._mirrors.status(name))["role"] != "stopped"
+            return not (is_running and await self._mirrors.is_replaced(name, by_register=True))
+        if not (record.consistent and record.history and record.history[-1].node == record.node):
+            return False
+        status = await self._mirrors.status(name)
+        if status["role"] == "stopped":
+            return not status["wanted"]  # Either `_drop` has stopped the agent before a reload, or the agent has died.
+        return not await self._mirrors.is_replaced(name)  # A primary that was cut off does not know it by itself.
+
+    def _units(self, name: str) -> tuple[str, ...]:
+        """The systemd units whose settings the module has overridden, also if it did not run on this server."""
+        with suppress(FarmError):
+            return load_any(store.earlier(self._farm_toml, name)).units
+        return ()
+
+    async def _drop(self, name: str, units: list[str]) -> None:
+        failure = None
+        try:
+            for unit in reversed(units):
+                # A database may need longer to write its data out. `systemd.start` below waits until it has stopped.
+                with suppress(TimedOut):
+                    await systemd.stop(unit, _STOP_S)
+            # Take the units' settings back first: a farmd that restarts finds this module only by its mirror.
+            for unit in self._units(name):
+                await systemd.end_override(unit)
+            if not await self._mirrors.drop(name):
+                units = []  # The directory holds only the image. An application might begin with empty data there.
+            memory.forget(self._folder / name)
+        except FarmError as error:
+            failure = error
+        # Not in a `finally`: if farmd ends meanwhile, the removal may still be moving the files out of the image.
+        # The application must not start before that has ended.
+        for unit in units:
+            await systemd.start(unit)
+        if failure is not None:
+            raise failure
+        if units:
+            self._tell(name, "module.let_go", f"is no longer a module: systemd runs {', '.join(units)} as before")

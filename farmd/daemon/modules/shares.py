@@ -1,0 +1,270 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Tells the farm which modules are not healthy on this node, so that other nodes serve their clients.
+
+That is the hindrance of the module's own group (`farmd.cluster.protocol.memory.fitness`): other groups of the node are
+not touched, no connection is reset, and a node whose application comes and goes waits before it gets clients again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from math import inf
+from typing import NamedTuple, Protocol
+
+from farmd.base.errors import FarmError
+from farmd.base.files.durable import replace_file
+from farmd.base.tasks import Tasks
+from farmd.base.waiting import is_set_within, to_next
+from farmd.cluster.engine.report import EngineReport
+from farmd.config.farm.values import FarmConfig
+from farmd.config.module.values import AllFail, ModuleConfig
+from farmd.daemon.policy.traffic import hindrance_of
+from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.model.hindrance import Hindrance
+from farmd.model.nodes import NodeId
+
+_LOOK_S = 1.0
+_STEPS = 4
+"""A slow start gives a node its share back in this many steps."""
+_WHOLE = 100
+"""The weight of a group's only owner. Any number above 0 would do."""
+
+
+class TellModule(Protocol):
+    """Records an event about a module: its name, type and text, and more data."""
+
+    def __call__(self, name: str, kind: str, text: str, **more: object) -> None:
+        """Never raises."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Wish:
+    """What a module of this node wants."""
+
+    module: ModuleConfig
+    serves: bool
+    reason: str
+    since_s: float | None = None
+    """When the module became healthy again (the event loop's clock). None if it is unhealthy, or has never failed."""
+    is_ordered: bool = False
+    """A person ordered this; nothing has failed."""
+
+
+class Lowered(NamedTuple):
+    """A weight of this node that farmd has set, and not a person."""
+
+    before: int
+    weight: int
+    full: int
+    """The weight to return to."""
+
+
+class ModuleShares:
+    """Tracks whether each module of this node wants clients, and tells the engine."""
+
+    def __init__(
+        self, config: FarmConfig, engine: EngineSupervisor, tell: TellModule, note_others: Callable[[str, bool], None]
+    ) -> None:
+        """`note_others` is told whether another node serves the clients of a module that runs on all."""
+        self._config, self._note_others = config, note_others
+        self._engine = engine
+        self.is_replaced: dict[str, Callable[[], Awaitable[bool]]] = {}
+        """By module of mode `mirror`: whether the other node has taken over. Raises FarmError if nobody knows."""
+        self.has_rival: dict[str, Callable[[], Awaitable[bool]]] = {}
+        """By module of mode `mirror` that has no shared register: whether the other node is primary, too."""
+        self.yielded: set[str] = set()
+        """The modules whose clients this node leaves to such a primary."""
+        self._tell = tell
+        self._groups = {group.name: group.index for group in config.groups}
+        self._tasks = Tasks()
+        self._taking: set[int] = set()
+        """Groups for which a `_take` task runs now."""
+        self._wishes: dict[str, _Wish] = {}
+        self._begun: set[str] = set()
+        self._news = asyncio.Event()
+        self._path = config.state_dir / "lowered.json"
+        self._lowered: dict[str, Lowered] = {}
+        with suppress(OSError, ValueError, TypeError, AttributeError):  # Damaged, or not there yet.
+            self._lowered = {name: Lowered(*known) for name, known in json.loads(self._path.read_text()).items()}
+
+    def want(self, module: ModuleConfig, serves: bool, reason: str, *, is_ordered: bool) -> None:
+        """Note whether this node should have clients of `module`."""
+        if module.name in self._groups:
+            if module.name in self._begun:  # Else farmd has just begun, and no clients have moved.
+                self._tell(module.name, "module.share", _words(serves, reason), cause=reason, serves=serves)
+            since_s = asyncio.get_running_loop().time() if module.name in self._wishes and serves else None
+            self._wishes[module.name] = _Wish(module, serves, reason, since_s, is_ordered)
+            self._news.set()
+        elif serves and module.name in self._begun:  # No share to take, but the failure's story needs an end.
+            self._tell(module.name, "module.share", "is healthy", cause=reason, serves=True)
+        self._begun.add(module.name)
+
+    def wake(self) -> None:
+        """Check at once: the engine doubts this node's share of a mirror's clients, and waits for farmd to vouch."""
+        self._news.set()
+
+    async def run(self) -> None:
+        """Tell the engine what is wanted. Check again each second, because a new engine may have started."""
+        try:
+            await self._follow()
+        finally:
+            self._tasks.cancel()
+
+    async def _follow(self) -> None:
+        while True:
+            self._news.clear()
+            with suppress(FarmError):
+                report = await self._engine.report() if self._wishes else None
+                if report is not None and self._engine.goes_by_our_config(report):
+                    for name, wish in tuple(self._wishes.items()):  # More modules may begin meanwhile.
+                        await self._bring(self._groups[name], wish, report)
+            await is_set_within(self._news, to_next(_LOOK_S) if self._wishes else None)
+
+    async def _bring(self, group: int, wish: _Wish, report: EngineReport) -> None:
+        if wish.module.has_one_owner:
+            if wish.module.pair is not None:
+                await self._bring_pair(group, wish, report)
+            return
+        self._note_others(wish.module.name, others_serve(self._config, report, group))
+        me = self._config.me.id
+        if (hindrance_of(report, me, group) is Hindrance.NOT_WELL) is wish.serves:
+            await self._engine.ask("hinder", group=group, there=not wish.serves, ordered=wish.is_ordered)
+        if report.view is not None:
+            await self._weigh(group, wish, report, report.view.weights[group][me])
+
+    async def _bring_pair(self, group: int, wish: _Wish, report: EngineReport) -> None:
+        """Give up or take a mirror's clients. Taking runs as a task: it asks the register, which may be slow."""
+        if not wish.serves or not owner_weights(self._config, report, group, serves=True):
+            self.yielded.discard(wish.module.name)
+        if not wish.serves:
+            await own_group(self._engine, self._config, report, group, False)
+        elif group not in self._taking and owner_weights(self._config, report, group, serves=True):
+            self._taking.add(group)
+            task = self._tasks.start(self._take(group, wish.module.name))
+            task.add_done_callback(lambda _: self._taking.remove(group))
+
+    async def _take(self, group: int, name: str) -> None:
+        """Take the module's clients, unless the register says that the peer has taken over.
+
+        Without that check: 1. This primary is cut off, and the peer takes over. 2. This node is back in the view before
+        its mirror has heard of that, takes the clients back, and answers them with old data.
+        """
+        is_replaced: bool | None = None
+        with suppress(FarmError):
+            is_replaced = await self.is_replaced[name]()
+        with suppress(FarmError):
+            report = await self._engine.report()
+            if not self._engine.goes_by_our_config(report):
+                return
+            if is_replaced is None:  # The register is away. Go by the view, so that a database can still restart.
+                is_replaced = others_serve(self._config, report, group) or _is_doubted(self._config, report, group)
+            is_replaced = is_replaced or await self._yields(group, name, report)
+            if not is_replaced and self._wishes[name].serves:
+                await own_group(self._engine, self._config, report, group, True)
+                if not self._wishes[name].serves:  # The module failed meanwhile: give the clients back at once.
+                    self._news.set()
+
+    async def _yields(self, group: int, name: str, report: EngineReport) -> bool:
+        """Whether the clients stay with another primary, also while its application restarts.
+
+        Otherwise two primaries would take the clients by turns, and each copy would get a part of their commits.
+        """
+        has_none = report.view is not None and not report.view.weight(group, self._config.me.id)
+        are_served = others_serve(self._config, report, group)
+        if has_none and are_served and name in self.yielded:
+            return True  # Do not ask again: the other node's farmd may be restarting.
+        are_there = has_none and (name in self.yielded or are_served)
+        if are_there and name in self.has_rival and await self.has_rival[name]() and self._wishes[name].serves:
+            self.yielded.add(name)
+        else:
+            self.yielded.discard(name)
+        return name in self.yielded
+
+    async def _weigh(self, group: int, wish: _Wish, report: EngineReport, now: int) -> None:
+        """Lower this node's weight while its application warms up, or to 0 where nobody should have its clients.
+
+        Only what farmd has lowered is raised again: a weight that a person has set meanwhile stays.
+        """
+        module, lowered = wish.module, self._lowered.get(wish.module.name)
+        if lowered is not None and now not in (lowered.before, lowered.weight):
+            lowered = None
+        full = now if lowered is None else lowered.full
+        wanted = now
+        if wish.serves:
+            well_s = inf if wish.since_s is None else asyncio.get_running_loop().time() - wish.since_s
+            wanted = _warm_weight(full, well_s, module.slow_start_s) if well_s < module.slow_start_s else full
+        elif module.when_all_fail is AllFail.REFUSE and report.view is not None:
+            # If all nodes are hindered, clients stay where they are. Weight 0 sends them away even then.
+            me = self._config.me.id
+            is_last = report.view.weight(group, me) and hindrance_of(report, me, group) is Hindrance.NOT_WELL
+            wanted = 0 if is_last else now
+        if wanted != now:
+            await self._keep(module.name, Lowered(now, wanted, full))
+            await self._engine.ask("request", kind="weight", member=self._config.me.id, weight=wanted, group=group)
+        elif lowered is None or now == full:
+            await self._keep(module.name, None)
+
+    async def _keep(self, name: str, lowered: Lowered | None) -> None:
+        """Remember a lowered weight, also on disk: the next farmd must tell it from a weight that a person set."""
+        if self._lowered.get(name) == lowered:
+            return
+        self._lowered = {one: what for one, what in self._lowered.items() if one != name}
+        if lowered is not None:
+            self._lowered[name] = lowered
+        with suppress(OSError):
+            await asyncio.to_thread(replace_file, self._path, json.dumps(self._lowered).encode())
+
+
+def others_serve(config: FarmConfig, report: EngineReport, group: int) -> bool:
+    """Whether another node than this one has clients of the group, or could have them at once."""
+    return report.view is not None and any(
+        report.view.weight(group, node.id) > 0 and hindrance_of(report, node.id, group) <= Hindrance.RECOVERING
+        for node in config.nodes
+        if node.id != config.me.id
+    )
+
+
+async def own_group(
+    engine: EngineSupervisor, config: FarmConfig, report: EngineReport, group: int, serves: bool
+) -> None:
+    """Ask for the weights of `owner_weights`. All requests go out at once, so that one view can hold them all."""
+    wanted = owner_weights(config, report, group, serves=serves).items()
+    asked = (
+        engine.ask("request", kind="weight", member=member, weight=weight, group=group) for member, weight in wanted
+    )
+    await asyncio.gather(*asked)
+
+
+def owner_weights(config: FarmConfig, report: EngineReport, group: int, *, serves: bool) -> dict[NodeId, int]:
+    """The weights to ask for, by member, in a group that one node serves alone.
+
+    If this node `serves`, it takes the weight from all others. Otherwise it only gives up its own weight. Without a
+    lease it asks for nothing: its view may be old, and another node may have taken over. If the engine doubts the
+    view, this node asks for the weight that it has: that is how it vouches (`farmd.cluster.protocol.vouching`).
+    """
+    view, me = report.view, config.me.id
+    if view is None or me not in view.members or report.deadline_ns <= report.at_ns:
+        return {}
+    wanted = {node.id: 0 for node in config.nodes if serves and node.id != me} | {me: _WHOLE if serves else 0}
+    again = {me: _WHOLE} if serves and _is_doubted(config, report, group) else {}
+    return {member: weight for member, weight in wanted.items() if view.weights[group][member] != weight} | again
+
+
+def _is_doubted(config: FarmConfig, report: EngineReport, group: int) -> bool:
+    """The started view gives this node the clients of a mirror, and the engine does not let them in."""
+    is_ours = report.view is not None and report.started and bool(report.view.share(group, config.me.id))
+    return is_ours and group in config.copies and not report.planes[group].own
+
+
+def _warm_weight(configured: int, warm_s: float, slow_start_s: float) -> int:
+    """The weight of a node whose application has been healthy for `warm_s`. It rises in `_STEPS` equal steps."""
+    step = min(int(_STEPS * warm_s / slow_start_s) + 1, _STEPS)
+    return max(configured * step // _STEPS, min(configured, 1))
+
+
+def _words(serves: bool, reason: str) -> str:
+    return "takes its share of the clients" if serves else f"gives its clients away: {reason}"

@@ -1,0 +1,133 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Whether the standby of a module works: on its node the application starts on a clone of the copy, and answers.
+
+This happens when somebody asks, and each night if the module says at what time. `farmd.mirror.node.trial` does it, as a
+process of its own; this part gives the order, waits for the result, keeps it and tells it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from contextlib import suppress
+from datetime import datetime
+from pathlib import Path
+
+from farmd.base.clock import seconds_until, utc_of_s, utc_text
+from farmd.base.errors import FarmError, NotFound, Refused, reason_and_file
+from farmd.base.files.durable import replace_file
+from farmd.base.net.rpc_format import Message, answer_line, opened, request_line
+from farmd.config.mirror.reader import TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED
+from farmd.host.launch import LastingProcess, Launcher
+from farmd.model.answers import TrialData
+from farmd.modules import catalogue
+from farmd.modules.keeper import ModuleKeeper
+from farmd.modules.machine import ModuleState, Readiness
+from farmd.modules.outside import TellWhy
+
+SCRIPT = "trial"
+"""The name of the trial's script in the module's folder `bin`. Without that file, the catalogue's script is used."""
+PASSED, FAILED = "module.trial_passed", "module.trial_failed"
+_LOOK_S = 0.25
+_AGAIN_S = 5.0
+_STANDBY = (ModuleState.SECOND, Readiness.READY)
+
+
+class StandbyTrial:
+    """The trials of one module on this node."""
+
+    def __init__(self, keeper: ModuleKeeper, folder: Path, launcher: Launcher, tell: TellWhy) -> None:
+        """`folder` is the folder of the module's mirror."""
+        self._keeper, self._folder, self._launcher, self._tell = keeper, folder, launcher, tell
+        self._asked = asyncio.Event()
+        name = keeper.config.name
+        unit = f"farm-trial@{name}.service"
+        self._program = LastingProcess(unit, "farmd.mirror.node.trial", (str(folder),), folder / "trial.errors")
+        self._last, self._running = self._read(), self._goes_on()
+
+    @property
+    def last(self) -> TrialData:
+        """The result of the last trial, and whether a trial runs now."""
+        return {**self._last, "running": self._running}
+
+    def begin(self) -> None:
+        """Start a trial. Raises FarmError if this node is not a ready standby, a trial runs, or there is no script."""
+        name, config = f"module {self._keeper.config.name}", self._keeper.config
+        if self._keeper.standing != _STANDBY:
+            cause = f"it is {self._keeper.state} on this node, and only a standby can be tried on a clone"
+            raise Refused(name, cause, "See `farmctl module list`")
+        if self._running:
+            raise Refused(name, "its standby is being tried now", "Wait for the end: see `farmctl events`")
+        own = config.scripts / SCRIPT
+        script = own.read_text() if self._keeper.scripts.has(SCRIPT) else catalogue.trial_script(config.services)
+        if not script:
+            step = f"Write a script {own} on both servers that starts the application and tests it"
+            raise NotFound(name, "farmd does not know how to start it on a clone of its data", step)
+        wanted = {"script": script, "within_s": config.guard.script_s, "environment": self._keeper.scripts.environment}
+        replace_file(self._folder / TRIAL_WANTED, request_line("trial", 1, wanted))
+        self._running = True
+        self._asked.set()
+
+    async def run(self) -> None:
+        """Run the trials that people ask for, and the nightly trial. First finish a trial that a crash has left."""
+        pair = self._keeper.config.pair
+        at = "" if pair is None else pair.trial_at
+        while True:
+            while self._goes_on():
+                await self._finish()
+            self._asked.clear()
+            try:
+                async with asyncio.timeout(seconds_until(at, datetime.now().astimezone()) if at else None):
+                    await self._asked.wait()
+            except TimeoutError:
+                await asyncio.sleep(1.0)  # The timer may fire early: make sure that the planned minute has begun.
+                try:
+                    if self._keeper.standing == _STANDBY:
+                        self.begin()
+                except (FarmError, OSError) as error:
+                    why = reason_and_file(error)
+                    self._tell(FAILED, f"cannot be tried on its standby: {why}", why)
+
+    async def _finish(self) -> None:
+        """Start the trial's process, wait for it, and tell the result. After a kill, a start only removes the clone."""
+        failed = None
+        try:
+            await self._launcher.start(self._program)
+            while True:
+                await asyncio.sleep(_LOOK_S)
+                if not self._goes_on() or await self._launcher.last_words(self._program) is not None:
+                    break
+        except FarmError as error:
+            failed = self._result(error, utc_text())
+            with suppress(OSError):
+                (self._folder / TRIAL_WANTED).unlink(missing_ok=True)
+                replace_file(self._folder / TRIAL_RESULT, answer_line(1, error))
+        if self._goes_on():
+            await asyncio.sleep(_AGAIN_S)
+            return
+        self._last, self._running = failed or self._read(), False
+        text = self._last["text"].removeprefix(f"{self._keeper.config.name} ")
+        if self._last["good"]:
+            self._tell(PASSED, text)
+        else:
+            self._tell(FAILED, text, f"it {text}")
+
+    def _goes_on(self) -> bool:
+        return any((self._folder / name).exists() for name in (TRIAL_WANTED, TRIAL_RUNNING))
+
+    def _read(self) -> TrialData:
+        """The last result. If there is none, `good` is True, and `at` and `text` are empty."""
+        with suppress(OSError, ValueError):
+            file = self._folder / TRIAL_RESULT
+            return self._result(opened(json.loads(file.read_text())), utc_of_s(file.stat().st_mtime))
+        return TrialData(at="", good=True, text="", running=False)
+
+    def _result(self, found: Message | FarmError, at: str) -> TrialData:
+        name = self._keeper.config.name
+        if isinstance(found, FarmError):
+            found = {"good": False, "said": f"{found.subject}: {found.cause}"}
+        text = f"{name} did not start on a clone of its standby's copy: {found['said']}"
+        if found["good"]:
+            took = f"answered after {found['seconds']:.1f} s"
+            text = f"{name} started on a clone of its standby's copy and {took}: {found['said']}"
+        return TrialData(at=at, good=found["good"], text=text, running=False)

@@ -1,0 +1,208 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Finds hosts outside of the farm that take its clients: a copied machine, or the server that had a VIP before."""
+
+from __future__ import annotations
+
+import asyncio
+import select
+import socket
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from time import monotonic
+from typing import Generic, TypeVar
+
+from farmd.base.errors import FarmError, KernelError
+from farmd.base.waiting import readable
+from farmd.cluster.engine.kernel.announcer import Whereabouts, announcements, open_wire
+from farmd.config.farm.values import Delivery, FarmConfig
+from farmd.daemon.runtime.controller import TellEvent
+from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.filter.routes import peer_macs
+from farmd.host.frames import claims
+from farmd.host.net.addresses import interface_of
+from farmd.host.vips import other_interfaces
+from farmd.model.interfaces import InterfaceFacts
+
+_HEAR_S = 0.2
+"""Pause before claims are read. Clients may believe a rival's claim for this long, until the farm answers it."""
+_RIVALS_S = 20.0
+"""How often the network is asked whether another host has a VIP."""
+_MOVE_S = 5.0
+"""Within this time all nodes have moved the VIPs to the farm's other virtual MAC."""
+_BELIEVED_S = 60.0
+"""Seconds for which a rival stays a problem after its last claim. Neighbours believe a claim about this long."""
+_NAMED = 8
+"""At most this many hosts are tracked: a forger may have any number of addresses."""
+
+Who = TypeVar("Who")
+
+
+class Offenders(Generic[Who]):
+    """A list of hosts that do harm. Each host stays in the list for `shown_s` after it was last seen."""
+
+    def __init__(self, shown_s: float) -> None:
+        self._shown_s = shown_s
+        self._seen_s: dict[Who, float] = {}
+
+    def now(self) -> tuple[Who, ...]:
+        """The hosts that were seen within the last `shown_s`."""
+        since_s = monotonic() - self._shown_s
+        self._seen_s = {who: at_s for who, at_s in self._seen_s.items() if at_s > since_s}
+        return tuple(self._seen_s)
+
+    def see(self, who: Who) -> bool:
+        """Note an offence by `who`. True if the host is new to the list, so that people should be told."""
+        known = self.now()
+        if who in known or len(known) < _NAMED:
+            self._seen_s[who] = monotonic()
+        return who not in known and len(known) < _NAMED
+
+    def forget(self, who: Who) -> None:
+        """Take `who` out of the list, if it is there."""
+        self._seen_s.pop(who, None)
+
+
+class Rivals:
+    """Hosts that say that they have a VIP."""
+
+    def __init__(
+        self, config: FarmConfig, links: Iterable[InterfaceFacts], engine: EngineSupervisor, tell: TellEvent
+    ) -> None:
+        """`config` has the usual virtual MAC."""
+        self.config = config
+        """The configuration. The host's keeper replaces it, so that it has the virtual MAC that is in use now."""
+        self._spare_mac = config.spare_mac
+        self._links = tuple(links)
+        self._engine = engine
+        self._tell = tell
+        self._claim_ears: list[socket.socket] = []
+        self._claims = select.epoll()
+        """Readable when one of `_claim_ears` is. The kernel drops closed sockets from it."""
+        self.seen = Offenders[claims.AddressClaim](_BELIEVED_S)
+        self._doubtful: dict[claims.AddressClaim, float] = {}
+        """Claims that VIPs are at the virtual MAC that is not used now, and when they were heard first."""
+        self._settled_s = 0.0
+        """When all nodes will have followed the last move."""
+
+    def move(self, config: FarmConfig) -> None:
+        """The VIPs are at the virtual MAC of `config` now. Around a move, the nodes themselves announce both MACs."""
+        self.config, self._settled_s = config, monotonic() + _MOVE_S
+        self._doubtful.clear()
+        for vip in config.vips:  # A peer that moved first has made these claims, and they are true now.
+            self.seen.forget((vip, config.virtual_mac))
+
+    def listen(self, names: Sequence[str], links: Iterable[InterfaceFacts]) -> None:
+        """Listen on the interfaces `names` for hosts that claim a VIP. `links` describes all interfaces."""
+        self._links = tuple(links)
+        self._claim_ears = [
+            ear for name in names for ear in claims.listen(name, (*self.config.vips, *self.config.me.addresses))
+        ]
+        for ear in self._claim_ears:
+            self._claims.register(ear, select.EPOLLIN)
+
+    def close(self) -> None:
+        """Close the sockets. No claim is heard until the next `listen`."""
+        for ear in self._claim_ears:
+            ear.close()
+        self._claim_ears = []
+
+    async def run(self) -> None:
+        """Listen for claims, and ask the network for rivals, until cancelled."""
+        # Two tasks: asking takes seconds, and the answer to a claim must not wait for that.
+        both = asyncio.create_task(self._hear()), asyncio.create_task(self._ask())
+        try:
+            await asyncio.gather(*both)
+        finally:
+            for task in both:
+                task.cancel()
+
+    async def _hear(self) -> None:
+        while self.config.filters:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_RIVALS_S):  # Wake without a new claim, too: `_believe` judges old ones.
+                    await readable(self._claims)
+            await asyncio.sleep(_HEAR_S)  # The pause keeps a flood of claims from occupying farmd.
+            config = self.config
+            own = {link.mac for link in self._links}
+            found, stolen = claims.heard(self._claim_ears, config, own)
+            self._defend(stolen)
+            if found and config.delivery is Delivery.DIRECTED:  # Every node rightly has the VIPs at its own MAC.
+                nodes = own | peer_macs(config)
+                found = {(vip, mac) for vip, mac in found if mac not in nodes}
+            if found:
+                # A claim for the spare MAC may be a peer's that has moved there. If every node that has not moved
+                # contradicted it, neighbours would be sent back to an address that does not reach that peer.
+                may_be_a_move = all(mac == self._spare_mac for _, mac in found)
+                with suppress(FarmError):
+                    await self._engine.ask("announce", claimed=True, spokesman_only=may_be_a_move)
+            # In a directed farm a claim may be a node's with a new MAC address. Only `claims.rivals` can tell.
+            if config.delivery is not Delivery.DIRECTED:
+                await self._name_rivals(self._believe(found))
+
+    async def _ask(self) -> None:
+        await asyncio.sleep(_HEAR_S)  # Lets the host's keeper look at the interfaces first.
+        peers = peer_macs(self.config)
+        while self.config.filters:
+            config, ask_at_s = self.config, monotonic() + _RIVALS_S
+            with suppress(FarmError):
+                answers = await asyncio.to_thread(claims.rivals, config, self._links)
+                # A peer's filter answers with its former MAC address until that peer's farmd has seen the new one.
+                former, peers = peers, peer_macs(config)
+                await self._name_rivals({(vip, mac) for vip, macs in answers.items() for mac in macs - peers - former})
+            await asyncio.sleep(ask_at_s - monotonic())
+            if self.config.filters:
+                with suppress(FarmError):  # A reload of nftables removes our table, and networks may come later.
+                    await asyncio.to_thread(other_interfaces.close, self.config)
+
+    def _defend(self, stolen: Iterable[claims.AddressClaim]) -> None:
+        """Announce this server's own address again: another host claims it and gets its packets, heartbeats too."""
+        for claim in sorted(stolen, key=str):
+            if self.seen.see(claim):
+                self._tell("address.claimed", self.sentence(claim))
+            address, _ = claim
+            with suppress(OSError, KernelError), open_wire() as wire:
+                for name, frame in announcements(Whereabouts((address,), (interface_of(address),), None)):
+                    wire.sendto(frame, (name, 0))
+
+    def _believe(self, found: set[claims.AddressClaim]) -> set[claims.AddressClaim]:
+        """The claims that come from outside the farm.
+
+        A claim for the spare virtual MAC counts only after `_MOVE_S`, because a peer may have moved there first.
+        """
+        now_s, other = monotonic(), self.config.spare_mac
+        for claim in found:
+            if claim[1] == other and now_s >= self._settled_s:
+                self._doubtful.setdefault(claim, now_s)
+        ripe = {claim for claim, at_s in self._doubtful.items() if now_s - at_s > _MOVE_S}
+        for claim in ripe:
+            del self._doubtful[claim]
+        return {claim for claim in found if claim[1] != other} | {claim for claim in ripe if claim[1] == other}
+
+    async def _name_rivals(self, found: set[claims.AddressClaim]) -> None:
+        with suppress(FarmError):
+            # Name no rivals if a view has just put another configuration in force: its delivery may differ.
+            if found and self._engine.goes_by_our_config(await self._engine.report()):
+                for claim in sorted(found, key=str):
+                    # The VIPs may have moved to the claim's MAC while this node waited for the engine.
+                    if claim[1] != self.config.virtual_mac and self.seen.see(claim):
+                        self._tell("vip.claimed", self.sentence(claim))
+
+    def sentence(self, claim: claims.AddressClaim) -> str:
+        """The sentence that tells people about `claim`."""
+        address, mac = claim
+        if self._is_for_unused_mac(claim):
+            return f"{address} was announced at {mac.hex(':')}, the farm's virtual MAC that this node does not use now"
+        if address in self.config.vips:
+            return f"another host has {address}, too, and takes clients: {mac.hex(':')}"
+        return f"another host has this server's own address {address}: {mac.hex(':')}"
+
+    def next_step(self, claim: claims.AddressClaim) -> str:
+        """What people can do about `claim`."""
+        if self._is_for_unused_mac(claim):
+            return "Check that farmd runs on every node. If it does, look for a host that forges such announcements"
+        return "Find that host by its MAC address in the switch's table"
+
+    def _is_for_unused_mac(self, claim: claims.AddressClaim) -> bool:
+        """Such a claim may be a node's: while its farmd is away, its engine does not learn that the VIPs have moved."""
+        address, mac = claim
+        return address in self.config.vips and mac == self.config.spare_mac

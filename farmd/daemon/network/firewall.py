@@ -1,0 +1,226 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Whether the firewall of another server lets clients in.
+
+A server checks its own services over loopback, which every firewall lets through. So each server also connects to the
+next server, as a client would, to find served ports whose packets are dropped. It also asks the previous server what
+that server found out about this one.
+
+A firewall may also reject clients. From outside that looks like a service that listens only on the VIP. So the server
+itself decides: it is a firewall if the port refuses the other server, but accepts the server's own connection.
+
+Each server of a mirror module also tries the mirror's port on the other one. A new firewall rule spares the open
+connection, so the mirror itself would notice it only at its next resync.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+
+from farmd.base.clock import boot_ns
+from farmd.base.errors import FarmError
+from farmd.base.net.tcp_probe import refusal
+from farmd.cluster.engine.report import EngineReport
+from farmd.config.farm.values import FarmConfig, Member
+from farmd.config.module.values import ModuleConfig
+from farmd.daemon.policy.traffic import hindrance_of
+from farmd.daemon.runtime.controller import Part, PartStatus, TellEvent
+from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.host.net.listeners import Listener
+from farmd.model.answers import ProblemData, ServiceData
+from farmd.model.hindrance import Hindrance
+from farmd.model.rules import Protocol
+
+_LOOK_S = 30.0
+_FIRST_S = 3.0
+"""The first check comes early: farmd restarts at each change of the configuration, which may have a new port."""
+_AGAIN_S = 5.0
+"""A silent port is tried again after this long: the server may just be busy."""
+_ANSWER_S = 3.0
+_MOST_PORTS = 16
+_SILENT = (errno.EHOSTUNREACH, errno.ENETUNREACH, errno.EACCES, errno.ETIMEDOUT)
+"""Errors that show a firewall. ECONNREFUSED does not: the service may listen on the VIP only."""
+
+
+class _Refusal(ServiceData):
+    """A port of the next server that has refused this one. That alone is no fault, so it counts as `served`."""
+
+    refused_by: str
+    port: int
+    at_ns: int
+
+
+class PortWatch(Part):
+    """Runs on each serving node, and looks at the next one in the view."""
+
+    def __init__(
+        self,
+        config: FarmConfig,
+        engine: EngineSupervisor,
+        nodes: ClusterNodes,
+        tell: TellEvent,
+        by_nat: Callable[[], Sequence[Listener]] = tuple,
+    ) -> None:
+        """`by_nat` returns the ports that only NAT serves on this server."""
+        self.name = "ports"
+        self._by_nat = by_nat
+        self._untested: list[int] = []
+        """Ports that NAT passes on for the VIP, but not for this server's own address, which its peer tries."""
+        self._config, self._engine, self._nodes, self._tell = config, engine, nodes, tell
+        self._closed: frozenset[int] = frozenset()
+        """Ports of the next server that do not answer."""
+        self._found: list[ServiceData] = []
+        self._heard: list[ServiceData] = []
+        """The closed ports of this server, as the previous server found them."""
+        self._refusals: list[_Refusal] = []
+        self._mirror_ports: list[ProblemData] = []
+        self._doubted: dict[int, int] = {}
+        """Ports that accept this server but refuse the previous one, each with `at_ns` of its first refusal."""
+
+    async def run(self) -> None:
+        """Look until cancelled."""
+        await asyncio.sleep(_FIRST_S)
+        while True:
+            with suppress(FarmError):
+                await self._look()
+                self._mirror_ports = [one for module in self._config.modules if (one := await self._try_mirror(module))]
+            await asyncio.sleep(_LOOK_S)
+
+    async def show(self) -> PartStatus:
+        """Ports that clients may not reach, here and on the next server."""
+        found = [*self._found, *self._heard]
+        untested = (_untested(self._config.me, port) for port in self._untested)
+        return PartStatus([*found, *self._refusals], [*map(_problem, found), *untested, *self._mirror_ports])
+
+    async def _look(self) -> None:
+        ring = others_in_turn(self._config, await self._engine.report())
+        self._heard = await self._ask(ring[-1]) if ring else []
+        closed, self._refusals = await self._try_ports(ring[0]) if ring else ([], [])
+        self._found = [_closed_port(ring[0].name, port) for port in closed]
+        for port, found in zip(closed, self._found, strict=True):
+            if port not in self._closed:
+                self._tell("port.closed", found["why"], {"member": ring[0].name, "port": port})
+        self._closed = frozenset(closed)
+        own = self._config.me.addresses[0]
+        ports = sorted({one.port for one in self._by_nat() if ring and one.address.version == own.version})
+        errors = {port: await refusal(own, port, _ANSWER_S) for port in ports[:_MOST_PORTS]}
+        self._untested = [port for port, error in errors.items() if isinstance(error, ConnectionRefusedError)]
+
+    async def _try_mirror(self, module: ModuleConfig) -> ProblemData | None:
+        """A problem if this server has a copy of `module`, and the mirror's port is blocked on the other server."""
+        me, pair = self._config.me, module.pair
+        peer = next((one for one in self._config.nodes if pair and {me.name, one.name} == set(pair.nodes)), None)
+        if pair is None or peer is None:
+            return None
+        for _ in range(2):  # The server may just be busy. One that has died is not heard any more.
+            if not await _is_dropped(peer, pair.port) or peer.id not in (await self._engine.report()).heard:
+                return None
+        text = f"a resync of {module.name} may fail: {me.name} does not reach TCP port {pair.port} of {peer.name}"
+        step = "Open that port between the two servers, in both firewalls"
+        return ProblemData(severity="error", text=text, next_step=step, module=module.name, order="firewall")
+
+    async def _ask(self, member: Member) -> list[ServiceData]:
+        """This server's ports that `member` found closed. Empty if it cannot be asked, as in a hand-made cluster."""
+        me, said = self._config.me, []
+        with suppress(FarmError):
+            said = (await self._nodes.call(member.name, "GET", "/v1/status", within_s=_ANSWER_S)).data.get("ports", [])
+        refused = {one["port"]: one["at_ns"] for one in said if one.get("refused_by") == me.name}
+        accepting = [port for port in refused if await refusal(me.addresses[0], port, _ANSWER_S) is None]
+        self._doubted = {port: self._doubted.get(port, refused[port]) for port in accepting}
+        # Only a second refusal counts: the service may have started just after the first.
+        rejecting = (port for port, first_ns in self._doubted.items() if refused[port] != first_ns)
+        return [*(one for one in said if one.get("node") == me.name), *(_rejecting(me.name, one) for one in rejecting)]
+
+    async def _try_ports(self, member: Member) -> tuple[list[int], list[_Refusal]]:
+        """The served ports of `member` that drop this server's packets, and those that refuse it."""
+        ports = served_ports(self._config, await self._engine.report(), member)[:_MOST_PORTS]
+        errors = {port: await refusal(member.addresses[0], port, _ANSWER_S) for port in ports}
+        if silent := [port for port, error in errors.items() if is_silence(error)]:
+            await asyncio.sleep(_AGAIN_S)
+            silent = [port for port in silent if await _is_dropped(member, port)]
+        if others_in_turn(self._config, await self._engine.report())[:1] != [member]:
+            return [], []  # If `member` has just died, its silence proves nothing.
+        return silent, [
+            _Refusal(rule=f"tcp port {port}", served=True, why="", refused_by=member.name, port=port, at_ns=boot_ns())
+            for port, error in errors.items()
+            if isinstance(error, ConnectionRefusedError)
+        ]
+
+
+async def firewall_problem(config: FarmConfig, module: ModuleConfig, member: Member) -> ProblemData | None:
+    """Try the ports of `module` on `member` now. What `PortWatch` has found may be a minute old."""
+    rules = module.rules if config.filters else ()
+    ports = sorted({one.ports.start for one in rules if one.protocol is Protocol.TCP and len(one.ports) == 1})
+    for port in ports[:_MOST_PORTS]:
+        if await _is_dropped(member, port):
+            return _problem(_closed_port(member.name, port))
+    return None
+
+
+def others_in_turn(config: FarmConfig, report: EngineReport) -> Sequence[Member]:
+    """The other live nodes as a ring that begins after this node. Each node checks the next one."""
+    if report.view is None or not config.filters:  # An outside balancer does its own checks.
+        return []
+    heard = report.heard & report.view.members
+    others = [member for member in config.nodes if member.id in heard and member.id != config.me.id]
+    return sorted(others, key=lambda member: (member.id < config.me.id, member.id))
+
+
+def served_ports(config: FarmConfig, report: EngineReport, member: Member) -> Sequence[int]:
+    """TCP ports on which `member` serves clients of the farm now, as far as it says, or would after a failover.
+
+    Nothing listens on a mirror module's standby. But it refuses a connection, where a firewall would drop it.
+    """
+    view = report.view
+    mirrored = {module.name for module in config.modules if module.pair and member.name in module.pair.nodes}
+    return sorted(
+        {
+            rule.port
+            for rule in config.rules
+            if rule.protocol is Protocol.TCP
+            and len(rule.ports) == 1
+            and view is not None
+            and (
+                config.groups[rule.group].name in mirrored
+                or (
+                    view.weight(rule.group, member.id) > 0
+                    and hindrance_of(report, member.id, rule.group) is Hindrance.NONE
+                )
+            )
+        }
+    )
+
+
+async def _is_dropped(member: Member, port: int) -> bool:
+    return is_silence(await refusal(member.addresses[0], port, _ANSWER_S))
+
+
+def is_silence(error: OSError | None) -> bool:
+    """Whether the outcome of a `refusal` shows a firewall."""
+    return error is not None and (isinstance(error, TimeoutError) or error.errno in _SILENT)
+
+
+def _closed_port(node: str, port: int) -> ServiceData:
+    why = f"another server cannot connect to {node} on tcp port {port}: a firewall may drop clients, too"
+    return ServiceData(rule=f"tcp port {port}", served=False, why=why, node=node)
+
+
+def _rejecting(node: str, port: int) -> ServiceData:
+    why = f"{node} refuses another server on tcp port {port}, but not itself: a firewall may reject clients, or a NAT "
+    return _closed_port(node, port) | {"why": why + "rule in `prerouting` is missing"}
+
+
+def _problem(found: ServiceData) -> ProblemData:
+    opening = f"`nft insert rule inet filter input {found['rule'].replace('port', 'dport')} accept`"
+    step = f"See `nft list ruleset` on {found['node']}, and let clients and the farm's other servers in: {opening}. "
+    step += "If NAT passes that port on, accept `ct status dnat` instead, in the chains `input` and `forward`"
+    return ProblemData(severity="error", text=found["why"], next_step=step)
+
+
+def _untested(me: Member, port: int) -> ProblemData:
+    text = f"farmd cannot test whether the firewall of {me.name} lets clients reach tcp port {port} behind NAT"
+    step = f"Let that NAT rule match {me.addresses[0]}, too: with nftables, `fib daddr type local` instead of the VIP"
+    return ProblemData(severity="warning", text=text, next_step=step)

@@ -1,0 +1,131 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Notices that the network drops the frames which the nodes of a directed farm send on to each other.
+
+Those frames have a marked source MAC (`ebpf/forward.h`), which a switch or hypervisor may take for a forgery. Every
+second each node sends each peer two sealed probes: a plain one from its own address, and a marked one. A dead peer, a
+cut cable or a full queue loses both kinds. So only a plain probe that comes alone counts against the network.
+"""
+
+from __future__ import annotations
+
+import random
+import socket
+from collections.abc import Iterable, Set
+from contextlib import closing, suppress
+from time import monotonic
+
+from farmd.base.errors import KernelError
+from farmd.base.phrases import listed
+from farmd.config.farm.values import FarmConfig
+from farmd.filter.routes import KernelRoutes
+from farmd.filter.tables import marker
+from farmd.host.frames.neighbour import ETH_P_FARM
+from farmd.host.frames.packet_filter import LOAD_HALF, LOAD_WORD, accept_if, hear
+from farmd.host.frames.reach import FRAME_BYTES, Seals
+from farmd.model.interfaces import InterfaceFacts
+from farmd.model.nodes import NodeId
+
+_ROUND_S = 0.9
+"""The shortest round. The caller comes each second, but also at each change of this host."""
+_ALONE = 10
+"""A peer's marked frames count as dropped after this many rounds with its plain probe, and no marked one between."""
+_SILENT = 5
+"""A peer is forgotten after this many rounds in a row without a probe."""
+_AT_ONCE = 1024
+"""Frames read from one interface in one round at most."""
+
+
+class LoneProbes:
+    """Whose plain probes come alone on one interface. A peer is known by its own MAC address. Pure."""
+
+    def __init__(self) -> None:
+        self._round = 0
+        self._alone: dict[bytes, list[int]] = {}
+        """The last rounds in which that happened."""
+
+    def end_round(self, plain: Set[bytes], marked: Set[bytes]) -> set[bytes]:
+        """Take the peers whose probes came in this round, and return those whose marked frames are dropped."""
+        self._round += 1
+        for peer in plain:
+            self._alone[peer] = [*self._alone.get(peer, ()), self._round][-_ALONE:]
+        self._alone = {
+            peer: rounds
+            for peer, rounds in self._alone.items()
+            if peer not in marked and self._round - rounds[-1] < _SILENT
+        }
+        return {peer for peer, rounds in self._alone.items() if len(rounds) == _ALONE}
+
+
+class MarkProbes:
+    """Sends and hears the probes on the interfaces for clients."""
+
+    def __init__(self, config: FarmConfig, key: bytes) -> None:
+        """`key` is a secret of the nodes."""
+        self._config = config
+        self._marker = marker(config.farm)
+        self._seals = Seals(key)
+        self._wires: list[tuple[InterfaceFacts, socket.socket, LoneProbes]] = []
+        self._due_s = 0.0
+        self._dropped: dict[str, list[str]] = {}
+        """For each interface, the names of the peers whose marked frames do not arrive."""
+
+    def listen(self, links: Iterable[InterfaceFacts]) -> None:
+        """Use `links` instead of the former ones. Raises KernelError."""
+        self.close()
+        for link in links:
+            to_me = [(LOAD_WORD, 0, int.from_bytes(link.mac[:4])), (LOAD_HALF, 4, int.from_bytes(link.mac[4:]))]
+            self._wires.append((link, hear(link.name, ETH_P_FARM, list(accept_if(to_me))), LoneProbes()))
+
+    def look(self) -> None:
+        """End a round and begin the next one, if it is time."""
+        if not self._wires or monotonic() < self._due_s:
+            return
+        config, self._due_s, self._dropped = self._config, monotonic() + _ROUND_S, {}
+        with suppress(KernelError), closing(KernelRoutes(config.pin_dir)) as routes:  # No filter: nothing is sent on.
+            for link, wire, lone in self._wires:
+                place, heard = config.interfaces.index(link.name), self._read(wire)
+                peers = [(node, routes.mac_at(place, node.id)) for node in config.nodes if node != config.me]
+                macs = {mac for _, mac in peers if any(mac)}
+                lost = lone.end_round(macs & heard, {mac for node, mac in peers if self._marked(node.id) in heard})
+                if lost:
+                    self._dropped[link.name] = [node.name for node, mac in peers if mac in lost]
+                for mac in macs:
+                    self._send(wire, mac, link.mac)
+
+    def problems(self) -> list[tuple[str, str]]:
+        """For `status`: what is wrong, and the next step."""
+        return [
+            (
+                f"frames sent on by {listed(names)} do not reach {self._config.me.name} on {interface}, so some "
+                "clients get no answer: a switch or hypervisor drops them for their source MAC address",
+                f"Allow source MAC addresses that begin with {self._marker.hex(':')} at every node's port. VMware: "
+                "accept forged transmits. Hyper-V: enable MAC address spoofing. Elsewhere: see port security and "
+                "MAC filters",
+            )
+            for interface, names in self._dropped.items()
+        ]
+
+    def close(self) -> None:
+        """Send and hear no more."""
+        for _, wire, _ in self._wires:
+            wire.close()
+        self._wires, self._dropped = [], {}
+
+    def _marked(self, node: NodeId) -> bytes:
+        """The source of a client's frame after its first hop. So the probe costs the switch no further address."""
+        return self._marker + bytes((node, 1))
+
+    def _send(self, wire: socket.socket, to: bytes, own: bytes) -> None:
+        # In random order: a queue that has room for only one probe must not always drop the marked one.
+        for source in random.sample((own, self._marked(self._config.me.id)), 2):
+            with suppress(OSError):  # The interface is down or full: the next round comes.
+                wire.send(self._seals.frame(to, source))
+
+    def _read(self, wire: socket.socket) -> set[bytes]:
+        """The source addresses of the probes that have come."""
+        sources = set()
+        with suppress(OSError):  # Nothing more is there, or the interface is gone.
+            for _ in range(_AT_ONCE):
+                if (heard := self._seals.open(wire.recv(FRAME_BYTES))) is not None:
+                    sources.add(heard[1])
+        return sources

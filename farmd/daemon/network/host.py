@@ -1,0 +1,382 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Keeps this server as its farm needs it: filter, VIPs, virtual MAC.
+
+Other programs change a host, too: NetworkManager takes the VIPs off lo, netplan makes an interface again, a bond gets
+another MAC address. farmd checks each second, and at once when the kernel reports a change. It repairs what it can.
+While a repair fails, or the kernel surely cannot answer clients, this node hands its buckets over.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from time import monotonic
+from typing import TYPE_CHECKING
+
+from farmd.base.errors import FarmError, KernelError
+from farmd.base.phrases import listed
+from farmd.base.waiting import readable, to_next
+from farmd.config.farm.values import Delivery, FarmConfig
+from farmd.daemon.network.address_conflicts import Offenders, Rivals
+from farmd.daemon.network.forwarding import MarkProbes
+from farmd.daemon.network.listeners import UnservedRules
+from farmd.daemon.policy.health import named
+from farmd.daemon.policy.traffic import START
+from farmd.daemon.runtime.controller import Part, PartStatus, TellEvent
+from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.filter.control import Filter
+from farmd.filter.routes import duplicate_macs
+from farmd.host.frames import impostor, reach, solicited
+from farmd.host.frames.reach import Reach
+from farmd.host.net import interfaces
+from farmd.host.net.listeners import Listener
+from farmd.host.vips import setup, watch
+from farmd.host.vips.answering import AnswerWatch
+from farmd.host.vips.watch import HostPicture
+from farmd.model.answers import ProblemData, ServiceData
+from farmd.model.hindrance import Hindrance
+from farmd.model.interfaces import InterfaceFacts
+from farmd.model.nodes import SILENT
+from farmd.model.rules import Rule
+
+if TYPE_CHECKING:
+    import socket
+
+_LOOK_S = 1.0
+_TRIES = 3
+"""Repairs in one check: a program that removes one VIP removes the next VIP a moment later."""
+_DEAF = (
+    "frames for the virtual MAC do not reach this node. Possible causes: "
+    "farmd is stopped on all other nodes; another host has sent from that address; the switch does not flood"
+)
+_HEAR_AGAIN = (
+    "First run `systemctl status farmd` on the other nodes: their farmd sends these frames. Go on only if it runs. "
+    'If a change of farm.toml began this, run `farmctl rollback`. Otherwise write virtual_mac = "{}" below [farm], or '
+    'delivery = "directed" if the switch does not flood, then run `farmctl apply`'
+)
+_SHOWN_S = 300.0
+"""Seconds for which a host that sent from the virtual MAC stays a problem. An idle host sends only this rarely."""
+
+
+class HostKeeper(Part):
+    """Runs on every node that serves."""
+
+    name = "services"
+
+    def __init__(
+        self,
+        config: FarmConfig,
+        hash_key: bytes,
+        filter_: Filter | None,
+        facts: Sequence[InterfaceFacts],
+        engine: EngineSupervisor,
+        listeners: Callable[[], Collection[Listener]],
+        tell: TellEvent,
+    ) -> None:
+        """`facts` describe the interfaces that the filter is attached to; without a filter, those that exist."""
+        tell_unreadable = partial(tell, "host.unreadable")
+        self._config = reach.recall(config, tell_unreadable)
+        self._hash_key = hash_key
+        self._filter = filter_
+        self._facts = {one.name: one for one in facts}
+        self._engine = engine
+        self._rivals = Rivals(config, facts, engine, tell)
+        self._rivals.config = self._config
+        self._unserved = UnservedRules(config, filter_, engine, listeners, tell)
+        self._tell = tell
+        self.follow: Callable[[], None] | None = None
+        """Called when the interface is gone and another has its address. None if farm.toml names the interface."""
+        self._groups: socket.socket | None = None
+        self._ears: list[socket.socket] = []
+        self._usual_mac = config.virtual_mac
+        self._is_deaf = False
+        self._probes = MarkProbes(config, hash_key)
+        self._reach = None
+        if config.spare_mac is not None:
+            self._reach = Reach(config.virtual_mac, config.spare_mac, hash_key, self._config.virtual_mac)
+        self._good: HostPicture | None = None
+        """The host in its last good state; None: it has to be set up, as at the start and after a failure."""
+        self._trouble: FarmError | None = None
+        self._isolation = self._remedy = ""
+        self._bridges: Sequence[tuple[str, str]] = ()
+        self._answers = AnswerWatch(config.run_dir, tell_unreadable)
+        self._is_needed = False
+        """No other node could take this node's clients.
+
+        Stays True while the fault lasts. Otherwise faulty nodes would hand the clients to each other by turns.
+        """
+        self._engine_knows = False
+        """The engine was told that this host can serve. False at first: the last farmd may have said otherwise."""
+        self._impostors = Offenders[str](_SHOWN_S)
+        self._told_impostors = Offenders[str](_SHOWN_S)
+        self._moves = Offenders[str](_SHOWN_S)
+
+    async def run(self) -> None:
+        """Check and repair this host until cancelled."""
+        news = watch.subscribe()
+        rivals = asyncio.create_task(self._rivals.run(), name="rivals")
+        try:
+            while True:
+                if rivals.done():
+                    rivals.result()  # If it failed, the daemon reports the error and runs this part again.
+                with suppress(FarmError):
+                    await self._look()
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(to_next(_LOOK_S)):
+                        await readable(news)
+                watch.forget(news)
+        finally:
+            rivals.cancel()
+            news.close()
+            self._stop_listening()
+            self._good = None  # The next run must open those sockets again.
+
+    async def show(self) -> PartStatus:
+        """Every rule and whether its clients are served here; all that is wrong with this host."""
+        thieves, rivals, services = self._impostor_texts(), self._rivals.seen.now(), []
+        theft = _DEAF if self._is_deaf else "" if self._has_moved else "".join(thieves[:1])
+        silent, untold = self._unserved.silent, self._unserved.untold
+        for rule in self._config.rules:
+            rival = next((self._rivals.sentence(one) for one in rivals if one[0] == rule.vip), "")
+            why = self._nothing_on(silent) if rule in silent else theft or rival
+            services.append(ServiceData(rule=rule.name, served=not why, why=why))
+        found = [(self._isolation, self._remedy)] if self._isolation else []
+        for mac, nodes in duplicate_macs(self._config, {name: one.mac for name, one in self._facts.items()}).items():
+            text = f"{listed(nodes)} have the same MAC address {mac.hex(':')}, so some clients get no answer"
+            found.append((text, "Give each of them a MAC address of its own: a cloned machine may keep the original's"))
+        found += [(fault.text, fault.remedy) for fault in self._answers.faults]
+        found += [(self._rivals.sentence(rival), self._rivals.next_step(rival)) for rival in rivals]
+        found += [(self._nothing_on(untold), START)] if untold else []
+        if self._trouble is not None:
+            found.append((f"{self._trouble.subject}: {self._trouble.cause}", self._trouble.next_step))
+        change = (
+            f"Find its port in the switch's table by {self._usual_mac.hex(':')}, and give it a MAC address of its own"
+        )
+        found += [(thief, change) for thief in thieves]
+        if self._is_deaf:
+            *head, last = self._usual_mac
+            another = bytes((*head, last ^ 2)).hex(":")
+            found.append((_DEAF, _HEAR_AGAIN.format(another)))
+        found += self._probes.problems()
+        problems = [ProblemData(severity="error", text=text, next_step=step) for text, step in found]
+        return PartStatus(services, problems + [_in_bridge(*one) for one in self._bridges])
+
+    def interfaces(self) -> Sequence[InterfaceFacts]:
+        """The interfaces for clients, as the last check has found them."""
+        return tuple(self._facts.values())
+
+    def served_by_nat(self) -> list[Listener]:
+        """The ports that NAT leads to a service. Empty behind a balancer: another server may have answered the test."""
+        led = () if self._config.delivery is Delivery.EXTERNAL else self._unserved.led
+        return [Listener(rule.protocol, rule.vip, rule.port) for rule in led]
+
+    def _nothing_on(self, rules: Sequence[Rule]) -> str:
+        return f"nothing on {self._config.me.name} listens on {named(rules)}"
+
+    async def _stay_reachable(self) -> None:
+        """Move the VIPs to the spare virtual MAC while a switch sends the usual MAC to one port only; then back."""
+        if self._reach is None:
+            return
+        mac = self._reach.look()
+        # Peers' frames are missing if a host has taken the virtual MAC, but also while a switch reboots. Heartbeats
+        # tell the two apart, so check them now: once the switch is back, they show nothing of the gap.
+        is_cut_off = self._isolation or self._bridges
+        if (self._reach.is_quiet or self._reach.is_lost) and (is_cut_off or not await self._others_live()):
+            self._reach.begin_anew()  # No peer could be heard anyway, so the silence proves nothing.
+        self._is_deaf = self._reach.is_lost
+        if self._is_deaf and self._moves.see(_DEAF):
+            self._tell("virtual-mac.lost", _DEAF)
+        if mac == self._config.virtual_mac:
+            return
+        config = replace(self._config, virtual_mac=mac)
+        if self._filter is not None:
+            await asyncio.to_thread(self._filter.follow, config, self._hash_key, tuple(self._facts.values()))
+        await self._engine.move(mac)
+        self._config = config
+        self._rivals.move(config)
+        if not self._has_moved:  # The switches flood again, so they have forgotten those hosts.
+            self._impostors = Offenders[str](_SHOWN_S)
+        reach.note(config)
+        text = next(iter(self._impostor_texts()), "VIPs are at the usual virtual MAC again")
+        if self._moves.see(text):  # Log each text once: a forger can make the farm move every few seconds.
+            self._tell("virtual-mac.moved", text)
+
+    async def _others_live(self) -> bool:
+        """Whether the engine hears two or more peers that have a farmd: only a farmd sends the frames.
+
+        One is too few: a peer's engine reports a missing farmd only after 30 s.
+        """
+        try:
+            report = await self._engine.report()
+        except FarmError:
+            return False
+        members = frozenset() if report.view is None else report.view.members - {self._config.me.id}
+        heard = (peer for peer in report.peers if peer.id in members and peer.state not in SILENT)
+        return sum(Hindrance.UNATTENDED not in peer.hindered for peer in heard) > 1
+
+    @property
+    def _has_moved(self) -> bool:
+        return self._config.virtual_mac != self._usual_mac
+
+    def _impostor_texts(self) -> list[str]:
+        """For `status` and events: which hosts send from the virtual MAC, and what that does to clients."""
+        effect = "switches bring clients' packets there, not to the nodes"
+        if self._has_moved:
+            spare = self._config.virtual_mac.hex(":")
+            effect = f"VIPs are at {spare} for now, and move back when the switches have forgotten that host"
+        who = list(self._impostors.now())
+        if self._has_moved and not who:  # The move proves that there is such a host, though this node has not seen it.
+            who = ["a host"]
+        return [f"{one} sends from the farm's virtual MAC: {effect}" for one in who]
+
+    async def _look(self) -> None:
+        await self._stay_reachable()
+        self._probes.look()
+        for who in {str(sender) for ear in self._ears for sender in impostor.senders(ear)}:
+            self._impostors.see(who)
+            if self._told_impostors.see(who):
+                self._tell("virtual-mac.abused", f"{who} sends from the farm's virtual MAC")
+        for _ in range(_TRIES):
+            picture = await asyncio.to_thread(self._picture)
+            if self._filter is not None and self._filter.forget_lost({ifindex for _, ifindex, _ in picture.links}):
+                self._good = None
+            if picture == self._good or not await self._mend(picture):
+                break
+        with suppress(KernelError):  # A fault whose repair was refused shows in `status`.
+            await self._keep_answering()
+        await self._tell_engine(picture)
+        await self._unserved.look()
+
+    async def _keep_answering(self) -> None:
+        before = self._answers.faults
+        if changes := await asyncio.to_thread(self._answers.look, self._config, monotonic()):
+            self._tell("host.mended", f"something else had changed this host: {'; '.join(changes)}")
+        for fault in self._answers.faults:
+            if fault not in before:
+                self._tell("host.trouble", fault.text)
+        if before and not self._answers.faults:
+            self._tell("host.mended", "this host can answer its clients again")
+
+    def _picture(self) -> HostPicture:
+        config, me = self._config, self._config.me
+        others = {address: one.name for one in config.members if one != me for address in one.addresses}
+        found = watch.look(config.interfaces, config.host_vips, me.addresses, others)
+        self._isolation, self._remedy, self._bridges = found.isolation, found.remedy, found.bridges
+        # Where a balancer outside decides, a VIP may be on any interface.
+        return found if self._config.filters else replace(found, astray=frozenset())
+
+    async def _mend(self, picture: HostPicture) -> bool:
+        """Set the host up again; whether that went well."""
+        before = self._facts
+        try:
+            changes = await asyncio.to_thread(self._set_up, picture)
+        except FarmError as error:
+            if str(error) != str(self._trouble):
+                self._tell("host.trouble", str(error))
+            if self.follow is not None and await asyncio.to_thread(self._is_elsewhere):
+                self.follow()
+            self._good, self._trouble = None, error
+            return False
+        if changes or self._trouble is not None:
+            done = "; ".join(changes) or "everything is fine again"
+            self._tell("host.mended", f"something else had changed this host: {done}")
+        self._trouble = None
+        # An interface that has appeared just now is handled by the next check.
+        self._good = _as_wanted(self._facts[name] for name in self._config.interfaces if name in self._facts)
+        if self._config.delivery is Delivery.DIRECTED and self._facts != before:
+            await self._engine.ask("announce")  # Neighbours may have cached an old MAC address for the VIPs.
+        return True
+
+    def _is_elsewhere(self) -> bool:
+        """Whether this server's address is now on another interface, or its interface was renamed."""
+        with suppress(KernelError):
+            return interfaces.for_clients(replace(self._config, interfaces=())) != self._config.interfaces
+        return False
+
+    def _set_up(self, picture: HostPicture) -> list[str]:
+        """Set up the filter, then the VIPs, as at the start. Returns what had been wrong."""
+        config, there = self._config, [name for name, ifindex, _ in picture.links if ifindex]
+        facts = self._facts | {one.name: one for one in interfaces.facts(there)}
+        bare = []
+        if self._filter is not None:
+            filtered = {one.interface for one in self._filter.attachments}
+            bare = [name for name in there if name in self._facts and name not in filtered]
+            if bare or facts != self._facts:
+                self._filter.follow(config, self._hash_key, tuple(facts.values()))
+        before, self._facts = self._facts, facts
+        changes = [f"{name} had lost its filter" for name in bare]
+        changes += [f"{name} is there now" for name in there if name not in before]
+        changes += [f"{name} was made again" for name, one in before.items() if facts[name].ifindex != one.ifindex]
+        changes += [f"{name} has a different MAC address" for name, one in before.items() if facts[name].mac != one.mac]
+        try:
+            changes += setup.apply(config, [facts[name] for name in there])
+        finally:
+            self._listen(there)
+        interfaces.facts(config.interfaces)  # Raises an error that names a missing interface.
+        return changes
+
+    async def _tell_engine(self, picture: HostPicture) -> None:
+        """Tell the engine whether this host can serve. A fault that clients do not feel does not count."""
+        present = {ifindex for _, ifindex, _ in picture.links if ifindex}
+        filtered = self._filter is None or present <= {one.ifindex for one in self._filter.attachments}
+        serves = self._trouble is None or (picture.serves and filtered)
+        serves = serves and not await self._gives_way()
+        if serves and self._engine_knows:
+            return
+        self._engine_knows = False
+        await self._engine.ask("host", serves=serves)
+        self._engine_knows = serves
+
+    async def _gives_way(self) -> bool:
+        """Whether this node should hand its buckets over because some of its clients get no answer.
+
+        The node keeps them if no other node serves one of its groups: its other clients would lose their last node.
+        """
+        if not any(fault.is_sure for fault in self._answers.faults):
+            self._is_needed = False
+            return False
+        report, me = await self._engine.report(), self._config.me.id
+        if (view := report.view) is not None:
+            others = report.heard & (view.members - {me})
+            self._is_needed |= any(table[me] and not any(table[one] for one in others) for table in view.weights)
+        return not self._is_needed
+
+    def _listen(self, names: Sequence[str]) -> None:
+        """On these interfaces, join the VIPs' multicast groups and listen for other users of the virtual MAC."""
+        config = self._config
+        self._stop_listening()
+        if not config.filters:
+            return
+        self._groups = solicited.join(config.vips, [self._facts[name] for name in names])
+        self._rivals.listen(names, self._facts.values())
+        if config.delivery is Delivery.DIRECTED:
+            self._probes.listen(self._facts[name] for name in names)
+        if config.delivery is Delivery.FLOOD:
+            self._ears = [impostor.listen(name, self._usual_mac) for name in names]
+        if self._reach is not None and config.spare_mac is not None:
+            links = [self._facts[name] for name in names]
+            setup.prepare(replace(config, virtual_mac=config.spare_mac), links)
+            self._reach.listen([(facts.name, facts.mac) for facts in links])
+
+    def _stop_listening(self) -> None:
+        for one in (self._groups, *self._ears):
+            if one is not None:
+                one.close()
+        self._groups, self._ears = None, []
+        self._rivals.close()
+        self._probes.close()
+        if self._reach is not None:
+            self._reach.close()
+
+
+def _in_bridge(name: str, bridge: str) -> ProblemData:
+    text = f"{name} is a port of the bridge {bridge}, so farmd cannot watch the network there"
+    step = f'Write "{bridge}" instead of "{name}" in `interfaces` below [node] in farm.toml here; run `farmctl reload`'
+    return ProblemData(severity="warning", text=text, next_step=step)
+
+
+def _as_wanted(facts: Iterable[InterfaceFacts]) -> HostPicture:
+    return HostPicture(tuple((one.name, one.ifindex, one.mac) for one in facts), frozenset(), frozenset())

@@ -1,0 +1,122 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Looks for rules whose clients come to this server although nobody serves them here."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection
+from time import monotonic
+
+from farmd.base.net.tcp_probe import refusal
+from farmd.cluster.engine.report import EngineReport
+from farmd.config.farm.values import FarmConfig
+from farmd.daemon.network.listener_memory import ListenerMemory
+from farmd.daemon.policy.health import silence, unserved
+from farmd.daemon.policy.traffic import hindrance_of
+from farmd.daemon.runtime.controller import TellEvent
+from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.filter.control import Filter
+from farmd.host.net.listeners import Listener
+from farmd.model.hindrance import Hindrance
+from farmd.model.rules import Protocol, Rule
+
+_TRY_S, _CONNECT_S = 10.0, 0.5
+"""How often a service without a socket is tried, and for how long."""
+
+
+class UnservedRules:
+    """Finds rules without a service on this node, and remembers them from one check to the next."""
+
+    def __init__(
+        self,
+        config: FarmConfig,
+        filter_: Filter | None,
+        engine: EngineSupervisor,
+        listeners: Callable[[], Collection[Listener]],
+        tell: TellEvent,
+    ) -> None:
+        self._config = config
+        self._engine = engine
+        self._listeners = listeners
+        self._tell = tell
+        self.silent: tuple[Rule, ...] = ()
+        """Rules that have clients on this node, but no service."""
+        self.untold: tuple[Rule, ...] = ()
+        """The silent rules that the engine does not report as missing, because they never had a listener here."""
+        self.led: tuple[Rule, ...] = ()
+        """Rules without a socket here, whose VIP accepted a test connection: NAT leads them to a service."""
+        self._missed: tuple[Rule, ...] = ()
+        """Rules that were reported as silent and still have no service. Their clients may be elsewhere by now."""
+        self._tried: dict[Rule, tuple[bool | None, float]] = {}
+        self._moving = {group.index for group in config.groups if group.name in config.single}
+        self._listener_memory = None
+        if filter_ is not None:
+            self._listener_memory = ListenerMemory(config.state_dir, config.rules, filter_.generations.set_listened)
+
+    async def look(self) -> None:
+        """Tell people and the engine what has changed since the last look."""
+        empty = unserved(self._config, self._config.rules, await asyncio.to_thread(self._listeners))
+        if self._listener_memory is not None:
+            self._listener_memory.see(empty)
+        missing: Collection[int] = ()
+        without_socket = empty
+        if empty:
+            report = await self._engine.report()
+            has_clients = _has_clients(report, self._config)
+            empty = await self._without_led(empty, has_clients)
+            # When an application ends, the engine learns only of the port that a client tried first. Tell it the rest.
+            gone = {rule.group for rule in self._config.rules if rule.index in report.missing} - self._moving
+            known = {
+                rule.index
+                for rule in empty
+                if has_clients(rule) or rule.group in gone or self._gets_clients_soon(report, rule)
+            }
+            if known - report.missing.keys():  # Do not wait for a client: at night none may come.
+                await self._engine.ask("silent", rules=sorted(known))
+                report = await self._engine.report()
+            missing = report.missing
+        self.led = tuple(rule for rule in without_socket if rule not in empty)
+        self.silent = empty and tuple(filter(has_clients, empty))
+        self.untold = tuple(rule for rule in self.silent if rule.index not in missing)
+        for rule in self.untold:
+            if rule not in self._missed:
+                self._tell("service.silent", silence(self._config, rule), {"rule": rule.name})
+        for rule in self._missed:
+            if rule not in empty:
+                self._tell("service.heard", f"rule {rule.name}: a node serves it again", {"rule": rule.name})
+        self._missed = tuple(rule for rule in empty if rule in self._missed or rule in self.untold)
+
+    def _gets_clients_soon(self, report: EngineReport, rule: Rule) -> bool:
+        """Whether this node waits to be let in and will then get clients of `rule`. Peers must know of a gap before."""
+        me = self._config.me.id
+        is_in = report.view is not None and me in report.view.members
+        has_share = self._config.weights[rule.group].get(me, 0) > 0 and rule.group not in self._moving
+        return not is_in and has_share and hindrance_of(report, me, rule.group) is Hindrance.NONE
+
+    async def _without_led(self, empty: tuple[Rule, ...], has_clients: Callable[[Rule], bool]) -> tuple[Rule, ...]:
+        """`empty` without the rules that NAT leads to a service. Only a test connection can find those."""
+        # Skip a module that runs on another server now: that server would answer.
+        here = [rule for rule in empty if rule.group not in self._moving or has_clients(rule)]
+        answers = {rule: await self._answers(rule) for rule in here}
+        led = [rule for rule, answer in answers.items() if answer]
+        if self._listener_memory is not None:
+            self._listener_memory.forget(led)
+            self._listener_memory.miss([rule for rule, answer in answers.items() if answer is False])
+        return tuple(rule for rule in empty if rule not in led)
+
+    async def _answers(self, rule: Rule) -> bool | None:
+        """Whether a connection to the rule's VIP is accepted; None: this host cannot tell. Cached for `_TRY_S`."""
+        answered, at_s = self._tried.get(rule, (None, -_TRY_S))
+        if monotonic() - at_s >= _TRY_S:
+            answered = None
+            if rule.protocol is Protocol.TCP and len(rule.ports) == 1:
+                error = await refusal(rule.vip, rule.port, _CONNECT_S)
+                answered = True if error is None else False if isinstance(error, ConnectionRefusedError) else None
+            self._tried[rule] = answered, monotonic()
+        return answered
+
+
+def _has_clients(report: EngineReport, config: FarmConfig) -> Callable[[Rule], bool]:
+    """A test whether this node gets clients of a rule. Without clients, a rule needs no service here."""
+    view = report.view if report.deadline_ns > report.at_ns else None
+    return lambda rule: view is not None and view.weight(rule.group, config.me.id) > 0

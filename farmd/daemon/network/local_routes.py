@@ -1,0 +1,127 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Programs on this server reach a module at its VIP, also while it runs on another server."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+
+from farmd.base.errors import FarmError, KernelError
+from farmd.base.waiting import is_set_within, to_next
+from farmd.config.farm.values import Delivery, FarmConfig
+from farmd.daemon.modules.problems import is_in_force
+from farmd.daemon.runtime.controller import TellEvent
+from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.filter.control import Filter
+from farmd.host.net.addresses import places
+from farmd.host.vips import local_routes
+from farmd.host.vips.local_routes import WayOut
+from farmd.model.nodes import Role
+from farmd.model.rules import Rule
+from farmd.modules.keeper import ModuleKeeper
+
+_LOOK_S, _AGAIN_S = 1.0, 20.0
+"""Seconds between checks whether the VIPs have a different MAC address, and whether our routing rules were removed."""
+
+
+def before_vips(config: FarmConfig) -> None:
+    """For modules' VIPs that are not on this host yet, as after a boot, route local programs' packets to the network.
+
+    No module serves here at such a VIP. Once the VIP is on lo, Linux would otherwise refuse these programs and reset
+    their connections, until `Detours` knows where the module runs.
+    """
+    rules = _rules_of(config, config.single)
+    in_force = {module.name for module in config.modules if is_in_force(config, module)}
+    with suppress(KernelError):  # `Detours` tries again, and reports a failure.
+        present = places()
+        if new := {rule for rule, name in rules.items() if name in in_force and rule.vip not in present}:
+            way = WayOut(config.interfaces, config.me.addresses, config.shared_mac if config.filters else None)
+            local_routes.follow(new, way, rules.keys() - new)
+
+
+def _rules_of(config: FarmConfig, names: Collection[str]) -> dict[Rule, str]:
+    """The rules of these modules whose VIPs farmd puts on this host, each with its module."""
+    groups = {group.index: group.name for group in config.groups}
+    return {
+        rule: groups[rule.group]
+        for rule in config.rules
+        if config.me.role is Role.NODE and groups[rule.group] in names and rule.vip in config.host_vips
+    }
+
+
+class Detours:
+    """Tracks which modules run on other servers, and sets the kernel's routes to them."""
+
+    def __init__(
+        self,
+        config: FarmConfig,
+        names: Collection[str],
+        engine: EngineSupervisor,
+        filter_: Filter | None,
+        tell: TellEvent,
+    ) -> None:
+        """`names`: modules that run on one server at a time. A module's routes stay until its place is known."""
+        self._config, self._engine, self._filter, self._tell = config, engine, filter_, tell
+        self._rules = _rules_of(config, names)
+        self._is_here: dict[str, bool] = {}
+        self._news = asyncio.Event()
+        self._trouble = ""
+
+    def place(self, name: str, is_here: bool) -> None:
+        """Note whether a module runs on this node, or is about to."""
+        if self._is_here.get(name) is not is_here:
+            self._is_here[name] = is_here
+            self._news.set()
+
+    def watch(self, name: str, keeper: ModuleKeeper | None) -> None:
+        """Follow a module's keeper to learn whether the module runs here. Without a keeper it never does."""
+        if keeper is None:
+            self.place(name, False)
+            return
+        tell = keeper.on_change
+
+        def changed() -> None:
+            tell()
+            self.place(name, keeper.machine.runs)
+
+        keeper.on_change = changed
+
+    def wake(self) -> None:
+        """Have `run` check the routes now, because another view has started."""
+        self._news.set()
+
+    async def run(self) -> None:
+        """Keep the routes up to date until cancelled. They stay in the kernel afterwards."""
+        done: object = None
+        again_s = 0.0
+        while self._rules or done is None:
+            self._news.clear()
+            wanted = dict(self._is_here), WayOut(self._config.interfaces, self._config.me.addresses, await self._mac())
+            if wanted != done or time.monotonic() >= again_s:
+                await self._follow(*wanted)
+                done, again_s = wanted, time.monotonic() + _AGAIN_S
+            await is_set_within(self._news, to_next(_LOOK_S))
+
+    async def _follow(self, is_here: Mapping[str, bool], way: WayOut) -> None:
+        elsewhere = [rule for rule, name in self._rules.items() if is_here.get(name) is False]
+        unsure = [rule for rule, name in self._rules.items() if name not in is_here]
+        trouble = ""
+        try:
+            await asyncio.to_thread(local_routes.follow, elsewhere, way, unsure)
+        except KernelError as error:
+            trouble = f"programs on this server do not reach modules on other servers: {error}"
+        if trouble and trouble != self._trouble:
+            self._tell("host.trouble", trouble)
+        self._trouble = trouble
+
+    async def _mac(self) -> bytes | None:
+        """The MAC address to which packets for VIPs are sent. In a directed farm any peer's will do: it forwards."""
+        if self._config.delivery is not Delivery.DIRECTED or self._filter is None or not self._rules:
+            return self._engine.vips_at
+        with suppress(FarmError):  # Without an engine the kernel keeps its present entry.
+            view = (await self._engine.report()).view
+            others = () if view is None else sorted(view.members - {self._config.me.id})
+            return next((mac for node in others if (mac := self._filter.mac_of(node)) is not None), None)
+        return None

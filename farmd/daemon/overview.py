@@ -1,0 +1,315 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The daemon's side of the local API: it answers from the engine's report, the filter and the event log."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, cast
+from urllib.parse import quote
+
+from farmd.base.clock import boot_ns
+from farmd.base.errors import ConfigError, FarmError, NotFound, PeerError, Refused, error_of
+from farmd.base.phrases import listed
+from farmd.cluster.engine.report import EngineReport
+from farmd.config.farm.values import FarmConfig, Member
+from farmd.daemon.changes.former_ports import with_two_writers
+from farmd.daemon.membership.leave import Departure
+from farmd.daemon.policy.explain import explain
+from farmd.daemon.policy.health import shared_groups
+from farmd.daemon.policy.preflight import refuse_dark_drain, refuse_dark_leave, refuse_dark_share, refuse_dark_zero
+from farmd.daemon.policy.status import LocalFacts, farm_status
+from farmd.daemon.runtime.configs import LocalConfigs, after_undo
+from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.daemon.runtime.requesting import carry_out
+from farmd.daemon.server_overview import ServerBackend
+from farmd.filter.control import Filter, Probe
+from farmd.filter.reasons import verdict_of
+from farmd.host.net.link_ioctl import mac_of
+from farmd.model.answers import (
+    CounterData,
+    Counters,
+    FarmStatus,
+    FilterData,
+    Operation,
+    ProblemData,
+)
+from farmd.model.explanation import Explanation
+from farmd.model.nodes import LEAVE_WITHIN_S, MemberState, Role
+from farmd.model.question import Question
+
+if TYPE_CHECKING:
+    from farmd.daemon.server import Daemon
+
+_LEAST_BYTES = 16 << 20
+"""With less free space than this, `status` warns that the disk is full."""
+
+
+class DaemonBackend(ServerBackend):
+    """Answers the API on a member of a cluster."""
+
+    is_member = True
+
+    def __init__(
+        self,
+        daemon: Daemon,
+        configs: LocalConfigs,
+        config: FarmConfig,
+        engine: EngineSupervisor,
+        filter_: Filter | None,
+        problems: list[ProblemData],
+        departure: Departure,
+        nodes: ClusterNodes,
+    ) -> None:
+        super().__init__(daemon)
+        self._configs = configs
+        self._config = config
+        self._hash_key = configs.current.ring.hash_key
+        self._engine = engine
+        self._filter = filter_
+        self._problems = problems
+        self._movable = departure.movable
+        self._nodes = nodes
+        self.departure = departure
+
+    async def status(self) -> FarmStatus:
+        """The farm as this node sees it."""
+        report = await self._engine.report()
+        status = await self._with_parts(farm_status(self._config, report, boot_ns(), self._facts()))
+        status["problems"] = await asyncio.to_thread(with_two_writers, self._config, status["problems"])
+        return status
+
+    async def counters(self) -> Counters:
+        """Packets by rule and reason; none on a witness."""
+        names = {rule.index: rule.name for rule in self._config.rules}
+        counted = {} if self._filter is None else self._filter.counters()
+        return Counters(
+            counters=[
+                CounterData(rule=names.get(index), reason=reason, verdict=verdict_of(reason), packets=packets)
+                for (index, reason), packets in sorted(counted.items())
+                if packets
+            ]
+        )
+
+    async def drain(self, member: str, force: bool, reason: str | None) -> Operation:
+        """Give `member` no new clients. Refused without `force` if no other node would serve them."""
+        target = self._serving(member)
+        undone = None if force else await asyncio.to_thread(after_undo, self._config)
+        report = await self._engine.report()
+        movable = self._movable() if target.id == self._config.me.id else frozenset[str]()
+        refuse = partial(refuse_dark_drain, self._config, target=target, movable=movable, undone=undone)
+        try:
+            if not force:
+                refuse(report)
+        except Refused:
+            if target.id != self._config.me.id:
+                with suppress(FarmError):  # Only the node itself knows which of its modules can move.
+                    return await self._pass_on(target, "drain", {"reason": reason})
+            raise
+        why = f": {reason}" if reason else ""
+        self._events.append(
+            "drain.requested", f"drain of {member} requested{why}", {"member": member, "reason": reason}
+        )
+        text = f"{member} takes no new clients"
+        for group in self._config.groups:
+            if group.name in self._config.single and report.view and report.view.weights[group.index][target.id]:
+                text += f". If another node can take module {group.name} over, the move ends the module's connections"
+        if report.view is not None and target.id in report.view.departures.waiting:
+            text += f". Warning: it still leaves soon, and cuts its connections. `farmctl ready {member}` stops that"
+        done = await self._order(text, kind="drain", member=target.id)
+        if not force and report.view is not None and target.id not in report.view.drained:
+            await self._take_back_if_dark(refuse, [{"kind": "ready", "member": target.id}])
+        return done
+
+    async def ready(self, member: str, *, alone: bool = False) -> Operation:
+        """End the drain of `member`, and call it back if it has left. `alone`: it should serve without a majority."""
+        if alone:
+            return await self._go_on_alone(self._serving(member))
+        target, peers = self._config.member(member), (await self._engine.report()).peers
+        if target is None or not any(peer.id == target.id and peer.state is MemberState.LEFT for peer in peers):
+            return await self._end_drain(self._serving(member))
+        if target.role is Role.NODE:
+            await self._end_drain(target)  # It may have been drained, too.
+        try:
+            return await self._pass_on(target, "ready", {})
+        except FarmError as error:
+            if error.code == ConfigError.code:
+                raise error_of(error.code, f"{member}: {error.subject}", error.cause, error.next_step) from error
+            cause = f"it has left the farm, and cannot be called back: {error.cause}"
+            step = f"Unless it boots now, switch {member} on, or restart farmd there. It then takes clients again"
+            raise PeerError(f"node {member}", cause, step) from error
+
+    async def _pass_on(self, target: Member, order: str, body: dict[str, Any]) -> Operation:
+        """Give an order about `target` to its own farmd. Raises FarmError."""
+        path = f"/v1/members/{quote(target.name, safe='')}/{order}"
+        return cast(Operation, (await self._nodes.call(target.name, "POST", path, body)).data)
+
+    async def _end_drain(self, target: Member) -> Operation:
+        member = target.name
+        if target.id == self._config.me.id:
+            self.departure.take_back()
+        self._events.append("ready.requested", f"{member} is asked to take clients again", {"member": member})
+        view, text = (await self._engine.report()).view, f"{member} takes its share again"
+        if view is not None and target.id not in view.members:
+            text = f"{member} takes its share again once it has joined the farm"
+        shared = shared_groups(self._config)
+        if view is not None and shared and not any(view.weights[group][target.id] for group in shared):
+            text = f"{member} is not drained, but has weight 0. For clients run `farmctl weight {member} 100`"
+        elif self._config.filters and (deadline_s := self._config.drain_deadline_s) < LEAVE_WITHIN_S:
+            text += f". Warning: drain_deadline_s cuts the connections of clients that move, after {deadline_s:g} s"
+        return await self._order(text, kind="ready", member=target.id)
+
+    async def _order(self, text: str, **order: Any) -> Operation:
+        """Carry a person's order out, and answer with `text`.
+
+        The answer says so if the order still waits, or if this server's disk may not keep it.
+        """
+        if not (is_done := await carry_out(self._engine, **order, lasting=True) is not None):
+            step = (
+                "Watch `farmctl status`. Until it is carried out, only this server can take the order back. "
+                "It is dropped if other nodes serve without this server"
+            )
+            text = f"ordered, but not carried out yet: {text}. {step}"
+        if any(disk_problems(self._config.state_dir)):
+            text += (
+                f". The disk of {self._config.state_dir} on {self._config.me.name} is nearly full, or read-only. "
+                "Until that is fixed, a restart of all servers may undo this order"
+            )
+        return Operation(accepted=is_done, text=text)
+
+    async def _take_back_if_dark(self, refuse: Callable[[EngineReport], None], undo: list[dict[str, Any]]) -> None:
+        """Check an order again after a view has carried it out. If `refuse` now fails, give `undo` and raise Refused.
+
+        Several nodes may get such an order at the same moment. Each node then expects that the others go on serving.
+        """
+        report = await self._engine.report()
+        try:
+            refuse(report)
+        except Refused as error:
+            for order in undo:
+                with suppress(Refused):  # Another order has replaced it.
+                    await carry_out(self._engine, **order, lasting=True)
+            cause = "other nodes have stopped serving at the same moment, so farmd has taken this order back"
+            self._events.append("order.undone", f"{error.subject}: {cause}", {})
+            raise Refused(error.subject, cause, "See `farmctl status`, then give one order after the other") from None
+
+    async def _go_on_alone(self, target: Member) -> Operation:
+        if target.id != self._config.me.id:
+            step = f"Run it on {target.name}, or run `farmctl --node {target.name} ready {target.name} --alone`"
+            raise Refused(f"{target.name} alone", "only that server itself takes this order", step)
+        await self._engine.go_on_alone()
+        text = f"{self.name} goes on without the voters that are lost"
+        self._events.append("alone.requested", text, {"member": self.name})
+        return Operation(accepted=True, text=f"{text}: it serves in a few seconds")
+
+    async def set_weight(self, member: str, weight: int, group: str | None) -> Operation:
+        """Set the weight of `member` in one group, or in every group whose clients the nodes share."""
+        target, groups = self._serving(member), self._weighed(group)
+        undone = await asyncio.to_thread(after_undo, self._config) if weight == 0 else None
+        refuse = partial(refuse_dark_zero, self._config, target=target, groups=groups, undone=undone)
+        report = await self._engine.report()
+        if weight == 0:
+            refuse(report)
+        else:
+            refuse_dark_share(self._config, report.view, target, groups)
+        where = f" in group {group}" if group else ""
+        text = f"weight {weight} for {member}{where}"
+        self._events.append(
+            "weight.requested", f"{text} requested", {"member": member, "weight": weight, "group": group}
+        )
+        order, said = {"kind": "weight", "member": target.id}, f"{member} has the weight {weight}{where}"
+        each = groups if len(groups) < len(self._config.groups) else [None]  # None: one order sets all groups.
+        done = await asyncio.gather(*(self._order(said, **order, weight=weight, group=index) for index in each))
+        if weight == 0 and (view := report.view) is not None:
+            undo = [order | {"weight": view.weights[index][target.id], "group": index} for index in groups]
+            await self._take_back_if_dark(refuse, undo)
+        return min(done, key=lambda one: one["accepted"])
+
+    def _weighed(self, group: str | None) -> list[int]:
+        """The groups in which a person's weight counts. Raises NotFound, and Refused if there is none.
+
+        If one node serves a group alone, only the group's module sets weights: no other node could answer the clients.
+        """
+        named = self._config.groups if group is None else [self._config.groups[self._group(group)]]
+        if shared := [index for index in shared_groups(self._config) if self._config.groups[index] in named]:
+            return shared
+        cause = f"all clients of {listed([one.name for one in named])} go to one node, whatever the weights"
+        raise Refused("weight", cause, "To move them, run `farmctl drain NODE` or `farmctl module swap MODULE`")
+
+    async def explain(self, question: Question) -> Explanation:
+        """Which node serves this client, checked against the verdict of the loaded filter."""
+        report = await self._engine.report()
+        probe = None if self._filter is None else partial(self._probe, self._filter)
+        return explain(self._config, self._hash_key, report, question, probe, boot_ns())
+
+    def _probe(self, filter_: Filter, frame: bytes) -> Probe:
+        """The filter's verdict on a frame. Without a virtual MAC, the frame is addressed to this node's own MAC."""
+        if self._config.shared_mac is None:
+            with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ask:
+                frame = mac_of(filter_.attachments[0].interface, ask) + frame[6:]
+        return filter_.probe(frame)
+
+    async def leave(self, force: bool, within_s: int) -> Operation:
+        """Begin to drain this node and to leave the farm. Waits only for `Departure.has_drained`, not for the end."""
+        if not force:
+            undone, unreachable = await self.departure.undone(), await self.departure.unreachable()
+            refuse_dark_leave(self._config, await self._engine.report(), self._movable(), unreachable, undone)
+        self.departure.begin(within_s, force=force)
+        when = f"when its last connection ends, in {within_s} s at the latest" if within_s else "at once"
+        self._events.append("leave.requested", f"{self.name} leaves the farm {when}", {"within_seconds": within_s})
+        is_drained = await self.departure.has_drained()
+        doing = "takes no new clients, and leaves" if within_s and is_drained else "leaves"
+        still = ". Until then it takes new clients, as no other node can" if within_s and is_drained is False else ""
+        if is_drained and self._config.filters and (deadline_s := self._config.drain_deadline_s) < within_s:
+            still = f". Warning: its connections are cut after {deadline_s:g} s, by drain_deadline_s in farm.toml"
+        return Operation(accepted=True, text=f"{self.name} {doing} {when}{still}")
+
+    def _facts(self) -> LocalFacts:
+        current, newest = self._configs.current, self._configs.newest
+        new_port = 0 if newest.config.port == current.config.port else newest.config.port
+        problems = (*disk_problems(self._config.state_dir), *self._problems, *self.departure.problems())
+        is_applied, is_undo_stuck = self._daemon.is_applied, self._configs.is_undo_stuck(boot_ns())
+        return LocalFacts(self._filters(), problems, current.id, newest.id, is_applied, is_undo_stuck, new_port)
+
+    def _filters(self) -> tuple[FilterData, ...]:
+        if self._filter is None:
+            return ()
+        return tuple(
+            FilterData(interface=one.interface, mode=one.mode, reason=one.reason, reattached=one.reattached)
+            for one in self._filter.attachments
+        )
+
+    def _serving(self, name: str) -> Member:
+        member = self._config.member(name)
+        if member is None:
+            names = ", ".join(one.name for one in self._config.nodes)
+            raise NotFound(f"node {name}", "the farm has no such member", f"It has {names}")
+        if member.role is not Role.NODE:
+            raise Refused(f"node {name}", "it is a witness and serves nothing", "Name a serving node")
+        return member
+
+    def _group(self, name: str) -> int:
+        for group in self._config.groups:
+            if group.name == name:
+                return group.index
+        names = ", ".join(group.name for group in self._config.groups)
+        raise NotFound(f"group {name}", "the farm has no such group", f"It has {names}")
+
+
+def disk_problems(folder: Path) -> Iterator[ProblemData]:
+    """Warn of a disk that is read-only or full. The server goes on serving, so nobody would notice it otherwise."""
+    with suppress(OSError):
+        disk = os.statvfs(folder)
+        if disk.f_flag & os.ST_RDONLY:
+            text = f"{folder} is read-only: events and changes may get lost"
+            step = "See `findmnt` and `dmesg`: the kernel makes a file system read-only after errors of its disk"
+            yield ProblemData(severity="warning", text=text, next_step=step)
+        elif (left := disk.f_bavail * disk.f_frsize) < _LEAST_BYTES:
+            text = f"the disk of {folder} is full ({left >> 20} MB left): events and changes may get lost"
+            yield ProblemData(severity="warning", text=text, next_step="Make room: `df` and `du` say where it went")

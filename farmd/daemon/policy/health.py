@@ -1,0 +1,174 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Should this node get new clients? What the health URLs say, from the engine's report. Pure.
+
+The answer is yes only if every condition is known to hold right now. In doubt, a balancer must send no clients here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+
+from farmd.base.phrases import some_of
+from farmd.cluster.engine.report import EngineReport
+from farmd.config.farm.values import ClusterConfig, Delivery, FarmConfig
+from farmd.host.net.listeners import Listener
+from farmd.model.nodes import MemberState, Role
+from farmd.model.planes import Planes
+from farmd.model.rules import Address, Rule
+from farmd.modules.machine import ModuleState, Readiness
+
+FARM_PATH = "/health"
+RULE_PATH = "/health/rule/"
+"""Followed by a rule's name, or by VIP:port/protocol (an IPv6 VIP in brackets)."""
+MODULE_PATH = "/health/module/"
+"""Followed by a module's name; for a module of mode `mirror` also by NAME/primary or NAME/secondary."""
+
+
+@dataclass(frozen=True, slots=True)
+class Health:
+    """`healthy`: new clients may come. `reason` is one line, without secrets."""
+
+    healthy: bool
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
+class ModuleQuestion:
+    """What a path below `MODULE_PATH` asks. `/primary` asks the same as the path without a role."""
+
+    name: str
+    is_for_secondary: bool
+
+
+@dataclass(frozen=True, slots=True)
+class ModuleHere:
+    """The state of a module on this node."""
+
+    state: ModuleState
+    readiness: Readiness
+    serving: bool | None
+    """Whether its application is healthy here; None until a new farmd has checked it."""
+
+
+def module_at(path: str, config: FarmConfig) -> ModuleQuestion | None:
+    """What a path asks about a module; None if it names no module, or a role that the module does not have."""
+    for module in config.modules:
+        roles = ("",) if module.pair is None else ("", "/primary", "/secondary")
+        for role in roles:
+            if path == f"{MODULE_PATH}{module.name}{role}":
+                return ModuleQuestion(module.name, role == "/secondary")
+    return None
+
+
+def judge_module(
+    config: FarmConfig,
+    report: EngineReport,
+    now_ns: int,
+    asked: ModuleQuestion,
+    here: ModuleHere | None,
+    served: Collection[Listener],
+) -> Health:
+    """As `judge`, for a module. `here` is None on a node that never runs it."""
+    if why := _node_trouble(config, report, now_ns):
+        return Health(False, why)
+    if here is None:
+        return Health(False, f"module {asked.name} is not on {config.me.name}")
+    state = f"module {asked.name} is {here.state} ({here.readiness}) on {config.me.name}"
+    if asked.is_for_secondary:
+        return Health((here.state, here.readiness) == (ModuleState.SECOND, Readiness.READY), state)
+    rules = [rule for rule in config.rules if config.groups[rule.group].name == asked.name]
+    # The view knows who has the clients, also while farmd starts again. But if a module that runs on one node fails,
+    # its keeper knows that before the view does.
+    if rules and not (here.serving is False and asked.name in config.single):
+        return judge(config, report, now_ns, rules, served)
+    return Health(True, state) if here.serving else Health(False, f"{state}, and serves no clients there")
+
+
+def rules_at(path: str, config: FarmConfig) -> tuple[Rule, ...] | None:
+    """The rules that a path asks about; None for an unknown path.
+
+    `FARM_PATH` leaves out the rules of modules that run on one node at a time, because a standby node is healthy, too.
+    """
+    if path == FARM_PATH:
+        return tuple(rule for rule in config.rules if rule.group in shared_groups(config))
+    if not path.startswith(RULE_PATH):
+        return None
+    wanted = path.removeprefix(RULE_PATH)
+    found = tuple(rule for rule in config.rules if wanted in (rule.name, rule.served_at))
+    return found or None
+
+
+def judge(
+    config: FarmConfig, report: EngineReport, now_ns: int, rules: Sequence[Rule], served: Collection[Listener]
+) -> Health:
+    """Whether new clients of `rules` may come to this node at `now_ns` (CLOCK_BOOTTIME).
+
+    The node must be able to serve all of `rules`. Without rules, it must have a share in all shared groups.
+    """
+    if why := _node_trouble(config, report, now_ns):
+        return Health(False, why)
+    groups = sorted({rule.group for rule in rules}) or shared_groups(config)
+    for group in groups:
+        if why := _share_trouble(config, report, group):
+            return Health(False, why)
+    for rule in unserved(config, rules, served):
+        return Health(False, silence(config, rule))
+    return Health(True, f"{config.me.name} takes new clients")
+
+
+def shared_groups(config: FarmConfig) -> list[int]:
+    """The groups whose clients the nodes share. Each other group is a module's, and has all clients on one node."""
+    return [group.index for group in config.groups if group.name not in config.single]
+
+
+def unserved(config: FarmConfig, rules: Sequence[Rule], served: Collection[Listener]) -> tuple[Rule, ...]:
+    """The rules for which nothing listens on this node."""
+    return tuple(
+        rule
+        for rule in rules
+        if not any(one.takes(rule.protocol, place, rule.ports) for one in served for place in _reached_at(config, rule))
+    )
+
+
+def silence(config: ClusterConfig, rule: Rule) -> str:
+    """The sentence that says that nothing listens for `rule`."""
+    where = f"{rule.protocol} port{'s' * (len(rule.ports) > 1)} {rule.ports_text}"
+    return f"rule {rule.name}: nothing on {config.me.name} listens on {where}"
+
+
+def named(rules: Sequence[Rule]) -> str:
+    """How a sentence names `rules`: one rule as `web (192.0.2.100:80)`, several rules by their names."""
+    return rules[0].place if len(rules) == 1 else some_of([rule.name for rule in rules])
+
+
+def _reached_at(config: ClusterConfig, rule: Rule) -> tuple[Address, ...]:
+    """The addresses by which packets of a rule reach this node: the VIP, or what a balancer outside makes of it."""
+    if config.delivery is not Delivery.EXTERNAL:
+        return (rule.vip,)
+    return (rule.vip, *config.me.addresses)
+
+
+def _node_trouble(config: ClusterConfig, report: EngineReport, now_ns: int) -> str:
+    name, view = config.me.name, report.view
+    if config.me.role is not Role.NODE:
+        return f"{name} is a witness and serves nothing"
+    mine = next((peer.state for peer in report.peers if peer.id == config.me.id), None)
+    if mine is MemberState.UNFIT:
+        return f"clients cannot reach {name}"
+    if report.phase in ("leaving", "closed"):
+        return f"{name} is leaving the farm"
+    if view is None or config.me.id not in view.members:
+        return f"{name} is not in the farm's view"
+    return f"{name} has no lease: it hears no majority of the voters" if report.deadline_ns <= now_ns else ""
+
+
+def _share_trouble(config: FarmConfig, report: EngineReport, group: int) -> str:
+    name = config.me.name
+    assert report.view is not None  # `_node_trouble` has checked that
+    if report.view.weight(group, config.me.id) == 0:
+        if config.me.id in report.view.drained:
+            return f"{name} is drained"
+        return f"{name} has weight 0 in group {config.groups[group].name}"
+    planes = report.planes[group] if group < len(report.planes) else Planes()
+    return "" if planes.own else f"{name} owns no bucket of group {config.groups[group].name} yet"

@@ -1,0 +1,322 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Keeps one engine running and the line to it open.
+
+An engine that already runs is taken over as it is. It outlives its daemon, so restarting farmd loses no packet. If the
+filter's maps are new, a new engine succeeds the old one (`farmd.cluster.engine.succession`).
+
+An engine is asked to leave the farm and is replaced if its `fingerprint` differs, if farmd cannot understand it, if its
+heir fails, or if it waits in vain to found the farm. Any other change of the configuration comes into force by a view.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any
+
+from farmd.base.errors import DaemonUnreachable, FarmError, KernelError, Refused, TimedOut, reason, writing
+from farmd.base.net.rpc import Line
+from farmd.base.shared import SharedAnswer
+from farmd.base.waiting import is_set_within
+from farmd.cluster.engine.config_store import KeyedConfig
+from farmd.cluster.engine.report import EngineReport, decode_report
+from farmd.cluster.engine.settings.engine_config import UNWRITTEN
+from farmd.cluster.engine.settings.fingerprint import fingerprint
+from farmd.cluster.engine.succession import LOAD_S
+from farmd.cluster.protocol.values.binary import read_roll, roll_text
+from farmd.config.farm.values import FarmConfig
+from farmd.daemon.runtime.configs import LocalConfigs
+from farmd.daemon.runtime.controller import TellEvent
+from farmd.daemon.runtime.process import KeptProcess
+from farmd.host.launch import LastingProcess, Launcher, reap
+from farmd.model.buckets import NO_OWNERS
+from farmd.model.nodes import ENGINE, MAX_NODES
+from farmd.model.planes import CLOSED
+from farmd.model.view import NO_BALLOT, Roll, roll_of_one
+from farmd.registers.voter_disk import VoterDisk
+from farmd.revisions import folder
+from farmd.revisions.archive import RevisionArchive
+
+UNIT = "farm-engine.service"
+_RESTART_PAUSE_S = 1.0
+_REPLACE_TIMEOUT_S = 10.0
+_HEIR_S = 5.0
+"""Seconds to wait for the answer of an engine that has succeeded another."""
+_FIRST_S = 3.0
+"""Seconds after farmd's start for which questions wait until the engine is found. Usually it runs already."""
+
+
+class EngineSupervisor:
+    """Starts and replaces the engine process. `report` and `ask` go to the engine that runs now."""
+
+    def __init__(
+        self,
+        configs: LocalConfigs,
+        config: FarmConfig,
+        on_event: Callable[[dict[str, Any]], None],
+        tell: TellEvent,
+        launcher: Launcher,
+        *,
+        maps_are_new: bool = False,
+    ) -> None:
+        """`config` is that of `configs.current`, with the interfaces by name."""
+        self._configs = configs
+        self._config = config
+        self._process = KeptProcess(
+            ENGINE,
+            self._config.engine_socket,
+            LastingProcess(UNIT, "farmd.cluster.engine.process", ("--config", str(self._config.path))),
+            launcher,
+            self._hear,
+            self._tell_process,
+            "Try again in a second; if this persists, see `journalctl -u farm-engine`",
+        )
+        self._on_event = on_event
+        self._tell = tell
+        self._maps_are_new = maps_are_new
+        self._is_first_engine = True
+        """False once this farmd has replaced an engine. The next reads farm.toml itself, and may find a later edit."""
+        self._link: Line | None = None
+        self._found = asyncio.Event()
+        """Set when farmd has taken its first engine into use."""
+        self._waits_until_s = time.monotonic() + _FIRST_S
+        self._writing: asyncio.Task[None] | None = None
+        self._disk = asyncio.Lock()
+        self._not_kept = ""
+        """Why the last write of the roll failed. farmd tries again each second, but tells each cause once."""
+        self.glance = SharedAnswer(self.report, 0.0).get
+        """`report`, with one answer shared by simultaneous callers: dozens of modules ask twice a second."""
+        self.before_roll: Callable[[str | None, str], Awaitable[bool]] | None = None
+        """Called with the old and the new roll before the new roll is written. False: do not write it yet."""
+        self._ended_by_order: Line | None = None
+        self.leaving = False
+        """Set before asking for a planned leave, so that the engine is not started again when it ends."""
+
+    async def run(self) -> None:
+        """Keep an engine until it leaves the farm on request."""
+        try:
+            with suppress(FarmError):  # `try_to_start` reports a socket that cannot be used.
+                await self._process.tell_if_missed()
+            while not self.leaving:
+                link = await self._process.try_to_start()
+                if link is None:
+                    await asyncio.to_thread(self._go_back)
+                    await asyncio.sleep(_RESTART_PAUSE_S)
+                elif await self._take_over(link):
+                    self._link = link
+                    self._found.set()
+                    self._writing = asyncio.create_task(self._keep_roll(), name="voters' roll")
+                    await link.lost.wait()
+                    self._link = None
+                    await reap(link.pid)
+                    if link is self._ended_by_order:
+                        order = f"somebody ran `farmctl ready {self._config.me.name} --alone`"
+                        self._tell("engine.ordered", f"{order}, so a new engine starts, and open connections are reset")
+                    elif not self.leaving:
+                        self._tell("engine.lost", "the membership engine ended; starting another")
+        finally:
+            self._process.hang_up()
+
+    async def ask(self, what: str, **arguments: Any) -> dict[str, Any]:
+        """Ask the engine (see `Line.ask`).
+
+        Raises:
+            DaemonUnreachable: no engine runs now.
+        """
+        return await (await self._running()).ask(what, **arguments)
+
+    async def report(self) -> EngineReport:
+        """The engine's snapshot of itself, with as many groups as our configuration has."""
+        report = await _report(await self._running())
+        view, groups = report.view, len(self._config.groups)
+        if view is None or self.goes_by_our_config(report):
+            return report
+        # Another configuration is in force: we do not have it, or are about to start again with it.
+        weights, owners = view.weights + (bytes(MAX_NODES),) * groups, view.owners + (NO_OWNERS,) * groups
+        view = replace(view, weights=weights[:groups], owners=owners[:groups])
+        return replace(report, view=view, planes=(report.planes + (CLOSED,) * groups)[:groups])
+
+    def goes_by_our_config(self, report: EngineReport) -> bool:
+        """Whether the view uses our configuration, so that its group numbers are ours. True without a view."""
+        return report.view is None or report.view.config_id == self._configs.current.id
+
+    def _tell_process(self, what: str, text: str) -> None:
+        if what == "started":
+            self._maps_are_new = False  # A new engine has opened the present maps.
+        self._tell(f"engine.{what}", text)
+
+    def _hear(self, event: dict[str, Any]) -> None:
+        if event["type"] == UNWRITTEN:
+            self._writing = asyncio.create_task(self._keep_roll(), name="voters' roll")
+        else:
+            self._on_event(event)
+
+    async def _keep_roll(self) -> None:
+        """Write the voters' roll if the engine waits for that. Meanwhile the engine serves by its present view."""
+        async with self._disk:
+            with suppress(FarmError):  # The engine is gone; the next one asks again.
+                while (text := (await self.ask("unwritten"))["roll"]) is not None:
+                    try:
+                        await self._write_roll(text)
+                    except (OSError, RuntimeError):  # Out of descriptors or threads.
+                        await asyncio.sleep(_RESTART_PAUSE_S)
+
+    async def _write_roll(self, text: str) -> None:
+        if self.before_roll is not None and not await self.before_roll(self._configs.store.roll(), text):
+            await asyncio.sleep(_RESTART_PAUSE_S)
+            return
+        try:
+            await asyncio.to_thread(self._configs.store.write_roll, text)
+        except OSError as error:
+            if self._configs.store.has_roll:
+                cause = f"the new list of voters cannot be written, so this node keeps the old one: {reason(error)}"
+                if cause != self._not_kept:
+                    self._not_kept = cause
+                    self._tell("voters.not-kept", cause)
+                await asyncio.sleep(_RESTART_PAUSE_S)
+                return
+            # No older roll is on disk, so a restart would begin as this start did. Serving matters more than saving.
+            self._tell("voters.not-kept", f"the list of voters is kept in memory only: {reason(error)}")
+        self._not_kept = ""
+        await self.ask("written", roll=text)
+
+    async def go_on_alone(self) -> None:
+        """Make this node the only voter: the other voters are lost.
+
+        In a farm of two the node may serve already, by the third vote or the gateway's word; its clients then notice
+        nothing. Otherwise the engine is ended, and the next engine begins with the new roll. Raises Refused if there is
+        a majority, KernelError if the roll cannot be written.
+        """
+        link = await self._running()
+        report, me = await _report(link), self._config.me
+        serves = report.deadline_ns > report.at_ns
+        async with self._disk:
+            known = self._configs.store.roll()
+            roll = Roll(NO_BALLOT, (self._config.voters,)) if known is None else read_roll(known)
+            if serves and roll.quorum({me.id, *report.heard}):
+                raise Refused(
+                    f"{me.name} alone", "that is not needed: a majority of the voters is there", "See `farmctl status`"
+                )
+            ballots = [roll.since]
+            latest = max(ballots if report.view is None else [*ballots, report.view.ballot])
+            with writing(self._config.state_dir, "Make room on its disk"):
+                try:
+                    await asyncio.to_thread(VoterDisk(self._config.state_dir / "registers").raise_ballots)
+                except ValueError as error:
+                    raise KernelError("the registers", str(error), "Then run this again") from error
+                text = roll_text(roll_of_one(me.id, latest))
+                await asyncio.to_thread(self._configs.store.write_roll, text)
+            if serves:
+                await link.ask("written", roll=text)
+                return
+        self._ended_by_order = link
+        link.end()
+
+    async def _running(self) -> Line:
+        await is_set_within(self._found, max(0.0, self._waits_until_s - time.monotonic()))
+        if self._link is None:
+            raise self._process.absence()
+        return self._link
+
+    async def offer(self, link: Line | None = None) -> None:
+        """Offer the present farm.toml to the engine. If the engine cannot use it, it serves on with the old one."""
+        link = link or await self._running()
+        try:
+            await link.ask("offer", **self._configs.offer())
+        except KernelError as error:
+            self._tell("config.refused", f"farm.toml cannot come into force: {error}")
+            await link.ask("offer", **self._configs.offer(newest=False))
+
+    def _go_back(self) -> None:
+        """Undo an edit of farm.toml made since farmd read the file: a new engine reads the file itself."""
+        with suppress(FarmError, OSError):
+            now, ours = KeyedConfig.load(self._config.path).config, self._configs.newest.config
+            if (fingerprint(now), now.port, now.me) == (fingerprint(ours), ours.port, ours.me):
+                return  # No edit keeps the engine from starting.
+        with suppress(FarmError, OSError):  # The engine may have failed for want of descriptors, or of a disk.
+            if edit := folder.go_back(self._config.path, RevisionArchive(self._config.state_dir)):
+                self._tell("configuration.edited", f"the engine cannot start with the edited farm.toml: {edit}")
+
+    async def _take_over(self, link: Line) -> bool:
+        """Use this engine if it runs with our configuration. Else have it replaced, and return False: look again."""
+        try:
+            report = await _report(link)
+            reason = "the engine runs with another configuration"
+            if self._is_first_engine and waits_in_vain(report, self._configs.newest.config):
+                reason = "the new farm waits for a server that farm.toml no longer names"
+            elif report.fingerprint == fingerprint(self._configs.newest.config):
+                if not self._maps_are_new:
+                    await self._instruct(link)
+                    return True
+                reason = "the filter's maps are new"
+                if await self._hand_over(link):
+                    return False
+            else:
+                await asyncio.to_thread(self._go_back)
+        except TimedOut:
+            await asyncio.sleep(_RESTART_PAUSE_S)  # The server is busy. An engine that hangs is ended by `KeptProcess`.
+            return False
+        except (FarmError, KeyError, TypeError, ValueError) as error:
+            reason = f"farmd cannot talk to this version of the engine ({error})"
+        self._maps_are_new = False  # The next engine opens the present maps.
+        self._is_first_engine = False
+        self._tell("engine.replaced", f"{reason}: this engine leaves the farm, and a new engine joins")
+        with suppress(FarmError):
+            await link.ask("request", kind="leave")
+        if not await is_set_within(link.lost, _REPLACE_TIMEOUT_S):
+            link.end()
+            await link.lost.wait()
+        return False
+
+    @property
+    def vips_at(self) -> bytes | None:
+        """The MAC address where neighbours find the VIPs; None if that is each node's own, or a balancer's."""
+        return self._config.shared_mac if self._config.filters else None
+
+    async def move(self, virtual_mac: bytes) -> None:
+        """Have the engine announce the VIPs at another virtual MAC."""
+        self._config = replace(self._config, virtual_mac=virtual_mac)
+        await self._tell_places(await self._running())
+
+    async def _instruct(self, link: Line) -> None:
+        await self.offer(link)
+        await self._tell_places(link)
+
+    async def _tell_places(self, link: Line) -> None:
+        if self._config.filters:
+            vips, mac = [str(vip) for vip in self._config.vips], self._config.shared_mac or b""
+            await link.ask("service", vips=vips, interfaces=self._config.interfaces, mac=mac.hex())
+
+    async def _hand_over(self, link: Line) -> bool:
+        """Have a new engine succeed this one, unnoticed by the farm. Returns whether that worked."""
+        self._link = link  # The old engine answers until the new engine has taken its place.
+        try:
+            await link.ask("hand-over", within_s=2 * LOAD_S, path=os.environ.get("PYTHONPATH", ""))
+        except DaemonUnreachable:
+            await reap(link.pid)
+            self._maps_are_new = False
+            self._tell("engine.succeeded", "another engine has taken the place of the one that ran")
+            await self._process.find(_HEIR_S)
+            return True
+        except FarmError as error:
+            self._tell("engine.failed", str(error))
+        finally:
+            self._link = None
+        return False
+
+
+def waits_in_vain(report: EngineReport, config: FarmConfig) -> bool:
+    """Whether the engine wants to found the farm with a member that `config` lacks. It chose them when it started.
+
+    Such an engine has no roll on disk, no view and no clients. So nothing is lost if a new engine takes its place.
+    """
+    is_new = not report.founded and report.view is None and not any(peer.leased for peer in report.peers)
+    return is_new and not report.voters.roll.voters <= {member.id for member in config.members}
+
+
+async def _report(link: Line) -> EngineReport:
+    return decode_report((await link.ask("report"))["report"])

@@ -1,0 +1,258 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Asks other nodes of the cluster: for a part of this daemon (`call`), and for callers of `/v1/nodes/NODE/...`."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import ssl
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from ipaddress import ip_address
+from typing import Any
+from urllib.parse import unquote
+
+from starlette.requests import Request
+from starlette.responses import Response
+
+from farmd.access import authenticator, passes
+from farmd.base.errors import BadRequest, FarmError, NotFound, Refused, TimedOut
+from farmd.base.net import tls
+from farmd.base.net.http_client import HttpAnswer, HttpLine, StreamPair
+from farmd.client import Answer, read_answer
+from farmd.cluster.engine.settings.key_file import read_key_file
+from farmd.config.farm.keyring import KeyRing
+from farmd.config.farm.values import FarmConfig, Member
+from farmd.daemon.runtime.controller import ApiPath, Part, PartStatus
+from farmd.daemon.runtime.routes import NO_SUCH_FIELD
+from farmd.joining.caller import PORT, unreachable
+from farmd.model.answers import ProblemData
+from farmd.model.callers import AccessRole, Caller
+from farmd.revisions.files import AUTHORITY
+
+ANSWER_S = 5.0
+_MOST_S = 90.0
+_ORDER_S = 30.0
+_MOST_BYTES = 1 << 20
+"""Largest body of a request; farm-web has the same limit."""
+_CONNECT_S = 1.5
+"""Seconds to wait for a connection to each address of a node."""
+_SERVER = Caller("farmd", AccessRole.ADMIN)
+_KEPT, _KEPT_S = 4, 4.0
+"""How many idle connections to a node are kept, and for how many seconds. farm-web closes them after 5 s."""
+
+
+class ClusterNodes(Part):
+    """Orders go to a node's farm-web with a pass that says who gives them."""
+
+    def __init__(self, config: FarmConfig, ring: KeyRing) -> None:
+        self.name = "nodes"
+        self.endpoints = tuple(
+            ApiPath("/v1/nodes/{node}/{path:path}", "", self._forward, method, AccessRole.MONITOR, is_order=False)
+            for method in ("GET", "POST", "PUT", "DELETE")
+        )
+        self._config = config
+        self._ring = ring
+        self._idle: dict[str, list[tuple[HttpLine, float]]] = {}
+        """Connections that can be used again, and since when, by node."""
+
+    @property
+    def others(self) -> list[str]:
+        """All members but this one."""
+        return [member.name for member in self._config.members if member != self._config.me]
+
+    def may_administer(self, client: str) -> bool:
+        """Whether an administrator's orders are accepted from this address.
+
+        While the cluster gets new keys, only members may give such orders. A removed server still knows the old keys,
+        and could fetch the new keys with them. The same limit holds if this server cannot read its key file.
+        """
+        with suppress(FarmError):
+            if len(read_key_file(self._config.key_file).keys) == 1:
+                return True
+        with suppress(ValueError):  # `client` is not an IP address: the request may have named none.
+            place = ip_address(client)
+            place = getattr(place, "ipv4_mapped", None) or place
+            return any(place in member.addresses for member in self._config.members)
+        return False
+
+    async def show(self) -> PartStatus:
+        """Warnings: a change of keys is unfinished; the key file is lost, so farmd uses the keys that it has read."""
+        problems = []
+        if len(self._ring.keys) > 1:
+            text = "a change of the cluster's keys is unfinished: the old keys still work"
+            step = "If `farmctl remove`, `replace` or `rekey` still runs, wait. Otherwise run `farmctl rekey`"
+            problems.append(ProblemData(severity="warning", text=text, next_step=step))
+        if not await asyncio.to_thread(os.path.exists, self._config.key_file):
+            text = f"{self._config.key_file} is missing: `farmctl apply` and `reload` fail on {self._config.me.name}"
+            step = "Copy it from another server. Or run `systemctl restart farmd`: farmd restores the files that it had"
+            problems.append(ProblemData(severity="warning", text=text, next_step=step))
+        return PartStatus(problems=problems)
+
+    async def call(
+        self,
+        node: str,
+        method: str,
+        path: str,
+        body: Mapping[str, Any] | None = None,
+        *,
+        within_s: float = ANSWER_S,
+        caller: Caller = _SERVER,
+    ) -> Answer[Any]:
+        """What farmd on `node` answers to `/v1/...`. The default `caller` is this server, which may do everything.
+
+        Raises what `farmd.client.Client` does, with the node's name; PeerError if it cannot be reached.
+        """
+        return await self._call(self._member(node), method, path, body, within_s, caller)
+
+    async def post(self, member: Member, path: str, body: Mapping[str, Any]) -> Mapping[str, Any]:
+        """POST a slow request to another server, and return the data of its answer.
+
+        `member` may have joined since this farmd has read its configuration.
+        """
+        data: Mapping[str, Any] = (await self._call(member, "POST", path, body, _ORDER_S)).data
+        return data
+
+    async def _call(
+        self,
+        member: Member,
+        method: str,
+        path: str,
+        body: Mapping[str, Any] | None,
+        within_s: float,
+        caller: Caller = _SERVER,
+    ) -> Answer[Any]:
+        payload = b"" if body is None else json.dumps(body).encode()
+        answer = await self._exchange(member, caller, method, path, payload, within_s)
+        try:
+            return read_answer(answer.status, answer.body, f"farmd on {member.name}")
+        except BadRequest as error:
+            if error.cause != NO_SUCH_FIELD or member == self._config.me:
+                raise
+            cause = f"farmd is too old to know the field {error.subject}"
+            step = f"Give {member.name} the version of {self._config.me.name} with `farmctl upgrade`, then try again"
+            raise BadRequest(f"the request to {member.name}", cause, step) from error
+
+    async def call_all(
+        self, method: str, path: str, body: Mapping[str, Any] | None = None, *, within_s: float = ANSWER_S
+    ) -> dict[str, Answer[Any] | FarmError]:
+        """`call` for every member at once, this node included; by name."""
+
+        async def one(node: str) -> Answer[Any] | FarmError:
+            try:
+                return await self.call(node, method, path, body, within_s=within_s)
+            except FarmError as error:
+                return error
+
+        names = [member.name for member in self._config.members]
+        return dict(zip(names, await asyncio.gather(*map(one, names)), strict=True))
+
+    async def _forward(self, request: Request) -> Response:
+        """Pass a request on to the node that its path names, and return that node's answer unchanged."""
+        body = bytearray()
+        async for chunk in request.stream():
+            body += chunk
+            if len(body) > _MOST_BYTES:
+                raise Refused("request body", f"it is longer than {_MOST_BYTES} bytes", "Send a shorter one")
+        member = self._member(str(request.path_params["node"]))
+        # Use the raw path, without `/v1/nodes/NODE`: a name in it may contain a slash, written as %2F.
+        start, _, rest = request.scope["raw_path"].decode("ascii").removeprefix("/v1/nodes/").partition("/")
+        if not start or unquote(rest).startswith("nodes/"):
+            raise Refused(request.url.path, "a request can be passed on only once", "Ask the node itself")
+        asked = request.scope["query_string"].decode("ascii")
+        query = f"?{asked}" if asked else ""
+        within_s = _seconds(request.headers.get("farmd-within", ""))
+        answer = await self._exchange(
+            member, request.state.caller, request.method, f"/v1/{rest}{query}", bytes(body), within_s
+        )
+        return Response(answer.body, answer.status, media_type="application/json")
+
+    async def _exchange(
+        self, member: Member, caller: Caller, method: str, path: str, body: bytes, within_s: float
+    ) -> HttpAnswer:
+        name = caller.name if " on " in caller.name else f"{caller.name} on {self._config.me.name}"
+        asked = passes.digest(method, path, body)
+        known = passes.issue(self._ring, Caller(name, caller.role), time.time(), asked)
+        headers = authenticator.header(known) | {"Content-Type": "application/json", "Farmd-Within": f"{within_s:g}"}
+        try:
+            async with asyncio.timeout(within_s):
+                return await self._ask(member, method, path, headers, body)
+        except TimeoutError as error:
+            step = "See `journalctl -u farmd` there, or wait longer with --timeout"
+            raise TimedOut(f"farmd on {member.name}", f"it did not answer within {within_s:g} s", step) from error
+        except OSError as error:
+            raise unreachable(member.name, error) from error
+
+    async def _ask(self, member: Member, method: str, path: str, headers: Mapping[str, str], body: bytes) -> HttpAnswer:
+        """A GET reuses an idle connection, because consoles ask each second. An order always opens a new connection."""
+        idle = self._idle.setdefault(member.name, [])
+        while method == "GET" and idle:
+            line, since_s = idle.pop()
+            if time.monotonic() - since_s < _KEPT_S:
+                with suppress(OSError):
+                    return self._keep(idle, line, await self._through(line, method, path, headers, body))
+            line.close()
+        line = HttpLine(await self._connect(member))
+        return self._keep(idle, line, await self._through(line, method, path, headers, body))
+
+    async def _through(
+        self, line: HttpLine, method: str, path: str, headers: Mapping[str, str], body: bytes
+    ) -> HttpAnswer:
+        try:
+            return await line.exchange(method, path, headers, body)
+        except BaseException:  # Also when cancelled: the late answer would be read as that of the next request.
+            line.close()
+            raise
+
+    def _keep(self, idle: list[tuple[HttpLine, float]], line: HttpLine, answer: HttpAnswer) -> HttpAnswer:
+        if line.is_free() and len(idle) < _KEPT:
+            idle.append((line, time.monotonic()))
+        else:
+            line.close()
+        return answer
+
+    async def _connect(self, member: Member) -> StreamPair:
+        """Connect to the first address of `member` that answers. Its certificate always names its first address."""
+        if member == self._config.me:
+            return await asyncio.open_unix_connection(str(self._config.api_socket))
+        failed: OSError = OSError("it has no address")
+        # While keys change, the peer accepts orders only from members' addresses (`may_administer`): bind to ours.
+        known = self._config.me.addresses if len(self._ring.keys) > 1 else ()
+        for number, address in enumerate(member.addresses):
+            try:
+                async with asyncio.timeout(_CONNECT_S):
+                    return await asyncio.open_connection(
+                        str(address),
+                        PORT,
+                        ssl=self._tls(),
+                        server_hostname=str(member.addresses[0]),
+                        local_addr=(str(known[number]), 0) if number < len(known) else None,
+                    )
+            except OSError as error:  # includes TimeoutError
+                failed = error
+        raise failed if str(failed) else OSError(f"{member.addresses[0]} is silent")
+
+    def _tls(self) -> ssl.SSLContext:
+        authority = self._config.path.parent / AUTHORITY
+        try:
+            return tls.signed_by(authority.read_text())
+        except FileNotFoundError as error:
+            cause = f"{authority} is missing: the cluster was not made by `farmctl init`, so nodes take no orders"
+            raise Refused("this cluster", cause, "Give the order on the node itself") from error
+
+    def _member(self, name: str) -> Member:
+        member = self._config.member(name)
+        if member is None:
+            names = ", ".join(one.name for one in self._config.members)
+            raise NotFound(f"node {name}", "the cluster has no such node", f"It has {names}")
+        return member
+
+
+def _seconds(text: str) -> float:
+    """How long the caller waits; farmd's own limit if it does not say."""
+    try:
+        return min(max(float(text), 0.1), _MOST_S)
+    except ValueError:
+        return ANSWER_S

@@ -1,0 +1,232 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A process that outlives farmd: found again or started, asked over its line, and ended if it hangs.
+
+`run` keeps a mirror's agent, with growing pauses between failed starts. `farmd.daemon.runtime.engine` keeps the engine,
+with a fixed pause, because clients wait for the engine.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+from farmd.base.errors import DaemonUnreachable, FarmError, TimedOut
+from farmd.base.net.rpc import Line
+from farmd.base.net.rpc_format import Message
+from farmd.base.waiting import is_set_within, to_next
+from farmd.host.launch import LastingProcess, Launcher, reap
+from farmd.host.processes import is_ending, state_of, up_since_ms
+
+NOT_STARTED = "it did not start: "
+"""How the cause of a failed start begins."""
+MISSED = "missed"
+"""Told instead of `lost` if farmd finds at its own start that the process has ended, at an unknown time."""
+_START_S, _LONGEST_START_S = 30.0, 600.0
+"""Seconds that a new process has to answer. The time doubles after each timeout, because the server may be busy."""
+_LOOK_S = 0.02
+_PAUSE_S = 1.0
+"""The pause between two looks for a process that is not wanted, and before another try to start one."""
+_LONGEST_PAUSE_S = 30.0
+_STEADY_S = 10.0
+"""A process that lived for this long is started again at once."""
+_EVERY_S = 1.0
+_ANSWER_S = 1.0
+_MISSES = 3
+"""Missed answers in a row after which a process hangs. A single miss may mean that farmd itself was stalled."""
+
+
+class KeptProcess:
+    """Keeps one process running while it is wanted. A process that runs already is taken over as it is."""
+
+    def __init__(
+        self,
+        name: str,
+        socket: Path,
+        program: LastingProcess,
+        launcher: Launcher,
+        on_event: Callable[[Message], None],
+        tell: Callable[[str, str], None],
+        next_step: str,
+        check: Callable[[], None] = lambda: None,
+        why_slow: Callable[[], str] = lambda: "",
+    ) -> None:
+        """`name` is the process's name in messages. `next_step` says what people can do when it does not run.
+
+        `tell` gets `found`, `started`, `lost`, `hangs`, `failed` or `MISSED`, and a sentence. `check` runs before each
+        start, and raises FarmError if the process could not work. `why_slow` names what may have delayed a start.
+        """
+        self.trouble = ""
+        """Why the process does not run although it is wanted."""
+        self.hangs = False
+        """The process runs but does not answer. It is ended, unless it waits for its disk."""
+        self._name = name
+        self._socket = socket
+        self._program = program
+        self._launcher = launcher
+        self._on_event = on_event
+        self._tell = tell
+        self._next_step = next_step
+        self._check = check
+        self._why_slow = why_slow
+        self._line: Line | None = None
+        self._tasks: list[asyncio.Task[None]] = []
+        self._is_new = asyncio.Event()
+        """A process has appeared that `run` does not watch yet. A module starts its mirror without `run`'s pause."""
+        self._looking = asyncio.Lock()
+        self._starting = asyncio.Lock()
+        self._patience_s = _START_S
+        self._is_launching = False
+        """`start` waits for its new process. Any other caller of `_look` may see that process first."""
+
+    async def run(self, is_wanted: Callable[[], bool]) -> None:
+        """Watch the process until cancelled, and start it whenever it is wanted. Cancelling leaves it running."""
+        now_s, pause_s = asyncio.get_running_loop().time, _PAUSE_S
+        try:
+            if is_wanted():
+                await self.tell_if_missed()
+            while True:
+                began_s = now_s()
+                line = await self._look()
+                if line is None and is_wanted():
+                    line = await self.try_to_start()
+                self._is_new.clear()
+                if line is not None:
+                    await line.lost.wait()
+                    await reap(line.pid)
+                if not is_wanted():
+                    pause_s = _PAUSE_S
+                elif line is not None:
+                    self._tell("lost", f"the process of {self._name} ended; starting another")
+                    if now_s() - began_s > _STEADY_S:
+                        pause_s = _PAUSE_S
+                        continue
+                await is_set_within(self._is_new, pause_s)
+                pause_s = min(2 * pause_s, _LONGEST_PAUSE_S) if is_wanted() else _PAUSE_S
+        finally:
+            self.hang_up()
+
+    async def tell_if_missed(self) -> None:
+        """Tell `MISSED` if the last process did not end in order. Call this before the first start."""
+        if self._has_run_since_boot() and await self._look() is None:
+            self._tell(MISSED, f"the process of {self._name} ended while no farmd watched it; starting another")
+
+    def _has_run_since_boot(self) -> bool:
+        """Whether a process has made the socket since the boot. One that ends in order removes its socket."""
+        with suppress(OSError):
+            return self._socket.stat().st_mtime * 1000 > up_since_ms()
+        return False
+
+    def hang_up(self) -> None:
+        """Close the line; the process goes on."""
+        if self._line is not None:
+            self._line.close()
+        for task in self._tasks:
+            task.cancel()
+
+    async def try_to_start(self) -> Line | None:
+        """As `start`, but returns None on failure. Each new cause of failure is logged once."""
+        try:
+            return await self.start()
+        except FarmError as error:
+            if self.trouble != error.cause:
+                self._tell("failed", str(error))
+            self.trouble = error.cause
+            return None
+
+    async def start(self) -> Line:
+        """The line to the process, which is started if need be. Raises FarmError if the process ends at once."""
+        async with self._starting:
+            if (line := await self._look()) is not None:
+                return line
+            try:
+                self._check()
+            except FarmError as error:
+                cause = f"{NOT_STARTED}{error.subject}: {error.cause}"
+                raise FarmError(self._name, cause, error.next_step) from error
+            self._is_launching = True
+            try:
+                return await self._launch()
+            finally:
+                self._is_launching = False
+
+    async def wait_for_launch(self) -> None:
+        """Wait until a start that is under way has succeeded or failed."""
+        async with self._starting:
+            return
+
+    async def _launch(self) -> Line:
+        await self._launcher.start(self._program)
+        see_log = self._launcher.see_log(self._program)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(self._patience_s):
+                while (line := await self._look()) is None:
+                    if (said := await self._launcher.last_words(self._program)) is not None:
+                        raise FarmError(self._name, f"{NOT_STARTED}{said}", see_log)
+                    await asyncio.sleep(_LOOK_S)
+                self._patience_s = _START_S
+                return line
+        # End the slow process, or it would come up later beside the next one.
+        await self._launcher.end(self._program)
+        waited_s, self._patience_s = self._patience_s, min(2 * self._patience_s, _LONGEST_START_S)
+        cause = f"it does not answer after {waited_s:g} s"
+        if why := await asyncio.to_thread(self._why_slow):
+            cause += f"; the next try gets {self._patience_s:g} s. {why}"
+        raise TimedOut(self._name, cause, see_log)
+
+    async def ask(self, what: str, *, within_s: float, **arguments: object) -> Message:
+        """As `Line.ask`. Raises DaemonUnreachable if the process does not run."""
+        line = await self._look()
+        if line is None:
+            raise self.absence()
+        return await line.ask(what, within_s=within_s, **arguments)
+
+    def absence(self) -> DaemonUnreachable:
+        """The error that says why the process cannot be asked."""
+        return DaemonUnreachable(self._name, self.trouble or "it does not run on this server", self._next_step)
+
+    async def ended(self, within_s: float) -> bool:
+        """Wait for the end of a process that was told to stop; whether it came in time."""
+        return self._line is None or await is_set_within(self._line.lost, within_s)
+
+    async def find(self, within_s: float) -> None:
+        """Wait for a process that somebody else starts."""
+        for _ in range(round(within_s / _LOOK_S)):
+            if await self._look() is not None:
+                return
+            await asyncio.sleep(_LOOK_S)
+
+    async def _look(self) -> Line | None:
+        """The line to the process, if one runs."""
+        async with self._looking:
+            if self._line is None or self._line.lost.is_set():
+                line = await Line.connect(self._socket, self._name)
+                # The kernel may close a killed process's connections before it closes its listening socket.
+                if line and self._line and line.pid == self._line.pid and is_ending(line.pid):
+                    line.close()
+                    return None
+                self._line = line
+                if self._line is not None:
+                    tasks = self._line.listen(self._on_event), self._end_if_it_hangs(self._line)
+                    self._tasks = [asyncio.create_task(task) for task in tasks]
+                    self.trouble = ""
+                    self._is_new.set()
+                    how = "started" if self._is_launching else "found"
+                    self._tell(how, f"{self._name} runs" + (" already: taking it over" if how == "found" else ""))
+            return self._line
+
+    async def _end_if_it_hangs(self, line: Line) -> None:
+        missed, answers = 0, line.answers
+        while not await is_set_within(line.lost, to_next(_EVERY_S)):
+            with suppress(FarmError):  # A refusal is an answer too.
+                await line.ask("pulse", within_s=_ANSWER_S)
+            # A late answer counts, too: farmd itself may be slow at every pulse.
+            missed, answers = missed + 1 if line.answers == answers else 0, line.answers
+            self.hangs = missed >= _MISSES and not line.lost.is_set()
+            # A process that waits for its disk cannot be killed, and goes on when the disk answers.
+            if self.hangs and state_of(line.pid) != "D":
+                self._tell("hangs", f"{self._name} does not answer; ending its process {line.pid}")
+                line.end()
+                await line.lost.wait()
+        self.hangs = False

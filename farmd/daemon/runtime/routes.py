@@ -1,0 +1,120 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a request to the local API gives: its query string and its JSON body, checked."""
+
+from __future__ import annotations
+
+from ipaddress import ip_address
+from math import inf
+from typing import Any, TypeVar
+
+from starlette.requests import Request
+
+from farmd.base.errors import BadRequest
+from farmd.base.net.httpd import read_object
+from farmd.model.question import PacketKind
+from farmd.model.rules import Address, Protocol
+
+MAX_BODY_BYTES = 64 * 1024
+NO_SUCH_FIELD = "there is no such field"
+"""Other servers know an older farmd by these words, so do not change them."""
+
+_T = TypeVar("_T")
+
+
+class Query:
+    """The query string, checked."""
+
+    def __init__(self, request: Request, known: set[str]) -> None:
+        self._values = request.query_params
+        for name in self._values:
+            if name not in known:
+                raise BadRequest(name, "there is no such parameter", _known("parameters", known))
+
+    def number(self, name: str, kind: type[_T], default: _T, *, low: float = -inf, high: float = inf) -> _T:
+        """The number `name`, `default` if it is not given."""
+        text = self._values.get(name)
+        if text is None:
+            return default
+        word = "whole number" if kind is int else "number"
+        span = word if high == inf else f"{word} from {low:g} to {high:g}"
+        try:
+            value = kind(text)  # type: ignore[call-arg]
+        except ValueError as error:
+            raise BadRequest(name, f"{text!r} is not a {word}", f"Give a {span}") from error
+        # Written so that NaN is out of range too.
+        if not low <= value <= high:  # type: ignore[operator]
+            raise BadRequest(name, f"{text} is out of range", f"Give a {span}")
+        return value
+
+    def optional_port(self, name: str) -> int | None:
+        """The port `name`, if given."""
+        return self.number(name, int, 0, low=0, high=65535) if name in self._values else None
+
+    def address(self, name: str) -> Address | None:
+        """The IP address `name`, if given."""
+        text = self._values.get(name)
+        if text is None:
+            return None
+        try:
+            return ip_address(text)
+        except ValueError as error:
+            raise BadRequest(name, f"{text!r} is not an IP address", "Give an IPv4 or IPv6 address") from error
+
+    def transport(self) -> Protocol | None:
+        """The transport protocol, if given."""
+        text = self._values.get("protocol")
+        if text is None:
+            return None
+        try:
+            return Protocol(text)
+        except ValueError as error:
+            raise BadRequest("protocol", f"{text!r} is not a protocol of a rule", "Give tcp or udp") from error
+
+    def packet(self) -> PacketKind:
+        """The kind of packet; one that opens a connection if none is given."""
+        text = self._values.get("packet", PacketKind.OPENING)
+        try:
+            return PacketKind(text)
+        except ValueError as error:
+            raise BadRequest("packet", f"there is no kind {text!r}", f"Give one of {', '.join(PacketKind)}") from error
+
+
+class Body:
+    """A JSON object from a request's body, checked. An empty body counts as `{}`."""
+
+    def __init__(self, values: dict[str, Any]) -> None:
+        self.values = values
+
+    @classmethod
+    async def read(cls, request: Request, known: set[str], *, most_bytes: int = MAX_BODY_BYTES) -> Body:
+        """Read and parse the body; only the names in `known` may be in it."""
+        values = await read_object(request, most_bytes)
+        for name in values:
+            if name not in known:
+                raise BadRequest(name, NO_SUCH_FIELD, _known("fields", known))
+        return cls(values)
+
+    def value(self, name: str, kind: type[_T], default: _T | None = None) -> _T:
+        """The field `name`, which has to be there unless there is a default."""
+        value = self.values.get(name, default)
+        if value is None:
+            raise BadRequest(name, "it is missing", f"Add it, a {_JSON_WORDS[kind]}")
+        # In Python a bool is an int; in JSON it is not.
+        if not isinstance(value, kind) or (kind is int and isinstance(value, bool)):
+            raise BadRequest(name, f"{value!r} is not a {_JSON_WORDS[kind]}", f"Give a {_JSON_WORDS[kind]}")
+        return value
+
+    def lines(self, name: str) -> tuple[str, ...]:
+        """The lines of the text `name` that are not empty; none if it is not there."""
+        return tuple(filter(None, self.value(name, str, default="").split("\n")))
+
+    def optional(self, name: str, kind: type[_T]) -> _T | None:
+        """The field `name`, None if it is null or not there."""
+        return None if self.values.get(name) is None else self.value(name, kind)
+
+
+_JSON_WORDS: dict[type, str] = {bool: "true or false value", int: "whole number", str: "text", list: "list"}
+
+
+def _known(what: str, names: set[str]) -> str:
+    return f"The {what} here are {', '.join(sorted(names))}" if names else f"There are no {what} here"

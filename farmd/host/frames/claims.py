@@ -1,0 +1,160 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Asks on the wire who has the VIPs, and hears every host that answers or says so unasked."""
+
+from __future__ import annotations
+
+import select
+import socket
+import time
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+from ipaddress import IPv4Address, IPv6Address
+
+from farmd.base.errors import KernelError, reason
+from farmd.config.farm.values import Delivery, FarmConfig
+from farmd.host.frames import neighbour
+from farmd.host.frames.packet_filter import (
+    JUMP,
+    JUMP_IF_EQUAL,
+    LOAD_BYTE,
+    LOAD_WORD,
+    RETURN,
+    Instruction,
+    accept_if,
+    hear,
+)
+from farmd.model.interfaces import InterfaceFacts
+from farmd.model.rules import Address
+
+_ATTEMPTS = 3
+_PATIENCE_S = 0.3
+"""After each attempt: a host that defends its address answers within milliseconds."""
+_FRAME_BYTES = 2048
+_ICMPV6, _ADVERTISEMENT = 58, 136
+_ARP_SENDER_AT, _SOURCE_END_AT, _TARGET_END_AT = 28, 34, 74
+"""Offsets in a frame. Of an IPv6 address only the last four bytes are compared."""
+_AT_ONCE = 64
+"""At most this many frames are read from a socket in one turn, in case of a flood."""
+
+AddressClaim = tuple[Address, bytes]
+"""A VIP, and the MAC address that some host announces for it."""
+
+
+def listen(interface: str, vips: Sequence[Address]) -> list[socket.socket]:
+    """Sockets that receive the frames on `interface` that may claim one of `vips`. Raises KernelError."""
+    arp = [(LOAD_WORD, 0, 0, _ARP_SENDER_AT), *_accept_one_of([vip for vip in vips if vip.version == 4])]
+    discovery = [
+        (LOAD_BYTE, 0, 0, 20),
+        (JUMP_IF_EQUAL, 1, 0, _ICMPV6),
+        (RETURN, 0, 0, 0),
+        (LOAD_BYTE, 0, 0, 54),
+        (JUMP_IF_EQUAL, 0, 2, _ADVERTISEMENT),
+        (LOAD_WORD, 0, 0, _TARGET_END_AT),  # An advertisement claims its target, a solicitation its source.
+        (JUMP, 0, 0, 1),
+        (LOAD_WORD, 0, 0, _SOURCE_END_AT),
+        *_accept_one_of([vip for vip in vips if vip.version == 6]),
+    ]
+    # Behind extension headers the target has no fixed place. With their own socket such frames crowd out no others.
+    extended: list[Instruction] = []
+    for header in neighbour.EXTENSIONS:
+        extended += accept_if([(LOAD_BYTE, 20, header), (LOAD_BYTE, 21, 255)])
+    ears: list[socket.socket] = []
+    try:
+        ears.append(hear(interface, neighbour.ETH_P_ARP, arp))
+        for program in (discovery, extended):
+            ears.append(hear(interface, neighbour.ETH_P_IPV6, program))
+    except KernelError:
+        for ear in ears:
+            ear.close()
+        raise
+    return ears
+
+
+def _accept_one_of(addresses: Sequence[Address]) -> list[Instruction]:
+    """Instructions that accept a frame if the word just loaded is the last four bytes of one of `addresses`."""
+    program: list[Instruction] = []
+    for address in addresses:
+        program += [(JUMP_IF_EQUAL, 0, 1, int.from_bytes(address.packed[-4:])), (RETURN, 0, 0, _FRAME_BYTES)]
+    return program
+
+
+def heard(
+    ears: Sequence[socket.socket], config: FarmConfig, own: Collection[bytes]
+) -> tuple[set[AddressClaim], set[AddressClaim]]:
+    """The claims heard since the last call: first those for VIPs, then those for this server's addresses.
+
+    `own` are this server's MAC addresses. Of a flood only a part is read. In a directed farm the claims for VIPs
+    include the nodes' own.
+    """
+    found = set()
+    for ear in ears:
+        with suppress(OSError):  # Nothing more is there, or the interface is gone.
+            for _ in range(_AT_ONCE):
+                found.add(read_claim(ear.recv(_FRAME_BYTES), (*config.vips, *config.me.addresses)))
+    stolen = {one for one in found if one and one[0] in config.me.addresses and one[1] not in own}
+    return {one for one in found if one and one[0] in config.vips and one[1] != config.virtual_mac}, stolen
+
+
+def rivals(config: FarmConfig, links: Sequence[InterfaceFacts]) -> dict[Address, set[bytes]]:
+    """The MACs on `links` that answer for each VIP and are not the farm's. Takes a second; raises KernelError."""
+    found: dict[Address, set[bytes]] = {vip: set() for vip in config.vips}
+    own = next((address for address in config.me.addresses if isinstance(address, IPv6Address)), None)
+    farm = {config.virtual_mac, config.spare_mac}
+    for link in links:
+        if config.delivery is Delivery.DIRECTED:  # Peers rightly announce VIPs at their own MAC addresses.
+            others = [address for member in config.members if member != config.me for address in member.addresses]
+            farm |= set().union(*claims(others, link, own).values())
+        for vip, macs in claims(config.vips, link, own).items():
+            found[vip] |= macs - {*farm, link.mac}
+    return found
+
+
+def claims(vips: Sequence[Address], link: InterfaceFacts, source: IPv6Address | None) -> dict[Address, set[bytes]]:
+    """The MACs that hosts on `link` give for each of `vips`, the farm's own included. Raises KernelError.
+
+    IPv4 is asked as RFC 5227 probes do, without a source; IPv6 with `source`, an address of this node.
+    """
+    found: dict[Address, set[bytes]] = {vip: set() for vip in vips}
+    try:
+        for version, protocol in ((4, neighbour.ETH_P_ARP), (6, neighbour.ETH_P_IPV6)):
+            asked = [vip for vip in vips if vip.version == version]
+            if asked:
+                with socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_NONBLOCK, 0) as wire:
+                    wire.bind((link.name, protocol))
+                    _ask(wire, asked, link, source, found)
+    except OSError as error:
+        step = "Run as root, or with CAP_NET_RAW, while the interface is up"
+        raise KernelError(f"interface {link.name}", f"it cannot be asked about VIPs: {reason(error)}", step) from error
+    return found
+
+
+def _ask(
+    wire: socket.socket,
+    asked: Sequence[Address],
+    link: InterfaceFacts,
+    source: IPv6Address | None,
+    found: dict[Address, set[bytes]],
+) -> None:
+    for _ in range(_ATTEMPTS):
+        for vip in asked:
+            wire.send(_question(vip, link.mac, source))
+        end = time.monotonic() + _PATIENCE_S
+        while (left := end - time.monotonic()) > 0 and select.select([wire], [], [], left)[0]:
+            claim = read_claim(wire.recv(_FRAME_BYTES), asked)
+            if claim is not None:
+                found[claim[0]].add(claim[1])
+
+
+def _question(vip: Address, mac: bytes, source: IPv6Address | None) -> bytes:
+    if isinstance(vip, IPv4Address):
+        return neighbour.arp_request(mac, None, vip)
+    return neighbour.solicitation(mac, source, vip)
+
+
+def read_claim(frame: bytes, vips: Sequence[Address]) -> AddressClaim | None:
+    """Which VIP a frame announces, and at which MAC; None if it announces none of them."""
+    for vip in vips:
+        if isinstance(vip, IPv4Address) and neighbour.is_arp_from(frame, vip):
+            return vip, frame[22:28]
+    claim = neighbour.discovered(frame)
+    return claim if claim is not None and claim[0] in vips else None

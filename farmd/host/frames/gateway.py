@@ -1,0 +1,89 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Asks whether the gateway answers on the link by which clients' packets come.
+
+It asks by ARP or Neighbour Discovery. Routers limit or filter echo requests, and the kernel's neighbour table lists a
+gateway for half a minute after it has gone.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Callable
+from contextlib import suppress
+from ipaddress import IPv4Address, IPv6Address
+
+from farmd.base.errors import KernelError
+from farmd.base.lack import is_lack
+from farmd.host.frames import neighbour
+from farmd.host.net.addresses import interface_of
+from farmd.model.interfaces import InterfaceFacts
+from farmd.model.rules import Address
+
+ATTEMPTS = 3
+"""Questions asked within one timeout, evenly spaced: one lost frame is not a lost gateway."""
+_FRAME_BYTES = 2048
+
+
+async def reachable(
+    gateway: Address,
+    interface: InterfaceFacts,
+    timeout_s: float,
+    source: Address | None = None,
+    shared_mac: bytes | None = None,
+) -> bool:
+    """Whether `gateway` answers on `interface` within `timeout_s`; returns as soon as it does.
+
+    `source`: this node's address, which goes into the question if it has the gateway's IP version. The result is False
+    if this host lacks that address, or if the interface is down or gone. `shared_mac`: a MAC address that switches
+    flood. Every second question asks for the answer there, so it arrives even if another host has stolen our own MAC.
+    Raises KernelError if raw sockets are refused, and OSError for a lack.
+    """
+    questions, answers, protocol = _questions(gateway, interface, source, shared_mac)
+    try:
+        with socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_NONBLOCK, 0) as link:
+            if source is not None and not interface_of(source):
+                return False
+            link.bind((interface.name, protocol))
+            with suppress(OSError):  # ENOBUFS here is no lack of ours: the interface drops the frame.
+                return await _ask(link, questions, answers, timeout_s)
+    except PermissionError as error:
+        step = "Run as root, or with CAP_NET_RAW."
+        raise KernelError(f"gateway {gateway}", "this process may not open raw sockets", step) from error
+    except OSError as error:
+        if is_lack(error):
+            raise
+    return False
+
+
+def _questions(
+    gateway: Address, interface: InterfaceFacts, source: Address | None, shared_mac: bytes | None
+) -> tuple[tuple[bytes, bytes], Callable[[bytes], bool], int]:
+    """Two frames to send by turns, a test that recognises an answer, and the EtherType to listen for.
+
+    If possible, the second frame asks for an answer that reaches all hosts.
+    """
+    mac = interface.mac
+    if isinstance(gateway, IPv4Address):
+        plain = neighbour.arp_request(mac, source if isinstance(source, IPv4Address) else None, gateway)
+        probe = neighbour.arp_request(shared_mac, None, gateway, mac) if shared_mac else plain
+        return (plain, probe), lambda answer: neighbour.is_arp_reply(answer, gateway), neighbour.ETH_P_ARP
+    plain = neighbour.solicitation(mac, source if isinstance(source, IPv6Address) else None, gateway)
+    probe = neighbour.solicitation(mac, None, gateway)
+    return (plain, probe), lambda answer: neighbour.is_advertisement(answer, gateway), neighbour.ETH_P_IPV6
+
+
+async def _ask(
+    link: socket.socket, questions: tuple[bytes, bytes], answers: Callable[[bytes], bool], timeout_s: float
+) -> bool:
+    loop = asyncio.get_running_loop()
+    for attempt in range(ATTEMPTS):
+        await loop.sock_sendall(link, questions[attempt % 2])
+        try:
+            async with asyncio.timeout(timeout_s / ATTEMPTS):
+                while not answers(await loop.sock_recv(link, _FRAME_BYTES)):
+                    pass
+        except TimeoutError:
+            continue
+        return True
+    return False

@@ -1,0 +1,158 @@
+# SPDX-License-Identifier: Apache-2.0
+"""ARP and Neighbour Discovery frames: how one host asks on a link whether another is there."""
+
+from __future__ import annotations
+
+import struct
+from ipaddress import IPv4Address, IPv6Address
+
+from farmd.base.net.checksum import packet_checksum
+from farmd.model.rules import Address
+
+ETH_P_ARP = 0x0806
+ETH_P_IPV6 = 0x86DD
+ETH_P_FARM = 0x88B5
+"""The type of farmd's own frames. No protocol listens to it, as IEEE 802 sets it aside for experiments, and the filter
+lets it pass.
+
+Three kinds share it, and know their own by its content: those that find out who takes this server's frames
+(`farmd.host.frames.reach`), those of servers that join (`farmd.joining.frames`), and the test of the switch
+(`farmd.doctor.flood`)."""
+_BROADCAST = b"\xff" * 6
+_ARP = struct.Struct("!HHBBH6s4s6s4s")
+"""Hardware type, protocol type, their lengths, operation, sender's MAC and IP, target's MAC and IP (RFC 826)."""
+_ARP_ETHERNET = (1, 0x0800, 6, 4)
+_ARP_IEEE_802 = (6, 0x0800, 6, 4)
+"""Linux takes this for the same."""
+_ARP_REQUEST, _ARP_REPLY = 1, 2
+_IPV6 = struct.Struct("!IHBB16s16s")
+_ICMPV6 = 58
+_ROUTER_SOLICITATION, _SOLICITATION, _ADVERTISEMENT = 133, 135, 136
+_OPTIONS_AT = {_ROUTER_SOLICITATION: 8, _SOLICITATION: 24, _ADVERTISEMENT: 24}
+EXTENSIONS = (0, 43, 60)
+"""The headers behind which Linux accepts Neighbour Discovery: hop-by-hop, routing, destination options."""
+_HOP_LIMIT = 255
+"""Neighbour Discovery is only valid if no router can have forwarded it (RFC 4861)."""
+_SOURCE_MAC_OPTION, _TARGET_MAC_OPTION = b"\x01\x01", b"\x02\x01"
+_OVERRIDE = 0x20000000
+_ALL_NODES = IPv6Address("ff02::1")
+_SOLICITED = IPv6Address("ff02::1:ff00:0").packed[:13]
+
+
+def arp_request(mac: bytes, source: IPv4Address | None, target: IPv4Address, sender: bytes | None = None) -> bytes:
+    """A broadcast frame that asks who has `target`. Without a source it is an RFC 5227 probe, from 0.0.0.0.
+
+    The answer goes to `mac`. `sender`: the MAC address that the frame comes from, if that is another.
+    """
+    asker = source.packed if source else bytes(4)
+    body = _ARP.pack(*_ARP_ETHERNET, _ARP_REQUEST, mac, asker, bytes(6), target.packed)
+    return _frame(_BROADCAST, sender or mac, ETH_P_ARP, body)
+
+
+def arp_announcement(mac: bytes, address: IPv4Address, sender: bytes | None = None) -> bytes:
+    """A broadcast frame that says that `address` is at `mac` (RFC 5227, 2.3): neighbours that know it learn the MAC.
+
+    `sender`: the MAC address that it comes from, if that is another.
+    """
+    body = _ARP.pack(*_ARP_ETHERNET, _ARP_REQUEST, mac, address.packed, bytes(6), address.packed)
+    return _frame(_BROADCAST, sender or mac, ETH_P_ARP, body)
+
+
+def announcement(mac: bytes, address: Address, sender: bytes | None = None) -> bytes:
+    """A frame that tells all neighbours that `address` is at `mac`, by the means of its kind."""
+    if isinstance(address, IPv4Address):
+        return arp_announcement(mac, address, sender)
+    return advertisement(mac, address, sender)
+
+
+def is_arp_from(frame: bytes, sender: IPv4Address) -> bool:
+    """Whether `frame` is an ARP message in which `sender` says where it is."""
+    if len(frame) < 14 + _ARP.size or frame[12:14] != ETH_P_ARP.to_bytes(2):
+        return False
+    *kind, _operation, _mac, address, _target_mac, _target = _ARP.unpack_from(frame, 14)
+    return tuple(kind) in (_ARP_ETHERNET, _ARP_IEEE_802) and address == sender.packed
+
+
+def is_arp_reply(frame: bytes, target: IPv4Address) -> bool:
+    """Whether `frame` is an ARP reply in which `target` says where it is."""
+    return is_arp_from(frame, target) and frame[20:22] == _ARP_REPLY.to_bytes(2)
+
+
+def solicited_group(address: IPv6Address) -> IPv6Address:
+    """The group to which solicitations for an address go (RFC 4291, 2.7.1)."""
+    return IPv6Address(_SOLICITED + address.packed[13:])
+
+
+def solicitation(mac: bytes, source: IPv6Address | None, target: IPv6Address) -> bytes:
+    """A Neighbour Solicitation for `target` to its solicited-node group.
+
+    Without a source it is the one of duplicate address detection, which is answered to all nodes.
+    """
+    option = _SOURCE_MAC_OPTION + mac if source else b""
+    sender = source.packed if source else bytes(16)
+    message = struct.pack("!BBH4x", _SOLICITATION, 0, 0) + target.packed + option
+    return _discovery(mac, sender, solicited_group(target), message)
+
+
+def advertisement(mac: bytes, address: IPv6Address, sender: bytes | None = None) -> bytes:
+    """An unsolicited Neighbour Advertisement to all nodes (RFC 4861, 7.2.6): `address` is at `mac` now.
+
+    `sender`: the MAC address that it comes from, if that is another.
+    """
+    message = struct.pack("!BBHI", _ADVERTISEMENT, 0, 0, _OVERRIDE) + address.packed + _TARGET_MAC_OPTION + mac
+    return _discovery(sender or mac, address.packed, _ALL_NODES, message)
+
+
+def is_advertisement(frame: bytes, target: IPv6Address) -> bool:
+    """Whether `frame` is a valid Neighbour Advertisement in which `target` says where it is."""
+    _sender, message = _read_discovery(frame)
+    return message[:1] == bytes([_ADVERTISEMENT]) and message[8:24] == target.packed
+
+
+def discovered(frame: bytes) -> tuple[IPv6Address, bytes] | None:
+    """The address and its MAC that a neighbour learns from `frame`. A solicitation tells those of its sender."""
+    sender, message = _read_discovery(frame)
+    if not message:
+        return None
+    options = message[_OPTIONS_AT[message[0]] :]
+    if message[0] == _ADVERTISEMENT:
+        return IPv6Address(message[8:24]), _mac_in(options, _TARGET_MAC_OPTION) or frame[6:12]
+    mac = _mac_in(options, _SOURCE_MAC_OPTION)
+    return (IPv6Address(sender), mac) if mac else None
+
+
+def _mac_in(options: bytes, kind: bytes) -> bytes:
+    while len(options) >= 8 and options[1]:
+        if options.startswith(kind):
+            return options[2:8]
+        options = options[8 * options[1] :]
+    return b""
+
+
+def _read_discovery(frame: bytes) -> tuple[bytes, bytes]:
+    """The sender and the message of a valid solicitation or Neighbour Advertisement; both empty for other frames."""
+    start = 14 + _IPV6.size
+    if len(frame) < start or frame[12:14] != ETH_P_IPV6.to_bytes(2):
+        return b"", b""
+    _version, length, following, hops, sender, receiver = _IPV6.unpack_from(frame, 14)
+    message = frame[start : start + length]
+    if hops != _HOP_LIMIT or len(message) != length:
+        return b"", b""
+    while following in EXTENSIONS and len(message) >= 8:
+        following, message = message[0], message[8 * (message[1] + 1) :]
+    if following != _ICMPV6 or len(message) < 8 or message[0] not in _OPTIONS_AT or message[1] != 0:
+        return b"", b""
+    if len(message) < _OPTIONS_AT[message[0]] or packet_checksum(sender, receiver, _ICMPV6, message) != 0:
+        return b"", b""
+    return sender, message
+
+
+def _discovery(mac: bytes, source: bytes, group: IPv6Address, message: bytes) -> bytes:
+    """A frame from `mac` to a group, with an ICMPv6 message that has no checksum yet."""
+    message = message[:2] + packet_checksum(source, group.packed, _ICMPV6, message).to_bytes(2) + message[4:]
+    header = _IPV6.pack(6 << 28, len(message), _ICMPV6, _HOP_LIMIT, source, group.packed)
+    return _frame(b"\x33\x33" + group.packed[12:], mac, ETH_P_IPV6, header + message)
+
+
+def _frame(destination: bytes, source: bytes, protocol: int, body: bytes) -> bytes:
+    return destination + source + protocol.to_bytes(2) + body

@@ -1,0 +1,261 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Notices that frames for the virtual MAC no longer reach every node, and says which address to use instead.
+
+A switch that has seen one frame *from* the virtual MAC sends all frames *for* it to that port only, so clients reach no
+node. Therefore the farm has a spare address. Every second, each node sends a small frame to both addresses, from its
+own. A node that hears a peer only at the spare address knows that the usual one is lost. All nodes accept frames for
+both addresses, so they need not agree. The frames are sealed with the farm's hash key and numbered, so a stranger
+cannot forge them, and can replay one only until a farmd that has just started hears a newer one.
+
+The switch's port may be a node's own. That node still hears everybody at the usual address. So a node that has lost
+the usual address says so in its frames, and the nodes that hear this move, too.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import socket
+import time
+from collections import deque
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from dataclasses import replace
+
+from farmd.base.errors import reason
+from farmd.config.farm.values import FarmConfig
+from farmd.host.frames.neighbour import ETH_P_FARM
+from farmd.host.frames.packet_filter import LOAD_HALF, LOAD_WORD, Instruction, accept_if, attach, hear
+
+_RUN, _NUMBER, _SEAL = slice(14, 22), slice(22, 30), slice(30, 46)
+"""Which run of farmd sent the frame, its number in that run, and the seal on all that."""
+FRAME_BYTES = 60
+_LOSS_BYTES = FRAME_BYTES - _SEAL.stop
+"""The rest is a second seal if the sender has lost the usual address, else zeros."""
+_AT_ONCE = 4096
+"""Frames read in one round at most: some 20 ms of work."""
+_QUEUE_BYTES = 1 << 22
+"""Receive buffer with room for `_AT_ONCE` frames."""
+_SO_RCVBUFFORCE = 33
+_FLOOD, _SIEGE_ROUNDS = 1024, 10
+"""After a round with `_FLOOD` invalid frames, only known nodes' addresses are heard for `_SIEGE_ROUNDS` rounds."""
+_MISSED = 2
+"""The usual address is lost if a peer is heard only at the spare address for this many rounds in a row."""
+_SILENT_S = 10.0
+"""Both addresses count as lost if no peer was heard for this long. A restart of all farmds can look the same."""
+_QUIET_S = 1.5
+"""A silence of this length may become a gap, so its cause is looked for while it lasts."""
+_GAP_S, _GAPS_S, _LATELY_S = 3.0, 20.0, 60.0
+"""Both also count as lost if gaps longer than `_GAP_S` add up to `_GAPS_S` within `_LATELY_S`. A host that sends from
+both addresses may pause every few seconds.
+"""
+
+_PLACE = "virtual-mac"
+"""The file in `run_dir` that holds the virtual MAC in use. It matters only if that is the spare address."""
+
+MacPair = tuple[bytes, bytes]
+"""A frame's destination and source MAC address."""
+
+
+def recall(config: FarmConfig, tell: Callable[[str], None] = lambda _: None) -> FarmConfig:
+    """`config` with the virtual MAC that was in use when the last farmd ended: neighbours have cached it.
+
+    `tell` gets a sentence if that farmd has left a note which cannot be read.
+    """
+    path = config.run_dir / _PLACE
+    try:
+        if (mac := bytes.fromhex(path.read_text())) == config.spare_mac:
+            return replace(config, virtual_mac=mac)
+    except FileNotFoundError:
+        pass  # The farm has not changed its address since this server's start.
+    except (OSError, ValueError) as error:
+        tell(
+            f"{path} cannot be read: {reason(error)}. So farmd begins with the usual virtual MAC. "
+            "If the farm uses the spare one, farmd finds that out within seconds"
+        )
+    return config
+
+
+def note(config: FarmConfig) -> None:
+    """For `recall`: VIPs are at this virtual MAC now."""
+    with suppress(OSError):  # The next farmd finds out by itself, in three seconds.
+        (config.run_dir / _PLACE).write_text(config.virtual_mac.hex())
+
+
+class Choice:
+    """Which of two addresses brings frames to every node. Pure."""
+
+    def __init__(self, usual: bytes, spare: bytes, best: bytes = b"") -> None:
+        """`best`: the address that was used last."""
+        self.usual, self.spare = usual, spare
+        self.best = best or usual
+        self.has_lost = False
+        """This node itself has found the usual address lost. What peers say does not count, or none would go back."""
+        self._rounds: deque[frozenset[MacPair]] = deque(maxlen=_MISSED)
+
+    def end_round(self, heard: Collection[MacPair], *, peer_has_lost: bool = False) -> bytes:
+        """Take the frames heard since the last call, and return the address to use now."""
+        self._rounds.append(frozenset(heard))
+        senders = {sender for _, sender in heard}
+        at_usual = {sender for sender in senders if any((self.usual, sender) in one for one in self._rounds)}
+        lost = {sender for sender in senders - at_usual if all((self.spare, sender) in one for one in self._rounds)}
+        if lost and len(self._rounds) == _MISSED:
+            self.best, self.has_lost = self.spare, True
+        elif at_usual == senders != set():
+            self.best, self.has_lost = self.spare if peer_has_lost else self.usual, False
+        return self.best
+
+
+class Silence:
+    """How long no other node was heard, now and lately. Pure."""
+
+    def __init__(self, now_s: float) -> None:
+        self._heard_s = now_s
+        self._gaps: list[tuple[float, float]] = []
+        """When each ended, and how long it was."""
+
+    def end(self, now_s: float) -> None:
+        """A node was heard."""
+        if (gap_s := now_s - self._heard_s) > _GAP_S:
+            self._gaps = [(at_s, long_s) for at_s, long_s in self._gaps if at_s > now_s - _LATELY_S] + [(now_s, gap_s)]
+        self._heard_s = now_s
+
+    def is_on(self, now_s: float) -> bool:
+        """Whether nobody is heard just now."""
+        return now_s - self._heard_s >= _QUIET_S
+
+    def is_long(self, now_s: float) -> bool:
+        """Whether the silence is so long that clients hardly get through either."""
+        lately_s = sum(long_s for at_s, long_s in self._gaps if at_s > now_s - _LATELY_S)
+        return now_s - self._heard_s >= _SILENT_S or lately_s >= _GAPS_S
+
+
+class Reach:
+    """Sends and hears these frames on some interfaces."""
+
+    def __init__(self, usual: bytes, spare: bytes, key: bytes, best: bytes = b"") -> None:
+        """`key` is a secret of the nodes, `best` the address that was used last."""
+        self._choice = Choice(usual, spare, best)
+        self._seals = Seals(key)
+        self._wires: list[tuple[socket.socket, bytes]] = []
+        self._silence = Silence(time.monotonic())
+        self._siege = 0
+        """For how many more rounds only known nodes' frames are admitted."""
+
+    def listen(self, links: Sequence[tuple[str, bytes]]) -> None:
+        """Listen on `links` (interface, its MAC address) instead of the former ones. Raises KernelError."""
+        self.close()
+        for name, mac in links:
+            wire = hear(name, ETH_P_FARM, self._admitted())
+            wire.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, _QUEUE_BYTES)
+            self._wires.append((wire, mac))
+
+    def look(self) -> bytes:
+        """End a round and begin the next one; the address at which neighbours should know the VIPs."""
+        before, runs = self._siege, self._seals.runs
+        heard = {found for wire, _ in self._wires for found in self._read(wire)}
+        if before and self._siege == before:
+            self._siege -= 1
+        if bool(before) != bool(self._siege):
+            for wire, _ in self._wires:
+                attach(wire, self._admitted())
+        if not self._wires:
+            self.begin_anew()  # Who does not listen learns nothing from a silence.
+        if self._seals.runs > runs:
+            self.begin_anew()  # A peer's farmd has just started, so it sent nothing during the silence.
+        if heard:
+            self._silence.end(time.monotonic())
+        for wire, mac in self._wires:
+            for to in (self._choice.usual, self._choice.spare):
+                with suppress(OSError):  # The interface is down or full: the next round comes.
+                    wire.send(self._seals.frame(to, mac, has_lost=self._choice.has_lost))
+        return self._choice.end_round(heard, peer_has_lost=any(sender in self._seals.losers for _, sender in heard))
+
+    @property
+    def is_quiet(self) -> bool:
+        """Whether no peer's frames come just now."""
+        return self._silence.is_on(time.monotonic())
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether neither address seems to bring frames here. Also True if all peers' daemons are stalled."""
+        return self._silence.is_long(time.monotonic())
+
+    def begin_anew(self) -> None:
+        """Forget how long nobody was heard."""
+        self._silence = Silence(time.monotonic())
+
+    def close(self) -> None:
+        """Send and hear no more."""
+        for wire, _ in self._wires:
+            wire.close()
+        self._wires = []
+
+    def _read(self, wire: socket.socket) -> set[MacPair]:
+        found, strange = set(), 0
+        with suppress(OSError):  # Nothing more is there, or the interface is gone.
+            for _ in range(_AT_ONCE):
+                if (heard := self._seals.open(wire.recv(FRAME_BYTES))) is not None:
+                    found.add(heard)
+                else:
+                    strange += 1
+        if strange >= _FLOOD:
+            self._siege = _SIEGE_ROUNDS
+        return found
+
+    def _admitted(self) -> list[Instruction]:
+        """The socket's filter: only frames for the two addresses, and during a flood only from known nodes."""
+        program: list[Instruction] = []
+        for to in (self._choice.usual, self._choice.spare):
+            ways = [to + sender for sender in self._seals.senders if self._siege] or [to]
+            for way in ways:
+                words = len(way) // 4 * 4
+                fields = [(LOAD_WORD, at, int.from_bytes(way[at : at + 4])) for at in range(0, words, 4)]
+                fields += [(LOAD_HALF, words, int.from_bytes(way[words:]))] if way[words:] else []
+                program += accept_if(fields)
+        return program
+
+
+class Seals:
+    """Makes these frames, and tells those of the farm's nodes from all others."""
+
+    def __init__(self, key: bytes) -> None:
+        self._key = key
+        self._run = os.urandom(8)
+        self._sent = 0
+        self._newest: dict[tuple[MacPair, bytes], bytes] = {}
+        self.losers: set[bytes] = set()
+        """The addresses of the nodes whose newest frame says that they have lost the usual address."""
+
+    @property
+    def senders(self) -> set[bytes]:
+        """The addresses of the nodes that were heard."""
+        return {sender for (_, sender), _ in self._newest}
+
+    @property
+    def runs(self) -> int:
+        """How many runs of farmd were heard so far."""
+        return len({run for _, run in self._newest})
+
+    def frame(self, to: bytes, sender: bytes, *, has_lost: bool = False) -> bytes:
+        """The next frame of this run. Frames carry a counter, not a time, because clocks may be set back."""
+        self._sent += 1
+        body = to + sender + ETH_P_FARM.to_bytes(2) + self._run + self._sent.to_bytes(8)
+        return body + self._seal(body) + (self._loss(body) if has_lost else bytes(_LOSS_BYTES))
+
+    def open(self, frame: bytes) -> MacPair | None:
+        """The frame's destination and source. None if it is forged or replayed."""
+        heard, number = (frame[:6], frame[6:12]), frame[_NUMBER]
+        before = self._newest.get((heard, frame[_RUN]), b"")
+        if frame[_SEAL] != self._seal(frame[: _NUMBER.stop]) or number <= before:
+            return None
+        self._newest[heard, frame[_RUN]] = number
+        has_lost = frame[_SEAL.stop : FRAME_BYTES] == self._loss(frame[: _NUMBER.stop])
+        (self.losers.add if has_lost else self.losers.discard)(heard[1])
+        return heard
+
+    def _loss(self, body: bytes) -> bytes:
+        return self._seal(body + b"lost")[:_LOSS_BYTES]
+
+    def _seal(self, body: bytes) -> bytes:
+        return hashlib.blake2b(body, digest_size=16, key=self._key, person=b"farmd reach").digest()

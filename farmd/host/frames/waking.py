@@ -1,0 +1,105 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Ends connections to a server that is gone, so that their clients connect again at once.
+
+A client whose request the dead server has acknowledged sends nothing more, and would wait for hours. This server sends
+the client an ACK with a wrong sequence number. The client's TCP answers with the right numbers (RFC 9293, 3.10.7.4).
+This server has no such connection, so its kernel answers with a reset, which ends the client's wait.
+
+Connection tracking takes that ACK for a connection that this server has begun, so farmd deletes the entry. Otherwise:
+1. The client uses the same port again, and its SYN does not fit the entry. 2. A firewall drops that SYN as invalid, or
+it bypasses NAT. It then reaches the socket with which Podman only reserves the port, and the client waits for ever.
+"""
+
+from __future__ import annotations
+
+import secrets
+import socket
+import struct
+import threading
+import time
+from collections.abc import Collection
+from contextlib import suppress
+from itertools import product
+
+from farmd.base.errors import KernelError
+from farmd.base.net.checksum import packet_checksum
+from farmd.host.net import conntrack, sockets
+from farmd.model.rules import Address, ClientConnection
+
+_ACK = 0x10
+_OFFSET = 5 << 4
+_HOPS = 64
+_HALF_OF_ALL_NUMBERS = 1 << 31
+_ANSWER_S = 0.5
+"""How long a client's answer may take. A strict firewall lets the answer in only while the entry is there."""
+
+
+def wake_each(clients: Collection[ClientConnection]) -> None:
+    """Wake these clients, and delete what connection tracking notes of that. Errors are ignored.
+
+    Behind NAT the entry is deleted at once, because the client may connect again at once. A strict firewall then drops
+    the client's answer. So such clients get a second ACK, whose entry stays for `_ANSWER_S`.
+    """
+    if not clients:
+        return
+    nat_ports: set[tuple[Address, int]] = set()
+    with suppress(KernelError):
+        nat_ports = {(one.vip, one.vip_port) for one in conntrack.all_passed_on({one.vip for one in clients})}
+    behind_nat = {one for one in clients if (one.vip, one.vip_port) in nat_ports}
+    for one in clients:
+        wake(one)
+        if one in behind_nat:
+            _delete_entries([one])
+    threading.Thread(target=_follow_up, args=(tuple(clients), behind_nat), daemon=True).start()
+
+
+def _follow_up(clients: Collection[ClientConnection], behind_nat: Collection[ClientConnection]) -> None:
+    if behind_nat:
+        time.sleep(_ANSWER_S)
+    for one in behind_nat:
+        wake(one)
+    time.sleep(_ANSWER_S)
+    if may_have_bypassed_nat := _delete_entries(clients).intersection(behind_nat):
+        _reset_if_nat_bypassed(may_have_bypassed_nat)
+
+
+def _delete_entries(clients: Collection[ClientConnection]) -> set[ClientConnection]:
+    """Returns the clients that had an entry of farmd's making."""
+    deleted = set()
+    for one in clients:
+        with suppress(OSError):
+            if conntrack.forget_if_begun_here(one):
+                deleted.add(one)
+    return deleted
+
+
+def _reset_if_nat_bypassed(clients: Collection[ClientConnection]) -> None:
+    """Reset the clients that have connected again while their entry led them past NAT."""
+    with suppress(KernelError, OSError):
+        found = sockets.connections({one.vip for one in clients})
+        sockets.end(one for one in found if ClientConnection(one.client, one.cport, one.vip, one.vport) in clients)
+
+
+def wake(one: ClientConnection) -> None:
+    """Send the ACK from the VIP, in four forms. Needs CAP_NET_RAW. Errors are ignored.
+
+    A Linux firewall on the way passes an ACK only if its sequence and acknowledgement numbers lie behind the true ones.
+    These numbers wrap around, so of two that are 2^31 apart, one always lies behind.
+    """
+    number = secrets.randbelow(_HALF_OF_ALL_NUMBERS)
+    family = socket.AF_INET if one.vip.version == 4 else socket.AF_INET6
+    with suppress(OSError), socket.socket(family, socket.SOCK_RAW, socket.IPPROTO_RAW) as sender:
+        for sequence, acknowledged in product((number, number + _HALF_OF_ALL_NUMBERS), repeat=2):
+            with suppress(PermissionError):  # This server's firewall has dropped it.
+                sender.sendto(_packet(one, sequence, acknowledged), (str(one.client), 0))
+
+
+def _packet(one: ClientConnection, sequence: int, acknowledged: int) -> bytes:
+    vip, client = one.vip.packed, one.client.packed
+    header = struct.pack("!HHIIBBHHH", one.vip_port, one.client_port, sequence, acknowledged, _OFFSET, _ACK, 1, 0, 0)
+    segment = header[:16] + packet_checksum(vip, client, socket.IPPROTO_TCP, header).to_bytes(2) + header[18:]
+    if one.vip.version == 4:
+        start = struct.pack("!BBHHHBBH", 0x45, 0, 40, 0, 0, _HOPS, socket.IPPROTO_TCP, 0)
+    else:
+        start = struct.pack("!IHBB", 6 << 28, len(segment), socket.IPPROTO_TCP, _HOPS)
+    return start + vip + client + segment

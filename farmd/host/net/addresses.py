@@ -1,0 +1,49 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The IP addresses of this network namespace, and the interfaces that have them. Cheap enough for every second."""
+
+from __future__ import annotations
+
+import socket
+import struct
+from collections.abc import Iterator
+from ipaddress import IPv4Interface, IPv6Interface, ip_address, ip_interface
+
+from farmd.base.errors import KernelError, reason
+from farmd.host.net.dumps import attributes, dump
+from farmd.model.rules import Address
+
+_MESSAGE = struct.Struct("=BBBBI")
+"""`struct ifaddrmsg`: family, prefix length, flags, scope, interface."""
+_GET_ADDRESS = 22
+_IFA_ADDRESS, _IFA_LOCAL = 1, 2
+
+
+def places() -> dict[Address, tuple[str, ...]]:
+    """Every address, and the interfaces that have it. Raises KernelError."""
+    found: dict[Address, tuple[str, ...]] = {}
+    try:
+        names = dict(socket.if_nameindex())
+        for address, _, ifindex in _read():
+            found[address] = (*found.get(address, ()), names.get(ifindex, "?"))
+    except OSError as error:
+        raise KernelError("network addresses", f"they cannot be listed: {reason(error)}", "See `ip address`") from error
+    return found
+
+
+def interface_of(address: Address) -> str:
+    """The interface that has `address`; "" if none has. Raises KernelError."""
+    return next(iter(places().get(address, ())), "")
+
+
+def with_networks() -> list[tuple[IPv4Interface | IPv6Interface, int]]:
+    """Every address with its network, and the index of its interface. Raises OSError."""
+    return [(ip_interface((address.packed, prefix)), ifindex) for address, prefix, ifindex in _read()]
+
+
+def _read() -> Iterator[tuple[Address, int, int]]:
+    for data, start, end in dump(socket.NETLINK_ROUTE, _GET_ADDRESS, bytes(_MESSAGE.size)):
+        _, prefix, _, _, ifindex = _MESSAGE.unpack_from(data, start)
+        values = {kind: data[begin:until] for kind, begin, until in attributes(data, start + _MESSAGE.size, end)}
+        # On a point-to-point link IFA_ADDRESS is the peer's; IFA_LOCAL is ours.
+        if packed := values.get(_IFA_LOCAL) or values.get(_IFA_ADDRESS):
+            yield ip_address(packed), prefix, ifindex

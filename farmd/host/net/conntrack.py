@@ -1,0 +1,187 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Lists TCP connections to VIPs that NAT passes on to another address or port (`docker run -p`, nft `redirect`).
+
+No socket of this host has the VIP then. Connections of IPVS are seen only with net.ipv4.vs.conntrack = 1, and only if
+some firewall rule has switched the tracking on.
+"""
+
+from __future__ import annotations
+
+import errno
+import socket
+import struct
+from collections.abc import Collection, Iterator
+from contextlib import AbstractContextManager, contextmanager
+from ipaddress import ip_address
+from pathlib import Path
+
+from farmd.base.errors import KernelError, reason
+from farmd.host.net.dumps import HEADER, attributes, dump
+from farmd.model.rules import Address, ClientConnection
+
+_NETLINK_NETFILTER = 12
+_GET = 1 << 8 | 1
+"""NFNL_SUBSYS_CTNETLINK, IPCTNL_MSG_CT_GET."""
+_ENTRY, _DELETE, _REQUEST = 1 << 8, 1 << 8 | 2, 1
+_NFGENMSG_BYTES = 4
+_NESTED = 1 << 15
+_ORIGINAL, _REPLY = 1, 2
+"""CTA_TUPLE_ORIG, CTA_TUPLE_REPLY."""
+_STATE, _TCP_STATE, _OPEN = 4, 1, frozenset((b"\2", b"\3", b"\4", b"\5", b"\6"))
+"""CTA_PROTOINFO, in it CTA_PROTOINFO_TCP_STATE, and its values from the first answer until both sides have closed."""
+_HALF_OPEN, _ESTABLISHED = b"\2", b"\3"
+_ALL_STATES = frozenset(bytes([state]) for state in range(10))
+_STATUS, _STATUS_MASK, _DST_NAT = 3, 26, (1 << 5).to_bytes(4, "big")
+"""CTA_STATUS, CTA_STATUS_MASK, IPS_DST_NAT."""
+_OFFLOADED = 1 << 14
+"""IPS_OFFLOAD: an nftables flowtable has taken the connection over."""
+_IPVS_TRACKS = Path("/proc/sys/net/ipv4/vs/conntrack")
+_ADDRESSES, _TRANSPORT = 1, 2
+"""CTA_TUPLE_IP, CTA_TUPLE_PROTO."""
+_FROM, _TO = (1, 3), (2, 4)
+"""Sender's and receiver's address, of IPv4 and IPv6."""
+_NUMBER, _FROM_PORT, _TO_PORT = 1, 2, 3
+_TCP = bytes([socket.IPPROTO_TCP])
+_WITHOUT = {errno.EINVAL, errno.EOPNOTSUPP, errno.EPROTONOSUPPORT, errno.ENOENT}
+"""The errors of a kernel that does not track connections."""
+
+_Fields = dict[int, bytes]
+
+
+def passed_on(vips: Collection[Address]) -> dict[ClientConnection, bool]:
+    """Every open connection to one of `vips` that NAT passes on in this network namespace, and whether it is only
+    half-open. Raises KernelError."""
+    return {one: state == _HALF_OPEN for one, state in _entries(vips, _OPEN)}
+
+
+def all_passed_on(vips: Collection[Address]) -> dict[ClientConnection, bool]:
+    """Like `passed_on`, with unanswered and lately closed connections. The value says whether one is open."""
+    return {one: state in _OPEN for one, state in _entries(vips, _ALL_STATES)}
+
+
+def _entries(vips: Collection[Address], states: frozenset[bytes]) -> list[tuple[ClientConnection, bytes | None]]:
+    try:
+        return list(_read({vip.packed for vip in vips}, states))
+    except OSError as error:
+        if error.errno in _WITHOUT:
+            return []
+        what = "connections that NAT passes on"
+        raise KernelError(what, f"they cannot be listed: {reason(error)}", "See `conntrack -L`") from error
+
+
+def forget(one: ClientConnection) -> None:
+    """Have the kernel forget a connection that NAT passes on; nothing happens if it knows none."""
+    with _request(_DELETE, one):
+        pass
+
+
+def forget_all() -> None:
+    """Have the kernel forget every connection of this network namespace, as a boot does."""
+    with _socket_with_request(_DELETE, bytes(_NFGENMSG_BYTES)):
+        pass
+
+
+def forget_if_begun_here(one: ClientConnection) -> bool:
+    """Have the kernel forget this connection, if it takes the VIP for the side that has begun it.
+
+    Returns whether that was so. Raises OSError.
+    """
+    outward = ClientConnection(one.vip, one.vip_port, one.client, one.client_port)
+    with _request(_GET, outward) as link:  # The kernel finds an entry by either direction.
+        data = link.recv(4096, socket.MSG_DONTWAIT)
+    if HEADER.unpack_from(data)[1] != _ENTRY:
+        return False
+    for kind, begin, until in attributes(data, HEADER.size + _NFGENMSG_BYTES, len(data)):
+        if kind == _ORIGINAL:
+            addresses, ports = _tuple(data, begin, until)
+            if (_first(addresses, _FROM), ports[_FROM_PORT]) == (one.vip.packed, one.vip_port.to_bytes(2, "big")):
+                forget(outward)
+                return True
+    return False
+
+
+def _request(verb: int, one: ClientConnection) -> AbstractContextManager[socket.socket]:
+    """A socket on which `verb` has been sent for this connection."""
+    version6 = one.vip.version == 6
+    addresses = _attribute(_FROM[version6], one.client.packed) + _attribute(_TO[version6], one.vip.packed)
+    ports = ((_FROM_PORT, one.client_port), (_TO_PORT, one.vip_port))
+    transport = _attribute(_NUMBER, _TCP) + b"".join(_attribute(kind, port.to_bytes(2, "big")) for kind, port in ports)
+    ends = _attribute(_NESTED | _ADDRESSES, addresses) + _attribute(_NESTED | _TRANSPORT, transport)
+    family = bytes([socket.AF_INET6 if version6 else socket.AF_INET]).ljust(_NFGENMSG_BYTES, b"\0")
+    return _socket_with_request(verb, family + _attribute(_NESTED | _ORIGINAL, ends))
+
+
+@contextmanager
+def _socket_with_request(verb: int, question: bytes) -> Iterator[socket.socket]:
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, _NETLINK_NETFILTER) as link:
+        link.send(HEADER.pack(HEADER.size + len(question), verb, _REQUEST, 1, 0) + question)
+        yield link
+
+
+def _attribute(kind: int, value: bytes) -> bytes:
+    return struct.pack("=HH", 4 + len(value), kind) + value + bytes(-len(value) % 4)
+
+
+def ipvs_untracked() -> bool:
+    """Whether IPVS has services here whose connections `passed_on` cannot see."""
+    try:
+        tracked = _IPVS_TRACKS.read_text().strip()
+        services = Path("/proc/net/ip_vs").read_text()
+        # The setting alone tracks nothing. Once a rule asks for tracking, even the farm's heartbeats have entries.
+        entries = Path("/proc/sys/net/netfilter/nf_conntrack_count").read_text().strip()
+    except OSError:
+        return False  # IPVS is not loaded.
+    return "0" in (tracked, entries) and any(line.startswith(("TCP", "UDP")) for line in services.splitlines())
+
+
+def _question() -> bytes:
+    """Asks only for entries whose destination NAT has changed: a flood can fill the table with others.
+
+    A kernel that does not know the mask sends all entries. IPVS does not mark its entries, so then we ask for all.
+    """
+    everything = bytes(_NFGENMSG_BYTES)
+    if _IPVS_TRACKS.exists() and _IPVS_TRACKS.read_text().strip() != "0":
+        return everything
+    return everything + _attribute(_STATUS, _DST_NAT) + _attribute(_STATUS_MASK, _DST_NAT)
+
+
+def _read(vips: set[bytes], states: frozenset[bytes]) -> Iterator[tuple[ClientConnection, bytes | None]]:
+    tcp = _attribute(_NUMBER, _TCP)
+    for data, start, end in dump(_NETLINK_NETFILTER, _GET, _question()):
+        if data.find(tcp, start, end) < 0 or all(data.find(vip, start, end) < 0 for vip in vips):
+            continue  # Searching takes a fraction of the time that parsing does.
+        places = {kind: (begin, until) for kind, begin, until in attributes(data, start + _NFGENMSG_BYTES, end)}
+        if _ORIGINAL not in places or _REPLY not in places:
+            continue
+        asked, ports = _tuple(data, *places[_ORIGINAL])
+        vip = _first(asked, _TO)
+        if vip not in vips or ports.get(_NUMBER) != _TCP or (state := _state(data, places)) not in states:
+            continue
+        answering, its_ports = _tuple(data, *places[_REPLY])
+        if (_first(answering, _FROM), its_ports[_FROM_PORT]) != (vip, ports[_TO_PORT]):
+            client_port, port = (int.from_bytes(ports[one], "big") for one in (_FROM_PORT, _TO_PORT))
+            client = ip_address(_first(asked, _FROM))
+            yield ClientConnection(client, client_port, ip_address(vip), port), state
+
+
+def _state(data: bytes, places: dict[int, tuple[int, int]]) -> bytes | None:
+    """The TCP state of an entry: entries outlive their connections by minutes."""
+    if _STATE not in places:  # A flowtable takes only established connections, and gives them back at a FIN or reset.
+        status = int.from_bytes(data[slice(*places.get(_STATUS, (0, 0)))], "big")
+        return _ESTABLISHED if status & _OFFLOADED else None
+    tcp = next((begin, until) for _, begin, until in attributes(data, *places[_STATE]))
+    return _fields(data, *tcp).get(_TCP_STATE)
+
+
+def _tuple(data: bytes, start: int, end: int) -> tuple[_Fields, _Fields]:
+    """Addresses and transport of one direction."""
+    parts = {kind: _fields(data, begin, until) for kind, begin, until in attributes(data, start, end)}
+    return parts.get(_ADDRESSES, {}), parts.get(_TRANSPORT, {})
+
+
+def _fields(data: bytes, start: int, end: int) -> _Fields:
+    return {kind: data[begin:until] for kind, begin, until in attributes(data, start, end)}
+
+
+def _first(fields: _Fields, kinds: tuple[int, int]) -> bytes:
+    return fields.get(kinds[0]) or fields.get(kinds[1], b"")

@@ -1,0 +1,139 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Asks the kernel which way a packet would take, so policy routing counts. Cheap enough for each second."""
+
+from __future__ import annotations
+
+import errno
+import socket
+import struct
+from collections.abc import Iterable
+from enum import Enum, auto
+from ipaddress import ip_address
+
+from farmd.base.lack import is_lack, may_be_gone
+from farmd.host.net.dumps import REQUEST, attributes, dump
+from farmd.model.rules import Address
+
+_MESSAGE = struct.Struct("=BBB2xBxBI")
+"""`struct rtmsg`: family, prefix lengths of destination and source, protocol, type, flags."""
+_EXPIRES = struct.Struct("=8xi")
+"""The start of `struct rta_cacheinfo`: the hundredths of a second that a route has left."""
+_GET_ROUTE = 26
+_DESTINATION, _SOURCE, _INTERFACE, _GATEWAY, _CACHE_INFO, _VIA = 1, 2, 4, 5, 12, 18
+_BY_ADVERTISEMENT, _AS_IN_TABLE = 9, 0x2000
+"""RTPROT_RA, RTM_F_FIB_MATCH."""
+_BY_ROUTER = {5, 9, 18, 30}
+"""RTA_GATEWAY, RTA_MULTIPATH, RTA_VIA, RTA_NH_ID."""
+_UNICAST, _LOCAL = 1, 2
+_FAMILIES = {4: socket.AF_INET, 6: socket.AF_INET6}
+_NEIGHBOUR = struct.Struct("=B3xiHBx")
+"""`struct ndmsg`: family, interface, state, flags."""
+_SET_NEIGHBOUR, _GET_NEIGHBOUR = 28, 30
+_INCOMPLETE, _FAILED = 0x01, 0x20
+_USE, _ACKNOWLEDGE = 1, 4
+"""NTF_USE, NLM_F_ACK."""
+_SAMPLES = 32
+"""So many destinations nearly always meet each next hop of a multipath route."""
+
+
+class KernelWay(Enum):
+    """Where the kernel sends a packet."""
+
+    NONE = auto()
+    """No route matches."""
+    LOCAL = auto()
+    NEIGHBOUR = auto()
+    ROUTER = auto()
+    OTHER = auto()
+    """Somebody has chosen to drop the packet, or the kernel does not say."""
+
+
+def way(destination: Address, source: Address | None = None) -> KernelWay:
+    """What `ip route get` says. `source` must be an address of this host. Raises OSError if it cannot ask."""
+    try:
+        return _way_of(*_ask(destination, source))
+    except OSError as error:
+        if is_lack(error):
+            raise
+        return KernelWay.NONE if error.errno == errno.ENETUNREACH else KernelWay.OTHER
+
+
+def advertised_s(destination: Address, source: Address) -> float | None:
+    """For how much longer a router advertisement has promised this route; None if the route has another origin.
+
+    0 if the kernel knows no end, or the route has just gone. Raises OSError if it cannot ask.
+    """
+    try:
+        data, start, end = _ask(destination, source, _AS_IN_TABLE)
+    except OSError as error:
+        if is_lack(error):
+            raise
+        return 0.0
+    *_, protocol, _kind, _flags = _MESSAGE.unpack_from(data, start)
+    if protocol != _BY_ADVERTISEMENT:
+        return None
+    found = attributes(data, start + _MESSAGE.size, end)
+    return next((_EXPIRES.unpack_from(data, at)[0] / 100 for kind, at, _ in found if kind == _CACHE_INFO), 0.0)
+
+
+def _ask(destination: Address, source: Address | None, flags: int = 0) -> tuple[bytes, int, int]:
+    bits = destination.max_prefixlen
+    question = _MESSAGE.pack(_FAMILIES[destination.version], bits, 0 if source is None else bits, 0, 0, flags)
+    for kind, address in ((_DESTINATION, destination), (_SOURCE, source)):
+        if address is not None:
+            question += struct.pack("=HH", 4 + len(address.packed), kind) + address.packed
+    (answer,) = dump(socket.NETLINK_ROUTE, _GET_ROUTE, question, REQUEST)
+    return answer
+
+
+def knows_a_router(version: int) -> bool:
+    """Whether any route of this IP version, in any table, leads to a router. Raises OSError."""
+    found = dump(socket.NETLINK_ROUTE, _GET_ROUTE, _MESSAGE.pack(_FAMILIES[version], 0, 0, 0, 0, 0))
+    return any(_way_of(*route) is KernelWay.ROUTER for route in found)
+
+
+def silent_routers(ends: Iterable[tuple[Address, Address]]) -> list[tuple[Address, str]]:
+    """The routers, each with its interface, whose MAC address the kernel has asked for and has not got.
+
+    `ends` are pairs of destination and source. Only next hops that the kernel chooses count: IPv6 avoids a FAILED one,
+    and would use it again while it is asked. Raises OSError if it cannot ask.
+    """
+    routes, hops, silent = {}, set[tuple[bytes, int]](), []
+    for destination, source in ends:
+        with may_be_gone():
+            data, start, end = _ask(destination, source, _AS_IN_TABLE)
+            routes[data[start:end]] = destination, source  # Most VIPs share one route.
+    for destination, source in routes.values():
+        for step in range(_SAMPLES):
+            with may_be_gone():
+                data, start, end = _ask(destination + step, source)
+                found = {kind: data[at:to] for kind, at, to in attributes(data, start + _MESSAGE.size, end)}
+                if router := found.get(_GATEWAY) or found.get(_VIA, b"")[2:]:
+                    hops.add((router, struct.unpack("=i", found[_INTERFACE])[0]))
+    for router, index in sorted(hops):
+        with may_be_gone():
+            if _is_silent(ip_address(router), index):
+                silent.append((ip_address(router), socket.if_indextoname(index)))
+    return silent
+
+
+def _is_silent(router: Address, index: int) -> bool:
+    """Has the kernel ask a FAILED router again: without traffic that state would outlast the router's return."""
+    family, whom = _FAMILIES[router.version], struct.pack("=HH", 4 + len(router.packed), _DESTINATION) + router.packed
+    ((data, start, _),) = dump(
+        socket.NETLINK_ROUTE, _GET_NEIGHBOUR, _NEIGHBOUR.pack(family, index, 0, 0) + whom, REQUEST
+    )
+    _, _, state, _ = _NEIGHBOUR.unpack_from(data, start)
+    if state == _FAILED:
+        again = _NEIGHBOUR.pack(family, index, 0, _USE) + whom
+        with may_be_gone():  # `dump` raises the acknowledgement, too, as error 0.
+            list(dump(socket.NETLINK_ROUTE, _SET_NEIGHBOUR, again, REQUEST | _ACKNOWLEDGE))
+    return state in (_INCOMPLETE, _FAILED)
+
+
+def _way_of(data: bytes, start: int, end: int) -> KernelWay:
+    *_, kind, _flags = _MESSAGE.unpack_from(data, start)
+    if kind != _UNICAST:
+        return KernelWay.LOCAL if kind == _LOCAL else KernelWay.OTHER
+    is_far = any(attribute in _BY_ROUTER for attribute, _, _ in attributes(data, start + _MESSAGE.size, end))
+    return KernelWay.ROUTER if is_far else KernelWay.NEIGHBOUR

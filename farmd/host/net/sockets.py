@@ -1,0 +1,171 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The TCP sockets that live behind the VIPs, by the kernel's sock_diag.
+
+The dump is decoded here rather than by pyroute2, which takes far longer for the attributes that nobody reads; a node
+that drains asks twice a second, and it may have tens of thousands of sockets.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import socket
+import struct
+from collections.abc import Collection, Iterable, Iterator
+from dataclasses import dataclass, field
+from enum import StrEnum
+from ipaddress import IPv4Address, IPv6Address
+
+from farmd.base.errors import KernelError, reason
+from farmd.host.net import dumps
+from farmd.model.rules import Address
+
+_NETLINK_SOCK_DIAG = 4
+_SOCK_DIAG_BY_FAMILY = 20
+_QUERY = struct.Struct("=BBBxI48x")
+"""`struct inet_diag_req_v2`: family, protocol, extensions, states; the socket id stays zero, which matches all."""
+_PORTS = struct.Struct("=HH BBHxxH BBHxxH")
+"""The attribute INET_DIAG_REQ_BYTECODE with two tests. Each has its kind, how far to jump if it holds, how far if not
+(past the end: then the socket is left out), and the port.
+"""
+_AT_LEAST, _AT_MOST = 2, 3
+_BOTH_FAMILIES = 18
+"""TCPDIAG_GETSOCK, the older request, which covers IPv4 and IPv6 at once. That saves milliseconds: for each request the
+kernel walks its whole table of TCP sockets.
+"""
+_OLD_QUERY = struct.Struct("=52xI4x")
+"""`struct inet_diag_req`: only the states matter."""
+_SOCK_DESTROY = 21
+_REQUEST_ACK = 5
+_ONE = struct.Struct("!HH16s16s4x8s")
+"""`struct inet_diag_sockid`: ports, addresses, any interface, the socket's cookie."""
+_ANSWER = struct.Struct("!4xHH16s16s4x8s")
+"""The start of `struct inet_diag_msg` after family and state: ports and addresses, in network order, and the cookie."""
+_MAPPED = bytes(10) + b"\xff\xff"
+
+
+class SocketState(StrEnum):
+    """TCP states of a socket that has a peer."""
+
+    ESTABLISHED = "established"
+    SYN_SENT = "syn-sent"
+    SYN_RECEIVED = "syn-received"
+    FIN_WAIT_1 = "fin-wait-1"
+    FIN_WAIT_2 = "fin-wait-2"
+    TIME_WAIT = "time-wait"
+    """Closed on both sides: the kernel only keeps the tuple for late segments."""
+    CLOSE_WAIT = "close-wait"
+    LAST_ACK = "last-ack"
+    CLOSING = "closing"
+
+
+_STATES = {
+    1: SocketState.ESTABLISHED,
+    2: SocketState.SYN_SENT,
+    3: SocketState.SYN_RECEIVED,
+    4: SocketState.FIN_WAIT_1,
+    5: SocketState.FIN_WAIT_2,
+    6: SocketState.TIME_WAIT,
+    8: SocketState.CLOSE_WAIT,
+    9: SocketState.LAST_ACK,
+    11: SocketState.CLOSING,
+    12: SocketState.SYN_RECEIVED,  # the kernel's own number for a half-open connection without a full socket
+}
+_ALL_STATES = sum(1 << number for number in _STATES)
+
+
+@dataclass(frozen=True, slots=True)
+class Connection:
+    """One TCP socket whose local address is a VIP. Ports are in host order."""
+
+    vip: Address
+    vport: int
+    client: Address
+    cport: int
+    state: SocketState
+    cookie: bytes = field(default=b"", compare=False)
+    """The kernel's id of the socket. A later socket with the same ports has another id."""
+
+    @property
+    def lingering(self) -> bool:
+        """Whether it is in TIME_WAIT: the connection is over, but late segments may still come."""
+        return self.state is SocketState.TIME_WAIT
+
+
+def connections(vips: Collection[Address]) -> list[Connection]:
+    """Every TCP socket of this network namespace that has a peer and whose local address is one of `vips`.
+
+    Half-open and TIME_WAIT sockets are in, listening ones are not. A dump is not a snapshot: a connection that opens or
+    closes meanwhile may or may not be in. Rarely, one that stays open is skipped because another has closed.
+    Raises KernelError.
+    """
+    # A server that listens on [::] for both families has IPv4 connections on IPv6 sockets, as mapped addresses.
+    wanted: dict[int, dict[bytes, Address]] = {
+        socket.AF_INET: {vip.packed.ljust(16, b"\0"): vip for vip in vips if vip.version == 4},
+        socket.AF_INET6: {(_MAPPED + vip.packed)[-16:]: vip for vip in vips},
+    }
+    unpack, states = _ANSWER.unpack_from, _STATES
+    clients: dict[bytes, Address] = {}
+    found: list[Connection] = []
+    for data, start, _ in _dump(_BOTH_FAMILIES, _OLD_QUERY.pack(_ALL_STATES)):
+        vport, cport, local, remote, cookie = unpack(data, start)
+        vip = wanted[data[start]].get(local)
+        if vip is None:
+            continue
+        state = states.get(data[start + 1])
+        if state is None:
+            continue
+        client = clients.get(remote)
+        if client is None:
+            client = clients[remote] = _client(vip, remote)
+        found.append(Connection(vip, vport, client, cport, state, cookie))
+    return found
+
+
+def _client(vip: Address, remote: bytes) -> Address:
+    if vip.version == 6:
+        return IPv6Address(remote)
+    return IPv4Address(remote[12:] if remote.startswith(_MAPPED) else remote[:4])
+
+
+def end(found: Iterable[Connection]) -> int:
+    """Have the kernel reset these connections, and return how many still existed. Raises KernelError.
+
+    The request names the cookie. Without it, if a connection had just ended, the kernel would close the listener.
+    """
+    ended = 0
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, _NETLINK_SOCK_DIAG) as link:
+        for one in found:
+            family = socket.AF_INET if one.vip.version == 4 else socket.AF_INET6
+            ends = one.vport, one.cport, one.vip.packed, one.client.packed, one.cookie
+            body = _QUERY.pack(family, socket.IPPROTO_TCP, 0, _ALL_STATES)[:8] + _ONE.pack(*ends)
+            link.send(dumps.HEADER.pack(dumps.HEADER.size + len(body), _SOCK_DESTROY, _REQUEST_ACK, 1, 0) + body)
+            code = -dumps.ERROR.unpack_from(link.recv(4096), dumps.HEADER.size)[0]
+            if code not in (0, errno.ENOENT, errno.ESTALE):
+                raise _refused(OSError(code, os.strerror(code)))
+            ended += not code
+    return ended
+
+
+def dump(family: int, protocol: int, states: int, ports: range) -> Iterator[tuple[bytes, int, int]]:
+    """(buffer, begin, end) of an inet_diag_msg for every socket of `family` and `protocol` in one of `states`.
+
+    `states` has a bit for each of the kernel's TCP states. The kernel leaves out other local ports than `ports`. Raises
+    KernelError.
+    """
+    which = _PORTS.pack(20, 1, _AT_LEAST, 8, 20, ports[0], _AT_MOST, 8, 12, ports[-1])
+    return _dump(_SOCK_DIAG_BY_FAMILY, _QUERY.pack(family, protocol, 0, states) + which)
+
+
+def _dump(kind: int, question: bytes) -> Iterator[tuple[bytes, int, int]]:
+    try:
+        yield from dumps.dump(_NETLINK_SOCK_DIAG, kind, question)
+    except OSError as error:
+        raise _refused(error) from error
+
+
+def _refused(error: OSError) -> KernelError:
+    subject = "TCP sockets behind the VIPs"
+    if error.errno in (errno.ENOENT, errno.EPROTONOSUPPORT):
+        return KernelError(subject, "this kernel has no sock_diag for TCP", "Load it: modprobe tcp_diag.")
+    return KernelError(subject, f"they cannot be listed: {reason(error)}", "See `ss -tn`.")

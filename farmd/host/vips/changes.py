@@ -1,0 +1,68 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What `setup.apply` changed on this machine, kept in a file so that `setup.remove` can put it back.
+
+The file is in /run, because a reboot undoes these changes, too, and a full disk must not keep farmd from starting. Each
+change is recorded before it is made. So after a crash the file may name a change that was not made, but it never lacks
+one that was.
+"""
+
+from __future__ import annotations
+
+import errno
+import json
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+
+from farmd.base.errors import KernelError, reason
+from farmd.base.files.durable import replace_file
+from farmd.base.lack import is_lack
+
+FILE = "net.json"
+
+
+@dataclass(slots=True)
+class HostChanges:
+    """Changes made in one network namespace."""
+
+    addresses: list[str] = field(default_factory=list)
+    """VIPs that we put on lo."""
+    settings: dict[str, tuple[int, int]] = field(default_factory=dict)
+    """Setting -> (value found, value set)."""
+    macs: list[tuple[str, str]] = field(default_factory=list)
+    """(interface, MAC address) that we told the interface to accept."""
+    promiscuous: list[str] = field(default_factory=list)
+    """Interfaces that we made promiscuous."""
+
+
+def load(folder: Path) -> HostChanges:
+    """The record in `folder`; an empty one if there is none, or it is damaged. Raises KernelError for a lack."""
+    try:
+        data = json.loads((folder / FILE).read_text())
+        return HostChanges(
+            addresses=[str(address) for address in data["addresses"]],
+            settings={str(name): (int(old), int(new)) for name, (old, new) in data["settings"].items()},
+            macs=[(str(interface), str(mac)) for interface, mac in data["macs"]],
+            promiscuous=[str(interface) for interface in data["promiscuous"]],
+        )
+    except (OSError, ValueError, TypeError, KeyError, AttributeError) as error:
+        if is_lack(error):  # An empty record would be saved over the true one.
+            cause = f"it cannot be read: {reason(error)}"
+            raise KernelError(str(folder / FILE), cause, "Check farmd's resource limits") from error
+        return HostChanges()
+
+
+def save(record: HostChanges, folder: Path) -> None:
+    """Writes the record, whole or not at all. Raises KernelError if it cannot."""
+    try:
+        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        replace_file(folder / FILE, json.dumps(asdict(record), indent=1).encode())
+    except OSError as error:
+        step = "Check the folder of engine_socket in farm.toml and its permissions."
+        if error.errno in (errno.ENOSPC, errno.EDQUOT):
+            step = "Make room on its file system."
+        raise KernelError(str(folder / FILE), f"it cannot be written: {reason(error)}", step) from error
+
+
+def discard(folder: Path) -> None:
+    """Removes the record."""
+    (folder / FILE).unlink(missing_ok=True)

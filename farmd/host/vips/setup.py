@@ -1,0 +1,316 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Makes this network namespace ready to serve the farm's VIPs, and puts it back.
+
+A VIP is on every node at once, so the one thing that must never happen is that a node tells its neighbours its own MAC
+address for it. The filter answers for the VIPs; the kernel must keep quiet:
+
+- IPv4: the VIP is a /32 on lo with scope host, so that it is never picked as the source of an ARP request or of a
+  connection, not even while the interface has lost its own address. `arp_ignore=1` stops replies for addresses of
+  other interfaces, `arp_announce=2` stops requests that mention them.
+- IPv6: the VIP is a /128 on lo. Linux answers a Neighbour Solicitation only for addresses of the interface it came in
+  by, so lo's are never answered for. No duplicate address detection, which would fail by design, and preferred
+  lifetime 0, so that it is not picked as a source either.
+- `rp_filter`: strict reverse-path filtering silently drops clients whose way back leads through another interface;
+  where it is on, the interface gets the loose form.
+- The NIC must let frames for the virtual MAC in, by its unicast or, in delivery `multicast`, its multicast filter.
+  A bridge is promiscuous for that: it would keep frames for an address that it has in its table, and the virtual
+  machines on it would reach this node only. Delivery `directed` has no virtual MAC.
+
+Where a load balancer outside decides (delivery `external`) there is no virtual MAC, and a VIP is on lo only if
+farm.toml says that packets come with it as their destination (`on_host`). The settings are the same then: the balancer
+answers for the VIP, and the kernel must keep quiet. A VIP that some interface has already is left as it is.
+
+Every function may be called again at any time.
+"""
+
+from __future__ import annotations
+
+import errno
+import socket
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import partial
+from ipaddress import ip_address
+from typing import Any
+
+from farmd.base.errors import KernelError
+from farmd.base.net import sysctl
+from farmd.config.farm.values import FarmConfig
+from farmd.host.net.addresses import places
+from farmd.host.net.link_ioctl import NO_ARP, mac_of, number_of
+from farmd.host.net.netlink import GONE, attempt, talk
+from farmd.host.vips.changes import FILE, HostChanges, discard, load, save
+from farmd.model.interfaces import InterfaceFacts
+from farmd.model.nodes import Role
+from farmd.model.rules import Address
+
+_IFF_UP = 0x1
+_IFF_PROMISC = 0x100
+_NTF_SELF = 0x02
+_NUD_PERMANENT = 0x80
+_IFA_F_NODAD = 0x02
+_SCOPE_HOST = 254
+_FOREVER = 0xFFFFFFFF
+_NO_FILTER = {errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSPC, errno.ENOMEM}
+_RP_STRICT, _RP_LOOSE = 1, 2
+_QUIET = {"arp_ignore": 1, "arp_announce": 2}
+
+
+def apply(config: FarmConfig, interfaces: Sequence[InterfaceFacts]) -> tuple[str, ...]:
+    """Put the VIPs on lo, adjust settings, and have `interfaces` accept the virtual MAC. Returns what was changed.
+
+    Changes only what is wrong, and undoes earlier calls for VIPs or interfaces that the farm no longer has. Does
+    nothing on a witness. Raises KernelError; changes made until then stay, are recorded, and do no harm. If this host
+    cannot have one VIP, it still gets the others.
+    """
+    if config.me.role is Role.WITNESS:
+        return ()
+    work = _Work(config, load(config.run_dir), [])
+    _settings(work, interfaces)
+    found = obstacles(config)
+    talk("VIPs on lo", lambda route: _addresses(route, work, [vip for vip in config.host_vips if vip not in found]))
+    talk("virtual MAC", lambda route: _forget_macs(route, work, {one.name for one in interfaces if config.filters}))
+    if config.filters:
+        for facts in interfaces:
+            talk(f"interface {facts.name}", partial(_accept, work=work, facts=facts))
+    else:
+        talk("promiscuous mode", lambda route: _not_promiscuous(route, work))
+    if found:
+        raise next(iter(found.values()))
+    return tuple(work.changes)
+
+
+def obstacles(config: FarmConfig) -> dict[Address, KernelError]:
+    """The VIPs of `config` that this host cannot have as it is now, and why. Changes nothing."""
+    if config.me.role is Role.WITNESS:
+        return {}
+    found, holders = {}, places()
+    for vip in config.host_vips:
+        there = set(holders.get(vip, ()))
+        if (astray := there - {"lo"}) and config.filters:
+            name = min(astray)
+            cause = f"it is configured on {name}, so the kernel would announce this node's own MAC address for it"
+            found[vip] = KernelError(f"VIP {vip}", cause, f"Remove it there: ip address flush dev {name} to {vip}")
+        elif vip.version == 6 and not there and sysctl.read("ipv6/conf/lo/disable_ipv6") != 0:
+            step = "Switch it on: sysctl net.ipv6.conf.lo.disable_ipv6=0, or remove this VIP."
+            found[vip] = KernelError(f"VIP {vip}", "IPv6 is switched off on lo", step)
+    return found
+
+
+def prepare(config: FarmConfig, interfaces: Sequence[InterfaceFacts]) -> None:
+    """Let frames in for the virtual MAC of a configuration that may come into force soon. Raises KernelError."""
+    work = _Work(config, load(config.run_dir), [])
+    for facts in interfaces:
+        talk(f"interface {facts.name}", partial(_accept, work=work, facts=facts))
+
+
+def retire(config: FarmConfig) -> None:
+    """Take VIPs that the farm no longer has off lo: before the filter forgets them, or this host would answer for them.
+
+    Raises KernelError.
+    """
+    work = _Work(config, load(config.run_dir), [])
+    talk("VIPs on lo", lambda route: _drop_addresses(route, work, _retired(work)))
+
+
+def renew(config: FarmConfig, vip: Address) -> list[str]:
+    """Put a VIP on lo again if farmd has put it there: then the kernel makes its local route. Raises KernelError."""
+
+    def anew(route: Any) -> list[str]:
+        lo = route.link_lookup(ifname="lo")[0]
+        if attempt(partial(route.addr, "del", index=lo, address=str(vip), prefixlen=vip.max_prefixlen), GONE):
+            return []
+        _add_address(route, lo, vip)
+        return [f"VIP {vip} had lost its local route"]
+
+    return talk("VIPs on lo", anew) if str(vip) in load(config.run_dir).addresses else []
+
+
+def switch_arp_on(name: str) -> list[str]:
+    """Undo `ip link set NAME arp off`. Raises KernelError."""
+    talk(f"interface {name}", lambda route: route.link("set", index=number_of(name), flags=0, change=NO_ARP))
+    return [f"ARP was switched off on {name}"]
+
+
+def add_link_local(name: str) -> list[str]:
+    """Give an interface the link-local address that Linux makes of its MAC address (EUI-64). Raises KernelError.
+
+    The address is as unique as the MAC address, so clients need not wait for duplicate address detection.
+    """
+
+    def add(route: Any) -> list[str]:
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ask:
+            mac = mac_of(name, ask)
+        address = ip_address(b"\xfe\x80" + bytes(6) + bytes((mac[0] ^ 2, *mac[1:3], 0xFF, 0xFE, *mac[3:])))
+        call = partial(route.addr, "add", index=number_of(name), address=str(address), prefixlen=64, flags=_IFA_F_NODAD)
+        if attempt(call, {errno.EEXIST}):
+            return []
+        return [f"{name} had no IPv6 link-local address, and has {address} now"]
+
+    return talk(f"interface {name}", add)
+
+
+def remove(config: FarmConfig, interfaces: Sequence[InterfaceFacts] = ()) -> tuple[str, ...]:
+    """Undoes what `apply` is known to have changed; says what was undone.
+
+    A setting that someone has changed since is left alone. If the record is lost, the VIPs are taken off lo, the
+    virtual MAC off `interfaces`, and settings stay.
+    """
+    work = _Work(config, load(config.run_dir), [])
+    if not (config.run_dir / FILE).exists():
+        work.record.addresses.extend(map(str, config.vips))
+        work.record.macs.extend((facts.name, config.virtual_mac.hex(":")) for facts in interfaces)
+    addresses = [ip_address(text) for text in work.record.addresses]
+    talk("VIPs on lo", lambda route: _drop_addresses(route, work, addresses))
+    talk("virtual MAC", lambda route: _forget_macs(route, work, set()))
+    talk("promiscuous mode", lambda route: _not_promiscuous(route, work))
+    for name, (found, ours) in work.record.settings.items():
+        if sysctl.read(name) == ours:
+            sysctl.write(name, found)
+            work.changes.append(f"{sysctl.spoken(name)} is {found} again")
+    discard(config.run_dir)
+    return tuple(work.changes)
+
+
+@dataclass(frozen=True, slots=True)
+class _Work:
+    """What every step needs. Steps note a change in `record` and save it before they make it."""
+
+    config: FarmConfig
+    record: HostChanges
+    changes: list[str]
+
+    def save(self) -> None:
+        save(self.record, self.config.run_dir)
+
+
+def _settings(work: _Work, interfaces: Sequence[InterfaceFacts]) -> None:
+    for name, least in _wanted_settings([facts.name for facts in interfaces], work.config.host_vips):
+        found = sysctl.read(name)
+        if found is not None and found < least:
+            original = work.record.settings.get(name, (found, least))[0]
+            work.record.settings[name] = (original, least)
+            work.save()
+            sysctl.write(name, least)
+            work.changes.append(f"{sysctl.spoken(name)} is {least}, was {found}")
+
+
+def _wanted_settings(interfaces: Sequence[str], vips: Sequence[Address]) -> list[tuple[str, int]]:
+    """The kernel's settings that farmd needs, each with its least value."""
+    if not any(vip.version == 4 for vip in vips):
+        return []
+    wanted = [(f"ipv4/conf/{name}/{key}", least) for name in ("all", *interfaces) for key, least in _QUIET.items()]
+    # The kernel takes the higher of `all` and the interface, so a strict `all` can be loosened for one interface.
+    everywhere = sysctl.read("ipv4/conf/all/rp_filter")
+    for name in (f"ipv4/conf/{interface}/rp_filter" for interface in interfaces):
+        if max(everywhere or 0, sysctl.read(name) or 0) == _RP_STRICT:
+            wanted.append((name, _RP_LOOSE))
+    return wanted
+
+
+def has_settings(interfaces: Sequence[str], vips: Sequence[Address]) -> bool:
+    """Whether the settings of `apply` still hold: the kernel announces no VIP, and `rp_filter` drops no client."""
+    wanted = _wanted_settings(interfaces, vips)
+    return all((found := sysctl.read(name)) is None or found >= least for name, least in wanted)
+
+
+def _addresses(route: Any, work: _Work, vips: Sequence[Address]) -> None:
+    _drop_addresses(route, work, _retired(work))
+    lo = route.link_lookup(ifname="lo")[0]
+    if not route.get_links(lo)[0]["flags"] & _IFF_UP:
+        route.link("set", index=lo, state="up")
+    present = places()
+    for vip in vips:
+        if vip in present:
+            continue
+        if str(vip) not in work.record.addresses:
+            work.record.addresses.append(str(vip))
+            work.save()
+        _add_address(route, lo, vip)
+        work.changes.append(f"farmd has put VIP {vip} on lo")
+
+
+def _retired(work: _Work) -> list[Address]:
+    return [ip_address(text) for text in work.record.addresses if ip_address(text) not in work.config.host_vips]
+
+
+def _add_address(route: Any, lo: int, vip: Address) -> None:
+    call: dict[str, Any]
+    if vip.version == 4:
+        call = {"family": socket.AF_INET, "prefixlen": 32, "scope": _SCOPE_HOST}
+    else:
+        quiet = {"flags": _IFA_F_NODAD, "preferred": 0, "valid": _FOREVER}
+        call = {"family": socket.AF_INET6, "prefixlen": 128, **quiet}
+    attempt(lambda: route.addr("add", index=lo, address=str(vip), **call), {errno.EEXIST})
+
+
+def _drop_addresses(route: Any, work: _Work, addresses: Sequence[Address]) -> None:
+    lo = route.link_lookup(ifname="lo")[0]
+    for address in addresses:
+        call = partial(route.addr, "del", index=lo, address=str(address), prefixlen=address.max_prefixlen)
+        if attempt(call, GONE) == 0:
+            work.changes.append(f"VIP {address} is no longer on lo")
+        if str(address) in work.record.addresses:
+            work.record.addresses.remove(str(address))
+            work.save()
+
+
+def _accept(route: Any, *, work: _Work, facts: InterfaceFacts) -> None:
+    """Puts the virtual MAC into the NIC's filter. Linux itself goes promiscuous on a NIC that has none."""
+    virtual = work.config.shared_mac
+    if virtual is None:
+        return  # VIPs are at the interface's own address.
+    if facts.mac == virtual:
+        cause = "its own MAC address is the farm's virtual MAC, so switches would learn it"
+        raise KernelError(f"interface {facts.name}", cause, "Change virtual_mac in farm.toml, or the interface's.")
+    entry = (facts.name, virtual.hex(":"))
+    if facts.kind == "bridge":
+        _promiscuous(route, work, facts)
+        return
+    known = entry in work.record.macs
+    if not known:
+        work.record.macs.append(entry)
+        work.save()
+    code = attempt(partial(_filter_entry, route, "add", facts.ifindex, entry[1]), _NO_FILTER | {errno.EEXIST})
+    if code and not known:
+        work.record.macs.remove(entry)
+        work.save()
+    if code == 0:
+        work.changes.append(f"{facts.name} accepts {entry[1]}")
+    if code in _NO_FILTER:
+        _promiscuous(route, work, facts)
+
+
+def _promiscuous(route: Any, work: _Work, facts: InterfaceFacts) -> None:
+    if not route.get_links(facts.ifindex)[0]["flags"] & _IFF_PROMISC:
+        work.record.promiscuous.append(facts.name)
+        work.save()
+        route.link("set", index=facts.ifindex, flags=_IFF_PROMISC, change=_IFF_PROMISC)
+        why = "a bridge" if facts.kind == "bridge" else "its unicast filter has no room for the virtual MAC"
+        work.changes.append(f"{facts.name} is promiscuous: {why}")
+
+
+def _filter_entry(route: Any, verb: str, ifindex: int, mac: str) -> None:
+    route.fdb(verb, ifindex=ifindex, lladdr=mac, flags=_NTF_SELF, state=_NUD_PERMANENT)
+
+
+def _forget_macs(route: Any, work: _Work, interfaces: set[str]) -> None:
+    """Remove the virtual MACs that we added to interfaces other than `interfaces`.
+
+    `interfaces` keep all theirs: neighbours may still use a former virtual MAC, and a new one may come into force.
+    """
+    for name, mac in work.record.macs.copy():
+        if name in interfaces:
+            continue
+        for ifindex in route.link_lookup(ifname=name):
+            if attempt(partial(_filter_entry, route, "del", ifindex, mac), GONE) == 0:
+                work.changes.append(f"{name} no longer accepts {mac}")
+        work.record.macs.remove((name, mac))
+        work.save()
+
+
+def _not_promiscuous(route: Any, work: _Work) -> None:
+    for name in work.record.promiscuous:
+        for ifindex in route.link_lookup(ifname=name):
+            route.link("set", index=ifindex, flags=0, change=_IFF_PROMISC)
+            work.changes.append(f"{name} is no longer promiscuous")

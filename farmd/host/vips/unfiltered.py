@@ -1,0 +1,80 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Finds VIPs whose network is on a card without the filter. Cheap enough for every second.
+
+Addresses are no proof: two cards may be at one switch, or a router may bring a VIP's clients by another network.
+"""
+
+from __future__ import annotations
+
+import socket
+import struct
+
+from farmd.base.errors import KernelError
+from farmd.base.phrases import listed
+from farmd.config.farm.values import FarmConfig
+from farmd.host.net.addresses import interface_of, with_networks
+from farmd.host.net.dumps import attributes, dump
+from farmd.host.net.netlink import refused
+from farmd.model.nodes import Role
+from farmd.model.rules import Address
+
+_GET_LINK, _LINK = 18, struct.Struct("=4xiI4x")
+"""RTM_GETLINK, and of `struct ifinfomsg` the index and the flags."""
+_PARENT, _MASTER, _FOREIGN_PARENT = 5, 10, 37
+"""IFLA_LINK, IFLA_MASTER, IFLA_LINK_NETNSID."""
+_UP, _LOOPBACK, _NO_ARP = 0x1, 0x8, 0x80
+
+
+def unfiltered(config: FarmConfig) -> dict[Address, KernelError]:
+    """An error for each VIP whose network is only on cards that `config` gives no filter. Raises KernelError."""
+    if not config.filters or config.me.role is not Role.NODE:
+        return {}
+    named = config.interfaces or (interface_of(config.me.addresses[0]),)
+    try:
+        homes = _homes(config.vips, named)
+    except OSError as error:
+        raise refused("network interfaces", error.errno or 0) from error
+    return {
+        vip: KernelError(
+            f"VIP {vip}",
+            f"{config.me.name} has this VIP's network on {card}, but the filter is on {listed(named)}, "
+            f"so clients that come by {card} get no answer",
+            f'Name "{card}" in `interfaces` below [node] in farm.toml on {config.me.name}, and run `farmctl reload`',
+        )
+        for vip, card in homes.items()
+    }
+
+
+def _homes(vips: tuple[Address, ...], named: tuple[str, ...]) -> dict[Address, str]:
+    """For each VIP whose network the cards `named` lack, a card that has that network."""
+    names = dict(socket.if_nameindex())
+    held = [(one, at) for one, at in with_networks() if at in names and not one.is_link_local and one.ip not in vips]
+    filtered = {index for index, name in names.items() if name in named}
+    suspects = {}
+    for vip in vips:
+        homes = {index for one, index in held if vip in one.network}
+        # A card without an address may be in any network.
+        is_known = {names[index] for one, index in held if one.version == vip.version}.issuperset(named)
+        if is_known and homes and homes.isdisjoint(filtered):
+            suspects[vip] = homes
+    if not suspects:
+        return {}
+    cards, stacked = _links()
+    while above := {upper for lower, upper in stacked if lower in filtered} - filtered:
+        filtered |= above
+    return {vip: names[min(at & cards)] for vip, at in suspects.items() if at & cards and at.isdisjoint(filtered)}
+
+
+def _links() -> tuple[set[int], list[tuple[int, int]]]:
+    """The interfaces that are up and can have neighbours; and pairs of an interface and its VLAN, bridge or bond."""
+    cards, stacked = set(), []
+    for data, start, end in dump(socket.NETLINK_ROUTE, _GET_LINK, bytes(_LINK.size)):
+        index, flags = _LINK.unpack_from(data, start)
+        at = {kind: begin for kind, begin, _ in attributes(data, start + _LINK.size, end)}
+        if flags & (_UP | _LOOPBACK | _NO_ARP) == _UP:
+            cards.add(index)
+        if _MASTER in at:
+            stacked.append((index, struct.unpack_from("=I", data, at[_MASTER])[0]))
+        if _PARENT in at and _FOREIGN_PARENT not in at:
+            stacked.append((struct.unpack_from("=I", data, at[_PARENT])[0], index))
+    return cards, stacked

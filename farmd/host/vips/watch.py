@@ -1,0 +1,113 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Looks whether another program has changed this host's interfaces or the VIPs on lo.
+
+NetworkManager and networkd remove addresses that they do not know, netplan recreates interfaces, a bond gets another
+MAC address, a script sets all of sysctl again. A look is cheap enough for every second.
+"""
+
+from __future__ import annotations
+
+import socket
+import struct
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from types import MappingProxyType
+
+from farmd.base.lack import may_be_gone
+from farmd.base.phrases import listed
+from farmd.host.net.addresses import places
+from farmd.host.net.dumps import REQUEST, attributes, dump
+from farmd.host.net.link_ioctl import carrier_of, index_of, mac_of
+from farmd.host.vips.setup import has_settings
+from farmd.model.rules import Address
+
+_GROUPS = 0x1 | 0x10 | 0x100
+"""RTMGRP_LINK, RTMGRP_IPV4_IFADDR, RTMGRP_IPV6_IFADDR."""
+_NEWS_BYTES = 1 << 16
+_GET_LINK, _LINK = 18, struct.Struct("=4xi8x")
+"""RTM_GETLINK, and `struct ifinfomsg` with only an interface's number."""
+_MASTER, _INFO, _MASTER_KIND = 10, 18, 4
+"""IFLA_MASTER, IFLA_LINKINFO, and in that IFLA_INFO_SLAVE_KIND."""
+
+
+@dataclass(frozen=True, slots=True)
+class HostPicture:
+    """The host as the farm needs it. An interface that is gone has the index 0."""
+
+    links: tuple[tuple[str, int, bytes], ...]
+    """(name, index, MAC address) of every service interface."""
+    missing: frozenset[Address]
+    """VIPs that should be on this host and are not."""
+    astray: frozenset[Address]
+    """VIPs that an interface other than lo has."""
+    has_settings: bool = True
+    """The kernel's settings are as farmd needs them. Else it may announce its own MAC for a VIP, or drop clients."""
+    isolation: str = field(default="", compare=False)
+    """Why other hosts cannot reach this server, as far as it can tell itself; empty if they can."""
+    remedy: str = field(default="", compare=False)
+    bridges: tuple[tuple[str, str], ...] = field(default=(), compare=False)
+    """(name, its bridge) of every service interface that is a port of a bridge. The filter there still gets every
+    frame, but farmd's own sockets get none: the bridge takes them first."""
+
+    @property
+    def serves(self) -> bool:
+        """Whether packets to the VIPs can reach this host and are accepted here."""
+        return not self.missing and any(ifindex for _, ifindex, _ in self.links)
+
+
+def look(
+    interfaces: Sequence[str],
+    vips: Sequence[Address],
+    own: Sequence[Address] = (),
+    others: Mapping[Address, str] = MappingProxyType({}),
+) -> HostPicture:
+    """This network namespace now. Raises KernelError; OSError for a lack.
+
+    `own`: the addresses at which others know this server. `others`: those of the other members, with their names.
+    """
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ask:
+        links = tuple((name, index_of(name, ask), mac_of(name, ask)) for name in interfaces)
+        dead = [name for name in interfaces if carrier_of(name, ask) != (True, True)]
+    there = places()
+    missing = frozenset(vips) - there.keys()
+    astray = frozenset(vip for vip in vips if not {"lo"}.issuperset(there.get(vip, ())))
+    remedy = "See `ip address` and `ip link`"
+    isolation = f"{listed(dead)} is down, or its cable is out" if dead else ""
+    if lost := set(own) - there.keys():
+        isolation = f"this server has no address {listed([str(address) for address in lost])}"
+        if name := next((others[address] for address in there if address in others), ""):
+            isolation += f", but has an address of {name}"
+            remedy = f'If it is {name}, write name = "{name}" below [node] in farm.toml here, and restart farmd'
+    homes = {name for address in own for name in there.get(address, ())}  # A port has none of our addresses.
+    ports = [(name, bridge) for name, index, _ in links if name not in homes and (bridge := _bridge_of(index))]
+    return HostPicture(links, missing, astray, has_settings(interfaces, vips), isolation, remedy, tuple(ports))
+
+
+def _bridge_of(index: int) -> str:
+    """The bridge of which this interface is a port; "" if there is none, or if the interface is gone."""
+    with may_be_gone():
+        for data, start, end in dump(socket.NETLINK_ROUTE, _GET_LINK, _LINK.pack(index), REQUEST):
+            link = {kind: (begin, until) for kind, begin, until in attributes(data, start + _LINK.size, end)}
+            info = {kind: data[begin:until] for kind, begin, until in attributes(data, *link.get(_INFO, (0, 0)))}
+            if info.get(_MASTER_KIND) == b"bridge\0":
+                return socket.if_indextoname(struct.unpack_from("=I", data, link[_MASTER][0])[0])
+    return ""
+
+
+def subscribe() -> socket.socket:
+    """A socket that becomes readable whenever a link or an address changes; `forget` makes it wait again."""
+    kind = socket.SOCK_RAW | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC
+    news = socket.socket(socket.AF_NETLINK, kind, socket.NETLINK_ROUTE)
+    news.bind((0, _GROUPS))
+    return news
+
+
+def forget(news: socket.socket) -> None:
+    """Throw the news away. They only say that something changed; `look` says what."""
+    while True:
+        try:
+            news.recv(_NEWS_BYTES)
+        except BlockingIOError:
+            return
+        except OSError:
+            continue  # The socket's buffer was full, and some news are lost.

@@ -1,0 +1,132 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What the files in a mirror's folder say about this node's copy. They can be read while no agent runs."""
+
+from __future__ import annotations
+
+import errno
+import os
+from contextlib import suppress
+from pathlib import Path
+
+from farmd.base.errors import Refused
+from farmd.base.files.handles import scoped
+from farmd.config.mirror.reader import FILE, Directory, MirrorConfig
+from farmd.mirror.datapath.beneath import SuppressGone, open_regular
+from farmd.mirror.datapath.flag_file import FlagFile
+from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, RecordDamaged, decode_slots
+
+BEFORE = "receiver/before"
+"""The file with the copy's record from before a resync. While it holds a record, the copy is still unchanged.
+
+The receiving process empties the file before its first change to the copy.
+"""
+SNAPSHOT = "snapshot"
+"""The file with the record of the copy's snapshot. The snapshot itself is in `beside(directory, SNAPSHOT)`."""
+UNTRUSTED = "receiver/untrusted"
+"""This flag says that the copy's disk has failed a read or a write.
+
+The agent or the receiving process (`cext/mirror/syncs.c`) sets it. It is cleared when a resync has read the whole copy
+from the disk and made it equal.
+"""
+MUST_COMPARE_ALL = "repairing"
+"""While this flag is set, the next resync must compare everything.
+
+`directories.flag_uncovered_copies` sets it, and so does the agent in four cases:
+
+- during a repair, because the activity log does not name half-repaired files;
+- at its start, if programs may have written to this node's copy without the mirror: a directory has no cover now, or
+  the flag `covers.BYPASSED` says that such writes were possible earlier;
+- while it waits for the data path to mark everything as out of sync in the activity log's journal;
+- in place of writing that mark, if a killed data path may still write the journal once more.
+"""
+VERIFY_FINDING = "verified"
+"""This flag is set if the last verify found differences between the copies, or could not compare all files.
+
+Despite the file's name, the flag is clear after a verify that found the copies equal. `FlagFile.detail` holds the
+counts as JSON (`farmd.mirror.node.replication.last_verify`). A repair or a resync that has compared everything clears
+it, too.
+"""
+_HALF_SYNCED = "this copy is half-synced, so its files may be a mixture of old and new ones"
+
+
+def read_record(path: Path) -> MirrorRecord | None:
+    """The record in this file; None if it is missing or damaged."""
+    with SuppressGone(errno.EINVAL), suppress(RecordDamaged):
+        return _read(path)
+    return None
+
+
+def _read(path: Path) -> MirrorRecord | None:
+    """The record in this file; None if none was ever written. Raises OSError or RecordDamaged.
+
+    Opens only a regular file: a hostile receiving process could put a link or a FIFO in the place of BEFORE.
+    """
+    with (
+        scoped(os.open(path.parent, os.O_PATH | os.O_DIRECTORY)) as folder,
+        scoped(open_regular(folder, os.fsencode(path.name), os.O_RDONLY)) as fd,
+    ):
+        found = decode_slots(os.read(fd, 2 * SLOT_BYTES))
+    return found[0] if found else None
+
+
+def beside(directory: Directory, what: str) -> Path:
+    """A hidden folder beside a replicated directory, usually on the same file system."""
+    path = Path(directory.path)
+    return path.with_name(f".{path.name}.farmd-{what}")
+
+
+def retired_snapshot(directory: Directory, folder: Path) -> Path:
+    """Where a removal leaves the snapshot. A new mirror would delete it under its old name. Raises OSError."""
+    return beside(directory, f"{SNAPSHOT}-{(folder / SNAPSHOT).stat().st_mtime:.0f}")
+
+
+def check_removal(config: MirrorConfig, folder: Path, *, force: bool) -> str:
+    """What people must know about the copy that a removal leaves, as sentences that each begin with ". ".
+
+    Raises Refused for a half-synced copy, unless `force`: after the removal it would look like a consistent copy.
+    """
+    record = _if_readable(folder / "record")
+    has_snapshot = (folder / SNAPSHOT).exists()
+    if record is None or (record.is_blank and not (has_snapshot or record.is_mixed)):
+        return ""
+    is_mixed = record.half_synced and _if_readable(folder / BEFORE) is None
+    if is_mixed and not force:
+        step = f"Run `farmctl mirror start {config.name}`, and let a resync from the other node end. "
+        if has_snapshot:
+            step += f"If that node is lost, `farmctl mirror promote {config.name} --accept stale` then restores "
+            step += "this copy's last consistent state. "
+        raise Refused(f"mirror {config.name}", _HALF_SYNCED, f"{step}If you do not need these files, use --force")
+    said = []
+    if is_mixed or (record.is_blank and record.is_mixed):
+        said.append(f"Warning: {_HALF_SYNCED}")
+    elif record.peer_stale:
+        said.append(
+            "Warning: this may be the only current copy, because the other node was not in sync with it. "
+            "Save these files before you set the mirror up again: a resync may overwrite them"
+        )
+    if not is_mixed and (record.peer_stale or not record.was_primary):  # A claim that was denied leaves `peer_stale`.
+        said.append("If the other node has been primary without this one, this copy lacks what was written there")
+    if FlagFile(folder / UNTRUSTED).is_set:
+        said.append("Warning: the disk of this copy has failed a read or a write, so files may be damaged")
+    if FlagFile(folder / VERIFY_FINDING).is_set:
+        said.append("Warning: the last verify found differences between the copies, or could not compare all files")
+    if has_snapshot:
+        places = ", ".join(str(retired_snapshot(each, folder)) for each in config.directories)
+        said.append(f"A snapshot of the copy's last consistent state stays in {places}, until you delete it")
+    return "".join(f". {each}" for each in said)
+
+
+def has_generation(folder: Path) -> bool:
+    """Whether `folder` has a mirror whose copy might count as newer than that of a new mirror. True if in doubt."""
+    if not ((folder / FILE).exists() and (folder / "record").exists()):
+        return False
+    with suppress(OSError, RecordDamaged):
+        record = _read(folder / "record")
+        return record is not None and not record.is_blank
+    return True
+
+
+def _if_readable(path: Path) -> MirrorRecord | None:
+    with suppress(OSError):  # A mirror on a bad disk must be removable, too.
+        return read_record(path)
+    return None

@@ -1,0 +1,144 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Checks that a replicated directory is still the one that the node's record describes.
+
+Without this check: 1. Somebody replaces the disk or recreates the directory, and the record still says that the copy
+is consistent. 2. The node is promoted with the empty directory, and the peer deletes its files to match. So the agent
+remembers each directory's inode number and time of birth. The file system sets both, and nobody can change them. They
+survive reboots and renames. A directory that was restored from a backup has a new identity.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import struct
+from collections.abc import Mapping
+from dataclasses import astuple, dataclass, replace
+from pathlib import Path
+
+from farmd.base import libc
+from farmd.base.clock import utc_of_s
+from farmd.base.errors import FarmError, Refused, reason
+from farmd.base.files import btrfs
+from farmd.base.files.durable import replace_file
+from farmd.base.files.handles import scoped
+from farmd.config.mirror.reader import MirrorConfig
+
+FILE = "directories"
+_EMPTY_PATH, _INO, _BTIME = 0x1000, 0x100, 0x800
+_EXT4_MAGIC, _EXT4_ROOT = 0xEF53, 2
+_STATX_BYTES, _INODE_AT, _BIRTH_AT = 256, 32, 80
+
+
+@dataclass(frozen=True, slots=True)
+class DirectoryIdentity:
+    """What tells a directory from any other that was ever at its path."""
+
+    inode: int
+    born_ns: int
+    """Time of birth in nanoseconds since 1970; 0 if the file system keeps none."""
+    volume: int = 0
+    """A third number, for two cases in which inode number and time of birth are not enough. 0: none, or not known.
+
+    On Btrfs it is the subvolume, because a directory in a snapshot has the same inode number and time as the original.
+    For the root of an ext4 it comes from the UUID, because that root is always inode 2, with a time in whole seconds.
+    """
+
+
+def check(folder: Path, directories: Mapping[str, int], *, holds_copy: bool) -> None:
+    """Compare `directories` (descriptors by path) with the identities that `folder` remembers, and remember new ones.
+
+    `holds_copy`: the directories already hold a copy of the mirror, according to the node's record. Raises Refused if a
+    directory was replaced since then, and FarmError if the remembered identities cannot be read.
+    """
+    path = folder / FILE
+    found = [identity(fd) for fd in directories.values()]
+    known = _read(path) if holds_copy else []
+    for directory, now, before in zip(directories, found, known, strict=False):
+        if not _is_same(now, before):
+            raise _replaced(directory, folder, now, before)
+    if found != known:
+        replace_file(path, json.dumps([astuple(one)[: 3 if one.volume else 2] for one in found]).encode())
+
+
+def refuse_if_replaced_since_create(config: MirrorConfig, directories: Mapping[str, int]) -> None:
+    """Before this node holds a copy: raise Refused if a directory is not the one that `mirror create` has found.
+
+    Without this check: 1. A user who owns the parent directory renames another directory in it, which belongs to root,
+    to the replicated directory's name. 2. The first resync deletes root's files, which that user could not delete.
+    """
+    for each in config.directories:
+        if each.created_with and each.created_with != label(directories[each.path]):
+            step = (
+                f"Run `farmctl mirror remove {config.name}` here; that keeps the files. See that the right directory is"
+                f" at this path: a resync may empty it. Then create the mirror again with `--id {config.mirror}`"
+            )
+            raise Refused(each.path, "it was replaced, or another disk was mounted, after `mirror create`", step)
+
+
+def label(fd: int) -> str:
+    """Inode number and time of birth, for `Directory.created_with`. `fd` may be opened with O_PATH. Raises OSError."""
+    return "-".join(map(str, _inode_and_birth(fd)))
+
+
+def is_remembered(folder: Path, directory: Path) -> bool:
+    """Whether the path `directory` leads to a directory that `folder` remembers. Raises FarmError as `check` does."""
+    try:
+        with scoped(os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)) as fd:
+            now = identity(fd)
+    except OSError:
+        return False
+    return any(_is_same(now, before) for before in _read(folder / FILE))
+
+
+def _is_same(now: DirectoryIdentity, before: DirectoryIdentity) -> bool:
+    """Whether both identities are of the same directory. `volume` is compared only if `before` has a volume."""
+    return replace(now, volume=before.volume and now.volume) == before
+
+
+def identity(fd: int) -> DirectoryIdentity:
+    """The identity of an open directory. Raises OSError."""
+    inode, born_ns = _inode_and_birth(fd)
+    is_ext4_root = inode == _EXT4_ROOT and libc.file_system_magic(fd) == _EXT4_MAGIC
+    volume = os.fstatvfs(fd).f_fsid if is_ext4_root else btrfs.subvolume(fd)
+    return DirectoryIdentity(inode, born_ns, volume)
+
+
+def _inode_and_birth(fd: int) -> tuple[int, int]:
+    """Ask the kernel by statx(2), which Python does not offer. Raises OSError."""
+    answer = libc.buffer(_STATX_BYTES)
+    libc.call("statx", fd, b"", _EMPTY_PATH, _INO | _BTIME, answer)
+    (mask,) = struct.unpack_from("=I", answer)
+    (inode,) = struct.unpack_from("=Q", answer, _INODE_AT)
+    seconds, nanoseconds = struct.unpack_from("=qI", answer, _BIRTH_AT)
+    return inode, seconds * 1_000_000_000 + nanoseconds if mask & _BTIME else 0
+
+
+def _read(path: Path) -> list[DirectoryIdentity]:
+    try:
+        return [DirectoryIdentity(*map(int, one)) for one in json.loads(path.read_bytes())]
+    except FileNotFoundError:
+        return []  # not written yet, or removed as the error below advises
+    except (OSError, ValueError, TypeError) as error:
+        step = (
+            "Find out what happened to this file's disk. "
+            "Remove the file only if the mirrored directories were not replaced, and their usual disks are mounted"
+        )
+        raise FarmError(str(path), f"it cannot be read: {reason(error)}", step) from error
+
+
+def _replaced(directory: str, folder: Path, now: DirectoryIdentity, before: DirectoryIdentity) -> Refused:
+    cause = f"it is not the directory that this node's copy was in ({_shown(now)}; that one: {_shown(before)})"
+    step = (
+        "Mount the original, or move it back; files from a backup do not count."
+        f" If it is lost, run `farmctl mirror remove {folder.name} --force --json` here. If the mirror belongs to a"
+        " module, it then starts over by itself. If not, create it again with its old --id (data.mirror in that"
+        " answer), and start it"
+    )
+    return Refused(directory, cause, step)
+
+
+def _shown(one: DirectoryIdentity) -> str:
+    where = f" of volume {one.volume}" if one.volume else ""
+    born = utc_of_s(one.born_ns // 1_000_000_000, "seconds")
+    return f"inode {one.inode}{where}, made {born}"

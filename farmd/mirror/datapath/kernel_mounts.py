@@ -1,0 +1,256 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Mounts, unmounts, and finds out what is mounted.
+
+`BindMounts` shows the directories of one FUSE file system (the *tree*) at the paths where programs expect them:
+
+    MOUNT_POINT/data --- bind mount ---> /srv/pg/data
+    MOUNT_POINT/wal  --- bind mount ---> /ssd/pg/wal
+
+The tree ends when the last of these mounts is gone. The kernel refuses renames and links from one to another with
+EXDEV, as between file systems.
+
+Users may own the folders above a directory. So nothing is mounted or unmounted there through a symbolic link.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import struct
+from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from itertools import takewhile
+from pathlib import Path
+
+from farmd.base import libc
+from farmd.base.errors import KernelError
+from farmd.base.files.handles import scoped, through, through_for_others
+from farmd.base.files.links import open_folder
+from farmd.base.files.mount_table import Mount, MountTable
+
+FUSE_TYPE = "fuse.farmd-mirror"
+"""The file system type (`Mount.kind`) of a mirror's FUSE mount."""
+COVER = "farmd-cover"
+"""A mount with this source is a cover."""
+_FORCE, _DETACH, _EXPIRE, _NOFOLLOW = 1, 2, 4, 8
+_READ_ONLY, _NOSUID, _NODEV, _NOEXEC, _REMOUNT, _BIND, _RECURSIVE, _PRIVATE = 1, 2, 4, 8, 32, 4096, 1 << 14, 1 << 18
+_AT_FDCWD, _AT_EMPTY_PATH = -100, 0x1000
+_CLONE_NEWNS = 0x20000
+_OPEN_TREE_CLONE = 1
+_MOVE_MOUNT_F_EMPTY_PATH, _MOVE_MOUNT_T_EMPTY_PATH = 0x04, 0x40
+_NO_LINKS = 0x200000
+"""MOUNT_ATTR_NOSYMFOLLOW, since Linux 5.14."""
+
+
+class BindMounts:
+    """The bind mounts of one tree. A directory in image mode has none."""
+
+    def __init__(self, mount_point: Path, places: tuple[tuple[str, Path], ...]) -> None:
+        self._sources = {path: mount_point / name for name, path in places}
+
+    def mount(self) -> None:
+        """Mount all directories. If one fails, unmount the others and raise KernelError."""
+        done: list[Path] = []
+        for path, source in self._sources.items():
+            try:
+                bind(source, path)
+            except OSError as error:
+                for each in done:
+                    _unmount(each, _DETACH)
+                step = "Make sure that the directory exists. `findmnt` shows what is mounted there"
+                raise KernelError(str(path), f"it cannot be mounted ({error.strerror})", step) from error
+            done.append(path)
+
+    def unmount_unused(self) -> str:
+        """Unmount all directories and return "". If a program uses one, leave all mounted and return its path."""
+        # MNT_EXPIRE marks an unused mount the first time (EAGAIN), and unmounts it the second time if it is still
+        # unused. So the first round only asks, and the second one unmounts.
+        gone: list[Path] = []
+        for is_second_round in (False, True):
+            for path in self._sources:
+                if path in gone or not is_ours(path):
+                    continue
+                if not is_second_round:
+                    _unmark(path)
+                code = _unmount(path, _EXPIRE)
+                if code == 0:
+                    gone.append(path)
+                elif is_second_round or code != errno.EAGAIN:
+                    for each in gone:  # a program began to use `path` between the rounds: mount the others again
+                        bind(self._sources[each], each)
+                    return str(path)
+        return ""
+
+    def unmount_now(self) -> None:
+        """Unmount all directories at once. Open files there stay usable until the data path ends."""
+        for path in self._sources:
+            unmount_fuse(path)
+
+
+def unmount_fuse(directory: Path) -> None:
+    """Lazily unmount the mirror FUSE mounts that are uppermost at `directory`, even if their data path still runs."""
+    unmount_all(directory, lambda mount: mount.kind == FUSE_TYPE)
+
+
+def abort(directory: Path) -> None:
+    """If a mirror is mounted at `directory`, unmount it and abort its FUSE connection: pending requests fail, too."""
+    if is_ours(directory):
+        _unmount(directory, _FORCE | _DETACH)
+
+
+def is_ours(directory: Path) -> bool:
+    """Whether the uppermost mount at `directory` is a mirror's."""
+    return top(directory).kind == FUSE_TYPE
+
+
+def top(directory: Path) -> Mount:
+    """The uppermost mount at `directory`; an empty `Mount` if nothing is mounted there."""
+    return (Mount(), *layers(directory))[-1]
+
+
+def layers(directory: Path) -> list[Mount]:
+    """The mounts that the path `directory` leads to, the uppermost last. A dead file system cannot block this."""
+    return [each.mount for each in MountTable().layers(directory)]
+
+
+def mounted_in(folder: Path) -> list[Path]:
+    """Where something is mounted at or below `folder`, hidden or not, the latest mount last."""
+    return [each.path for each in MountTable().entries if each.path.is_relative_to(folder)]
+
+
+def restrictions_at(directory: Path) -> int:
+    """The flags nosuid, nodev and noexec of the mount that holds the files of `directory`, below covers and mirrors."""
+    way = [each for each in MountTable().way_to(directory) if each.mount.source != COVER]
+    return next((each.restrictions for each in reversed(way) if each.mount.kind != FUSE_TYPE), 0)
+
+
+def bind(source: Path, directory: Path) -> None:
+    """Show at `directory` what is at `source`. Later mounts below either path do not appear at the other path.
+
+    The new mount also gets the directory's flags (`restrictions_at`). Raises OSError; then nothing was mounted.
+    """
+    _bind(source, directory, restrictions_at(directory))
+
+
+def bind_read_only(source: Path, directory: Path) -> None:
+    """As `bind`, but read-only, and otherwise with only the restrictions of `source`. Raises OSError."""
+    _bind(source, directory, _READ_ONLY)
+
+
+def _bind(source: Path, directory: Path, flags: int) -> None:
+    """Bind `source` to `directory`. The new mount gets `flags` before it is attached.
+
+    Other mount namespaces copy it when it is attached, and a later remount would not reach their copies.
+    """
+    with _detached(source, flags) as fd:
+        _attach(fd, directory)
+
+
+@contextmanager
+def _detached(source: Path, flags: int) -> Iterator[int]:
+    """A new mount of `source` that has `flags`, and is mounted nowhere. Raises OSError."""
+    with scoped(fd := libc.call("open_tree", _AT_FDCWD, os.fsencode(source), _OPEN_TREE_CLONE | os.O_CLOEXEC)):
+        attributes = struct.pack("=4Q", flags, 0, 0, 0)
+        libc.call("mount_setattr", fd, b"", _AT_EMPTY_PATH, attributes, len(attributes))
+        yield fd
+
+
+@contextmanager
+def without_links(directory: Path) -> Iterator[Path]:
+    """A path to `directory` below which the kernel follows no symbolic link, also for child processes. Raises OSError.
+
+    A user's process may still have a folder of a covered copy open. That process could put a link in the place of a
+    folder while root copies files into that folder.
+    """
+    with _detached(directory, _NO_LINKS) as fd:
+        yield Path(through_for_others(fd))
+
+
+def remount(directory: Path, *, read_only: bool) -> None:
+    """Make this mount read-only or writable. Its other restrictions stay. Raises OSError."""
+    kept = os.statvfs(directory).f_flag & (_NOSUID | _NODEV | _NOEXEC)
+    _mount(None, directory, None, _REMOUNT | _BIND | kept | (_READ_ONLY if read_only else 0))
+
+
+def bind_below(source: Path, above: Callable[[Mount], bool], directory: Path) -> None:
+    """Show at `directory` what lies hidden below the mounts at `source`. Raises OSError.
+
+    Mounts are skipped from the top down, as long as `above` is true for them. The skipped mounts stay where they are.
+    """
+    count = len(list(takewhile(above, reversed(layers(source)))))
+    with ThreadPoolExecutor(1) as own:  # the thread's mount namespace ends with it
+        fd = own.submit(_copy_hidden_mount, source, count).result()
+    with scoped(fd):
+        _attach(fd, directory)
+
+
+def _attach(fd: int, directory: Path) -> None:
+    """Put the detached mount `fd` at `directory`, and make it private."""
+    with scoped(open_folder(directory)) as place:
+        libc.call("move_mount", fd, b"", place, b"", _MOVE_MOUNT_F_EMPTY_PATH | _MOVE_MOUNT_T_EMPTY_PATH)
+    try:
+        _mount(None, Path(through(fd)), None, _PRIVATE)
+    except OSError:
+        _unmount(directory, _DETACH)
+        raise
+
+
+def _copy_hidden_mount(source: Path, count: int) -> int:
+    """In a new mount namespace for this thread, unmount `count` mounts at `source`, and copy the mount below them."""
+    libc.call("unshare", _CLONE_NEWNS)
+    _mount(None, Path("/"), None, _PRIVATE | _RECURSIVE)
+    for _ in range(count):
+        unmount(source, _DETACH)
+    with scoped(open_folder(source)) as below:
+        return libc.call("open_tree", below, b"", _OPEN_TREE_CLONE | _AT_EMPTY_PATH | os.O_CLOEXEC)
+
+
+def mount_tmpfs(name: str, directory: Path, files: Mapping[Path, str]) -> None:
+    """Mount a tmpfs with `files` (path: text). It is read-only, and so are its bind mounts. Raises OSError."""
+    flags = _NOSUID | _NODEV | _NOEXEC
+    _mount(name, directory, "tmpfs", flags, "size=64k,mode=0555")
+    _mount(None, directory, None, _PRIVATE)
+    for file, text in files.items():
+        (directory / file).parent.mkdir(parents=True, exist_ok=True)
+        (directory / file).parent.chmod(0o555)
+        (directory / file).write_text(text)
+        (directory / file).chmod(0o444)
+    _mount(None, directory, None, flags | _REMOUNT | _READ_ONLY, "size=64k,mode=0555")
+
+
+def mount_empty_tmpfs(directory: Path) -> None:
+    """Mount an empty tmpfs to hold mount points. Raises OSError."""
+    _mount("farmd-apart", directory, "tmpfs", _NOSUID | _NODEV | _NOEXEC, "size=64k,mode=0700")
+    _mount(None, directory, None, _PRIVATE)
+
+
+def unmount(directory: Path, flags: int) -> None:
+    """umount2(2), through no symbolic link. Raises OSError."""
+    with scoped(open_folder(directory.parent)) as above:
+        libc.call("umount2", os.fsencode(Path(through(above), directory.name)), flags | _NOFOLLOW)
+
+
+def unmount_all(directory: Path, which: Callable[[Mount], bool] = lambda _: True) -> None:
+    """Unmount the uppermost mount at `directory`, as long as `which` is true for it. Open files there stay usable."""
+    while (found := layers(directory)) and which(found[-1]) and _unmount(directory, _DETACH) == 0:
+        pass
+
+
+def _mount(source: Path | str | None, directory: Path, kind: str | None, flags: int, options: str = "") -> None:
+    words = (None if word is None else os.fsencode(word) for word in (source, directory, kind))
+    libc.call("mount", *words, flags, options.encode() or None)
+
+
+def _unmark(directory: Path) -> None:
+    """Use the mount, which removes the mark that an earlier MNT_EXPIRE may have left."""
+    os.close(os.open(directory, os.O_PATH | os.O_CLOEXEC))
+
+
+def _unmount(directory: Path, flags: int) -> int:
+    """As `unmount`, but return the errno instead of raising; 0 on success."""
+    try:
+        unmount(directory, flags)
+    except OSError as error:
+        return error.errno or errno.EIO
+    return 0

@@ -1,0 +1,179 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The arbiters that a node can ask to change the mirror's register: itself, the farm's voters, a witness, or a store.
+
+`farmd.mirror.protocol.arbiter` says what the register is for and how a claim is decided.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from pathlib import Path
+from typing import Protocol
+
+from farmd.base.errors import FarmError, reason
+from farmd.base.files.slots import read_slots, write_slots
+from farmd.base.places import DEFAULT_CONFIG
+from farmd.config.mirror.reader import MirrorConfig, address, voter_places
+from farmd.config.store_url import CREDENTIALS
+from farmd.mirror.connection.keys import WITNESS, Keys
+from farmd.mirror.node.local.disk import says_no_room
+from farmd.mirror.protocol.arbiter import (
+    Claim,
+    ForeignRegister,
+    Register,
+    RegisterAnswer,
+    decide,
+    decide_by_operator,
+    decode_register,
+    encode_register,
+    own_register_after,
+)
+from farmd.mirror.protocol.generation import Generation
+from farmd.model.nodes import NodeId
+from farmd.registers.files import FolderStore
+from farmd.registers.store import RegisterStore, StoredValue, open_store, read_credentials
+from farmd.registers.voters import VoterConnections, VotersStore
+
+
+class Arbiter(Protocol):
+    """Methods raise OSError or FarmError if the arbiter does not answer. It may have granted the claim anyway."""
+
+    async def claim(self, claim: Claim, ordered: bool) -> RegisterAnswer:
+        """Have the arbiter decide on `claim`. `ordered`: see `decide_by_operator`."""
+
+    async def read(self) -> Register:
+        """Return what the register holds."""
+
+    def note_own_generation(self, generation: Generation) -> None:
+        """Tell the arbiter that this node's copy now has `generation`. BLANK: the copy is new, or was given up."""
+
+
+class OperatorArbiter:
+    """A register in a file of this node, which only this node changes: the administrator chooses the primary."""
+
+    def __init__(self, path: Path, mirror: bytes, me: NodeId) -> None:
+        """Write the file at once, so that the file has its blocks before the disk can become full."""
+        self._path, self._mirror, self._me = path, mirror, me
+        self._unwritten: Register | None = None
+        """The register while its file cannot be written. After a restart, `note_own_generation` rebuilds it."""
+        with suppress(OSError, FarmError):
+            self._write(self._read())
+
+    async def claim(self, claim: Claim, ordered: bool) -> RegisterAnswer:
+        """Decide by `decide_by_operator`."""
+        answer = decide_by_operator(self._read(), claim, self._me, ordered=ordered)
+        if answer.granted:
+            self._write(answer.register)
+        return answer
+
+    async def read(self) -> Register:
+        """Read the file. After a failed write, this fails until the file can be written again."""
+        if self._unwritten is not None:
+            self._write(self._unwritten)
+        return self._read()
+
+    def note_own_generation(self, generation: Generation) -> None:
+        """Write the copy's generation into the register, unless that has a higher epoch. BLANK empties the register.
+
+        A failed write is ignored: the record has the generation.
+        """
+        before = self._read()
+        after = own_register_after(before, generation, self._me)
+        if after != before or self._unwritten is not None:
+            self._unwritten = after
+            with suppress(FarmError):
+                self._write(after)
+
+    def _read(self) -> Register:
+        if self._unwritten is not None:
+            return self._unwritten
+        try:
+            return decode_register(self._mirror, read_slots(self._path)) if self._path.exists() else Register()
+        except ValueError as error:
+            step = "Delete it, and start the mirror again: this node rewrites it"
+            raise FarmError("the arbiter", f"its file {self._path} cannot be read: {error}", step) from error
+
+    def _write(self, register: Register) -> None:
+        before = self._read()
+        try:
+            write_slots(self._path, encode_register(self._mirror, register))
+        except OSError as error:
+            self._unwritten = before
+            step = "Make room on its file system" if says_no_room(reason(error)) else "See `dmesg`, and repair its disk"
+            cause = f"its file {self._path} cannot be written: {reason(error)}"
+            raise FarmError("the arbiter", cause, step) from error
+        self._unwritten = None
+
+
+class StoreArbiter:
+    """A register that both nodes reach: on the disks of voters or of a witness, or in another store."""
+
+    def __init__(self, store: RegisterStore, name: str, mirror: bytes, me: NodeId) -> None:
+        self._store, self._name, self._mirror, self._me = store, name, mirror, me
+        self._stored: StoredValue | None = None
+        """The store's last known value. With it a claim needs one request instead of two."""
+
+    async def claim(self, claim: Claim, ordered: bool) -> RegisterAnswer:
+        """Decide, and write the decision only if the register has not changed meanwhile."""
+        return await asyncio.to_thread(self._claim, claim)
+
+    async def read(self) -> Register:
+        """Read the store."""
+        return await asyncio.to_thread(self._read)
+
+    def note_own_generation(self, generation: Generation) -> None:
+        """Do nothing: both nodes share one register."""
+
+    def _read(self) -> Register:
+        self._stored = self._store.read(self._name)
+        return self._register(self._stored)
+
+    def _claim(self, claim: Claim) -> RegisterAnswer:
+        stored, self._stored = self._stored, None  # if a request fails, the store's value is unknown
+        while True:
+            is_fresh = stored is None
+            stored = stored or self._store.read(self._name)
+            before = self._register(stored)
+            answer = decide(before, claim, self._me)
+            if answer.register != before:
+                stored = self._store.swap(self._name, stored, encode_register(self._mirror, answer.register))
+            elif not is_fresh:
+                stored = None  # the remembered value may be old
+            if stored is not None:  # else read the store and decide again
+                self._stored = stored
+                return answer
+
+    def _register(self, stored: StoredValue) -> Register:
+        try:
+            return decode_register(self._mirror, stored.data) if stored.data else Register()
+        except ValueError as error:
+            step = (
+                "Find out what happened to it, then delete it where the arbiter keeps it. A running primary writes it "
+                "again; if nobody is primary, promote the right copy with --accept stale"
+            )
+            if isinstance(error, ForeignRegister):
+                step = (
+                    "Give this mirror an `arbiter` of its own in mirror.toml on both nodes, and restart the mirror. "
+                    "Delete the register only if that other mirror was removed"
+                )
+            raise FarmError(f"register {self._name}", f"it cannot be read: {error}", step) from error
+
+
+def make(config: MirrorConfig, folder: Path, keys: Keys | None) -> Arbiter:
+    """Return the arbiter that the configuration names."""
+    mirror, me = bytes.fromhex(config.mirror), NodeId(config.node)
+    kind, _, where = config.arbiter.partition(":")
+    if kind in ("witness", "voters") and keys is not None:
+        servers = voter_places(where) if kind == "voters" else {NodeId(1): address(where)}
+        voters = VoterConnections(servers, keys.client, WITNESS)
+        return StoreArbiter(VotersStore(voters, asyncio.get_running_loop()), config.mirror, mirror, me)
+    if kind == "file":
+        path = Path(where)
+        if path.is_dir():  # A shared folder, which may also hold a farm's third vote. Each mirror gets a file there.
+            path /= config.mirror
+        return StoreArbiter(FolderStore(path.parent), path.name, mirror, me)
+    if kind != "operator":
+        store = open_store(config.arbiter, read_credentials(DEFAULT_CONFIG.with_name(CREDENTIALS)))
+        return StoreArbiter(store, config.mirror, mirror, me)
+    return OperatorArbiter(folder / "register", mirror, me)

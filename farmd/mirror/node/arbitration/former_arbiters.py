@@ -1,0 +1,47 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Remembers, also over a restart, which arbiters this node has left since its copy got its generation.
+
+The register of such an arbiter may still name that generation, although the copy is stale: 1. both nodes change to
+another arbiter, which lets the peer go on alone; 2. this node returns to the former arbiter, which grants its claim.
+"""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+from pathlib import Path
+
+from farmd.mirror.datapath.flag_file import FlagFile
+from farmd.mirror.protocol.generation import Generation
+
+
+class FormerArbiters:
+    """Arbiters are named as in mirror.toml. If the file cannot be written, only this process remembers them."""
+
+    def __init__(self, folder: Path) -> None:
+        self._file = FlagFile(folder / "arbiters")
+        self._current = ""
+        self._left_at: dict[str, str] = {}
+        """For each former arbiter: the generation of this copy when the node left it."""
+        with suppress(ValueError):  # The file is missing or damaged.
+            self._current, self._left_at = json.loads(self._file.detail)
+
+    def note_current(self, arbiter: str, generation: Generation) -> None:
+        """This node asks `arbiter` from now on, and its copy has `generation`."""
+        if arbiter != self._current:
+            left = self.left_at(generation) | {self._current} - {""}
+            self._current, self._left_at = arbiter, dict.fromkeys(left, str(generation))
+            self._write()
+
+    def trust_current(self) -> None:
+        """The peer asks the current arbiter, too, and has not gone on alone. So that register has missed nothing."""
+        if self._left_at.pop(self._current, None):
+            self._write()
+
+    def left_at(self, generation: Generation) -> set[str]:
+        """The arbiters that this node has left while its copy had `generation`."""
+        return {arbiter for arbiter, then in self._left_at.items() if then == str(generation)}
+
+    def _write(self) -> None:
+        with suppress(OSError):
+            self._file.set(json.dumps([self._current, self._left_at]).encode())

@@ -1,0 +1,99 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Puts the core's questions to the arbiter: claims and readings of the register. The answers go back as events."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from farmd.base.errors import FarmError, TimedOut, reason, reason_and_file
+from farmd.base.net.rpc_format import Message
+from farmd.mirror.node.arbitration.arbiters import Arbiter
+from farmd.mirror.protocol.arbiter import ClaimReason
+from farmd.mirror.protocol.commands import ClaimRegister, ReadRegister
+from farmd.mirror.protocol.events import ClaimAnswered, RegisterRead
+from farmd.mirror.protocol.state import MirrorPhase
+
+if TYPE_CHECKING:
+    from farmd.mirror.node.agent import Agent
+
+_CLAIM_DELAY_S = 2.0
+"""Seconds for which a primary delays its claim to go on alone, after the peer has said that it takes over."""
+
+
+class ArbiterQuestions:
+    """Keeps the questions that are under way. If the last question got no answer, also keeps the reason."""
+
+    def __init__(self, agent: Agent) -> None:
+        self._agent = agent
+        self._under_way: set[tuple[Arbiter, ClaimRegister | ReadRegister]] = set()
+        self._error: FarmError | None = None
+        """Why the arbiter has not answered the last question; None if it has."""
+        self._may_claim_alone = asyncio.Event()
+        """This node may ask the arbiter to go on without the peer. `_delay_claim` clears it for a while."""
+        self._may_claim_alone.set()
+        self._delay: asyncio.TimerHandle | None = None
+        agent.peer.handlers["takes-over"] = self._delay_claim
+
+    async def ask(self, question: ClaimRegister | ReadRegister) -> None:
+        """Ask the arbiter, and post its answer. A failure shows in the status; the core then repeats its question.
+
+        If the agent has changed its arbiter meanwhile, the answer is dropped. Otherwise: 1. the new arbiter lets the
+        peer be primary; 2. the old arbiter's late answer lets this node be primary, too.
+        """
+        agent, arbiter = self._agent, self._agent.arbiter
+        if (arbiter, question) in self._under_way:
+            return  # On a busy server, duplicates would slow each other down.
+        self._under_way.add((arbiter, question))
+        answer: ClaimAnswered | RegisterRead | FarmError
+        try:
+            answer = await self._answer_to(question, arbiter)
+        except OSError as error:
+            answer = FarmError("the arbiter", reason(error), "Make sure that this server reaches it")
+        except FarmError as error:
+            answer = error
+        finally:
+            self._under_way.discard((arbiter, question))
+        if arbiter is not agent.arbiter:
+            return
+        if isinstance(answer, FarmError):
+            self._error, agent.trouble = answer, reason_and_file(answer)
+            return
+        agent.post(answer)
+        if self._error is not None and agent.trouble == reason_and_file(self._error):
+            agent.trouble = ""
+        self._error = None
+
+    def error_while_claiming(self) -> FarmError | None:
+        """The error to show while a promotion waits for an arbiter that does not answer; otherwise None."""
+        if self._error is None or self._agent.core.phase is not MirrorPhase.CLAIMING:
+            return None
+        cause = f"nobody knows whose data are newest until the arbiter answers: {self._error.cause}"
+        then = "When the arbiter answers, this node becomes primary, unless the arbiter denies that"
+        return TimedOut("promote", cause, f"{self._error.next_step}. {then}")
+
+    def end_delay(self) -> None:
+        """End the delay that `_delay_claim` has begun: this node may claim to go on alone."""
+        self._may_claim_alone.set()
+
+    async def _answer_to(
+        self, question: ClaimRegister | ReadRegister, arbiter: Arbiter
+    ) -> ClaimAnswered | RegisterRead:
+        if isinstance(question, ReadRegister):
+            return RegisterRead(await arbiter.read())
+        if question.claim.reason is ClaimReason.ALONE:
+            await self._may_claim_alone.wait()
+        with self._agent.promotion_times.part(ClaimRegister):
+            return ClaimAnswered(question.claim, await arbiter.claim(question.claim, question.ordered))
+
+    def _delay_claim(self, _: Message) -> None:
+        """The peer has sent `takes-over`: for a while this node does not claim to go on alone.
+
+        The peer sends that when the farm no longer hears this server, and then ends the mirror's connection.
+        Without the delay: 1. this node claims first and goes on alone, though no client reaches it; 2. the arbiter
+        denies the peer's claim, so the only node that clients reach cannot serve.
+        """
+        self._may_claim_alone.clear()
+        if self._delay is not None:
+            self._delay.cancel()
+        self._delay = asyncio.get_running_loop().call_later(_CLAIM_DELAY_S, self.end_delay)

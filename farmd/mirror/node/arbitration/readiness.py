@@ -1,0 +1,302 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Finds out whether a failover would work, before one is needed.
+
+Each node tells its peer the settings `ack` (see `AckMode`) and `arbiter` of its mirror.toml. It also tells its *fault*,
+if it has one: it cannot read the register, or the register holds neither this node's generation nor a newer one.
+
+Two different `arbiter` settings may name the same register. If both nodes have the same generation, and each finds it
+at its arbiter, they do use the same register, because a generation has a random tag.
+
+Settings and fault travel in the message `register`, which also says whether the sender's file system takes no changes
+(`_UNWRITABLE`). A node sends it when it connects, when its fault changes, and every two seconds
+(`AddressWatch`). If its field `asks` has a number, the peer reads the register at once, and replies with that number
+in `answers`. Before it replies, a peer with a blank copy also checks whether it has files (`has_files`).
+
+A peer of an earlier release names only its arbiter. The missing fields are no reason to refuse an order.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from farmd.base.errors import FarmError, Refused, reason_and_file
+from farmd.base.net.rpc_format import Message
+from farmd.base.tasks import Tasks
+from farmd.mirror.connection.control import MESSAGE_NAME
+from farmd.mirror.node.arbitration.arbiters import Arbiter, OperatorArbiter
+from farmd.mirror.node.arbitration.first_content import has_files
+from farmd.mirror.node.arbitration.former_arbiters import FormerArbiters
+from farmd.mirror.node.local.disk import why_unwritable
+from farmd.mirror.protocol.acks import AckMode
+from farmd.mirror.protocol.arbiter import Register
+from farmd.mirror.protocol.events import PeerUnwritable
+from farmd.mirror.protocol.generation import BLANK
+from farmd.mirror.protocol.orders import Accept
+from farmd.mirror.protocol.state import MirrorPhase
+
+if TYPE_CHECKING:
+    from farmd.mirror.node.agent import Agent
+
+_REGISTER = "register"
+"""The name of the message."""
+_UNWRITABLE = "is_unreachable"
+"""The field that says that the file system takes no changes. Earlier releases know it by this name."""
+_READ_S = 5.0
+"""A reading that takes longer counts as failed, as on a shared disk that hangs."""
+_CONNECT_S = 5.0
+"""Seconds for which the first promotion of an empty copy waits for the peer to connect."""
+_LOOK_S = 0.005
+_STRONGEST_FIRST = list(AckMode)
+_OPERATOR = "operator"
+_PAIRED = (MirrorPhase.PRIMARY, MirrorPhase.SECONDARY)
+
+
+class FailoverCheck:
+    """The reasons, known to this node or its peer, why a failover would fail."""
+
+    def __init__(self, agent: Agent) -> None:
+        self._agent, self._tasks = agent, Tasks()
+        self._fault = ""
+        """Why the arbiter would not grant this node's claim; "" if nothing is known."""
+        self._readings: dict[Arbiter, asyncio.Task[Register | None]] = {}
+        self._questions = 0
+        """The number of the last question that `_ask` has sent to the peer."""
+        self._heard: Message = {}
+        """The peer's last message. It outlasts the connection: a promotion comes after the peer's death."""
+        self._heard_in_session: int | None = None
+        self._answered = 0
+        """The number of the last question that the peer has answered."""
+        self._is_unwritable = False
+        """The last check has found that this node's file system takes no changes."""
+        self._has_files = False
+        """At the peer's last question, this copy was blank and had files."""
+        self.file_trouble = ""
+        """Why this node does not go by its mirror.toml; "" if it does. `AddressWatch` sets this."""
+        self.former_arbiters = FormerArbiters(agent.folder)
+        agent.peer.handlers[_REGISTER] = self._hear
+
+    # ---- reading and telling ----
+
+    async def read(self) -> Register | None:
+        """Read the register. If a fault appears, changes or ends, tell the peer.
+
+        None: the reading failed or took too long, or the arbiter is `operator`.
+        """
+        arbiter = self._agent.arbiter
+        self._readings = {each: task for each, task in self._readings.items() if not task.done()}
+        if arbiter not in self._readings:  # Start no second reading: each reading that hangs holds a thread.
+            self._readings[arbiter] = asyncio.create_task(self._read(arbiter))
+        reading = self._readings[arbiter]
+        await asyncio.wait({reading}, timeout=_READ_S)
+        if not reading.done():
+            self._note(
+                arbiter, f"gets no answer from the arbiter within {_READ_S:g} s. Check the network and the arbiter"
+            )
+        return reading.result() if reading.done() else None
+
+    async def _read(self, arbiter: Arbiter) -> Register | None:
+        if isinstance(arbiter, OperatorArbiter):  # This node's own register says nothing about a failover.
+            self._note(arbiter, "")
+            return None
+        # Take the record before reading the register. A new generation reaches the register before it reaches a record.
+        # So if both nodes share this arbiter, the register that is read below is never older than `record`.
+        record = self._agent.core.record
+        try:
+            register = await arbiter.read()
+        except (OSError, FarmError) as error:
+            self._note(arbiter, f"cannot read the arbiter: {reason_and_file(error).rstrip('.')}")
+            return None
+        mine, found = record.generation, register.generation
+        is_lacking = record.consistent and found != mine and found.epoch <= mine.epoch
+        lacks = (
+            f"does not find generation {mine} at its arbiter {self._agent.config.arbiter}. If it persists, the nodes "
+            "do not share one arbiter: both mirror.toml must name the same one. A `file:` must be on shared storage"
+        )
+        hello = self._agent.peer.hello
+        if found == BLANK and self._agent.core.phase is MirrorPhase.WAITING and not (hello and hello.primary):
+            lacks = f"does not find generation {mine} at its arbiter. A new arbiter gets one at the next promotion"
+        if is_lacking and self._agent.config.has_module(self._agent.folder):  # farmd gives both nodes one arbiter.
+            lacks = f"has generation {mine}, but the arbiter has recorded {found}, which is different but not newer"
+        self._note(arbiter, lacks if is_lacking else "")
+        return register
+
+    def _note(self, arbiter: Arbiter, fault: str) -> None:
+        if arbiter is self._agent.arbiter and fault != self._fault:
+            self._fault = fault
+            self.tell_peer()
+
+    def tell_peer(self, **more: int) -> None:
+        """Send the message `register`: this node's settings and faults. `more` may have `asks` or `answers`."""
+        agent, config = self._agent, self._agent.config
+        if not (agent.hanging_disk or agent.receiver_hang):  # On a hanging disk the check would block.
+            with suppress(OSError):  # If the check fails, as for lack of descriptors, its last result stands.
+                self._is_unwritable = bool(why_unwritable(config, agent.folder))
+        more[_UNWRITABLE] = self._is_unwritable
+        more["has_files"] = self._has_files
+        more["receiver_hangs"] = bool(agent.receiver_hang)
+        fields = {"place": config.arbiter, "ack": config.ack, "fault": self._fault, **more}
+        agent.peer.say({MESSAGE_NAME: _REGISTER, **fields})
+
+    def _hear(self, message: Message) -> None:
+        if (is_unwritable := bool(message.get(_UNWRITABLE))) != bool(self._heard.get(_UNWRITABLE)):
+            self._agent.post(PeerUnwritable(is_unwritable))
+        self._heard, self._heard_in_session = message, self._agent.peer.session
+        if message.get("place") == self._agent.config.arbiter and self._agent.core.phase in _PAIRED:
+            self.former_arbiters.trust_current()
+        self._answered = max(self._answered, int(message.get("answers", 0)))
+        if "asks" in message:
+            self._tasks.start(self._answer(int(message["asks"])))
+
+    async def _answer(self, question: int) -> None:
+        agent = self._agent
+        self._has_files = agent.core.record.is_blank and await asyncio.to_thread(has_files, agent.config, agent.folder)
+        await self.read()
+        self.tell_peer(answers=question)
+
+    async def _ask(self) -> bool:
+        """Have the peer read the register now. Returns False if no answer comes.
+
+        Returns True without asking if the peer is lost, has sent no `register` yet, or is of an earlier release.
+        """
+        if not self._said("ack"):  # Earlier releases send no "ack".
+            return True
+        question = self._questions = self._questions + 1
+        self.tell_peer(asks=question)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_READ_S + self._agent.config.peer_timeout_s):
+                while self._answered < question and self.peer_arbiter:  # noqa: ASYNC110 - the peer may be lost, too
+                    await asyncio.sleep(_LOOK_S)
+        return self._answered >= question
+
+    # ---- warnings and refusals ----
+
+    def _said(self, field: str) -> str:
+        """A field of the peer's last message `register` over the present connection; "" if it is missing or false."""
+        peer = self._agent.peer
+        is_current = peer.control is not None and self._heard_in_session == peer.session
+        return str(self._heard.get(field) or "") if is_current else ""
+
+    @property
+    def _peer(self) -> str:
+        return f"node {self._agent.config.other}"
+
+    @property
+    def peer_arbiter(self) -> str:
+        """The arbiter that the peer asks; "" while the peer is lost, or has not named its arbiter yet."""
+        return self._said("place")
+
+    @property
+    def peer_fault(self) -> str:
+        """Why the arbiter would not grant the peer's claim; "" if nothing is known."""
+        return f"{self._peer} {self._said('fault')}" if self._said("fault") else ""
+
+    @property
+    def is_peer_copy_unwritable(self) -> bool:
+        """The peer says that its file system takes no changes: see `why_unwritable`."""
+        return bool(self._said(_UNWRITABLE))
+
+    @property
+    def peer_receiver_hangs(self) -> bool:
+        """The peer says that its receiving process waits for a disk that hangs."""
+        return bool(self._said("receiver_hangs"))
+
+    def trouble(self) -> str:
+        """Why the loss of a node might end the service, lose writes or give two primaries; "" if nothing is known."""
+        config, arbiter, ack = self._agent.config, self.peer_arbiter, self._said("ack")
+        if not arbiter:
+            return self.file_trouble
+        found = [self.file_trouble] if self.file_trouble else []
+        fault = f"this node {self._fault}" if self._fault else self.peer_fault
+        if arbiter != config.arbiter and (fault or _OPERATOR in (arbiter, config.arbiter)):
+            found.append(
+                f"this node asks the arbiter {config.arbiter}, and {self._peer} asks {arbiter}: a failover may be "
+                "refused, or give two primaries. Write the same `arbiter` into both mirror.toml"
+            )
+        elif fault:
+            found.append(f"not ready for the loss of a node: {fault}")
+        if ack and ack != config.ack:
+            found.append(
+                f"this node has ack {config.ack}, and {self._peer} has ack {ack}: only the primary's setting "
+                "applies. Write the same `ack` into both mirror.toml, then stop and start the node that you changed"
+            )
+        return ". Also, ".join(found)
+
+    async def refuse_swap(self) -> None:
+        """Raise Refused if a promotion of the peer would fail. Whether this node reaches the arbiter is ignored."""
+        if not await self._ask():
+            raise Refused("swap", f"{self._peer} does not say whether it could take over", "Try again")
+        if self.is_peer_copy_unwritable:
+            cause = f"the file system of {self._peer} takes no changes, so programs could not write there"
+            raise Refused("swap", cause, f"This node stays primary. `status` on {self._peer} says what to do")
+        if self.peer_fault:
+            raise Refused("swap", f"nobody would be primary: {self.peer_fault}", "This node stays primary")
+
+    async def refuse_stop(self) -> None:
+        """Raise Refused if the primary could not go on without this node."""
+        if self.peer_arbiter != _OPERATOR:
+            await self._ask()
+        if self.peer_fault:
+            cause = f"the primary would be unable to go on alone, and would step down: {self.peer_fault}"
+            raise Refused("stop", cause, "Fix that first, or stop the primary first. --force stops this node anyway")
+
+    async def refuse_if_arbiter_is_silent(self) -> None:
+        """Raise Refused if the register cannot be read. A promotion that accepts a loss must not wait for it.
+
+        Otherwise: 1. a person gives that order behind a cut cable, and the command fails; 2. the cable is repaired,
+        the forced claim arrives, and the healthy primary has to step down.
+        """
+        if await self.read() is None and self._fault:
+            step = "Fix that, and see `farmctl mirror status` on both nodes before you try again. Nothing was changed"
+            raise Refused("promote", f"this node {self._fault}", step)
+
+    async def refuse_empty_content(self) -> None:
+        """Raise Refused if this copy is empty, and the peer's blank copy has files, or the peer cannot be asked."""
+        if await asyncio.to_thread(has_files, self._agent.config, self._agent.folder):
+            return
+        with suppress(TimeoutError):  # The peer may have started a moment ago.
+            async with asyncio.timeout(_CONNECT_S):
+                while not self.peer_arbiter:  # noqa: ASYNC110 - no event tells of the peer's first message
+                    await asyncio.sleep(_LOOK_S)
+        if not (await self._ask() and self.peer_arbiter):
+            found, step = "does not answer. It may have files", "Start the mirror there, and try again"
+        elif self._said("has_files"):
+            found, step = "has files", "Promote that node instead"
+        else:
+            return
+        cause = f"this copy has no files, and {self._peer} {found}, which this promotion would delete"
+        raise Refused("promote", cause, f"{step}. To begin with an empty mirror anyway, add --force")
+
+    def refuse_promotion(self) -> None:
+        """Raise Refused if this copy may lack writes of the peer, and this node's arbiter cannot know that."""
+        config, record = self._agent.config, self._agent.core.record
+        peer_served_last = any(entry.node == config.other for entry in record.history[-1:])
+        if cause := (peer_served_last and self._doubt_by_settings()) or self._doubt_by_arbiters(peer_served_last):
+            step = f"Promote {self._peer}. Only if it is down and stays down, promote this node"
+            raise Refused("promote", cause, step, Accept.STALE.word)
+
+    def _doubt_by_settings(self) -> str:
+        """The peer had a weaker `ack`, or only this node has the arbiter `operator`; else "".
+
+        After a restart this goes unnoticed until the peer sends its settings again.
+        """
+        config, arbiter, ack = self._agent.config, self._heard.get("place", _OPERATOR), self._heard.get("ack")
+        if ack in _STRONGEST_FIRST[_STRONGEST_FIRST.index(AckMode(config.ack)) + 1 :]:
+            return f"{self._peer} was primary with ack {ack}, not {config.ack}. Its last writes may be missing here"
+        if config.arbiter == _OPERATOR != arbiter:
+            return f"{self._peer} may have gone on alone: it asks the arbiter {arbiter}, and this node does not"
+        return ""
+
+    def _doubt_by_arbiters(self, peer_served_last: bool) -> str:
+        """This node has changed to `operator`, or back to a former arbiter, since it got its generation; else "".
+
+        Such a register names this copy, whatever the peer has done meanwhile. A new arbiter denies the claim itself.
+        """
+        arbiter, theirs, mine = self._agent.config.arbiter, self._agent.peer.hello, self._agent.core.record.generation
+        former = self.former_arbiters.left_at(mine)
+        if arbiter == _OPERATOR:  # If the peer is heard, the core judges by its `Hello`.
+            is_in_doubt = bool(former) and theirs is None
+        else:
+            is_in_doubt = arbiter in former and (theirs is None or (peer_served_last and theirs.generation != mine))
+        return f"{self._peer} may have gone on alone while the nodes asked another arbiter" if is_in_doubt else ""

@@ -1,0 +1,76 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Opens what an agent works with: first its lock, then its record, then the backing directories below their covers."""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+
+from farmd.base.clock import boot_ns
+from farmd.config.mirror.reader import MirrorConfig, remember
+from farmd.mirror.connection.keys import Keys
+from farmd.mirror.datapath import covers, directories, directory_identity
+from farmd.mirror.datapath.copy_state import MUST_COMPARE_ALL, UNTRUSTED, VERIFY_FINDING
+from farmd.mirror.datapath.flag_file import FlagFile
+from farmd.mirror.datapath.image import Image
+from farmd.mirror.datapath.packing import refuse_half_removed
+from farmd.mirror.node.local import disk
+from farmd.mirror.protocol.generation import BLANK
+from farmd.mirror.protocol.state import MirrorSettings
+from farmd.model.nodes import NodeId
+
+_S = 1_000_000_000
+
+
+class AgentFiles:
+    """What an agent has open from its start to its end."""
+
+    def __init__(self, config: MirrorConfig, folder: Path) -> None:
+        """Raises FarmError or OSError if the agent cannot start. What it has mounted in `folder` is then unmounted."""
+        self.keys = Keys(Path(config.keys)) if config.keys else None
+        self.lock = directories.lock(folder / "lock")
+        """Keeps other runs of this agent out, until this process and all its children have closed the descriptor."""
+        refuse_half_removed(folder)
+        first = config.directories[0]
+        self.image = Image(Path(first.path), folder, first.name) if first.image_bytes else None
+        if self.image is not None:
+            self.image.drop()
+        directories.clear(config, folder)
+        for each in config.directories:
+            covers.refuse_if_cover_moved(folder, each)
+        self.record = disk.RecordFile(folder / "record")
+        holds_copy = self.record.record is not None and self.record.record.generation != BLANK
+        self.receiver_folder = disk.open_receiver_folder(folder)
+        """A descriptor of the folder in which the receiving process may write besides the copy."""
+        for name in (UNTRUSTED, MUST_COMPARE_ALL, covers.BYPASSED, VERIFY_FINDING):
+            FlagFile(folder / name).reserve()  # A node that could not remember a fault of its copy must not start.
+        if holds_copy and (FlagFile(folder / covers.BYPASSED).is_set or not all(map(covers.is_covered, config.paths))):
+            # Compare everything, because this may have happened: 1. The server boots, and covers the directory. 2. The
+            # directory's disk is mounted late (`nofail` in fstab), over the cover, and a database starts there.
+            # 3. The agent covers the directory again. No log names what the database has written.
+            FlagFile(folder / MUST_COMPARE_ALL).set()
+            covers.note_unmounted_covers(config, folder)
+        if not holds_copy:
+            directories.refuse_subvolumes(config)
+        with covers.close_copies_on_failure(folder):
+            self.root = directories.open_root(config, folder)
+            """A descriptor of the backing directory, or of the common root of several backing directories."""
+            with directories.opened(config, self.root) as found:
+                if not holds_copy:
+                    directory_identity.refuse_if_replaced_since_create(config, found)
+                directory_identity.check(folder, found, holds_copy=holds_copy)
+        remember(folder, config)
+        directories.set_watched(folder, is_watched=True)
+
+
+def core_settings(config: MirrorConfig) -> MirrorSettings:
+    """What the core needs of mirror.toml."""
+    return MirrorSettings(
+        bytes.fromhex(config.mirror),
+        NodeId(config.node),
+        NodeId(config.other),
+        step_down_ns=int(config.hold_s * _S),
+        answer_ns=int(2 * config.peer_timeout_s * _S),
+        wall_offset_ns=time.time_ns() - boot_ns(),
+        by_operator=config.arbiter == "operator",
+    )

@@ -1,0 +1,275 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a mirror's child process does on the primary: mounts the directory and brings its changes to the peer.
+
+The *stream* is the connection that carries those changes. To *attach* it is to hand it to the data path.
+Orders that need a connection to the peer (`attach`, `resync`) carry its socket.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+import socket
+import threading
+from collections.abc import Callable
+from dataclasses import asdict
+from pathlib import Path
+
+from farmd.base.errors import FarmError, KernelError, reason_and_file
+from farmd.base.files.handles import scoped
+from farmd.base.net.rpc_format import Message
+from farmd.mirror.activitylog.inode_paths import hides_unreadable, names_of
+from farmd.mirror.activitylog.log_keeper import LogKeeper
+from farmd.mirror.connection.keys import Keys
+from farmd.mirror.connection.tls import secured
+from farmd.mirror.datapath.filesystem import (
+    DataEvent,
+    MirrorFileSystem,
+    MountSettings,
+    MountState,
+    Tls,
+)
+from farmd.mirror.datapath.native import excludes
+from farmd.mirror.node.local.background import Background
+from farmd.mirror.protocol.acks import AckMode
+from farmd.mirror.resync.frames import FrameSocket, MustCompareAll
+from farmd.mirror.resync.log_resync import LogResync, LogResyncResult
+
+
+class Mounting:
+    """Serves the mirror's directories as one file system, from `mount` to `unmount`."""
+
+    def __init__(self, send: Callable[[Message], None]) -> None:
+        self._send = send
+        self._mounted: LogKeeper | None = None
+        self._sending = Background("a resync", send)
+        self._attaching = threading.Lock()
+        """A resync holds this lock while it attaches its stream.
+
+        So no resync attaches after the order `end-resync` is answered, and the agent's next `detach` misses no stream.
+        Nor does a resync attach between the check in `_go_alone` and its call of the data path.
+        """
+        self._was_attached = False
+        """A stream was attached after the last order `detach`. It may have been lost since."""
+        self._link: FrameSocket | None = None
+        self._rate_bytes_s = 0
+        """How many bytes a second a resync may send while applications write; 0: no limit."""
+        self.orders: dict[str, Callable[[Message, list[int]], Message | None]] = {
+            "mount": self._mount,
+            "attach": self._attach,
+            "go-alone": self._go_alone,
+            "refuse": lambda _, __: self._fs.refuse(),
+            "detach": self._detach,
+            "await-acks": lambda order, _: self._fs.await_acks(order.get("timeout_ms", 10_000)),
+            "freeze": self._freeze,
+            "thaw": lambda _, __: self._fs.thaw(),
+            "checkpoint": self._checkpoint,
+            "may-forget": lambda order, _: self._keeper.may_forget(order["number"]),
+            "stats": lambda _, __: {"stats": asdict(self._fs.stats()) | self._keeper.counts()},
+            "resync": self._begin_resync,
+            "end-resync": self._end_resync,
+            "pace": self._pace,
+            "log": self._change_log,
+            "unmount": self._unmount,
+        }
+
+    @property
+    def _keeper(self) -> LogKeeper:
+        if self._mounted is None:
+            raise ValueError("nothing is mounted")
+        return self._mounted
+
+    @property
+    def _fs(self) -> MirrorFileSystem:
+        return self._keeper.fs
+
+    def stop(self) -> None:
+        """Unmount by force."""
+        if self._mounted is not None:
+            with contextlib.suppress(FarmError):
+                self._fs.unmount(force=True)
+            self._close()
+
+    # ---- orders ----
+
+    def _mount(self, order: Message, _: list[int]) -> None:
+        if self._mounted is not None:
+            raise ValueError("a directory is mounted already")
+        wanted = order["settings"]
+        settings = MountSettings(
+            **wanted
+            | {"backing": Path(wanted["backing"]), "mount_point": Path(wanted["mount_point"])}
+            | {"ack": AckMode(wanted.get("ack", "strict")), "state": MountState(wanted.get("state", "alone"))}
+            | {"excluded": tuple(wanted.get("excluded", ()))}
+            | {"binds": tuple((name, Path(path)) for name, path in wanted.get("binds", ()))}
+        )
+        log = order["log"]
+        self._excluded = settings.excluded
+        # Opened before the mount, which may hide the directory.
+        self._root = os.open(settings.backing, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        fs = MirrorFileSystem(settings)
+        try:
+            self._mounted = LogKeeper(
+                fs,
+                Path(log["path"]),
+                bytes.fromhex(log["mirror"]),
+                tell=self._tell,
+                failed=lambda why: self._send({"type": "log-failed", "text": why}),
+                synced=self._tell_synced,
+                has_unsynced_data=bool(log.get("logs_unsynced")),
+            )
+        except BaseException:
+            fs.unmount(force=True)
+            fs.close()
+            raise
+
+    def _tell(self, event: DataEvent) -> None:
+        self._send({"type": event.kind.value, "code": event.code, "text": event.text})
+
+    def _tell_synced(self, number: int) -> None:
+        self._send({"type": "disks-synced", "number": number})
+
+    def _attach(self, order: Message, fds: list[int]) -> None:
+        self._find_names()
+        self._fs.attach(fds[0], order["stream_id"], order["epoch"], _tls(order, fds[0]))
+        self._was_attached = True
+
+    def _detach(self, _: Message, __: list[int]) -> None:
+        with self._attaching:
+            self._fs.detach()
+            self._was_attached = False
+
+    def _go_alone(self, order: Message, _: list[int]) -> None:
+        """Let changes return without the peer. With `unless_attached`, do nothing between an attach and `detach`.
+
+        Do nothing even if the attached stream has been lost since.
+        Otherwise: 1. a resync attaches its stream, which is lost at once;
+        2. the arbiter's grant arrives, and changes return alone; 3. the agent has not heard of the loss yet, and tells
+        the peer that its copy is in sync (the message `Done`); 4. the peer may be promoted without those changes.
+        """
+        with self._attaching:
+            if not (order.get("unless_attached") and self._was_attached):
+                self._fs.go_alone()
+
+    def _freeze(self, _: Message, __: list[int]) -> None:
+        self._find_names()
+        self._fs.freeze()
+
+    def _checkpoint(self, _: Message, __: list[int]) -> None:
+        threading.Thread(target=self._run_checkpoint, args=(self._keeper,), daemon=True).start()
+
+    def _change_log(self, order: Message, _: list[int]) -> Message:
+        """Do what the order asks for: see the methods of `ActivityLog`. Answer whether the log says "everything"."""
+        with self._keeper.changing() as log:
+            if order.get("everything"):
+                log.mark_everything()
+            if order.get("received_is_synced"):
+                log.received_is_synced()
+            return {"everything": log.everything}
+
+    def _begin_resync(self, order: Message, fds: list[int]) -> None:
+        """Start a resync from the log. `fds`: its own socket, and that of the stream, which is attached at the end."""
+        self._rate_bytes_s = order["rate_bytes_s"]
+        self._sending.begin(lambda link, stream: self._run_resync(order, socket.socket(fileno=link), stream), *fds)
+
+    def _end_resync(self, _: Message, __: list[int]) -> None:
+        """Abort the resync: the agent knows that the peer is gone. The resync's socket may fail only much later."""
+        with self._attaching:
+            self._sending.is_over = True
+        if (link := self._link) is not None:
+            link.abort()
+
+    def _pace(self, order: Message, _: list[int]) -> None:
+        self._rate_bytes_s = order["rate_bytes_s"]
+
+    def _unmount(self, order: Message, _: list[int]) -> None:
+        self._fs.unmount(bool(order.get("force")))
+        # With `keep` the stream stays open for a last checkpoint, until the process ends.
+        if not order.get("keep"):
+            self._close()
+
+    # ---- helpers ----
+
+    def _find_names(self) -> None:
+        """Search all directories for files whose names the data path does not know, and tell it those names.
+
+        The data path identifies a file to a new peer by name. The search may take long, so it runs first while
+        applications write, and again when changes are frozen.
+        """
+        if not (wanted := self._fs.unknown_names()):
+            return
+        try:
+            paths, _ = names_of(self._root, wanted, lambda path: excludes(self._excluded, path))
+        except OSError as error:
+            if error.errno != errno.ENAMETOOLONG:
+                raise
+            shown = os.fsdecode(error.filename or b"")[:200]
+            step = "On the primary, shorten that path to less than 4 KiB, or remove it. The resync is tried again"
+            raise MustCompareAll(f"{shown}...", "this path is too long to search it for hard links", step) from error
+        for path in paths:
+            self._fs.look_up(path)
+
+    def _run_checkpoint(self, keeper: LogKeeper) -> None:
+        try:
+            keeper.checkpoint()
+            self._send({"type": "checkpoint"})
+        except FarmError as error:
+            self._send({"type": "checkpoint-failed", "text": str(error)})
+
+    def _run_resync(self, order: Message, sock: socket.socket, stream: int) -> Message:
+        tls = order.get("tls") or {}
+        keys = Keys(Path(tls["certificate"]).parent) if tls else None
+        try:
+            with (
+                scoped(stream),
+                secured(sock, keys, tls.get("peer_name", ""), server=False) as secure,
+                contextlib.closing(FrameSocket(secure)) as self._link,
+            ):
+                return {"type": "resync-ended"} | asdict(self._send_log(order, self._link, stream))
+        except (OSError, ValueError, FarmError) as error:
+            return {
+                "type": "resync-failed",
+                "text": reason_and_file(error),
+                "log_is_wrong": isinstance(error, MustCompareAll),
+            }
+        finally:
+            self._link = None
+
+    def _send_log(self, order: Message, link: FrameSocket, stream: int) -> LogResyncResult:
+        """Send the peer what the log names, and attach the stream. Raises OSError, ValueError, FarmError."""
+        self._raise_if_ended()
+        if hides_unreadable(self._root, *self._keeper.named()):  # A full comparison names the bad files.
+            raise MustCompareAll(
+                "this node's copy", "a changed file or folder cannot be read", "farmd will compare everything"
+            )
+        tls = _tls(order, stream)
+        rate, freeze_s = lambda: self._rate_bytes_s, order["freeze_s"]
+        resync = LogResync(self._keeper, self._root, link, rate, freeze_s, self._excluded)
+        self._find_names()
+
+        def attach() -> None:
+            self._find_names()
+            with self._attaching:
+                self._raise_if_ended()
+                self._fs.attach(stream, order["stream_id"], order["epoch"], tls)
+                self._was_attached = True
+
+        return resync.run(attach)
+
+    def _raise_if_ended(self) -> None:
+        if self._sending.is_over:
+            raise KernelError("the resync", "it was ended", "It is tried again when the peer is back")
+
+    def _close(self) -> None:
+        if self._link is not None:
+            self._link.abort()
+        self._sending.wait()
+        self._keeper.close()
+        os.close(self._root)
+        self._fs.close()
+        self._mounted = None
+
+
+def _tls(order: Message, fd: int) -> Tls | None:
+    return Tls(fd, server=False, **order["tls"]) if order.get("tls") else None

@@ -1,0 +1,80 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Notices that a node's disk hangs. Such a disk reports no error, so both nodes still say "in sync".
+
+The agent only looks at the data path's threads in /proc, so no write becomes slower. The status shows a hanging disk
+soon. The core hands over much later, because a disk may answer again: it may only be frozen for a snapshot, or
+multipath may be switching to another route to it.
+
+A data path cannot end while one of its threads waits for a disk. So a primary that steps down meanwhile kills the
+data path, and does not wait. The disk counts as hanging until that process is gone: its last system calls may still
+change the copy.
+"""
+
+from __future__ import annotations
+
+import asyncio
+
+from farmd.mirror.node.agent import Agent
+from farmd.mirror.node.local.deadlock import FUSE_THREAD_NAME, threads_of
+from farmd.mirror.protocol.events import DiskHangs
+
+HANG_PEER_TIMEOUTS = 3
+"""A disk counts as hanging after this many `peer_timeout_s`. A primary waits equally long for its peer's disk."""
+HANDOVER_PEER_TIMEOUTS = 36
+"""The primary hands over after this many `peer_timeout_s`: by default 180 s. Linux gives a lost iSCSI path 120 s."""
+
+
+class DiskWaits:
+    """Counts how long each thread of a process has waited for a disk without waking up."""
+
+    def __init__(self) -> None:
+        self._waited_s: dict[tuple[str, str, str], int] = {}
+        """Seconds waited, by thread name, id and count of context switches. So a thread that wakes up starts at 0."""
+
+    def look(self, threads: list[dict[str, str]]) -> None:
+        """Call this once a second."""
+        waiting = (each for each in threads if each["State"].startswith("D"))
+        waits = ((each["Name"], each["Pid"], each["voluntary_ctxt_switches"]) for each in waiting)
+        self._waited_s = {wait: self._waited_s.get(wait, -1) + 1 for wait in waits}
+
+    def stuck(self, limit_s: float) -> set[str]:
+        """The names of the threads that have waited for `limit_s` or longer."""
+        return {name for (name, _, _), waited_s in self._waited_s.items() if waited_s >= limit_s}
+
+
+async def watch_for_hanging_disk(agent: Agent) -> None:
+    """Keep `agent.hanging_disk` and `agent.primary.is_stuck` up to date, and tell the core."""
+    waits, primary, timeout_s = DiskWaits(), agent.primary, agent.config.peer_timeout_s
+    limit_s = HANG_PEER_TIMEOUTS * timeout_s
+    while True:
+        await asyncio.sleep(1)
+        if primary.has_unreaped_data_path:
+            continue
+        waits.look(threads_of(primary.data_path_pid) if primary.data_path_pid else [])
+        stuck, was_hanging = waits.stuck(limit_s), bool(agent.hanging_disk)
+        primary.is_stuck, agent.hanging_disk = bool(stuck), _cause(agent, stuck, limit_s) if stuck else ""
+        if stuck or was_hanging:
+            is_overdue = bool(waits.stuck(HANDOVER_PEER_TIMEOUTS * timeout_s))
+            agent.post(DiskHangs(agent.hanging_disk, is_overdue))
+
+
+async def watch_for_hanging_receiver(agent: Agent) -> None:
+    """Keep `agent.receiver_hang` up to date, for the status of both nodes.
+
+    The core cannot report this hang: once the primary has gone on alone, the agent's loop waits for the receiving
+    process to end (`SecondarySide.stop`). So `FailoverCheck` tells the peer.
+    """
+    waits, limit_s = DiskWaits(), HANG_PEER_TIMEOUTS * agent.config.peer_timeout_s
+    while True:
+        await asyncio.sleep(1)
+        child = agent.secondary.last_child
+        waits.look(threads_of(child.pid) if child and not child.is_reaped else [])
+        stuck = waits.stuck(limit_s)
+        agent.receiver_hang = _cause(agent, stuck, limit_s) if stuck else ""
+
+
+def _cause(agent: Agent, stuck: set[str], limit_s: float) -> str:
+    places = list(agent.config.paths)
+    if stuck != {FUSE_THREAD_NAME}:  # The other threads sync the copy, or write the activity log.
+        places.append(agent.folder)
+    return f"the disk of {' or '.join(map(str, places))} hangs: an operation has waited for it for over {limit_s:g} s"

@@ -1,0 +1,54 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Tells a primary whether the application of its module may still run on the other server.
+
+The module must not be handed over to that server meanwhile. Otherwise:
+
+1. Node 1 is replaced as primary while its farmd hangs, so its application keeps running.
+2. Node 1 is resynced and gets the module back. The old application writes outdated data from its memory into the files.
+
+Only mirrors of a module use this. For other mirrors `might_run` stays true, and has no effect.
+"""
+
+from __future__ import annotations
+
+from farmd.base.net.rpc_format import Message
+from farmd.mirror.connection.control import MESSAGE_NAME
+from farmd.mirror.connection.peer import MirrorPeer
+from farmd.mirror.protocol.commands import MirrorEventType
+
+_OLD_APPLICATION = "old-application"
+
+
+class OldApplication:
+    """An application that has used this node's directory, or the peer's, under an earlier mount."""
+
+    def __init__(self, peer: MirrorPeer) -> None:
+        self.might_run = True
+        """True from this agent's start and from each promotion, until farmd says that the application has ended."""
+        self._peer = peer
+        self._said_in_session: int | None = None
+        """The number of the control connection over which the peer has said that its old application may still run."""
+        peer.handlers[_OLD_APPLICATION] = self._hear
+
+    @property
+    def might_run_there(self) -> bool:
+        """Whether the peer's last report over the present connection says that its old application may still run."""
+        return self._peer.control is not None and self._said_in_session == self._peer.session
+
+    def note(self, event: MirrorEventType) -> None:
+        """At a promotion set `might_run`. When a resync starts, tell the peer: a resync comes before every handover."""
+        if event is MirrorEventType.PRIMARY:
+            self.might_run = True
+        elif event is MirrorEventType.RESYNC_STARTED:
+            self._tell()
+
+    def note_end(self) -> None:
+        """farmd reports that the application on this node has ended. Tell the peer."""
+        self.might_run = False
+        self._tell()
+
+    def _tell(self) -> None:
+        self._peer.say({MESSAGE_NAME: _OLD_APPLICATION, "may_run": self.might_run})
+
+    def _hear(self, message: Message) -> None:
+        self._said_in_session = self._peer.session if message.get("may_run") is True else None

@@ -1,0 +1,40 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Names the programs that use a primary's directories, for a refusal or a warning."""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+
+from farmd.base.errors import TimedOut
+from farmd.config.mirror.reader import MirrorConfig
+from farmd.mirror.datapath.directories import POINT
+from farmd.mirror.datapath.image import Image
+from farmd.mirror.datapath.in_use import users_of_device
+from farmd.mirror.datapath.kernel_mounts import top
+
+_NAMING_S = 10.0
+"""Seconds for which an unmount by force waits for the names of the programs that it cuts off."""
+
+
+def who_uses(config: MirrorConfig, folder: Path, image: Image | None, until_s: float) -> str:
+    """Name what uses a mounted directory, as in "/srv is in use by sh (pid 7)"; "" if nothing does.
+
+    Raises TimedOut after `until_s` (of `time.monotonic`).
+    """
+    for path in config.paths:
+        if found := users_of_device(top(path).device, folder, below=path, until_s=until_s):
+            return f"{path} is in use by {', '.join(found)}"
+    # After `umount -l` the files of a program have no path here any more.
+    for device in filter(None, (top(folder / POINT).device, image.device() if image else "")):
+        if found := users_of_device(device, folder, until_s=until_s):
+            return f"the mirror's files are in use by {', '.join(found)}"
+    return ""
+
+
+def who_is_cut_off(config: MirrorConfig, folder: Path, image: Image | None) -> str:
+    """As `who_uses`, before an unmount by force. If the search takes long, the text has no names."""
+    try:
+        return who_uses(config, folder, image, time.monotonic() + _NAMING_S)
+    except TimedOut:
+        return "programs may still use the mirror's files"

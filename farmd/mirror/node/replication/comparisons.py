@@ -1,0 +1,243 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Runs `farmctl mirror diff` and `verify`: one comparison of both copies at a time, while they are in use."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from collections.abc import Awaitable, Callable, Coroutine
+from dataclasses import dataclass, field
+from typing import Any
+
+from farmd.base.errors import FarmError, PeerError, Refused, TimedOut, reason_and_file
+from farmd.base.tasks import Tasks
+from farmd.mirror.node.replication.primary import PrimarySide
+from farmd.mirror.node.replication.resync import (
+    NOT_COMPARED,
+    PROBE_BYTES,
+    Resync,
+    RunningWork,
+    TooManyFindings,
+    changes_frozen,
+    disk_errors,
+)
+from farmd.mirror.protocol import commands as do
+from farmd.mirror.protocol import events as on
+from farmd.mirror.protocol.orders import Order, ResyncOrder, VerifyOrder
+from farmd.mirror.resync.checksum import Difference, DifferenceKind, PassMode, Reads
+from farmd.mirror.resync.frames import WRITE_LESS
+from farmd.mirror.resync.recheck import is_unchanged_since, paths_to_recheck
+
+_NAMES_SHOWN = 500
+_RECHECK_TRIES = 3
+"""How many tries a verify has to compare the differing names again. Under load the first try may take too long."""
+_SURELY_APPLIED_NS = 60 * 1_000_000_000
+"""A change that is this old counts as applied by the peer, in every `ack` mode."""
+
+
+@dataclass(slots=True)
+class Job:
+    """One verify or diff. `what`: "verify" or "diff"; `state`: running, done or failed."""
+
+    what: str
+    number: int
+    state: str = "running"
+    result: dict[str, Any] = field(default_factory=dict)
+
+
+class Comparisons:
+    """Starts comparisons. `job` is the running comparison, or else the last that ran."""
+
+    def __init__(
+        self,
+        resync: Resync,
+        primary: PrimarySide,
+        post: Callable[[on.MirrorInput], None],
+        tasks: Tasks,
+        order: Callable[[Order, float], Awaitable[None]],
+        epoch: Callable[[], int],
+    ) -> None:
+        """`tasks` end with the connection to the peer. `order` gives the core an order."""
+        self._resync, self._primary, self._post = resync, primary, post
+        self._tasks, self._order, self._epoch = tasks, order, epoch
+        self.job: Job | None = None
+        self._ordered: Job | None = None
+        """The verify for which `begin` awaits the core's answer."""
+        self._repair_is_open = False
+        """A repair of the peer's copy is not complete. After a failed repair this stays True until the next verify."""
+
+    async def begin(self, what: PassMode, timeout_s: float, *, connected: bool, repair: bool = False) -> Job:
+        """Start a comparison. A verify begins when the core has allowed it.
+
+        Raises PeerError without a peer, and Refused if a comparison or resync runs, or this node may not verify.
+        """
+        if not connected:
+            raise PeerError(what.name.lower(), "the peer is not connected", "See `farmctl mirror status`")
+        before = self.job
+        running = self._resync.running or (before if before is not None and before.state == "running" else None)
+        if running is not None:
+            raise Refused(what.name.lower(), f"a {running.what} is running", "Wait until it ends")
+        job = self.job = Job(what.name.lower(), (before.number if before else 0) + 1)
+        if what is PassMode.DIFF:
+            self._tasks.start(self._compare(job, self._diff()))
+            return job
+        self._ordered = job
+        try:
+            await self._order(VerifyOrder(repair), timeout_s)
+        except FarmError:
+            self.job, self._ordered = before, None
+            raise
+        return job
+
+    async def _compare(self, job: Job, work: Coroutine[Any, Any, dict[str, Any]]) -> None:
+        try:
+            job.result = await work
+            job.state = "done"
+        except (OSError, TimeoutError, FarmError) as error:
+            job.state, job.result = "failed", {"error": reason_and_file(error)}
+
+    def on_peer_lost(self) -> None:
+        """Fail the running job. The job's task cannot do that: the task may be cancelled before it starts."""
+        if self.job is not None and self.job.state == "running":
+            self.job.state, self.job.result = "failed", {"error": "the peer was lost"}
+
+    def verify(self, command: do.Verify) -> None:
+        """Start the verify that `begin` ordered: the core has allowed it. Does nothing if the order has timed out."""
+        job, self._ordered = self._ordered, None
+        if job is not None:
+            job.state, job.result = "running", {}  # The order may have waited while a connection was lost.
+            self._tasks.start(self._compare(job, self._verify(command)))
+
+    async def _diff(self) -> dict[str, Any]:
+        began = time.monotonic()
+        counters, found = await self._compare_all(PassMode.DIFF)
+        estimate_s = self._estimate_s(counters, time.monotonic() - began)
+        return self._outcome(counters, found) | {"estimate_s": estimate_s}
+
+    def _estimate_s(self, counters: dict[str, int], took_s: float) -> float:
+        """How many seconds a resync would take, at the speeds that the diff has measured."""
+        probe_s, limit = counters["probe_ns"] / 1e9, self._resync.ceiling_bytes_s
+        seconds_per_byte = max(probe_s / PROBE_BYTES, 1 / limit if limit else 0.0)
+        return round(max(took_s - probe_s, 0.0) + counters["bytes_differing"] * seconds_per_byte, 3)
+
+    async def _verify(self, order: do.Verify) -> dict[str, Any]:
+        epoch = self._epoch()
+        self._repair_is_open = False
+        try:
+            counters, found = await self._find_differences(epoch, repair=order.repair)
+        finally:
+            if self._repair_is_open:
+                # The repair was interrupted. No log names the files that are half repaired, so everything must be
+                # compared.
+                self._post(on.Ordered(ResyncOrder(by_person=False)))
+        result = self._outcome(counters, found) | {"repaired": order.repair}
+        not_compared = counters["errors"] + counters["files_changing"]
+        differences = 0 if order.repair else result["differences"]
+        self._note(differences, not_compared, has_disk_errors=bool(result["disk_errors"]))
+        self._post(on.VerifyEnded(order.session, differences, not_compared))
+        return result
+
+    async def _find_differences(self, epoch: int, *, repair: bool) -> tuple[dict[str, int], list[Difference]]:
+        """Compare while both copies are in use. Returns counters and the names that really differ.
+
+        A file that is being written differs for a moment. So names that differ are compared again while changes are
+        frozen and the peer has applied all earlier ones. With `repair`, that second comparison also makes them equal.
+        """
+        began_ns, found = time.time_ns(), list[Difference]()
+        try:
+            counters, found = await self._compare_all(PassMode.VERIFY)
+            if not found:
+                return counters, []
+            again, found = await self._recheck_with_retries(epoch, found, repair=repair)
+        except (TimedOut, TooManyFindings) as error:
+            await self._note_unfinished(error.found if isinstance(error, TooManyFindings) else found, began_ns)
+            raise
+        for counter, kind in (("errors", DifferenceKind.UNREADABLE), ("files_changing", DifferenceKind.CHANGING)):
+            paths = [one.path for one in found if one.kind is kind]
+            counters[counter] = again[counter] - (len(paths) - len(set(paths)))  # a name may be reported twice
+        return counters, list(dict.fromkeys(found))  # a new directory is found twice: by name and by contents
+
+    async def _note_unfinished(self, found: list[Difference], began_ns: int) -> None:
+        """Save the findings of a verify that has timed out or found too much. No second comparison has confirmed them.
+
+        A finding counts as a difference if its file has not changed lately. The others count as not compared: perhaps
+        they were just being written, so they must not prevent a failover.
+        """
+        root, since_ns = self._resync.root, began_ns - _SURELY_APPLIED_NS
+        differences = await asyncio.to_thread(
+            sum, (one.kind not in NOT_COMPARED and is_unchanged_since(root, one.path, since_ns) for one in found)
+        )
+        # An unfinished verify must not overwrite the differences that an earlier verify found.
+        if found and not self._resync.last_verify.differences:
+            self._note(differences, len(found) - differences, has_disk_errors=bool(disk_errors(found)))
+
+    def _note(self, differences: int, not_compared: int, *, has_disk_errors: bool) -> None:
+        self._resync.last_verify.note(differences, not_compared, has_disk_errors=has_disk_errors)
+        if differences or not_compared:
+            # The checksum engine's *memo* lists the files that a comparison may skip while they are unchanged.
+            # The memo may list a damaged file as equal. If the memo were kept:
+            # 1. A comparison of everything skips that file.
+            # 2. That comparison ends and clears `last_verify`, so the status no longer shows the difference.
+            self._resync.delete_memos()
+
+    async def _recheck_with_retries(
+        self, epoch: int, found: list[Difference], *, repair: bool
+    ) -> tuple[dict[str, int], list[Difference]]:
+        names = paths_to_recheck(found, self._resync.root)
+        for attempt in range(1, _RECHECK_TRIES):
+            try:
+                return await self._recheck(epoch, names, repair=repair)
+            except TimedOut:
+                if self._repair_is_open:
+                    raise
+                await asyncio.sleep(attempt)  # applications go on meanwhile
+        return await self._recheck(epoch, names, repair=repair)
+
+    async def _compare_all(self, mode: PassMode) -> tuple[dict[str, int], list[Difference]]:
+        self._resync.running = RunningWork(mode.name.lower())
+        try:
+            return await self._resync.run_pass(mode, Reads.CONTENTS)
+        finally:
+            self._resync.running = None
+
+    async def _recheck(
+        self, epoch: int, names: tuple[bytes, ...], *, repair: bool
+    ) -> tuple[dict[str, int], list[Difference]]:
+        resync, primary, freeze_s = self._resync, self._primary, self._resync.config.freeze_s
+        try:
+            async with asyncio.timeout(freeze_s), changes_frozen(primary):
+                await primary.await_acks()
+                resync.running = RunningWork("repair" if repair else "verify", freezes_changes=True)
+                if not repair:
+                    return await resync.run_pass(PassMode.VERIFY, Reads.CONTENTS, only=names)
+                self._repair_is_open = True
+                self._post(on.CopiesDisputed(False))  # A person chose this copy: a resync may finish the repair.
+                await primary.note_repair(begins=True)
+                again, found = await resync.run_pass(PassMode.COPY, Reads.CONTENTS, only=names)
+                if found:
+                    await resync.attach_stream(primary, epoch, anew=True)
+                await primary.note_repair(begins=False)
+                self._repair_is_open = False
+                return again, found
+        except TimeoutError as error:
+            cause = (
+                f"some names differed or could not be compared, and comparing them again took over the {freeze_s:g} s "
+                "for which changes may be frozen. They may only have been in use, or the copies may really differ"
+            )
+            step = f"Until a verify succeeds, assume that the copies may differ. For the next try, {WRITE_LESS}"
+            raise TimedOut("verify", cause, step) from error
+        finally:
+            resync.running = None
+
+    def _outcome(self, counters: dict[str, int], found: list[Difference]) -> dict[str, Any]:
+        """The result for people, JSON-ready."""
+        shown = self._resync.config.shown_path
+        names = [{"kind": one.kind.name.lower(), "path": os.fsdecode(shown(one.path))} for one in found[:_NAMES_SHOWN]]
+        return {
+            "counters": counters,
+            "findings": names,
+            "differences": sum(one.kind not in NOT_COMPARED for one in found),
+            "disk_errors": len(disk_errors(found)),
+            "equal": not found and not counters["errors"],
+        }

@@ -1,0 +1,124 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Keeps what a verify has found until the copies are known to be equal again. The status of both nodes shows it."""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Callable
+from pathlib import Path
+
+from farmd.base.errors import reason
+from farmd.base.net.rpc_format import Message
+from farmd.base.phrases import counted
+from farmd.config.mirror.reader import MirrorConfig
+from farmd.mirror.connection.control import MESSAGE_NAME
+from farmd.mirror.connection.peer import MirrorPeer
+from farmd.mirror.datapath.copy_state import VERIFY_FINDING
+from farmd.mirror.datapath.flag_file import FlagFile
+from farmd.mirror.protocol.generation import History
+
+_VERIFIED = "verified"
+_log = logging.getLogger(__name__)
+
+
+class LastVerify:
+    """The finding of the last verify on either node."""
+
+    def __init__(self, config: MirrorConfig, peer: MirrorPeer, folder: Path) -> None:
+        self._config, self._peer, self._flag = config, peer, FlagFile(folder / VERIFY_FINDING)
+        self.on_finding: Callable[[bool], None] = lambda _: None
+        """Called whenever a finding is saved: with True if the copies differ, else with False."""
+        self.differences = self._not_compared = 0
+        self._unreadable_on = 0
+        """The node whose disk could not read some files while it was primary; 0: none."""
+        self._is_damaged = False
+        """The flag is set, but its finding cannot be read. That counts as one difference."""
+        if finding := self._flag.detail:
+            self._read(json.loads(finding))
+        elif self._flag.is_set:
+            self.differences, self._is_damaged = 1, True
+        peer.handlers[_VERIFIED] = self._take
+
+    def note(self, differences: int = 0, not_compared: int = 0, *, has_disk_errors: bool = False) -> None:
+        """Save what a verify has found, even if it is unfinished, and tell the peer.
+
+        A call without arguments says that the copies are equal.
+        """
+        self.differences, self._not_compared, self._is_damaged = differences, not_compared, False
+        self._unreadable_on = self._config.node if has_disk_errors else 0
+        self._peer.say(self._message())
+        try:
+            self._save()
+        except OSError as error:  # Go on: the secondary, whose copy is in doubt, saves the finding, too.
+            _log.warning("what the last verify found cannot be written to %s: %s", self._flag.path, reason(error))
+
+    def remind_peer(self) -> None:
+        """Tell the peer the finding again, if there is one. The peer may have missed it, or failed to write it."""
+        if (self.differences or self._not_compared) and not self._is_damaged:
+            self._peer.say(self._message())
+
+    def _take(self, message: Message) -> None:
+        """Save the primary's finding. If that fails, disconnect: after a restart this node would not know the finding.
+
+        The primary then goes on alone, so this copy does not count as in sync.
+        """
+        self._read(message)
+        try:
+            self._save()
+        except OSError as error:
+            self._peer.drop(f"what the last verify found cannot be written to {self._flag.path}: {reason(error)}")
+
+    def _save(self) -> None:
+        self.on_finding(self.differences > 0)
+        if self.differences or self._not_compared:
+            self._flag.set(json.dumps(self._message()).encode())
+        else:
+            self._flag.clear()
+
+    def _message(self) -> Message:
+        counts = {"differences": self.differences, "not_compared": self._not_compared}
+        return {MESSAGE_NAME: _VERIFIED, **counts, "unreadable_on": self._unreadable_on}
+
+    def _read(self, message: Message) -> None:
+        self.differences, self._not_compared = int(message["differences"]), int(message["not_compared"])
+        self._unreadable_on, self._is_damaged = int(message["unreadable_on"]), False
+
+    def doubts_this_copy(self, history: History) -> bool:
+        """Whether the copies differ, the peer was primary last, and the verify could read all of the peer's copy."""
+        return self._favours_copy_of(self._config.other, history)
+
+    def doubts_peers_copy(self, history: History) -> bool:
+        """As `doubts_this_copy`, for the peer's copy."""
+        return self._favours_copy_of(self._config.node, history)
+
+    def _favours_copy_of(self, node: int, history: History) -> bool:
+        """The copies differ, `node` began the newest generation, and its disk could read everything."""
+        return self.differences > 0 and self._unreadable_on != node and bool(history) and history[-1].node == node
+
+    def trouble(self, *, in_sync: bool) -> str:
+        """The finding in words; "" if there is none.
+
+        Advice is added only if `in_sync`. The advice names verify and swap, which are refused otherwise.
+        """
+        if not (self.differences or self._not_compared):
+            return ""
+        found = f"the last verify found {counted(self.differences, 'difference')}"
+        found += f", and could not compare {counted(self._not_compared, 'name')}" * bool(self._not_compared)
+        if self._is_damaged:
+            found = f"the last verify may have found differences: its result in {self._flag.path} is damaged"
+        step = (
+            f"`farmctl mirror verify {self._config.name}` on the primary names them. "
+            "farmd cannot know which copy is right: save both versions of these files outside the mirror. "
+            "`verify --repair` and `resync` overwrite the secondary's versions"
+        )
+        if self.differences:
+            step += ". Until the copies are equal, `promote` on the secondary needs --accept stale; `swap` does not"
+            step += ". If the secondary is lost or takes over meanwhile, no resync begins by itself"
+        if node := self._unreadable_on:
+            found += f"; the disk of node {node} could not read some files"
+            step = (
+                f"Do not resync from node {node}. If it is primary, run `farmctl mirror swap {self._config.name}` "
+                f"there. Then run `farmctl mirror resync {self._config.name}` on the other node"
+            )
+        return f"{found}. {step}" if in_sync else found

@@ -1,0 +1,417 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a node does as primary: mounts the directory, and sets whether a write may return without the peer.
+
+In every role, `PrimarySide` also watches the directories' covers and paths (`watch`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+import time
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import Any
+
+from farmd.base.errors import FarmError, KernelError, Refused, reason_and_file
+from farmd.base.files.handles import through
+from farmd.base.net.rpc_format import Message
+from farmd.config.mirror.reader import MirrorConfig
+from farmd.mirror.connection.peer import MirrorPeer
+from farmd.mirror.datapath import covers, directories
+from farmd.mirror.datapath.image import Image
+from farmd.mirror.datapath.kernel_mounts import bind, is_ours
+from farmd.mirror.node.local.child import ChildProcess, LongOrders
+from farmd.mirror.node.local.files import AgentFiles
+from farmd.mirror.node.local.journal import NodeJournal
+from farmd.mirror.protocol.acks import AckGate
+from farmd.mirror.protocol.commands import MirrorEventType, PublishEvent
+from farmd.mirror.protocol.events import (
+    CheckpointEnded,
+    CopyTouched,
+    DiskFailed,
+    DisksSynced,
+    LocalFailure,
+    MirrorInput,
+    PeerSlow,
+    ServingEnded,
+)
+
+_ENDED_HERE = "detached"
+"""The data path gives this reason when this node itself has ended the *stream*, which brings changes to the peer."""
+_LOOK_S = 1.0
+IDLE_WAIT_S = 10.0
+"""Seconds that a resigning primary waits for programs to close their files. Then they get errors."""
+FORCED_IDLE_WAIT_S = 1.0
+"""As IDLE_WAIT_S, for an order with `force`. It is short, because a person's shell may never close its files."""
+
+
+class PrimarySide:
+    """The mounted directory, and the child process that serves it (the *data path*)."""
+
+    def __init__(
+        self,
+        config: MirrorConfig,
+        folder: Path,
+        files: AgentFiles,
+        take_child: Callable[[], Awaitable[ChildProcess]],
+        post: Callable[[MirrorInput], None],
+        peer: MirrorPeer,
+        journal: NodeJournal,
+    ) -> None:
+        self._config, self._folder, self._journal = config, folder, journal
+        self._root, self._image = files.root, files.image
+        self._tls = {"tls": files.keys.for_data_path(config.other)} if files.keys else {}
+        self._take_child, self._post, self._peer = take_child, post, peer
+        self._child: ChildProcess | None = None
+        self._mounted = self._unmounting = False
+        self._uncovered: set[str] = set()
+        """Directories that were found uncovered. They stay in this set until the activity log says "everything"."""
+        self._must_check_backing = False
+        """A directory was uncovered, and programs may still work in the backing directory."""
+        self._is_moved = False
+        """The path of a directory does not lead to this node's copy."""
+        self._gate = AckGate.CLOSED
+        self._long_orders = LongOrders()
+        self.is_stuck = False
+        """The data path waits for a hanging disk: see `hangingdisk`."""
+        self._abandoned: ChildProcess | None = None
+        """The last data path that was killed while it was stuck."""
+        self.idle_wait_s = IDLE_WAIT_S
+        """FORCED_IDLE_WAIT_S if the last order to resign had `force`; otherwise IDLE_WAIT_S."""
+        self.last_stats: Message = {}
+        """What `stats` returned last. While `stats` gets no answer, `unanswered_since_s` says when it first asked."""
+
+    @property
+    def data_path_pid(self) -> int | None:
+        """Process id of the data path; None if this node does not serve."""
+        return self._child.pid if self._child else None
+
+    @property
+    def is_mounted(self) -> bool:
+        """Whether applications can use the directory."""
+        return self._mounted
+
+    @property
+    def has_unreaped_data_path(self) -> bool:
+        """Whether a killed data path still waits for a disk. It may then change the copy and the journal once more."""
+        return self._abandoned is not None and not self._abandoned.is_reaped
+
+    async def mount(self) -> None:
+        """Mount the directory for applications. Raises FarmError."""
+        child = await self._take_child()
+        child.on_event = lambda event: self._on_event(child, event)
+        # This exceeds the sum of all normal waits: for the peer's disk, for the arbiter, and for a resync's freeze.
+        child.deadlock_s = 4 * self._config.peer_timeout_s + self._config.hold_s + 2 * self._config.freeze_s
+        settings = {
+            "backing": through(self._root),
+            "mount_point": str(self._folder / directories.POINT),
+            "binds": [(each.name, each.path) for each in self._config.directories if not each.image_bytes],
+            "excluded": self._config.exclude,
+            "ack": self._config.ack,
+            "state": "alone" if self._gate is AckGate.ALONE else "undecided",
+            "peer_ms": int(self._config.peer_timeout_s * 1000),
+        }
+        journal = self._journal
+        log = {"path": str(journal.path), "mirror": journal.owner.hex(), "logs_unsynced": journal.has_unsynced_data}
+        try:
+            await child.do("mount", settings=settings, log=log)
+        except FarmError:
+            await child.end()
+            directories.clear(self._config, self._folder)  # the child may have died with some directories mounted
+            raise
+        self._child, self._mounted, self._unmounting = child, True, False
+        journal.has_unsynced_data = False  # The data path tracks this from now on (`logs_unsynced`).
+        if journal.must_compare_all:
+            await self.mark_everything()
+        if self._image is not None:
+            try:
+                await asyncio.to_thread(self._image.mount)
+            except FarmError:
+                await self.unmount()
+                raise
+
+    async def set_gate(self, gate: AckGate) -> None:
+        """Set whether writes may return without the peer."""
+        self._gate = gate
+        try:
+            if gate is AckGate.CLOSED and self.is_stuck:
+                await self._end()
+            elif gate is AckGate.ALONE and self._child is not None:
+                # Once a resync has attached a stream, ALONE takes effect only after `detach` and `go_on_alone`.
+                await self._child.do("go-alone", unless_attached=True)
+            elif gate is AckGate.CLOSED and self._mounted:
+                await self.detach()
+                await self._data_path().do("refuse")
+            elif gate is AckGate.CLOSED and self._child is not None:
+                await self._end()
+        except KernelError as error:  # the data path is dead or hangs; the agent must go on
+            self._post(LocalFailure(str(error)))
+
+    async def detach(self) -> None:
+        """End the stream to a lost peer. I/O is then suspended until the core decides."""
+        if self._child is not None:
+            with contextlib.suppress(KernelError):
+                await self._child.do("detach")
+
+    async def go_on_alone(self) -> None:
+        """The peer was lost: let writes return without it, if the core's gate allows that."""
+        if self._gate is AckGate.ALONE:
+            await self._do_if_mounted("go-alone")
+
+    async def unmount(self) -> None:
+        """Unmount at once. Operations under way fail."""
+        self._unmounting = True
+        if self._child is not None:
+            with contextlib.suppress(KernelError):
+                if self._image is not None:
+                    await self._drop_image(self._image)
+                if self._mounted:
+                    await self._child.do("unmount", force=True)
+            await self._end()
+
+    async def stop_when_idle(self, warn: Callable[[], Awaitable[None]]) -> None:
+        """Unmount when no file is open. After `idle_wait_s`, call `warn` and unmount anyway. Posts ServingEnded."""
+        self._unmounting = True
+        end = time.monotonic() + self.idle_wait_s
+        while (child := self._child) is not None and self._mounted:
+            if late := time.monotonic() > end:
+                await warn()
+            try:
+                if self._image is not None:
+                    await asyncio.to_thread(self._image.close if late else self._image.unmount)
+                await child.do("unmount", keep=True, force=late)
+                self._mounted = False
+            except KernelError as error:
+                if late:
+                    self._post(LocalFailure(str(error)))
+                    return
+                await asyncio.sleep(0.1)
+        self._post(ServingEnded())
+
+    async def watch(self, publish: Callable[[PublishEvent], None]) -> None:
+        """Every second, check the covers and a primary's directory, and mount again what was unmounted."""
+        while True:
+            await asyncio.sleep(_LOOK_S)
+            try:
+                with contextlib.suppress(Refused):  # the status shows the reason (`peer.barred`)
+                    await self.keep_covered()
+                for path in await self._mount_again():
+                    text = f"{path} was unmounted by somebody while this node is primary; it is mounted again"
+                    publish(PublishEvent(MirrorEventType.MOUNTED_AGAIN, text, {"path": path}))
+            except (FarmError, OSError) as error:
+                self._post(LocalFailure(reason_and_file(error)))
+
+    async def keep_covered(self) -> None:
+        """Cover again what somebody uncovered. Raises Refused if a directory has moved, or is used below its cover.
+
+        After a cover was missing, this node accepts no connection until nothing uses the backing directory. Otherwise:
+        1. a resync compares everything and ends; 2. a program goes on writing there, while both copies count as equal.
+        """
+        await self.refuse_if_moved()
+        self._uncovered.update(map(str, covers.cover_again(self._config, self._folder)))
+        if self._uncovered:
+            self._unmounting = True  # A primary is about to step down: nothing may be mounted again meanwhile.
+            self._peer.barred = "its directory was uncovered, and programs may still write to its copy"
+            await asyncio.to_thread(covers.note_bypass, self._folder, min(self._uncovered))
+            await self.mark_everything()  # If this raises, `_uncovered` stays, and the next call tries again.
+            for path in sorted(self._uncovered):
+                self._post(CopyTouched(path))
+            self._uncovered.clear()
+            self._must_check_backing = True
+        if not self._must_check_backing:
+            return
+        try:
+            await asyncio.to_thread(covers.refuse_if_inside, self._config, self._folder)
+        except Refused as error:
+            self._peer.barred = str(error)
+            raise
+        self._must_check_backing, self._peer.barred = False, ""
+
+    async def refuse_if_moved(self) -> None:
+        """Raise Refused if a directory is not at its path. This node then steps down, and accepts no connection."""
+        try:
+            covers.refuse_if_moved(self._config, self._folder)
+        except Refused as error:
+            self._is_moved, self._peer.barred = True, str(error)
+            # Omit error.next_step: the status keeps this text after the path is fixed, when that advice is wrong.
+            self._post(LocalFailure(f"{error.subject}: {error.cause}"))
+            raise
+        if self._is_moved and self._child is None:
+            # The path is right again. Remove the mounts that this node could not reach when it stepped down.
+            if self._image is not None:
+                await asyncio.to_thread(self._image.drop)
+            directories.clear(self._config, self._folder)
+        if self._is_moved and not self._must_check_backing:
+            self._peer.barred = ""
+        self._is_moved = False
+
+    async def _mount_again(self) -> list[str]:
+        """Mount missing directories again and return their paths. Raises FarmError."""
+        if self._child is None or not self._mounted or self._unmounting or self._is_moved:
+            return []
+        gone = [each for each in self._config.directories if not each.image_bytes and not is_ours(Path(each.path))]
+        if gone and not is_ours(self._folder / directories.POINT):
+            raise KernelError("the mirror's file system", "somebody unmounted it", "Promote this node again")
+        for each in gone:
+            bind(self._folder / directories.POINT / each.name, Path(each.path))
+        if self._image is not None and await asyncio.to_thread(self._image.mount):
+            gone.insert(0, self._config.directories[0])
+        return [each.path for each in gone]
+
+    async def checkpoint(self, session: int) -> None:
+        """Sync both copies and post CheckpointEnded, or drop the peer if the sync fails."""
+        if self._child is None:
+            return
+        try:
+            ended = self._long_orders.begin("checkpoint")
+            await self._child.do("checkpoint")
+            await ended  # Needs no timeout: the data path drops a slow peer, and `hangingdisk` watches the local disk.
+            self._post(CheckpointEnded(session))
+        except FarmError as error:
+            self._peer.drop(f"the last checkpoint failed: {error.cause}")
+
+    async def may_forget(self, number: int) -> None:
+        """Let the activity log forget what the sync with this number has brought to both disks."""
+        if self._child is not None:  # Even if nothing is mounted: a resigning primary's checkpoint follows the unmount.
+            with contextlib.suppress(KernelError):
+                await self._child.do("may-forget", number=number)
+
+    async def stats(self) -> Message:
+        """Return the data path's counters, or its last ones if it does not answer; empty if nothing is mounted."""
+        self.last_stats.setdefault("unanswered_since_s", time.monotonic())  # The answer replaces it.
+        if (answer := await self._do_if_mounted("stats")) or not self._mounted:
+            self.last_stats = dict(answer.get("stats", {}))
+        return self.last_stats
+
+    # ---- what a resync needs ----
+
+    async def freeze(self) -> None:
+        """Make new changes wait until `thaw`. On return no change is under way."""
+        await self._data_path().do("freeze")
+        self._data_path().is_frozen = True
+
+    async def thaw(self) -> None:
+        """End the freeze: waiting changes go on."""
+        if self._child is not None:
+            self._child.is_frozen = False
+        await self._do_if_mounted("thaw")
+
+    async def await_acks(self) -> None:
+        """Wait until the peer has applied every change. Raises TimeoutError."""
+        try:
+            await self._data_path().do("await-acks", timeout_ms=int(self._config.freeze_s * 1000))
+        except KernelError as error:
+            raise TimeoutError("the peer is behind") from error
+
+    async def received_is_synced(self) -> None:
+        """Tell the activity log that this node has synced the data it received before its promotion."""
+        await self._do_if_mounted("log", received_is_synced=True)
+
+    async def mark_everything(self) -> None:
+        """Let the activity log say "everything": the next resync must compare all of both copies."""
+        if self._mounted:
+            # The flag MUST_COMPARE_ALL says "everything" until the journal does. Without it: 1. the data path dies
+            # before it has written the journal; 2. the next resync trusts a log that lacks differences.
+            self._journal.set_must_compare_all()
+            await self._data_path().do("log", everything=True)
+            self._journal.clear_must_compare_all()
+        elif self.has_unreaped_data_path:
+            self._journal.set_must_compare_all()
+        else:
+            self._journal.mark_everything()
+
+    async def note_repair(self, *, begins: bool) -> None:
+        """Note that a repair of the peer's copy begins or is complete; durable on return."""
+        await asyncio.to_thread(self._journal.set_must_compare_all if begins else self._journal.clear_must_compare_all)
+
+    async def must_compare_everything(self) -> bool:
+        """Whether the activity log says only "everything", so that both copies must be compared."""
+        return bool((await self._data_path().do("log"))["everything"])
+
+    async def resync_from_log(
+        self, link: socket.socket, stream: socket.socket, token: int, epoch: int, rate_bytes_s: int
+    ) -> Message:
+        """Send the peer what the activity log names, then attach the stream. Raises MustCompareAll, FarmError."""
+        child = self._data_path()
+        pace = {"rate_bytes_s": rate_bytes_s, "freeze_s": self._config.freeze_s}
+        ended = self._long_orders.begin("resync")
+        try:
+            await child.do("resync", link.fileno(), stream.fileno(), stream_id=token, epoch=epoch, **pace, **self._tls)
+            return await ended
+        except asyncio.CancelledError:
+            # The peer is gone. The data path's own connection might notice that only after many minutes.
+            with contextlib.suppress(KernelError):
+                await child.do("end-resync")
+            raise
+
+    async def pace(self, rate_bytes_s: int) -> None:
+        """Limit how fast a running resync from the log sends; 0: no limit."""
+        await self._do_if_mounted("pace", rate_bytes_s=rate_bytes_s)
+
+    async def attach(self, sock: socket.socket, token: int, epoch: int) -> None:
+        """Send every change from now on to the peer at the other end of `sock`."""
+        await self._data_path().do("attach", sock.fileno(), stream_id=token, epoch=epoch, **self._tls)
+
+    async def end_stream(self) -> None:
+        """End the stream, while changes are frozen and the peer has all of them. The caller attaches a new one."""
+        await self._data_path().do("detach")
+
+    # ---- helpers ----
+
+    async def _drop_image(self, image: Image) -> None:
+        # First let suspended I/O fail: the image's file system would wait for it.
+        await self.detach()
+        with contextlib.suppress(KernelError):
+            await self._data_path().do("refuse")
+        await asyncio.to_thread(image.drop)
+
+    async def _do_if_mounted(self, verb: str, **order: Any) -> Message:
+        """Give the data path an order. Returns {} if nothing is mounted or the order fails."""
+        if self._child is not None and self._mounted:
+            with contextlib.suppress(KernelError):  # If the data path has died, the event "gone" reports that.
+                return await self._child.do(verb, **order)
+        return {}
+
+    def _data_path(self) -> ChildProcess:
+        """The child that serves the directory. Raises KernelError if nothing is mounted."""
+        if self._child is None or not self._mounted:
+            raise KernelError("the mirror's directory", "it is not mounted", "See `farmctl mirror status`")
+        return self._child
+
+    async def _end(self) -> None:
+        child, self._child = self._child, None
+        self._mounted = False
+        self._long_orders.end({"type": "resync-failed", "text": "the directory was unmounted"})
+        if child is not None and self.is_stuck:
+            child.abandon()
+            self._abandoned = child
+        elif child is not None:
+            await child.end()
+        directories.clear(self._config, self._folder)
+        if self._image is not None and self.is_stuck:  # Not earlier: the image's ext4 waited for the data path.
+            await asyncio.to_thread(self._image.drop)
+
+    def _on_event(self, child: ChildProcess, event: Message) -> None:
+        if child is not self._child:
+            return
+        match event["type"]:
+            case "lost" if event.get("text") != _ENDED_HERE:
+                self._peer.on_stream_end(event["code"], event.get("text") or "the stream ended")
+            case "checkpoint" | "checkpoint-failed" | "resync-ended" | "resync-failed":
+                self._long_orders.end(event)
+            case "disks-synced":
+                self._post(DisksSynced(self._peer.session, event["number"]))
+            case "disk-failed":
+                with contextlib.suppress(OSError):  # the flag file may be on the failed disk
+                    self._journal.distrust()
+                self._post(DiskFailed(event["text"]))
+            case "slow":
+                self._post(PeerSlow(event["text"]))
+            case "log-failed":
+                self._post(DiskFailed(event["text"], is_log=True))
+            case "aborted" if not self._unmounting:
+                self._post(LocalFailure("somebody has ended the mirror's file system, as `umount -f` does"))
+            case "gone" if self._mounted:
+                self._post(LocalFailure("the mirror's data path ended unexpectedly"))

@@ -1,0 +1,393 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The primary's side of a resync: makes the peer's copy equal, then attaches the stream of changes.
+
+If the activity logs of both nodes say what differs, the data path sends only that (`farmd.mirror.resync.log_resync`).
+Otherwise the checksum engine compares both copies in several passes. Applications write meanwhile, but each pass
+usually finds less than the one before. During the last pass changes are frozen. Then both copies are equal, and the
+stream is attached: every later change goes to both nodes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import logging
+import os
+import random
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any
+
+from farmd.base.errors import FarmError, PeerError, TimedOut
+from farmd.base.files.handles import through
+from farmd.base.net.rpc_format import Message
+from farmd.base.phrases import counted
+from farmd.config.mirror.reader import MirrorConfig
+from farmd.mirror.connection.control import MESSAGE_NAME
+from farmd.mirror.connection.keys import Keys, node_name
+from farmd.mirror.connection.peer import ConnectionKind, MirrorPeer
+from farmd.mirror.datapath.beneath import DISK_ERRORS
+from farmd.mirror.node.local.disk import says_no_room
+from farmd.mirror.node.replication.last_verify import LastVerify
+from farmd.mirror.node.replication.primary import PrimarySide
+from farmd.mirror.resync.checksum import Difference, DifferenceKind, Options, PassMode, PassProgress, Reads
+from farmd.mirror.resync.checksum_pass import ChecksumPass, in_parts
+from farmd.mirror.resync.frames import WRITE_LESS, MustCompareAll
+
+_log = logging.getLogger(__name__)
+_MOST_FREEZE_FACTOR = 8
+"""The last pass gets at most this many times `freeze_s`. A secondary that hangs must not stop programs for longer."""
+ANSWER_S = 30.0
+_FIRST_PAUSE_S, _LONGEST_PAUSE_S = 1.0, 30.0
+_QUICK_S = 0.25
+"""If a pass takes less than this many seconds, the next pass is the last."""
+_MOST_PASSES = 5
+"""At most this many passes run before the last one, during which changes are frozen."""
+PROBE_BYTES = 8 << 20
+"""A diff sends this many bytes to measure the link's speed."""
+READ_FACTOR = 8
+"""A throttled pass may read this many bytes for each byte that it may send: reading disturbs applications less."""
+_PATH_SHOWN = 200
+"""An error shows at most this many characters of a path."""
+NOT_COMPARED = (DifferenceKind.UNREADABLE, DifferenceKind.CHANGING)
+
+
+class SourceUnreadable(FarmError):
+    """The primary's disk answers with an error for some files, so no resync can end."""
+
+
+class TooManyFindings(FarmError):
+    """A verify has found more than its report holds. `found` has the first findings."""
+
+    def __init__(self, found: list[Difference]) -> None:
+        cause = f"more than {len(found):,} names differed or could not be compared while both copies were in use"
+        step = (
+            "Verify again when less is written. If this recurs, see `dmesg` on both nodes, and find out which copy "
+            "is right: a resync overwrites the secondary's"
+        )
+        super().__init__("verify", cause, step)
+        self.found = found
+
+
+@dataclass(slots=True)
+class RunningWork:
+    """A running resync or comparison, as the status shows it."""
+
+    what: str
+    began: float = field(default_factory=time.monotonic)
+    pass_began: float = field(default_factory=time.monotonic)
+    passes: int = 0
+    bytes_moved: int = 0
+    """Bytes of contents that finished passes have sent."""
+    names_differing: int = 0
+    freezes_changes: bool = False
+    """Applications wait for this pass, so its speed is not limited."""
+
+
+class Resync:
+    """Runs resyncs, and single passes of the checksum engine for comparisons. Every method may raise FarmError."""
+
+    def __init__(
+        self,
+        config: MirrorConfig,
+        keys: Keys | None,
+        receiver_folder: Path,
+        root: int,
+        peer: MirrorPeer,
+        pace_log_resync: Callable[[int], Awaitable[None]],
+    ) -> None:
+        self.config, self._keys, self._receiver_folder, self.root = config, keys, receiver_folder, root
+        self._peer, self._pace_log_resync = peer, pace_log_resync
+        self._answers: dict[int, asyncio.Future[Message]] = {}
+        self._found: dict[int, list[Difference]] = {}
+        self._checksum_pass: ChecksumPass | None = None
+        self._rate = self.ceiling_bytes_s = config.rate_bytes_s
+        """`ceiling_bytes_s` is the administrator's limit. `_rate` is the present limit, which `pace` sets. 0: none."""
+        self.running: RunningWork | None = None
+        self.last: dict[str, Any] | None = None
+        """Result of the last complete resync: plan, passes, bytes moved, names and seconds."""
+        self.last_verify = LastVerify(config, peer, receiver_folder.parent)
+        self.failures_for_room = 0
+        """How many resyncs in a row have failed on a full disk, since the last order to resync."""
+        self._pause_s = _FIRST_PAUSE_S
+        self._last_pass_s = config.freeze_s
+        """The time limit of the last pass. Each timeout doubles it, up to a maximum. A successful resync resets it.
+
+        That pass looks at every name, so no fixed limit is enough for every tree.
+        """
+        self._next_try_s = 0.0
+        """After a timeout of the last pass, the next try waits until this monotonic time. Programs write meanwhile."""
+        self._target_progress: PassProgress | None = None
+        peer.handlers |= {"progress": self._on_progress, "found": self._on_found, "answer": self._on_answer}
+
+    async def limit(self, rate_bytes_s: int) -> None:
+        """Limit from now on how many bytes of contents resyncs send per second; 0: no limit."""
+        self._rate = self.ceiling_bytes_s = rate_bytes_s
+        if self._checksum_pass is not None and self.may_be_throttled:
+            self._checksum_pass.limit(rate_bytes_s)
+        await self._pace_log_resync(rate_bytes_s)
+
+    @property
+    def may_be_throttled(self) -> bool:
+        """Whether a resync or comparison runs while applications write, so that it may have to be throttled."""
+        return self.running is not None and not self.running.freezes_changes
+
+    async def pace(self, rate_bytes_s: int) -> None:
+        """Limit how fast the running work sends, and in proportion how fast both nodes read; 0: no limit."""
+        self._rate, reads = rate_bytes_s, READ_FACTOR * rate_bytes_s
+        if self._checksum_pass is not None and self.may_be_throttled:
+            self._checksum_pass.limit(rate_bytes_s, reads)
+            self._peer.say({MESSAGE_NAME: "pace", "read_bytes_s": reads})
+        await self._pace_log_resync(rate_bytes_s)
+
+    def _on_found(self, message: Message) -> None:
+        """The target sends some of a pass's findings. Its answer comes after all of them."""
+        if message["token"] in self._answers:
+            found = [
+                Difference(DifferenceKind(kind), bytes.fromhex(path), error)
+                for kind, path, error in message["findings"]
+            ]
+            self._found.setdefault(message["token"], []).extend(found)
+
+    def _on_answer(self, message: Message) -> None:
+        """The target answers: the pass or resync with this token has ended."""
+        waiting = self._answers.get(message["token"])
+        if waiting is not None and not waiting.done():
+            waiting.set_result(message)
+
+    def progress(self) -> PassProgress | None:
+        """Counters of the running pass. The target's counters are preferred: the target knows best what is left."""
+        if self._checksum_pass is None:
+            return None
+        mine = self._checksum_pass.progress()
+        return replace(self._target_progress, bytes_sent=mine.bytes_sent) if self._target_progress is not None else mine
+
+    def _on_progress(self, message: Message) -> None:
+        """The target sends its counters."""
+        if message["token"] in self._answers and self._checksum_pass is not None:
+            self._target_progress = PassProgress.read(message["progress"])
+
+    def delete_memos(self) -> None:
+        """Delete the checksum engine's memos (its notes of equal files), so that the next pass reads every file."""
+        for path in self._receiver_folder.glob("checksum*"):
+            path.unlink()
+
+    async def run(self, primary: PrimarySide, epoch: int) -> None:
+        """Make the peer's copy equal, by the activity log or else by comparing everything. Then attach the stream."""
+        try:
+            await self._make_equal(primary, epoch)
+        except FarmError as error:
+            self.failures_for_room = self.failures_for_room + 1 if says_no_room(str(error)) else 0
+            raise
+        self.forget_failures()
+        self._last_pass_s = self.config.freeze_s
+
+    def forget_failures(self) -> None:
+        """A resync has succeeded, or a person has ordered one."""
+        self.failures_for_room, self._pause_s = 0, _FIRST_PAUSE_S
+
+    def next_pause_s(self, error: Exception) -> float:
+        """Seconds to wait after a resync has failed with `error`. Each failure of the peer doubles the next pause.
+
+        A bad disk there may last for days, and each try writes an event on both nodes and may freeze changes.
+        """
+        pause_s = self._pause_s if isinstance(error, PeerError) else _FIRST_PAUSE_S
+        self._pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
+        return pause_s
+
+    async def _make_equal(self, primary: PrimarySide, epoch: int) -> None:
+        self._rate = self.ceiling_bytes_s
+        self.last_verify.remind_peer()  # A resync from the log does not fix what a verify has found.
+        if not await primary.must_compare_everything():
+            try:
+                await self._from_log(primary, epoch)
+                return
+            except (MustCompareAll, PeerError) as error:
+                # The stream that `_from_log` announced was closed unused. The target treats a stream's end as a
+                # failure, unless a newer stream was announced. So announce one, and never open it.
+                self._peer.say({MESSAGE_NAME: "announce", "kind": "stream", "token": _token(), "epoch": epoch})
+                if not isinstance(error, MustCompareAll):
+                    raise
+                _log.warning("%s", error)
+                await primary.mark_everything()
+        await self._by_comparing(primary, epoch)
+
+    async def _from_log(self, primary: PrimarySide, epoch: int) -> None:
+        self.running = RunningWork("resync from the log")
+        try:
+            log_token, token = _token(), _token()
+            # Announce the stream first: that makes the target end the old stream's child before the resync begins.
+            self._peer.say({MESSAGE_NAME: "announce", "kind": "stream", "token": token, "epoch": epoch})
+            self._peer.say(
+                {MESSAGE_NAME: "announce", "kind": "log_resync", "token": log_token, "shape": self.config.shape}
+            )
+            async with self._expecting_answer(log_token):
+                link = await self._peer.call(ConnectionKind.LOG_RESYNC, log_token)
+                with link, await self._peer.call(ConnectionKind.STREAM, token) as stream:
+                    result = await primary.resync_from_log(link, stream, token, epoch, self._rate)
+            self.last = {"plan": "log", "passes": result["rounds"], "bytes_moved": result["bytes_moved"]}
+            self.last |= {"names": result["files"], "seconds": result["seconds"]}
+        finally:
+            self.running = None
+
+    async def _by_comparing(self, primary: PrimarySide, epoch: int) -> None:
+        self.running = work = RunningWork("resync")
+        try:
+            await asyncio.sleep(self._next_try_s - time.monotonic())
+            for _ in range(_MOST_PASSES):
+                settled_ns = time.time_ns()
+                async with changes_frozen(primary):
+                    pass  # Only wait for the writes that began before `settled_ns`: see `cext/checksum/memo.h`.
+                began = time.monotonic()
+                await self._copying_pass(work, self._rate, settled_ns)
+                if time.monotonic() - began < _QUICK_S:
+                    break
+            async with changes_frozen(primary):
+                work.freezes_changes = True
+                await self._last_pass(primary, work, epoch)
+            self.last_verify.note()
+            self.last = {"plan": "compare", "passes": work.passes, "bytes_moved": work.bytes_moved}
+            self.last |= {"names": work.names_differing, "seconds": round(time.monotonic() - work.began, 3)}
+        finally:
+            self.running = None
+
+    async def _last_pass(self, primary: PrimarySide, work: RunningWork, epoch: int) -> None:
+        try:
+            async with asyncio.timeout(self._last_pass_s):
+                counters, found = await self._copying_pass(work, 0)
+        except TimeoutError as error:
+            cause = f"its last pass took longer than {self._last_pass_s:g} s, the limit for freezing changes"
+            self._last_pass_s = min(2 * self._last_pass_s, _MOST_FREEZE_FACTOR * self.config.freeze_s)
+            self._next_try_s = time.monotonic() + self._last_pass_s
+            again = f"It is tried again after a pause, and may then freeze changes for {self._last_pass_s:g} s"
+            again += f". If it never ends, {WRITE_LESS}"
+            room = f"Make sure that {self._receiver_folder} has room on both nodes: if not, each pass reads every file"
+            raise TimedOut("resync", cause, f"{again}. {room}") from error
+        if bad := disk_errors(found):
+            first = os.fsdecode(self.config.shown_path(bad[0]))[:_PATH_SHOWN]
+            why = os.strerror(next(one.error for one in found if one.path == bad[0] and one.error in DISK_ERRORS))
+            names = counted(len(bad), "file or folder", "files or folders")
+            cause = f"the primary's disk cannot read {names} ({why.lower()}), the first is {first}"
+            step = (
+                "Do not remove them: the other node may have the only good copy, and `status` there names its path. "
+                "If they have not changed since the copies were in sync, copy them from there over those on the "
+                f"primary. Then run `farmctl mirror resync {self.config.name}` and `swap` on the primary. "
+                "Nothing is lost that way"
+            )
+            raise SourceUnreadable("resync", cause, step)
+        if counters["errors"] or counters["files_changing"]:
+            cause = f"{counted(counters['errors'] + counters['files_changing'], 'name')} could not be compared"
+            step = (
+                "Look at that path on both nodes. Unmount what is mounted on it, shorten it if it is over 32 KiB, or "
+                "stop the program that holds a file lease (F_SETLEASE) on it or writes to it without the mirror"
+            )
+            for one in [one for one in found if one.kind in NOT_COMPARED][:1]:
+                cause += f", the first is {os.fsdecode(self.config.shown_path(one.path))[:_PATH_SHOWN]}"
+                if one.error == errno.E2BIG:
+                    step = "It has too many extended attributes: copy it to another name without them, and remove it"
+            step += ". The resync is tried again. What you remove on the primary is removed from both copies"
+            raise FarmError("resync", cause, step)
+        await self.attach_stream(primary, epoch)
+
+    async def attach_stream(self, primary: PrimarySide, epoch: int, *, anew: bool = False) -> None:
+        """Send the peer every change from now on. `anew`: end the current stream first."""
+        token = _token()
+        # Send the new token first, so that the peer does not treat the end of the old stream as a failure.
+        self._peer.say({MESSAGE_NAME: "announce", "kind": "stream", "token": token, "epoch": epoch})
+        if anew:
+            await primary.end_stream()
+        with await self._peer.call(ConnectionKind.STREAM, token) as sock:
+            await primary.attach(sock, token, epoch)
+
+    async def _copying_pass(
+        self, work: RunningWork, rate: int, settled_ns: int = 0
+    ) -> tuple[dict[str, int], list[Difference]]:
+        counters, found = await self.run_pass(PassMode.COPY, Reads.QUICK, rate=rate, settled_ns=settled_ns)
+        work.passes += 1
+        work.pass_began = time.monotonic()
+        work.bytes_moved += counters["bytes_differing"]
+        work.names_differing += counters["files_differing"]
+        return counters, found
+
+    async def run_pass(
+        self, mode: PassMode, reads: Reads, *, rate: int = 0, only: tuple[bytes, ...] | None = None, settled_ns: int = 0
+    ) -> tuple[dict[str, int], list[Difference]]:
+        """Let the checksum engine compare all names, or those in `only`. Returns the target's counters and findings."""
+        token = _token()
+        for names in in_parts(only or (), lambda path: path):
+            self._peer.say({MESSAGE_NAME: "names", "token": token, "paths": [path.hex() for path in names]})
+        probe = PROBE_BYTES if mode is PassMode.DIFF else 0
+        async with self._expecting_answer(token) as answered:
+            self._peer.say(
+                {MESSAGE_NAME: "announce", "kind": "checksum_pass", "token": token}
+                | {"mode": int(mode), "reads": int(reads), "probe": probe, "shape": self.config.shape}
+                | {"only": only is not None}
+            )
+            sock = await self._peer.call(ConnectionKind.CHECKSUM_PASS, token)
+            options = Options(Path(through(self.root)), self._receiver_folder / "checksum", mode, reads, only)
+            options = replace(options, rate_bytes_s=rate, probe_bytes=probe, excluded=self.config.exclude)
+            options = replace(options, name=", ".join(map(str, self.config.paths)), settled_ns=settled_ns)
+            checksum_pass = self._checksum_pass = ChecksumPass(options)
+            name = node_name(self.config.other)
+            try:
+                await asyncio.to_thread(checksum_pass.run, sock, source=True, keys=self._keys, peer=name)
+            finally:
+                checksum_pass.stop()
+                self._checksum_pass = self._target_progress = None
+            done, _ = await asyncio.wait([answered], timeout=ANSWER_S)
+            if not done:
+                raise _peer_error(f"it did not answer within {ANSWER_S:g} s")
+            if "error" in (answer := answered.result()):
+                raise _peer_error(answer["error"])
+        found = self._found.pop(token, [])
+        if answer["more"] and mode is PassMode.VERIFY:
+            raise TooManyFindings(found)
+        return answer["progress"], found
+
+    @asynccontextmanager
+    async def _expecting_answer(self, token: int) -> AsyncIterator[asyncio.Future[Message]]:
+        """Inside this context an answer with this token is expected from the peer.
+
+        If the work fails and the peer sends a reason, raise the peer's reason. This node's own error may say only that
+        the connection broke. But if the peer only repeats this node's error, raise that error as this node's.
+        """
+        self._found.clear()
+        answered = self._answers[token] = asyncio.get_running_loop().create_future()
+        try:
+            yield answered
+        except MustCompareAll:
+            raise
+        except FarmError as error:
+            await asyncio.wait([answered], timeout=2)
+            answer = answered.result() if answered.done() else {}
+            if "error" in answer and not answer.get("failed_on_source"):
+                raise _peer_error(answer["error"]) from error
+            raise
+        finally:
+            self._answers.pop(token).cancel()
+
+
+def disk_errors(found: list[Difference]) -> list[bytes]:
+    """The paths for which the primary's disk has answered with an error, each once."""
+    return sorted({one.path for one in found if one.kind is DifferenceKind.UNREADABLE and one.error in DISK_ERRORS})
+
+
+def _peer_error(cause: str) -> PeerError:
+    return PeerError("the peer", cause.removeprefix("the peer: "), "See `farmctl mirror status` there")
+
+
+@asynccontextmanager
+async def changes_frozen(primary: PrimarySide) -> AsyncIterator[None]:
+    """Freeze changes inside this context. They are thawed even after an error or a cancellation."""
+    try:
+        await primary.freeze()
+        yield
+    finally:
+        await asyncio.shield(primary.thaw())
+
+
+def _token() -> int:
+    return random.SystemRandom().randrange(1, 1 << 63)

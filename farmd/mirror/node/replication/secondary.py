@@ -1,0 +1,419 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a node does as secondary: receives the primary's stream of changes and its resyncs, while the core allows it.
+
+Messages between the two agents, besides those of the core. Each has its name under the key `MESSAGE_NAME`:
+
+    from the primary   announce   expect a connection of this `kind` with this `token`; other fields depend on `kind`
+                       names      `paths` that the comparison with this `token` looks at
+                       pace       how fast the comparison may read: `read_bytes_s`
+                       verified   what the last verify has found; see `lastverify.py`
+    to the primary     progress   counters of the pass with this `token`
+                       found      some `findings` of that pass
+                       answer     the pass or resync with this `token` has ended, or failed with an `error`
+                       asks       the sender wants to be primary (`asks-if-idle`: only if no program uses the files)
+                       takes-over the farm no longer hears the primary's server, so the sender wants to be primary
+    both ways          register   the sender's arbiter (`place`), the `AckMode` in its mirror.toml (`ack`), why its
+                                  claim would fail (`fault`), and whether its copy is unwritable (`is_unreachable`);
+                                  `failover` has its further fields
+                       old-application  whether a module's application may still run on the sender (`may_run`)
+
+A connection's `kind` is `stream`, `log_resync` or `checksum_pass`: see `ConnectionKind`. `farmctl mirror diff`
+runs on either node: the node that runs it then sends the messages "from the primary".
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import logging
+import os
+import secrets
+import socket
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any
+
+from farmd.base.errors import FarmError, Refused, reason_and_file
+from farmd.base.files.handles import path_of, scoped, through
+from farmd.base.net.rpc_format import Message
+from farmd.base.tasks import Tasks
+from farmd.config.mirror.reader import MirrorConfig
+from farmd.mirror.connection.control import MESSAGE_NAME
+from farmd.mirror.connection.keys import node_name
+from farmd.mirror.connection.peer import ConnectionKind, MirrorPeer
+from farmd.mirror.datapath.confine import pipe_to_log
+from farmd.mirror.node.local.child import ChildProcess
+from farmd.mirror.node.local.disk import says_no_room
+from farmd.mirror.node.local.files import AgentFiles
+from farmd.mirror.node.local.journal import NodeJournal, as_memory_file
+from farmd.mirror.node.local.snapshot import CopySnapshot
+from farmd.mirror.resync.checksum import PassMode, PassProgress, Reads
+
+_log = logging.getLogger(__name__)
+_MOST_WAITING = 16
+"""At most this many tokens wait for their connection, and this many connections wait for their token."""
+_MEMO_SCOPE = secrets.randbits(63)
+"""Lets all children of this agent use one *memo*, although each has a new bind mount. See `cext/checksum/api.h`.
+A memo lets a comparison skip the files that were equal last time and have not changed since."""
+_SEARCH_S = 3.0
+"""Seconds to find the paths that this node's log names. The primary waits 5 s for the TLS handshake that follows."""
+
+
+class SecondarySide:
+    """Takes the connections that the primary has told it to expect, and gives each to the receiving child process.
+
+    The primary sends a token in a message, and again on the new connection. Either may arrive first.
+    """
+
+    def __init__(
+        self,
+        config: MirrorConfig,
+        files: AgentFiles,
+        take_child: Callable[[], Awaitable[ChildProcess]],
+        peer: MirrorPeer,
+        journal: NodeJournal,
+        snapshot: CopySnapshot,
+    ) -> None:
+        self._journal, self._snapshot = journal, snapshot
+        self._config, self._keys = config, files.keys
+        self._receiver_folder, self._root = files.receiver_folder, files.root
+        self._take_child, self._say, self._drop_peer = take_child, peer.say, peer.drop
+        self._expected: dict[int, Message] = {}
+        self._unmatched: dict[int, tuple[ConnectionKind, socket.socket]] = {}
+        self._child: ChildProcess | None = None
+        self.last_child: ChildProcess | None = None
+        """The newest child, also after it was told to end. It cannot end while it waits for a disk."""
+        self._with_stream: ChildProcess | None = None
+        """The child that got the last stream."""
+        self._replaced: ChildProcess | None = None
+        """The child with the old stream, once the primary has announced a new one. That stream's end is no failure."""
+        self._child_lock = asyncio.Lock()
+        self._writers_begun = 0
+        """Counts the streams, resyncs and passes that have begun to change the copy."""
+        self._outcomes: dict[int, asyncio.Future[Message]] = {}
+        """The future result of each running pass or resync, by token."""
+        self._names: dict[int, list[list[str]]] = {}
+        self.progress: PassProgress | None = None
+        """Counters of the running pass, if there is one."""
+        self.received = False
+        """A stream or a resync from the log has begun, so the copy may have changes that a power loss could take.
+
+        The agent clears this only when it has synced the copy after a promotion.
+        """
+        self._tasks = Tasks()
+        self._syncing: asyncio.Task[None] | None = None
+        """The sync that `begin_stopping` begins. It is not in `_tasks`, because `stop` must not wait for it."""
+        self.receiving = False
+        """The core allows the primary to change this copy, and no snapshot is still being made."""
+        self.on_failed_disk: Callable[[], None] = lambda: None
+        """Called if the sync that `begin_stopping` has begun fails."""
+        self.own_error = ""  # The error with which the last resync failed here, for the status.
+        self._is_read_from_disk = False
+        """A pass of this resync has read all of the copy past the page cache."""
+        peer.handlers |= {"announce": self._expect, "names": self._take_names, "pace": self._pace}
+        peer.on_socket = self._on_socket
+
+    def _on_socket(self, kind: ConnectionKind, token: int, sock: socket.socket) -> None:
+        """Keep a new connection until the primary announces its token. If too many wait, close the oldest."""
+        self._unmatched[token] = (kind, sock)
+        while len(self._unmatched) > _MOST_WAITING:
+            self._unmatched.pop(next(iter(self._unmatched)))[1].close()
+        self._start_if_matched(token)
+
+    def _expect(self, message: Message) -> None:
+        """The primary says what the connection with this token will be for."""
+        if message["kind"] == "stream":
+            self._replaced = self._with_stream
+        self._expected[message["token"]] = message
+        while len(self._expected) > _MOST_WAITING:
+            self._expected.pop(next(iter(self._expected)))
+        self._start_if_matched(message["token"])
+
+    def _take_names(self, message: Message) -> None:
+        """The primary sends some of the paths that the next pass compares."""
+        while len(self._names) >= _MOST_WAITING:
+            self._names.pop(next(iter(self._names)))
+        self._names.setdefault(message["token"], []).append(message["paths"])
+
+    def _pace(self, message: Message) -> None:
+        """Limit how fast the running pass reads, to spare the primary's applications."""
+        if self._outcomes and self._child is not None:
+            self._tasks.start(self._pace_pass(self._child, message["read_bytes_s"]))
+
+    async def stop(self) -> None:
+        """Stop receiving. On return nothing that the primary sent is written any more."""
+        self.receiving = self._is_read_from_disk = False
+        for _, sock in self._unmatched.values():
+            sock.close()
+        self._unmatched.clear()
+        self._expected.clear()
+        self._names.clear()
+        async with self._child_lock:
+            self.begin_stopping()
+        await self._tasks.wait()
+
+    async def pause(self, ms: int) -> None:
+        """Let the primary's changes wait for `ms` milliseconds, so that this copy stays as it is; 0: go on at once.
+
+        Raises Refused without a stream, or during a pass or resync.
+        """
+        await self._stream_child().do("pause", ms=ms)
+
+    async def written(self) -> Message:
+        """Under `pieces`: the 64 KiB ranges that the stream has written since the last call. Raises like `pause`.
+
+        The answer's `turn` rises when a resync, a repair or a new stream begins. If it has risen between two calls, the
+        copy may have changes that the pieces do not name.
+        """
+        turn = self._writers_begun
+        return {"pieces": (await self._stream_child().do("written"))["pieces"], "turn": turn}
+
+    def _stream_child(self) -> ChildProcess:
+        """The child that applies the stream. Raises Refused without a stream, or during a pass or resync."""
+        if self._child is None or self._child is not self._with_stream or self._outcomes:
+            raise Refused(
+                "this copy", "it is not in sync with a primary, or is being compared", "Wait until both are in sync"
+            )
+        return self._child
+
+    def begin_stopping(self) -> None:
+        """The primary is lost, or receiving stops: begin to end the child, and to sync what the child has written.
+
+        Both begin now to save time. A promotion must wait for the child's end, and the application's first fsync must
+        wait for the sync.
+        """
+        self._fail_outcomes("this node does not receive any more")
+        child, self._child = self._child, None
+        if child is not None:
+            self._tasks.start(child.end())
+            self._syncing = asyncio.create_task(self._sync())
+
+    async def _sync(self) -> None:
+        try:
+            await asyncio.to_thread(self._journal.sync)
+        except OSError:  # Linux reports a failed write only once, so `sync` has flagged the copy as untrusted.
+            self.on_failed_disk()
+
+    def _start_if_matched(self, token: int) -> None:
+        """Once both the message `announce` and the connection have brought `token`, start the work or refuse it."""
+        if token not in self._expected or token not in self._unmatched:
+            return
+        message, (kind, sock) = self._expected.pop(token), self._unmatched.pop(token)
+        changes = kind is not ConnectionKind.CHECKSUM_PASS or message["mode"] == PassMode.COPY
+        refusal = "" if kind is ConnectionKind.STREAM else self._difference_in_shape(message["shape"])
+        if kind.wire_name != message["kind"] or (changes and not self.receiving):
+            refusal = "this node does not receive now"
+        if refusal:
+            sock.close()
+            self._say({MESSAGE_NAME: "answer", "token": token, "error": refusal})
+        elif kind is ConnectionKind.STREAM:
+            self.received = True
+            self._tasks.start(self._receive_stream(sock, message))
+        elif kind is ConnectionKind.LOG_RESYNC:
+            self.received = True
+            self._tasks.start(self._receive_resync(sock, message))
+        else:
+            self._tasks.start(self._run_pass(sock, message))
+
+    def _difference_in_shape(self, theirs: Message) -> str:
+        mine = self._config.shape
+        if theirs == mine:
+            return ""
+        names = [name for name in mine | theirs if theirs.get(name) != mine.get(name)]
+        said = [f"this node has {_setting(mine, name)}, the peer has {_setting(theirs, name)}" for name in names]
+        step = (
+            "if this mirror belongs to a module, remove that module while both servers are on, and add it again on the "
+            "server with the right data. If it has no module, stop and remove this mirror on the node with the wrong "
+            "settings, and create it there again with its old --id"
+        )
+        return f"the two nodes were not created alike ({'; '.join(said)}): {step}"
+
+    async def _receiver(self, *, changes: bool) -> ChildProcess:
+        """Return the confined child; start one if there is none. It lives until its stream is replaced or stopped.
+
+        `changes`: the child will change the copy. Raises FarmError.
+        """
+        self._writers_begun += changes
+        async with self._child_lock:
+            if self._child is None:
+                child = await self._take_child()
+                keys = [self._config.keys] if self._config.keys else []
+                try:
+                    with scoped(pipe_to_log()) as log:
+                        await child.do(
+                            "confine", log, root=self._root, receiver_folder=self._receiver_folder, readable=keys
+                        )
+                except FarmError:
+                    await child.end()
+                    raise
+                child.on_event = lambda event: self._on_event(child, event)
+                self._child = self.last_child = child
+            if changes and not self.receiving:  # `stop` ran meanwhile: nothing may be written any more
+                child, self._child = self._child, None
+                await child.end()
+                raise FarmError("the stream", "this node does not receive any more", "See `farmctl mirror status`")
+            return self._child
+
+    async def _run_pass(self, sock: socket.socket, message: Message) -> None:
+        token, changes = message["token"], message["mode"] == PassMode.COPY
+        names, receiver_folder = self._names.pop(token, []), through(self._receiver_folder)
+        order = {name: message[name] for name in ("mode", "reads", "probe", "only")} | self._common_arguments(token)
+        order |= {"root": through(self._root), "memo": f"{receiver_folder}/checksum", "memo_scope": _MEMO_SCOPE}
+        order["name"] = ", ".join(map(str, self._config.paths))
+        # With `must_read_disk`, the first pass reads the whole copy from the disk. Later passes may use its memo.
+        is_whole = changes and not message["only"]
+        order["from_disk"] = is_whole and self._journal.must_read_disk and not self._is_read_from_disk
+        if order["from_disk"]:
+            order["reads"] = Reads.CONTENTS
+        if self._child is not None and self._child is self._replaced:
+            self._fail_outcomes("everything is compared instead")
+            await self._end_replaced()
+
+        async def begin() -> None:
+            if order["from_disk"]:
+                await asyncio.to_thread(self._journal.watch_disk, self._root)
+            child = await self._receiver(changes=changes)
+            for part in names:
+                await child.do("names", token=token, paths=part)
+            await child.do("pass", sock.fileno(), **order)
+
+        answer = await self._answer_after(token, sock, begin)
+        self._is_read_from_disk |= order["from_disk"] and "error" not in answer
+        if changes:
+            self._distrust_if_failed(answer)
+
+    async def _receive_resync(self, sock: socket.socket, message: Message) -> None:
+        """Receive a resync from the primary's log."""
+
+        async def begin() -> None:
+            await self._end_replaced()
+            # Search the copy before waiting for the child, which may still be starting. If the search began only after
+            # that wait, the primary's TLS handshake could time out.
+            with os.fdopen(as_memory_file(await self._paths_that_differ())) as differences:
+                child = await self._receiver(changes=True)
+                order = {"root": self._root} | self._common_arguments(message["token"])
+                await child.do("receive-resync", sock.fileno(), differences.fileno(), **order)
+
+        self._distrust_if_failed(await self._answer_after(message["token"], sock, begin))
+
+    async def _paths_that_differ(self) -> Message:
+        """The paths that this node's log names, or "everything" if the search would outlast the TLS handshake."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_SEARCH_S if self._keys else None):
+                return await asyncio.to_thread(self._journal.paths_that_differ, self._root)
+        return {"everything": True}
+
+    def _distrust_if_failed(self, answer: Message) -> None:
+        """Flag the copy if a resync has met a bad block or a lost write. The next resync reads it all from the disk."""
+        self.own_error = _own_error(answer)
+        if os.strerror(errno.EIO) in self.own_error:
+            with suppress(OSError):  # the flag file may be on the failed disk
+                self._journal.distrust()
+
+    async def _answer_after(self, token: int, sock: socket.socket, begin: Callable[[], Awaitable[None]]) -> Message:
+        """Call `begin`, which gives the child a pass or resync. At its end, send the primary the result or error."""
+        answer: Message = {MESSAGE_NAME: "answer", "token": token}
+        outcome = self._outcomes[token] = asyncio.get_running_loop().create_future()
+        try:
+            with sock:
+                await begin()
+            answer |= await outcome
+        except (OSError, FarmError) as error:
+            answer["error"] = reason_and_file(error)
+        finally:
+            del self._outcomes[token]
+            self.progress = None
+        if "error" in answer:
+            folder = self._receiver_folder  # The confined child knows this folder only by its descriptor.
+            answer["error"] = answer["error"].replace(f"{through(folder)}/", f"{os.fsdecode(path_of(folder))}/")
+            _log.warning("a pass or resync ended early: %s", answer["error"])
+            self._make_room_if_full(_own_error(answer))
+        self._say(answer)
+        return answer
+
+    def _make_room_if_full(self, error: str) -> None:
+        """Remove the snapshot if `error` says that the disk is full."""
+        if says_no_room(error):
+            self._snapshot.make_room()
+
+    def _fail_outcomes(self, cause: str) -> None:
+        for outcome in self._outcomes.values():
+            if not outcome.done():
+                outcome.set_result({"error": cause})
+
+    async def _pace_pass(self, child: ChildProcess, read_bytes_s: int) -> None:
+        with suppress(FarmError):
+            await child.do("pace-pass", read_bytes_s=read_bytes_s)
+
+    def _common_arguments(self, token: int) -> Message:
+        keys, peer = self._config.keys, node_name(self._config.other)
+        before = f"{through(self._receiver_folder)}/{self._snapshot.before.name}"
+        return {"token": token, "excluded": self._config.exclude, "keys": keys, "peer": peer, "before": before}
+
+    async def _receive_stream(self, sock: socket.socket, message: Message) -> None:
+        try:
+            await self._end_replaced()
+            child = self._with_stream = await self._receiver(changes=True)
+            order: dict[str, Any] = {"backing": through(self._root), "stream_id": message["token"]}
+            order |= {"epoch": message["epoch"], "receiver_folder": self._receiver_folder}
+            order["excluded"] = self._config.exclude
+            if self._keys:
+                order["tls"] = self._keys.for_data_path(self._config.other)
+            with sock:
+                await child.do("receive", sock.fileno(), **order)
+        except FarmError as error:
+            self._drop_peer(f"this node could not receive the primary's changes: {error}")
+
+    async def _end_replaced(self) -> None:
+        """End the child of the replaced stream.
+
+        That child knows inodes that a resync may replace. So the new stream, and a resync before it, need a new child.
+        """
+        async with self._child_lock:
+            if self._child is None or self._child is not self._replaced:
+                return
+            child, self._child = self._child, None
+        await child.end()
+
+    def _on_event(self, child: ChildProcess, event: Message) -> None:
+        match event["type"]:
+            case "progress":
+                self.progress = PassProgress.read(event["progress"])
+                self._say({MESSAGE_NAME: "progress", "token": event["token"], "progress": event["progress"]})
+            case "found":
+                self._say({MESSAGE_NAME: "found", "token": event["token"], "findings": event["findings"]})
+            case "passed" if event["token"] in self._outcomes and not self._outcomes[event["token"]].done():
+                result = {name: event[name] for name in event.keys() - {"type", "token"}}
+                self._outcomes[event["token"]].set_result(result)
+            case "ended" | "gone" if child is self._child:
+                self._fail_outcomes("the receiving process ended")
+                why = f"the stream ended: {event.get('text') or 'the primary closed it'}"
+                self._make_room_if_full(why)
+                # A primary that resigns also ends the stream, and its `Resigned` may come later if its disk hangs.
+                wait_s = self._config.peer_timeout_s if event["type"] == "ended" else 0.0
+                asyncio.get_running_loop().call_later(wait_s, self._stream_ended, child, why)
+
+    def _stream_ended(self, child: ChildProcess, why: str) -> None:
+        if child is self._child and child is not self._replaced:
+            self._drop_peer(why)
+
+
+def _own_error(answer: Message) -> str:
+    """What went wrong on this node. An error of the primary's disk says nothing about this node's disk."""
+    return "" if answer.get("failed_on_source") else str(answer.get("error", ""))
+
+
+def _setting(shape: Message, name: str) -> str:
+    """One of the settings in `MirrorConfig.shape`, in words."""
+    value = shape.get(name)
+    listed = ", ".join(map(str, value)) if isinstance(value, list) else value
+    match name:
+        case "directories":
+            return f"the directories {listed}" if value else "a single directory"
+        case "exclude":
+            return f"the exclusions {listed}" if value else "no exclusions"
+        case "image" if isinstance(value, str):
+            return f"an image in {value}, its first directory"
+        case "image":
+            return "an image" if value else "no image"
+    return f"{name} = {value}"

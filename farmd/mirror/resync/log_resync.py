@@ -1,0 +1,294 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The primary's side of a resync from the activity log: carries out the steps whose order is in `steps`.
+
+That module also explains *round*, *last round* and *frozen*. An *extent* is a part of the tree that has one entry, its
+*mark*, in the log. An extent is *suspect* if the log does not know what has changed in it.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import stat
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+
+from farmd.base.errors import FarmError, PeerError, reason
+from farmd.mirror.activitylog.extents import BLOCK_BYTES, BLOCKS_PER_EXTENT, EXTENT_BYTES, Bitmap, ExtentKind, Mark
+from farmd.mirror.activitylog.inode_paths import InodePaths, Unfindable, extents_of_names, names_of
+from farmd.mirror.activitylog.log_keeper import LogKeeper
+from farmd.mirror.activitylog.ranges import Range
+from farmd.mirror.datapath.beneath import DISK_ERRORS
+from farmd.mirror.datapath.native import excludes
+from farmd.mirror.resync.frames import FieldsOf, FrameSocket, Meta, MustCompareAll, Op, path_from
+from farmd.mirror.resync.pace import RateLimiter
+from farmd.mirror.resync.round import RoundSender, RoundWork
+from farmd.mirror.resync.steps import AFTER_FAILURE, ResyncStep, resync_steps
+
+_QUICK_S = 0.25
+"""If a round takes less than this many seconds and skips no file, the last round follows."""
+_FEW_BYTES, _FEW_EXTENTS = 32 << 20, 1024
+"""If the log names no more than this, the resync may skip to its last round: see `LogResync.has_little`."""
+_SYNC_BYTES = 512 << 20
+"""If a round sent more than this and skipped no file, both nodes sync their disks, and the log forgets the data.
+
+After an interruption, the next resync then need not send that data again.
+"""
+
+
+@dataclass(slots=True)
+class LogResyncResult:
+    """What a resync did. `frozen_s`: the longest time for which changes were frozen."""
+
+    rounds: int = 0
+    files: int = 0
+    bytes_moved: int = 0
+    frozen_s: float = 0.0
+    seconds: float = 0.0
+
+
+class LogResync:
+    """One resync over one connection. `run` blocks; call it once. `steps` calls the other public methods."""
+
+    def __init__(
+        self,
+        keeper: LogKeeper,
+        root: int,
+        link: FrameSocket,
+        rate_bytes_s: Callable[[], int],
+        freeze_s: float,
+        excluded: tuple[str, ...],
+    ) -> None:
+        """`rate_bytes_s`: the present limit while applications write; 0: none."""
+        self._keeper, self._root, self._link = keeper, root, link
+        self._rate_bytes_s, self._freeze_s, self._excluded = rate_bytes_s, freeze_s, excluded
+        self._limiter = RateLimiter(time.monotonic_ns())
+        self._frozen_at: float | None = None
+        """Since when changes are frozen."""
+        self._round_began = 0.0
+        self._sender: RoundSender
+        """The sender of the current round, or of the round that has just ended."""
+        self._work = RoundWork()
+        """What the next round must send besides what the log names."""
+        self.result = LogResyncResult()
+
+    def run(self, attach: Callable[[], None]) -> LogResyncResult:
+        """Make the target equal and call `attach`. Raises MustCompareAll, FarmError."""
+        began = time.monotonic()
+        actions: dict[ResyncStep, Callable[[], None]] = {
+            ResyncStep.RECEIVE_BITMAP: self._receive_bitmap,
+            ResyncStep.FIND_NAMES: self._find_names,
+            ResyncStep.TAKE: self._take,
+            ResyncStep.SEND: self._send,
+            ResyncStep.AWAIT_APPLIED: self._await_applied,
+            ResyncStep.SYNC_DISKS: self._sync_disks,
+            ResyncStep.FORGET_SENT: self._forget_sent,
+            ResyncStep.FREEZE: self._freeze,
+            ResyncStep.ATTACH: attach,
+            ResyncStep.THAW: self._thaw,
+            ResyncStep.GIVE_BACK: self._keeper.give_back,
+        }
+        try:
+            for step in resync_steps(self):
+                actions[step]()
+        except BaseException as error:
+            for step in AFTER_FAILURE:
+                actions[step]()
+            if isinstance(error, RecursionError) or (isinstance(error, OSError) and error.errno == errno.ENAMETOOLONG):
+                raise MustCompareAll(
+                    "the activity log",
+                    "directories are nested too deeply for a resync from this log",
+                    "farmd will compare everything",
+                ) from error
+            # A full comparison names the bad files. E2BIG: Linux cannot list that many extended attributes.
+            if isinstance(error, OSError) and error.errno in (*DISK_ERRORS, errno.E2BIG):
+                raise MustCompareAll(
+                    "this node's copy", "a file cannot be read", "farmd will compare everything"
+                ) from error
+            if isinstance(error, OSError):
+                cause = f"this node's copy cannot be read ({reason(error)})"
+                raise PeerError("the resync", cause, "See the kernel's log (`dmesg`)") from error
+            raise
+        with suppress(FarmError):
+            self._link.send(Op.ANSWER)  # From the primary, this means that the resync is over.
+            self._link.flush()
+        self.result.seconds = round(time.monotonic() - began, 4)
+        return self.result
+
+    # ---- what the order of steps depends on ----
+
+    def log_says_everything(self) -> bool:
+        """See `ResyncProgress`."""
+        return self._keeper.everything
+
+    def has_little(self) -> bool:
+        """See `ResyncProgress`. "Little" is at most `_FEW_EXTENTS` and `_FEW_BYTES`.
+
+        The answer is always no while `_work` is not empty, or while the log has an extent that is suspect, WHOLE or
+        NAME (see `ActivityLog.has_little`).
+
+        The last round ignores the rate limit. So before the first round, "little" is also at most what the rate limit
+        allows in `_QUICK_S`. Later rounds do not use this lower threshold: programs might write more than that during
+        every round, and the resync might never end.
+        """
+        rate = 0 if self.result.rounds else self._rate_bytes_s()
+        few_bytes = min(_FEW_BYTES, int(rate * _QUICK_S)) if rate else _FEW_BYTES
+        return self._work.empty and self._keeper.has_little(_FEW_EXTENTS, few_bytes // BLOCK_BYTES)
+
+    def was_quick(self) -> bool:
+        """See `ResyncProgress`."""
+        return time.monotonic() - self._round_began < _QUICK_S
+
+    def sent_much(self) -> bool:
+        """See `ResyncProgress`."""
+        return self._sender.content_bytes > _SYNC_BYTES
+
+    def is_complete(self) -> bool:
+        """See `ResyncProgress`."""
+        return self._work.empty
+
+    # ---- the steps ----
+
+    def _receive_bitmap(self) -> None:
+        self._link.flush()
+        op, meta, _ = self._link.receive()
+        if op is not Op.BITMAP:
+            raise PeerError("the peer", "it did not send its activity log", "Make sure that both run the same farmd")
+        if meta.get("everything"):
+            raise MustCompareAll(
+                "the target's log", "it says that anything may differ", "farmd will compare everything"
+            )
+        with FieldsOf("an activity log"):
+            files = {path_from(path): [_range(*each) for each in ranges] for path, ranges in meta["files"]}
+            self._work = RoundWork(_paths(meta["paths"]), _paths(meta["folders"]), files)
+
+    def _find_names(self) -> None:
+        work = self._work
+        if work.unknown_names:
+            paths, missing = names_of(self._root, work.unknown_names, lambda path: excludes(self._excluded, path))
+            if missing:
+                cause = f"farmd cannot find the paths of {len(missing)} changed files"
+                raise MustCompareAll("the activity log", cause, "farmd will compare everything")
+            work.found_by_search = paths - work.paths
+            work.paths |= paths
+            work.unknown_names.clear()
+        self._mark(work.paths)
+
+    def _mark(self, paths: set[bytes]) -> None:
+        """Put paths into this node's log before the target changes them.
+
+        The target's log names files by handle, and a file that this resync recreates gets a new handle. So after an
+        interruption the target's log might not name these paths.
+        """
+        if extents := list(extents_of_names(self._root, paths)):
+            with self._keeper.changing_for("the resync") as log:
+                for extent in extents:
+                    log.note_coarse(extent)
+
+    def _take(self) -> None:
+        self._round_began = time.monotonic()
+        frozen = self._frozen_at is not None
+        self._sender = RoundSender(
+            self._root, self._link, self._keeper.take(), frozen=frozen, paced=self._paced, excluded=self._excluded
+        )
+
+    def _send(self) -> None:
+        self._sender.send(self._work)
+
+    def _await_applied(self) -> None:
+        self._sender.await_applied()
+        self._work = self._sender.left
+        self.result.rounds += 1
+        self.result.files += self._sender.files
+        self.result.bytes_moved += self._sender.content_bytes
+
+    def _sync_disks(self) -> None:
+        self._sender.make_durable()
+
+    def _forget_sent(self) -> None:
+        self._keeper.await_tally(lambda: not self._link.is_aborted)
+        with self._keeper.changing_for("the resync") as log:
+            log.forget_sent()
+
+    def _freeze(self) -> None:
+        self._frozen_at = time.monotonic()
+        self._link.limit(self._freeze_s)
+        self._keeper.fs.freeze()
+
+    def _thaw(self) -> None:
+        if self._frozen_at is not None:
+            self._keeper.fs.thaw()
+            self._link.limit(None)
+            self.result.frozen_s = round(max(self.result.frozen_s, time.monotonic() - self._frozen_at), 4)
+            self._frozen_at = None
+
+    def _paced(self, size: int) -> None:
+        """`size` bytes were sent: wait as the rate demands, unless changes are frozen."""
+        if self._frozen_at is None and (rate := self._rate_bytes_s()):
+            self._limiter = self._limiter.filled(time.monotonic_ns(), rate).taken(size)
+            wait_ns = self._limiter.wait_ns(rate)
+            if wait_ns:
+                self._link.flush()
+                time.sleep(wait_ns / 1e9)
+
+
+def differences_by_path(root: int, bitmap: Bitmap) -> Meta:
+    """What the target's own log names, for the primary: as paths, because a file handle is valid on its own node only.
+
+    Files that are gone are left out: the log has the directory that they were in. A file that is marked as a whole is
+    listed with all its names, because the primary may have another file under any of them. Raises OSError.
+    """
+    everything: Meta = {"everything": True}
+    if bitmap.everything:
+        return everything
+    places = InodePaths(root, bitmap.last_seen)
+    files: dict[bytes, list[Range]] = {}
+    linked: set[bytes] = set()
+    try:
+        paths, folders = places.paths_and_folders(bitmap.marks)
+        for extent, mark in sorted(bitmap.marks.items()):
+            if (
+                extent.kind not in (ExtentKind.NAME, ExtentKind.NAMES)
+                and (found := places.inode(extent.handle)) is not None
+            ):
+                os.close(found.fd)
+                if extent.kind is ExtentKind.WHOLE:
+                    paths.add(found.path)
+                    if found.st.st_nlink > 1 and stat.S_ISREG(found.st.st_mode):
+                        linked.add(extent.handle)
+                elif not stat.S_ISREG(found.st.st_mode):
+                    # This mark covers only attributes. A directory in `paths` would be sent with everything below it.
+                    (folders if stat.S_ISDIR(found.st.st_mode) else paths).add(found.path)
+                else:
+                    ranges = files.setdefault(found.path, [])
+                    if extent.kind is ExtentKind.DATA:
+                        ranges.append(_marked_range(mark))
+        paths |= names_of(root, linked, lambda _: False)[0]
+    except (Unfindable, OSError) as error:
+        if isinstance(error, OSError) and error.errno != errno.ENAMETOOLONG:
+            raise
+        return everything
+    return {
+        "paths": [path.hex() for path in sorted(paths)],
+        "folders": [path.hex() for path in sorted(folders)],
+        "files": [[path.hex(), ranges] for path, ranges in sorted(files.items())],
+    }
+
+
+def _marked_range(mark: Mark) -> Range:
+    """The bytes of a file from the first to the last block that the mark of a DATA extent names."""
+    mask = mark.extent.full_mask if mark.compare else mark.mask
+    first, last = (mask & -mask).bit_length() - 1, mask.bit_length()
+    return (mark.extent.number * BLOCKS_PER_EXTENT + first) * BLOCK_BYTES, (last - first) * BLOCK_BYTES
+
+
+def _paths(hexes: list[str]) -> set[bytes]:
+    return {path_from(text, root=True) for text in hexes}
+
+
+def _range(offset: int, length: int) -> Range:
+    if not (0 <= offset < 1 << 62 and 0 <= length <= EXTENT_BYTES):
+        raise ValueError("an extent's offset or length is out of range")
+    return int(offset), int(length)

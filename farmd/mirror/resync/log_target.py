@@ -1,0 +1,356 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The target's side of a resync from the log: applies the primary's frames below the replicated directory.
+
+A hostile primary cannot reach anything else: no path is opened through a symlink or onto another mount, and contents
+are written to regular files only. During the resync the copy is a mixture of old and new files. Only the core decides
+when it is consistent again.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import stat
+from collections.abc import Callable
+
+from farmd.base.errors import PeerError
+from farmd.base.files import handles
+from farmd.base.files.durable import write_all
+from farmd.mirror.activitylog.extents import BLOCK_BYTES
+from farmd.mirror.activitylog.inode_paths import join
+from farmd.mirror.datapath import beneath
+from farmd.mirror.datapath.native import (
+    DIGEST_BYTES,
+    digest_blocks,
+    excludes,
+    lost_a_write,
+    make_directory,
+    punch,
+    write_keeping_holes,
+)
+from farmd.mirror.resync import attributes
+from farmd.mirror.resync.frames import MAX_DATA, FrameSocket, Meta, Op, path_from
+
+_DIRECTORY = os.O_RDONLY | os.O_DIRECTORY
+_MOST_MISSING = 100
+"""One answer names at most this many files that the target lacks."""
+_MOST_DIGESTS = MAX_DATA // DIGEST_BYTES
+_MOST_PATH_CHARS = 200
+_NEED_THEIR_PARENT = frozenset({Op.FOLDER, Op.SPECIAL, Op.INLINE, Op.LINK})
+"""Frames that make a name. If the target lacks the name's directory, it skips the frame and reports the directory."""
+
+
+class LogResyncTarget:
+    """Applies one resync. `run` blocks; `FrameSocket.abort` from another thread ends it."""
+
+    def __init__(
+        self, root: int, link: FrameSocket, on_first_change: Callable[[], None], excluded: tuple[str, ...] = ()
+    ) -> None:
+        """The primary must not name a path that the patterns in `excluded` match.
+
+        The target deletes an excluded path only together with a directory above it.
+        The target calls `on_first_change` before it first changes the copy.
+
+        An equal copy is not changed, except that stored zeros may become a hole.
+        """
+        self._on_first_change, self._has_changed = on_first_change, False
+        self._root, self._link, self._excluded = root, link, excluded
+        self._cached_parent: tuple[bytes, int] | None = None
+        self._file: tuple[int, Meta] | None = None
+        self._missing: list[str] = []
+        self._file_systems: list[int] = []
+        self._acts: dict[Op, Callable[[Meta, bytes], None]] = {
+            Op.REMOVE: self._remove_path,
+            Op.FOLDER: self._make_folder,
+            Op.SPECIAL: self._make_special,
+            Op.INLINE: self._write_inline,
+            Op.ALL_LINKS: self._unlink_if_other_file,
+            Op.LINK: self._hard_link,
+            Op.ASK: self._send_digests,
+            Op.FILE: self._begin_file,
+            Op.DATA: self._write_data,
+            Op.ZERO: self._make_hole,
+            Op.END: self._end_file,
+            Op.META: self._set_attributes,
+            Op.CONFIRM: self._confirm,
+        }
+
+    def run(self, differences: Meta) -> None:
+        """Send `differences`, from this node's own log, then apply frames until the primary ends. Raises PeerError."""
+        self._link.send(Op.BITMAP, differences)
+        self._link.flush()
+        try:
+            with beneath.file_systems(self._root) as self._file_systems:
+                self._apply_all()
+        except PeerError:
+            raise
+        except Exception as error:  # a hostile frame may raise anything
+            text = f"the secondary could not make a change: {str(error) or type(error).__name__}"
+            self._link.send(Op.FAILED, {"text": text})
+            self._link.flush()
+            raise PeerError("the resync", text, "It is tried again") from error
+        finally:
+            self._forget_parent()
+            if self._file is not None:
+                os.close(self._file[0])
+
+    def _apply_all(self) -> None:
+        while True:
+            op, meta, data = self._link.receive()
+            if op is Op.ANSWER:  # the resync is over
+                return
+            if op not in self._acts:
+                raise ValueError(f"the primary may not send frame {op}")
+            try:
+                if op not in _NEED_THEIR_PARENT or self._expect_parent_of(self._path(meta["p"], root=op is Op.FOLDER)):
+                    self._acts[op](meta, data)
+            except OSError as error:
+                if "p" in meta:  # Name the file: it may be one that this file system cannot hold.
+                    error.filename = os.fsdecode(bytes.fromhex(meta["p"]))[-_MOST_PATH_CHARS:]
+                raise
+
+    # ---- names ----
+
+    def _expect_parent_of(self, path: bytes) -> bool:
+        """Whether the directory of `path` is there. If not, it is noted as missing."""
+        with beneath.SuppressGone():
+            self._parent(path)
+            return True
+        self._note_missing(os.path.dirname(path).hex())
+        return False
+
+    def _remove_path(self, meta: Meta, _: bytes) -> None:
+        self._clear(self._path(meta["p"]))
+
+    def _make_folder(self, meta: Meta, _: bytes) -> None:
+        path = self._path(meta["p"], root=True)
+        st = self._stat(path)
+        if st is None or not stat.S_ISDIR(st.st_mode):
+            if meta.get("expected"):
+                self._note_missing(meta["p"])
+                return
+            self._make_way(path)
+            make_directory(self._parent(path), _name(path))
+        if "names" in meta:
+            self._keep_only(path, {bytes.fromhex(name) for name in meta["names"]})
+
+    def _keep_only(self, path: bytes, names: set[bytes]) -> None:
+        with handles.scoped(beneath.open_below(self._root, path, _DIRECTORY)) as fd:
+            for name in map(os.fsencode, os.listdir(fd)):
+                if name not in names and not excludes(self._excluded, join(path, name)):
+                    self._begin_change()
+                    self._forget_parent()
+                    beneath.remove_at(fd, name)
+
+    def _make_special(self, meta: Meta, _: bytes) -> None:
+        path, mode = self._path(meta["p"]), int(meta["mode"])
+        name, st = _name(path), self._stat(path)
+        same = st is not None and stat.S_IFMT(st.st_mode) == stat.S_IFMT(mode) and st.st_rdev == meta["rdev"]
+        same = same and st is not None and st.st_nlink <= meta["n"]
+        if same and stat.S_ISLNK(mode):
+            same = os.readlink(name, dir_fd=self._parent(path)) == bytes.fromhex(meta["to"])
+        if not same:
+            self._make_way(path)
+            if stat.S_ISLNK(mode):
+                os.symlink(bytes.fromhex(meta["to"]), name, dir_fd=self._parent(path))
+            else:
+                os.mknod(name, mode, meta["rdev"], dir_fd=self._parent(path))
+        self._set_attributes(meta, b"")
+
+    def _unlink_if_other_file(self, meta: Meta, _: bytes) -> None:
+        """If the file here also has names that the primary does not list, it is another file: remove only this name."""
+        path = self._path(meta["p"])
+        names = {path, *map(self._path, meta["names"])}
+        st = self._stat(path)
+        if st is None or stat.S_ISDIR(st.st_mode):
+            return
+        if sum(self._is_at(name, st) for name in names) < st.st_nlink:
+            self._clear(path)
+
+    def _is_at(self, path: bytes, st: os.stat_result) -> bool:
+        there = self._stat(path)
+        return there is not None and os.path.samestat(there, st)
+
+    def _hard_link(self, meta: Meta, _: bytes) -> None:
+        path, to = self._path(meta["p"]), self._path(meta["to"])
+        wanted = self._stat(to)
+        if wanted is None or stat.S_ISDIR(wanted.st_mode):
+            self._note_missing(meta["to"])
+            return
+        if self._is_at(path, wanted):
+            return
+        self._make_way(path)
+        with handles.scoped(beneath.open_below(self._root, os.path.dirname(to), os.O_PATH | os.O_DIRECTORY)) as folder:
+            name = _name(path)
+            os.link(_name(to), name, src_dir_fd=folder, dst_dir_fd=self._parent(path), follow_symlinks=False)
+
+    # ---- files ----
+
+    def _write_inline(self, meta: Meta, data: bytes) -> None:
+        with handles.scoped(self._open_or_make(self._path(meta["p"]), meta["n"])) as fd:
+            if os.fstat(fd).st_size != len(data) or os.pread(fd, len(data) + 1, 0) != data:
+                self._begin_change()
+                write_all(fd, data, 0)
+                os.ftruncate(fd, len(data))
+            self._give_attributes(fd, meta)
+
+    def _send_digests(self, meta: Meta, _: bytes) -> None:
+        wanted = [(offset, -(-length // BLOCK_BYTES)) for offset, length in meta["r"]]
+        counts = [count for _, count in wanted]
+        if min(counts, default=0) < 0 or sum(counts) > _MOST_DIGESTS:
+            raise ValueError("the primary asked for an invalid number of digests")
+        if (fd := self._open(meta)) is None:
+            self._answer({"missing": True})
+            return
+        with handles.scoped(fd):
+            digests = [digest_blocks(fd, offset, count, BLOCK_BYTES) for offset, count in wanted]
+            counts = [len(each) // DIGEST_BYTES for each in digests]
+            self._answer({"size": os.fstat(fd).st_size, "counts": counts}, b"".join(digests))
+
+    def _begin_file(self, meta: Meta, _: bytes) -> None:
+        self._end_file({}, b"")
+        if (fd := self._open(meta)) is None:
+            self._note_missing(meta["p"])
+            return
+        self._file = (fd, meta)
+        if os.fstat(fd).st_size != meta["size"]:
+            self._begin_change()
+            os.ftruncate(fd, meta["size"])
+
+    def _write_data(self, meta: Meta, data: bytes) -> None:
+        if self._file is None:
+            return
+        fd, offset = self._file[0], int(meta["o"])
+        if self._has_changed or os.pread(fd, len(data), offset) != data:
+            self._begin_change()
+            write_keeping_holes(fd, data, offset)
+
+    def _make_hole(self, meta: Meta, _: bytes) -> None:
+        if self._file is None:
+            return
+        fd, offset, length = self._file[0], int(meta["o"]), int(meta["l"])
+        if offset < 0 or not 0 < length < (1 << 63) - offset:
+            raise ValueError("a hole's offset or length is out of range")
+        # ENXIO: the file has no data from `offset` on. Punch no hole then: that would free preallocated space.
+        with beneath.SuppressGone(errno.ENXIO):
+            if os.lseek(fd, offset, os.SEEK_DATA) < offset + length:
+                self._begin_change()
+                punch(fd, offset, length)
+
+    def _end_file(self, _: Meta, __: bytes) -> None:
+        if self._file is not None:
+            (fd, meta), self._file = self._file, None
+            with handles.scoped(fd):
+                self._give_attributes(fd, meta)
+
+    def _set_attributes(self, meta: Meta, _: bytes) -> None:
+        with beneath.opened(self._root, self._path(meta["p"], root=True), os.O_PATH) as fd:
+            if fd is None:
+                self._note_missing(meta["p"])
+            else:
+                self._give_attributes(fd, meta)
+
+    def _give_attributes(self, fd: int, meta: Meta) -> None:
+        if self._has_changed or attributes.read(fd, os.fstat(fd)) != meta["a"]:
+            self._begin_change()
+            attributes.apply(fd, meta["a"])
+
+    def _confirm(self, meta: Meta, _: bytes) -> None:
+        self._end_file({}, b"")
+        if meta.get("durable"):
+            beneath.sync_each(self._file_systems)
+        missing, self._missing = self._missing, []
+        self._answer({"missing": missing[:_MOST_MISSING], "more": len(missing) > _MOST_MISSING})
+
+    # ---- inside ----
+
+    def _begin_change(self) -> None:
+        """Call this before every change to the copy."""
+        if not self._has_changed:
+            self._on_first_change()
+            self._has_changed = True
+
+    def _path(self, text: str, *, root: bool = False) -> bytes:
+        path = path_from(text, root=root)
+        if excludes(self._excluded, path):
+            raise ValueError(f"{os.fsdecode(path)!r} is not replicated here")
+        return path
+
+    def _note_missing(self, path: str) -> None:
+        if len(self._missing) <= _MOST_MISSING and path not in self._missing:
+            self._missing.append(path)
+
+    def _answer(self, meta: Meta, data: bytes = b"") -> None:
+        self._link.send(Op.ANSWER, meta, data)
+        self._link.flush()
+
+    def _parent(self, path: bytes) -> int:
+        """A descriptor of the directory that contains `path`. It is cached, so the caller must not close it."""
+        folder = os.path.dirname(path)
+        if self._cached_parent is None or self._cached_parent[0] != folder:
+            fd = beneath.open_below(self._root, folder, _DIRECTORY)
+            self._forget_parent()
+            self._cached_parent = (folder, fd)
+        return self._cached_parent[1]
+
+    def _forget_parent(self) -> None:
+        if self._cached_parent is not None:
+            os.close(self._cached_parent[1])
+            self._cached_parent = None
+
+    def _stat(self, path: bytes) -> os.stat_result | None:
+        with beneath.SuppressGone():
+            if not path:
+                return os.fstat(self._root)
+            return os.stat(_name(path), dir_fd=self._parent(path), follow_symlinks=False)
+        return None
+
+    def _make_way(self, path: bytes) -> None:
+        """Remove whatever is at `path`, so that the caller can make a file or directory there."""
+        self._begin_change()
+        self._clear(path)
+
+    def _clear(self, path: bytes) -> None:
+        """Remove whatever is at `path`."""
+        st = self._stat(path)
+        if st is not None:
+            self._begin_change()
+            parent = self._parent(path)
+            beneath.remove_at(parent, _name(path))
+            if stat.S_ISDIR(st.st_mode):
+                self._forget_parent()
+
+    def _open(self, meta: Meta) -> int | None:
+        """Open the regular file that the frame names; make it if `whole` says so. None: it is not there.
+
+        Without `whole`, a file with another link count than the primary's counts as missing: it is not the same file.
+        """
+        path, link_count = self._path(meta["p"]), meta["n"]
+        with beneath.SuppressGone():
+            if meta["whole"]:
+                return self._open_or_make(path, link_count)
+            st = self._stat(path)
+            if st is not None and stat.S_ISREG(st.st_mode) and st.st_nlink == link_count:
+                return self._open_existing(path)
+        return None
+
+    def _open_existing(self, path: bytes) -> int:
+        """Open a regular file. Raises EIO if the page cache may show other contents than the disk has."""
+        fd = beneath.open_below(self._root, path, os.O_RDWR)
+        if lost_a_write(fd):
+            os.close(fd)
+            raise OSError(errno.EIO, os.strerror(errno.EIO))
+        return fd
+
+    def _open_or_make(self, path: bytes, link_count: int) -> int:
+        """Open the regular file at `path`, or make it. A file with more than `link_count` links is replaced."""
+        st = self._stat(path)
+        if st is not None and stat.S_ISREG(st.st_mode) and st.st_nlink <= link_count:
+            return self._open_existing(path)
+        self._make_way(path)
+        flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
+        return os.open(_name(path), flags, 0o600, dir_fd=self._parent(path))
+
+
+def _name(path: bytes) -> bytes:
+    return os.path.basename(path)

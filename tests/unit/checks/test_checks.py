@@ -1,0 +1,586 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Every kind of check against something real on this machine: well, not well, and back."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import os
+import signal
+import ssl
+import subprocess
+import sys
+import time
+from collections.abc import AsyncIterator, Callable, Coroutine
+from dataclasses import replace
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Any, cast
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from farmd.base.errors import KernelError
+from farmd.checks import looping
+from farmd.checks import watch as watching
+from farmd.checks.dns import DnsCheck, addresses
+from farmd.checks.kinds import build
+from farmd.checks.looping import LoopingScript
+from farmd.checks.probe import CheckContext, CheckFailed, ComingBack, ModuleProbe
+from farmd.checks.watch import CHECK_TRANSITIONS, CheckWatch, LookPace, Steadiness
+from farmd.config.module.values import CheckKind, ModuleCheck
+from farmd.host import systemd
+from farmd.host.cgroups import ControlGroup
+from farmd.joining.certificates import make_authority, make_server
+from farmd.model.resources import ResourceState
+from farmd.model.rules import at_port
+from tests.sim.arrows import differences, gone
+from tests.unit import farms
+
+pytestmark = pytest.mark.root
+
+
+def look(kind: CheckKind, target: str, around: CheckContext | None = None, **settings: Any) -> str:
+    """What one look says; its failure begins with "failed: "."""
+    check = build(ModuleCheck(kind, "x", target, **settings), around or CheckContext())
+    return asyncio.run(said(check))
+
+
+async def said(check: ModuleProbe) -> str:
+    try:
+        async with asyncio.timeout(5):
+            return await check.look()
+    except CheckFailed as error:
+        return f"failed: {error}"
+
+
+def served(
+    answer: bytes,
+    test: Callable[[int], Coroutine[Any, Any, None]],
+    tls: ssl.SSLContext | None = None,
+    *,
+    greets: bool = False,
+) -> None:
+    """Run `test` beside a server that sends `answer` to whoever asks, or to whoever comes (`greets`)."""
+
+    async def reply(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.suppress(OSError):
+            if not greets:
+                await reader.read(1000)
+            writer.write(answer)
+            await writer.drain()
+        writer.close()
+
+    async def run() -> None:
+        server = await asyncio.start_server(reply, "127.0.0.1", 0, ssl=tls)
+        async with server:
+            await test(server.sockets[0].getsockname()[1])
+
+    asyncio.run(run())
+
+
+def test_tcp() -> None:
+    async def test(port: int) -> None:
+        assert "accepts" in await said(build(ModuleCheck(CheckKind.TCP, "x", f"127.0.0.1:{port}"), CheckContext()))
+
+    served(b"", test)
+    assert look(CheckKind.TCP, "127.0.0.1:1") == "failed: nothing listens on 127.0.0.1:1"
+
+
+def test_a_check_of_a_vip_that_a_balancer_outside_has_asks_this_server() -> None:
+    config = farms.config()
+    me = replace(config.me, addresses=(ip_address("127.0.0.1"),))
+    around = CheckContext(reached=replace(config, me=me, outside_vips=frozenset(config.vips)).reached)
+
+    async def test(port: int) -> None:
+        for vip in config.vips:
+            place = at_port(vip, str(port))
+            assert "accepts" in await said(build(ModuleCheck(CheckKind.TCP, "x", place), around))
+            assert "200 in" in await said(build(ModuleCheck(CheckKind.HTTP, "x", f"http://{place}/"), around))
+
+    served(b"HTTP/1.1 200 OK\r\n\r\n", test)
+
+
+@pytest.mark.parametrize(
+    ("answer", "settings", "expected"),
+    [
+        (b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello", {}, "200 in"),
+        (b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello", {"text": "hello"}, "200 in"),
+        (b"HTTP/1.1 200 OK\r\n\r\nhello", {"text": "hello"}, "200 in"),
+        (b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello", {"text": "bye"}, "does not contain 'bye'"),
+        (b"HTTP/1.1 503 No\r\nContent-Length: 0\r\n\r\n", {}, "answered 503"),
+        (b"HTTP/1.1 404 No\r\nContent-Length: 0\r\n\r\n", {"status": 404}, "404 in"),
+        (b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n", {"slow_s": 1e-9}, "took"),
+        (b"SSH-2.0\r\n\r\n", {}, "gave no answer to HTTP"),
+        (b"", {}, "gave no answer to HTTP"),
+    ],
+)
+def test_http(answer: bytes, settings: dict[str, Any], expected: str) -> None:
+    async def test(port: int) -> None:
+        check = ModuleCheck(CheckKind.HTTP, "x", f"http://127.0.0.1:{port}/a?b", **settings)
+        assert expected in await said(build(check, CheckContext()))
+
+    served(answer, test)
+
+
+@pytest.mark.parametrize(
+    ("answer", "expected"),
+    [
+        (b"R\0\0\0\x08\0\0\0\x0a", "takes clients"),
+        (b"R\0\0\0\x08\0\0\0\0Z\0\0\0\x05I", "takes clients"),
+        (b"E\0\0\0\x12C28000\0Mwho?\0\0", "takes clients"),
+        (b"R\0\0\0\x08\0\0\0\0E\0\0\0\x12C57P03\0Mwait\0\0", "failed: PostgreSQL says: wait"),
+        (b"", "closes connections"),
+        (b"HTTP/1.1 400 Bad Request\r\n\r\n", "closes connections"),
+    ],
+)
+def test_postgresql(answer: bytes, expected: str) -> None:
+    async def test(port: int) -> None:
+        check = ModuleCheck(CheckKind.TCP, "x", f"127.0.0.1:{port}", speaks="postgresql")
+        assert expected in await said(build(check, CheckContext()))
+
+    served(answer, test)
+
+
+@pytest.mark.parametrize(
+    ("answer", "expected"),
+    [
+        (b"\x5a\0\0\0\x0a10.11.6-MariaDB\0", "takes clients"),
+        (b"\x17\0\0\0\xff\x10\x04Too many connections", "takes clients"),
+        (b"\x10\0\0\0\xff\x69\x04Host is blocked", "failed: MySQL says: Host is blocked"),
+        (b"", "closes connections"),
+    ],
+)
+def test_mysql(answer: bytes, expected: str) -> None:
+    async def test(port: int) -> None:
+        check = ModuleCheck(CheckKind.TCP, "x", f"127.0.0.1:{port}", speaks="mysql")
+        assert expected in await said(build(check, CheckContext()))
+
+    served(answer, test, greets=True)
+
+
+def test_a_mysql_that_knows_no_account_at_the_callers_address_has_answered() -> None:
+    """With `skip-name-resolve` it says that of 127.0.0.1, too."""
+
+    async def test(port: int) -> None:
+        check = ModuleCheck(CheckKind.TCP, "x", f"127.0.0.1:{port}", speaks="mysql")
+        assert "takes clients" in await said(build(check, CheckContext(from_afar=True)))
+        assert "takes clients" in await said(build(check, CheckContext()))
+
+    served(b"\x15\0\0\0\xff\x6a\x04Host is not allowed", test, greets=True)
+
+
+def test_a_postgresql_that_recovers_from_a_crash_gets_time() -> None:
+    async def test(port: int) -> None:
+        with pytest.raises(ComingBack):
+            await build(
+                ModuleCheck(CheckKind.TCP, "x", f"127.0.0.1:{port}", speaks="postgresql"), CheckContext()
+            ).look()
+
+    served(b"E\0\0\0\x12C57P03\0Mwait\0\0", test)
+
+
+def test_a_service_whose_process_lives_is_well_although_systemd_does_not_answer(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Else `systemctl daemon-reexec` restarts a healthy database."""
+    check = build(ModuleCheck(CheckKind.SERVICE, "x", "db"), CheckContext())
+    silent = KernelError("systemd", "it does not answer", "Wait")
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as main:
+        runs = Mock(main_pid=main.pid, active="active", has_job=False, runs=True)
+        monkeypatch.setattr(systemd, "show", AsyncMock(side_effect=[runs, silent, silent]))
+        assert [asyncio.run(said(check)) for _ in range(2)] == [f"db runs as process {main.pid}"] * 2
+    with pytest.raises(KernelError):
+        asyncio.run(said(check))
+
+
+def test_a_port_without_tls_is_no_https() -> None:
+    async def test(port: int) -> None:
+        check = ModuleCheck(CheckKind.HTTP, "x", f"https://127.0.0.1:{port}/")
+        assert "speaks no TLS" in await said(build(check, CheckContext()))
+
+    served(b"HTTP/1.1 200 OK\r\n\r\n", test)
+
+
+def test_a_certificate_that_ends_soon(tmp_path: Path) -> None:
+    (tmp_path / "pem").write_text("".join(make_server(*make_authority("web"), "web", "127.0.0.1")))
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(tmp_path / "pem")
+
+    async def test(port: int) -> None:
+        check = ModuleCheck(CheckKind.HTTP, "x", f"https://127.0.0.1:{port}/", certificate_s=3600)
+        assert "200 in" in await said(build(check, CheckContext()))
+        check = replace(check, certificate_s=100 * 365 * 86400)
+        assert f"the certificate of 127.0.0.1:{port} ends on 2" in await said(build(check, CheckContext()))
+
+    served(b"HTTP/1.1 200 OK\r\n\r\n", test, tls)
+
+
+def test_processes_are_counted_by_name_and_command_line() -> None:
+    with subprocess.Popen(["sleep", "54321"]) as process:
+        time.sleep(0.2)
+        assert look(CheckKind.PROCESS, "sleep", arguments="54321") == "1 process sleep"
+        assert "more than 0" in look(CheckKind.PROCESS, "sleep", arguments="54321", at_least=0, at_most=0)
+        assert "fewer than 2" in look(CheckKind.PROCESS, "sl..p", arguments="54321", at_least=2)
+        process.kill()
+    time.sleep(0.2)
+    assert look(CheckKind.PROCESS, "sleep", arguments="54321") == "failed: no process sleep runs"
+
+
+@pytest.mark.parametrize("address", ["127.0.0.1", "::1"])
+def test_an_address_answers_pings_and_is_here(address: str) -> None:
+    assert look(CheckKind.PING, address) == f"{address} answers"
+    assert look(CheckKind.ADDRESS, address) == f"this server has {address}"
+
+
+def test_an_address_that_is_elsewhere() -> None:
+    assert look(CheckKind.ADDRESS, "192.0.2.77") == "failed: this server does not have 192.0.2.77"
+
+
+def test_interfaces() -> None:
+    assert look(CheckKind.INTERFACE, "lo") == "lo has a carrier"
+    assert look(CheckKind.INTERFACE, "none0") == "failed: there is no interface none0"
+    assert "the server has no interface with 192.0.2.77" in look(CheckKind.INTERFACE, "192.0.2.77")
+
+
+def test_scripts(tmp_path: Path) -> None:
+    script = tmp_path / "look"
+    script.write_text('#!/bin/sh\necho first; echo "$2 $WHO"; exit $1\n')
+    script.chmod(0o755)
+    around = CheckContext(tmp_path, {"WHO": "me"})
+
+    assert look(CheckKind.SCRIPT, "look", around, arguments="0 well") == "well me"
+    assert look(CheckKind.SCRIPT, "look", around, arguments="3 'queue full'") == "failed: look says: queue full me"
+    assert "cannot be run" in look(CheckKind.SCRIPT, "other", around)
+
+
+def test_a_script_is_heard_to_its_end(tmp_path: Path) -> None:
+    """It says more than a pipe holds, in pieces, and leaves a process behind that keeps the pipe open."""
+    script = tmp_path / "look"
+    script.write_text("#!/bin/sh\nsleep 54322 &\necho first; sleep 0.2; seq 100000; echo last\n")
+    script.chmod(0o755)
+
+    assert look(CheckKind.SCRIPT, "look", CheckContext(tmp_path, {})) == "last"
+
+
+def test_another_module() -> None:
+    states = {"db": "UP (Ready)", "web": "WAIT (NotReady)"}
+    around = CheckContext(module_state=states.__getitem__)
+
+    assert look(CheckKind.MODULE, "db", around) == "module db is UP (Ready)"
+    assert look(CheckKind.MODULE, "web", around) == "failed: module web is WAIT (NotReady)"
+
+
+ANSWER = bytes.fromhex(
+    "8180 0001 0001 0000 0000"  # an answer without an error: one question, one record
+    "0161 00 0001 0001"  # a, A, IN
+    "c00c 0001 0001 00000005 0004 c0000207"  # the same name: 192.0.2.7
+)
+
+
+class _NameServer(asyncio.DatagramProtocol):
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = transport
+
+    def datagram_received(self, data: bytes, source: Any) -> None:
+        cast(asyncio.DatagramTransport, self._transport).sendto(data[:2] + ANSWER, source)
+
+
+@contextlib.asynccontextmanager
+async def name_server() -> AsyncIterator[int]:
+    loop = asyncio.get_running_loop()
+    transport, _ = await loop.create_datagram_endpoint(_NameServer, ("127.0.0.1", 0))
+    yield transport.get_extra_info("sockname")[1]
+    transport.close()
+    await asyncio.sleep(0)  # The loop closes the socket in its next turn.
+
+
+def test_name_servers() -> None:
+    async def run() -> None:
+        async with name_server() as port:
+            assert await said(DnsCheck("a", "127.0.0.1", port, "192.0.2.7")) == "127.0.0.1 answers for a"
+            assert "says 192.0.2.7 for a, not 192.0.2.8" in await said(DnsCheck("a", "127.0.0.1", port, "192.0.2.8"))
+        assert "does not answer" in await said(DnsCheck("a", "127.0.0.1", port, None))
+
+    asyncio.run(run())
+    with pytest.raises(CheckFailed, match="no such name"):
+        addresses(b"\0\0\x81\x83" + bytes(8))
+
+
+# -- the loop around a check ------------------------------------------------------------------------------------------
+
+
+def test_a_state_needs_some_looks_in_a_row() -> None:
+    looks = [True, True, False, False, True, False, False, False, True, True]
+
+    with gone(Steadiness, "state") as ways:
+        steady = Steadiness(rise=2, fall=3)
+        states = [str(steady.add(good)) for good in looks]
+        assert str(Steadiness(rise=2, fall=1).add(False)) == "down"
+
+    assert states == ["init", "up", "up", "up", "up", "up", "up", "down", "down", "up"]
+    assert differences(CHECK_TRANSITIONS, ways) == []
+
+
+class Scripted(ModuleProbe):
+    """Answers what a test says."""
+
+    def __init__(self) -> None:
+        self.says: Exception | None = None
+        self.hangs = False
+        self.looks = 0
+        self.event = asyncio.Event()
+
+    async def look(self) -> str:
+        self.looks += 1
+        if self.hangs:
+            await asyncio.sleep(100)
+        if self.says is not None:
+            raise self.says
+        return "well"
+
+    async def changed(self) -> None:
+        await self.event.wait()
+        self.event.clear()
+
+
+async def until(condition: Callable[[], bool]) -> None:
+    async with asyncio.timeout(10):
+        while not condition():  # noqa: ASYNC110 - what is waited for is the code's own state
+            await asyncio.sleep(0.005)
+
+
+def test_a_check_that_hangs_or_breaks_is_a_failed_check() -> None:
+    async def run() -> None:
+        check = Scripted()
+        watch = CheckWatch(check, LookPace(60.0, 0.05, 1, 1), lambda: None)
+        await until(lambda: watch.state is ResourceState.UP)
+
+        check.hangs = True
+        check.event.set()
+        await until(lambda: watch.state is ResourceState.DOWN)
+        assert watch.text == "it gave no answer within 0.05 s"
+
+        check.hangs, check.says = False, RuntimeError("boom")
+        check.event.set()
+        await until(lambda: "boom" in watch.text)
+        watch.stop()
+
+    asyncio.run(run())
+
+
+def test_a_checker_that_stands_still_or_says_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The first one is started again. The second one may speak only if something is wrong."""
+    monkeypatch.setattr(looping, "_LOOK_S", 0.1)
+    monkeypatch.setattr(looping, "_AGAIN_S", 0.0)
+    (script := tmp_path / "look").write_text(f"#!/bin/sh\necho >> {tmp_path}/runs\nexec sleep 60\n")
+    script.chmod(0o755)
+    group = ControlGroup(f"test-{os.getpid()}")
+
+    async def run() -> None:
+        checker = LoopingScript([str(script)], group, {"PATH": os.environ["PATH"]}, lambda: None)
+        runs = tmp_path / "runs"
+        await until(lambda: runs.exists() and bool(group.processes()))
+        assert checker.text == "look has not said anything yet"
+        monkeypatch.setattr(looping, "_SILENT_S", 0.0)
+        await until(lambda: checker.good is True)
+        for process in group.processes():
+            os.kill(process, signal.SIGSTOP)
+        await until(lambda: len(runs.read_text()) > 1)
+        checker.set(ResourceState.DOWN)
+        assert checker.good is False
+        checker.stop()
+
+        # What was just started need not be well at once, but soon.
+        monkeypatch.setattr(looping, "_SILENT_S", 60.0)
+        checker = LoopingScript([str(script)], group, {"PATH": os.environ["PATH"]}, lambda: None, 0.3)
+        checker.set(ResourceState.DOWN)
+        assert (checker.good, checker.state) == (None, ResourceState.INIT)
+        await until(lambda: checker.good is False)
+        checker.stop()
+
+    try:
+        asyncio.run(run())
+    finally:
+        asyncio.run(group.kill())
+        group.remove()
+
+
+@pytest.mark.parametrize(
+    "lack",
+    [
+        OSError(errno.EMFILE, "Too many open files"),
+        OSError(errno.EAGAIN, "fork"),
+        RuntimeError("can't start new thread"),
+    ],
+    ids=["descriptors", "processes", "threads"],
+)
+def test_what_farmd_itself_lacks_is_no_fault_of_the_application(
+    lack: Exception, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(watching, "_LACK_S", 0.001)
+
+    async def run() -> None:
+        check = Scripted()
+        watch = CheckWatch(check, LookPace(0.001, 1.0, 1, 1), lambda: None)
+        await until(lambda: watch.state is ResourceState.UP)
+
+        refused = CheckFailed("it cannot be reached")
+        refused.__context__ = lack
+        check.says = refused
+        check.event.set()
+        await until(lambda: "farmd cannot run the check" in watch.text)
+        assert watch.state is ResourceState.UP
+
+        check.says = CheckFailed("it cannot be reached")
+        await until(lambda: watch.state is ResourceState.DOWN)
+        watch.stop()
+
+    asyncio.run(run())
+
+
+def test_a_farmd_that_stood_still_does_not_blame_the_application() -> None:
+    class Timed(ModuleProbe):
+        """Takes the application for slow if the look itself took long."""
+
+        asked = 0
+
+        async def look(self) -> str:
+            began_s = time.monotonic()
+            self.asked += 1
+            await asyncio.sleep(0.02)
+            if time.monotonic() - began_s > 0.2:
+                raise CheckFailed("the answer took long")
+            return "well"
+
+    async def run(timeout_s: float) -> None:
+        news: list[str] = []
+        check = Timed()
+        watch = CheckWatch(check, LookPace(0.05, timeout_s, 1, 1), lambda: news.append(watch.text))
+        for looks in (0, 1):
+            while check.asked == looks:  # noqa: ASYNC110 - what is waited for is the code's own state
+                await asyncio.sleep(0.005)
+            time.sleep(0.3)  # noqa: ASYNC251 - farmd reads a long configuration
+        await until(lambda: watch.good is not None)
+        watch.stop()
+        assert news == ["well"]
+
+    asyncio.run(run(10.0))
+    asyncio.run(run(0.25))
+
+
+def test_what_hangs_is_found_at_once_also_where_farmd_often_stands_still() -> None:
+    class Hangs(ModuleProbe):
+        asked = 0
+
+        async def look(self) -> str:
+            self.asked += 1
+            while True:
+                time.sleep(0.03)  # noqa: ASYNC251 - a busy server
+                await asyncio.sleep(0.07)
+
+    async def run() -> None:
+        check = Hangs()
+        watch = CheckWatch(check, LookPace(0.05, 1.0, 1, 1), lambda: None)
+        await until(lambda: watch.good is not None)
+        watch.stop()
+        assert (watch.good, check.asked) == (False, 1)
+
+    asyncio.run(run())
+
+
+def test_what_was_just_started_may_take_a_while() -> None:
+    """Without that an application that takes ten seconds to listen is started again and again."""
+    answers = [CheckFailed("nothing listens")] * 4 + ["well"]
+
+    class Slow(ModuleProbe):
+        async def look(self) -> str:
+            answer = answers.pop(0) if len(answers) > 1 else answers[0]
+            if isinstance(answer, Exception):
+                raise answer
+            return answer
+
+    async def run(first_s: float) -> set[ResourceState]:
+        states: set[ResourceState] = set()
+        watch = CheckWatch(Slow(), LookPace(0.05, 1.0, 1, 1, first_s), lambda: states.add(watch.state))
+        await until(lambda: watch.good is True)
+        watch.stop()
+        return states
+
+    assert ResourceState.DOWN not in asyncio.run(run(60.0))
+    answers[:0] = [CheckFailed("nothing listens")] * 4
+    assert ResourceState.DOWN in asyncio.run(run(0.0))
+
+
+def test_a_service_that_is_restarted_by_hand_has_time_to_come_back() -> None:
+    async def run() -> None:
+        news: list[tuple[bool | None, ResourceState]] = []
+        check = Scripted()
+        watch = CheckWatch(check, LookPace(60.0, 1.0, 1, 1), lambda: news.append((watch.good, watch.state)))
+        await until(lambda: watch.state is ResourceState.UP)
+
+        check.says = ComingBack("nginx.service is activating")
+        check.event.set()
+        await until(lambda: watch.good is False)
+        await asyncio.sleep(0.2)
+        check.says = None
+        await until(lambda: watch.good is True)
+        watch.stop()
+
+        assert news == [(True, "up"), (False, "up"), (True, "up")]
+
+    asyncio.run(run())
+
+
+def test_what_does_not_come_back_is_looked_at_as_seldom_as_anything(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(watching, "_PATIENCE_S", 0.1)
+
+    async def run() -> None:
+        check = Scripted()
+        check.says = ComingBack("no process runs")
+        watch = CheckWatch(check, LookPace(60.0, 1.0, 1, 1), lambda: None)
+        await until(lambda: watch.state is ResourceState.DOWN)
+        looks = check.looks
+        await asyncio.sleep(0.3)
+        watch.stop()
+        assert check.looks == looks
+
+    asyncio.run(run())
+
+
+def test_a_process_that_comes_after_its_start_script_has_not_failed() -> None:
+    """`program &` in a script: the shell is there first, or a wrapper that takes a moment."""
+
+    async def run() -> None:
+        states = set()
+        check = build(ModuleCheck(CheckKind.PROCESS, "x", "sleep", arguments="87654"), CheckContext())
+        watch = CheckWatch(check, LookPace(60.0, 1.0, 1, 1), lambda: states.add(watch.state))
+        await until(lambda: watch.good is False)
+        process = await asyncio.create_subprocess_exec("sleep", "87654")
+        await until(lambda: watch.good is True)
+        process.kill()
+        await process.wait()
+        await until(lambda: watch.state is ResourceState.DOWN)
+        watch.stop()
+        assert states == {ResourceState.INIT, ResourceState.UP, ResourceState.DOWN}
+
+    asyncio.run(run())
+
+
+def test_the_end_of_a_process_is_known_at_once() -> None:
+    process = subprocess.Popen([sys.executable, "-c", "import time; time.sleep(987)"])
+
+    async def run() -> None:
+        await asyncio.sleep(0.2)
+        check = build(ModuleCheck(CheckKind.PROCESS, "x", "python.*", arguments="sleep.987"), CheckContext())
+        watch = CheckWatch(check, LookPace(60.0, 1.0, 1, 1), lambda: None)
+        await until(lambda: watch.state is ResourceState.UP)
+        await asyncio.sleep(0.1)
+
+        os.kill(process.pid, signal.SIGKILL)
+        process.wait()
+        await until(lambda: watch.state is ResourceState.DOWN)
+        watch.stop()
+
+    asyncio.run(run())

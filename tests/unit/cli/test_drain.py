@@ -1,0 +1,308 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`farmctl drain`, `ready`, `leave`, `weight`: what they ask for, and how waiting ends."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import itertools
+import json
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+from unittest.mock import AsyncMock
+
+import pytest
+
+from farmd.base.errors import DaemonUnreachable, FarmError, Refused, TimedOut
+from farmd.cli.cluster.drain import DrainProgress
+from farmd.cli.cluster.members import _undrain_if_refused
+from farmd.cli.main import run
+from farmd.cli.session import Session
+from farmd.model.answers import FarmStatus, MirrorData
+from tests.unit.fake_farmd import Served, farm_status, line_of, running_farmctl, serving
+
+
+@pytest.fixture
+def farm(tmp_path: Path) -> Iterator[Served]:
+    with serving(tmp_path) as served:
+        yield served
+
+
+def ctl(farm: Served, *arguments: str) -> int:
+    return run(["--socket", str(farm.path), *arguments])
+
+
+def test_drain_prints_the_connections_as_they_fall(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
+    farm.backend.draining = [12, 12, 3]
+
+    code = ctl(farm, "drain", "node2", "--reason", "disk")
+
+    assert code == 0
+    lines = capsys.readouterr().out.splitlines()
+    assert lines[:-1] == [
+        "node2 takes no new clients",
+        "node2  DRAINING  12 connections left",
+        "node2  DRAINING  3 connections left",
+        "node2  DRAINED   0 connections left",
+    ]
+    assert lines[-1].startswith("drained in ")
+    assert farm.backend.asked == [("drain", "node2", False, "disk")]
+
+
+@pytest.mark.parametrize("arrives", [True, False])
+def test_drain_waits_until_another_node_serves_what_has_moved(
+    farm: Served, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, arrives: bool
+) -> None:
+    status, looks = farm.backend.status, itertools.count()
+
+    async def moving() -> FarmStatus:
+        shown, look = await status(), next(looks)
+        owner = "node2" if look == 0 else "node1" if arrives and look > 3 else ""
+        for one in shown["members"]:
+            for share in one["groups"]:
+                share["buckets"] = 4096 * (one["name"] == owner)
+        return shown
+
+    monkeypatch.setattr(farm.backend, "status", moving)
+
+    assert ctl(farm, "drain", "node2", "--timeout", "60" if arrives else "0.5") == (0 if arrives else 7)
+    said = capsys.readouterr()
+    assert "waiting until another node serves" in said.err
+    assert ("drained in" in said.out, "Leave node2 switched on" in said.err) == (arrives, not arrives)
+
+
+def test_drain_in_json_is_one_object_a_line(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
+    farm.backend.draining = [2]
+
+    assert ctl(farm, "--json", "drain", "node2") == 0
+
+    first, *rest = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
+    assert (first["kind"], first["data"]["accepted"]) == ("Operation", True)
+    assert [(line["kind"], line["data"]["state"], line["data"]["connections"]) for line in rest] == [
+        ("DrainProgress", "draining", 2),
+        ("DrainProgress", "drained", 0),
+    ]
+
+
+def test_no_wait_returns_at_once(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
+    farm.backend.draining = [12] * 1000
+
+    assert ctl(farm, "drain", "node2", "--no-wait") == 0
+    assert capsys.readouterr().out == "node2 takes no new clients\n"
+
+
+def test_a_wait_that_is_over_is_7_and_says_that_the_drain_goes_on(
+    farm: Served, capsys: pytest.CaptureFixture[str]
+) -> None:
+    farm.backend.draining = [12] * 1000
+
+    assert ctl(farm, "drain", "node2", "--timeout", "0.3") == 7
+    assert "12 connections are left after 0.3s; the drain goes on." in capsys.readouterr().err
+
+
+def test_the_last_serving_node_needs_force(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
+    assert ctl(farm, "drain", "node1") == 8
+    assert "use --force" in capsys.readouterr().err
+    assert ctl(farm, "drain", "node1", "--force") == 0
+    assert farm.backend.asked[-1] == ("drain", "node1", True, None)
+
+
+def test_the_wait_ends_when_somebody_ends_the_drain(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
+    status, states = farm.backend.status, ["draining", "draining", "up"]
+
+    async def taken_back() -> FarmStatus:
+        farm.backend.draining = [3]
+        now = await status()
+        now["members"][1]["state"] = states.pop(0) if states else "up"
+        return now
+
+    farm.backend.status = taken_back  # type: ignore[method-assign]
+
+    assert ctl(farm, "drain", "node2") != 0
+    assert "somebody has ended the drain" in capsys.readouterr().err
+
+
+def test_a_node_that_is_away_stays_drained(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
+    farm.backend.current["members"][1].update({"state": "failed", "connections": None})
+
+    assert ctl(farm, "drain", "node2") == 0
+    assert "not in the farm (failed)" in capsys.readouterr().err
+
+
+def test_a_node_that_only_others_hear_is_not_drained(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
+    farm.backend.current["members"][1].update({"state": "unheard", "connections": 34})
+
+    assert ctl(farm, "drain", "node2") == 1
+    assert "farmctl --node node2 drain node2" in capsys.readouterr().err
+
+
+def test_a_node_that_dies_while_it_drains_is_a_failure(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
+    status, calls = farm.backend.status, 0
+
+    async def dying() -> FarmStatus:
+        nonlocal calls
+        calls += 1
+        answer = await status()
+        if calls == 3:  # The first call is before the drain.
+            answer["members"][1].update({"state": "failed", "connections": None})
+        return answer
+
+    farm.backend.draining = [12] * 1000
+    farm.backend.status = dying  # type: ignore[method-assign]
+
+    assert ctl(farm, "drain", "node2") == 1
+    assert "went away (failed) before its last connection ended" in capsys.readouterr().err
+
+
+def test_ctrl_c_ends_the_waiting_and_says_what_goes_on(farm: Served) -> None:
+    farm.backend.draining = [12] * 1000
+    with running_farmctl("--socket", str(farm.path), "drain", "node2") as draining:
+        line_of(draining.stdout)
+        line_of(draining.stdout)
+        assert "Ctrl-C ends this waiting" in line_of(draining.stderr)
+        draining.send_signal(signal.SIGINT)
+        _, errors = draining.communicate(timeout=20)
+        assert draining.returncode == 130
+    assert errors == "farmctl: the drain of node2 goes on; `farmctl ready node2` ends it\n"
+
+
+def test_a_daemon_restart_does_not_end_the_waiting(tmp_path: Path) -> None:
+    with contextlib.ExitStack() as stack:
+        with serving(tmp_path) as farm:
+            farm.backend.draining = [12] * 1000
+            draining = stack.enter_context(running_farmctl("--socket", str(farm.path), "drain", "node2"))
+            line_of(draining.stdout)
+            line_of(draining.stdout)
+            line_of(draining.stderr)
+        assert "it may be restarting" in line_of(draining.stderr)
+        with serving(tmp_path) as farm:
+            farm.backend.current["members"][1]["state"] = "draining"
+            output, _ = draining.communicate(timeout=20)
+            assert draining.returncode == 0
+        assert "DRAINED" in output
+
+
+@pytest.mark.parametrize("has_left", [False, True])
+def test_leave_waits_while_farmd_starts_again_and_fails_if_it_ends_too_early(
+    farm: Served, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], has_left: bool
+) -> None:
+    faults: list[FarmError] = [TimedOut("farmd", "it is slow", "Wait"), DaemonUnreachable("farmd", "it ended", "-")]
+
+    async def status() -> FarmStatus:
+        if faults:
+            raise faults.pop(0)
+        if has_left:
+            farm.backend.log.append("leave.begun", "node1 leaves the farm now", {})
+            return farm_status() | {"members": []}
+        raise DaemonUnreachable("farmd", "it ended", "-")
+
+    monkeypatch.setattr(farm.backend, "status", status)
+    monkeypatch.setattr("farmd.cli.cluster.drain._LEAVE_MORE_S", 30 if has_left else 1)
+    assert (ctl(farm, "leave", "--within", "0") == 0) == has_left
+    assert ("may still serve" in capsys.readouterr().err) != has_left
+
+
+def test_ready_and_leave(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
+    assert ctl(farm, "ready", "node2") == 0
+    assert ctl(farm, "leave", "--no-wait", "--json") == 0
+    assert farm.backend.asked == [("ready", "node2"), ("leave", False, 60)]
+    text = capsys.readouterr().out
+    assert text.startswith("node2 takes its share again\n{")
+    assert json.loads(text.partition("\n")[2])["kind"] == "Operation"
+
+
+def test_weight_sets_and_shows(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
+    assert ctl(farm, "weight", "node2", "50", "--group", "heavy") == 0
+    assert farm.backend.asked == [("weight", "node2", 50, "heavy")]
+    capsys.readouterr()
+
+    assert ctl(farm, "weight", "node2") == 0
+    assert capsys.readouterr().out == ("GROUP    WEIGHT  NOW  BUCKETS  SHARE\ndefault     100  100     1366  33.4%\n")
+    assert ctl(farm, "weight", "node2", "--json") == 0
+    answer = json.loads(capsys.readouterr().out)
+    assert (answer["kind"], answer["node"], answer["data"]["member"]) == ("MemberWeights", "node1", "node2")
+
+
+def test_weight_of_what_is_not_there_is_4(farm: Served) -> None:
+    assert ctl(farm, "weight", "node9") == 4
+    assert ctl(farm, "weight", "node9", "5") == 4
+    assert ctl(farm, "weight", "node2", "--group", "nope") == 4
+
+
+def test_leave_waits_no_longer_when_the_node_stays_and_says_why(
+    farm: Served, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    usual, reasons = farm.backend.status, ["too few would stay", "`farmctl ready` was run"]
+
+    async def status() -> FarmStatus:
+        if not reasons:
+            raise DaemonUnreachable("farmd", "it ended", "-")
+        farm.backend.log.append("leave.failed", reasons.pop(0), {})
+        return await usual()
+
+    monkeypatch.setattr(farm.backend, "status", status)
+    for reason in tuple(reasons):
+        assert ctl(farm, "leave") == 8
+        assert reason in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("before", ["up", "drained"])
+def test_a_refused_removal_leaves_the_node_as_it_was(farm: Served, before: str) -> None:
+    there = farm.backend.current["members"][1]
+    there["state"] = before
+    member = there.copy()
+    there["state"] = "drained"
+    with pytest.raises(Refused), _undrain_if_refused(Session(socket=farm.path), member):
+        raise Refused("the configuration", "somebody else is changing it right now", "Wait")
+    assert there["state"] == before
+
+
+@pytest.mark.parametrize(
+    ("role", "typed", "options", "goes_on"),
+    [
+        ("waiting", "n", (), False),
+        ("waiting", "y", (), True),
+        ("waiting", "n", ("--yes",), True),
+        ("waiting", None, (), True),
+        ("primary", "n", (), True),
+    ],
+)
+def test_ready_alone_warns_of_a_copy_that_may_be_old_and_asks_at_a_terminal(
+    farm: Served,
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+    *,
+    role: str,
+    typed: str | None,
+    options: tuple[str, ...],
+    goes_on: bool,
+) -> None:
+    mirror = MirrorData(name="db", role=role, in_sync=False, directory="/srv", why="", wanted=True, serving=False)
+    farm.backend.current["mirrors"] = [mirror]
+    farm.backend.current["pairs"] = {"db": ["node1", "node2"], "elsewhere": ["node2", "node3"]}
+    monkeypatch.setattr("sys.stdin", io.StringIO(typed))
+    monkeypatch.setattr("sys.stdin.isatty", lambda: typed is not None)
+
+    assert (ctl(farm, "ready", "node1", "--alone", *options) == 0) == goes_on
+
+    assert farm.backend.asked == [("ready", "node1", "alone")] * goes_on
+    said = " ".join(capsys.readouterr().err.split())
+    assert ("module db" in said and "node2 wrote without node1 would be lost" in said) == (role != "primary")
+    assert "elsewhere" not in said
+
+
+def test_the_last_connection_is_one() -> None:
+    assert str(DrainProgress("node2", "draining", 1)) == "node2  DRAINING  1 connection left"
+
+
+@pytest.mark.parametrize("order", ["drain node2 --timeout 0 --no-wait", "ready node2", "weight node2 5"])
+def test_an_order_that_no_view_carries_out_fails(
+    order: str, farm: Served, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    farm.backend.current["members"][1].update({"state": "failed", "connections": None})
+    for method in ("drain", "ready", "set_weight"):
+        monkeypatch.setattr(farm.backend, method, AsyncMock(return_value={"accepted": False, "text": "ordered"}))
+
+    assert ctl(farm, *order.split()) == 7
+    assert "may be cut off" in capsys.readouterr().err

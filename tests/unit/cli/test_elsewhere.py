@@ -1,0 +1,149 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A database of node2 and node3, as `farmctl` shows it on node1."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+from unittest.mock import MagicMock
+
+import pytest
+
+from farmd.base.clock import boot_ns
+from farmd.base.errors import NotFound, Refused, TimedOut
+from farmd.cli.cluster.drain import leave, ready
+from farmd.cli.errors import Unhealthy
+from farmd.cli.module.commands import swap
+from farmd.cli.report.status import status
+from farmd.cli.session import Session
+from farmd.client import Answer
+from farmd.config.module.values import ModuleConfig, PairConfig
+from farmd.daemon.modules.problems import module_problems
+from farmd.daemon.policy.status import LocalFacts, farm_status
+from farmd.model.mirror_warnings import module_split_advice
+from tests.unit import fake_farmd, farms
+
+SESSION, NOW = Session(Path()), "2026-08-01T12:00:05.000Z"
+PRIM: dict[str, Any] = {"name": "db", "mode": "mirror", "state": "PRIM", "readiness": "Ready", "serving": True}
+PRIM |= {"since": "2026-08-01T12:00:00.000Z", "wanted": True, "trouble": "", "waits_for": "", "checks": []}
+SECOND = PRIM | {"state": "SECOND", "serving": False}
+STOPPED = SECOND | {"state": "STOP", "readiness": "NotReady", "wanted": False}
+
+
+@pytest.fixture
+def nodes(monkeypatch: pytest.MonkeyPatch) -> dict[str | None, MagicMock]:
+    """The client of each node. node3 is primary."""
+    found: dict[str | None, MagicMock] = {node: MagicMock() for node in (None, "node2", "node3")}
+    monkeypatch.setattr(Session, "client", lambda session: found[session.node])
+    config = replace(farms.config(), modules=(ModuleConfig("db", Path(), pair=PairConfig(("node2", "node3"), ())),))
+    pairs = farm_status(config, farms.report(farms.view()), boot_ns(), LocalFacts(()))["pairs"]
+    found[None].status.return_value = Answer(fake_farmd.farm_status() | {"pairs": pairs}, "node1", NOW, (), {})
+    says(found["node2"], SECOND)
+    says(found["node3"], PRIM)
+    return found
+
+
+def says(node: MagicMock, module: Any, *problems: dict[str, str]) -> None:
+    node.status.return_value.data = {"modules": [module], "problems": [*module_problems([module]), *problems]}
+
+
+def lines(capsys: pytest.CaptureFixture[str]) -> list[str]:
+    return [" ".join(line.split()) for line in capsys.readouterr().out.splitlines()]
+
+
+def test_a_healthy_database_is_shown_and_other_troubles_of_its_nodes_are_not(
+    nodes: dict[str | None, MagicMock], capsys: pytest.CaptureFixture[str]
+) -> None:
+    says(nodes["node3"], PRIM, {"severity": "error", "text": "web is down", "next_step": "Start it", "module": "web"})
+    status(SESSION, check=True)
+    assert lines(capsys)[2:5] == [
+        "MODULE NODE MODE STATE SINCE CLIENTS TROUBLE",
+        "db node2 mirror SECOND Ready 5s no -",
+        "db node3 mirror PRIM Ready 5s yes -",
+    ]
+
+
+def test_a_stopped_standby_is_told_once(nodes: dict[str | None, MagicMock], capsys: pytest.CaptureFixture[str]) -> None:
+    text = "module db is stopped on node2, so it would not take over"
+    says(nodes["node2"], STOPPED)
+    says(nodes["node3"], PRIM, {"severity": "error", "text": text, "next_step": "Start it", "module": "db"})
+    with pytest.raises(Unhealthy, match=text):
+        status(SESSION, check=True)
+    assert [line for line in lines(capsys) if line.startswith("!")] == [f"!! node3 says: {text}"]
+
+
+def test_what_a_person_must_decide_is_told_with_its_server(
+    nodes: dict[str | None, MagicMock], capsys: pytest.CaptureFixture[str]
+) -> None:
+    says(nodes["node2"], SECOND | {"state": "WAIT", "waits_for": "this copy is old", "way_out": "Run this"})
+    nodes[None].status().data["members"][2]["state"] = "failed"
+    status(SESSION)
+    said = lines(capsys)
+    assert said[2:4] == ["!! node2 says: module db waits: node2's copy is old", "-> On node2: Run this"]
+    assert "db node3 mirror unknown - - - node3 is failed" in said
+    nodes["node3"].status.assert_not_called()
+
+
+def test_a_node_that_does_not_answer_fails_no_status(
+    nodes: dict[str | None, MagicMock], capsys: pytest.CaptureFixture[str]
+) -> None:
+    nodes["node2"].status.side_effect = TimedOut("farmd on node2", "it is slow", "Wait")
+    status(SESSION, check=True)
+    assert "db node2 mirror unknown - - - node2 cannot be asked: it is slow" in lines(capsys)
+
+
+def test_a_swap_on_a_third_server_names_the_primary(nodes: dict[str | None, MagicMock]) -> None:
+    nodes[None].module.side_effect = NotFound("module db", "it is on node2 and node3, not on node1", "Ask there")
+    with pytest.raises(NotFound, match="Run `farmctl --node node3 module swap db`"):
+        swap(SESSION, "db")
+
+
+def test_the_steps_of_a_split_brain_are_printed_once(
+    nodes: dict[str | None, MagicMock], capsys: pytest.CaptureFixture[str]
+) -> None:
+    step = module_split_advice("db")
+    for node in ("node2", "node3"):
+        says(nodes[node], PRIM, {"severity": "error", "text": f"{node} is split", "next_step": step, "module": "db"})
+    status(SESSION)
+    assert [line for line in lines(capsys) if step in line] == [f"-> {step}"]
+
+
+@pytest.mark.parametrize(
+    "left",
+    [{"phase": "left"}, *({"phase": "", "members": [{"name": "node1", "state": s}]} for s in ("left", "joining"))],
+)
+@pytest.mark.parametrize(("state", "orders"), [("drained", 2), ("up", 1)])
+def test_one_ready_brings_back_a_node_that_was_drained_and_has_left(
+    nodes: dict[str | None, MagicMock], left: dict[str, Any], state: str, orders: int
+) -> None:
+    back = [{"members": [{"name": "node1", "state": each}]} for each in ("joining", state)]
+    nodes[None].status.side_effect = [MagicMock(data=each) for each in (left, {"members": []}, *back)]
+    nodes[None].ready.return_value = Answer({"accepted": True, "text": ""}, "node1", NOW, (), {})
+    ready(SESSION, "node1")
+    assert nodes[None].ready.call_count == orders
+    assert nodes[None].status.call_count == 4, "it waits until the node is back"
+
+
+def test_a_server_that_has_left_is_not_healthy(nodes: dict[str | None, MagicMock]) -> None:
+    """A script would reboot the next server."""
+    nodes[None].status.return_value.data.update(farm="", phase="left", pairs={}, members=[])
+    with pytest.raises(Unhealthy, match="until it is back"):
+        status(SESSION, check=True)
+
+
+def test_ready_fails_for_a_server_that_shuts_down(nodes: dict[str | None, MagicMock]) -> None:
+    leaves = [{"text": "node2 leaves the farm", "is_departure": True}]
+    looks = [{"phase": "serving", "members": [], "problems": each} for each in (leaves, [], leaves)]
+    nodes[None].status.side_effect = [MagicMock(data=each) for each in looks]
+    with pytest.raises(Refused, match="shuts down"):
+        ready(SESSION, "node2")
+
+
+def test_a_second_leave_is_no_error(nodes: dict[str | None, MagicMock], capsys: pytest.CaptureFixture[str]) -> None:
+    nodes[None].leave.side_effect = Refused("node1", "no", "Wait")
+    with pytest.raises(Refused):
+        leave(SESSION)
+    nodes[None].status.return_value.data.update(phase="left")
+    leave(SESSION)
+    assert lines(capsys) == ["node1 has left the farm already"]

@@ -1,0 +1,381 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`farmctl remove`: whoever is out must not know the keys, also if the command was cut short."""
+
+from __future__ import annotations
+
+import json
+import threading
+from ipaddress import ip_address
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import MagicMock
+
+import pytest
+
+from farmd.base.errors import PeerError, Refused, TimedOut
+from farmd.cli.cluster import backup, configuration, members
+from farmd.cli.cluster import init as cluster
+from farmd.cli.session import Session
+from farmd.config.farm import reader
+from farmd.host.frames import claims
+from farmd.host.net import interfaces
+from farmd.joining import farm_text, founding, frames
+from farmd.joining.farm_text import NewMember
+from farmd.revisions.archive import RevisionArchive
+from farmd.revisions.files import ClusterFiles
+from farmd.revisions.revision import Revision
+from tests.unit.fake_farmd import member
+
+
+class Cluster:
+    """What farmd on each server says; each change is in force at once."""
+
+    def __init__(self) -> None:
+        self.members = [member(1), member(2), member(3, "left")]
+        self.knowing = {"node1", "node2", "node3"}
+        self.changes: list[str] = []
+        self.cut_at = ""
+        self.is_settled = True
+        self.asked: list[str] = []
+
+    def client(self, session: Session) -> Any:
+        """That of the server which `session` speaks to."""
+        self.asked.append(session.node or "node1")
+        return self
+
+    def leave(self, *, force: bool, within_s: int) -> None:
+        assert within_s == 0
+        if not force and 2 * (sum(one["state"] != "left" for one in self.members) - 1) <= len(self.members):
+            raise Refused("leave", "too few voters would stay", "Use --force")
+        self.members[-1]["state"] = "left"
+
+    def status(self) -> Any:
+        return SimpleNamespace(data={"members": self.members, "problems": []})
+
+    def configuration(self) -> Any:
+        former = sorted(self.knowing - {one["name"] for one in self.members})
+        revision = {"number": len(self.changes)}
+        return SimpleNamespace(
+            data={"revision": revision, "is_in_force": True, "former": former, "is_settled": self.is_settled}
+        )
+
+    def compare_configuration(self, *, remove: str) -> None:
+        if remove == "node2":
+            raise Refused("node node2", "module db has a copy of its data there", "Replace it")
+
+    def drain(self, *_: object, **_how: object) -> None:
+        raise AssertionError("it has lost its clients, and stays a member")
+
+    def change(self, _: Session, *, remove: str = "", keys: str = "", **_how: object) -> int:
+        if self.cut_at == keys != "":
+            raise KeyboardInterrupt
+        self.members = [one for one in self.members if one["name"] != remove]
+        if keys == "drop":
+            self.knowing = {one["name"] for one in self.members}
+        self.changes.append(keys or remove)
+        return len(self.changes)
+
+
+@pytest.mark.parametrize("step", ["add", "use", "drop"])
+def test_a_removal_that_was_cut_short_goes_on_when_it_is_typed_again(
+    monkeypatch: pytest.MonkeyPatch, step: str
+) -> None:
+    cluster = Cluster()
+    monkeypatch.setattr(Session, "client", lambda _: cluster)
+    monkeypatch.setattr(members, "change", cluster.change)
+    session = Session.from_environment()
+    cluster.cut_at = step
+    with pytest.raises(KeyboardInterrupt):
+        members.remove(session, "node3", force=True)
+    assert cluster.configuration().data["former"] == ["node3"]
+
+    cluster.cut_at = ""
+    members.remove(session, "node3")
+    assert cluster.changes[-3:] == ["add", "use", "drop"]
+    assert cluster.changes.count("node3") == 1
+    with pytest.raises(Refused, match="no such member"):
+        members.remove(session, "node3")
+
+
+def test_a_server_that_cannot_be_removed_keeps_its_clients(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = Cluster()
+    monkeypatch.setattr(Session, "client", lambda _: cluster)
+    with pytest.raises(Refused, match="module db has a copy"):
+        members.remove(Session.from_environment(), "node2", force=True)
+
+
+def test_a_witness_leaves_without_a_drain(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = Cluster()
+    cluster.members = [member(1), member(2), member(3, role="witness")]
+    monkeypatch.setattr(Session, "client", lambda session: cluster.client(session))
+    monkeypatch.setattr(members, "change", cluster.change)
+    members.remove(Session.from_environment(), "witness")
+    assert cluster.changes == ["witness", "add", "use", "drop"]
+
+
+def test_a_server_cannot_prevent_its_removal_by_closing_its_port(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = Cluster()
+    cluster.members = [member(1), member(2), member(3), member(4, role="witness")]
+    monkeypatch.setattr(cluster, "leave", MagicMock(side_effect=PeerError("witness", "no answer", "See there")))
+    monkeypatch.setattr(Session, "client", lambda _: cluster)
+    monkeypatch.setattr(members, "change", cluster.change)
+    members.remove(Session.from_environment(), "witness")
+    assert cluster.changes == ["witness", "add", "use", "drop"]
+
+
+@pytest.mark.parametrize("order", ["third-vote", "voters"])
+def test_a_removal_says_that_two_servers_need_a_third_vote(
+    order: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    cluster = Cluster()
+    problems = [{"text": "the two servers have no third vote", "next_step": "Choose a store", "order": order}]
+    monkeypatch.setattr(
+        cluster, "status", lambda: SimpleNamespace(data={"members": cluster.members, "problems": problems})
+    )
+    monkeypatch.setattr(Session, "client", lambda session: cluster.client(session))
+    monkeypatch.setattr(members, "change", cluster.change)
+    members.remove(Session.from_environment(), "node3")
+    assert "the two servers have no third vote. Choose a store" in capsys.readouterr().err
+
+
+def test_a_server_whose_vote_is_needed_is_not_made_to_leave(monkeypatch: pytest.MonkeyPatch) -> None:
+    """One of four is off. Without a second one nobody would serve."""
+    cluster = Cluster()
+    cluster.members = [member(1), member(2), member(3, "left"), member(4, "drained")]
+
+    def refuse(*_: object, **_how: object) -> int:
+        raise Refused("the configuration", "only 2 of 4 voters can be reached", "Bring them back")
+
+    monkeypatch.setattr(cluster, "drain", lambda *_, **_how: None)
+    monkeypatch.setattr(Session, "client", lambda session: cluster.client(session))
+    monkeypatch.setattr(members, "change", refuse)
+    with pytest.raises(Refused, match="only 2 of 4"):
+        members.remove(Session.from_environment(), "node4", force=True)
+    assert cluster.members[3]["state"] == "drained"
+
+
+def test_a_server_is_asked_itself_to_let_its_clients_go(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It alone knows which of its modules other servers would take over."""
+    cluster = Cluster()
+    cluster.members = [member(1), member(2), member(3)]
+    drained: list[str] = []
+
+    def drain(node: str, **_how: object) -> None:
+        drained.append(cluster.asked[-1])
+        cluster.members[2] = member(3, "drained")
+
+    monkeypatch.setattr(cluster, "drain", drain)
+    monkeypatch.setattr(Session, "client", lambda session: cluster.client(session))
+    monkeypatch.setattr(members, "change", cluster.change)
+    members.remove(Session.from_environment(), "node3")
+    assert drained == ["node3"]
+
+
+def test_the_last_server_gets_new_keys_only_when_it_needs_no_vote_of_the_removed_one(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    cluster = Cluster()
+    cluster.members, cluster.is_settled = [member(1), member(3, "left")], False
+    monkeypatch.setattr(Session, "client", lambda _: cluster)
+    monkeypatch.setattr(members, "change", cluster.change)
+    monkeypatch.setattr(members, "_EVERYWHERE_S", 0)
+    with pytest.raises(TimedOut, match="still needs the vote"):
+        members.remove(Session.from_environment(), "node3")
+    assert cluster.changes == ["node3"]
+
+
+def test_a_removal_that_is_not_in_force_names_the_server_that_cannot_write_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    """farmd still goes by the old configuration, so its status names the removed server."""
+    cluster = Cluster()
+
+    def stuck() -> Any:
+        why = "it cannot be written" if cluster.asked[-1] == "node2" else ""
+        said = {"revision": {"number": 1}, "is_in_force": False, "former": ["node3"], "why_behind": why}
+        return SimpleNamespace(data=said)
+
+    monkeypatch.setattr(cluster, "configuration", stuck)
+    monkeypatch.setattr(Session, "client", lambda session: cluster.client(session))
+    monkeypatch.setattr(configuration, "_IN_FORCE_S", 0)
+    with pytest.raises(TimedOut, match=r"s: on node2 it cannot be written\. Fix .* `farmctl remove node3` again"):
+        members.remove(Session.from_environment(), "node3")
+
+
+def test_a_late_revision_names_the_node_whose_farmd_is_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = Cluster()
+
+    def asked() -> Any:
+        if cluster.asked[-1] != "node1":
+            raise PeerError(cluster.asked[-1], "nobody listens", "Wait")
+        return SimpleNamespace(data={"revision": {"number": 1}, "is_in_force": False})
+
+    monkeypatch.setattr(cluster, "configuration", asked)
+    monkeypatch.setattr(Session, "client", lambda session: cluster.client(session))
+    monkeypatch.setattr(configuration, "_IN_FORCE_S", 0)
+    with pytest.raises(TimedOut, match=r"does not answer on node2\. Run `systemctl start farmd` on node2:"):
+        configuration.wait_in_force(Session.from_environment(), 1)
+
+
+def test_a_removal_is_not_done_while_the_removed_server_votes(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = Cluster()
+    change = {"severity": "error", "text": "the disk of node2 is full", "next_step": "Make room"}
+    said = {"voter_change": change}
+    monkeypatch.setattr(cluster, "status", lambda: SimpleNamespace(data={"members": cluster.members, **said}))
+    monkeypatch.setattr(Session, "client", lambda _: cluster)
+    monkeypatch.setattr(members, "change", cluster.change)
+    monkeypatch.setattr(configuration, "_VOTERS_S", 0)
+    with pytest.raises(TimedOut, match="node3 is no longer a member, but the disk of node2 is full"):
+        members.remove(Session.from_environment(), "node3")
+    assert cluster.changes == ["node3", "add", "use", "drop"]
+
+
+def test_a_playbook_may_run_init_and_join_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(founding, "FOLDER", tmp_path)
+    done: list[str] = []
+    status: dict[str, Any] = {"farm": "", "phase": "no farm", "problems": []}
+    client = SimpleNamespace(status=lambda: SimpleNamespace(data=status))
+    session: Any = SimpleNamespace(done=lambda text, **_: done.append(text), client=lambda: client)
+    monkeypatch.setattr(cluster, "start_units", lambda: status.update(farm="web", phase="serving"))
+    vip, other, own = map(ip_address, ("192.0.2.100", "192.0.2.12", "192.0.2.11"))
+    assert not cluster._is_member_already(session, vip)
+    first, second = NewMember("node1", 0, str(own)), NewMember("node2", 1, str(other))
+    text = farm_text.with_member(farm_text.first("web", first, vip, 443, None), second)
+    (tmp_path / "farm.toml").write_text(text + '\n[node]\nname = "node1"\n')
+    assert not cluster._is_member_already(session, ip_address("192.0.2.13")), "another cluster's"
+    assert cluster._is_member_already(session, vip)
+    assert status["phase"] == "serving", "the first time was cut short before farmd started again"
+    assert cluster._is_member_already(session, other)
+    assert ["nothing to do" in text for text in done] == [False, True]
+    with pytest.raises(Refused, match="serves other ports there"):
+        cluster._is_member_already(session, vip, 80)
+    status["problems"] = [{"text": "this server is out of the cluster", "next_step": "-", "explains_all": True}]
+    with pytest.raises(Refused, match="out of the cluster"):
+        cluster._is_member_already(session, vip)
+    status["problems"] = []
+    assert cluster._is_member_already(session, vip, 443)
+
+
+def test_a_second_cluster_of_the_same_name_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its virtual MAC is the same, so both would answer every client, and neither would notice the other."""
+    answering = {reader.virtual_mac("web")}
+    monkeypatch.setattr(founding, "FOLDER", tmp_path)
+    monkeypatch.setattr(founding, "check_new", lambda _: None)
+    monkeypatch.setattr(founding, "address_beside", lambda _: ip_address("192.0.2.12"))
+    monkeypatch.setattr(interfaces, "facts", lambda _: ("eth0",))
+    monkeypatch.setattr(claims, "claims", lambda vips, *_: dict.fromkeys(vips, answering))
+    with pytest.raises(Refused, match="a host answers for it already"):
+        cluster.init(Session.from_environment(), "192.0.2.100", 80)
+    assert not list(tmp_path.iterdir())
+
+
+def test_a_new_server_of_any_name_becomes_the_old_one_whose_address_it_has(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    me, other = NewMember("old1", 0, "192.0.2.11"), NewMember("old2", 1, "192.0.2.12")
+    text = farm_text.with_member(farm_text.first("web", me, ip_address("192.0.2.100"), 80, None), other)
+    saved = Revision(1, "2026-12-24T12:00:00.000Z", "old1", "saved", ClusterFiles(text, founding.new_keys("web")))
+    (tmp_path / "saved").write_text(json.dumps(saved.encode()))
+    folder = tmp_path / "etc"
+    folder.mkdir()
+    monkeypatch.setattr(founding, "FOLDER", folder)
+    monkeypatch.setattr(backup, "start_units", lambda: None)
+    monkeypatch.setattr(founding, "own_addresses", lambda: [ip_address("127.0.0.1")])
+    with pytest.raises(Refused, match=r"addresses in the backup: old1 at 192\.0\.2\.11 and old2 at 192\.0\.2\.12"):
+        backup.restore(Session(tmp_path), tmp_path / "saved")
+
+    monkeypatch.setattr(founding, "own_addresses", lambda: [ip_address("127.0.0.1"), ip_address("192.0.2.12")])
+    monkeypatch.setattr(RevisionArchive, "add", lambda *_: None)
+    backup.restore(Session(tmp_path), tmp_path / "saved")
+    assert reader.load(folder / "farm.toml").me.name == "old2"
+
+
+def test_a_change_that_takes_long_says_what_it_waits_for(monkeypatch: pytest.MonkeyPatch) -> None:
+    said: list[str] = []
+    has_said = threading.Event()
+
+    def note(text: str) -> None:
+        said.append(text)
+        has_said.set()
+
+    def refuse_late(**_: object) -> None:
+        has_said.wait(10)
+        raise Refused("the configuration", "too few voters can be reached", "Bring them back")
+
+    monkeypatch.setattr(configuration, "_PROGRESS_S", 0.01)
+    monkeypatch.setattr(configuration, "note", note)
+    monkeypatch.setattr(Session, "client", lambda _: SimpleNamespace(change_configuration=refuse_late))
+    with pytest.raises(Refused):
+        configuration.rollback(Session.from_environment(), 1)
+    assert said[0].startswith("waiting for the servers to agree (")
+
+
+def test_a_removal_does_not_advise_a_force_that_would_not_help(monkeypatch: pytest.MonkeyPatch) -> None:
+    client = MagicMock()
+    client.drain.side_effect = Refused("drain node2", "no other node would serve", "Start one, or use --force")
+    monkeypatch.setattr(Session, "client", lambda _: client)
+    with pytest.raises(Refused) as refusal:
+        members._let_go(Session.from_environment(), member(2), leaves=True)
+    assert refusal.value.next_step == "Start one"
+
+
+def test_new_keys_name_a_server_that_is_heard_but_does_not_answer(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster, mute = Cluster(), MagicMock()
+    cluster.members = [member(1), member(2), member(3)]
+    mute.configuration.side_effect = PeerError("server node3", "it is silent", "Wait")
+    monkeypatch.setattr(Session, "client", lambda session: mute if session.node == "node3" else cluster)
+    monkeypatch.setattr(members, "_ANSWER_S", 0)
+    with pytest.raises(Refused, match=r"heartbeats come from node3, .* farm-web there \(TCP port 4807\)"):
+        members.rekey(Session.from_environment())
+
+    mute.configuration.side_effect = Refused("node3", "it says why itself", "Fix that")
+    with pytest.raises(Refused, match="it says why itself"):
+        members.rekey(Session.from_environment())
+
+
+@pytest.mark.parametrize(
+    ("vip", "router", "why"),
+    [
+        ("192.0.2.100", ip_address("192.0.2.1"), ""),
+        ("192.0.2.100", None, "this server has no default route"),
+        ("2001:db8::100", None, "the VIP is an IPv6 address"),
+    ],
+)
+def test_init_says_that_two_servers_without_a_gateway_stop_together(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], vip: str, router: object, why: str
+) -> None:
+    monkeypatch.setattr(founding, "gateway", lambda: router)
+    monkeypatch.setattr(frames, "floods", lambda *_: True)
+    cluster._first_text("web", NewMember("node1", 0, "192.0.2.11"), ip_address(vip), 80)
+    assert capsys.readouterr().err.partition(", so farm.toml has no `gateway`: if one of two")[0] == why
+
+
+def test_join_says_that_the_two_servers_would_stop_together(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    for name in ("token.JoinToken", "founding", "caller", "echo", "frames"):
+        monkeypatch.setattr(f"farmd.joining.{name}", MagicMock(), raising=False)
+    for name in ("revisions.revision.Revision", "revisions.archive.RevisionArchive", "config.farmfile.load"):
+        monkeypatch.setattr(f"farmd.{name}", MagicMock())
+    for name in ("doctor.examine.bare", "cli.cluster._stop_web", "cli.cluster.start_units"):
+        monkeypatch.setattr(f"farmd.{name}", list)
+    monkeypatch.setattr(cluster, "_is_member_already", lambda *_: False)
+    monkeypatch.setattr("farmd.joining.founding.address_beside", lambda _: "192.0.2.12")
+    problem = {"text": "the two servers have no third vote", "next_step": "Choose a store", "order": "third-vote"}
+    session = MagicMock()
+    session.client().status().data = {"phase": "serving", "problems": [problem]}
+    cluster.join(session, "192.0.2.11", "token")
+    assert "the two servers have no third vote. Choose a store" in capsys.readouterr().err
+
+
+def test_a_revision_that_waits_for_a_majority_says_so(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    session = MagicMock()
+    problem = {"order": "alone", "next_step": "Run `farmctl ready node1 --alone`"}
+    session.client().configuration().data = {"is_in_force": False, "revision": {"number": 6}}
+    session.client().status().data = {"members": [member(1), member(2, "failed")], "problems": [problem]}
+    monkeypatch.setattr(configuration, "_PROGRESS_S", 0.01)
+    monkeypatch.setattr(configuration, "_IN_FORCE_S", 0.5)
+    with pytest.raises(TimedOut, match=r"no majority of the voters\. Run `farmctl ready node1 --alone`"):
+        configuration.wait_in_force(session, 6)
+    assert "no majority of the voters; `farmctl status` says" in capsys.readouterr().err

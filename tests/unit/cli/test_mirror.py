@@ -1,0 +1,378 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`farmctl mirror`: what it writes, what it refuses, and with which exit code; no node runs."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import shlex
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, cast
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from farmd.base.errors import BadRequest
+from farmd.cli.main import run
+from farmd.cli.mirror.render import next_steps, summary
+from farmd.config.mirror.reader import FILE, load, remember, size
+from farmd.daemon.mirrors.manager import Mirrors
+from farmd.doctor import ask_farm, farm
+from farmd.host.launch import PlainProcesses
+from farmd.mirror.datapath.copy_state import BEFORE, SNAPSHOT, UNTRUSTED, VERIFY_FINDING, check_removal
+from farmd.mirror.datapath.directories import namespace_warnings
+from farmd.mirror.datapath.flag_file import FlagFile
+from farmd.mirror.datapath.kernel_mounts import top
+from farmd.mirror.datapath.removal import remove
+from farmd.mirror.protocol.generation import Generation
+from farmd.mirror.protocol.record import MirrorRecord, encode_slot
+from farmd.model.answers import MirrorData
+from farmd.model.nodes import NodeId
+from farmd.registers.files import FolderStore
+from tests.unit.fake_farmd import Served, serving
+
+
+@pytest.fixture(autouse=True)
+def farmd(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Served]:
+    with serving(tmp_path) as served:
+        monkeypatch.setenv("FARMCTL_SOCKET", str(served.path))
+        yield served
+
+
+def _farmctl(capsys: pytest.CaptureFixture[str], *words: str) -> tuple[int, str, str]:
+    code = run(list(words))
+    said = capsys.readouterr()
+    return code, said.out, said.err
+
+
+def _create(folder: Path, *more: str) -> list[str]:
+    (folder / "data").mkdir(exist_ok=True)
+    place = ["--directory", str(folder / "data"), "--node", "1", "--no-tls"]
+    return ["mirror", "create", "db", *place, "--listen", "192.0.2.1:7800", "--peer", "192.0.2.2:7800", *more]
+
+
+@pytest.mark.parametrize("more", [(), ("--id", "ab" * 16)], ids=["first node", "second node"])
+def test_create_says_that_the_first_promotion_follows_the_start(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], more: tuple[str, ...]
+) -> None:
+    code, out, _ = _farmctl(capsys, *_create(tmp_path, *more))
+    commands = [line.strip() for line in out.splitlines() if line.startswith("  farmctl ")]
+    assert (code, commands[-2:]) == (0, ["farmctl mirror start db", "farmctl mirror promote db --accept first"])
+
+
+def test_what_is_created_is_in_the_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    words = _create(tmp_path, "--exclude", "*.tmp", "--exclude", "/cache", "--json")
+    code, out, _ = _farmctl(capsys, *words)
+    assert code == 0
+    config = load(tmp_path / "mirrors/db")
+    assert config.exclude == ("*.tmp", "/cache")
+    assert not config.directories[0].own_mount
+    assert json.loads(out)["data"]["directories"][0]["exclude"] == ["*.tmp", "/cache"]
+
+
+@pytest.mark.parametrize(
+    "more",
+    [
+        (),
+        ("--exclude", "*.tmp", "--exclude", "/a b", "--ack", "barrier", "--arbiter", "file:/shared/db"),
+        ("--directory", "wal={wal}", "--exclude", "wal:*.tmp", "--exclude", "/cache"),
+    ],
+)
+def test_what_create_says_for_the_other_node_is_right(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], more: tuple[str, ...]
+) -> None:
+    (tmp_path / "w al").mkdir()
+    words = [word.format(wal=tmp_path / "w al") for word in more]
+    _, out, _ = _farmctl(capsys, *_create(tmp_path, *words))
+    program, *order = shlex.split(out.splitlines()[1])
+    assert program == "farmctl"
+    one = load(tmp_path / "mirrors/db")
+    (tmp_path / "mirrors/db/mirror.toml").unlink()  # The other node has none yet.
+    assert _farmctl(capsys, *order)[0] == 0
+    two = load(tmp_path / "mirrors/db")
+    assert two == replace(one, node=2, listen=one.peer, peer=one.listen)
+
+
+@pytest.mark.parametrize(
+    ("more", "code", "said"),
+    [
+        (("--exclude", "a/../b"), 2, "name nothing below"),
+        (("--exclude", "*"), 2, "everything"),
+        (("--image", "5X"), 2, "not a size"),
+        (("--image", "1M"), 2, "at least 16 MiB"),
+        (("--image", "32M", "--exclude", "x"), 2, "nothing can be excluded"),
+        (("--ack", "later"), 2, "strict, barrier, async"),
+        (("--arbiter", "me"), 2, "names no store"),
+    ],
+)
+def test_a_mistake_is_told_and_changes_nothing(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], more: tuple[str, ...], code: int, said: str
+) -> None:
+    found, _, error = _farmctl(capsys, *_create(tmp_path, *more))
+    assert (found, said in error) == (code, True), error
+    assert not (tmp_path / "mirrors").exists()
+    assert list((tmp_path / "data").iterdir()) == []
+
+
+@pytest.mark.parametrize(("told", "name"), [("wal=", "wal"), ("", "data")])
+def test_an_exclusion_may_name_the_only_directory(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], told: str, name: str
+) -> None:
+    words = _create(tmp_path, "--exclude", f"{name}:*.tmp", "--exclude", "other:x")
+    words[words.index("--directory") + 1] = f"{told}{tmp_path}/data"
+    assert _farmctl(capsys, *words)[0] == 0
+    assert load(tmp_path / "mirrors/db").exclude == ("*.tmp", "other:x")
+
+
+def test_several_directories_are_named_and_have_their_own_exclusions(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    for name in ("pg_wal", "archive"):
+        (tmp_path / name).mkdir()
+    more = ["--directory", f"wal={tmp_path}/pg_wal", "--directory", str(tmp_path / "archive")]
+    more += ["--exclude", "*.tmp", "--exclude", "wal:/cache", "--exclude", "other:x"]
+    assert _farmctl(capsys, *_create(tmp_path, *more))[0] == 0
+    config = load(tmp_path / "mirrors/db")
+    assert [(each.name, Path(each.path).name) for each in config.directories] == [
+        ("data", "data"),
+        ("wal", "pg_wal"),
+        ("archive", "archive"),
+    ]
+    assert [each.exclude for each in config.directories] == [
+        ("*.tmp", "other:x"),
+        ("*.tmp", "/cache", "other:x"),
+        ("*.tmp", "other:x"),
+    ]
+    code, out, _ = _farmctl(capsys, "mirror", "status")
+    assert code == 0
+    assert "as data" in out
+    assert str(tmp_path / "pg_wal") in out
+    assert "wal:/cache" in out
+
+
+@pytest.mark.parametrize(
+    ("second", "code", "said"),
+    [
+        ("data", 2, "is the same"),
+        ("link", 2, "is the same"),
+        ("data/below", 2, "is below"),
+        ("other/data", 2, "has the name 'data' already"),
+        ("missing", 4, "no such directory"),
+        ("a b", 2, "letters, digits"),
+    ],
+)
+def test_directories_that_cannot_be_together(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], second: str, code: int, said: str
+) -> None:
+    for name in ("data/below", "other/data", "a b"):
+        (tmp_path / name).mkdir(parents=True)
+    (tmp_path / "link").symlink_to("data")
+    found, _, error = _farmctl(capsys, *_create(tmp_path, "--directory", str(tmp_path / second)))
+    assert (found, said in error) == (code, True), error
+    assert not (tmp_path / "mirrors").exists()
+
+
+def test_a_directory_of_another_mirror_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    assert _farmctl(capsys, *_create(tmp_path))[0] == 0
+    words = _create(tmp_path)
+    words[words.index("db")] = "other"
+    code, _, error = _farmctl(capsys, *words)
+    assert (code, "of mirror db" in error) == (8, True)
+    assert not (tmp_path / "mirrors/other").exists()
+
+
+def test_a_mirror_that_does_not_run_is_shown_and_named(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    _farmctl(capsys, *_create(tmp_path))
+    code, out, _ = _farmctl(capsys, "mirror", "status")
+    assert (code, "STOPPED" in out) == (0, True)
+    code, out, _ = _farmctl(capsys, "mirror", "status", "db", "--json")
+    assert (code, json.loads(out)["data"]["role"]) == (0, "stopped")
+    assert _farmctl(capsys, "mirror", "status", "--check")[0] == 3
+    for verb in ("promote", "demote", "swap", "resync", "verify", "diff", "stop"):
+        code, _, error = _farmctl(capsys, "mirror", verb, "db")
+        assert (code, "farmctl mirror start db" in error) == (6, True), verb
+        assert _farmctl(capsys, "mirror", verb, "other")[0] == 4
+
+
+@pytest.mark.parametrize("has_snapshot", [True, False])
+def test_a_half_synced_copy_is_not_removed_without_force(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], has_snapshot: bool
+) -> None:
+    _farmctl(capsys, *_create(tmp_path))
+    folder = tmp_path / "mirrors/db"
+    (folder / "record").write_bytes(encode_slot(MirrorRecord(bytes(16), NodeId(1), Generation(1, 1)), 0))
+    if has_snapshot:
+        (folder / SNAPSHOT).touch()
+
+    code, _, error = _farmctl(capsys, "mirror", "remove", "db")
+
+    assert (code, "half-synced" in error, "--accept stale" in error) == (8, True, has_snapshot), error
+    warnings = check_removal(load(folder), folder, force=True)
+    assert ("half-synced" in warnings, f"{tmp_path}/.data.farmd-snapshot" in warnings) == (True, has_snapshot)
+    if has_snapshot:
+        (old := tmp_path / ".data.farmd-snapshot").mkdir()
+        remove(folder)
+        (kept,) = tmp_path.glob(f"{old.name}-*")
+        assert f"{kept}," in warnings
+
+
+def test_a_removal_warns_of_a_copy_that_may_be_old_or_damaged(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    _farmctl(capsys, *_create(tmp_path))
+    folder = tmp_path / "mirrors/db"
+    (folder / BEFORE).parent.mkdir()
+    whole = MirrorRecord(bytes(16), NodeId(1), Generation(1, 1), consistent=True)
+
+    def warnings(record: MirrorRecord) -> str:
+        (folder / "record").write_bytes(encode_slot(record, 0))
+        return check_removal(load(folder), folder, force=False)
+
+    assert warnings(replace(whole, was_primary=True)) == ""
+    assert "the only current copy" in warnings(replace(whole, peer_stale=True))
+    assert "this copy lacks" in warnings(whole)
+    assert "this copy lacks" in warnings(replace(whole, peer_stale=True)), "as after a claim that was denied"
+    (folder / BEFORE).write_bytes(encode_slot(whole, 0))  # The resync has changed nothing yet.
+    assert warnings(replace(whole, consistent=False)) == warnings(whole)
+    FlagFile(folder / UNTRUSTED).set()
+    assert "files may be damaged" in warnings(whole)
+    assert "verify" not in warnings(whole)
+    FlagFile(folder / VERIFY_FINDING).set()
+    assert "the last verify found differences" in warnings(whole)
+
+
+def test_a_mirror_with_a_mistake_in_its_file_hides_no_other(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    _farmctl(capsys, *_create(tmp_path))
+    path = tmp_path / "mirrors/broken/mirror.toml"
+    path.parent.mkdir()
+    path.write_text('name = "broken"\nnode = 3\n')
+    code, out, _ = _farmctl(capsys, "mirror", "status")
+    assert (code, str(tmp_path / "data") in out, f"{path}" in out) == (0, True, True), out
+    assert ("node 0" in out, out.count("  directory ")) == (False, 1), out
+    code, _, error = _farmctl(capsys, "mirror", "start", "broken")
+    assert (code, f"{path}:" in error) == (9, True), error
+
+
+def test_a_directory_without_its_cover_is_named_even_if_the_file_has_a_mistake(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], farmd: Served
+) -> None:
+    def said() -> list[str]:
+        shown = asyncio.run(Mirrors(farmd.mirrors, PlainProcesses(), Mock()).show())
+        farmd.backend.current["mirrors"] = cast(list[MirrorData], shown.data)
+        findings = [farm.mirror(each) for each in ask_farm.mirrors(farmd.path)]
+        return [_farmctl(capsys, "mirror", "status")[1], str(shown.problems), str(findings)]
+
+    _farmctl(capsys, *_create(tmp_path))
+    assert not any("not covered" in text for text in said()), "it was never started"
+    folder = tmp_path / "mirrors/db"
+    (folder / "record").touch()
+    remember(folder, load(folder))
+    (folder / FILE).write_text("no = [")
+
+    for text in said():
+        assert f"{tmp_path}/data is not covered" in text
+    assert f"db  node 1  STOPPED  {folder / FILE}" in said()[0]
+
+
+@pytest.mark.parametrize(
+    ("found", "advice"),
+    [
+        ((1, 0, 0), "save both versions outside the mirror"),
+        ((1, 0, 1), "save both versions outside the mirror"),
+        ((0, 1, 0), "shorten paths"),
+        ((0, 0, 1), "kept changing"),
+    ],
+)
+def test_verify_advises_a_repair_only_where_it_helps(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], found: tuple[int, int, int], advice: str
+) -> None:
+    differences, errors, changing = found
+    result = {"counters": {"errors": errors, "files_changing": changing}, "differences": differences, "disk_errors": 0}
+    monkeypatch.setattr("farmd.cli.mirror.commands._compare", lambda *_: result)
+    code, _, error = _farmctl(capsys, "mirror", "verify", "db")
+    assert (code, advice in error) == (3, True), error
+
+
+@pytest.mark.parametrize(("here", "there"), [("/keys/node-1", "/keys/node-2"), ("/etc/farmd/db", "/etc/farmd/db")])
+def test_the_other_node_is_told_its_own_keys(tmp_path: Path, here: str, there: str) -> None:
+    assert run(_create(tmp_path)) == 0
+    config = replace(load(tmp_path / "mirrors/db"), keys=here)
+    assert f"--keys {there} " in next_steps(config, is_first=True)
+
+
+def test_the_summary_says_what_is_special() -> None:
+    data: dict[str, Any] = {
+        "name": "db", "node": 1, "role": "primary", "why": "in sync with node 2", "directory": "/srv/db",
+        "exclude": [], "image_bytes": 20 << 30, "generation": "3-aa", "encrypted": False, "ack": "strict",
+        "peer": {"address": "192.0.2.2:7800", "connected": True}, "lag": {"bytes": 4096}, "arbiter": "operator",
+        "dirty": {"bytes": 65536, "files": 2, "more": True}, "resync": None, "last_resync": None, "trouble": "",
+        "split": False, "in_sync": True,
+    }  # fmt: skip
+    assert "behind" not in summary(data | {"in_sync": False})
+    assert "not known yet" in summary(data | {"dirty": {"bytes": 0, "files": 0, "more": True}})
+    sent = data | {"last_resync": {"names": 1, "bytes_moved": 1, "seconds": 1}}
+    roles = ("primary", "target", "secondary")
+    assert ["last resync" in summary(sent | {"role": role}) for role in roles] == [True, False, False]
+    assert "on the primary shows how far" in summary(sent | {"role": "target"})
+    text = summary(data)
+    for part in ("PRIMARY", "an image of 21.5 GB", "not encrypted", "4.1 kB behind", "at least 65.5 kB in 2 files"):
+        assert part in text
+    assert "*.tmp" in summary(data | {"exclude": ["*.tmp"]})
+    work = {"what": "verify", "phase": "contents", "share": 0.5, "bytes_sent": 0, "eta_s": None}
+    slow = {"rate_bytes_s": 12_000_000, "why": "writes take 3.1 times as long as without this work"}
+    assert "12.0 MB/s at most: writes take 3.1 times" in summary(data | {"resync": work, "pace": slow})
+    fast = {"rate_bytes_s": 0, "why": "nobody writes"}
+    assert "no limit: nobody writes" in summary(data | {"resync": work, "pace": fast})
+
+
+def test_a_mount_that_is_not_seen_from_here_is_told(tmp_path: Path) -> None:
+    assert namespace_warnings({}) == []
+    assert namespace_warnings({"/proc": top(Path("/proc")).device}) == []
+    (text,) = namespace_warnings({str(tmp_path): "0:1"})
+    assert str(tmp_path) in text
+    assert "another mount namespace" in text
+
+
+@pytest.mark.parametrize(("text", "wanted"), [("512M", 512 << 20), ("20G", 20 << 30), ("2TiB", 2 << 40), ("7", 7)])
+def test_sizes(text: str, wanted: int) -> None:
+    assert size(text) == wanted
+    with pytest.raises(BadRequest):
+        size(text + "!")
+
+
+@pytest.mark.parametrize(("order", "is_offered"), [("swap", True), ("start", False)])
+def test_help_offers_node_only_where_it_works(capsys: pytest.CaptureFixture[str], order: str, is_offered: bool) -> None:
+    run(["mirror", order, "--help"])
+    assert ("--node" in capsys.readouterr().out) == is_offered
+
+
+def test_create_refuses_a_store_that_ignores_conditions(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    words = _create(tmp_path, "--arbiter", "https://store.example/votes")
+    monkeypatch.setattr("farmd.daemon.membership.third_vote.DEFAULT_CONFIG", tmp_path / "farm.toml")
+    monkeypatch.setattr("farmd.daemon.membership.third_vote.open_store", lambda *_: Mock())  # It makes every swap.
+    assert "does not honour conditional writes" in _farmctl(capsys, *words)[2]
+    assert not (tmp_path / "mirrors/db").exists()
+
+    monkeypatch.setattr("farmd.daemon.membership.third_vote.open_store", lambda *_: FolderStore(tmp_path))
+    assert _farmctl(capsys, *words)[0] == 0
+
+
+def test_create_on_the_second_node_names_what_its_start_may_delete(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    _, out, _ = _farmctl(capsys, *_create(tmp_path, "--id", "ab" * 16))
+    assert out.index(f"DELETES or overwrites what is in {tmp_path / 'data'} now") < out.index("farmctl mirror start")
+
+
+@pytest.mark.parametrize("words", [("status",), ("status", "db"), ("swap", "db")])
+def test_status_and_swap_warn_of_data_outside_of_the_mirror(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, words: tuple[str, ...]
+) -> None:
+    _farmctl(capsys, *_create(tmp_path))
+    found = AsyncMock(side_effect=lambda status, _: {**status, "outside": ["/srv/wal"]})
+    monkeypatch.setattr("farmd.daemon.mirrors.symlinks.OutsideData.added_to", found)
+    assert "mirror db has a link to /srv/wal" in _farmctl(capsys, "mirror", *words)[2]

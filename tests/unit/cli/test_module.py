@@ -1,0 +1,136 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Orders of `farmctl module` end well only if what was ordered is so."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+from unittest.mock import MagicMock, Mock
+
+import pytest
+
+from farmd.base.errors import FarmError, PeerError, TimedOut
+from farmd.cli.errors import ExitCode
+from farmd.cli.main import run
+from farmd.cli.module.commands import pause, start, swap
+from farmd.cli.session import Session
+from farmd.client import Answer
+
+SESSION = Session(Path())
+PRIM: dict[str, Any] = {"name": "db", "peer": "node2", "state": "PRIM", "readiness": "Ready", "serving": True}
+PRIM |= {"trouble": "", "waits_for": "", "checks": []}
+SECOND = PRIM | {"state": "SECOND", "serving": False}
+STARTS = SECOND | {"state": "WAIT", "readiness": "Transient"}
+WAITS = STARTS | {"readiness": "NotReady", "waits_for": "192.0.2.1 does not answer"}
+GAVE_UP = WAITS | {"state": "STOP", "trouble": "stopped for good: mariadb ended with status 1"}
+
+
+class NodeSays:
+    """What a farmd says of the module, one thing at each question, and the last for ever. Nothing: it is silent."""
+
+    def __init__(self, said: list[dict[str, Any]]) -> None:
+        self._said = said
+
+    def module(self, _: str) -> Answer[Any]:
+        if not self._said or "state" not in self._said[0]:
+            raise PeerError("node2", "it takes no orders", "")
+        return Answer(self._said.pop(0) if self._said[1:] else self._said[0], "node1", "", (), {})
+
+    def order_module(self, *_: object) -> Answer[Any]:
+        return Answer({"text": "ordered"}, "", "", (), {})
+
+
+def nodes_say(monkeypatch: pytest.MonkeyPatch, here: list[dict[str, Any]], there: list[dict[str, Any]]) -> None:
+    nodes = {None: NodeSays(here), "node2": NodeSays([one | {"peer": "node1"} for one in there])}
+    monkeypatch.setattr(Session, "client", lambda session: nodes[session.node])
+    monkeypatch.setattr("farmd.cli.session._POLL_S", 0.001)
+
+
+def test_a_start_outlasts_what_it_waits_for(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    nodes_say(monkeypatch, [WAITS, WAITS, WAITS, PRIM], [])
+    monkeypatch.setattr("farmd.cli.module.commands._QUIET_S", 0)
+    start(SESSION, "db")
+    assert capsys.readouterr() == ("db is PRIM (Ready)\n", "db is WAIT (NotReady): 192.0.2.1 does not answer\n")
+
+
+def test_a_start_that_still_waits_says_for_what(monkeypatch: pytest.MonkeyPatch) -> None:
+    nodes_say(monkeypatch, [WAITS | {"way_out": "Run this"}], [])
+    with pytest.raises(TimedOut, match=r"still WAIT .* waits: 192.0.2.1 does not answer. Run this"):
+        start(SESSION, "db", 0.02)
+
+
+@pytest.mark.parametrize("there", [[SECOND, STARTS, STARTS, PRIM], []], ids=["asked", "silent"])
+def test_a_swap_ends_well_when_the_other_node_has_it(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], there: list[dict[str, Any]]
+) -> None:
+    is_silent = not there
+    nodes_say(monkeypatch, [PRIM, PRIM, SECOND], there)
+    swap(SESSION, "db")
+    said = capsys.readouterr()
+    where = "" if is_silent else "db runs on node2 now. Here "
+    assert (said.out, "node2 cannot be asked" in said.err) == (f"{where}db is SECOND (Ready)\n", is_silent)
+
+
+def test_a_swap_fails_when_the_module_comes_back(monkeypatch: pytest.MonkeyPatch) -> None:
+    """This node is SECOND for a while, and the other one PRIM until a check has looked."""
+    nodes_say(monkeypatch, [PRIM, *[SECOND] * 5, PRIM], [SECOND, STARTS, PRIM | {"serving": False}, GAVE_UP])
+    with pytest.raises(FarmError, match=r"did not start on node2: .* ended with status 1. The module runs here again"):
+        swap(SESSION, "db")
+
+
+@pytest.mark.parametrize(
+    ("here", "there", "cause"),
+    [
+        ([PRIM | {"state": "ALONE"}], [{}], "node2 cannot be asked"),
+        ([PRIM, STARTS, PRIM | {"state": "ALONE"}], [STARTS, {}], "node2 cannot be asked"),
+        ([PRIM, SECOND, PRIM], [STARTS, SECOND], "there db is SECOND"),
+    ],
+)
+def test_a_swap_to_a_node_that_fails_says_where_the_module_runs(
+    monkeypatch: pytest.MonkeyPatch, here: list[dict[str, Any]], there: list[dict[str, Any]], cause: str
+) -> None:
+    nodes_say(monkeypatch, [PRIM, *here], [SECOND, *there])
+    with pytest.raises(FarmError, match=f"the swap to node2 failed: {cause}.* The module runs on node1"):
+        swap(SESSION, "db", 2)
+
+
+def test_a_swap_that_takes_too_long_says_how_it_is_on_both_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
+    nodes_say(monkeypatch, [PRIM, SECOND], [SECOND, WAITS])
+    with pytest.raises(TimedOut, match=r"there db is WAIT .* does not answer; here db is SECOND"):
+        swap(SESSION, "db", 0.02)
+
+
+def test_a_swap_that_has_not_left_yet_names_the_old_primary(monkeypatch: pytest.MonkeyPatch) -> None:
+    nodes_say(monkeypatch, [PRIM], [SECOND])
+    with pytest.raises(TimedOut, match=r"still on node1 .* not called the swap off. See `farmctl --node node1 "):
+        swap(SESSION, "db", 0.02)
+
+
+def test_a_swap_that_fails_on_both_nodes_says_where_the_replicated_files_are(monkeypatch: pytest.MonkeyPatch) -> None:
+    nodes_say(monkeypatch, [PRIM, SECOND, WAITS | {"fails": True}], [SECOND, GAVE_UP])
+    with pytest.raises(FarmError, match="If it is in a replicated file, fix it on node1"):
+        swap(SESSION, "db")
+
+
+def test_a_drill_has_one_command(capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(["drill", "--help"]) == 0
+    assert "rehearse a failover" in capsys.readouterr().out
+    assert run(["module", "drill", "--help"]) == ExitCode.USAGE
+
+
+def test_an_interrupted_drill_says_that_it_goes_on(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    client = Mock(events=Mock(side_effect=[Mock(data={"events": []}), KeyboardInterrupt]))
+    monkeypatch.setattr(Session, "client", lambda _: client)
+    assert run(["drill", "db", "--yes"]) == ExitCode.INTERRUPTED
+    assert "the drill goes on; `farmctl module log db`" in capsys.readouterr().err
+
+
+def test_pause_on_a_primary_says_how_to_keep_the_standby_from_taking_over(capsys: pytest.CaptureFixture[str]) -> None:
+    session = MagicMock()
+    session.client().module().data = {"state": "PRIM", "peer": "node2"}
+    pause(session, "db")
+    assert "farmctl --node node2 module stop db" in capsys.readouterr().err

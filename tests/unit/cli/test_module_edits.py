@@ -1,0 +1,225 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A change of one module brings nobody else's unfinished edit into force."""
+
+from __future__ import annotations
+
+from contextlib import nullcontext
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import MagicMock
+
+import pytest
+import typer
+
+from farmd.base.errors import FarmError, NotFound, Refused, error_of
+from farmd.cli.module.install import put_in_force, refuse_other_edits, refuse_without_majority, remove
+from farmd.cli.module.removal import advice_after_removal
+from farmd.cli.session import Session, on_all
+from farmd.config.module import store
+from farmd.revisions.files import AUTHORITY, ClusterFiles, StoredFile, edited
+
+BEFORE = ClusterFiles("[farm]\n", {}, {"web/module.toml": StoredFile(b"services = []\n")})
+WEB = {"web/module.toml": StoredFile(b'services = ["nginx"]\n'), "web/bin/logo": StoredFile(b"\xff")}
+
+
+def session(after: ClusterFiles) -> Any:
+    """A server whose files are `after`; the cluster goes by `BEFORE`."""
+    answer = SimpleNamespace(data={"files": edited(BEFORE, after)})
+    return SimpleNamespace(client=lambda: SimpleNamespace(compare_configuration=lambda: answer))
+
+
+def test_an_edit_of_another_file_is_named(tmp_path: Path) -> None:
+    (tmp_path / AUTHORITY).touch()
+    config = tmp_path / "farm.toml"
+
+    refuse_other_edits(session(BEFORE), config, "web")
+    refuse_other_edits(session(ClusterFiles("[farm]\n", {}, WEB)), config, "web")
+    with pytest.raises(Refused, match=r"^farm\.toml: it has an edit on this server"):
+        refuse_other_edits(session(ClusterFiles("[farm]\nport = 4805\n", {}, WEB)), config, "web")
+    with pytest.raises(Refused, match=r"^modules/web/bin/logo, modules/web/module\.toml: "):
+        refuse_other_edits(session(ClusterFiles("[farm]\n", {}, WEB)), config, "db")
+
+
+def test_a_module_with_a_mistake_can_be_removed(tmp_path: Path) -> None:
+    """It may have been copied there by hand, and blocks every other change."""
+    (tmp_path / AUTHORITY).touch()
+
+    def compare_configuration() -> None:
+        raise error_of("config", "modules/web/module.toml:1:1", "this is not TOML", "Correct it")
+
+    session: Any = SimpleNamespace(client=lambda: SimpleNamespace(compare_configuration=compare_configuration))
+    refuse_other_edits(session, tmp_path / "farm.toml", "web")
+    with pytest.raises(FarmError, match="not TOML"):  # Else it would be stopped, and not removed.
+        refuse_other_edits(session, tmp_path / "farm.toml", "db")
+
+
+DATABASE: Any = {"name": "db", "mode": "mirror", "services": ["postgresql@15-main"]}
+
+
+def server_with(name: str, home: Path, monkeypatch: pytest.MonkeyPatch) -> MagicMock:
+    """A session on a cluster's server that has this module. Its `change` stands for farmd, which removes it."""
+    (home / AUTHORITY).touch()
+    (home / "modules" / name).mkdir(parents=True)
+    server = MagicMock()
+    server.client().module().data = DATABASE | {"state": "STOP"}
+    server.change.side_effect = lambda *_, module, **__: store.remove(home / "farm.toml", module)
+    monkeypatch.setattr("farmd.cli.module.install.change", server.change)
+    monkeypatch.setattr("farmd.cli.module.install.patient_client", lambda _: server.patient)
+    return server
+
+
+def copy(role: str, newer: str | None, *, in_sync: bool = False) -> dict[str, Any]:
+    """A mirror's status; `newer` None: the peer does not answer."""
+    return {"role": role, "generation": "7-a", "newer": newer, "in_sync": in_sync, "peer": {"connected": bool(newer)}}
+
+
+@pytest.mark.parametrize(
+    ("status", "where"),
+    [
+        (copy("secondary", "neither", in_sync=True), "the other server"),
+        (copy("waiting", "neither"), "the server that ran it last"),
+        (copy("waiting", None) | {"generation": "0"}, "the server that ran it last"),
+        ({"role": "stopped", "in_sync": False}, "the server that ran it last"),
+        (copy("primary", None) | {"split": True}, "the server that ran it last"),
+        (copy("waiting", "peer") | {"generation": "0", "peer": {"generation": "7-a"}}, "the server that ran it last"),
+        (copy("waiting", "this") | {"peer": {"connected": True, "generation": "0"}}, "the server that ran it last"),
+        (copy("primary", None), "this server"),
+        (copy("waiting", "neither") | {"node": 1, "history": [{"node": 2}]}, "the other server"),
+        (copy("waiting", "this"), "this server"),
+        (copy("waiting", "peer"), "the other server"),
+    ],
+)
+def test_who_removes_a_database_reads_on_which_server_it_goes_on(status: dict[str, Any], where: str) -> None:
+    said = advice_after_removal(DATABASE, status)
+    assert f"run this on {where}" in said
+    assert "listen_addresses = '*'" in said
+    assert said.endswith(": systemctl enable --now postgresql@15-main")
+
+
+@pytest.mark.parametrize(
+    ("has_terminal", "yes", "goes_on"), [(True, False, False), (True, True, True), (False, False, True)]
+)
+def test_a_removal_asks_at_a_terminal_and_says_how_to_start_the_application(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, has_terminal: bool, yes: bool, goes_on: bool
+) -> None:
+    server = server_with("web", tmp_path, monkeypatch)
+    server.client().module().data = {"name": "web", "mode": "farm", "services": ["nginx"], "state": "STOP"}
+    monkeypatch.setattr("sys.stdin.isatty", lambda: has_terminal)
+    monkeypatch.setattr("typer.confirm", lambda *_, **__: False)
+
+    with nullcontext() if goes_on else pytest.raises(typer.Abort):
+        remove(server, "web", yes=yes, config=tmp_path / "farm.toml")
+
+    assert server.client().order_module.called == goes_on
+    assert (tmp_path / "modules/web").exists() != goes_on
+    if goes_on:
+        assert "is stopped on all servers" in server.tell.call_args.args[2]
+        assert server.tell.call_args.args[2].endswith(": systemctl start nginx")
+
+
+def test_a_database_is_not_removed_where_nobody_knows_whether_its_copy_is_the_newest() -> None:
+    with pytest.raises(Refused, match=r"may have newer data.*prim db --accept stale"):
+        advice_after_removal(DATABASE, copy("waiting", None))
+
+
+@pytest.mark.parametrize(("first_on", "where"), [("node1", "node1"), ("", "the server that ran it before")])
+def test_after_a_mirror_that_never_began_only_one_server_has_the_data(first_on: str, where: str) -> None:
+    new = {"generation": "0", "image_bytes": 1 << 30, "directory": "/srv/db"}
+    status = copy("waiting", "neither") | new | {"peer": {"connected": True, "generation": "0"}}
+    said = advice_after_removal(DATABASE | {"first_on": first_on}, status)
+    assert f"run this on {where}, as the other server never got a copy" in said
+    assert "image" not in said
+
+
+def test_a_module_is_not_stopped_for_a_removal_that_no_majority_can_agree_to() -> None:
+    def members(*states: str) -> Any:
+        return [{"name": f"node{number}", "voter": True, "state": state} for number, state in enumerate(states, 1)]
+
+    refuse_without_majority("db", members("up", "up", "failed"))
+    with pytest.raises(Refused, match="node2 cannot; it was not stopped"):
+        refuse_without_majority("db", members("up", "failed"))
+
+
+def test_a_removal_without_the_secondary_warns_that_the_module_cannot_be_added_again() -> None:
+    assert "cannot add the module again" in advice_after_removal(DATABASE, copy("primary", None))
+    assert "cannot add the module again" not in advice_after_removal(DATABASE, copy("primary", "neither"))
+
+
+@pytest.mark.parametrize("services", [[], ["db"]])
+def test_the_server_with_the_data_is_named_before_the_mirror_ends(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str], services: list[str]
+) -> None:
+    server = server_with("db", tmp_path, monkeypatch)
+    server.client().module().node = "node1"
+    server.client().module().data |= {"peer": "node2", "services": services}
+    server.client().mirrors().data = {"mirrors": [copy("primary", None) | {"name": "db"}]}
+    server.change.side_effect = SystemExit  # A power cut.
+    with pytest.raises(SystemExit):
+        remove(server, "db", yes=True, config=tmp_path / "farm.toml")
+    assert "use the data on node1, as the copy on node2 lacks" in capsys.readouterr().err
+
+
+FULL = FarmError("node3", "No space left on device", "Make room")
+
+
+@pytest.mark.parametrize("is_late", [False, True])
+def test_a_failed_removal_keeps_the_files_and_says_what_it_has_stopped(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str], is_late: bool
+) -> None:
+    server = server_with("db", tmp_path, monkeypatch)
+    (server.change if is_late else server.patient.compare_configuration).side_effect = FULL
+    with pytest.raises(FarmError, match="No space"):
+        remove(server, "db", yes=True, config=tmp_path / "farm.toml")
+    assert (tmp_path / "modules/db").exists()
+    assert server.client().order_module.called == is_late
+    assert ("start it: farmctl module start db --node all" in capsys.readouterr().err) == is_late
+
+
+def test_a_full_disk_on_another_server_leaves_no_new_module(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    server, config = server_with("db", tmp_path, monkeypatch), tmp_path / "farm.toml"
+    server.change.side_effect = FULL
+
+    def add() -> None:
+        (tmp_path / "modules/web").mkdir()
+        put_in_force(server, config, "", "web")
+
+    with pytest.raises(FarmError, match="web is not added"), store.undone_if_refused(config, "web"):
+        add()
+
+
+@pytest.mark.parametrize(
+    ("was", "newer", "where"),
+    [
+        ("primary", None, "this"),
+        ("primary", "peer", "the other"),
+        ("secondary", "neither", "the other"),
+        ("secondary", None, ""),
+    ],
+)
+def test_a_removal_judges_the_copies_after_the_stop(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, was: str, newer: str | None, where: str
+) -> None:
+    server = server_with("db", tmp_path, monkeypatch)
+    server.client().module().node = "this server"
+    copies = copy(was, "neither", in_sync=True), copy("waiting", newer)
+    monkeypatch.setattr("farmd.cli.module.install._my_copy", lambda client, _: copies[client.order_module.called])
+    with nullcontext() if where else pytest.raises(Refused, match="may have newer data"):
+        remove(server, "db", yes=True, config=tmp_path / "farm.toml")
+    assert server.change.called == bool(where)
+    if where:
+        assert f"run this on {where} server" in server.tell.call_args.args[2]
+
+
+@pytest.mark.parametrize("has_it", ["node1", "node2", ""])
+def test_an_order_to_all_nodes_fails_only_if_all_lack_the_module(monkeypatch: pytest.MonkeyPatch, has_it: str) -> None:
+    client = MagicMock()
+    client.status().data = {"members": [{"name": "node1"}, {"name": "node2"}]}
+    monkeypatch.setattr(Session, "client", lambda _: client)
+
+    def start(there: Session) -> None:
+        if there.node != has_it:
+            raise error_of(NotFound.code, "module db", "there is no such module", "See the list")
+
+    with nullcontext() if has_it else pytest.raises(NotFound):
+        on_all(Session(Path()), start)

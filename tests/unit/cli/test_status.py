@@ -1,0 +1,395 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`farmctl status`: what people read, what scripts read, and waiting for green."""
+
+from __future__ import annotations
+
+import json
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+from typing import cast
+from unittest.mock import MagicMock
+
+import pytest
+
+from farmd.base.errors import DaemonUnreachable, KernelError
+from farmd.cli.main import run
+from farmd.cli.module.commands import why
+from farmd.cli.module_text import condition
+from farmd.cli.output import Style, age, duration, table
+from farmd.cli.report.status import STATE_COLOURS, render, spell_out_watch, unhealthy
+from farmd.client import Answer, Client
+from farmd.model.answers import FarmStatus, GroupShare, MirrorData, ModuleData
+from farmd.model.nodes import MemberState
+from tests.unit.fake_farmd import Served, farm_status, farmctl, line_of, member, running_farmctl, serving
+
+NOW = "2026-08-01T12:03:12.400Z"
+
+
+@pytest.fixture
+def farm(tmp_path: Path) -> Iterator[Served]:
+    with serving(tmp_path) as served:
+        yield served
+
+
+def shown(status: FarmStatus, style: Style | None = None) -> str:
+    return render(Answer(status, "node1", NOW, (), {}), style or Style())
+
+
+def test_a_healthy_farm_reads_like_this() -> None:
+    assert shown(farm_status()) == (
+        """\
+farm web as node1 sees it (serving): healthy
+
+  view      epoch 12, started 3m12s ago
+  lease     valid, 0.41s left
+  profile   exclusive
+  delivery  flood
+  VIPs      10.77.0.100, fd77::100
+  filter    eth0 generic (veth)
+
+NODE   STATE  SINCE  WEIGHT  SHARE  CONNECTIONS  HEARD
+node1  UP     3m12s     100  33.4%            4  self
+node2  UP     3m12s     100  33.4%            4  0.05s
+node3  UP     3m12s     100  33.4%            4  0.05s
+
+RULE  VIP          PORT    AFFINITY   GROUP
+web   10.77.0.100  80/tcp  client-ip  default"""
+    )
+
+
+def test_the_last_drill_of_a_module_is_the_last_line_while_the_module_is_there() -> None:
+    status, at = farm_status(), "2026-08-01T12:00:00.000Z"
+    module = {"name": "db", "mode": "mirror", "state": "PRIM", "readiness": "Ready", "since": at, "serving": True}
+    status["modules"] = [cast(ModuleData, module | {"wanted": True, "trouble": "", "waits_for": "", "checks": []})]
+    status["drills"] = [
+        {"module": name, "at": at, "good": True, "text": f"{name} went to node2 and back"} for name in ("db", "removed")
+    ]
+    assert shown(status).endswith("default\n\ndb went to node2 and back, 3m12s ago")
+    status["modules"][0]["trial"] = {"at": at, "good": True, "text": "db started on a clone", "running": False}
+    assert shown(status).endswith("back, 3m12s ago\n\nnode1: db started on a clone, 3m12s ago")
+
+
+def test_a_story_does_not_call_a_farm_unwell_that_has_no_problem_any_more() -> None:
+    story = {
+        "id": "a1",
+        "at": NOW,
+        "text": "nothing on node3 listened on web. It is not healthy yet: see `farmctl status`.",
+    }
+    status = cast(FarmStatus, farm_status() | {"stories": [story]})
+    assert "listened on web. (farmctl story a1)" in shown(status)
+    status["problems"] = [{"severity": "error", "text": "nothing listens", "next_step": "Start it"}]
+    assert "not healthy yet" in shown(status)
+
+
+def test_a_farm_in_trouble_says_so_first() -> None:
+    status = farm_status()
+    status["rules"] = []
+    status["exclusive"] = False
+    status["lease"] = {"left_seconds": 0.0, "valid": False}
+    status["problems"] = [
+        {"severity": "warning", "text": "the disk is slow", "next_step": "Look at it"},
+        {"severity": "error", "text": "node3 is failed", "next_step": "See whether its farmd runs"},
+    ]
+    draining = member(2, "draining", connections=7)
+    draining["groups"] = [GroupShare(group="default", weight=100, effective_weight=0, buckets=0, share=0.0)]
+    draining["held_connections"] = 1
+    gone = member(3, "failed", connections=None)
+    gone.update({"held_connections": None, "since": "2026-08-01T12:03:00.000Z", "last_heard_seconds": 12.031})
+    witness = member(4, "unseen", role="witness", connections=None)
+    witness.update({"since": None, "last_heard_seconds": None, "held_connections": None})
+    status["members"] = [member(1), draining, gone, witness]
+
+    assert shown(status) == (
+        """\
+farm web as node1 sees it (serving): NOT HEALTHY: this node has no lease; node3 is failed
+
+!! node3 is failed
+   -> See whether its farmd runs
+!  the disk is slow
+   -> Look at it
+
+  view      epoch 12, started 3m12s ago
+  lease     ended: this node accepts nothing
+  profile   exclusive, exclusive=false
+  delivery  flood
+  VIPs      10.77.0.100, fd77::100
+  filter    eth0 generic (veth)
+
+NODE     ROLE     STATE     SINCE  WEIGHT  SHARE  CONNECTIONS  HEARD
+node1    node     UP        3m12s     100  33.4%            4  self
+node2    node     DRAINING  3m12s     100   0.0%            7  0.05s
+node3    node     FAILED    12s       100  33.4%            -  12s
+witness  witness  UNSEEN    -           -      -            -  never
+
+node2 still serves 1 connection of clients that have moved to other nodes"""
+    )
+
+
+def test_several_groups_get_a_table_of_their_own() -> None:
+    status = farm_status()
+    status["groups"] = ["default", "heavy"]
+    status["members"] = [member(1)]
+    status["members"][0]["groups"].append(
+        GroupShare(group="heavy", weight=50, effective_weight=50, buckets=4096, share=1.0)
+    )
+
+    assert shown(status).split("\n\n")[2:4] == [
+        "NODE   STATE  SINCE  CONNECTIONS  HEARD\nnode1  UP     3m12s            4  self",
+        "GROUP    NODE   WEIGHT   SHARE\ndefault  node1     100   33.4%\nheavy    node1      50  100.0%",
+    ]
+
+
+def test_a_server_with_only_a_mirror_is_not_told_to_begin_a_cluster() -> None:
+    status = farm_status()
+    status["farm"] = ""
+    assert "farmctl init" in shown(status)
+
+    mirror = {"name": "m", "role": "waiting", "directory": "/srv", "why": "", "wanted": True, "serving": False}
+    assert "farmctl init" not in shown(cast(FarmStatus, {**status, "mirrors": [mirror]}))
+
+
+def test_a_removed_server_does_not_call_the_others_failed() -> None:
+    status = farm_status()
+    status["members"] = [member(1), member(2, "failed"), member(3, "failed")]
+    status["problems"] = [{"severity": "error", "text": "it is out", "next_step": "Join", "explains_all": True}]
+
+    assert shown(status).splitlines()[0].endswith("NOT HEALTHY: it is out")
+    assert "failed" not in shown(status).lower()
+
+
+@pytest.mark.parametrize(("mode", "end"), [("mirror", "has no current copy yet"), ("light", "on this server only")])
+def test_alone_is_explained(mode: str, end: str) -> None:
+    module = {"name": "db", "mode": mode, "state": "ALONE", "readiness": "Ready", "trouble": "", "waits_for": ""}
+    assert condition(cast(ModuleData, module | {"checks": []})).endswith(end)
+
+
+def test_colour_changes_no_letter_and_no_column() -> None:
+    plain, coloured = shown(farm_status()), shown(farm_status(), Style(colour=True))
+
+    stripped = coloured
+    for code in ("\x1b[32m", "\x1b[31m", "\x1b[1m", "\x1b[33m", "\x1b[0m"):
+        stripped = stripped.replace(code, "")
+    assert coloured != plain
+    assert stripped == plain
+
+
+def test_a_node_without_a_view_is_not_healthy() -> None:
+    status = farm_status()
+    status["view"] = None
+    assert unhealthy(status) == ["the other nodes have not let this node in yet"]
+    for each in status["members"]:
+        each["state"] = MemberState.JOINING
+    assert unhealthy(status)[0] == "the nodes have not agreed on who serves"
+    assert "view      none yet" in shown(status)
+
+
+def test_a_farm_without_its_database_is_not_healthy() -> None:
+    """It was given up on this node, or is tried again for ever."""
+    status = farm_status()
+    share = GroupShare(group="db", weight=0, effective_weight=0, buckets=0, share=0.0)
+    for each in status["members"]:
+        each["groups"].append(share)
+    for wanted, trouble, reasons in ((True, "", 1), (False, "stopped for good", 1), (False, "", 0)):
+        status["modules"] = [cast(ModuleData, {"name": "db", "wanted": wanted, "trouble": trouble})]
+        assert unhealthy(status) == ["nobody serves db"] * reasons
+    status["modules"][0]["wanted"] = True
+    status["members"][2]["groups"] = [GroupShare(group="db", weight=100, effective_weight=100, buckets=4096, share=1.0)]
+    assert unhealthy(status) == []
+
+
+def test_a_farm_with_a_grave_problem_is_not_healthy_though_clients_are_served() -> None:
+    status = farm_status()
+    status["problems"] = [{"severity": "warning", "text": "the disk is slow", "next_step": ""}]
+    assert unhealthy(status) == []
+    status["problems"].append({"severity": "error", "text": "module db stopped for good", "next_step": ""})
+    assert unhealthy(status) == ["module db stopped for good"]
+
+
+def test_a_witness_needs_no_lease_and_drained_nodes_are_healthy() -> None:
+    status = farm_status()
+    status["lease"] = {"left_seconds": 0.0, "valid": False}
+    status["members"] = [member(1, role="witness"), member(2, "drained"), member(3, "draining")]
+    assert unhealthy(status) == []
+
+
+@pytest.mark.parametrize(
+    ("seconds", "text"),
+    [(0.414, "0.414s"), (-1, "0s"), (9.9, "9.9s"), (59.9, "59s"), (60, "1m00s"), (7500, "2h05m"), (356400, "4d03h")],
+)
+def test_durations_show_their_two_largest_units(seconds: float, text: str) -> None:
+    assert duration(seconds) == text
+
+
+def test_ages_are_counted_from_the_answers_own_clock() -> None:
+    assert age("2026-08-01T12:00:00.000Z", NOW) == "3m12s"
+    assert age(None, NOW) == ""
+
+
+def test_tables_have_as_many_fields_in_every_line() -> None:
+    text = table(("A", "LONG"), [("x", ""), ("yyy", "1")], right=("LONG",))
+    assert text == "A    LONG\nx       -\nyyy     1"
+
+
+def test_the_command_prints_warnings_on_stderr_and_the_status_on_stdout(farm: Served) -> None:
+    farm.backend.said.append("the engine is slow")
+
+    result = farmctl("--socket", str(farm.path), "status")
+
+    assert result.returncode == 0
+    assert result.stdout.startswith("farm web as node1 sees it (serving): healthy\n")
+    assert result.stderr == "farmctl: warning: the engine is slow\n"
+
+
+def test_json_is_the_daemons_envelope(farm: Served) -> None:
+    result = farmctl("status", "--json", FARMCTL_SOCKET=str(farm.path))
+
+    answer = json.loads(result.stdout)
+    assert (answer["kind"], answer["data"]) == ("FarmStatus", farm_status())
+
+
+def test_check_exits_3_and_still_shows(farm: Served) -> None:
+    farm.backend.current["members"][2]["state"] = "failed"
+    farm.backend.problem("node3 is failed")
+
+    result = farmctl("--socket", str(farm.path), "status", "--check")
+
+    assert result.returncode == 3
+    assert "!! node3 is failed" in result.stdout
+    assert result.stderr == "farmctl: farm web: not healthy: node3 is failed. Look at it.\n"
+
+
+@pytest.mark.parametrize(
+    ("other", "own"), [("warning", "node3 is failed"), ("error", "node3 is failed"), ("warning", "x")]
+)
+def test_check_gives_the_step_that_belongs_to_its_reason(
+    farm: Served, capsys: pytest.CaptureFixture[str], other: str, own: str
+) -> None:
+    farm.backend.current["members"][2]["state"] = "failed"
+    farm.backend.current["problems"].append({"severity": other, "text": "mirror db lags", "next_step": "See db"})
+    farm.backend.problem(own)
+
+    assert run(["--socket", str(farm.path), "status", "--check"]) == 3
+    assert capsys.readouterr().err.endswith("not healthy: node3 is failed. Look at it.\n")
+
+
+def test_wait_ends_when_the_last_node_is_there(
+    farm: Served, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node3, answer = farm.backend.current["members"][2], farm.backend.status
+    states = iter(["joining", "joining", "up"])
+
+    async def status() -> FarmStatus:
+        node3["state"] = next(states)
+        return await answer()
+
+    monkeypatch.setattr(farm.backend, "status", status)
+
+    code = run(["--socket", str(farm.path), "status", "--wait", "--wait-duration", "30"])
+
+    output = capsys.readouterr()
+    assert code == 0
+    assert output.err == "waiting: node3 is joining\n"
+    assert "healthy" in output.out
+
+
+def test_wait_does_not_end_while_a_standby_is_half_copied(farm: Served) -> None:
+    """Scripts reboot the primary next, and may ask any server."""
+    mirror = MirrorData(name="db", role="primary", in_sync=False, directory="/db", why="", wanted=True, serving=True)
+    witness = farm_status() | {"pairs": {"db": ["node2", "node3"]}}
+    farm.backend.current["mirrors"] = [mirror]
+    wait = ["--socket", str(farm.path), "status", "--wait", "--wait-duration", "0"]
+
+    assert (run(wait), unhealthy(witness, {"node2": farm.backend.current})) == (3, ["mirror db is not in sync"])
+    mirror["in_sync"] = True
+    assert (run(wait), unhealthy(witness, {"node2": farm.backend.current})) == (0, [])
+
+
+def test_wait_gives_up_with_3(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
+    farm.backend.current["lease"]["valid"] = False
+
+    assert run(["--socket", str(farm.path), "status", "--wait", "--wait-duration", "0.3"]) == 3
+    assert "not healthy after 0.3s: this node has no lease" in capsys.readouterr().err
+
+
+def test_wait_may_begin_before_farmd_does(tmp_path: Path) -> None:
+    with running_farmctl("--socket", str(tmp_path / "api.sock"), "status", "--wait") as waiting:
+        assert "does not answer yet" in line_of(waiting.stderr)
+        with serving(tmp_path):
+            output, _ = waiting.communicate(timeout=30)
+        assert waiting.returncode == 0
+    assert "healthy" in output
+
+
+def test_wait_for_a_farmd_that_never_comes_is_6(tmp_path: Path) -> None:
+    assert run(["--socket", str(tmp_path / "api.sock"), "status", "--wait", "--wait-duration", "0"]) == 6
+
+
+def test_wait_does_not_hide_other_errors(farm: Served) -> None:
+    farm.backend.fault = KernelError("a", "b", "c")
+    assert run(["--socket", str(farm.path), "status", "--wait"]) == 1
+
+
+def test_watch_streams_json_lines_until_interrupted(farm: Served) -> None:
+    with running_farmctl("--socket", str(farm.path), "status", "--watch", "0.1", "--json") as watching:
+        lines = [json.loads(line_of(watching.stdout)) for _ in range(3)]
+        watching.send_signal(signal.SIGINT)
+        _, errors = watching.communicate(timeout=20)
+        assert (watching.returncode, errors) == (130, "")
+    assert [line["kind"] for line in lines] == ["FarmStatus"] * 3
+
+
+def test_watch_outlives_the_daemon(tmp_path: Path) -> None:
+    with running_farmctl("--socket", str(tmp_path / "api.sock"), "status", "--watch=0.1", "--json") as watching:
+        assert "there is no such socket" in line_of(watching.stderr)
+        for _ in range(2):
+            with serving(tmp_path):
+                assert json.loads(line_of(watching.stdout))["kind"] == "FarmStatus"
+
+
+def test_watch_needs_no_number() -> None:
+    assert list(spell_out_watch(["status", "--watch"])) == ["status", "--watch=2"]
+    assert list(spell_out_watch(["status", "--watch", "--json"])) == ["status", "--watch=2", "--json"]
+    assert list(spell_out_watch(["status", "--watch", "0.5"])) == ["status", "--watch", "0.5"]
+    assert list(spell_out_watch(["lab", "exec", "n1", "--", "x", "--watch"]))[-1] == "--watch"
+
+
+def test_every_state_of_a_server_has_a_colour() -> None:
+    assert set(STATE_COLOURS) == {state.upper() for state in MemberState}
+
+
+@pytest.mark.parametrize(
+    ("values", "said"), [({}, "rule lone"), ({"tcp.db": "down"}, "rule lone, because tcp.db = down")]
+)
+def test_a_decision_is_shown_with_its_rule_and_the_values_that_there_are(values: dict[str, str], said: str) -> None:
+    """A condition such as `!(tcp.db == up)` holds because of no value in particular."""
+    session, one = MagicMock(), {"at": NOW, "rule": "lone", "action": "wait", "cause": "it holds", "resources": values}
+    session.client().module().data = {"decisions": [one], "trouble": "", "waits_for": ""}
+    why(session, "web")
+    assert session.show.call_args[0][1].endswith(f" {said}")
+
+
+def test_without_an_engine_the_modules_and_mirrors_are_shown(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    module = {"name": "shop", "mode": "farm", "state": "UP", "readiness": "Ready", "since": NOW, "serving": True}
+    module |= {"checks": [], "waits_for": "", "trouble": ""}
+    mirror = {"name": "data", "role": "primary", "directory": "/srv", "why": "in sync"}
+    gone = DaemonUnreachable("the membership engine", "it does not run on this server", "Try again")
+    monkeypatch.setattr(Client, "status", MagicMock(side_effect=gone))
+    monkeypatch.setattr(Client, "modules", lambda _: Answer({"modules": [module]}, "node1", NOW, (), {}))
+    monkeypatch.setattr(Client, "mirrors", lambda _: Answer({"mirrors": [mirror]}, "node1", NOW, (), {}))
+    assert run(["status"]) != 0
+    said = capsys.readouterr()
+    rows = [line.split() for line in said.out.splitlines()]
+    assert [(*row[:3], row[-2]) for row in rows if "shop" in row] == [("shop", "farm", "UP", "no")]
+    assert ["data", "PRIMARY", "/srv", "in", "sync"] in rows
+    assert "the membership engine: it does not run" in said.err
+
+
+def test_a_server_that_has_left_cannot_ask_all_nodes_and_says_so(
+    farm: Served, capsys: pytest.CaptureFixture[str]
+) -> None:
+    farm.backend.current["members"] = []
+    assert run(["--socket", str(farm.path), "--node", "all", "status"]) == 8
+    assert "is in no farm, or has left it" in capsys.readouterr().err

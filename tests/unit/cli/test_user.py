@@ -1,0 +1,43 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`farmctl user` changes no more of an account than it was asked to."""
+
+from __future__ import annotations
+
+from unittest.mock import MagicMock
+
+import pytest
+
+from farmd.access import accounts
+from farmd.base.errors import Refused
+from farmd.cli.cluster import user
+from farmd.model.callers import AccessRole
+
+
+@pytest.fixture(name="session")
+def _session(monkeypatch: pytest.MonkeyPatch) -> MagicMock:
+    monkeypatch.setattr(user, "_with_password", lambda one, name, **more: one.client().set_user(name, **more))
+    session = MagicMock()
+    screen = {"name": "screen", "role": "monitor", "program": False}
+    session.client().users().data = {"users": [screen, {"name": "deploy", "role": "control", "program": True}]}
+    return session
+
+
+def test_only_a_new_account_gets_the_default_role(session: MagicMock) -> None:
+    for name in ("screen", "ada"):
+        user.add(session, name)
+    for name in ("deploy", "grafana"):
+        user.token(session, name)
+    user.add(session, "screen", AccessRole.CONTROL)
+
+    roles = [call.kwargs["role"] for call in session.client().set_user.call_args_list]
+    assert roles == ["monitor", "admin", "control", "monitor", "control"]
+
+
+@pytest.mark.parametrize(("old", "new"), [("scrypt:x", f"{accounts.TOKEN}x"), (f"{accounts.TOKEN}x", "scrypt:x")])
+def test_no_token_replaces_a_password_and_no_password_a_token(old: str, new: str) -> None:
+    known = accounts.changed({}, "screen", AccessRole.MONITOR, old)
+    with pytest.raises(Refused, match="would stop working"):
+        accounts.changed(known, "screen", None, new)
+    assert (
+        accounts.changed(accounts.removed(known, "screen"), "screen", AccessRole.MONITOR, new)["screen"].secret == new
+    )

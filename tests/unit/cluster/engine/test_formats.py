@@ -1,0 +1,127 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What the last release writes, byte by byte: servers and processes of two releases must understand each other.
+
+If one of these tests fails, a rolling upgrade breaks the farm. A format may only grow, at its end: then what stands
+here is still read, and `tests/servers/test_previous.py` shows that the last release reads what is new.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import replace
+
+from farmd.cluster.engine.report import EngineReport, PeerReport, decode_report
+from farmd.cluster.protocol.values.binary import read_roll, roll_text
+from farmd.cluster.protocol.values.messages import (
+    Ask,
+    ClusterMessage,
+    Fetch,
+    Goodbye,
+    Heard,
+    Heartbeat,
+    Macs,
+    PreVote,
+    PreVoteReply,
+    Promise,
+    Propose,
+    Start,
+    decode,
+    encode,
+)
+from farmd.cluster.protocol.values.requests import Drain, RequestId
+from farmd.model.buckets import BUCKETS
+from farmd.model.hindrance import Hindrance
+from farmd.model.nodes import MAX_NODES, BootId, MemberState, NodeId
+from farmd.model.planes import Planes
+from farmd.model.view import NO_BALLOT, Ballot, ConfigId, Roll, View
+
+ONE, TWO = NodeId(1), NodeId(2)
+BALLOT = Ballot(7, ONE, BootId(11))
+ROLL = Roll(BALLOT, (frozenset({ONE, TWO}),))
+NO_ROLL = Roll(NO_BALLOT, (frozenset(),))
+VIEW = View(
+    BALLOT,
+    frozenset({ONE, TWO}),
+    frozenset({TWO}),
+    (bytes([100]) * MAX_NODES,),
+    (bytes([ONE]) * BUCKETS,),
+    ConfigId(5),
+    ROLL,
+    lease_ns=500,
+)
+FLAGS = (True, False, True, True, False, False, False, False, True)
+HEARTBEAT = Heartbeat(
+    BootId(11), 3, BALLOT, *FLAGS, 40, 2, (Heard(TWO, 9, 8, True),), (ConfigId(5),), bytes([Hindrance.NOT_WELL])
+)
+MESSAGES: tuple[ClusterMessage, ...] = (
+    HEARTBEAT,
+    PreVote(BALLOT, ROLL),
+    PreVoteReply(BALLOT, True, BALLOT, BALLOT, ((TWO, 99),), ROLL),
+    Fetch(),
+    Propose(VIEW, True, (RequestId(TWO, BootId(12), 4),)),
+    Promise(BALLOT, True, (5,)),
+    Start(BALLOT, (6,)),
+    Start(BALLOT, (6,), ((bytes([TWO]) * BUCKETS,),)),
+    Goodbye(BootId(11)),
+    Ask(RequestId(TWO, BootId(12), 4), Drain(ONE)),
+    Macs((b"\2\0\0\0\0\1",)),
+)
+WRITTEN = (
+    "01000000000000000b00000003010d0000002800000002010000000701000000000000000b020000000900000008010100000000000000"
+    "050103000000000000000000",
+    "020000000701000000000000000b0000000701000000000000000b00000000000000000000000000010000000000000006",
+    "03010000000701000000000000000b0000000701000000000000000b0000000701000000000000000b0102000000630100000007010000"
+    "00000000000b00000000000000000000000000010000000000000006",
+    "04",
+    "050000000701000000000000000b01000000000000000600000000000000040102000000000000000c0000000400000000000000050000"
+    "00000000000000000000000001f40000000701000000000000000b00000000000000000000000000010000000000000006789cedc13111"
+    "0000080420edfafd33b8d8c0cd03929b06000000deab35abf42901",
+    "060000000701000000000000000b01780163651805233904000c000006",
+    "070000000701000000000000000b780163631805233904000e000007",
+    "0a0000000701000000000000000b01017801edd0310d00000c03a0a5c7fc4bae8f0624f0870103060c183060c0800103060c1830b03e10"
+    "0c183060c0800103060c183060c08081f98102ff002007",
+    "08000000000000000b",
+    "0902000000000000000c00000004000100ff00000000",
+    "0b020000000001",
+)
+PEER = PeerReport(TWO, MemberState.UP, 1, 2, 3, 4, (ConfigId(5),), (Hindrance.NOT_WELL,))
+REPORT = EngineReport(
+    *(9, 10, BootId(11), "a", "serving", True, replace(VIEW, roll=NO_ROLL, lease_ns=0), True, 12, 13),
+    *((Planes(own=5),), (PEER,), ("slow",), {"forged": 1}, {0: 14}),
+)
+REPORTED = """
+{"at_ns": 9, "pid": 10, "boot": 11, "fingerprint": "a", "phase": "serving", "exclusive": true, "view": {"ballot": [7,
+1, 11], "members": [1, 2], "drained": [2], "weights": ["eAFLSaEMAAAs7RkB"], "owners":
+["eAHt0AENAAAAwqC9f2l7OIhAYcCAAQMGDBgwYMCAAQMGDLwPDB+AEAE="], "hindered": [], "file": 5, "lacking": [],
+"departures": [[], []]}, "started": true, "voters": null, "is_asking": false,
+"view_since_ns": 12, "deadline_ns": 13, "planes": [["eAFjZRgFIzkEAAwAAAY=", "eAFjYBgFIzkEAAIAAAE=",
+"eAFjYBgFIzkEAAIAAAE="]], "peers": [[2, "up", 1, 2, 3, 4, [5], [3], false]], "warnings": ["slow"],
+"dropped": {"forged": 1}, "missing": [[0, 14]], "founded": true}
+"""
+
+
+def test_the_last_releases_messages_are_read() -> None:
+    assert tuple(decode(bytes.fromhex(written)) for written in WRITTEN) == MESSAGES
+
+
+def test_messages_begin_as_the_last_release_expects_them() -> None:
+    beginnings = [encode(message).hex()[: len(text)] for message, text in zip(MESSAGES, WRITTEN, strict=True)]
+
+    assert tuple(beginnings) == WRITTEN
+
+
+def test_messages_of_the_next_release_are_read_as_far_as_they_are_known() -> None:
+    growing = [message for message in MESSAGES if not isinstance(message, Macs)]
+
+    assert [decode(encode(message) + b"what comes later") for message in growing] == growing
+
+
+def test_a_running_engine_of_the_last_release_is_understood() -> None:
+    assert decode_report(json.loads(REPORTED)) == REPORT
+
+
+def test_a_voters_roll_on_the_disk_is_read() -> None:
+    written = "0000000701000000000000000b00000000000000000000000000010000000000000006"
+
+    assert read_roll(written) == ROLL
+    assert roll_text(ROLL) == written

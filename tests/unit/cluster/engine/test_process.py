@@ -1,0 +1,166 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The engine's shell around the core: what a suspend does to the filter. A farm of one node, on loopback."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from ipaddress import ip_address
+from pathlib import Path
+
+import pytest
+
+from farmd.base.clock import boot_ns
+from farmd.cluster.engine import process as engine_room
+from farmd.cluster.engine.config_store import EngineStart
+from farmd.cluster.engine.filter_controls import FilterControls
+from farmd.cluster.engine.net.transport import Transport
+from farmd.cluster.engine.process import Engine
+from farmd.cluster.engine.settings.engine_config import EngineConfig
+from farmd.cluster.protocol.values.commands import Event
+from farmd.config.farm.keyring import KeyRing
+from farmd.config.farm.values import FarmConfig, Member
+from farmd.filter.planes import KernelPlanes
+from farmd.model.buckets import ALL_BUCKETS
+from farmd.model.nodes import BootId, NodeId, Role
+from farmd.model.planes import CLOSED, Planes
+from farmd.model.view import Ballot, Roll
+from tests.unit import farms
+
+pytestmark = pytest.mark.timeout(60)
+
+
+class Filter(KernelPlanes):
+    """The maps as a filter would read them, and whether the lease was ever closed since `watch()`."""
+
+    def __init__(self) -> None:
+        self.planes: dict[int, Planes] = {}
+        self.deadline_ns = 0
+        self.closings = 0
+
+    def write(self, group: int, planes: Planes) -> None:
+        self.planes[group] = planes
+
+    def send_on(self) -> None:
+        raise AssertionError("no farm.toml here is of delivery directed")
+
+    def renew(self, deadline_boot_ns: int) -> None:
+        self.closings += deadline_boot_ns == 0
+        self.deadline_ns = deadline_boot_ns
+
+    def accepts_everything(self) -> bool:
+        return self.deadline_ns > 0 and all(self.planes[group].own == ALL_BUCKETS for group in (0, 1))
+
+
+def alone(folder: Path) -> FarmConfig:
+    farm = farms.config(folder)
+    with socket.socket(type=socket.SOCK_DGRAM) as probe:
+        probe.bind(("127.0.0.1", 0))
+        port = probe.getsockname()[1]
+    me = replace(farm.me, addresses=(ip_address("127.0.0.1"),))
+    return replace(farm, me=me, members=(me,), voters=frozenset({me.id}), port=port, interfaces=())
+
+
+def before(config: FarmConfig) -> Roll:
+    """That of a farm that has been before: there is no daemon here that would write the first list of voters."""
+    return Roll(Ballot(1, config.me.id, BootId(1)), (config.voters,))
+
+
+def engine_of(config: FarmConfig, filter_: Filter, transport: Transport) -> Engine:
+    return Engine(config, KeyRing.new(), FilterControls(filter_), transport, EngineStart(roll=before(config)))
+
+
+@asynccontextmanager
+async def running(config: FarmConfig, filter_: Filter) -> AsyncIterator[None]:
+    engine = engine_of(config, filter_, Transport(config))
+    task = asyncio.create_task(engine.run())
+    try:
+        yield
+    finally:
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
+
+
+async def until(condition: Callable[[], bool], timeout_s: float = 20) -> bool:
+    for _ in range(int(timeout_s * 100)):
+        if condition():
+            return True
+        await asyncio.sleep(0.01)
+    return False
+
+
+@pytest.mark.parametrize("slept_ms", [60, 400])
+def test_a_node_that_slept_for_less_than_a_lease_serves_on(
+    slept_ms: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    slept_ns = 0
+    monkeypatch.setattr(engine_room, "go_realtime", tuple)
+    monkeypatch.setattr(engine_room, "service_interfaces", lambda _: ())
+    monkeypatch.setattr(engine_room, "suspended_ns", lambda: slept_ns)
+    filter_ = Filter()
+
+    async def scene() -> None:
+        nonlocal slept_ns
+        async with running(alone(tmp_path), filter_):
+            assert await until(filter_.accepts_everything)
+            filter_.closings = 0
+            slept_ns = slept_ms * 1_000_000
+            assert await until(lambda: filter_.closings > 0), "jiffies stood still: the lease in the kernel is too long"
+            assert await until(filter_.accepts_everything), "the core never closed, so it never opens again"
+
+    asyncio.run(scene())
+    assert filter_.deadline_ns == 0
+    assert set(filter_.planes.values()) == {CLOSED}
+
+
+def test_an_engine_can_name_a_member_that_came_after_its_start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It shall warn of frames for that member that go astray. KeyError used to end the engines of all servers."""
+    monkeypatch.setattr(engine_room, "service_interfaces", lambda _: ())
+    config = alone(tmp_path)
+    ring = KeyRing.new()
+    newcomer = Member(NodeId(5), "node6", Role.NODE, (ip_address("127.0.0.6"),), 100)
+    grown = EngineConfig.of(replace(config, members=(config.me, newcomer)), ring.hash_key)
+    transport = Transport(config)
+
+    async def scene() -> None:
+        engine = engine_of(config, Filter(), transport)
+        engine._offer(1, {"terms": [grown.encode()], "keys": ring.render()})
+        assert (engine._receiver._name(newcomer.id), engine._receiver._name(NodeId(9))) == ("node6", "node 9")
+
+    asyncio.run(scene())
+    transport.close()
+
+
+def test_a_slow_start_is_no_stall_but_a_pause_after_it_is(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    late_ns = 0
+    stalls_ms: list[int] = []
+
+    def pause(seconds: int = 1000) -> tuple[str, ...]:
+        nonlocal late_ns
+        late_ns += seconds * 10**9
+        return ()
+
+    def tell(_: Engine, event: Event) -> None:
+        if event.type == "engine.stalled" and (milliseconds := int(str(event.data["milliseconds"]))) >= 100_000:
+            stalls_ms.append(milliseconds)  # A busy machine makes shorter ones.
+
+    monkeypatch.setattr(engine_room, "go_realtime", pause)
+    monkeypatch.setattr(engine_room, "service_interfaces", lambda _: ())
+    monkeypatch.setattr(engine_room, "boot_ns", lambda: boot_ns() + late_ns)
+    monkeypatch.setattr(Engine, "_tell", tell)
+
+    async def scene() -> None:
+        config = alone(tmp_path)
+        engine = engine_of(config, Filter(), Transport(config))
+        task = asyncio.create_task(engine.run())
+        assert await until(lambda: late_ns > 0)
+        pause(100)
+        engine._wake()
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
+
+    asyncio.run(scene())
+    assert [milliseconds // 100_000 for milliseconds in stalls_ms] == [1]

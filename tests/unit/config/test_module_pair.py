@@ -1,0 +1,222 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A module of mode `mirror`: its file, what it adds to the farm, and the mirror that follows from both."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from farmd.base.errors import BadRequest, ConfigError, Refused
+from farmd.cluster.engine.settings.fingerprint import check_change
+from farmd.config.farm import reader
+from farmd.config.farm.values import FarmConfig
+from farmd.config.mirror.reader import check
+from farmd.config.module import store as modulestore
+from farmd.config.module.pair import mirror_of
+from farmd.config.module.reader import PAIR_KEYS, parse_module
+from farmd.config.module.writer import render_module
+from farmd.daemon.changes.edits import with_module
+from farmd.mirror.node.arbitration import arbiters
+from farmd.mirror.protocol.arbiter import Claim, ClaimReason
+from farmd.mirror.protocol.generation import Generation
+from farmd.revisions.files import ClusterFiles
+
+FARM = '[farm]\nname = "web"\n' + "".join(
+    f'[[member]]\nname = "node{n}"\nnumber = {n}\naddresses = ["192.0.2.{n}"]\n' for n in (1, 2, 3)
+)
+PAIR = 'mode = "mirror"\nnodes = ["node1", "node2"]\ndirectories = ["/srv/db"]\n'
+CLIENTS = '[[vip]]\naddress = "192.0.2.100"\n[[rule]]\nport = 5432\n'
+KEYS = Path("/keys")
+
+
+def farm(*modules: str, me: str = "node1") -> FarmConfig:
+    """A farm of three nodes with these modules, which are called db1, db2, ..."""
+    found = [parse_module(text, Path(f"/m/db{n}/module.toml")) for n, text in enumerate(modules, start=1)]
+    return reader.parse(FARM, Path("/etc/farmd/farm.toml"), host_name=me, modules=found)
+
+
+def problems(*modules: str) -> str:
+    with pytest.raises(ConfigError) as caught:
+        farm(*modules)
+    return "\n".join(f"{one.file}:{one.line}: {one.cause}. {one.next_step}" for one in caught.value.problems)
+
+
+def test_nobody_has_its_clients_until_the_primary_asks_for_them() -> None:
+    config = farm(PAIR + CLIENTS)
+
+    assert [group.name for group in config.groups] == ["default", "db1"]
+    assert set(config.weights[1].values()) == {0}
+    assert set(config.weights[0].values()) == {100}
+
+
+def test_both_nodes_and_the_third_know_each_other_without_being_told() -> None:
+    first, second = (mirror_of(farm(PAIR, me=me), farm(PAIR, me=me).modules[0], KEYS) for me in ("node1", "node2"))
+
+    assert first is not None
+    assert second is not None
+    assert (check(first).node, check(second).node) == (1, 2)
+    assert first.mirror == second.mirror
+    assert (first.listen, first.peer) == (second.peer, second.listen) == ("192.0.2.1:7800", "192.0.2.2:7800")
+    assert first.arbiter == second.arbiter == "voters:1=192.0.2.1:4808,2=192.0.2.2:4808,3=192.0.2.3:4808"
+    assert (first.keys, second.keys) == ("/keys/node-1", "/keys/node-2")
+    third = farm(PAIR, me="node3")
+    assert mirror_of(third, third.modules[0], KEYS) is None
+
+
+def test_the_document_names_every_key() -> None:
+    page = (Path(__file__).parents[3] / "docs/modules.md").read_text()
+    table = page.partition("### All keys of mode `mirror`\n")[2].partition("\n## ")[0]
+    assert set(re.findall(r"(?m)^\| `(\w+)`", table)) == set(PAIR_KEYS)
+
+
+def test_its_text_can_be_written_again() -> None:
+    more = 'exclude = ["*.pid"]\nmirror_port = 7801\ntakeover = "manual"\ndefault_primary = "node2"\n'
+    more += 'works_in = "/srv/db/data"\ntrial_at = "03:30"\n'
+    unit = 'services = ["db@1"]\n[settings."db@1"]\nType = "notify"\nExecStop = ""\n'
+    module = parse_module(PAIR + more + unit + CLIENTS, Path("/m/db/module.toml"))
+
+    assert parse_module(render_module(module), Path("/m/db/module.toml")) == module
+
+
+def test_the_first_directory_can_be_in_an_image_that_stays_as_it_is() -> None:
+    plain = PAIR.replace('"/srv/db"', '"/srv/db", "/etc/db"')
+    text = f'{plain}image = "2G"\n'
+    config = farm(text)
+    (module,) = config.modules
+    mirror = mirror_of(config, module, KEYS)
+
+    assert mirror is not None
+    assert [each.image_bytes for each in check(mirror).directories] == [2 << 30, 0]
+    assert parse_module(render_module(module), module.file) == module
+    assert "not a size" in problems(f'{plain}image = "1M"\n')
+    assert "nothing can be excluded" in problems(f'{text}exclude = ["*.pid"]\n')
+    with pytest.raises(Refused, match="its image cannot"):
+        check_change(farm(plain), config)
+
+
+def test_two_servers_without_a_third_leave_it_to_a_person() -> None:
+    config = farm(PAIR)
+    two = replace(config, members=config.members[:2])
+    mirror = mirror_of(two, two.modules[0], KEYS)
+
+    assert mirror is not None
+    assert mirror.arbiter == "operator"
+
+
+def test_two_servers_with_a_third_vote_ask_its_store(tmp_path: Path) -> None:
+    config = farm(PAIR)
+    two = replace(config, members=config.members[:2], third_vote=f"file:{tmp_path}")
+    mirror = mirror_of(two, config.modules[0], KEYS)
+    assert mirror is not None
+
+    async def ask() -> bool:
+        arbiter = arbiters.make(check(mirror), tmp_path, None)
+        before = (await arbiter.read()).generation
+        answer = await arbiter.claim(Claim(before, Generation(1, 7), ClaimReason.START), ordered=True)
+        return answer.granted and (await arbiter.read()).generation == Generation(1, 7)
+
+    assert asyncio.run(ask())
+    store = mirror_of(replace(two, third_vote="https://store.example/votes"), config.modules[0], KEYS)
+    assert store is not None
+    assert check(store).arbiter == "https://store.example/votes"
+
+
+def test_other_directories_are_refused_while_the_mirror_has_the_old_ones() -> None:
+    before = farm(PAIR)
+    check_change(before, farm(PAIR + CLIENTS))
+    check_change(before, farm())
+    for other in (PAIR.replace("/srv/db", "/srv/data"), PAIR + 'exclude = ["*.log"]'):
+        with pytest.raises(Refused, match=r"undo that edit first.*module remove db1"):
+            check_change(before, farm(other))
+
+
+def test_a_mistyped_directory_is_not_replicated_instead_of_the_data(tmp_path: Path) -> None:
+    farm_toml, data, source = tmp_path / "farm.toml", tmp_path / "data", tmp_path / "db"
+    farm_toml.write_text(FARM + '[node]\nname = "node1"\n')
+    source.mkdir()
+    (source / "module.toml").write_text(PAIR.replace("/srv/db", str(data)))
+    with pytest.raises(BadRequest, match=f"no directory {data} on node1"):
+        modulestore.add(farm_toml, source)
+    data.mkdir()
+    assert modulestore.add(farm_toml, source) == "db"
+
+    (source / "module.toml").write_text(PAIR.replace("/srv/db", str(tmp_path)))
+    with pytest.raises(Refused, match="cannot change"):
+        modulestore.add(farm_toml, source)
+
+
+def test_several_directories_are_told_apart_by_their_whole_path() -> None:
+    config = farm(PAIR.replace('["/srv/db"]', '["/var/lib/postgresql", "/etc/postgresql"]'))
+    mirror = mirror_of(config, config.modules[0], KEYS)
+
+    assert mirror is not None
+    assert [each.name for each in check(mirror).directories] == ["var-lib-postgresql", "etc-postgresql"]
+
+
+@pytest.mark.parametrize(
+    ("wrong", "said"),
+    [
+        ('mode = "mirror"\nnodes = ["a"]\ndirectories = ["/srv/db"]', "a mirror has two nodes"),
+        ('mode = "mirror"\nnodes = ["a", "a"]\ndirectories = ["/srv/db"]', "a mirror has two nodes"),
+        ('mode = "mirror"\nnodes = ["a", "b"]', "nothing says which directories"),
+        (PAIR.replace("/srv/db", "srv/db"), '"srv/db" is not a directory'),
+        (PAIR + 'exclude = ["a//b"]', "empty component"),
+        (PAIR + 'takeover = "never"', 'is "never"'),
+        (PAIR + 'default_primary = "node9"', '"node9" is not a node of this mirror'),
+        ('directories = ["/srv/db"]', '"directories" means nothing in mode "farm"'),
+    ],
+)
+def test_a_mistake_in_its_file_is_named(wrong: str, said: str) -> None:
+    with pytest.raises(ConfigError) as caught:
+        parse_module(wrong, Path("/m/db/module.toml"))
+
+    assert said in str(caught.value)
+    assert caught.value.problems[0].line > 0
+
+
+def test_what_is_wrong_in_this_farm_is_said_of_the_module() -> None:
+    assert '/m/db1/module.toml:0: "node7" is not a node of this farm' in problems(PAIR.replace("node2", "node7"))
+    said = problems(PAIR, PAIR.replace("/srv/db", "/srv"))
+    assert "the mirror of module db1 uses port 7800 already. Write mirror_port = 7801," in said
+    assert "/srv holds /srv/db of module db1" in said
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "cause"),
+    [
+        ('"node1", "node2"', '"node2", "node1"', "in another order"),
+        ('"node1", "node2"', '"node2", "node3"', "nodes cannot change"),
+        ('"node1", "node2"', '"node3", "node2"', "nodes cannot change"),
+        ('"node1", "node2"', '"node1", "node3"', "nodes cannot change"),
+        ("mode =", "mirror_port = 7805\nmode =", "mirror_port"),
+    ],
+)
+def test_a_mirror_keeps_its_numbers_and_its_port(old: str, new: str, cause: str) -> None:
+    """1. Somebody adds a module again, on its other node. 2. After its next restart no copy would know its record."""
+    with pytest.raises(Refused, match=cause):
+        check_change(farm(PAIR), farm(PAIR.replace(old, new)))
+
+
+@pytest.mark.parametrize(("mode", "port", "goes"), [(PAIR, 5432, True), (PAIR, 80, False), ("", 5432, False)])
+def test_a_removed_database_takes_the_rule_along_that_would_spread_its_clients(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mode: str, port: int, goes: bool
+) -> None:
+    monkeypatch.setattr(reader, "load", partial(reader.load, host_name="node1"))
+    (tmp_path / "modules/db").mkdir(parents=True)
+    (tmp_path / "modules/db/module.toml").write_text(mode + CLIENTS)
+    rule = f'[[rule]]\nname = "init"\n\n# where\nvip = "192.0.2.100"\nprotocol = "tcp"\nport = {port}  # why\n\n'
+    path, text = tmp_path / "farm.toml", f'{FARM}{rule}# Ours.\n[[vip]]\naddress = "192.0.2.100"\n'
+    path.write_text(text)
+    left = text.replace(rule, "") if goes else text
+
+    assert with_module(ClusterFiles(text, {}, {}), reader.load(path), "db", None, None)[0].farm_toml == left
+    with pytest.raises(Refused), modulestore.dropping_replaced_rules(path, "db"):
+        raise Refused("the change", "no majority", "Wait")
+    assert path.read_text() == text
+    with modulestore.dropping_replaced_rules(path, "db") as had:
+        assert (had, path.read_text()) == (goes, left)

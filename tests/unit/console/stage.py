@@ -1,0 +1,349 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Cluster states that a lab does not reach in seconds, behind the real console: each as every node would tell it.
+
+`python -m tests.unit.console.stage SCENE` serves one at http://localhost:4808, for `admin` with `correct horse`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import ssl
+import sys
+import tempfile
+import threading
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, cast
+
+from starlette.requests import Request
+
+from farmd.base.errors import BadRequest, Refused
+from farmd.base.net.httpd import ClientLimits, HttpServer
+from farmd.daemon.runtime.controller import ApiPath
+from farmd.model.answers import (
+    CatalogueData,
+    CheckData,
+    FarmStatus,
+    GroupShare,
+    LeaseData,
+    MemberData,
+    MirrorData,
+    ModuleData,
+    Operation,
+    OutputData,
+    PlanData,
+    ProblemData,
+    RuleData,
+)
+from farmd.model.callers import AccessRole
+from farmd.model.storydata import BudgetPart, StoryCell, StoryData, StoryRow
+from farmd.modules.catalogue import entries
+from tests.unit.console.test_site import Site
+from tests.unit.fake_farmd import farm_status
+
+NODES = ("node1", "node2", "node3", "node4")
+MACHINE = {"up_since": "2026-12-17T07:48:00Z", "load": 0.61, "cores": 8, "version": "1.0", "kernel": "6.1.0"}
+MACHINE |= {"memory_bytes": 32 << 30, "memory_used_bytes": 9 << 30, "disk_bytes": 500e9, "disk_used_share": 0.61}
+_LIMITS = ClientLimits(connections=512, patience_s=60, waits_for_answers=True)
+_SINCE = "2026-12-17T03:12:00.000Z"
+_VIPS = {"website": "192.0.2.100", "shopdb": "192.0.2.101", "nfs": "192.0.2.102", "report-job": ""}
+_PAIRS = {"shopdb": ("node1", "node2"), "nfs": ("node3", "node4")}
+_FATES = (("serves", "serves"), ("gone", "silent"))
+_PORTS = {"website": 443, "shopdb": 5432, "nfs": 2049}
+
+
+class Cluster:
+    """Four servers with a module of each mode; what each of them says of itself lies open."""
+
+    def __init__(self) -> None:
+        self.said: dict[str, FarmStatus] = {name: self._status(name) for name in NODES}
+        for name in NODES:
+            self.have(name, "website", "farm", "UP", "Ready")
+            self.have(name, "report-job", "light", "SECOND", "Ready")
+        self.have("node2", "shopdb", "mirror", "PRIM", "Ready")
+        self.have("node1", "shopdb", "mirror", "SECOND", "Ready")
+        self.have("node3", "nfs", "mirror", "PRIM", "Ready")
+        self.have("node4", "nfs", "mirror", "SECOND", "Ready")
+        self.have("node3", "report-job", "light", "ALONE", "Ready")
+
+    def _status(self, node: str) -> FarmStatus:
+        status = farm_status()
+        rules = [
+            RuleData(
+                name=name, vip=_VIPS[name], protocol="tcp", port=port, ports=str(port), affinity="client-ip", group=name
+            )
+            for name, port in _PORTS.items()
+        ]
+        members = [self._member(number, name, node) for number, name in enumerate(NODES)]
+        more = {"farm": "riverside", "members": members, "groups": list(_VIPS), "rules": rules, "modules": []}
+        pairs = {name: list(nodes) for name, nodes in _PAIRS.items()}
+        return cast(FarmStatus, {**status, **more, "pairs": pairs, "machine": [MACHINE]})
+
+    def _member(self, number: int, name: str, asked: str) -> MemberData:
+        shares = {"website": 0.25, "shopdb": float(name == "node2"), "nfs": float(name == "node3")}
+        groups = [
+            GroupShare(group=group, weight=100, effective_weight=100, buckets=int(share * 4096), share=share)
+            for group, share in shares.items()
+        ]
+        return MemberData(
+            name=name,
+            address=f"192.0.2.{11 + number}",
+            number=number,
+            role="node",
+            voter=True,
+            self=name == asked,
+            state="up",
+            since=_SINCE,
+            last_heard_seconds=0.05,
+            groups=groups,
+            connections=400 + 3 * number,
+            held_connections=0,
+        )
+
+    def have(self, node: str, name: str, mode: str, state: str, readiness: str, **more: Any) -> None:
+        """Node `node` has this module in this state."""
+        unit, said = f"service.{name}@15-main", f"{name} at {_VIPS[name]}:5432 takes clients"
+        checks = [
+            CheckData(resource=f"tcp.{name}", state="up", text="answers", took_ms=[1.5, 2.0, 1.0, 4.0]),
+            CheckData(resource=unit, state="up", text=said),
+        ]
+        data = ModuleData(
+            name=name,
+            mode=mode,
+            state=state,
+            readiness=readiness,
+            since=_SINCE,
+            wanted=True,
+            serving=readiness == "Ready" and state != "SECOND",
+            waits_for="",
+            trouble="",
+            restarts=0,
+            services=[name],
+            vips=[_VIPS[name]] if _VIPS[name] else [],
+            checks=checks if readiness == "Ready" else [],
+            decisions=[],
+            paused=False,
+            at_boot="auto",
+        )
+        others = [one for one in self.said[node].get("modules", []) if one["name"] != name]
+        self.said[node]["modules"] = [*others, ModuleData(**data | more)]  # type: ignore[typeddict-item]
+        if mode == "mirror":
+            self._copy(node, name, state)
+
+    def _copy(self, node: str, name: str, state: str) -> None:
+        """The mirror below a module in this state."""
+        peer = str(11 + NODES.index(_PAIRS[name][_PAIRS[name][0] == node]))
+        role = {"PRIM": "primary", "ALONE": "primary", "SECOND": "secondary"}.get(state, "waiting")
+        why = "" if state in ("PRIM", "SECOND") else f"node {2 - (node == _PAIRS[name][1])} is lost"
+        told = MirrorData(
+            name=name,
+            role=role,
+            in_sync=state in ("PRIM", "SECOND"),
+            directory=f"/srv/{name}",
+            why=why,
+            wanted=True,
+            serving=role != "waiting",
+        )
+        number = 1 + (node == _PAIRS[name][1])
+        link = {"address": f"192.0.2.{peer}:4810", "connected": not why}
+        more = {"node": number, "consistent": role != "waiting", "peer": link}
+        others = [one for one in self.said[node].get("mirrors", []) if one["name"] != name]
+        self.said[node]["mirrors"] = [*others, MirrorData(**told | more)]  # type: ignore[typeddict-item]
+
+    def lose(self, *lost: str) -> None:
+        """These servers fall silent; the others share their clients of the website."""
+        for node in lost:
+            del self.said[node]
+        share = 1 / len(self.said)
+        for status in self.said.values():
+            for member in status["members"]:
+                is_lost = member["name"] in lost
+                if is_lost:
+                    member["state"], member["last_heard_seconds"] = "failed", 240.0
+                    text, step = f"{member['name']} is failed", "See whether its farmd runs"
+                    problem = ProblemData(severity="error", text=text, next_step=step, node=member["name"])
+                    status["problems"].append(problem)
+                for group in member["groups"]:
+                    if is_lost or group["group"] == "website":
+                        group["share"] = 0.0 if is_lost else share
+                        group["buckets"] = int(4096 * group["share"])
+
+
+def calm(_: Cluster) -> None:
+    """All is well."""
+
+
+def dead(cluster: Cluster) -> None:
+    """A server that had the copy of a database is gone."""
+    cluster.lose("node1")
+    cluster.have("node2", "shopdb", "mirror", "ALONE", "Ready")
+    parts = ((500, "Make sure that nobody else runs it"), (20, "Start it"), (380, "Check that it is healthy"))
+    story = StoryData(
+        id="1",
+        at=_SINCE,
+        about="shopdb",
+        nodes=["node2"],
+        text="shopdb moved to node2, because node1 fell silent. Clients waited 0.9 s.",
+        cause="node1 fell silent",
+        is_over=True,
+        ordered=False,
+        needs_help=False,
+        waited_ms=900,
+        budget=[BudgetPart(ms=ms, what=what) for ms, what in parts],
+        columns=list(NODES),
+        rows=[],
+        silent=["node1"],
+    )
+    cluster.said["node2"]["stories"] = [story]
+
+
+def unsafe(cluster: Cluster) -> None:
+    """The server with the newest data of a database is gone, and the other copy is old."""
+    cluster.lose("node2")
+    why = "its copy is not up to date: node2 has newer data"
+    cluster.have("node1", "shopdb", "mirror", "WAIT", "NotReady", waits_for=why)
+
+
+def dark(cluster: Cluster) -> None:
+    """Too few servers are left: nobody may serve."""
+    shares = {member["name"]: [dict(one) for one in member["groups"]] for member in cluster.said["node1"]["members"]}
+    cluster.lose("node2", "node3", "node4")
+    status = cluster.said["node1"]
+    for member in status["members"]:  # The last view that was agreed stays in what is shown.
+        member["groups"] = [GroupShare(**one) for one in shares[member["name"]]]  # type: ignore[typeddict-item]
+    status["lease"] = LeaseData(left_seconds=0.0, valid=False)
+    text = "node1 serves nobody, as it has no lease: its filter accepts nothing"
+    step = "Start node2, node3 and node4. Only if they are off for good, run `farmctl ready node1 --alone`"
+    status["problems"].insert(0, ProblemData(severity="error", text=text, next_step=step, order="alone"))
+
+
+SCENES: dict[str, Callable[[Cluster], None]] = {one.__name__: one for one in (calm, dead, unsafe, dark)}
+
+
+class Stage(Site):
+    """The console of node1, or of the first server that is left."""
+
+    def __init__(self, folder: Path, scene: str) -> None:
+        paths = (
+            ApiPath("/v1/nodes/{node}/status", "FarmStatus", self._of_node),
+            ApiPath("/v1/nodes/{node}/events", "EventList", self._no_events),
+            ApiPath("/v1/modules/{module}/{verb}", "Operation", self._order, "POST", AccessRole.CONTROL),
+            ApiPath("/v1/nodes/{node}/modules/{module}/{verb}", "Operation", self._order, "POST", AccessRole.CONTROL),
+            ApiPath("/v1/nodes/{node}/members/{member}/{verb}", "Operation", self._order, "POST", AccessRole.CONTROL),
+            ApiPath("/v1/nodes/{node}/mirrors/{mirror}/{verb}", "Operation", self._order, "POST"),
+            ApiPath("/v1/members/{member}/remove", "Operation", self._order, "POST"),
+            ApiPath("/v1/nodes/{node}/modules/{module}/output", "ModuleOutput", self._output),
+            ApiPath("/v1/stories/{id}", "Story", self._story),
+            ApiPath("/v1/upgrade", "Upgrade", self._upgrade),
+            ApiPath("/v1/nodes/{node}/upgrade", "Upgrade", self._upgrade),
+            ApiPath("/v1/history", "ConnectionHistory", self._history),
+            ApiPath("/v1/catalogue", "ModuleCatalogue", self._catalogue),
+            ApiPath("/v1/nodes/{node}/catalogue", "ModuleCatalogue", self._catalogue),
+            ApiPath("/v1/nodes/{node}/catalogue/{module}", "ModulePlan", self._plan, "POST", is_order=False),
+        )
+        super().__init__(folder, paths)
+        self.loss = "stale"
+        """What has to be accepted before an old copy serves."""
+        self.cluster = Cluster()
+        SCENES[scene](self.cluster)
+        self.farm.name = next(iter(self.cluster.said))
+        self.farm.current = self.cluster.said[self.farm.name]
+        self.farm.log.append("module.ready", "website is ready", {})
+
+    async def _order(self, request: Request) -> Operation:
+        """An old copy serves only if somebody accepts the loss."""
+        place, body = {"node": self.farm.name, **request.path_params}, await request.json()
+        self.orders.append({**place, **body})
+        if place.get("verb") == "prim" and body.get("accept") != self.loss:
+            cause = f"this copy is {self.loss}. Whatever was acknowledged since 03:12 would be lost"
+            step = "Start node 2 instead, and promote it. Only if it is lost for good, promote this node"
+            raise Refused("promote", cause, step, self.loss)
+        return Operation(accepted=True, text="done")
+
+    async def _catalogue(self, request: Request) -> CatalogueData:
+        """MariaDB runs on node3, and no module has it."""
+        known = entries()
+        here = {"mariadb": "mariadb"} if request.path_params.get("node") == "node3" else {}
+        titles, modes = {one.name: one.title for one in known}, {one.name: one.mode for one in known}
+        return CatalogueData(modules=titles, modes=modes, here=here)
+
+    async def _plan(self, request: Request) -> PlanData:
+        """As farmd's own; its refusals speak of farmctl's options."""
+        body = await request.json()
+        self.orders.append({**request.path_params, **body})
+        if not body["directories"]:
+            raise BadRequest("mariadb", "it does not say where its data are", "Add --directory PATH")
+        text = f'mode = "mirror"\nnodes = ["node3", "{body["with"]}"]\ndirectories = ["{body["directories"]}"]\n'
+        return PlanData(text=text, notes=["mariadb listens on no external port now"], starts_in_seconds=1.1)
+
+    async def _output(self, _: Request) -> OutputData:
+        return OutputData(runs=["start_both"], run="start_both", text="line after line " * 30, end=480)
+
+    async def _story(self, _: Request) -> StoryData:
+        """The one of scene `dead`; of 64 servers 62 only looked on."""
+        (story,) = self.cluster.said["node2"]["stories"]
+        names = [f"node{number}" for number in range(1, 65)]
+        serves, gone = (StoryCell(state=state, word=word, rows=1) for state, word in _FATES)
+        cells: list[list[StoryCell | None]] = [[serves] * 64, [gone, *[None] * 63]]
+        who = ", ".join(names[1:])
+        rows = [StoryRow(at_ms=500, lasts_ms=500, who=who, what="view 7 started", cells=one) for one in cells]
+        return StoryData(**{**story, "columns": names, "rows": rows})
+
+    async def _upgrade(self, request: Request) -> dict[str, Any]:
+        """Somebody has ordered one at node2."""
+        at = _SINCE if request.path_params.get("node") == "node2" else ""
+        said = "node1 runs 7.2\nall servers run the new version" if at else ""
+        return {"version": "7.2", "files": "", "runs": False, "state": "", "of_all": said, "of_all_at": at}
+
+    async def _history(self, _: Request) -> dict[str, Any]:
+        return {"seconds": 900, "step_seconds": 15, "points": [{"node1": 20, "node2": 25 + at} for at in range(60)]}
+
+    async def _no_events(self, _: Request) -> dict[str, Any]:
+        return {"events": []}
+
+    async def _of_node(self, request: Request) -> FarmStatus:
+        return self.cluster.said[str(request.path_params["node"])]
+
+
+class RunningStage:
+    """A console in a browser's reach: its servers run in a loop of their own until the end of the block."""
+
+    def __init__(self, site: Site) -> None:
+        self._site = site
+        self._loop = asyncio.new_event_loop()
+        self._thread = threading.Thread(target=self._loop.run_forever)
+        self._servers: dict[int, tuple[HttpServer, socket.socket]] = {}
+
+    def __enter__(self) -> RunningStage:
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for port in list(self._servers):
+            self.close(port)
+        self._loop.call_soon_threadsafe(self._loop.stop)
+        self._thread.join(10)
+        self._loop.close()
+
+    def open(self, port: int = 0, tls: ssl.SSLContext | None = None) -> int:
+        """Another server for the same console; its port."""
+        listener = socket.create_server(("127.0.0.1", port))
+        listener.setblocking(False)
+        port = listener.getsockname()[1]
+        server = HttpServer(self._site.app, listener, _LIMITS, tls)
+        self._servers[port] = server, listener
+        asyncio.run_coroutine_threadsafe(server.start(), self._loop).result(60)
+        return port
+
+    def close(self, port: int) -> None:
+        """It is gone."""
+        server, listener = self._servers.pop(port)
+        asyncio.run_coroutine_threadsafe(server.stop(0.1), self._loop).result(60)
+        listener.close()
+
+
+if __name__ == "__main__":
+    with tempfile.TemporaryDirectory() as made, RunningStage(Stage(Path(made), sys.argv[1])) as running:
+        sys.stdout.write(f"http://localhost:{running.open(4808)}\n")
+        threading.Event().wait()

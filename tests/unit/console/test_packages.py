@@ -1,0 +1,77 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A packed module comes through the console into the configuration."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from html import unescape
+from pathlib import Path
+
+import pytest
+
+from farmd.daemon.changes.routes import ConfigurationApi
+from tests.unit.config.test_safekit import SHOP, package
+from tests.unit.console.test_site import OURS, Site, send, words
+from tests.unit.daemon.changes.test_coordinator import Cluster
+
+
+@pytest.fixture
+def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Site:
+    monkeypatch.setattr("farmd.host.net.interfaces.facts", lambda _: ())
+    monkeypatch.setattr("farmd.host.frames.claims.rivals", lambda *_: {})
+    keeper = Cluster(tmp_path, 1).keepers["node0"]
+    return Site(tmp_path, ConfigurationApi(keeper, keeper.here()[0], is_in_force=True).endpoints)
+
+
+async def upload(site: Site, data: bytes) -> tuple[int, str]:
+    head = b'--xy\r\nContent-Disposition: form-data; name="package"; filename="my shop.safe"\r\n\r\n'
+    headers = {
+        "content-type": "multipart/form-data; boundary=xy",
+        "cookie": f"__Host-farmd={site.cookies['__Host-farmd']}",
+    }
+    status, _, page = await send(site.app, "POST", "/add/package", OURS | headers, head + data + b"\r\n--xy--\r\n")
+    return status, page.decode()
+
+
+def test_a_package_is_explained_gets_its_macros_and_is_added(site: Site, tmp_path: Path) -> None:
+    text = SHOP.replace(
+        '<host name="node1" power="3"/><host name="node2" power="1"/>', '<host name="node0" power="3"/>'
+    )
+    data = package(tmp_path / "shop.safe", {"conf/userconfig.xml": text, "bin/start_both": "#!/bin/sh\n"}).read_bytes()
+
+    async def story() -> None:
+        await site.sign_in("control")
+        assert (await upload(site, data))[0] == 403
+        await site.sign_in("admin")
+        status, page = await upload(site, data)
+        said = unescape(words(page))
+        assert (status, "conf/userconfig.xml:10:49: the macro VIP is empty" in said) == (200, True), said
+        assert "Give it a value: `VIP=...`" in said
+        assert "<farm> not needed: the farm's own heartbeats" in said
+        assert "Add it on all servers" not in said
+
+        form = dict(re.findall(r'name="([^"]+)"[^>]*? value="([^"]*)"', page))
+        assert (form.pop("do"), form["name"], form["macro.PORT"]) == ("check", "my-shop", "80")
+        form |= {"macro.VIP": "192.0.2.101", "macro.PORT": "8080"}
+        status, page = await site.browse("POST", "/add/package", **form)
+        assert "Runs on every node, serves 53-udp, 8080-tcp on 192.0.2.101, 5 checks." in words(page), words(page)
+        assert await site.browse("POST", "/add/package", do="add", **form) == (303, "/configuration")
+        assert (tmp_path / "node0/modules/my-shop/bin/start_both").stat().st_mode & 0o100
+        assert '"PORT": "8080"' in (tmp_path / "node0/modules/my-shop/macros.json").read_text()
+
+    asyncio.run(story())
+
+
+def test_what_is_no_package_is_refused(site: Site) -> None:
+    async def story() -> None:
+        await site.sign_in("admin")
+        for data, cause in (
+            (b"hello", "It is not a zip file"),
+            (b"", "It is empty"),
+            (bytes(800 << 10), "more than 700 KiB"),
+        ):
+            status, page = await upload(site, data)
+            assert (status >= 400, cause in words(page)) == (True, True), words(page)
+
+    asyncio.run(story())

@@ -1,0 +1,502 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a stranger reads in five seconds when all is well, and when it is not."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from html import unescape
+from pathlib import Path
+from typing import Any, cast
+
+import pytest
+
+from farmd.console.texts import moment
+from farmd.console.views import story as storypage
+from farmd.model.answers import ProblemData
+from tests.unit.console.stage import Stage
+from tests.unit.console.test_site import words
+
+CALM = ["Everything is running", "All mirrored data is on two servers", "Nothing to do"]
+
+
+def answers(page: str) -> list[str]:
+    """The three headings."""
+    found = re.findall(r'<div class="answer">.*?<h2>(.*?)</h2>', page.partition('data-live="answers"')[2], re.DOTALL)
+    return [unescape(one) for one in found]
+
+
+@pytest.mark.parametrize(
+    ("scene", "path", "said"),
+    [
+        ("calm", "/", CALM),
+        ("dead", "/", ["Everything is still running", "A copy is missing", "Switch node1 on"]),
+        ("unsafe", "/", ["shopdb is down", "The newest data is on node2", "Switch node2 on"]),
+        ("dark", "/", ["node1 serves nobody", "No server of nfs answers", "Check on node2, node3, node4"]),
+        ("calm", "/modules/shopdb", ["node2 serves", "The data is safe on two servers", "Nothing to do"]),
+        ("dead", "/modules/shopdb", ["node2 serves", "A copy is missing", "Switch node1 on"]),
+        ("unsafe", "/modules/shopdb", ["Nobody serves it", "The newest data is on node2", "Switch node2 on"]),
+        ("calm", "/nodes/node3", ["node3 serves", "If it fails, 3 others take over", "Nothing to do"]),
+        (
+            "dark",
+            "/nodes/node1",
+            ["node1 serves nobody", "If it fails, nobody takes over", "Check on node2, node3, node4"],
+        ),
+        ("dead", "/nodes/node3", ["node3 serves", "If it fails, nobody serves", "Leave it on"]),
+    ],
+)
+def test_three_answers_come_first(tmp_path: Path, scene: str, path: str, said: list[str]) -> None:
+    async def story() -> None:
+        site = Stage(tmp_path, scene)
+        await site.sign_in("monitor")
+        assert answers((await site.browse("GET", path))[1]) == said
+
+    asyncio.run(story())
+
+
+@pytest.mark.parametrize(
+    ("scene", "path", "said"),
+    [
+        ("unsafe", "/nodes/node2", "Nobody serves shopdb"),
+        ("dead", "/order/drain?node=node2", "Leave it on afterwards: only this server has the newest data of shopdb"),
+    ],
+)
+def test_no_takeover_is_promised_without_a_current_copy(tmp_path: Path, scene: str, path: str, said: str) -> None:
+    async def story() -> None:
+        site = Stage(tmp_path, scene)
+        await site.sign_in("admin")
+        assert said in words((await site.browse("GET", path))[1])
+
+    asyncio.run(story())
+
+
+def test_a_server_that_is_cut_off_does_not_speak_for_the_others(tmp_path: Path) -> None:
+    """They may serve everybody: it names them, and how to ask them."""
+
+    async def story() -> None:
+        site = Stage(tmp_path, "dark")
+        await site.sign_in("monitor")
+        page = (await site.browse("GET", "/"))[1]
+        assert (
+            "It reaches 1 of 4 votes, and needs 3. If the other servers can reach each other, they are still serving"
+            in words(page)
+        )
+        assert '<a href="https://192.0.2.12:4807/" rel="noreferrer">Ask node2</a>' in page
+
+    asyncio.run(story())
+
+
+def test_servers_that_were_switched_off_in_order_are_missed_if_nobody_serves_without_them(tmp_path: Path) -> None:
+    async def story() -> None:
+        site = Stage(tmp_path, "dark")
+        for member in site.cluster.said["node1"]["members"][1:]:
+            member["state"] = "left"
+        await site.sign_in("admin")
+        page = (await site.browse("GET", "/"))[1]
+        assert answers(page)[2] == "Check on node2, node3, node4"
+        assert "off for good: if they are running, clients are served twice. Go on alone" in words(page)
+        assert "farmctl" not in words(page)
+
+    asyncio.run(story())
+
+
+def test_a_server_goes_on_alone_if_an_administrator_is_sure_of_the_others(tmp_path: Path) -> None:
+    async def story() -> None:
+        site, order = Stage(tmp_path, "dark"), "/order/alone?node=node1"
+        await site.sign_in("control")
+        assert order not in (await site.browse("GET", "/nodes/node1"))[1]
+        await site.sign_in("admin")
+        assert order in (await site.browse("GET", "/nodes/node1"))[1]
+        assert "If they are running, clients are served twice" in words((await site.browse("GET", order))[1])
+        assert await site.browse("POST", order) == (303, "/nodes/node1")
+        assert site.farm.asked[-1] == ("ready", "node1", "alone")
+
+    asyncio.run(story())
+
+
+def test_a_module_without_an_address_runs_where_it_is_well(tmp_path: Path) -> None:
+    async def story() -> None:
+        site = Stage(tmp_path, "calm")
+        for node in site.cluster.said:
+            site.cluster.have(node, "report-job", "farm", "UP", "Ready")
+        await site.sign_in("control")
+        page = (await site.browse("GET", "/"))[1]
+        assert answers(page) == CALM
+        assert "report-job Runs Runs Runs Runs" in words(page)
+        page = (await site.browse("GET", "/modules/report-job"))[1]
+        assert answers(page)[0] == "All 4 servers serve"
+        assert "/order/stop?modules=report-job&amp;node=node3" in page
+
+    asyncio.run(story())
+
+
+def test_an_upgrade_is_shown_on_every_server(tmp_path: Path) -> None:
+    """The page goes on at another one while that where it began gets the new version."""
+
+    async def story() -> None:
+        site = Stage(tmp_path, "calm")
+        await site.sign_in("admin")
+        assert "Progress node1 runs 7.2 all servers run" in words((await site.browse("GET", "/upgrade"))[1])
+
+    asyncio.run(story())
+
+
+def _problem(site: Stage, where: str, text: str, step: str, **more: str) -> None:
+    problem = {"severity": "warning", "text": text, "next_step": step, "module": "shopdb", **more}
+    site.cluster.said[where]["problems"].append(cast(ProblemData, problem))
+
+
+def test_a_lost_server_is_told_once(tmp_path: Path) -> None:
+    async def story() -> None:
+        site = Stage(tmp_path, "dead")
+        text = "mirror shopdb: peer 192.0.2.11:7800: it cannot be reached"
+        _problem(site, "node2", text, "See `farmctl mirror status shopdb`", node="node1")
+        await site.sign_in("monitor")
+        page = words((await site.browse("GET", "/"))[1])
+        assert "shopdb is on node2 only: node1 is silent." in page
+        assert "cannot be reached" not in page
+
+    asyncio.run(story())
+
+
+def test_what_to_do_is_a_button_and_not_a_command(tmp_path: Path) -> None:
+    async def story() -> None:
+        site = Stage(tmp_path, "calm")
+        text = "module shopdb is stopped on this node, so it would not take over"
+        _problem(site, "node1", text, "Run `farmctl module start shopdb`", order="start")
+        _problem(site, "node2", "mirror shopdb: this copy is odd", "See `farmctl mirror status shopdb`", order="look")
+        await site.sign_in("admin")
+        page = words((await site.browse("GET", "/"))[1])
+        assert "Module shopdb is stopped on node1, so it would not take over If it has failed, fix the cause" in page
+        assert "What is wrong What is wrong Mirror shopdb: node2's copy is odd See shopdb" in unescape(page)
+        assert "farmctl" not in page
+
+    asyncio.run(story())
+
+
+def test_a_copy_that_catches_up_needs_nobody(tmp_path: Path) -> None:
+    async def story() -> None:
+        site = Stage(tmp_path, "calm")
+        site.cluster.have("node1", "shopdb", "mirror", "SECOND", "Transient")
+        for copy in cast(list[dict[str, Any]], site.cluster.said["node1"]["mirrors"]):
+            copy["role"] = "target"
+        _problem(site, "node1", "mirror shopdb is not in sync: it catches up", "See `farmctl mirror status shopdb`")
+        await site.sign_in("admin")
+        for path in ("/", "/modules/shopdb"):
+            assert answers((await site.browse("GET", path))[1])[2] == "Nothing to do"
+
+    asyncio.run(story())
+
+
+def test_all_servers_say_since_when_one_is_up(tmp_path: Path) -> None:
+    """Also one that has started since, and has known it for less."""
+
+    async def story() -> None:
+        site = Stage(tmp_path, "calm")
+        for member in site.cluster.said["node1"]["members"]:
+            member["since"] = "2026-12-17T09:00:00.000Z"
+        await site.sign_in("monitor")
+        at = moment("2026-12-17T03:12:00.000Z")
+        assert f"node3 up since {at} node4" in words((await site.browse("GET", "/"))[1])
+
+    asyncio.run(story())
+
+
+def test_a_database_that_starts_after_a_failover_is_down_until_it_answers(tmp_path: Path) -> None:
+    async def story() -> None:
+        site = Stage(tmp_path, "dead")
+        site.cluster.have("node2", "shopdb", "mirror", "PRIM", "Transient")
+        await site.sign_in("monitor")
+        assert answers((await site.browse("GET", "/"))[1])[0] == "shopdb is down"
+
+    asyncio.run(story())
+
+
+def test_a_module_is_stopped_before_it_is_removed_and_its_primary_last(tmp_path: Path) -> None:
+    async def story() -> None:
+        site = Stage(tmp_path, "calm")
+        site.cluster.have("node1", "shopdb", "mirror", "PRIM", "Ready")
+        site.cluster.have("node2", "shopdb", "mirror", "SECOND", "Ready")
+        await site.sign_in("admin")
+        removal, stop = "/order/remove-module?modules=shopdb", "/order/stop?modules=shopdb&node=all&then=remove"
+        page = unescape((await site.browse("GET", "/modules/shopdb"))[1])
+        assert (stop in page, removal in page) == (True, False)
+        for part in ("takeovers", "rehearsals", "decided"):  # An open page gets its first one, too.
+            assert f'data-live="{part}" hidden' in page
+        assert (await site.browse("POST", removal))[0] == 409
+        assert "has to be stopped before it is removed" in words((await site.browse("GET", stop))[1])
+        assert await site.browse("POST", stop) == (303, "/modules/shopdb")
+        assert [(one["node"], one["verb"]) for one in site.orders] == [("node2", "stop"), ("node1", "stop")]
+
+        for node in ("node1", "node2"):
+            site.cluster.have(node, "shopdb", "mirror", "STOP", "NotReady")
+        await asyncio.sleep(0.5)  # One look at the cluster serves everybody for so long.
+        assert removal in unescape((await site.browse("GET", "/modules/shopdb"))[1])
+        assert await site.browse("POST", removal) == (303, "/")
+        assert site.orders[-1] == {"module": "shopdb"}
+
+    asyncio.run(story())
+
+
+def test_of_many_servers_those_with_the_same_fate_share_a_column_of_a_story() -> None:
+    serves, gone = {"word": "serves", "state": "serves", "rows": 2}, {"word": "silent", "state": "gone", "rows": 1}
+    nodes = [f"node{number}" for number in range(1, 65)]
+    first = {"who": ", ".join(nodes), "cells": [serves | {"rows": 1}, *[serves] * 63]}
+    told = {"columns": nodes, "silent": [], "rows": [first, {"who": "node2", "cells": [gone, *[None] * 63]}]}
+
+    shown = storypage.folded(told)
+
+    assert shown["columns"] == ["node1", "node2, node3 and 61 more"]
+    assert [len(row["cells"]) for row in shown["rows"]] == [2, 2]
+    assert shown["rows"][0]["who"] == "node1, node2 and 62 more"
+    assert storypage.folded(told | {"columns": nodes[:8]})["columns"] == nodes[:8]
+
+
+def test_a_modules_page_shows_where_the_time_of_its_last_takeover_went(tmp_path: Path) -> None:
+    async def story() -> None:
+        site = Stage(tmp_path, "dead")
+        await site.sign_in("control")
+        page = (await site.browse("GET", "/modules/shopdb"))[1]
+        assert "node1 fell silent</a>" in page
+        assert "Make sure that nobody else runs it 0.50 s Start it 0.02 s Check that it is healthy 0.38 s" in words(
+            page
+        )
+        assert "1.0 to 4.0 ms, now 4.0 ms" in page
+        assert "Minutes ago node1 node2 0.0 20 84 0.2 20 83" in words(page)
+        assert "Checks ago node2 tcp.shopdb 0 4.0 1 1.0 2 2.0 3 1.5" in words(page)
+        assert "Minutes ago Connections 0.0 84 0.2 83" in words((await site.browse("GET", "/nodes/node2"))[1])
+        assert "/order/drill" not in page  # Nobody could take over.
+        assert "/order/drill?modules=nfs" in (await site.browse("GET", "/modules/nfs"))[1]
+
+    asyncio.run(story())
+
+
+@pytest.mark.parametrize("loss", ["stale", "inconsistent"])
+def test_an_old_copy_serves_only_if_an_administrator_accepts_the_loss(tmp_path: Path, loss: str) -> None:
+    async def story() -> None:
+        site = Stage(tmp_path, "unsafe")
+        site.loss = loss
+        order = "/order/prim?modules=shopdb&node=node1"
+        await site.sign_in("control")
+        assert order not in unescape((await site.browse("GET", "/modules/shopdb"))[1])
+        await site.sign_in("admin")
+        assert order in unescape((await site.browse("GET", "/modules/shopdb"))[1])
+
+        status, page = await site.browse("POST", order)
+        assert status == 409
+        assert "since 03:12 would be lost" in words(page)
+        assert "Start node2 instead" in words(page)
+        assert "Only if it is lost for good, promote this node, and accept the loss below." in words(page)
+        assert re.search(rf'type="checkbox" name="accept" value="{loss}" required', page)
+        assert await site.browse("POST", order, accept=loss) == (303, "/modules/shopdb")
+        assert [one.get("accept") for one in site.orders] == [None, loss]
+
+    asyncio.run(story())
+
+
+def test_what_runs_already_is_proposed_and_refusals_speak_of_the_forms_fields(tmp_path: Path) -> None:
+    async def story() -> None:
+        site = Stage(tmp_path, "calm")
+        await site.sign_in("admin")
+        choice = unescape((await site.browse("GET", "/add/module"))[1])
+        assert "MariaDB or MySQL mariadb on node3 Protect it" in words(choice)
+        assert " --" not in words(choice)
+        (found,) = re.findall(r'href="(/add/module\?ready=mariadb&node=node3[^"]*)"', choice)
+        assert "Server for the second copy" in words((await site.browse("GET", found))[1])
+
+        refused = words((await site.browse("GET", f"{found}&vip=192.0.2.103&with=node4"))[1])
+        assert "Add the folders with its data" in refused
+        page_of_plan = (await site.browse("GET", f"{found}&vip=192.0.2.103&with=node4&directories=/srv/sql"))[1]
+        page = words(page_of_plan)
+        assert 'nodes = ["node3", "node4"] directories = ["/srv/sql"]' in unescape(page)
+        assert "clients wait about 1.8 s" in page
+        assert {one["node"] for one in site.orders} == {"node3"}
+
+        fields = dict(re.findall(r'type="hidden" name="(\w+)" value="(\w+)"', page_of_plan))
+        assert await site.browse("POST", "/add/module", text="x", **fields) == (303, "/configuration")
+        said = {name: site.orders[-1][name] for name in ("module", "data_of", "data_on")}
+        assert said == {"module": "mariadb", "data_of": "mariadb", "data_on": "node3"}
+
+    asyncio.run(story())
+
+
+def test_checks_are_paused_and_go_on_and_a_start_at_boot_is_switched_off(tmp_path: Path) -> None:
+    async def story() -> None:
+        site = Stage(tmp_path, "calm")
+        await site.sign_in("monitor")
+        assert "/order/" not in (await site.browse("GET", "/modules/website"))[1]
+        await site.sign_in("control")
+        page = unescape((await site.browse("GET", "/modules/website"))[1])
+        for what in ("pause", "boot-off"):
+            order = f"/order/{what}?modules=website&node=node2"
+            assert order in page
+            assert (await site.browse("GET", order))[0] == 200
+            assert await site.browse("POST", order) == (303, "/modules/website")
+        assert [(one["node"], one["verb"]) for one in site.orders] == [("node2", "pause"), ("node2", "boot-off")]
+
+        site.cluster.have("node2", "website", "farm", "UP", "Ready", paused=True, at_boot="off")
+        await asyncio.sleep(0.5)  # One look at the cluster serves everybody for so long.
+        page = unescape((await site.browse("GET", "/modules/website"))[1])
+        assert "Its checks are paused Does not start at boot" in words(page)
+        resume = "/order/resume?modules=website&node=node2"
+        assert resume in page
+        problem = ProblemData(severity="warning", text="its checks are paused", next_step="Resume them")
+        site.cluster.said["node2"]["problems"] = [problem | {"module": "website", "order": "resume"}]
+        await asyncio.sleep(0.5)
+        for name, is_there in (("control", True), ("monitor", False)):  # The third answer has a button for it.
+            await site.sign_in(name)
+            assert (resume in unescape((await site.browse("GET", "/"))[1])) is is_there
+        assert "/order/boot-auto?modules=website&node=node2" in page
+
+    asyncio.run(story())
+
+
+def test_a_new_mirror_asks_whose_files_count(tmp_path: Path) -> None:
+    async def story() -> None:
+        site = Stage(tmp_path, "calm")
+        for node in ("node1", "node2"):
+            site.cluster.have(node, "shopdb", "mirror", "WAIT", "NotReady", waits_for="it has no content")
+            for copy in cast(list[dict[str, Any]], site.cluster.said[node]["mirrors"]):
+                copy["generation"] = "0" if copy["name"] == "shopdb" else "7-1f"
+        await site.sign_in("admin")
+        page = (await site.browse("GET", "/"))[1]
+        assert answers(page) == ["shopdb is down", CALM[1], "Say which server has the right files for shopdb"]
+        page = unescape((await site.browse("GET", "/modules/shopdb"))[1])
+        assert answers(page) == ["Nobody serves it yet", "Say which server has the right files for shopdb"]
+        order = "/order/first?modules=shopdb&node=node2"
+        assert order in page
+        await site.browse("POST", order)
+        assert site.orders == [{"node": "node2", "module": "shopdb", "verb": "prim", "accept": "first"}]
+
+    asyncio.run(story())
+
+
+def test_a_server_is_drained_by_its_own_farmd_which_knows_what_can_go_elsewhere(tmp_path: Path) -> None:
+    async def story() -> None:
+        site = Stage(tmp_path, "calm")
+        await site.sign_in("control")
+        order = "/order/drain?node=node2"
+        page = words((await site.browse("GET", order))[1])
+        assert "shopdb moves to node1. Its clients wait for a moment." in page
+        assert await site.browse("POST", order) == (303, "/nodes/node2")
+        assert site.orders == [{"node": "node2", "member": "node2", "verb": "drain"}]
+
+    asyncio.run(story())
+
+
+@pytest.mark.parametrize(
+    ("order", "then"),
+    [
+        ("weight?node=node3&weight=50", ["29 %", "29 %", "14 %", "29 %"]),
+        ("swap?modules=shopdb&node=node2", ["Serves primary", "Ready has every write", "not here", "not here"]),
+    ],
+)
+def test_an_order_shows_the_servers_after_it(tmp_path: Path, order: str, then: list[str]) -> None:
+    async def story() -> None:
+        site = Stage(tmp_path, "calm")
+        await site.sign_in("control")
+        page = words((await site.browse("GET", f"/order/{order}"))[1])
+        assert " ".join(("Then", *then)) in page
+
+    asyncio.run(story())
+
+
+def _job(state: str, **result: Any) -> dict[str, Any]:
+    return {"what": "verify", "number": 1, "state": state, "result": result}
+
+
+def _compared(differences: int, findings: list[dict[str, str]], *, repaired: bool = False) -> dict[str, Any]:
+    result = {"differences": differences, "findings": findings, "equal": not findings, "repaired": repaired}
+    return _job("done", counters={"files_seen": 1234}, **result)
+
+
+@pytest.mark.parametrize(
+    ("told", "said", "can_mend"),
+    [
+        ({"job": None}, None, False),
+        (
+            {"job": _job("running"), "resync": {"what": "verify", "share": 0.42, "eta_s": 130}},
+            "Both copies are being compared 42 %, about 2 min left",
+            False,
+        ),
+        ({"job": _job("failed", error="node 1 was lost")}, "did not finish node1 was lost.", False),
+        ({"job": _compared(0, [])}, "Both copies are equal 1,234 files and folders were compared.", False),
+        (
+            {"job": _compared(1, [{"kind": "data", "path": "a/<b>"}])},
+            "They differ in 1 file or folder 1,234 files and folders were compared. "
+            "They differ in 1 file or folder a/&lt;b&gt; its contents differ",
+            True,
+        ),
+        ({"job": _compared(2, [{"kind": "extra", "path": "c"}], repaired=True)}, "2 files and folders, and are", False),
+        ({"job": _compared(0, [{"kind": "changing", "path": "d"}])}, "What could be compared is equal", False),
+    ],
+)
+def test_both_copies_are_compared_and_made_equal(
+    tmp_path: Path, told: dict[str, Any], said: str | None, can_mend: bool
+) -> None:
+    async def story() -> None:
+        site = Stage(tmp_path, "calm")
+        for copy in cast(list[dict[str, Any]], site.cluster.said["node2"]["mirrors"]):
+            copy.update(told)
+        await site.sign_in("control")
+        assert "/order/compare" not in (await site.browse("GET", "/modules/shopdb"))[1]
+        await site.sign_in("admin")
+        page = (await site.browse("GET", "/modules/shopdb"))[1]
+        data = "The two copies of shopdb are not the same" if can_mend else "The data is safe on two servers"
+        assert answers(page) == ["node2 serves", data, "Nothing to do"]
+        assert (said or "node2 serves") in words(page)
+        assert ("Comparison of both copies" in words(page)) is (said is not None)
+        assert ("/order/mend?modules=shopdb" in page) is can_mend
+        for what in ("compare", "mend"):
+            assert await site.browse("POST", f"/order/{what}?modules=shopdb") == (303, "/modules/shopdb")
+        order = {"node": "node2", "mirror": "shopdb", "verb": "verify"}
+        assert site.orders == [order | {"repair": False}, order | {"repair": True}]
+
+    asyncio.run(story())
+
+
+@pytest.mark.parametrize(
+    ("scene", "node", "said", "how"),
+    [
+        ("calm", "node4", "nfs keeps a copy there", {"force": False, "alone": False}),
+        ("calm", "node3", "Its 406 connections have a minute to end", {"force": False, "alone": False}),
+        ("dead", "node1", "It serves nobody now.", {"force": False, "alone": False}),
+        ("dead", "node3", "node1 cannot get the new keys now", {"force": True, "alone": False}),
+        ("dark", "node3", "Go on only if you know that it is.", {"force": True, "alone": True}),
+    ],
+)
+def test_a_server_is_removed_for_its_price(
+    tmp_path: Path, scene: str, node: str, said: str, how: dict[str, bool]
+) -> None:
+    async def story() -> None:
+        site, order = Stage(tmp_path, scene), f"/order/remove-node?node={node}"
+        await site.sign_in("control")
+        assert order not in (await site.browse("GET", f"/nodes/{node}"))[1]
+        await site.sign_in("admin")
+        assert order in (await site.browse("GET", f"/nodes/{node}"))[1]
+        assert said in words((await site.browse("GET", order))[1])
+        assert await site.browse("POST", order) == (303, f"/nodes/{site.farm.name}/errands/removal")
+        assert site.orders == [{"node": site.farm.name, "member": node, **how}]
+        itself = await site.browse("GET", f"/order/remove-node?node={site.farm.name}")
+        assert (itself[0], "A server cannot remove itself" in itself[1]) == (409, True)
+
+    asyncio.run(story())
+
+
+def test_a_servers_page_has_its_load_and_disk(tmp_path: Path) -> None:
+    async def story() -> None:
+        site = Stage(tmp_path, "calm")
+        await site.sign_in("monitor")
+        page = words((await site.browse("GET", "/nodes/node3"))[1])
+        assert "Load 0.6 on 8 cores Memory 9.7 of 34.4 GB, 28 % Disk that farmd uses 305.0 of 500.0 GB, 61 %" in page
+
+    asyncio.run(story())
+
+
+def test_a_story_is_text_for_a_report() -> None:
+    rows = [{"at_ms": 0, "who": "node1", "what": "falls silent"}, {"at_ms": 503, "who": "node2", "what": "takes over"}]
+    budget = [{"ms": 500, "what": "Make sure"}]
+    text = storypage.report({"at": "2026-12-17T03:12:07Z", "text": "It moved.", "rows": rows, "budget": budget})
+
+    assert text.splitlines()[1:4] == ["It moved.", "", "      0 ms  node1 falls silent"]
+    assert text.endswith("Where the time went:\n    500 ms  Make sure")

@@ -1,0 +1,808 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The console before the real API of a farm that is not there: sessions, pages, orders, and its texts."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import json
+import os
+import re
+import time
+from base64 import b64decode
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from html import unescape
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, cast
+from unittest.mock import AsyncMock
+from urllib.parse import urlencode
+
+import pytest
+from starlette.applications import Starlette
+from starlette.requests import Request
+from starlette.types import ASGIApp, Message
+
+from farmd.access import accounts, secrets
+from farmd.access.authenticator import Authenticator
+from farmd.base.errors import BadRequest, DaemonUnreachable, FarmError, NotPermitted
+from farmd.base.net.http_client import HttpAnswer
+from farmd.client import Answer
+from farmd.cluster.engine.report import EngineReport
+from farmd.config.farm.keyring import KeyRing
+from farmd.config.farm.values import FarmConfig
+from farmd.console.site import Console
+from farmd.console.texts import TEXTS, ended
+from farmd.console.views.charts import curve, numbers
+from farmd.console.visit import FormFile
+from farmd.daemon.admin.history import ConnectionHistory, NodeSeries
+from farmd.daemon.admin.openid import OpenIdDesk
+from farmd.daemon.admin.users import People
+from farmd.daemon.api import server
+from farmd.daemon.changes.routes import ConfigurationApi
+from farmd.daemon.runtime.controller import ApiPath
+from farmd.model.answers import MirrorData, ModuleData, ProblemData
+from farmd.model.callers import AccessRole
+from farmd.model.rules import Address
+from tests.unit import farms
+from tests.unit.daemon.changes.test_coordinator import Cluster
+from tests.unit.fake_farmd import FakeFarmd, member
+
+CONSOLE = Path(__file__).parents[3] / "farmd" / "console"
+PASSWORD = "correct horse"
+OURS = {"sec-fetch-site": "same-origin"}
+
+
+async def send(
+    app: ASGIApp, method: str, target: str, headers: Mapping[str, str], body: bytes = b""
+) -> tuple[int, dict[str, str], bytes]:
+    """One request, without a network; of an endless answer the first piece."""
+    path, _, query = target.partition("?")
+    fields = [(name.lower().encode(), value.encode()) for name, value in headers.items()]
+    scope: dict[str, Any] = {
+        "type": "http",
+        "method": method,
+        "path": path,
+        "raw_path": path.encode(),
+        "query_string": query.encode(),
+    }
+    scope |= {"headers": [(b"host", b"node1:4807"), *fields], "client": ("192.0.2.9", 1), "server": ("node1", 4807)}
+    scope |= {"scheme": "https", "http_version": "1.1", "state": {}, "root_path": ""}
+    given, got, status = [body], bytearray(), 0
+    answered: dict[str, str] = {}
+    ended = asyncio.Event()
+
+    async def receive() -> Message:
+        if given:
+            return {"type": "http.request", "body": given.pop(), "more_body": False}
+        await ended.wait()
+        return {"type": "http.disconnect"}
+
+    async def answer(message: Message) -> None:
+        nonlocal status
+        if message["type"] == "http.response.start":
+            status = message["status"]
+            for name, value in ((name.decode(), value.decode()) for name, value in message["headers"]):
+                assert value == value.strip()  # Or the server would not send it.
+                answered[name] = f"{answered[name]}\n{value}" if name in answered else value
+        else:
+            got.extend(message["body"])
+            if message.get("more_body") and got:
+                ended.set()
+
+    await app(scope, receive, answer)
+    return status, answered, bytes(got)
+
+
+class AloneNodes:
+    """A cluster of one."""
+
+    others: tuple[str, ...] = ()
+
+    async def call(self, node: str, method: str, path: str, body: Any = None, *, within_s: float = 5.0) -> Answer[Any]:
+        raise FarmError(node, "there is none", "")
+
+    async def call_all(self, method: str, path: str, body: Any = None) -> dict[str, Answer[Any] | FarmError]:
+        return {}
+
+
+class Site:
+    """The console and what is behind it; `ask` is a browser that keeps its cookie."""
+
+    def __init__(self, folder: Path, more: Sequence[ApiPath] = ()) -> None:
+        self.guard = guard = Authenticator(KeyRing.new())
+        self.farm = FakeFarmd(folder)
+        for name in ("admin", "control", "monitor"):
+            new = accounts.changed(guard.accounts, name, AccessRole(name), secrets.of_password(PASSWORD))
+            guard.accounts = new
+        people = People(folder, guard, AloneNodes(), self.farm.log.append)  # type: ignore[arg-type]
+        guard.accounts = guard.accounts or new
+        company = OpenIdDesk(folder, guard, self.farm.log.append)  # type: ignore[arg-type]
+        self.orders: list[dict[str, Any]] = []
+        """What was asked of the paths below."""
+        revision = {
+            "number": 7,
+            "made_at": "2026-08-01T12:00:00.000Z",
+            "made_by": "ops on node1",
+            "why": "farmctl apply",
+        }
+        revision |= {"confirm_s": 0}
+        known = {"revision": revision, "farm_toml": "# ours\n", "is_in_force": True}
+        known["modules"] = {"shop": 'services = ["nginx"]\n'}
+        usual = (
+            ApiPath("/v1/configuration", "Configuration", self._say(known)),
+            ApiPath("/v1/configuration/revisions", "RevisionList", self._say({"revisions": [revision]})),
+            ApiPath("/v1/configuration/difference", "Change", self._difference, "POST"),
+            ApiPath("/v1/configuration", "Change", self._take, "POST"),
+        )
+        self._api = server.from_network(
+            server.build(self.farm, [*people.endpoints, *company.endpoints, *more, *usual], guard)
+        )
+        self.app = Starlette(routes=Console(self).routes)
+        self.cookies: dict[str, str] = {}
+
+    def _say(self, data: dict[str, Any]) -> Callable[[Request], Awaitable[dict[str, Any]]]:
+        async def answer(_: Request) -> dict[str, Any]:
+            return data
+
+        return answer
+
+    async def _difference(self, request: Request) -> dict[str, Any]:
+        body = await request.json()
+        text = body.get("farm_toml") or body.get("module_toml", "")
+        if "prot" in text:
+            raise BadRequest("farm.toml:2:1", '"prot" is unknown', 'Did you mean "port"?')
+        return {"revision": 7, "text": "this is what would change", "difference": "-# ours\n+# yours", "later": []}
+
+    async def _take(self, request: Request) -> dict[str, Any]:
+        self.orders.append(await request.json())
+        return {"revision": 8, "text": "revision 8 is on all servers", "difference": "", "later": []}
+
+    async def ask(self, method: str, target: str, headers: Mapping[str, str], body: bytes = b"") -> HttpAnswer:
+        """What the console asks farmd."""
+        status, _, got = await send(self._api, method, target, headers, body)
+        return HttpAnswer(status, got)
+
+    async def browse(
+        self, method: str, target: str, *, headers: Mapping[str, str] = OURS, **form: str
+    ) -> tuple[int, str]:
+        """Status, and the page or where it leads."""
+        known = {"cookie": "; ".join(f"{name}={value}" for name, value in self.cookies.items())}
+        status, got, body = await send(self.app, method, target, {**headers, **known}, urlencode(form).encode())
+        for cookie in got.get("set-cookie", "").splitlines():
+            assert cookie.startswith("__Host-farmd")
+            assert {"HttpOnly", "Secure", "Path=/", "SameSite=lax"} <= set(cookie.split("; "))
+            name, _, value = cookie.partition(";")[0].partition("=")
+            self.cookies[name] = value
+            if "Max-Age=0" in cookie:
+                del self.cookies[name]
+        return status, got.get("location", "") or body.decode()
+
+    async def sign_in(self, name: str) -> None:
+        status, _ = await self.browse("POST", "/login", name=name, password=PASSWORD)
+        assert status == 303
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Site:
+    return Site(tmp_path)
+
+
+def run(story: Callable[[], Any]) -> None:
+    asyncio.run(story())
+
+
+def words(html: str) -> str:
+    """What a reader sees."""
+    return " ".join(re.sub(r"<[^>]+>", " ", html.partition("<body>")[2]).split())
+
+
+def module(state: str, readiness: str, *, mode: str = "farm", trouble: str = "", waits_for: str = "") -> ModuleData:
+    return ModuleData(
+        name="shop",
+        mode=mode,
+        state=state,
+        readiness=readiness,
+        since="2026-08-01T12:00:00.000Z",
+        wanted=True,
+        serving=readiness == "Ready",
+        waits_for=waits_for,
+        trouble=trouble,
+        restarts=0,
+        services=["nginx"],
+        vips=["10.77.0.100"],
+        checks=[],
+        decisions=[],
+    )
+
+
+def test_a_stranger_gets_the_login_and_nothing_else(site: Site) -> None:
+    async def story() -> None:
+        assert await site.browse("GET", "/") == (303, "/login")
+        assert await site.browse("GET", "/nodes/node1") == (303, "/login?to=/nodes/node1")
+        status, page = await site.browse("POST", "/login", name="admin", password="wrong")
+        assert (status, "Name or password is wrong" in words(page)) == (403, True)
+        assert (await site.browse("GET", "/live?at=/"))[1].startswith("event: ended")
+        assert (await site.browse("POST", "/order/drain?node=node2"))[0] == 403
+        assert await site.browse("POST", "/login?to=//evil.example", name="admin", password=PASSWORD) == (303, "/")
+        assert (await site.browse("GET", "/"))[0] == 200
+        await site.browse("POST", "/logout")
+        assert await site.browse("GET", "/") == (303, "/login")
+
+    run(story)
+    assert site.farm.asked == []
+
+
+def test_without_farmd_the_console_says_so(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def away(*_: object) -> HttpAnswer:
+        raise DaemonUnreachable("farmd", "it does not run", "See `systemctl status farmd`")
+
+    async def story() -> None:
+        await site.sign_in("admin")
+        monkeypatch.setattr(site, "ask", away)
+        status, page = await site.browse("GET", "/")
+        assert (status, "It does not run" in words(page)) == (503, True)
+        status, stream = await site.browse("GET", "/live?at=/")
+        assert (status, "event: trouble" in stream) == (200, True)
+        assert (await site.browse("POST", "/users", name="x"))[0] == 503
+
+    run(story)
+
+
+def test_another_site_signs_nobody_in(site: Site) -> None:
+    async def story() -> None:
+        form = {"name": "admin", "password": PASSWORD}
+        assert (await site.browse("POST", "/login", headers={"sec-fetch-site": "cross-site"}, **form))[0] == 200
+        assert await site.browse("GET", "/") == (303, "/login")
+
+    run(story)
+
+
+def test_an_open_page_ends_when_its_reader_has_another_role(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("farmd.console.site._SESSION_S", -1.0)
+
+    async def story() -> None:
+        await site.sign_in("admin")
+        assert (await site.browse("GET", "/live?at=/"))[1].startswith("data:")
+        asked, ask = 0, site.ask
+
+        async def demoted(method: str, target: str, headers: Mapping[str, str], body: bytes = b"") -> HttpAnswer:
+            nonlocal asked
+            answer = await ask(method, target, headers, body)
+            asked += target == "/v1/session"
+            changed = answer.body.replace(b'"role":"admin"', b'"role":"monitor"') if asked > 1 else answer.body
+            return HttpAnswer(answer.status, changed)
+
+        monkeypatch.setattr(site, "ask", demoted)
+        assert (await site.browse("GET", "/live?at=/"))[1].startswith("event: ended")
+
+    run(story)
+
+
+def test_the_overview_says_who_serves_and_what_to_do(site: Site) -> None:
+    async def story() -> None:
+        await site.sign_in("monitor")
+        calm = words((await site.browse("GET", "/"))[1])
+        assert "Everything is running" in calm
+        assert "Nothing to do" in calm
+        assert "web 10.77.0.100, port 80 33 % of clients 33 % of clients 33 % of clients" in calm
+
+        site.farm.current["members"][1]["state"] = "failed"
+        await asyncio.sleep(0.5)  # One look at the cluster serves everybody for so long.
+        lost = words((await site.browse("GET", "/"))[1])
+        assert "Everything is still running" in lost
+        assert "Switch node2 on" in lost
+        assert "Silent" in lost
+
+    run(story)
+
+
+def test_what_one_may_not_do_is_not_there_and_is_refused(site: Site) -> None:
+    problem = ProblemData(severity="warning", text="nobody decides", next_step="Choose a store", order="third-vote")
+    site.farm.current["problems"] = [problem]
+
+    async def story() -> None:
+        await site.sign_in("monitor")
+        assert "/order/" not in (await site.browse("GET", "/nodes/node2"))[1]
+        assert (await site.browse("GET", "/order/drain?node=node2"))[0] == 403
+        assert (await site.browse("POST", "/order/drain?node=node2"))[0] == 409
+        await site.sign_in("control")
+        assert "/order/drain" in (await site.browse("GET", "/nodes/node2"))[1]
+        assert "/add/server" not in (await site.browse("GET", "/"))[1]
+        assert (await site.browse("GET", "/users"))[0] == 403
+        assert (await site.browse("GET", "/order/third-vote"))[0] == 403
+        assert "/order/third-vote" not in (await site.browse("GET", "/"))[1]
+        await site.sign_in("admin")
+        assert "/order/third-vote" in (await site.browse("GET", "/"))[1]
+
+    run(story)
+    assert site.farm.asked == []
+
+
+def test_an_order_says_its_price_and_another_sites_page_cannot_give_it(site: Site) -> None:
+    async def story() -> None:
+        await site.sign_in("control")
+        question = words((await site.browse("GET", "/order/drain?node=node2"))[1])
+        assert "Drain node2?" in question
+        assert "Then 50 % Drains 50 %" in question
+        assert (await site.browse("POST", "/order/drain?node=node2", headers={"sec-fetch-site": "cross-site"}))[
+            0
+        ] == 403
+        assert (await site.browse("POST", "/order/drain?node=node2", headers={"origin": "https://evil"}))[0] == 403
+        assert site.farm.asked == []
+
+        assert await site.browse("POST", "/order/drain?node=node2") == (303, "/nodes/node2")
+        status, refused = await site.browse("POST", "/order/drain?node=node1")
+        assert (status, "no other node would serve" in refused) == (409, True)
+        assert (await site.browse("POST", "/order/drain?node=node1", force="1"))[0] == 303
+
+    run(story)
+    assert [(asked[0], asked[1], asked[2]) for asked in site.farm.asked] == [
+        ("drain", "node2", False),
+        ("drain", "node1", False),
+        ("drain", "node1", True),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("state", "said"),
+    [
+        (module("WAIT", "NotReady", waits_for="eth0"), "Waits eth0"),
+        (module("UP", "Transient"), "Starting"),
+        (module("STOP", "NotReady", trouble="was restarted 3 times"), "Stopped was restarted 3 times"),
+        (module("ALONE", "Ready", mode="light"), "Runs"),
+        (module("PRIM", "Ready", mode="mirror"), "Serves primary"),
+        (module("SECOND", "Ready", mode="mirror"), "Ready has every write"),
+    ],
+)
+def test_a_module_is_shown_by_its_state(site: Site, state: ModuleData, said: str) -> None:
+    site.farm.current["modules"] = [state]
+    site.farm.current["members"] = site.farm.current["members"][:1]
+    if state["mode"] == "mirror":
+        role = "primary" if state["state"] == "PRIM" else "secondary"
+        copy = MirrorData(name="shop", role=role, in_sync=True, directory="/srv", why="", wanted=True, serving=True)
+        site.farm.current["mirrors"] = [copy]
+
+    async def story() -> None:
+        await site.sign_in("monitor")
+        assert f"shop {said}" in words((await site.browse("GET", "/"))[1])
+        assert (await site.browse("GET", "/modules/shop"))[0] == 200
+
+    run(story)
+
+
+def test_a_mirror_that_lacks_its_second_copy_is_the_second_answer(site: Site) -> None:
+    mirror = MirrorData(
+        name="db", role="primary", in_sync=False, directory="/srv/db", why="node2 is away", wanted=True, serving=True
+    )
+    site.farm.current["mirrors"] = [mirror]
+
+    async def story() -> None:
+        await site.sign_in("monitor")
+        page = words((await site.browse("GET", "/"))[1])
+        assert "A copy is missing db is on node1 only: node2 is away." in page
+        assert (await site.browse("GET", "/mirrors/db"))[0] == 200
+
+    run(story)
+
+
+@pytest.mark.parametrize(("role", "order"), [("primary", "swap"), ("waiting", "prim")])
+def test_a_mirror_without_a_module_has_its_orders_on_phones_too(site: Site, role: str, order: str) -> None:
+    mirror = MirrorData(
+        name="db", role=role, in_sync=role == "primary", directory="/srv/db", why="", wanted=True, serving=True
+    )
+    site.farm.current["mirrors"] = [mirror]
+
+    async def story() -> None:
+        await site.sign_in("admin")
+        page = (await site.browse("GET", "/mirrors/db"))[1]
+        # Phones show nothing of the class `opt`, and have a menu instead, but only for modules.
+        assert f'class="button plain small" href="/order/{order}?mirrors=db' in page
+        assert (await site.browse("GET", f"/order/{order}?mirrors=db&node=node1"))[0] == 200
+
+    run(story)
+
+
+def test_a_changed_configuration_is_checked_then_tried_then_kept(site: Site) -> None:
+    async def story() -> None:
+        await site.sign_in("admin")
+        assert "# ours" in (await site.browse("GET", "/configuration"))[1]
+        status, page = await site.browse("POST", "/configuration", do="check", text="# ours\r\nprot = 1")
+        assert (status, 'Line 2, column 1 : prot = 1 "prot" is unknown' in unescape(words(page))) == (409, True)
+        status, page = await site.browse("POST", "/configuration", do="check", text="# yours\r\n")
+        assert (status, "+ # yours" in words(page)) == (200, True)
+        assert site.orders == []
+        assert await site.browse("POST", "/configuration", do="try", text="# yours\r\n") == (303, "/configuration")
+        assert await site.browse("POST", "/configuration", do="confirm") == (303, "/configuration")
+
+        assert "nginx" in (await site.browse("GET", "/configuration?module=shop"))[1]
+        assert (await site.browse("GET", "/configuration?module=other"))[0] == 404
+        for what, status in (("check", 200), ("try", 303)):
+            assert (await site.browse("POST", "/configuration?module=shop", do=what, text="# mine"))[0] == status
+
+    run(story)
+    module = {"module": "shop", "module_toml": "# mine", "confirm_s": 120}
+    assert site.orders == [{"farm_toml": "# yours\n", "confirm_s": 120}, {"confirm": True}, module]
+
+
+def test_who_types_for_an_hour_stays_signed_in(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    now_s = time.time()
+    monkeypatch.setattr("farmd.access.authenticator.time", SimpleNamespace(time=lambda: now_s))
+
+    async def story() -> None:
+        nonlocal now_s
+        await site.sign_in("admin")
+        for _ in range(3):
+            now_s += 1200
+            assert (await site.browse("POST", "/configuration", do="check", text="# yours"))[0] == 200
+        assert (await site.browse("POST", "/configuration", do="try", text="# yours"))[0] == 303
+
+    run(story)
+
+
+def test_a_page_that_waits_for_a_dead_server_holds_up_no_other_page(tmp_path: Path) -> None:
+    is_asked = asyncio.Event()
+
+    async def silent(_: Request) -> dict[str, Any]:
+        is_asked.set()
+        await asyncio.sleep(3600)
+        return {}
+
+    async def story() -> None:
+        site = Site(tmp_path, [ApiPath("/v1/nodes/{node}/errands/{errand}", "Errand", silent)])
+        await site.sign_in("monitor")
+        waits = asyncio.create_task(site.browse("GET", "/live?at=/nodes/node2/errands/checkup"))
+        await is_asked.wait()
+        async with asyncio.timeout(30):
+            assert (await site.browse("GET", "/live?at=/"))[1].startswith("data:")
+        waits.cancel()
+
+    run(story)
+
+
+def test_what_was_searched_for_is_not_asked_of_all_servers_each_second(site: Site) -> None:
+    async def story() -> None:
+        await site.sign_in("monitor")
+        assert 'data-live="events"' in (await site.browse("GET", "/events"))[1]
+        for search in ("find=node2", "only=failures"):
+            assert 'data-live="' not in (await site.browse("GET", f"/events?{search}"))[1]
+
+    run(story)
+
+
+def test_people_get_other_roles_and_programs_a_token(site: Site) -> None:
+    async def story() -> None:
+        await site.sign_in("admin")
+        assert "Change monitor" in words((await site.browse("GET", "/users?name=monitor"))[1])
+        status, page = await site.browse("POST", "/users", name="monitor", role="admin", password="another one")
+        assert (status, "an account of this name" in words(page)) == (409, True)
+        status, page = await site.browse("POST", "/users", name="monitor", role="monitor", token="1")
+        assert status == 409
+        assert "an account of this name" in page.partition("Let a program in")[2]
+        assert await site.browse("POST", "/users?name=monitor", name="monitor", role="control") == (303, "/users")
+        status, page = await site.browse("POST", "/users", name="grafana", role="monitor", token="1")
+        assert status == 200
+        (token,) = re.findall(r"Authorization: Bearer ([^<]+)<", unescape(page))
+        answer = await site.ask("GET", "/v1/status", {"authorization": f"Bearer {token}"})
+        assert answer.status == 200
+        assert token not in unescape((await site.browse("GET", "/users"))[1])
+        await site.sign_in("monitor")  # With the password of before.
+        assert "monitor may view, drain" in words((await site.browse("GET", "/"))[1])
+
+    run(story)
+
+
+def test_a_package_goes_to_farmd_whole_and_is_installed_everywhere(tmp_path: Path) -> None:
+    package, got, begun = bytes(range(256)) * 5000, bytearray(), []
+
+    async def take(request: Request) -> dict[str, Any]:
+        body = await request.json()
+        assert body["offset"] == len(got)
+        got.extend(b64decode(body["data"]))
+        return {"version": "", "state": "receiving", "of_all": ""}
+
+    async def upgrade(request: Request) -> dict[str, Any]:
+        begun.extend([await request.json()] if request.method == "POST" else [])
+        return {"version": "7.1", "state": "", "of_all": "node2: installing\nnode2 runs 7.2" if begun else ""}
+
+    paths = [ApiPath("/v1/upgrade", "Upgrade", upgrade, method) for method in ("GET", "POST")]
+    site = Site(tmp_path, [*paths, ApiPath("/v1/upgrade/package", "Upgrade", take, "POST")])
+    head = b'--xy\r\nContent-Disposition: form-data; name="package"; filename="farmd.deb"\r\n\r\n'
+    form = {**OURS, "content-type": "multipart/form-data; boundary=xy"}
+
+    async def story() -> None:
+        await site.sign_in("control")
+        assert (await site.browse("GET", "/upgrade"))[0] == 403
+        await site.sign_in("admin")
+        assert "This server runs farmd 7.1" in words((await site.browse("GET", "/upgrade"))[1])
+        headers = form | {"cookie": f"__Host-farmd={site.cookies['__Host-farmd']}"}
+        assert (await send(site.app, "POST", "/upgrade", headers, head + package[:99]))[0] == 400
+        got.clear()
+        status, answer, _ = await send(site.app, "POST", "/upgrade", headers, head + package + b"\r\n--xy--\r\n")
+        assert (status, answer["location"]) == (303, "/upgrade")
+        assert "node2: installing node2 runs 7.2" in words((await site.browse("GET", "/upgrade"))[1])
+
+    run(story)
+    assert got == package
+    assert begun == [{"sha256": hashlib.sha256(package).hexdigest(), "everywhere": True}]
+
+
+@pytest.mark.parametrize("piece", [1, 7, 4096])
+def test_a_file_is_found_in_a_form_however_it_comes(piece: int) -> None:
+    whole = b"--xy\r\nContent-Disposition: form-data\r\n\r\nabc\r\n--x\r\nabc\r\n--xy--\r\n"
+
+    async def stream() -> AsyncIterator[bytes]:
+        for at in range(0, len(whole), piece):
+            yield whole[at : at + piece]
+
+    form = SimpleNamespace(headers={"content-type": 'multipart/form-data; boundary="xy"'}, stream=stream)
+
+    async def story() -> bytes:
+        return b"".join([part async for part in FormFile(form).pieces(4)])  # type: ignore[arg-type]
+
+    assert asyncio.run(story()) == b"abc\r\n--x\r\nabc"
+
+
+def test_many_servers_fold_into_strips(site: Site) -> None:
+    site.farm.current["members"] = [member(number, "failed" if number == 9 else "up") for number in range(1, 65)]
+
+    async def story() -> None:
+        await site.sign_in("control")
+        status, page = await site.browse("GET", "/")
+        assert (status, page.count("<i class="), "63 of 64 servers serve" in words(page)) == (200, 64, True)
+        assert (await site.browse("GET", "/order/drain?node=node64"))[0] == 200
+        for one in site.farm.current["members"][1:]:
+            one["state"] = "failed"
+        await asyncio.sleep(0.5)  # One look at the cluster serves everybody for so long.
+        page = (await site.browse("GET", "/"))[1]
+        assert "node2, node3 and 61 more" in words(page)
+        assert "node4," not in words(page)
+
+    run(story)
+
+
+def test_a_test_message_is_one_button(tmp_path: Path) -> None:
+    asked: list[str] = []
+
+    async def answer(request: Request) -> dict[str, Any]:
+        asked.append(request.url.path)
+        return {"accepted": True, "text": "sent"}
+
+    site = Site(tmp_path, [ApiPath("/v1/stories/test", "Operation", answer, "POST")])
+
+    async def story() -> None:
+        await site.sign_in("admin")
+        assert "/order/notice" in (await site.browse("GET", "/configuration"))[1]
+        assert "Send a test message?" in (await site.browse("GET", "/order/notice"))[1]
+        assert await site.browse("POST", "/order/notice") == (303, "/configuration")
+
+    run(story)
+    assert asked == ["/v1/stories/test"]
+
+
+def test_events_are_found_by_who_ordered_them(site: Site) -> None:
+    site.farm.log.append("drain.requested", "node2 drains", {"by": "ops"})
+    site.farm.log.append("module.failed", "node3 has failed", {})
+
+    async def story() -> None:
+        await site.sign_in("monitor")
+        for only, found in (("people", (True, False)), ("failures", (False, True)), ("", (True, True))):
+            page = words((await site.browse("GET", f"/events?only={only}"))[1])
+            assert ("node2 drains" in page, "node3 has failed" in page) == found
+
+    run(story)
+
+
+def test_a_search_goes_back_further_than_the_page(site: Site) -> None:
+    site.farm.log.append("drain.requested", "node2 drains", {"by": "ops"})
+    for number in range(100):
+        site.farm.log.append("note", f"note {number}", {})
+
+    async def story() -> None:
+        await site.sign_in("monitor")
+        assert "node2 drains" not in words((await site.browse("GET", "/events"))[1])
+        assert "node2 drains" in words((await site.browse("GET", "/events?find=drains"))[1])
+
+    run(story)
+
+
+def test_hostile_names_are_text(site: Site) -> None:
+    evil = '"><script>alert(1)</script>'
+    site.farm.current["farm"] = site.farm.current["members"][1]["name"] = evil
+    site.farm.problem(evil)
+    site.farm.log.append("note", evil, {"by": evil})
+    site.farm.current["modules"] = [module("UP", "Ready")]
+    site.farm.current["modules"][0]["name"] = evil
+
+    async def story() -> None:
+        await site.sign_in("admin")
+        for path in ("/", "/events", "/nodes/node1", f"/events?{urlencode({'find': evil})}", "/users"):
+            status, page = await site.browse("GET", path)
+            assert (status, "<script>alert" in page) == (200, False), path
+
+    run(story)
+
+
+def test_a_page_goes_on_at_another_server_from_the_same_address(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story() -> None:
+        await site.sign_in("monitor")
+        ticket = site.guard.ticket(site.cookies["__Host-farmd"].strip('"'), "192.0.2.9")
+        await site.browse("POST", "/logout")
+        with monkeypatch.context() as restart:  # A change of the configuration: farmd starts anew on all servers.
+            restart.setattr(site, "ask", AsyncMock(side_effect=DaemonUnreachable("farmd", "it does not run", "Wait")))
+            status, page = await site.browse("GET", f"/login?to=/events&ticket={ticket}", headers={})
+            assert (status, '<meta http-equiv="refresh"' in page) == (503, True)
+        assert await site.browse("GET", f"/login?to=/events&ticket={ticket}", headers={}) == (303, "/events")
+        assert "monitor has read-only access" in (await site.browse("GET", "/"))[1]
+        with pytest.raises(NotPermitted):
+            site.guard.admitted(ticket, "192.0.2.10")
+
+    run(story)
+
+
+def test_an_open_page_is_told_its_parts(site: Site) -> None:
+    async def story() -> None:
+        await site.sign_in("monitor")
+        _, stream = await site.browse("GET", "/live?at=%2F")
+        news = json.loads(stream.removeprefix("data: ").splitlines()[0])
+        assert news["tab"] == "good"
+        assert {"answers", "board", "latest", "problems"} <= set(news["parts"])
+
+    run(story)
+
+
+def test_nobody_overwrites_what_he_has_not_seen(tmp_path: Path) -> None:
+    keeper = Cluster(tmp_path, 1).keepers["node0"]
+    site = Site(tmp_path, ConfigurationApi(keeper, keeper.here()[0], is_in_force=True).endpoints)
+
+    async def story() -> None:
+        await site.sign_in("admin")
+        _, page = await site.browse("GET", "/configuration")
+        (seen,) = set(re.findall(r'name="revision" value="(\d+)"', page))
+        text = keeper.newest().files.farm_toml
+        first = await site.browse("POST", "/configuration", do="try", revision=seen, text=f"# one\n{text}")
+        assert first == (303, "/configuration")
+        assert "admin on node0 is trying a change: farm.toml is changed." in words(
+            (await site.browse("GET", "/configuration"))[1]
+        )
+        for what in ("try", "check"):
+            status, page = await site.browse("POST", "/configuration", do=what, revision=seen, text=f"# two\n{text}")
+            said = words(page)
+            assert (status, "admin on node0 has changed the configuration since" in said) == (409, True)
+            assert ("+ # one" in said, "# two" in said) == (True, True), "what the other changed, and one's own text"
+        assert keeper.newest().files.farm_toml.startswith("# one")
+
+        assert (await site.browse("POST", "/configuration", do="confirm"))[0] == 303
+        _, page = await site.browse("GET", "/configuration")
+        (now,) = set(re.findall(r'name="revision" value="(\d+)"', page))
+        assert (await site.browse("POST", "/configuration", do="try", revision=now, text=f"# two\n{text}"))[0] == 303
+
+    run(story)
+
+
+def test_a_change_says_before_which_servers_lose_their_connections(tmp_path: Path) -> None:
+    keeper = Cluster(tmp_path, 1).keepers["node0"]
+    site = Site(tmp_path, ConfigurationApi(keeper, keeper.here()[0], is_in_force=True).endpoints)
+    text = keeper.newest().files.farm_toml
+
+    async def story() -> None:
+        await site.sign_in("admin")
+        for new, count in ((f"# one\n{text}", 0), (text.replace("[farm]", '[farm]\ndelivery = "external"', 1), 1)):
+            assert new != text
+            _, page = await site.browse("POST", "/configuration", do="check", revision="0", text=new)
+            assert page.count("their connections are reset: node0.") == count, page
+            assert "are reset" not in page.partition('<table class="diff">')[2].partition("</table>")[0]
+
+    run(story)
+
+
+def test_a_vip_that_another_host_has_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    keeper = Cluster(tmp_path, 1).keepers["node0"]
+    endpoints = ConfigurationApi(keeper, keeper.here()[0], is_in_force=True).endpoints
+    asked: list[Address] = []
+
+    def rivals(config: FarmConfig, _: object) -> dict[Address, set[bytes]]:
+        asked.extend(config.vips)
+        return {vip: {bytes(6)} if vip.packed[-1] == 213 else set() for vip in config.vips}
+
+    monkeypatch.setattr("farmd.host.net.interfaces.facts", lambda _: ())
+    monkeypatch.setattr("farmd.host.frames.claims.rivals", rivals)
+    text = keeper.newest().files.farm_toml
+    site = Site(tmp_path, endpoints)
+
+    async def story() -> None:
+        await site.sign_in("admin")
+        for last, refused in ((212, False), (213, True)):
+            new = f'{text}\n[[vip]]\naddress = "192.0.2.{last}"\n'
+            for what in ("check", "try"):
+                status, page = await site.browse("POST", "/configuration", do=what, text=new)
+                assert ((status == 409), "another host has it" in page) == (refused, refused), page
+            if not refused:  # Until a change is confirmed, every other change is refused.
+                assert (await site.browse("POST", "/configuration", do="confirm"))[0] == 303
+
+    run(story)
+    assert {str(vip) for vip in asked} == {"192.0.2.212", "192.0.2.213"}, "only new ones"
+
+
+def test_pages_have_nothing_that_their_rules_forbid() -> None:
+    for file in (CONSOLE / "templates").iterdir():
+        found = re.findall(r"""\sstyle=|\son[a-z]+=|<script>|<style|javascript:|https?://""", file.read_text())
+        assert found == [], file.name
+
+
+def test_every_text_is_there_and_is_used() -> None:
+    sources = "".join(file.read_text() for file in CONSOLE.rglob("*") if file.suffix in (".py", ".html"))
+    used = set(re.findall(r"""say\(\s*f?["']([a-z_]+\.[a-z_-]+)["']""", sources))
+    made = set(re.findall(r"""["']([a-z_]+\.[a-z_]*)["'] ~""", sources))
+    made |= {one.partition("{")[0] for one in re.findall(r"""f["']([a-z_]+\.[a-z_]*\{[^"']*)["']""", sources)}
+    named = set(re.findall(r"""["']([a-z_]+\.[a-z_-]+)["']""", sources))
+
+    assert used - TEXTS.keys() - made == set()
+    assert {key for key in TEXTS if key not in used | named and not key.startswith((*made, "count."))} == set()
+
+
+def test_an_upgrade_that_replaces_the_templates_breaks_no_page_of_the_version_that_runs(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    console = Console(Site(tmp_path))
+    monkeypatch.setattr("builtins.open", lambda *_: pytest.fail("it is read from the disk"))
+    assert console._templates.get_template("login.html")
+
+
+def test_a_sentence_has_one_end() -> None:
+    assert [ended(text) for text in ("Sign in", 'Did you mean "port"?', "It is valid.")] == [
+        "Sign in.",
+        'Did you mean "port"?',
+        "It is valid.",
+    ]
+
+
+def test_charts_keep_the_greatest_numbers_and_say_them() -> None:
+    series = NodeSeries()
+    for second in range(2000):
+        series.add({"node1": 500 if second == 1995 else second % 7})
+
+    (short, short_s), (long, long_s) = series.points(900, 60), series.points(21600, 60)
+    assert (len(short), short_s, len(long), long_s) == (60, 15, 50, 40)
+    assert short[-1] == long[-1] == {"node1": 500}
+    drawn = curve(short, "node1")
+    assert drawn is not None
+    assert drawn.said == "6 to 500, now 500"
+    assert drawn.points.endswith("60.0,0.0")
+    table = numbers("Connections", "Minutes ago", [("node1", drawn), ("node2", None)], 0.25)
+    assert table is not None
+    assert (table.names, table.rows[0], table.rows[-1]) == (("node1",), (0, (500,)), (14.8, (6,)))
+    assert curve(short[:1], "node1") is None
+    assert curve(short, "node2") is None
+
+
+def test_charts_go_on_when_farmd_starts_again(tmp_path: Path) -> None:
+    config = farms.config(tmp_path)
+
+    async def look(group: str = "") -> list[Mapping[str, int]]:
+        """What one farmd shows in its first moment."""
+
+        async def report() -> EngineReport:
+            if seen.is_set():
+                await asyncio.Event().wait()
+            seen.set()
+            return farms.report(farms.view())
+
+        seen, history = asyncio.Event(), ConnectionHistory(config, report)
+        running = asyncio.create_task(history.run())
+        await seen.wait()
+        scope = {"type": "http", "query_string": f"group={group}".encode() if group else b""}
+        found = await history.endpoints[0].answer(Request(scope))
+        running.cancel()
+        await asyncio.gather(running, return_exceptions=True)
+        return cast(list[Mapping[str, int]], cast(Mapping[str, Any], found)["points"])
+
+    async def story() -> None:
+        assert len(await look()) == 1
+        second = await look("heavy")
+        assert second == [second[0]] * 2
+        assert second[0] == {"node1": 33, "node2": 33, "node3": 33}
+        os.utime(tmp_path / "history.json", (0, 0))
+        assert len(await look()) == 1, "it was off for long"
+
+    run(story)

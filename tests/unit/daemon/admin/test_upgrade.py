@@ -1,0 +1,213 @@
+# SPDX-License-Identifier: Apache-2.0
+"""How farmd takes another version's package."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import hashlib
+import json
+import subprocess
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import AsyncMock
+
+import pytest
+
+from farmd.base.errors import KernelError, Refused
+from farmd.cli.cluster import upgrade as order
+from farmd.cli.session import Session
+from farmd.daemon.admin import upgrade
+from farmd.daemon.api import server as api
+from farmd.host import command, systemd
+from farmd.host.launch import SystemdUnits
+from farmd.model.answers import ServiceData
+from farmd.model.nodes import MemberState
+from tests.unit.console.test_site import send
+from tests.unit.fake_farmd import FakeFarmd, farm_status
+
+
+def test_a_package_that_is_being_installed_is_not_written_over(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def show(unit: str) -> Any:
+        return SimpleNamespace(runs=unit == upgrade.UNIT)
+
+    monkeypatch.setattr(systemd, "present", lambda: True)
+    monkeypatch.setattr(systemd, "show", show)
+    (tmp_path / "upgrade").mkdir()
+    (tmp_path / "upgrade" / "new.deb").write_bytes(b"the first one")
+    app = api.build(FakeFarmd(tmp_path), upgrade.PackageUpgrade(tmp_path, SystemdUnits(), lambda *_: None).endpoints)
+
+    async def check() -> list[int]:
+        package = json.dumps({"offset": 0, "data": base64.b64encode(b"other").decode()}).encode()
+        begin = json.dumps({"sha256": hashlib.sha256(b"other").hexdigest()}).encode()
+        asked = (("/v1/upgrade/package", package), ("/v1/upgrade", begin))
+        return [(await send(app, "POST", path, {}, body))[0] for path, body in asked]
+
+    assert asyncio.run(check()) == [200, 409]
+    assert (tmp_path / "upgrade" / "new.deb").read_bytes() == b"the first one"
+
+
+def test_a_package_that_comes_while_another_one_is_looked_at_is_not_installed_for_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    coming = tmp_path / "upgrade" / "coming.deb"
+    coming.parent.mkdir()
+    coming.write_bytes(b"mine")
+
+    async def look(*_: object) -> Any:
+        coming.write_bytes(b"theirs")
+        return SimpleNamespace(output="Package: farmd")
+
+    monkeypatch.setattr(systemd, "present", lambda: True)
+    monkeypatch.setattr(systemd, "show", AsyncMock(return_value=SimpleNamespace(runs=False)))
+    monkeypatch.setattr(command, "run", look)
+    monkeypatch.setattr(upgrade, "_SCRIPT", Path(__file__))
+    part = upgrade.PackageUpgrade(tmp_path, SystemdUnits(), lambda *_: None)
+    order = json.dumps({"sha256": hashlib.sha256(b"mine").hexdigest()}).encode()
+
+    status, _, answer = asyncio.run(
+        send(api.build(FakeFarmd(tmp_path), part.endpoints), "POST", "/v1/upgrade", {}, order)
+    )
+
+    assert (status, json.loads(answer)["data"]["cause"]) == (409, "it arrived incomplete or damaged")
+    assert coming.read_bytes() == b"theirs"
+
+
+def test_who_ordered_an_upgrade_at_the_console_is_told_how_it_ended(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(upgrade, "_LOOK_S", 0.01)
+    told: list[tuple[object, ...]] = []
+    part = upgrade.PackageUpgrade(tmp_path, SystemdUnits(), lambda *event: told.append(event))
+    progress = tmp_path / "upgrade" / "progress"
+    progress.parent.mkdir()
+    progress.write_text("node1 runs 7.1\nall servers run the new version\n")
+
+    async def story() -> None:
+        running = asyncio.create_task(part.run())
+        for said in ("", "node1: gets the package\n", "farmctl: the upgrade of node1: it went back\n"):
+            await asyncio.sleep(0.05)
+            assert told == []
+            with progress.open("a") as file:
+                file.write(said)
+        await asyncio.sleep(0.05)
+        running.cancel()
+
+    asyncio.run(story())
+    assert told == [("upgrade.ended", "the upgrade of node1: it went back")]
+
+
+@pytest.mark.parametrize("name", ["farmd", "nginx", ""])
+def test_only_a_package_of_farmd_is_installed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+    """farmd's service has a group of its own and may give no file away."""
+    run, service = command.run, ["setpriv", "--regid=65534", "--clear-groups", "--bounding-set=-chown"]
+    monkeypatch.setattr(command, "run", lambda argv, *more: run([*service, *argv], *more))
+    told: list[str] = []
+    part = upgrade.PackageUpgrade(tmp_path, SystemdUnits(), lambda kind, *_: told.append(kind))
+    (tmp_path / "upgrade").mkdir()
+    coming = tmp_path / "upgrade" / "coming.deb"
+    coming.write_text("[farm]")
+    if name:
+        (tmp_path / "tree" / "DEBIAN").mkdir(parents=True)
+        control = f"Package: {name}\nVersion: 2\nArchitecture: all\nMaintainer: x <x@y>\nDescription: x\n"
+        (tmp_path / "tree" / "DEBIAN" / "control").write_text(control)
+        subprocess.run(["dpkg-deb", "--build", tmp_path / "tree", coming], check=True, capture_output=True)
+    cause = "farmd was not installed from its package here" if name == "farmd" else "not a farmd package"
+
+    with pytest.raises(Refused, match=cause):
+        asyncio.run(part._check())
+    assert coming.exists()
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "end"),
+    [
+        ([], [], "done"),
+        (["node3 is failed", "web is down"], ["nobody serves web"], "done"),
+        (["node3 is failed"], ["node3 is failed", "nobody serves web"], "went back"),
+        (["web is down"], ["node3 is failed"], "went back"),
+    ],
+)
+def test_a_server_goes_back_if_something_new_is_wrong(
+    tmp_path: Path, before: list[str], after: list[str], end: str
+) -> None:
+    """`upgrade-server` itself, with programs that stand in for dpkg, apt-get and farmctl. Versions differ in words."""
+    for name, why in (("before", before), ("after", after)):
+        status = farm_status()
+        status["services"] = [ServiceData(rule="web", served=False, why=one) for one in why if "web" in one]
+        status["members"][2]["state"] = "failed" if "node3 is failed" in why else "up"
+        (tmp_path / f"{name}.json").write_text(json.dumps({"data": status}, indent=2))
+    said = "if [ -e installed ]; then cat after.json; else cat before.json; fi"
+    stubs = {
+        "farmctl": said,
+        "apt-get": "touch installed",
+        "dpkg-deb": 'case "$*" in *--build*) touch old.deb ;; esac',
+        "sleep": "",
+        **dict.fromkeys(("dpkg", "dpkg-query"), ""),
+    }
+    (tmp_path / "bin").mkdir()
+    for name, text in stubs.items():
+        (tmp_path / "bin" / name).write_text(f"#!/bin/sh\n{text}\n")
+        (tmp_path / "bin" / name).chmod(0o755)
+    (tmp_path / "new.deb").touch()
+    script = Path(__file__).parents[4] / "packaging" / "bin" / "upgrade-server"
+
+    subprocess.run([script, tmp_path], env={"PATH": f"{tmp_path}/bin:/usr/bin:/bin"}, check=False, capture_output=True)
+
+    assert (tmp_path / "state").read_text().startswith(end)
+
+
+class Server:
+    """A server's farmd, which installs what it gets within one look."""
+
+    def __init__(self, files: str) -> None:
+        self.files = files
+        self.runs = False
+        self.starts = False
+        self.got = 0
+
+    def status(self) -> Any:
+        return SimpleNamespace(data=farm_status())
+
+    def upgrade_state(self) -> Any:
+        if self.starts:
+            self.starts = False
+            raise KernelError("`systemctl show`", "exit status -15", "See the log")
+        self.runs, runs = False, self.runs
+        return SimpleNamespace(data={"version": "2", "files": self.files, "runs": runs, "state": "done"})
+
+    def send_package(self, *_: object) -> None:
+        self.got += 1
+
+    def install_package(self, _: str) -> None:
+        self.files = "new"
+
+
+def test_an_interrupted_upgrade_goes_on_where_it_was(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    servers = {"node2": Server("new"), "node3": Server("old"), None: Server("new")}
+    servers["node3"].runs = True  # The order was interrupted, the installation was not: this one was another version's.
+    monkeypatch.setattr(Session, "client", lambda session: servers[session.node])
+    monkeypatch.setattr(order, "_identity", lambda _: ("2", "new"))
+    servers["node2"].starts = True  # farmd was just ended, with the programs that it had asked.
+    (tmp_path / "new.deb").write_bytes(b"package")
+
+    order.upgrade(Session.from_environment(), [tmp_path / "new.deb"])
+
+    assert [server.got for server in servers.values()] == [0, 1, 0]
+
+
+def test_an_upgrade_may_leave_out_a_server_that_is_away(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    status = farm_status()
+    status["members"][1]["state"] = MemberState.FAILED
+    server = Server("old")
+    monkeypatch.setattr(server, "status", lambda: SimpleNamespace(data=status))
+    monkeypatch.setattr(Session, "client", lambda _: server)
+    monkeypatch.setattr(order, "_identity", lambda _: ("2", "new"))
+    (tmp_path / "new.deb").write_bytes(b"package")
+
+    with pytest.raises(Refused, match="node2 is failed"):
+        order.upgrade(Session.from_environment(), [tmp_path / "new.deb"])
+    order.upgrade(Session.from_environment(), [tmp_path / "new.deb"], force=True)
+
+    assert server.got == 1  # This one stands for node3 and node1.

@@ -1,0 +1,99 @@
+# SPDX-License-Identifier: Apache-2.0
+"""No rule spreads the clients of a removed mirror module over its two copies without an error."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from dataclasses import replace
+from pathlib import Path
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from farmd.base.errors import Refused
+from farmd.config.farm import reader
+from farmd.config.farm.values import FarmConfig
+from farmd.daemon.changes.former_ports import note_ports, two_writers
+from farmd.daemon.local_farm import LocalFarm
+from farmd.daemon.policy.traffic import START, START_ELSEWHERE
+from tests.unit import farms
+from tests.unit.daemon.changes.test_coordinator import Cluster
+from tests.unit.daemon.changes.test_rollback import before_a_database, order
+from tests.unit.daemon.membership.test_commands import backend_of
+
+
+def config_in(home: Path) -> FarmConfig:
+    return replace(reader.load(home / "node0/farm.toml"), state_dir=home / "node0/state")
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Cluster:
+    """In revision 2, module db has taken the place of the rule of revision 1."""
+    made, _ = before_a_database(tmp_path, 5432)
+    order(made)
+    note_ports(config_in(tmp_path))
+    return made
+
+
+def test_a_rollback_brings_the_rule_back_only_after_a_person_has_allowed_it(cluster: Cluster, tmp_path: Path) -> None:
+    order(cluster, module="db")
+    file = tmp_path / "node0/state/mirrored-ports/db"
+    with pytest.raises(Refused, match=f"two databases.*delete {file} "):
+        order(cluster, revision=1)
+    file.unlink()
+    assert order(cluster, revision=1) == 4
+
+
+@pytest.mark.usefixtures("cluster")
+def test_a_reload_does_not_uncover_the_rule(tmp_path: Path) -> None:
+    farm = Mock(_config=config_in(tmp_path))
+    shutil.rmtree(tmp_path / "node0/modules/db")
+    assert [one.subject for one in LocalFarm.edit_faults(farm, config_in(tmp_path))] == [
+        "rule first (192.0.2.100:5432)"
+    ]
+
+
+@pytest.mark.usefixtures("cluster")
+@pytest.mark.parametrize(
+    ("port", "faults"),
+    [
+        ('"5000-5432"', 1),
+        ("5431", 0),
+        ("5433", 0),
+        ('5432\ngroup = "one"\n[[group]]\nname = "one"\nweights = { node0 = 100, node1 = 0, node2 = 0 }', 0),
+    ],
+)
+def test_only_a_rule_that_gives_the_port_to_several_nodes_is_a_fault(tmp_path: Path, port: str, faults: int) -> None:
+    shutil.rmtree(tmp_path / "node0/modules/db")
+    file = tmp_path / "node0/farm.toml"
+    file.write_text(file.read_text().replace("5432", port))
+    assert len(list(two_writers(config_in(tmp_path)))) == faults
+
+
+@pytest.mark.usefixtures("cluster")
+def test_another_module_may_serve_the_port_from_all_nodes(tmp_path: Path) -> None:
+    module = tmp_path / "node0/modules/db"
+    (module / "module.toml").write_text('services = ["db"]\n[[vip]]\naddress = "192.0.2.100"\n[[rule]]\nport = 5432\n')
+    assert len(list(two_writers(config_in(tmp_path)))) == 1
+    module.rename(module.with_name("pool"))
+    assert list(two_writers(config_in(tmp_path))) == []
+
+
+@pytest.mark.usefixtures("cluster")
+def test_status_shows_the_rule_and_advises_no_start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    usual = [START, START_ELSEWHERE, "Wait"]
+    status = {"problems": [{"next_step": step} for step in usual]}
+    monkeypatch.setattr("farmd.daemon.overview.farm_status", lambda *_: status)
+
+    def steps() -> list[str]:
+        backend, _ = backend_of(farms.report(farms.view()), AsyncMock(), config_in(tmp_path))
+        return [one["next_step"] for one in asyncio.run(backend.status())["problems"]]
+
+    assert steps() == usual
+    shutil.rmtree(tmp_path / "node0/modules/db")
+    assert [one.split(":")[0] for one in steps()] == [
+        "Take that rule out",
+        *["Do not start a second database"] * 2,
+        "Wait",
+    ]

@@ -1,0 +1,43 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Changes of a member's number, name or address."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from farmd.base.errors import Refused
+from farmd.config.farm.config_id import agreed_text, with_agreed
+from farmd.config.farm.values import FarmConfig
+from farmd.daemon.runtime.configs import check_members, check_numbers
+from farmd.model.nodes import NodeId
+from tests.unit import farms
+
+BEFORE = farms.config()
+
+
+def numbered(*numbers: int) -> FarmConfig:
+    members = tuple(replace(one, id=NodeId(number)) for one, number in zip(BEFORE.members, numbers, strict=True))
+    return replace(BEFORE, members=members, me=members[0])
+
+
+@pytest.mark.parametrize("after", [numbered(1, 0, 2), numbered(1, 2, 3)])
+def test_a_server_cannot_get_the_number_of_another_server(after: FarmConfig) -> None:
+    with pytest.raises(Refused, match="node1 would get the number 1, which node2 has now"):
+        check_numbers(BEFORE, after)
+    with pytest.raises(ValueError, match="node1 is not in it"):
+        with_agreed(after, agreed_text(BEFORE))
+
+
+def test_a_refusal_of_too_many_new_numbers_speaks_of_the_number() -> None:
+    with pytest.raises(Refused, match="node1 would leave the farm to get the number 7"):
+        check_members(BEFORE, numbered(7, 8, 2))
+
+
+def test_a_server_may_get_a_free_number_or_a_new_name() -> None:
+    check_numbers(BEFORE, numbered(7, 1, 2))
+    me = replace(BEFORE.me, name="web1")
+    renamed = replace(BEFORE, me=me, members=(me, *BEFORE.members[1:]))
+    check_numbers(BEFORE, renamed)
+    assert with_agreed(renamed, agreed_text(BEFORE)).me == BEFORE.me

@@ -1,0 +1,135 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Orders that one node cannot carry out alone. farmd passes them on, so that API and console can give them, too."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from pathlib import Path
+from unittest.mock import AsyncMock, MagicMock
+
+import pytest
+
+from farmd.base.errors import FarmError, PeerError, Refused, error_of
+from farmd.cluster.engine.report import EngineReport
+from farmd.config.farm.values import FarmConfig
+from farmd.daemon.membership.leave import Departure
+from farmd.daemon.overview import DaemonBackend
+from farmd.daemon.policy.preflight import refuse_dark_drain
+from farmd.model.nodes import MemberState, Role
+from farmd.model.view import weights_table
+from tests.unit import farms
+from tests.unit.daemon.changes.test_coordinator import Cluster
+from tests.unit.daemon.policy.test_preflight import FARM, ONE, THREE, TWO, seen
+
+_SILENT = PeerError("node2", "it is silent", "Switch it on")
+
+
+def backend_of(report: EngineReport, call: AsyncMock, config: FarmConfig = FARM) -> tuple[DaemonBackend, AsyncMock]:
+    """node1's backend, whose calls to other nodes go to `call`; and what gets its orders to the engine."""
+    engine = AsyncMock()
+    engine.report.return_value = report
+    nodes = MagicMock(call=call)
+    departure = Departure(engine, config, MagicMock(), nodes=nodes)
+    return DaemonBackend(MagicMock(), MagicMock(), config, engine, None, [], departure, nodes), engine.ask
+
+
+@pytest.mark.parametrize("node", ["node2", "node3"])
+def test_only_the_drain_of_its_owner_says_that_a_modules_connections_end(
+    node: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(FarmConfig, "single", frozenset({"heavy"}))
+    view = farms.view()
+    view = replace(view, weights=(view.weights[0], weights_table({TWO: 100})))
+    backend, _ = backend_of(farms.report(view), AsyncMock())
+    monkeypatch.setattr(backend, "_order", AsyncMock(side_effect=lambda text, **_: {"text": text}))
+    text = asyncio.run(backend.drain(node, force=True, reason=None))["text"]
+    assert ("module heavy over, the move ends the module's connections" in text) == (node == "node2")
+
+
+def test_a_drain_that_is_refused_here_goes_to_the_node_which_knows_its_modules() -> None:
+    call = AsyncMock(return_value=MagicMock(data={"accepted": True, "text": "node2 takes no new clients"}))
+    backend, _ = backend_of(seen({}, drained=frozenset({ONE, THREE})), call)
+    assert asyncio.run(backend.drain("node2", force=False, reason="fan"))["text"] == "node2 takes no new clients"
+    call.assert_awaited_once_with("node2", "POST", "/v1/members/node2/drain", {"reason": "fan"})
+
+    call.side_effect = _SILENT
+    with pytest.raises(Refused, match="no other node"):
+        asyncio.run(backend.drain("node2", force=False, reason=None))
+
+
+@pytest.mark.parametrize("role", [Role.NODE, Role.WITNESS])
+def test_ready_calls_a_server_back_that_has_left(role: Role) -> None:
+    config = replace(FARM, members=tuple(replace(one, role=role) if one.id == TWO else one for one in FARM.members))
+    call = AsyncMock()
+    backend, ask = backend_of(seen({TWO: MemberState.LEFT}), call, config)
+    asyncio.run(backend.ready("node2"))
+    call.assert_awaited_once_with("node2", "POST", "/v1/members/node2/ready", {})
+    assert ask.await_count == (role is Role.NODE), "a node may have been drained, too"
+
+    call.side_effect = _SILENT
+    with pytest.raises(PeerError, match="cannot be called back"):
+        asyncio.run(backend.ready("node2"))
+
+    call.side_effect = error_of("config", "farm.toml:39:9", "this is not TOML", "Correct the line")
+    with pytest.raises(FarmError, match=r"node2: farm.toml:39:9: this is not TOML. Correct the line"):
+        asyncio.run(backend.ready("node2"))
+
+
+def test_a_weight_is_not_set_for_a_module_that_one_node_serves_alone(monkeypatch: pytest.MonkeyPatch) -> None:
+    """That would give a database's clients to a server without the database."""
+    groups = tuple(replace(FARM.groups[0], name=name, index=at) for at, name in enumerate(("web", "db", "mail")))
+    monkeypatch.setattr(FarmConfig, "single", frozenset({"db"}))
+    monkeypatch.setattr("farmd.daemon.overview.carry_out", ordered := AsyncMock())
+    backend, _ = backend_of(seen({}), AsyncMock(), replace(FARM, groups=groups))
+
+    assert asyncio.run(backend.set_weight("node3", 50, None))["text"] == "node3 has the weight 50"
+    with pytest.raises(Refused, match="all clients of db go to one node"):
+        asyncio.run(backend.set_weight("node3", 50, "db"))
+
+    assert [call.kwargs["group"] for call in ordered.await_args_list] == [0, 2]
+
+
+@pytest.mark.parametrize(
+    ("order", "without_second"), [("drain", seen({}, frozenset({TWO}))), ("weight", seen({TWO: MemberState.FAILED}))]
+)
+def test_an_order_must_leave_a_node_that_serves_after_the_undo(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, order: str, without_second: EngineReport
+) -> None:
+    monkeypatch.setattr("farmd.daemon.overview.carry_out", AsyncMock())
+    cluster = Cluster(tmp_path)
+    files = cluster.files("node0")
+    standby = replace(files, farm_toml=files.farm_toml.replace("number = 2\n", "number = 2\nweight = 0\n"))
+    asyncio.run(cluster.change("node0", standby, "ops", "node2 stands by"))
+    asyncio.run(cluster.change("node0", files, "ops", "node2 serves", confirm_s=60))
+    config = replace(cluster.keepers["node0"].here()[0], state_dir=tmp_path / "node0" / "state")
+
+    def give(report: EngineReport) -> None:
+        backend, _ = backend_of(report, AsyncMock(), config)
+        asyncio.run(backend.drain("node0", False, None) if order == "drain" else backend.set_weight("node0", 0, None))
+
+    give(seen({}))
+    with pytest.raises(Refused, match=r"farmd undoes it\. Then no node would serve"):
+        give(without_second)
+    asyncio.run(cluster.change("node0", files, "ops", "confirmed", is_verdict=True))
+    give(without_second)
+
+
+def test_a_drain_must_leave_a_node_for_a_group_that_only_the_undo_brings_back() -> None:
+    old = replace(FARM.groups[0], name="old", index=len(FARM.groups))
+    undone = replace(FARM, groups=(*FARM.groups, old), weights=(*FARM.weights, {ONE: 100, TWO: 100}))
+    refuse_dark_drain(FARM, seen({}), FARM.members[ONE], (), undone)
+    with pytest.raises(Refused, match=r"farmd undoes it\. Then no node would serve group old"):
+        refuse_dark_drain(FARM, seen({}, frozenset({TWO})), FARM.members[ONE], (), undone)
+
+    unserved = replace(undone, weights=(*FARM.weights, {}))  # No drain makes that worse.
+    refuse_dark_drain(FARM, seen({}), FARM.members[ONE], (), unserved)
+
+
+def test_orders_that_are_never_refused_do_not_wait_for_the_archive(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its disk may hang."""
+    monkeypatch.setattr("farmd.daemon.overview.carry_out", AsyncMock())
+    monkeypatch.setattr("farmd.daemon.overview.after_undo", lambda _: pytest.fail("the archive was read"))
+    backend, _ = backend_of(seen({}), AsyncMock())
+    asyncio.run(backend.drain("node2", force=True, reason=None))
+    asyncio.run(backend.set_weight("node2", 50, None))

@@ -1,0 +1,87 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A server that was removed is switched on again, and hears nobody."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from farmd.base.errors import PeerError
+from farmd.daemon.membership.lockout import _OUT, Lockout
+from farmd.daemon.runtime.controller import Part, PartStatus
+from farmd.daemon.server_overview import ServerBackend
+from farmd.joining import caller
+from farmd.joining.certificates import make_authority
+from farmd.model.answers import ProblemData
+from farmd.model.nodes import MemberState
+from farmd.revisions.files import AUTHORITY
+from tests.unit.fake_farmd import farm_status
+from tests.unit.farms import config
+
+
+def test_who_was_locked_out_does_not_go_on_alone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    first = make_authority("web")
+    second = make_authority("web", first)
+    third = make_authority("web", second)
+    earlier, ours, later, latest = (made[0] for made in (first, second, third, make_authority("web", third)))
+    stranger = make_authority("web")
+    forged = make_authority("web", (ours, stranger[1]))[0]
+    (tmp_path / AUTHORITY).write_text(ours)
+    farm = config(tmp_path)
+    shown: list[str] = []
+    peer = SimpleNamespace(id=farm.members[1].id, state=MemberState.FAILED)
+    told: list[str] = []
+
+    def ask(_: str, __: float) -> tuple[str, None]:
+        if not shown:
+            raise PeerError("server", "it is silent", "Start it")
+        return shown[0], None
+
+    async def report() -> Any:
+        return SimpleNamespace(peers=[peer])
+
+    monkeypatch.setattr(caller, "ask_authority", ask)
+    lockout = Lockout(farm, SimpleNamespace(report=report), lambda kind, *_: told.append(kind))  # type: ignore[arg-type]
+
+    def may_be_alone(*pem: str) -> bool:
+        shown[:] = pem
+        asyncio.run(lockout._look())
+        return not lockout._is_out
+
+    assert may_be_alone(), "the other one is dead"
+    assert may_be_alone(ours)
+    assert may_be_alone(earlier), "the other one is out"
+    assert may_be_alone(stranger[0]), "another cluster has its address now"
+    assert may_be_alone(forged), "somebody without the cluster's keys answers there"
+    assert not may_be_alone(latest)
+    assert may_be_alone(ours)
+    told.clear()
+    assert not may_be_alone(later)
+    assert not may_be_alone(), "what was known stays so"
+    assert told == ["cluster.locked-out"]
+    shown_to_people = asyncio.run(lockout.show())
+    assert shown_to_people.problems[0]["explains_all"]
+    assert [one["text"] for one in shown_to_people.problems] == [_OUT]
+    peer.state = MemberState.UP
+    assert may_be_alone()
+
+
+def test_the_cause_of_all_problems_is_shown_alone() -> None:
+    """The others' advice would have people make this server serve beside the cluster."""
+
+    class Shown(Part):
+        def __init__(self, text: str, *, explains_all: bool) -> None:
+            self.name, self._text, self._explains_all = text, text, explains_all
+
+        async def show(self) -> PartStatus:
+            problem = ProblemData(severity="error", text=self._text, next_step="", explains_all=self._explains_all)
+            return PartStatus(problems=[problem])
+
+    parts = [Shown("no majority", explains_all=False), Shown("it is out", explains_all=True)]
+    backend = ServerBackend(SimpleNamespace(parts=parts, server=SimpleNamespace(name="node1"), events=None))  # type: ignore[arg-type]
+    status = asyncio.run(backend._with_parts(farm_status()))
+    assert [problem["text"] for problem in status["problems"]] == ["it is out"]

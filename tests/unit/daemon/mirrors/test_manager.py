@@ -1,0 +1,278 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What farmd passes on of what its mirrors say."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from ipaddress import ip_address
+from pathlib import Path
+from unittest.mock import AsyncMock, MagicMock
+
+import pytest
+from starlette.requests import Request
+
+from farmd.base.clock import utc_of_s, utc_text
+from farmd.base.errors import DaemonUnreachable, FarmError, Refused, TimedOut
+from farmd.config.farm.values import Member, ServerConfig
+from farmd.config.mirror.reader import WANTED, Directory, MirrorConfig, save
+from farmd.daemon import main
+from farmd.daemon.mirrors import symlinks
+from farmd.daemon.mirrors.manager import Mirrors
+from farmd.daemon.mirrors.names import ServerNames
+from farmd.daemon.mirrors.problems import mirror_problems
+from farmd.host import datafolders
+from farmd.mirror.protocol import refusals
+from farmd.mirror.protocol.orders import Promote
+from farmd.mirror.protocol.source import why_no_resync
+from farmd.mirror.protocol.status import _whom_to_promote, _why
+from farmd.model.nodes import NodeId, Role
+
+FALSE = {"full": False, "split": False, "in_sync": False, "trouble": ""}
+
+
+def test_advice_to_promote_comes_with_its_command() -> None:
+    status = FALSE | {"name": "m", "role": "waiting", "wanted": True, "serving": False}
+    (problem,) = mirror_problems(status | {"why": "nobody is primary; promote either node"})
+    assert "`farmctl mirror promote m`" in problem["next_step"]
+    (problem,) = mirror_problems(status | {"why": "nobody is primary; promote either node"}, ["m"])
+    assert problem["next_step"] == "See `farmctl mirror status m`", "the module names its own command"
+    (problem,) = mirror_problems(status | {"why": "node 2 is primary and goes on without this copy"})
+    assert "promote" not in problem["next_step"]
+
+
+@pytest.mark.parametrize("state", [{"in_sync": True, "trouble": "it is full"}, {"why": "it is full"}])
+def test_a_primary_is_not_healthy_while_the_secondarys_disk_is_full(state: dict[str, object]) -> None:
+    status = FALSE | {"name": "m", "role": "primary", "wanted": True, "serving": True} | state
+    for full, severity in ((True, "error"), (False, "warning")):
+        (problem,) = mirror_problems(status | {"peer": {"full": full}})
+        assert problem["severity"] == severity
+
+
+def test_the_advice_for_a_modules_split_brain_stops_the_application_first(tmp_path: Path) -> None:
+    mirrors = Mirrors(tmp_path, MagicMock(), MagicMock())
+    save(tmp_path / "m", MirrorConfig("m", "0" * 32, 1, (Directory("/srv"),), "192.0.2.1:7800", "192.0.2.2:7800"))
+    (tmp_path / "m" / WANTED).touch()
+    process = mirrors._processes["m"] = AsyncMock(trouble="", hangs=False)
+    process.ask.return_value = {"data": FALSE | {"name": "m", "role": "waiting", "why": "", "split": True}}
+
+    def commands() -> list[str]:
+        (problem,) = asyncio.run(mirrors.show()).problems
+        return problem["next_step"].replace("farmctl ", "").split("`")[1::2]
+
+    give_up = ["mirror demote m", "mirror resync m --give-up"]
+    assert commands() == give_up
+    mirrors.nodes["m"] = ("node1", "node2")
+    give_up[1:1] = ["mirror status m", "copy here"]  # The backup.
+    assert commands() == ["module stop m", *give_up, "module prim m --accept stale", "module start m"]
+
+
+def test_a_modules_mirror_calls_its_nodes_by_their_names(tmp_path: Path) -> None:
+    """Its node 1 may well be the server node3."""
+
+    async def story() -> None:
+        told = MagicMock()
+        mirrors = Mirrors(tmp_path, MagicMock(), told)
+        save(tmp_path / "m", MirrorConfig("m", "0" * 32, 1, (Directory("/srv"),), "192.0.2.1:7800", "192.0.2.2:7800"))
+        (tmp_path / "m" / WANTED).touch()
+        mirrors.nodes["m"] = ("node3", "node2")
+        process = mirrors._processes["m"] = AsyncMock(trouble="", hangs=False)
+        why = "node 2 is being brought up to date"
+        process.ask.return_value = {"data": FALSE | {"name": "m", "role": "secondary", "why": why}}
+        (problem,) = (await mirrors.show()).problems
+        assert problem["text"] == "mirror m is not in sync: node2 is being brought up to date"
+        assert "node" not in problem
+
+        peer = {"connected": False, "trouble": "node 2 cannot be reached"}
+        process.ask.return_value["data"] |= {"trouble": peer["trouble"], "peer": peer, "node": 1}
+        (problem,) = (await mirrors.show()).problems
+        assert (problem["text"], problem["node"]) == ("mirror m: node2 cannot be reached", "node2")
+
+        process.ask.return_value["data"] |= {"role": "primary", "gate": "alone"}
+        (problem,) = (await mirrors.show()).problems
+        text = "mirror m has only one current copy, so no failover is possible: node2 cannot be reached"
+        assert (problem["severity"], problem["text"], problem["node"]) == ("warning", text, "node2")
+
+        process.ask.return_value["data"]["full"] = True  # Programs cannot write, which is worse than a lost secondary.
+        (problem,) = (await mirrors.show()).problems
+        assert (problem["severity"], problem["text"]) == ("error", "mirror m: its disk has no room left")
+
+        done = {"type": "mirror.resync_done", "text": "node 1 is up to date", "data": {"cause": "node 1"}}
+        mirrors._hear("m", done | {"at": utc_text()})
+        assert told.call_args.args[1] == "m: node3 is up to date"
+        assert told.call_args.args[2]["cause"] == "node3"
+
+        process.ask.side_effect = Refused("promote", "node 1 has newer data", "Start node 1")
+        with pytest.raises(Refused, match="node3 has newer data"):
+            await mirrors.order("m", "promote", {})
+
+    asyncio.run(story())
+
+
+@pytest.mark.parametrize(
+    ("error", "text"),
+    [
+        (TimedOut, "mirror m is silent, but may still run: it did not answer within 1 s"),
+        (DaemonUnreachable, "mirror m does not run: it was killed"),
+    ],
+)
+def test_a_silent_mirror_is_not_said_to_have_stopped(tmp_path: Path, error: type[FarmError], text: str) -> None:
+    """It may still be primary, and "does not run" invites a promotion of the other server."""
+    mirrors = Mirrors(tmp_path, MagicMock(), MagicMock())
+    save(tmp_path / "m", MirrorConfig("m", "0" * 32, 1, (Directory("/srv"),), "192.0.2.1:7800", "192.0.2.2:7800"))
+    (tmp_path / "m" / WANTED).touch()
+    ask = AsyncMock(side_effect=error("mirror m", "it did not answer within 1 s", ""))
+    mirrors._processes["m"] = AsyncMock(ask=ask, trouble="it was killed", hangs=False)
+
+    (problem,) = asyncio.run(mirrors.show()).problems
+    assert problem["text"] == text
+
+
+@pytest.mark.parametrize("has_module", [True, False])
+def test_who_stops_a_modules_mirror_is_told_that_it_starts_again(tmp_path: Path, has_module: bool) -> None:
+    mirrors = Mirrors(tmp_path, MagicMock(), MagicMock())
+    save(tmp_path / "m", MirrorConfig("m", "0" * 32, 1, (Directory("/srv"),), "192.0.2.1:7800", "192.0.2.2:7800"))
+    if has_module:
+        mirrors.nodes["m"] = ("node1", "node2")
+    mirrors._processes["m"] = AsyncMock(ask=AsyncMock(return_value={"data": {"text": "stopped"}}))
+    scope = {"type": "http", "headers": [], "path_params": {"name": "m", "verb": "stop"}}
+    request = Request(scope, AsyncMock(return_value={"type": "http.request", "body": b"{}"}))
+
+    text = asyncio.run(mirrors._post_order(request))["text"]
+
+    assert ("starts it again" in text, "`farmctl module stop m`" in text) == (has_module, has_module)
+    request = Request(scope | {"path_params": {"name": "m", "verb": "promote"}}, request.receive)
+    if has_module:
+        with pytest.raises(Refused, match="farmctl module prim m"):
+            asyncio.run(mirrors._post_order(request))
+
+
+def test_a_signal_is_told_only_when_farmd_has_started_the_agent_again(tmp_path: Path) -> None:
+    """At a shutdown the agent gets the same signal, and nobody needs advice."""
+    told = MagicMock()
+    process = Mirrors(tmp_path, MagicMock(), told)._process("m")
+    process._on_event({"type": "mirror.signalled", "text": "a signal", "data": {}, "at": utc_text()})
+    for kind in ("lost", "failed", "started", "started"):
+        process._tell(kind, "")
+    kinds = [call.args[0].rpartition(".")[2] for call in told.call_args_list]
+    assert kinds == ["lost", "failed", "signalled", "started", "started"]
+
+
+def test_an_end_that_no_farmd_saw_is_a_loss_whose_time_is_unknown(tmp_path: Path) -> None:
+    told = MagicMock()
+    Mirrors(tmp_path, MagicMock(), told)._hear_process("m", "missed", "it ended")
+    told.assert_called_once_with(
+        "mirror.process.lost", "it ended", {"mirror": "m", "cause": "it ended", "unwatched": True}
+    )
+
+
+def test_an_event_that_farmd_hears_late_says_when_it_happened(tmp_path: Path) -> None:
+    told, at = MagicMock(), utc_of_s(time.time() - 35)
+    Mirrors(tmp_path, MagicMock(), told)._hear("m", {"type": "mirror.secondary", "text": "done", "data": {}, "at": at})
+    assert told.call_args.args[1] == f"m: earlier, at {at}: done"
+
+
+@pytest.mark.parametrize(("peer", "called"), [("192.0.2.2", "node2"), ("198.51.100.2", "the peer (198.51.100.2)")])
+def test_a_mirror_without_a_module_names_servers_and_no_numbers(tmp_path: Path, peer: str, called: str) -> None:
+    mirrors = Mirrors(tmp_path, MagicMock(), MagicMock())
+    members = (Member(NodeId(n), f"node{n}", Role.NODE, (ip_address(f"192.0.2.{n}"),), 1) for n in (1, 2, 3))
+    mirrors.servers = ServerNames("node3", tuple(members))
+    save(tmp_path / "m", MirrorConfig("m", "0" * 32, 2, (Directory("/srv"),), "192.0.2.3:7800", f"{peer}:7800"))
+    assert mirrors._named("m", "Start node 1, or node 2; inode 12") == f"Start {called}, or node3; inode 12"
+
+
+@pytest.mark.parametrize("has_left", [True, False])
+def test_farmd_takes_no_mirror_over_when_it_has_only_left_the_farm(tmp_path: Path, has_left: bool) -> None:
+    arguments = main._parse(["--config", str(tmp_path / "farm.toml"), *[main._LEFT] * has_left])
+    daemon = main._daemon(arguments, ServerConfig("node1", tmp_path / "api.sock", tmp_path))
+    next(part for part in daemon.parts if isinstance(part, Mirrors))._process("m")._tell("found", "it runs already")
+    assert len(daemon.events.since(0, 100)) == (not has_left)
+
+
+@pytest.mark.parametrize("has_module", [True, False])
+def test_status_and_refusals_of_a_modules_mirror_point_to_the_modules_advice(tmp_path: Path, has_module: bool) -> None:
+    """The texts are the core's own, so this fails if one is reworded and farmd no longer finds it."""
+    mirrors = Mirrors(tmp_path, MagicMock(), MagicMock())
+    mirrors.nodes = {"m": ("node1", "node2")} if has_module else {}
+    process = mirrors._processes["m"] = AsyncMock()
+    register = MagicMock(generation=MagicMock(epoch=2))
+    alone, connected = (MagicMock(peer_name="node 2", peer_hello=one, record=register) for one in (None, MagicMock()))
+    said = []
+    for why in (_why(connected, Promote()), _whom_to_promote(connected, connected.peer_hello)):
+        process.ask.return_value = {"data": {"role": "waiting", "why": why}}
+        said.append(asyncio.run(mirrors.status("m"))["why"])
+    for state in (alone, connected):
+        for refusal in (refusals.split(state, "promote"), refusals.denied(state, register), refusals.restored(state)):
+            process.ask.side_effect = refusal
+            with pytest.raises(Refused) as caught:
+                asyncio.run(mirrors.order("m", "promote", {}))
+            assert caught.value.next_step.endswith(refusal.accept)
+            said.append(caught.value.next_step)
+
+    for text in said:
+        is_by_hand = any(words in text.lower() for words in ("demote", "promote it", "promote node"))
+        assert ("`farmctl status`" in text, is_by_hand) == (has_module, not has_module), text
+
+
+def test_the_advice_after_a_failed_disk_has_the_mirrors_name_in_each_command(tmp_path: Path) -> None:
+    why = Mirrors(tmp_path, MagicMock(), MagicMock())._named("db", why_no_resync(MagicMock(peer_hello=None)))
+    assert ("`farmctl mirror status db`" in why, "NAME" in why) == (True, False)
+
+
+def test_a_search_for_links_that_hangs_holds_no_status_up_and_gets_no_second(monkeypatch: pytest.MonkeyPatch) -> None:
+    status = {"name": "m", "role": "primary", "directories": [{"path": "/srv/db"}]}
+    outside, answers = symlinks.OutsideData(), asyncio.Queue[tuple[list[str], list[str]]]()
+    monkeypatch.setattr(datafolders, "ask", ask := MagicMock(side_effect=lambda *_: answers.get()))
+    monkeypatch.setattr(symlinks, "_WAIT_S", 0.01)
+    monkeypatch.setattr(symlinks, "_AGAIN_S", 0.0)
+
+    async def look() -> None:
+        assert (await outside.added_to(status, ["m"]), ask.call_count) == (status, 0), "a module searches by itself"
+        assert ([await outside.added_to(status, []) for _ in range(3)], ask.call_count) == ([status] * 3, 1)
+        for folders in (["/srv/ts"], []):
+            answers.put_nowait((folders, []))
+            await asyncio.sleep(0)
+            assert (await outside.added_to(status, [])).get("outside", []) == folders
+
+    asyncio.run(asyncio.wait_for(look(), 10))
+
+
+def test_a_stopped_mirror_is_a_warning_unless_a_module_runs_it() -> None:
+    status = {"name": "m", "role": "stopped", "wanted": False}
+    (problem,) = mirror_problems(status)
+    assert (problem["severity"], problem["next_step"]) == ("warning", "Run `farmctl mirror start m`")
+    assert list(mirror_problems(status, ["m"])) == []
+
+
+@pytest.mark.parametrize(
+    ("has_module", "looks", "why"), [(False, 2, "in sync"), (False, 99, "alone"), (True, 2, "alone")]
+)
+def test_a_start_by_hand_waits_a_moment_for_the_peer(tmp_path: Path, has_module: bool, looks: int, why: str) -> None:
+    mirrors = Mirrors(tmp_path, MagicMock(), MagicMock())
+    mirrors.nodes = {"m": ("node1", "node2")} if has_module else {}
+    alone = {"data": {"role": "waiting", "consistent": True, "peer": {"primary": None}, "why": "alone"}}
+    said = [*[alone] * looks, {"data": {"role": "secondary", "why": "in sync"}}]
+    mirrors._processes["m"] = AsyncMock(ask=AsyncMock(side_effect=said))
+    assert asyncio.run(mirrors._ready("m"))["why"] == why
+
+
+def test_a_stop_waits_for_the_agent_that_is_being_started(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    mirrors = Mirrors(tmp_path, MagicMock(), MagicMock())
+    (tmp_path / "m").mkdir()
+    monkeypatch.setattr(mirrors, "order", order := AsyncMock())
+
+    async def stop() -> None:
+        async with mirrors._process("m")._starting:
+            stopping = asyncio.create_task(mirrors._stop("m", {}))
+            await asyncio.sleep(0)
+            order.assert_not_awaited()
+        await stopping
+
+    asyncio.run(stop())
+    order.assert_awaited_once()
+
+
+def test_writes_that_wait_for_the_arbiter_are_an_error() -> None:
+    status = {"name": "m", "wanted": True, "role": "primary", "serving": False, "in_sync": False}
+    (problem,) = mirror_problems(status | {"why": "operations wait", "trouble": "no answer"})
+    assert (problem["severity"], "operations wait" in problem["text"]) == ("error", True)

@@ -1,0 +1,657 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Modules of mode `mirror`: who asks for their clients, and what a mirror's status means."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import nullcontext
+from dataclasses import astuple, replace
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Any
+from unittest.mock import ANY, AsyncMock, MagicMock
+
+import pytest
+
+from farmd.base.errors import BadRequest, FarmError, PeerError, Refused
+from farmd.cli.output import Style
+from farmd.cli.report.status import render
+from farmd.client import Answer
+from farmd.config.mirror.reader import WANTED, Directory, MirrorConfig, save
+from farmd.config.module.values import ModuleRule
+from farmd.daemon.mirrors.manager import Mirrors
+from farmd.daemon.modules import routes
+from farmd.daemon.modules.manager import ModuleHost
+from farmd.daemon.modules.mirror_start import MirrorStarter
+from farmd.daemon.modules.pair import MirrorModule
+from farmd.daemon.modules.pair_clients import PairClients, clients_here
+from farmd.daemon.modules.problems import module_problems
+from farmd.daemon.modules.replica import beside_serving_peer, refusal_seen, seen_of
+from farmd.daemon.modules.shares import owner_weights
+from farmd.daemon.network import firewall
+from farmd.daemon.runtime.controller import PartStatus
+from farmd.host.net.sockets import Connection, SocketState
+from farmd.model.hindrance import Hindrance
+from farmd.model.nodes import NodeId
+from farmd.model.rules import ClientConnection, Protocol
+from farmd.model.view import weights_table
+from farmd.modules.machine import ModuleState, Obstacle, Readiness
+from farmd.modules.pair_state import PairState
+from farmd.modules.takeover import CopyRole
+from tests.unit import fake_farmd, farms
+from tests.unit.cli.test_elsewhere import NOW, SECOND
+
+ME, OTHER, THIRD = farms.NODES
+GROUP = 1
+
+
+def asked(weights: dict[NodeId, int], *, serves: bool, **report: Any) -> dict[NodeId, int]:
+    """The weights that node 1 asks for when the view has these."""
+    view = farms.view()
+    view = replace(view, weights=(view.weights[0], weights_table(weights)))
+    return owner_weights(farms.config(), farms.report(view, **report), GROUP, serves=serves)
+
+
+def test_the_primary_takes_all_clients_and_asks_for_nothing_twice() -> None:
+    assert asked({OTHER: 100}, serves=True) == {ME: 100, OTHER: 0}
+    assert asked({ME: 100}, serves=True) == {}
+
+
+def test_another_node_gives_up_its_own_clients_and_nobody_elses() -> None:
+    assert asked({ME: 100, OTHER: 100}, serves=False) == {ME: 0}
+    assert asked({OTHER: 100}, serves=False) == {}
+
+
+def test_a_node_whose_lease_is_over_asks_for_nothing() -> None:
+    assert asked({OTHER: 100}, serves=True, deadline_ns=0) == {}
+
+
+STATUS: dict[str, Any] = {
+    "name": "db",
+    "role": "waiting",
+    "node": 1,
+    "in_sync": False,
+    "generation": "3-abc",
+    "consistent": True,
+    "half_synced": False,
+    "split": False,
+    "peer": {"connected": True, "primary": False},
+    "history": [{"node": 2}, {"node": 1}],
+}
+
+
+def test_a_whole_copy_has_no_obstacle_and_knows_who_was_primary_last() -> None:
+    seen = seen_of(STATUS, "nobody is primary")
+
+    assert (seen.role, seen.obstacle, seen.connected, seen.peer_serves) == (CopyRole.IDLE, None, True, False)
+    assert seen.served_last
+
+
+@pytest.mark.parametrize(
+    ("changes", "way_out"),
+    [
+        ({"consistent": False}, ""),
+        (
+            {"half_synced": True},
+            "Only if you give up its copy, run `farmctl module prim db --accept inconsistent`",
+        ),
+        ({"half_synced": True, "has_snapshot": True}, "run `farmctl module prim db --accept stale`"),
+        ({"split": True}, "Run `farmctl mirror resync db --give-up`"),
+        ({"generation": "0", "consistent": False}, "lost or new, run `farmctl module prim db --accept first`"),
+        ({"role": "starting"}, ""),
+        ({"disk_hangs": True}, ""),
+    ],
+)
+def test_a_copy_that_cannot_serve_says_what_helps(changes: dict[str, Any], way_out: str) -> None:
+    obstacle = seen_of(STATUS | changes, "why").obstacle
+    assert obstacle is not None
+    assert way_out in obstacle.way_out
+    assert way_out or not obstacle.way_out
+    # Who reads the beginning only must not lose data by it.
+    assert obstacle.way_out.startswith("See on the other server") is ("half_synced" in changes)
+
+
+def test_a_mirror_that_answers_late_is_not_taken_for_one_that_has_ended() -> None:
+    assert seen_of(STATUS | {"role": "silent"}, "it did not answer within 1 s").role is CopyRole.SILENT
+
+
+def module_with(
+    mirrors: AsyncMock, keeper: MagicMock, engine: AsyncMock, nodes: AsyncMock | None = None
+) -> MirrorModule:
+    keeper.stop_strays = AsyncMock()
+    keeper.config.name, keeper.config.pair.nodes = "heavy", ("node1", "node2")
+    return MirrorModule(farms.config(), keeper, MagicMock(), engine, mirrors, nodes or AsyncMock(), MagicMock(), None)
+
+
+_TOLD = [(Hindrance.NONE, Hindrance.NOT_WELL), (Hindrance.NOT_WELL, Hindrance.NONE)]
+
+
+@pytest.mark.parametrize(("here", "there"), _TOLD)
+def test_the_two_nodes_know_of_each_other_where_the_module_is_stopped(here: Hindrance, there: Hindrance) -> None:
+    """Else one would hand it over to a node that does not run it."""
+    mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), AsyncMock(goes_by_our_config=lambda _: True)
+    mirrors.status.return_value = STATUS | {"role": "primary", "in_sync": True, "why": ""}
+    report = farms.report(farms.view())
+    me, other, third = report.peers
+    peers = (replace(me, hindered=(Hindrance.NONE, here)), replace(other, hindered=(Hindrance.NONE, there)), third)
+    engine.report.return_value = replace(report, peers=peers)
+    module = module_with(mirrors, keeper, engine)
+
+    keeper.machine.wanted = here is not Hindrance.NONE
+    asyncio.run(module._look())
+
+    engine.ask.assert_called_once_with("hinder", group=GROUP, there=not keeper.machine.wanted, ordered=True)
+    assert module._seen.peer_wanted is (there is Hindrance.NONE)
+    module.fitness.problem = None
+    told = [(one["severity"], one["text"]) for one in module.problems()]
+    assert told == [("error", "module heavy is stopped on node2, so it would not take over")] * bool(there)
+    if there:
+        with pytest.raises(Refused, match="stopped on node2"):
+            asyncio.run(module.swap())
+
+
+@pytest.mark.parametrize("said", ["mariadb is masked", "", None])
+def test_a_module_is_not_handed_over_to_a_node_that_says_that_it_cannot_start_it(said: str | None) -> None:
+    """None: its farmd does not answer."""
+    mirrors, nodes = AsyncMock(on_news={}), AsyncMock()
+    mirrors.status.return_value = STATUS | {"role": "primary", "in_sync": True, "why": ""}
+    nodes.call.side_effect = [PeerError("node2", "silent", "") if said is None else MagicMock(data={"missing": said})]
+    module = module_with(mirrors, MagicMock(), AsyncMock(), nodes)
+    module._seen = replace(module._seen, in_view=True, peer_in_view=True)
+
+    with pytest.raises(Refused, match=f"could not start on node2: {said}") if said else nullcontext():
+        asyncio.run(module.swap())
+    assert module._shall_leave is not bool(said)
+
+
+@pytest.mark.parametrize("answer", [Refused, BadRequest])
+def test_the_application_goes_on_if_the_other_copy_could_not_be_promoted(answer: type[FarmError]) -> None:
+    """BadRequest: the mirror's agent is of an earlier release."""
+    mirrors, nodes = AsyncMock(on_news={}), AsyncMock()
+    mirrors.status.return_value = STATUS | {"role": "primary", "in_sync": True, "why": ""}
+    mirrors.order.side_effect, nodes.call.return_value.data = answer("swap", "no", ""), {"missing": ""}
+    module = module_with(mirrors, MagicMock(), AsyncMock(), nodes)
+    module._seen = replace(module._seen, in_view=True, peer_in_view=True)
+
+    with pytest.raises(Refused) if answer is Refused else nullcontext():
+        asyncio.run(module.swap())
+    assert module._shall_leave is (answer is BadRequest)
+    for fault in ("lacks_arbiter", "unwritable"):
+        assert seen_of(STATUS | {"peer": STATUS["peer"] | {fault: True}}, "").peer_cannot_serve
+
+
+def test_a_new_mirror_begins_with_the_files_of_the_server_that_was_named_for_it(tmp_path: Path) -> None:
+    mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), AsyncMock()
+    new = STATUS | {"generation": "0", "consistent": False, "why": "nothing", "history": []}
+    mirrors.status.return_value = new | {"peer": {"connected": True, "primary": False, "generation": "0"}}
+    engine.report.side_effect = PeerError("the engine", "away", "")
+    module = module_with(mirrors, keeper, engine, AsyncMock(call=AsyncMock(return_value=MagicMock(data={}))))
+    keeper.first_mark, keeper.machine.runs = tmp_path / "first", False
+
+    asyncio.run(module._step())
+    mirrors.order.assert_not_called()  # Nobody was named: a person says it.
+
+    keeper.first_mark.touch()
+    mirrors.order.side_effect = PeerError("mirror db", "no majority of the registers answers", "")
+    asyncio.run(module._step())
+    assert "no majority of the registers answers" in module._machine.why
+    mirrors.order.side_effect = None
+    asyncio.run(module._step())
+    assert [call.args[1] for call in mirrors.order.call_args_list] == ["promote"] * 2
+    assert not keeper.first_mark.exists()
+
+    keeper.first_mark.touch()
+    mirrors.status.return_value = STATUS | {"why": ""}
+    asyncio.run(module._step())
+    assert not keeper.first_mark.exists(), "it would make a copy that somebody gives up later the only one"
+
+
+def test_the_last_server_tries_a_database_that_it_once_gave_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("farmd.daemon.modules.pair._RETRY_ALONE_S", 0.0)
+    mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), AsyncMock(goes_by_our_config=lambda _: True)
+    mirrors.status.return_value = STATUS | {"why": ""}
+    module = module_with(mirrors, keeper, engine)
+    for members in (frozenset(farms.NODES), frozenset((ME, THIRD))):
+        keeper.order.assert_not_called()
+        engine.report.return_value = farms.report(farms.view(members))
+        asyncio.run(module._look())
+    keeper.order.assert_called_once_with("start")
+
+
+def test_two_servers_without_a_third_vote_are_told_that_a_person_has_to_decide() -> None:
+    module = module_with(AsyncMock(on_news={}), MagicMock(), AsyncMock())
+    module.fitness.problem = None
+    assert list(module.problems()) == []
+    two = replace(farms.config(), members=farms.config().members[:2], voters=frozenset((ME, OTHER)))
+    for config, problems in ((two, 1), (replace(two, third_vote="file:/srv/votes"), 0)):
+        module._config = config
+        assert len(list(module.problems())) == problems
+
+
+def test_an_application_whose_mirror_has_died_ends_before_the_mirror_is_started_again() -> None:
+    """Else its restarts, which cannot help, would stop the module for good."""
+    mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), AsyncMock()
+    mirrors.status.return_value = {"role": "stopped"}
+    engine.report.side_effect = PeerError("the engine", "away", "")
+    module = module_with(mirrors, keeper, engine)
+
+    keeper.machine.runs = True
+    asyncio.run(module._step())
+    keeper.allow.assert_called_once_with(False, at_once=True)
+    mirrors.keep_running.assert_not_called()
+
+    keeper.machine.runs = False
+    asyncio.run(module._step())
+    mirrors.keep_running.assert_called_once()
+
+
+def test_a_standby_knows_its_primarys_clients_and_tells_them_to_connect_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Delivery `directed`: their frames never came here."""
+    vip = farms.VIP4
+    rule = farms.config().rules[2]
+    waits = Connection(vip, rule.ports[0], ip_address("10.77.0.201"), 50000, SocketState.ESTABLISHED)
+    elsewhere = replace(waits, vport=9999)
+    monkeypatch.setattr("farmd.daemon.modules.pair_clients.sockets.connections", lambda _: [waits, elsewhere])
+    told: list[tuple[object, ...]] = []
+    monkeypatch.setattr("farmd.host.frames.waking.wake", lambda one: told.append(astuple(one)))
+    module = module_with(AsyncMock(on_news={}), MagicMock(), AsyncMock())
+    module._filter = module.clients._filter = MagicMock(take_connections=lambda _: [])
+    nodes = module.clients._nodes = AsyncMock()
+
+    async def story() -> None:
+        nodes.call.return_value.data = await clients_here(farms.config(), "heavy")
+        await module.clients.ask()
+        for are_here in (False, True):
+            await module.clients.follow(are_here=are_here, has_lease=True, has_peer=False)
+
+    asyncio.run(story())
+    assert told == [(ip_address("10.77.0.201"), 50000, vip, rule.ports[0])]
+
+
+def test_a_node_that_serves_again_after_its_fence_wakes_the_clients_that_it_has_lost_several_times(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    config, told = replace(farms.config(), state_dir=tmp_path), list[int]()
+    open_here: list[Connection] = []
+    monkeypatch.setattr("farmd.daemon.modules.pair_clients.sockets.connections", lambda _: open_here)
+    monkeypatch.setattr("farmd.host.frames.waking.wake", lambda one: told.append(one.client_port))
+    nodes = AsyncMock()
+
+    async def life() -> None:
+        clients = PairClients(config, "heavy", "node2", nodes, MagicMock(take_connections=lambda _: []))
+        running = asyncio.create_task(clients.run(lambda: False))
+        await asyncio.sleep(0)
+        await clients.follow(are_here=True, has_lease=True, has_peer=False)
+        ends = farms.VIP4, config.rules[2].ports[0], ip_address("10.77.0.201")
+        open_here.extend(Connection(*ends, port, SocketState.ESTABLISHED) for port in (50000, 50001))
+        await clients.follow(are_here=False, has_lease=False, has_peer=False)
+        open_here.pop()
+        assert await clients.follow(are_here=True, has_lease=True, has_peer=False) == 1
+        running.cancel()
+        for has_peer in (False, True):  # It begins again when the peer is back, and then it ends.
+            told.clear()
+            await clients.follow(are_here=True, has_lease=True, has_peer=has_peer)
+            for _ in range(2000):
+                await clients._wake_again()
+            assert (told, bool(clients._waking)) == ([50001] * 15, not has_peer)
+
+        standby = PairClients(config, "heavy", "node1", nodes, MagicMock(take_connections=lambda *_, **__: []))
+        standby._known = frozenset({ClientConnection(ends[2], 50002, *ends[:2])})
+        nodes.call.return_value.data = {"clients": []}
+        await standby.ask()
+        nodes.call.return_value.data = await clients_here(config, "heavy", standby)
+        await clients.ask()
+        await clients._wake_again()
+        assert told[15:] == [50002], "also a client that only the peer remembers"
+
+    asyncio.run(life())
+
+
+def test_clients_from_before_a_reboot_of_all_servers_are_told_to_connect_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    config, told = replace(farms.config(), state_dir=tmp_path), list[tuple[object, ...]]()
+    port = config.rules[2].ports[0]
+    open_here = [Connection(farms.VIP4, port, ip_address("10.77.0.201"), 50000, SocketState.ESTABLISHED)]
+    monkeypatch.setattr("farmd.daemon.modules.pair_clients.sockets.connections", lambda _: open_here)
+    monkeypatch.setattr("farmd.host.frames.waking.wake", lambda one: told.append(astuple(one)))
+
+    async def life(*, takes_over: bool) -> None:
+        clients = PairClients(config, "heavy", "node2", AsyncMock(), None)
+        running = asyncio.create_task(clients.run(lambda: False))
+        await asyncio.sleep(0)
+        if takes_over:
+            await clients.wake_all()
+        running.cancel()
+
+    asyncio.run(life(takes_over=False))
+    open_here.clear()
+    for _ in range(2):
+        asyncio.run(life(takes_over=True))
+    assert told == [(ip_address("10.77.0.201"), 50000, farms.VIP4, port)]
+
+    open_here.append(Connection(farms.VIP4, port, ip_address("10.77.0.202"), 50001, SocketState.ESTABLISHED))
+    asyncio.run(life(takes_over=True))
+    assert len(told) == 2, "also the clients that the database had before it became a module"
+
+
+def test_a_primary_without_farmd_is_asked_over_its_mirror() -> None:
+    mirrors, nodes = AsyncMock(on_news={}), AsyncMock()
+    module = module_with(mirrors, MagicMock(), AsyncMock(), nodes)
+
+    for answer in (Refused("module heavy", "node2 still lacks some data", ""), PeerError("node2", "timed out", "")):
+        nodes.call.side_effect = answer
+        asyncio.run(module._ask_for_handover())
+    mirrors.order.assert_not_called()  # farmd is there, or may be busy with it.
+
+    asyncio.run(module._ask_for_handover())
+    assert mirrors.order.call_args.args[1] == "ask"
+
+
+@pytest.mark.parametrize(("is_drained", "stops_there"), [(False, False), (True, False), (False, True)])
+def test_clients_are_served_until_the_database_has_written_its_memory(
+    monkeypatch: pytest.MonkeyPatch, *, is_drained: bool, stops_there: bool
+) -> None:
+    """Else they wait for its last checkpoint, which may take much longer than the move.
+
+    Meanwhile somebody may stop the module on the other node: then it stays.
+    """
+    written = asyncio.Event()
+    monkeypatch.setattr("farmd.daemon.modules.checkpoint.ApplicationCheckpoint.write", lambda _: written.wait())
+    mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), AsyncMock(goes_by_our_config=lambda _: True)
+    mirrors.status.return_value = STATUS | {"role": "primary", "in_sync": True, "why": ""}
+    view = farms.view()
+    engine.report.return_value = farms.report(
+        replace(view, drained=frozenset({farms.config().me.id})) if is_drained else view
+    )
+    keeper.machine.runs = keeper.machine.wanted = True
+
+    async def allowed(module: MirrorModule) -> list[bool]:
+        await module._step()
+        return [call.args[0] for call in keeper.allow.call_args_list]
+
+    async def run() -> None:
+        fit = AsyncMock(return_value=MagicMock(data={"missing": ""}))
+        module = module_with(mirrors, keeper, engine, AsyncMock(call=fit))
+        await allowed(module)
+        if not is_drained:
+            await module.swap()
+        assert await allowed(module) == [True, True]
+        if stops_there:
+            me, other, third = engine.report.return_value.peers
+            peers = (me, replace(other, hindered=(Hindrance.NONE, Hindrance.NOT_WELL)), third)
+            engine.report.return_value = replace(engine.report.return_value, peers=peers)
+        written.set()
+        await asyncio.sleep(0)
+        await asyncio.sleep(0)
+        assert await allowed(module) == [True, True, stops_there]
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize("changes", [{"barred": True}, {"peer": {"connected": True, "primary": True}}])
+def test_nobody_is_told_to_start_a_server_that_may_run(changes: dict[str, Any]) -> None:
+    obstacle = seen_of(STATUS | {"half_synced": True} | changes, "a resync was cut").obstacle
+    assert obstacle is not None
+    assert "Start the other server" not in obstacle.way_out
+
+
+@pytest.mark.parametrize(("role", "looks"), [("secondary", 1), ("waiting", 1), ("primary", 0)])
+def test_a_service_that_systemd_has_started_beside_a_covered_copy_is_ended(role: str, looks: int) -> None:
+    """Samba and Firebird start at boot without their data, and would be taken for the application at a takeover."""
+    mirrors, keeper = AsyncMock(on_news={}), MagicMock(is_paused=False)
+    mirrors.status.return_value = STATUS | {"role": role, "why": ""}
+    module = module_with(mirrors, keeper, AsyncMock())
+    keeper.machine.runs = False
+
+    for _ in range(3):
+        asyncio.run(module._tend_mirror())
+
+    assert keeper.stop_strays.await_count == looks
+
+
+def test_both_nodes_say_how_the_first_copy_gets_into_its_image(tmp_path: Path) -> None:
+    mirrors, keeper, engine, nodes = AsyncMock(on_news={}), MagicMock(), AsyncMock(), AsyncMock()
+    new = STATUS | {"generation": "0", "consistent": False, "why": "nothing", "history": [], "image_bytes": 1 << 30}
+    mirrors.status.return_value = new
+    engine.report.side_effect = PeerError("the engine", "away", "")
+    module = module_with(mirrors, keeper, engine, nodes)
+    keeper.first_mark, keeper.machine.runs = tmp_path / "first", False
+
+    for first_on in ("", "node2"):
+        nodes.call.return_value.data = {"first_on": first_on}
+        asyncio.run(module._step())
+        assert ("--accept first" in module._machine.obstacle.way_out) is (not first_on)
+        assert module.first_on == first_on
+
+    keeper.first_mark.touch()
+    asyncio.run(module._step())
+    assert (module._machine.why, module.first_on) == ("its files are copied into the image", "node1")
+    mirrors.order.side_effect = Refused("the image", "its files need more", "Make room")
+    asyncio.run(module._step())
+    assert module._machine.obstacle.way_out == "Make room. To give up, run `farmctl module remove heavy`"
+
+
+def test_only_module_add_begins_with_an_empty_copy_unasked(tmp_path: Path) -> None:
+    mirrors, keeper = AsyncMock(on_news={}), MagicMock(first_mark=tmp_path / "first")
+    mirrors.status.return_value = STATUS
+    module = module_with(mirrors, keeper, AsyncMock(), AsyncMock())
+
+    asyncio.run(module.promote("first"))
+    asyncio.run(module._promote_first(is_image=False))
+
+    assert [call.args[2]["force"] for call in mirrors.order.call_args_list] == [False, True]
+
+
+def test_a_swap_to_a_server_that_is_off_says_so() -> None:
+    mirrors = AsyncMock(on_news={})
+    mirrors.status.return_value = STATUS | {"role": "primary", "why": "", "peer": {"connected": False, "primary": None}}
+    with pytest.raises(Refused, match="node2 does not answer"):
+        asyncio.run(module_with(mirrors, MagicMock(), AsyncMock()).swap())
+
+
+@pytest.mark.parametrize("is_wanted", [True, False])
+def test_status_says_once_why_a_mirror_does_not_start(tmp_path: Path, *, is_wanted: bool) -> None:
+    """`is_wanted`: the mirror has run before."""
+    reason, tell, keeper = "/srv: these use it: sh. Stop them", MagicMock(), AsyncMock(waits_for=Obstacle(""))
+    config = MirrorConfig("db", "0" * 32, 1, (Directory("/srv"),), "192.0.2.1:7800", "192.0.2.2:7800")
+    save(tmp_path / "db", config)
+    if is_wanted:
+        (tmp_path / "db" / WANTED).touch()
+    launcher = AsyncMock(last_words=AsyncMock(return_value=reason), see_log=lambda _: "See the log")
+    mirrors = Mirrors(tmp_path, launcher, MagicMock())
+    starter = MirrorStarter(config, mirrors, keeper, AsyncMock(), tell)
+
+    async def story() -> PartStatus:
+        await mirrors._process("db").try_to_start()
+        await starter.start()
+        assert (reason in str((await mirrors.show()).problems)) is is_wanted, "a stopped module does not say it"
+        keeper.waits_for = starter.obstacle
+        return await mirrors.show()
+
+    shown = asyncio.run(story())
+    module: Any = SECOND | {"state": "WAIT", "waits_for": starter.obstacle.why, "way_out": starter.obstacle.way_out}
+    problems = [*shown.problems, *module_problems([module])]
+    status: Any = fake_farmd.farm_status() | {"modules": [module], "mirrors": shown.data, "problems": problems}
+    text = render(Answer(status, "node1", NOW, (), {}), Style(False))
+
+    assert text.count(reason) == 1
+    step = f"Fix this, then it starts by itself: {reason}. See the log"
+    assert f"!! module db waits: its mirror does not start\n   -> {step}\n" in text
+    assert tell.call_args.args[2] == "its mirror does not start", "a story says it after `because`"
+
+
+@pytest.mark.parametrize(
+    ("there", "text"),
+    [
+        (Hindrance.UNATTENDED, "farmd does not run on node2, so node2 would not take module heavy over"),
+        (Hindrance.NONE, "node2 would not take module heavy over: farmd there has not ended the old application yet"),
+    ],
+)
+def test_a_module_is_not_called_stopped_where_only_farmd_is(there: Hindrance, text: str) -> None:
+    mirrors, engine = AsyncMock(on_news={}), AsyncMock(goes_by_our_config=lambda _: True)
+    peer = STATUS["peer"] | {"old_application": not there}
+    mirrors.status.return_value = STATUS | {"role": "primary", "why": "", "peer": peer}
+    report = farms.report(farms.view())
+    me, other, third = report.peers
+    engine.report.return_value = replace(report, peers=(me, replace(other, hindered=(there, there)), third))
+    module = module_with(mirrors, MagicMock(), engine)
+
+    asyncio.run(module._look())
+
+    assert [one["text"] for one in module.problems()] == [text]
+
+
+@pytest.mark.parametrize(("role", "shown"), [("primary", "PRIM"), ("secondary", "WAIT"), ("stopped", "WAIT")])
+def test_an_adopted_application_is_shown_as_prim_only_if_its_copy_is_primary(role: str, shown: str) -> None:
+    """The other node may have taken over while no farmd ran here."""
+    mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), AsyncMock(goes_by_our_config=lambda _: True)
+    mirrors.status.return_value = STATUS | {"role": role, "in_sync": True, "why": ""}
+    engine.report.return_value = farms.report(farms.view())
+    keeper.standing, keeper.machine.trouble = (ModuleState.PRIM, Readiness.READY), ""
+    module = module_with(mirrors, keeper, engine)
+    host = MagicMock(_pairs={"heavy": module}, _early=(), _trials={})
+
+    assert ModuleHost._data(host, keeper)["state"] == "WAIT"
+    asyncio.run(module._step())
+    assert ModuleHost._data(host, keeper)["state"] == shown
+
+
+def test_a_farmd_that_has_not_asked_the_mirror_yet_does_not_say_that_the_mirror_starts() -> None:
+    """The mirror outlives a restart of farmd."""
+    keeper = MagicMock()
+    module_with(AsyncMock(on_news={}), keeper, AsyncMock())
+    assert keeper.elsewhere.obstacle.why == "farmd has just begun to manage it, and does not know its role yet"
+
+
+@pytest.mark.parametrize("was_led", [True, False])
+def test_a_takeover_says_when_its_node_last_saw_a_primary(monkeypatch: pytest.MonkeyPatch, *, was_led: bool) -> None:
+    clock = MagicMock()
+    monkeypatch.setattr("farmd.daemon.modules.pair.time", clock)
+    mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), AsyncMock(goes_by_our_config=lambda _: True)
+    engine.report.return_value, keeper.machine.runs = farms.report(farms.view()), False
+    module = module_with(mirrors, keeper, engine)
+    module._tell = tell = MagicMock()
+    for now_s in (0, 1, 7):
+        clock.monotonic.return_value = now_s
+        peer = {"connected": True, "primary": was_led and not now_s}
+        mirrors.status.return_value = STATUS | {"why": "", "peer": peer, "history": []}
+        asyncio.run(module._step())
+    tell.assert_called_once_with("module.takes_over", ANY, ANY, {"unserved_ms": 7000} if was_led else {})
+
+
+def test_a_farmd_that_has_just_started_answers_when_it_knows_that_its_primary_serves() -> None:
+    mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), AsyncMock(goes_by_our_config=lambda _: True)
+    mirrors.status.return_value = STATUS | {"role": "primary", "in_sync": True, "why": ""}
+    engine.report.return_value = engine.glance.return_value = farms.report(farms.view())
+    keeper.standing, keeper.machine.trouble = (ModuleState.PRIM, Readiness.READY), ""
+    module = module_with(mirrors, keeper, engine)
+    host = ModuleHost(farms.config(), engine, MagicMock(), AsyncMock(), None, Path())
+    host._keepers, host._pairs, host._decisions = {"heavy": keeper}, {"heavy": module}, MagicMock()
+
+    async def ask_early() -> str:
+        listed, _ = await asyncio.gather(host.modules(), module._step())
+        return listed["modules"][0]["state"]
+
+    assert asyncio.run(ask_early()) == "PRIM"
+
+
+def test_a_node_that_asks_for_a_handover_gives_a_cause_so_that_it_is_no_order() -> None:
+    nodes, keeper, daemon = AsyncMock(), MagicMock(), MagicMock()
+    asyncio.run(module_with(AsyncMock(on_news={}), keeper, AsyncMock(), nodes)._ask_for_handover())
+    host = ModuleHost(farms.config(), AsyncMock(), daemon, AsyncMock(), None, Path())
+    host._keepers, host._pairs = {"heavy": keeper}, {"heavy": AsyncMock()}
+
+    asyncio.run(host.order("heavy", "swap", nodes.call.call_args.args[3]["cause"]))
+
+    assert daemon.tell.call_args.args[2] == {"module": "heavy", "cause": "node2 was not in the farm"}
+
+
+@pytest.mark.parametrize("reason", ["a firewall may drop clients, too", "my.cnf is not as on node1"])
+def test_a_swap_is_refused_only_while_the_standby_could_not_serve(monkeypatch: pytest.MonkeyPatch, reason: str) -> None:
+    mirrors, keeper = AsyncMock(on_news={}), MagicMock()
+    mirrors.status.return_value = STATUS | {"role": "primary", "in_sync": True, "why": ""}
+    keeper.config.rules = [ModuleRule("db", ip_address("192.0.2.1"), Protocol.TCP, range(3306, 3307))]
+    standby = module_with(mirrors, keeper, AsyncMock())
+    standby._machine.state = PairState.SECOND
+
+    async def call(*_: str, within_s: float) -> MagicMock:
+        return MagicMock(data=await routes._fitness(MagicMock(pair=lambda _: standby), MagicMock()))
+
+    def set_fault(fault: str) -> None:
+        knock = TimeoutError() if "firewall" in fault else ConnectionRefusedError()
+        wrong = f"might not start on this server: {fault}" if "my.cnf" in fault else ""
+        monkeypatch.setattr(firewall, "refusal", AsyncMock(return_value=knock))
+        monkeypatch.setattr(standby.fitness, "_unfit", AsyncMock(return_value=(wrong, "")))
+
+    module = module_with(mirrors, keeper, AsyncMock(), AsyncMock(call=call))
+    module._seen = replace(module._seen, in_view=True, peer_in_view=True)
+    monkeypatch.setattr(module.fitness, "_look", AsyncMock())
+    set_fault(reason)
+    with pytest.raises(Refused, match=f"node2.*: {reason}. The module stays here"):
+        asyncio.run(module.swap())
+    set_fault("")
+    mirrors.status.return_value |= {"peer": STATUS["peer"] | {"address": "192.0.2.7:7800"}}
+    monkeypatch.setattr("farmd.daemon.modules.readiness.refusal", knock := AsyncMock(return_value=TimeoutError()))
+    with pytest.raises(Refused, match=r"node2 does not reach the mirror's port 192\.0\.2\.7:7800"):
+        asyncio.run(module.swap())
+    knock.return_value = None
+    asyncio.run(module.swap())
+    assert (module._shall_leave, standby.fitness.problem) == (True, None)
+
+
+def test_prim_is_refused_while_the_module_is_stopped() -> None:
+    keeper, pair = MagicMock(), AsyncMock()
+    host = ModuleHost(farms.config(), AsyncMock(), MagicMock(), AsyncMock(), None, Path())
+    host._keepers, host._pairs, keeper.machine.wanted = {"db": keeper}, {"db": pair}, False
+    with pytest.raises(Refused, match=r"stopped on node1.*module start db"):
+        asyncio.run(host.order("db", "prim", ""))
+    keeper.machine.wanted = True
+    host._engine = AsyncMock(report=AsyncMock(return_value=farms.report(farms.view())))
+    asyncio.run(host.order("db", "prim", ""))
+    pair.fitness.refuse_second_primary.assert_called_once_with(has_lease=True, peer_has_clients=pair.peer_has_clients)
+    pair.promote.assert_called_once()
+
+
+@pytest.mark.parametrize("there", [Hindrance.NOT_WELL, Hindrance.NONE])
+@pytest.mark.parametrize("advice", ["promote either node", "the copies differ"])
+def test_a_module_that_is_stopped_on_both_servers_needs_a_start_and_no_promotion(there: Hindrance, advice: str) -> None:
+    mirrors = AsyncMock(on_news={}, nodes={}, is_explained={}, is_unwanted={}, _about=lambda *_: {})
+    module = module_with(mirrors, MagicMock(), AsyncMock())
+    module._peer_said, name, why = there, module._mirror.name, f"nobody is primary; {advice}"
+    mirrors._names = lambda: [name]
+    mirrors._outside.added_to.return_value = STATUS | {"name": name, "wanted": True, "serving": False, "why": why}
+
+    shown = asyncio.run(Mirrors.show(mirrors))
+
+    (problem,), is_stopped = shown.problems, there is Hindrance.NOT_WELL and "promote" in advice
+    assert shown.data[0]["why"] == ("nobody serves its module, which is stopped on both servers" if is_stopped else why)
+    assert (problem["severity"], "module start" in problem["next_step"]) == ("error", is_stopped)
+
+
+@pytest.mark.parametrize(("has_lease", "cause"), [(False, "has no lease"), (True, "third vote cannot be asked")])
+def test_prim_is_refused_on_a_server_that_is_cut_off(has_lease: bool, cause: str) -> None:
+    mirrors = AsyncMock(on_news={})
+    mirrors.is_replaced.side_effect = Refused("the voters", "they are silent", "Wait")
+    with pytest.raises(Refused, match=cause):
+        asyncio.run(module_with(mirrors, MagicMock(), AsyncMock()).fitness.refuse_second_primary(has_lease=has_lease))
+
+
+def test_prim_is_refused_beside_a_silent_peer_that_has_the_clients() -> None:
+    nodes = AsyncMock(call=AsyncMock(side_effect=Refused("node2", "it is silent", "Wait")))
+    fitness = module_with(AsyncMock(on_news={}), MagicMock(), AsyncMock(), nodes).fitness
+    asyncio.run(fitness.refuse_second_primary(has_lease=True))
+    with pytest.raises(Refused, match="has the module's clients"):
+        asyncio.run(fitness.refuse_second_primary(has_lease=True, peer_has_clients=True))
+
+
+def test_a_copy_without_a_connection_to_the_serving_peer_names_the_port() -> None:
+    mirror = MagicMock(arbiter="voters:", peer="10.0.0.2:4810")
+    apart = STATUS | {"peer": {"connected": False, "primary": None}}
+    whole, new = seen_of(apart, "why"), seen_of(apart | {"generation": "0", "consistent": False}, "why")
+    stale = Refused("promote", "this copy is stale", "Start node 2", "stale")
+
+    assert beside_serving_peer(whole, "node2", mirror).obstacle is None, "it must be able to take over"
+    assert "port 4810" in str(beside_serving_peer(new, "node2", mirror).obstacle)
+    assert "port 4810" in refusal_seen(stale, whole, "node2", mirror).way_out
+    assert "--accept stale" in refusal_seen(stale, whole, "", mirror).way_out

@@ -1,0 +1,202 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What would keep a module from going on on its other server is told before that server is needed."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import socket
+import subprocess
+from contextlib import nullcontext
+from dataclasses import replace
+from ipaddress import ip_address
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from farmd.base.errors import Refused
+from farmd.config.module.values import ModuleConfig, ModuleMode, ModuleRule, PairConfig
+from farmd.daemon.modules.readiness import PairFitness, whose
+from farmd.host import datafolders, systemd
+from farmd.model.rules import Protocol
+from farmd.modules import catalogue
+from farmd.modules.takeover import CopyRole
+
+MARIADB = next(entry for entry in catalogue.entries() if entry.name == "mariadb")
+
+
+@pytest.mark.parametrize(
+    ("owner", "user", "works_in", "wrong"),
+    [
+        (1, "daemon", True, ""),
+        (1, "1", True, ""),
+        (0, "daemon", True, ""),
+        (1, "bin", True, "bin has the uid 2 here, but its files from {0} have the uid 1"),
+        (1, "bin", False, ""),
+        (54321, "", False, "its files belong to user 54321 of {0}"),
+        (1, "no-such-user", True, "there is no user no-such-user here"),
+    ],
+)
+def test_files_keep_the_number_of_their_owner(owner: int, user: str, works_in: bool, wrong: str) -> None:
+    said = whose(owner, user, works_in=works_in)
+    assert said.startswith(wrong)
+    assert bool(said) == bool(wrong)
+
+
+def test_each_server_looks_at_its_own_part(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A tablespace that was made later is missed on the primary, and a package on the secondary."""
+    (tmp_path / "data").mkdir()
+    (tmp_path / "space/PG_15").mkdir(parents=True)
+    monkeypatch.setattr(datafolders, "_NO_DATA", ())
+    state = SimpleNamespace(load="not-found", trouble="is not installed", user="", main_pid=0)
+
+    async def ask(_: str, *folders: str) -> tuple[list[str], list[str]]:
+        return datafolders.outside(folders)
+
+    monkeypatch.setattr(datafolders, "ask", ask)
+    monkeypatch.setattr(systemd, "show", AsyncMock(return_value=state))
+    pair = PairConfig(("node1", "node2"), (str(tmp_path / "data"),))
+    config = ModuleConfig("db", Path("db"), ModuleMode.MIRROR, services=("mariadb",), pair=pair)
+    mirrors: Any = SimpleNamespace(
+        status=AsyncMock(return_value={"copies": {"/srv/db": os.path.realpath("/etc/passwd")}})
+    )
+    settings = replace(MARIADB, settings_files=(f"{tmp_path}/*.cnf",))
+    monkeypatch.setattr(catalogue, "entries", lambda: [settings])
+    theirs: dict[str, str] = {}
+    nodes: Any = SimpleNamespace(call=AsyncMock(return_value=SimpleNamespace(data={"settings": theirs})))
+    told: list[str] = []
+
+    fitness = PairFitness(config, mirrors, nodes, "node2", lambda _, text, *__: told.append(text))
+
+    def look(role: CopyRole) -> str:
+        asyncio.run(fitness._look(role))
+        return fitness.problem["text"] if fitness.problem else ""
+
+    assert look(CopyRole.PRIMARY) == ""
+    (tmp_path / "data/link").symlink_to("../space")
+    assert look(CopyRole.PRIMARY) == f"module db has data in {tmp_path}/space, and node2 gets no copy of that data"
+    assert look(CopyRole.SECONDARY) == "module db could not start on this server: mariadb is not installed"
+    assert look(CopyRole.SECONDARY)
+    state.load = "loaded"
+    assert look(CopyRole.SECONDARY) == ""
+    with socket.create_server(("127.0.0.1", 0)) as stray:
+        port = stray.getsockname()[1]
+        rule = ModuleRule("db", ip_address("127.0.0.1"), Protocol.TCP, range(port, port + 1))
+        fitness._config = replace(config, rules=(rule,))
+        assert look(CopyRole.SECONDARY).endswith(f": another program listens on port {port}/tcp")
+    assert look(CopyRole.SECONDARY) == ""
+    (tmp_path / "my.cnf").write_text("datadir=/data")
+    assert look(CopyRole.SECONDARY).endswith(f"{tmp_path}/my.cnf is not as on node2")
+    theirs |= catalogue.settings_of(config.services)
+    assert look(CopyRole.SECONDARY) == ""
+    assert len(told) == 4, "nothing is told twice"
+
+
+def test_a_database_that_runs_on_after_an_update_is_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The package stops it, farmd starts it again, and only then the new files come."""
+    program = tmp_path / "postgres"
+    shutil.copy("/bin/sleep", program)
+    with subprocess.Popen([program, "60"]) as running:
+        monkeypatch.setattr(systemd, "show", AsyncMock(return_value=SimpleNamespace(main_pid=running.pid)))
+        monkeypatch.setattr(datafolders, "ask", AsyncMock(return_value=[[], []]))
+        config = ModuleConfig("db", Path("db"), ModuleMode.MIRROR, services=("postgresql@15-main",))
+        told: list[str] = []
+        fitness = PairFitness(config, AsyncMock(), AsyncMock(), "node2", lambda _, text, *__: told.append(text))
+        asyncio.run(fitness._look(CopyRole.PRIMARY))
+        assert told == []
+
+        program.unlink()
+        shutil.copy("/bin/sleep", program)
+        asyncio.run(fitness._look(CopyRole.PRIMARY))
+        running.kill()
+    assert told == [f"still runs {program} as it was before an update"]
+
+
+def test_the_checks_go_on_after_the_mirror_has_not_answered() -> None:
+    """The status of a silent agent names no copy. That ended the task, and all later warnings with it."""
+    config: Any = SimpleNamespace(name="db", units=(), rules=(), services=(), pair=None, checks=())
+    mirrors = AsyncMock(status=AsyncMock(return_value={}))
+
+    async def run() -> None:
+        checks = asyncio.create_task(
+            PairFitness(config, mirrors, AsyncMock(), "node2", Mock()).run(lambda: CopyRole.SECONDARY)
+        )
+        await asyncio.wait([checks], timeout=0.1)
+        mirrors.status.assert_awaited()
+        assert not checks.done()
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize(("made", "has_data"), [("ts/PG_15", True), ("ts/lost+found", False), ("other", False)])
+def test_data_outside_of_the_mirror_are_an_error_and_keep_the_module_where_they_are(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, made: str, has_data: bool
+) -> None:
+    for folder in ("data", made):
+        (tmp_path / folder).mkdir(parents=True)
+    for link, target in {"16384": "../ts", "socket": "/run/harmless", "lock": "harmless"}.items():
+        (tmp_path / "data" / link).symlink_to(target)
+    monkeypatch.setattr(datafolders, "_NO_DATA", ("/run",))
+    monkeypatch.setattr(datafolders, "ask", AsyncMock(side_effect=lambda _, *folders: datafolders.outside(folders)))
+    pair = PairConfig(("node1", "node2"), (f"{tmp_path}/data",), works_in=f"{tmp_path}/data")
+    config = ModuleConfig("db", Path("db"), ModuleMode.MIRROR, services=("postgresql@15-main",), pair=pair)
+    nodes = AsyncMock(call=AsyncMock(return_value=Mock(data={"missing": ""})))
+    fitness = PairFitness(config, AsyncMock(), nodes, "node2", Mock())
+
+    with pytest.raises(Refused, match="node2 gets no copy") if has_data else nullcontext():
+        asyncio.run(fitness.refuse_unfit_peer())
+
+    assert fitness.problem is not None
+    assert fitness.problem["severity"] == "error"
+    assert "harmless" not in fitness.problem["text"]
+    step = f"`--directory {tmp_path}/data --directory {tmp_path}/ts`" if has_data else "`farmctl module swap db`"
+    assert step in fitness.problem["next_step"]
+
+    share = PairFitness(replace(config, pair=replace(pair, works_in="")), AsyncMock(), nodes, "node2", Mock())
+    monkeypatch.setattr(share, "_outdated", AsyncMock(return_value=("", "")))
+    asyncio.run(share.refuse_unfit_peer())
+    assert (share.problem and share.problem["severity"]) == ("warning" if has_data else None)
+
+
+def test_the_error_about_a_dropped_tablespace_stays_until_a_checkpoint(monkeypatch: pytest.MonkeyPatch) -> None:
+    config = ModuleConfig("db", Path("db"), ModuleMode.MIRROR)
+    fitness = PairFitness(config, AsyncMock(), AsyncMock(), "node2", Mock())
+    shown_at_checkpoints: list[bool] = []
+    write = AsyncMock(side_effect=lambda: shown_at_checkpoints.append(fitness.problem is not None))
+    monkeypatch.setattr("farmd.daemon.modules.checkpoint.ApplicationCheckpoint.write", write)
+    for held in ([], ["/srv/ts"], ["/srv/ts"], [], []):
+        monkeypatch.setattr(datafolders, "ask", AsyncMock(return_value=[held, []]))
+        asyncio.run(fitness._look(CopyRole.PRIMARY))
+    assert (shown_at_checkpoints, fitness.problem) == ([True], None)
+
+
+def test_a_mistake_in_the_settings_is_an_error_and_refuses_a_swap(monkeypatch: pytest.MonkeyPatch) -> None:
+    late = "sleep 0.3; echo 'line 9'"  # A busy database takes longer than a peer may take for an answer.
+    monkeypatch.setattr("farmd.daemon.modules.readiness._ASK_S", 0.2)
+    monkeypatch.setattr(datafolders, "ask", AsyncMock(return_value=[[], []]))
+    monkeypatch.setattr(systemd, "present", lambda: True)
+    monkeypatch.setattr(systemd, "unconfined", lambda argv, *_: argv)
+    monkeypatch.setattr(catalogue, "mistakes_script", Mock(side_effect=[late, "echo away >&2; exit 2"]))
+    nodes = AsyncMock(call=AsyncMock(return_value=Mock(data={"missing": ""})))
+    fitness = PairFitness(ModuleConfig("db", Path("db"), ModuleMode.MIRROR), AsyncMock(), nodes, "node2", Mock())
+
+    with pytest.raises(Refused, match="would not start again: line 9"):
+        asyncio.run(fitness.refuse_unfit_peer())
+    assert (fitness.problem and fitness.problem["severity"]) == "error"
+
+    asyncio.run(fitness.refuse_unfit_peer())
+    assert fitness.problem is None, "a database that does not answer may move"
+
+
+@pytest.mark.parametrize(
+    ("more", "tried"),
+    [("", []), ('-c a=1mni -c "b.c=*"', ["-ca=1mni", "-cb.c=*"]), ('-c a=1$$x -c "b=c d" -c e=/%i', [])],
+)
+def test_only_plain_options_that_a_person_has_changed_are_tried(more: str, tried: list[str]) -> None:
+    start = next(entry for entry in catalogue.entries() if entry.name == "postgresql").settings["ExecStart"]
+    settings = {"postgresql@15-main": {"ExecStart": start.replace("=1min", f"=1min {more}")}}
+    assert catalogue.changed_options(settings) == tried

@@ -1,0 +1,216 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Weights that farmd changes by itself, beside those that people set."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, cast
+from unittest.mock import AsyncMock
+
+import pytest
+
+from farmd.base.errors import FarmError
+from farmd.cluster.engine.report import EngineReport
+from farmd.config.module.values import AllFail, ModuleConfig, ModuleMode, PairConfig
+from farmd.daemon.modules.shares import ModuleShares
+from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.model.hindrance import Hindrance
+from farmd.model.view import weights_table
+from tests.unit import farms
+
+ME, GROUP = farms.NODES[0], 1
+SLOW = ModuleConfig("heavy", Path(), slow_start_s=0.4)
+REFUSES = ModuleConfig("heavy", Path(), when_all_fail=AllFail.REFUSE)
+DATABASE = ModuleConfig("heavy", Path(), ModuleMode.MIRROR, pair=PairConfig(("node1", "node2"), ("/srv/db",)))
+AWAY = FarmError("the store", "it does not answer", "Wait")
+
+
+class Weights:
+    """An engine that does what it is asked for."""
+
+    def __init__(self, folder: Path) -> None:
+        self.said = farms.report(farms.view())
+        self.folder = folder
+        self.others_serve = True
+        self.shares = self.farmd()
+
+    def note(self, _: str, others_serve: bool) -> None:
+        self.others_serve = others_serve
+
+    def farmd(self) -> ModuleShares:
+        """One that has just started."""
+        self.shares = ModuleShares(
+            farms.config(self.folder), cast(EngineSupervisor, self), lambda *_, **__: None, self.note
+        )
+        return self.shares
+
+    async def report(self) -> EngineReport:
+        return self.said
+
+    async def ask(self, what: str, **arguments: Any) -> None:
+        if what == "request":
+            self.set(arguments["weight"])
+        else:
+            mine, *others = self.said.peers
+            why = Hindrance.NOT_WELL if arguments["there"] else Hindrance.NONE
+            self.said = replace(self.said, peers=(replace(mine, hindered=(Hindrance.NONE, why)), *others))
+
+    def set(self, weight: int) -> None:
+        view = self.said.view
+        assert view is not None
+        table = weights_table(dict.fromkeys(farms.NODES, 100) | {ME: weight})
+        self.said = replace(self.said, view=replace(view, weights=(view.weights[0], table)))
+
+    async def look(self) -> int:
+        """This node's weight after two looks."""
+        for _ in range(2):
+            await self.shares._bring(GROUP, self.shares._wishes["heavy"], self.said)
+        assert self.said.view is not None
+        return self.said.view.weights[GROUP][ME]
+
+
+def test_a_slow_start_ends_at_the_weight_that_people_set(tmp_path: Path) -> None:
+    async def work() -> None:
+        engine = Weights(tmp_path)
+        (tmp_path / "state").mkdir()
+        engine.shares.want(SLOW, True, "", is_ordered=False)
+        engine.set(50)
+        assert await engine.look() == 50, "a person's weight looks like a step"
+        engine.set(100)
+        engine.shares.want(SLOW, False, "", is_ordered=False)
+        engine.shares.want(SLOW, True, "", is_ordered=False)
+        assert await engine.look() < 100
+        engine.farmd().want(SLOW, True, "", is_ordered=False)
+        assert await engine.look() == 100, "another farmd ends what the last one began"
+        engine.set(40)
+        engine.shares.want(SLOW, True, "", is_ordered=False)
+        assert await engine.look() < 40
+        await asyncio.sleep(SLOW.slow_start_s)
+        assert await engine.look() == 40
+
+    asyncio.run(work())
+
+
+def test_where_clients_are_refused_a_weight_of_nought_that_a_person_set_stays(tmp_path: Path) -> None:
+    async def work() -> None:
+        engine = Weights(tmp_path)
+        engine.shares.want(REFUSES, True, "", is_ordered=False)
+        engine.set(0)
+        assert await engine.look() == 0
+        engine.set(70)
+        engine.shares.want(REFUSES, False, "", is_ordered=False)
+        assert await engine.look() == 0
+        engine.shares.want(REFUSES, True, "", is_ordered=False)
+        assert await engine.look() == 70
+
+    asyncio.run(work())
+
+
+def test_a_module_learns_when_no_other_node_serves_its_clients(tmp_path: Path) -> None:
+    async def work() -> None:
+        engine = Weights(tmp_path)
+        engine.shares.want(SLOW, True, "", is_ordered=False)
+        await engine.look()
+        assert engine.others_serve
+        ill = (Hindrance.NONE, Hindrance.NOT_WELL)
+        engine.said = replace(engine.said, peers=tuple(replace(peer, hindered=ill) for peer in engine.said.peers))
+        await engine.look()
+        assert not engine.others_serve
+
+    asyncio.run(work())
+
+
+def test_a_farmd_that_begins_does_not_say_that_clients_moved(tmp_path: Path) -> None:
+    async def work() -> None:
+        told: list[str] = []
+        engine = cast(EngineSupervisor, Weights(tmp_path))
+
+        def tell(name: str, kind: str, text: str, **_: object) -> None:
+            told.append(text)
+
+        shares = ModuleShares(farms.config(tmp_path), engine, tell, lambda *_: None)
+        shares.want(SLOW, False, "the module is STOP (Transient)", is_ordered=False)
+        assert told == []
+        shares.want(SLOW, True, "", is_ordered=False)
+        assert told == ["takes its share of the clients"]
+
+    asyncio.run(work())
+
+
+def test_a_module_that_begins_while_the_engine_is_asked_for_another_gets_its_share(tmp_path: Path) -> None:
+    asked: list[int] = []
+
+    class Busy(Weights):
+        async def ask(self, what: str, **arguments: Any) -> None:
+            await super().ask(what, **arguments)
+            if not asked:
+                self.shares.want(ModuleConfig("default", Path()), False, "", is_ordered=False)
+            asked.append(arguments["group"])
+            await asyncio.sleep(0)
+
+        def goes_by_our_config(self, _: EngineReport) -> bool:
+            return True
+
+    async def work() -> None:
+        engine = Busy(tmp_path)
+        engine.shares.want(ModuleConfig("heavy", Path()), False, "", is_ordered=False)
+        running = asyncio.create_task(engine.shares.run())
+        await asyncio.wait([running], timeout=0.05)
+        running.cancel()
+
+    asyncio.run(work())
+    assert set(asked) == {0, GROUP}
+
+
+@pytest.mark.parametrize(
+    ("register", "other_has_them", "takes"),
+    [(False, True, True), (True, True, False), (True, False, False), (AWAY, True, False), (AWAY, False, True)],
+)
+@pytest.mark.parametrize("has_rival", [False, True])
+def test_a_primary_takes_the_clients_only_if_the_other_node_has_not_taken_over(
+    tmp_path: Path, register: bool | FarmError, other_has_them: bool, takes: bool, has_rival: bool
+) -> None:
+    async def work() -> list[int]:
+        view, asked = farms.view(), AsyncMock()
+        table = weights_table(dict.fromkeys(farms.NODES, 0) | {farms.NODES[1]: 100 * other_has_them})
+        report = farms.report(replace(view, weights=(view.weights[0], table)))
+        engine = cast(
+            EngineSupervisor, SimpleNamespace(ask=asked, report=AsyncMock(return_value=report), goes_by_our_config=bool)
+        )
+        shares = ModuleShares(farms.config(tmp_path), engine, lambda *_, **__: None, lambda *_: None)
+        shares.is_replaced["heavy"] = AsyncMock(side_effect=[register])
+        shares.has_rival["heavy"] = AsyncMock(return_value=has_rival)
+        shares.want(DATABASE, True, "", is_ordered=False)
+        await shares._bring(GROUP, shares._wishes["heavy"], report)
+        await shares._tasks.wait()
+        return [call.kwargs["member"] for call in asked.call_args_list if call.kwargs["weight"]]
+
+    assert asyncio.run(work()) == [ME] * (takes and not (has_rival and other_has_them))
+
+
+def test_a_module_without_clients_tells_when_it_is_well_again(tmp_path: Path) -> None:
+    """Else the story of its restart would say for ever that it is not."""
+    told: list[object] = []
+    shares = ModuleShares(farms.config(tmp_path), AsyncMock(), lambda *said, **_: told.append(said), lambda *_: None)
+    for serves in (True, False, True):  # At first farmd finds it running.
+        shares.want(replace(DATABASE, name="guest"), serves, "", is_ordered=False)
+    assert told == [("guest", "module.share", "is healthy")]
+
+
+def test_a_second_primary_does_not_take_the_clients_while_the_first_restarts(tmp_path: Path) -> None:
+    shares, view = (
+        ModuleShares(farms.config(tmp_path), AsyncMock(), lambda *_, **__: None, lambda *_: None),
+        farms.view(),
+    )
+
+    async def yields(weight_there: int, *, has_rival: bool) -> bool:
+        shares.want(DATABASE, True, "", is_ordered=False)
+        shares.has_rival["heavy"] = AsyncMock(return_value=has_rival)
+        table = weights_table({farms.NODES[1]: weight_there})
+        return await shares._yields(GROUP, "heavy", farms.report(replace(view, weights=(view.weights[0], table))))
+
+    steps = [(0, True), (100, True), (100, False), (0, True), (0, False)]
+    assert [asyncio.run(yields(weight, has_rival=rival)) for weight, rival in steps] == [False, *[True] * 3, False]

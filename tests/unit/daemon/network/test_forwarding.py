@@ -1,0 +1,80 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A node of a directed farm blames the network only if a peer's plain probes keep coming without the marked ones."""
+
+from __future__ import annotations
+
+from unittest.mock import MagicMock
+
+import pytest
+
+from farmd.daemon.network import forwarding
+from farmd.filter.tables import marker
+from farmd.host.frames.reach import Seals
+from tests.unit import farms
+
+
+def mac_of(node: int) -> bytes:
+    return bytes((2, 0, 0, 0, 0, node))
+
+
+class Rig:
+    """A node whose wire and clock the test holds."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        config, self.now_s, self.wire = farms.config(), 0.0, MagicMock()
+        self.routes = MagicMock(mac_at=lambda _, node: mac_of(node))
+        monkeypatch.setattr(forwarding, "KernelRoutes", lambda _: self.routes)
+        monkeypatch.setattr(forwarding, "hear", lambda *_: self.wire)
+        monkeypatch.setattr(forwarding, "monotonic", lambda: self.now_s)
+        link = MagicMock(mac=mac_of(config.me.id))
+        link.name = config.interfaces[0]
+        self.probes = forwarding.MarkProbes(config, b"key")
+        self.probes.listen([link])
+        self.peer = next(node.id for node in config.nodes if node != config.me)
+        seals, plain, marked = Seals(b"key"), mac_of(self.peer), marker(config.farm) + bytes((self.peer, 1))
+        old = seals.frame(link.mac, plain)
+        self._frames = {
+            "p": lambda: seals.frame(link.mac, plain),
+            "m": lambda: seals.frame(link.mac, marked),
+            "r": lambda: old,
+            "f": lambda: Seals(b"other").frame(link.mac, plain),
+        }
+
+    def blames(self, rounds: list[str], step_s: float = 1.0) -> bool:
+        """Each letter of a round is a probe: plain, marked, replayed or forged."""
+        for kinds in rounds:
+            self.now_s += step_s
+            self.wire.recv.side_effect = [*(self._frames[kind]() for kind in kinds), BlockingIOError()]
+            self.probes.look()
+        return bool(self.probes.problems())
+
+
+@pytest.fixture
+def rig(monkeypatch: pytest.MonkeyPatch) -> Rig:
+    return Rig(monkeypatch)
+
+
+@pytest.mark.parametrize("end", [["m"], ["pm"], [""] * 5])
+def test_ten_lone_probes_are_a_problem_until_a_marked_one_or_a_silence(rig: Rig, end: list[str]) -> None:
+    for _ in range(2):
+        assert not rig.blames(["p", ""] * 9)
+        assert rig.blames(["p"])
+        assert rig.blames(["", "p"])
+        assert not rig.blames(end)
+
+
+@pytest.mark.parametrize("rounds", [["pm"], ["m", "p"], [""], ["r"], ["f"], ["m", "p" * 50]])
+def test_loss_replays_forgeries_and_bursts_are_no_problem(rig: Rig, rounds: list[str]) -> None:
+    assert not rig.blames(rounds * 20)
+
+
+def test_a_silent_node_is_not_blamed_for_the_probes_of_its_clone(rig: Rig) -> None:
+    rig.routes.mac_at = lambda *_: mac_of(rig.peer)
+    assert not rig.blames(["pm"] * 20)
+
+
+def test_changes_of_the_host_do_not_hasten_the_rounds(rig: Rig) -> None:
+    assert rig.blames(["p"] * 10)
+    rig.wire.send.reset_mock()
+    assert rig.blames([""] * 50, step_s=0.01)
+    assert rig.wire.send.call_count == 0

@@ -1,0 +1,61 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What farmd has the kernel know of modules that run on other servers."""
+
+from __future__ import annotations
+
+import asyncio
+import queue
+from collections.abc import Collection
+from contextlib import suppress
+from dataclasses import replace
+from typing import cast
+
+import pytest
+
+from farmd.daemon.network.local_routes import Detours
+from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.host.vips import local_routes
+from farmd.host.vips.local_routes import WayOut
+from farmd.model.rules import Affinity, Group, Protocol, Rule
+from tests.unit import farms
+
+WEB = Rule(1, "web", farms.VIP4, Protocol.TCP, 80, Affinity.CLIENT_IP, 0)
+DB = Rule(2, "db", farms.VIP4, Protocol.TCP, 5432, Affinity.CLIENT_IP, 1)
+
+
+class Engine:
+    vips_at = b"\2\0\0\0\0\1"
+
+
+def test_only_a_module_that_is_known_to_run_elsewhere_is_led_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A restart of farmd must not move connections, so what is not known yet stays."""
+    asked: queue.Queue[tuple[list[str], list[str], bytes | None]] = queue.Queue()
+
+    def follow(elsewhere: Collection[Rule], way: WayOut, unsure: Collection[Rule] = ()) -> None:
+        asked.put(([rule.name for rule in elsewhere], [rule.name for rule in unsure], way.mac))
+
+    monkeypatch.setattr(local_routes, "follow", follow)
+    config = replace(farms.config(), groups=(Group(0, "default"), Group(1, "db")), rules=(WEB, DB))
+    engine = Engine()
+
+    async def look() -> None:
+        modules = Detours(config, {"db"}, cast(EngineSupervisor, engine), None, lambda *_: None)
+        running = asyncio.create_task(modules.run())
+
+        async def told() -> tuple[list[str], list[str], bytes | None]:
+            return await asyncio.to_thread(asked.get, timeout=30)
+
+        usual, spare = engine.vips_at, b"\2\0\0\0\0\0"
+        assert await told() == ([], ["db"], usual)
+        modules.place("db", False)
+        assert await told() == (["db"], [], usual)
+        modules.place("db", True)
+        assert await told() == ([], [], usual)
+        engine.vips_at = spare
+        modules.wake()
+        assert await told() == ([], [], spare)
+        running.cancel()
+        with suppress(asyncio.CancelledError):
+            await running
+
+    asyncio.run(look())

@@ -1,0 +1,38 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What `status` says of the state folder's disk."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
+import pytest
+
+from farmd.daemon.overview import disk_problems
+from tests.unit import farms
+from tests.unit.daemon.membership.test_commands import backend_of
+
+
+@pytest.mark.parametrize(
+    ("flags", "free_blocks", "words"),
+    [(0, 1 << 20, []), (0, 0, ["full"]), (os.ST_RDONLY, 0, ["read-only"]), (os.ST_RDONLY, 1 << 20, ["read-only"])],
+)
+def test_a_read_only_folder_is_not_called_full(
+    monkeypatch: pytest.MonkeyPatch, flags: int, free_blocks: int, words: list[str]
+) -> None:
+    monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_flag=flags, f_bavail=free_blocks, f_frsize=4096))
+    texts = [one["text"] for one in disk_problems(Path("/state"))]
+    assert [word for text in texts for word in ("full", "read-only") if word in text] == words
+
+
+@pytest.mark.parametrize("free_blocks", [0, 1 << 20])
+def test_a_drain_says_that_a_full_disk_may_not_keep_it(monkeypatch: pytest.MonkeyPatch, free_blocks: int) -> None:
+    monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_flag=0, f_bavail=free_blocks, f_frsize=4096))
+    monkeypatch.setattr("farmd.daemon.overview.carry_out", AsyncMock())
+    backend, _ = backend_of(farms.report(farms.view()), AsyncMock())
+    text = asyncio.run(backend.drain("node2", force=True, reason=None))["text"]
+    assert text.startswith("node2 takes no new clients")
+    assert ("a restart of all servers may undo this order" in text) == (free_blocks == 0)

@@ -1,0 +1,109 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Settings that a module gives its units: what stands in the drop-in, and when systemd has to read it again."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+import shlex
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from farmd.base.errors import FarmError, KernelError
+from farmd.host import command, systemd
+from farmd.host.command import CommandEnd
+
+
+def test_settings_replace_what_the_unit_says(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    calls: list[tuple[str, ...]] = []
+
+    async def systemctl(*arguments: str) -> str:
+        calls.append(arguments)
+        return ""
+
+    monkeypatch.setattr(systemd, "_RUNTIME", tmp_path)
+    monkeypatch.setattr(systemd, "_systemctl", systemctl)
+    settings = {"Type": "notify", "ExecStart": "/bin/db", "ExecStop": ""}
+
+    asyncio.run(systemd.override("db@1", settings))
+    asyncio.run(systemd.override("db@1.service", settings))
+
+    # A second ExecStart would be added to the first one, and refused.
+    text = "[Service]\nType=notify\nExecStart=\nExecStart=/bin/db\nExecStop=\n"
+    assert (tmp_path / "db@1.service.d" / "farmd.conf").read_text() == text
+    assert calls == [("daemon-reload",)]
+
+    asyncio.run(systemd.override("db@1", {}, "farm-mirror@db.service"))
+    assert "[Unit]\nAfter=farm-mirror@db.service\n" in (tmp_path / "db@1.service.d" / "farmd.conf").read_text()
+
+    calls.clear()
+    for _ in range(2):
+        asyncio.run(systemd.end_override("db@1"))
+    assert (list(tmp_path.glob("*/*")), calls) == ([], [("daemon-reload",)])
+
+
+def test_the_programs_of_a_unit_are_found_also_behind_a_shell(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    for version in ("14", "15"):
+        (tmp_path / version).mkdir()
+        (tmp_path / version / "db").touch(mode=0o755)
+    start = (
+        f"{{ path=/bin/sh ; argv[]=/bin/sh -c v=${{i%/*}}; exec {tmp_path}/$$v/db -D /etc/db/%I ; ignore_errors=no }}"
+    )
+
+    async def systemctl(*_: str) -> str:
+        return start
+
+    monkeypatch.setattr(systemd, "_systemctl", systemctl)
+    found = asyncio.run(systemd.programs("db"))
+    assert found == ["/bin/sh", f"{tmp_path}/14/db", f"{tmp_path}/15/db"]
+
+
+def test_a_unit_has_as_long_to_start_as_it_says_itself(monkeypatch: pytest.MonkeyPatch) -> None:
+    limits: list[float | None] = []
+
+    async def systemctl(*arguments: str, timeout_s: float | None = 1.0) -> str:
+        limits.append(timeout_s)
+        return ""
+
+    monkeypatch.setattr(systemd, "_systemctl", systemctl)
+    asyncio.run(systemd.start("db"))
+
+    # A database that was cut off may recover for hours; a limit of ours would begin that again and again.
+    assert limits == [None]
+
+
+@pytest.mark.parametrize(
+    ("why", "end"),
+    [
+        ('nginx: [emerg] unknown directive "wrong"', "nginx: configuration file test failed"),
+        ('LOG:  unrecognized configuration parameter "wrong"', "FATAL:  configuration file contains errors"),
+    ],
+)
+def test_a_unit_that_does_not_start_says_why_itself(monkeypatch: pytest.MonkeyPatch, why: str, end: str) -> None:
+    async def run(*_: object) -> CommandEnd:
+        return CommandEnd(0, f"starting\n{why}\n{end}", "")
+
+    async def systemctl(verb: str, *_: str, **__: object) -> str:
+        if verb == "start":
+            raise KernelError("systemctl", "exit status 1", "")
+        return "ActiveState=failed\nInvocationID=abc"
+
+    monkeypatch.setattr(command, "run", run)
+    monkeypatch.setattr(systemd, "_systemctl", systemctl)
+    with pytest.raises(FarmError) as caught:
+        asyncio.run(systemd.start("nginx"))
+    assert caught.value.cause == why
+
+
+def test_the_end_of_a_virtual_machine_that_has_died_is_not_waited_for(tmp_path: Path) -> None:
+    """Nobody reads its monitor any more. Its server could not take it back before systemd's patience was over."""
+    unit = (Path(__file__).parents[3] / "packaging/debian/farmd.farm-vm@.service").read_text()
+    unit = unit.replace("\\\n", " ").replace("$$", "$")  # As systemd reads it.
+    stop = re.findall("(?m)^ExecStop=(.*)", unit.replace("/run/farm-vm-%i", str(tmp_path)))
+    os.mkfifo(tmp_path / "monitor.in")
+    with subprocess.Popen(["true"]) as died:
+        died.wait()
+    assert subprocess.run(shlex.split(*stop), env={"MAINPID": str(died.pid)}, timeout=5, check=False).returncode == 0

@@ -1,0 +1,230 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a server needs to join a cluster: token, certificates, the text of farm.toml, and being heard."""
+
+from __future__ import annotations
+
+import http.client
+import socket
+import ssl
+import time
+from dataclasses import replace
+from email.utils import formatdate
+from ipaddress import ip_address, ip_interface
+from pathlib import Path
+
+import pytest
+
+from farmd.base.errors import BadRequest, NotFound, Refused
+from farmd.config.farm import reader
+from farmd.config.farm.values import FarmConfig, Profile
+from farmd.config.store_url import part_of
+from farmd.daemon.changes.edits import back_to
+from farmd.daemon.membership.join import newcomer
+from farmd.joining import caller, certificates, echo, farm_text, founding
+from farmd.joining.farm_text import NewMember
+from farmd.joining.token import JoinToken, fingerprint
+from farmd.model.nodes import Role
+from farmd.revisions.files import ClusterFiles, shared
+
+FIRST = NewMember("node1", 0, "192.0.2.11")
+SECOND = NewMember("node2", 1, "192.0.2.12")
+THIRD = NewMember("node3", 2, "192.0.2.13")
+VIP = ip_address("192.0.2.100")
+
+
+def read(text: str) -> FarmConfig:
+    return reader.parse(text, Path("farm.toml"), host_name="node1")
+
+
+def test_a_token_survives_being_copied_by_hand() -> None:
+    token = JoinToken.new("authority")
+
+    assert JoinToken.parse(token.render().lower().replace("-", "")) == token
+    assert token.authority == fingerprint("authority")
+    assert token.secret.hex() not in repr(token)
+
+
+@pytest.mark.parametrize("text", ["", "PIKH7", "1" * 40, "PIKH7-GYJ6U-4RN4Q-OPI4T-UOJRT-WYNYL-2TDBZ-LJV"])
+def test_half_a_token_is_refused(text: str) -> None:
+    with pytest.raises(BadRequest, match="incomplete or mistyped"):
+        JoinToken.parse(text)
+
+
+def test_a_first_farm_toml_is_valid_and_says_what_was_asked() -> None:
+    config = read(farm_text.first("web", FIRST, VIP, 443, None))
+
+    assert (config.vips, config.rules[0].port, config.me.name) == ((VIP,), 443, "node1")
+    assert config.profile is Profile.EXCLUSIVE
+
+
+def test_two_servers_go_on_alone_if_there_is_a_gateway_to_ask_and_three_never_do() -> None:
+    one = farm_text.first("web", FIRST, VIP, 80, ip_address("192.0.2.1"))
+    two = farm_text.with_member(one, SECOND)
+    three = farm_text.with_member(two, THIRD)
+    with_witness = farm_text.with_member(one, replace(SECOND, is_witness=True))
+    without_gateway = farm_text.with_member(farm_text.first("web", FIRST, VIP, 80, None), SECOND)
+
+    profiles = [read(text).profile for text in (two, three, with_witness, without_gateway)]
+    assert profiles == [Profile.AVAILABLE, *[Profile.EXCLUSIVE] * 3]
+    assert [member.role for member in read(with_witness).members] == [Role.NODE, Role.WITNESS]
+    assert [member.name for member in read(three).members] == ["node1", "node2", "node3"]
+
+
+def test_what_people_wrote_stays_and_what_is_one_servers_own_does_not_travel() -> None:
+    text = farm_text.first("web", FIRST, VIP, 80, None) + '\n# ours\n[node]\ninterfaces = ["eth7"]\n\n[metrics]\n'
+
+    assert "# ours" in farm_text.with_member(text, SECOND)
+    assert "eth7" not in shared(text)
+    assert "[metrics]" in shared(text)
+
+
+def test_a_servers_certificate_is_its_authoritys_and_for_its_address() -> None:
+    from cryptography import x509
+
+    authority, key = certificates.make_authority("web")
+    server = x509.load_pem_x509_certificate(certificates.make_server(authority, key, "node1", "192.0.2.11")[0].encode())
+
+    server.verify_directly_issued_by(x509.load_pem_x509_certificate(authority.encode()))
+    names = server.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    assert names.get_values_for_type(x509.IPAddress) == [ip_address("192.0.2.11")]
+
+
+def test_who_answers_is_heard_and_who_does_not_is_refused() -> None:
+    here = "127.0.0.1"
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as free, socket.socket() as orders:
+        free.bind((here, 0))
+        orders.bind((here, 0))
+        ports = free.getsockname()[1], orders.getsockname()[1]
+
+        with pytest.raises(Refused, match=f"TCP port {ports[1]}"):
+            echo.check(here, here, *ports, b"nonce")
+        orders.listen()
+        with pytest.raises(Refused, match="do not come back"):
+            echo.check(here, here, *ports, b"nonce")
+    with echo.answering(here, *ports):
+        echo.check(here, here, *ports, b"nonce")
+
+
+def test_a_join_that_was_cut_short_can_be_done_again_and_nobody_else_takes_the_name() -> None:
+    one = farm_text.first("web", FIRST, VIP, 80, None)
+    config = read(farm_text.with_member(farm_text.with_member(one, SECOND), THIRD))
+
+    assert newcomer(config, replace(SECOND, number=0), None) == SECOND
+    assert newcomer(config, NewMember("node4", 0, "192.0.2.14"), None).number == 3
+    for name, address in (("node2", "192.0.2.14"), ("node4", "192.0.2.12")):
+        with pytest.raises(Refused, match="is a member already"):
+            newcomer(config, NewMember(name, 0, address), None)
+
+
+@pytest.mark.parametrize("off_s", [-90_000, 4000])
+def test_another_time_is_told_before_a_certificate_is_not_believed(monkeypatch: pytest.MonkeyPatch, off_s: int) -> None:
+    class OtherServer:
+        """Answers as farm-web does, by its own clock."""
+
+        def __init__(self, *_: object, **__: object) -> None: ...
+        def request(self, *_: object) -> None: ...
+        def close(self) -> None: ...
+        def getresponse(self) -> OtherServer:
+            return self
+
+        def read(self, _: int) -> bytes:
+            return b"authority"
+
+        def getheader(self, _: str) -> str:
+            return formatdate(time.time() + off_s, usegmt=True)
+
+    monkeypatch.setattr(http.client, "HTTPSConnection", OtherServer)
+    with pytest.raises(Refused, match="this server's clock: it says"):
+        caller.authority_of("192.0.2.11", JoinToken.new("authority"))
+
+
+def test_without_its_last_table_the_file_is_as_it_will_be_read_back() -> None:
+    """Else it comes back from the disk as an edit that nobody made, and bars each other change."""
+    one = farm_text.first("web", FIRST, VIP, 80, ip_address("192.0.2.1"))
+    left = farm_text.without_member(farm_text.with_member(farm_text.with_member(one, SECOND), THIRD), "node3")
+    assert shared(left) == left
+
+
+def test_servers_come_and_go_and_comments_stay() -> None:
+    one = farm_text.first("web", FIRST, VIP, 80, ip_address("192.0.2.1"))
+    three = farm_text.with_member(farm_text.with_member(one, SECOND), THIRD) + "\n# ours\n[metrics]\n"
+
+    two = farm_text.without_member(three, "node3")
+    moved = farm_text.with_address(two, "node2", "192.0.2.99")
+
+    assert [member.name for member in read(two).members] == ["node1", "node2"]
+    voting = three.replace("[farm]\n", '[farm]\nvoters = ["node1", "node2", "node3"]\n')
+    assert read(farm_text.without_member(voting, "node3")).voters == {0, 1}
+    assert read(two).profile is Profile.AVAILABLE
+    assert "# ours\n[metrics]" in two
+    assert [str(member.addresses[0]) for member in read(moved).members] == ["192.0.2.11", "192.0.2.99"]
+    with pytest.raises(NotFound, match="no such member"):
+        farm_text.without_member(two, "node3")
+
+
+def test_an_older_file_keeps_the_servers_of_now() -> None:
+    one = farm_text.first("web", FIRST, VIP, 80, None)
+    older = farm_text.with_member(one, SECOND).replace("port = 80", "port = 81")
+    now = farm_text.with_member(farm_text.with_address(one, "node1", "192.0.2.99"), THIRD)
+    weighed = older.replace('name = "node2"', 'name = "node2"\nweight = 50')
+
+    back = read(back_to(1, ClusterFiles(older, {}), ClusterFiles(now, {}))[0].farm_toml)
+
+    assert [rule.port for rule in back.rules] == [81]
+    assert back.members == read(now).members
+    assert farm_text.with_servers_of(weighed, older) == weighed
+
+
+def test_clusters_that_use_one_store_never_meet_there() -> None:
+    """They may even have the same name."""
+    store = "https://s3.example/votes"
+    first, second = part_of(store, ""), part_of(f"{store}/", "")
+    assert first != second
+    assert first.startswith(f"{store}/farmd-")
+    assert part_of(store, first) == part_of(first, first) == first
+    assert part_of(store, store) == store, "by an earlier version"
+    assert part_of(store, f"{store}2") != f"{store}2"
+    with pytest.raises(BadRequest):
+        part_of("https://s3.example", "")
+
+
+def test_the_third_vote_makes_two_servers_exclusive() -> None:
+    one = farm_text.first("web", FIRST, VIP, 80, ip_address("192.0.2.1"))
+    two = farm_text.with_third_vote(farm_text.with_member(one, SECOND), "etcd://192.0.2.5:2379")
+
+    assert read(two).profile is Profile.EXCLUSIVE
+    assert read(two).third_vote == "etcd://192.0.2.5:2379"
+    again = farm_text.with_third_vote(farm_text.with_third_vote(two, "file:/shared"), "")
+    assert read(again).profile is Profile.AVAILABLE
+    assert read(again).third_vote == ""
+
+
+def test_a_certificate_is_renewed_for_another_address_another_authority_and_before_its_end(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    authority, key = certificates.make_authority("web")
+    other, _ = certificates.make_authority("web")
+    mine, _ = certificates.make_server(authority, key, "node1", "192.0.2.11")
+
+    assert certificates.is_good(mine, authority, "192.0.2.11")
+    assert not certificates.is_good(mine, authority, "192.0.2.12")
+    assert not certificates.is_good(mine, other, "192.0.2.11")
+    monkeypatch.setattr(certificates, "RENEWED_DAYS", 4000)
+    assert not certificates.is_good(mine, authority, "192.0.2.11")
+
+
+@pytest.mark.parametrize("vip", ["10.77.0.0", "10.77.0.255"])
+def test_an_address_that_means_a_whole_network_is_no_vip(vip: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(founding, "_interfaces", lambda: [ip_interface("10.77.0.11/24")])
+    assert founding.address_beside(ip_address("10.77.0.100")) == ip_address("10.77.0.11")
+    with pytest.raises(Refused, match=r"broadcast address of 10\.77\.0\.0/24"):
+        founding.address_beside(ip_address(vip))
+
+
+def test_a_certificate_for_another_address_is_not_called_a_closed_port() -> None:
+    error = ssl.SSLCertVerificationError()
+    error.verify_message = "IP address mismatch"
+    said = caller.unreachable("192.0.2.21", error)
+    assert said.cause.endswith("does not accept its certificate (IP address mismatch)")
+    assert "first address" in said.next_step
+    assert "let the port through" in caller.unreachable("192.0.2.21", ConnectionRefusedError()).next_step

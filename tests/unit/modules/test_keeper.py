@@ -1,0 +1,815 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What farmd finds of a module when it starts again, and what it makes of that."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import os
+import time
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, cast
+from unittest.mock import AsyncMock, MagicMock
+
+import pytest
+
+from farmd.base.clock import boot_id
+from farmd.base.errors import FarmError, PeerError
+from farmd.checks.probe import CheckFailed, ModuleProbe
+from farmd.cluster.engine.report import EngineReport
+from farmd.config.module.reader import parse_module
+from farmd.config.module.values import ModuleConfig, ModuleMode, PairConfig
+from farmd.daemon.modules import manager
+from farmd.daemon.modules.decision_log import decisions
+from farmd.daemon.modules.fence import ApplicationFence
+from farmd.daemon.modules.manager import ModuleHost
+from farmd.daemon.modules.problems import module_problems
+from farmd.daemon.modules.remote_resources import FarResources
+from farmd.daemon.modules.status import data_of
+from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.daemon.runtime.events import EventLog
+from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.host import systemd
+from farmd.host.systemd import UnitState
+from farmd.model.answers import DecisionData
+from farmd.model.resources import ResourceState
+from farmd.modules import memory
+from farmd.modules.checking import ModuleChecks
+from farmd.modules.keeper import ModuleKeeper
+from farmd.modules.machine import ModuleState, Readiness
+from farmd.modules.memory import ModuleMemory
+from farmd.modules.outside import DaemonCalls
+from farmd.modules.scripts import ScriptEnd, ScriptRunner
+from tests.unit import farms
+from tests.unit.cluster.engine.test_process import until
+
+
+class Units:
+    """systemd with some running units."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, *running: str) -> None:
+        self.running = set(running)
+        for function in (self.show, self.start, self.stop, self.kill, self.override):
+            monkeypatch.setattr(systemd, function.__name__, function)
+
+    async def show(self, unit: str) -> UnitState:
+        is_running = unit in self.running
+        return UnitState(
+            "loaded", "active" if is_running else "inactive", "", os.getpid() * is_running, "success", 0, 0
+        )
+
+    async def start(self, unit: str, timeout_s: float | None = None) -> None:
+        self.running.add(unit)
+
+    async def stop(self, unit: str, timeout_s: float) -> None:
+        self.running.discard(unit)
+
+    async def kill(self, unit: str) -> None:
+        self.running.discard(unit)
+
+    async def override(self, unit: str, settings: object, after: str = "") -> None:
+        pass
+
+
+@pytest.fixture
+def make(tmp_path: Path) -> Callable[[str], ModuleKeeper]:
+    """A keeper of the module `web`, as each farmd makes one."""
+
+    def tell(kind: str, text: str, cause: str = "", more: Mapping[str, object] | None = None) -> None:
+        EventLog(tmp_path).append(kind, text, {"module": "web", "cause": cause, **(more or {})})
+
+    outside = DaemonCalls(tell, lambda *_: None, lambda *_, **__: None, lambda _: "", str, tmp_path / "api.sock")
+    (tmp_path / "web").mkdir()
+    return lambda text: ModuleKeeper(parse_module(text, tmp_path / "web" / "module.toml"), tmp_path, outside)
+
+
+def decided(folder: Path) -> list[DecisionData]:
+    """As the next farmd knows it."""
+    return decisions(EventLog(folder).since(0, 100)).get("web", [])
+
+
+async def rest(keeper: ModuleKeeper) -> None:
+    """Until no script runs."""
+    changed = asyncio.Event()
+    keeper.on_change = changed.set
+    while keeper.machine.busy is not None:
+        changed.clear()
+        await changed.wait()
+
+
+async def end(keeper: ModuleKeeper) -> None:
+    await rest(keeper)
+    keeper.end()
+
+
+def test_a_stop_that_the_end_of_farmd_cut_off_goes_on(
+    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    units = Units(monkeypatch, "cache")  # nginx has ended.
+    memory.save(tmp_path, ModuleMemory(boot=boot_id(), wanted=False, trouble="the disk is full"))
+
+    async def story() -> None:
+        keeper = make('services = ["cache", "nginx"]')
+        await keeper.begin()
+        await end(keeper)
+        assert (keeper.machine.state, keeper.machine.trouble) == (ModuleState.STOP, "the disk is full")
+
+    asyncio.run(story())
+    assert units.running == set()
+
+
+def test_farmd_does_not_say_that_an_application_runs_which_has_ended_meanwhile(
+    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    units = Units(monkeypatch)
+
+    async def story() -> None:
+        for _ in range(2):
+            keeper = make('services = ["nginx"]')
+            await keeper.begin()
+            await end(keeper)
+            units.running.clear()
+
+    asyncio.run(story())
+    told = [one["text"] for one in EventLog(tmp_path).since(0, 100) if one["type"] == "module.adopted"]
+    assert told == ["is left as it is, and its checks go on"]
+
+
+def test_another_service_takes_the_place_of_the_one_before(
+    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Else both want one port, and farmd restarts the new one until it gives up."""
+    units = Units(monkeypatch)
+
+    async def story() -> None:
+        for services in ('["cache", "nginx"]', '["cache", "apache2"]'):
+            keeper = make(f"services = {services}")
+            await keeper.begin()
+            await end(keeper)
+
+    asyncio.run(story())
+    assert units.running == {"cache", "apache2"}
+
+
+@pytest.mark.parametrize(("trouble", "runs"), [("stopped: start of httpd failed", True), ("", False)])
+def test_a_corrected_module_starts_unless_a_person_has_stopped_it(
+    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch, tmp_path: Path, trouble: str, runs: bool
+) -> None:
+    units = Units(monkeypatch)
+    stopped = ModuleMemory(boot=boot_id(), wanted=False, rests=True, configured="the version before")
+    memory.save(tmp_path, replace(stopped, trouble=trouble))
+
+    async def story() -> None:
+        keeper = make('services = ["nginx"]')
+        (tmp_path / "web" / "module.toml").write_text("services = ['nginx']")
+        await keeper.begin()
+        await end(keeper)
+        assert keeper.machine.trouble == ""
+
+    asyncio.run(story())
+    assert ("nginx" in units.running) is runs
+
+
+MODES = {"farm": "", "light": 'mode = "light"', "mirror": 'mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]'}
+
+
+@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize("was", ["running", "rebooted", "stopped"])
+def test_after_the_undo_of_a_version_whose_config_fails_the_module_is_as_before(
+    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch, tmp_path: Path, mode: str, was: str
+) -> None:
+    units, script, ran = Units(monkeypatch), tmp_path / "web" / "bin" / "config", list[str]()
+    script.parent.mkdir()
+
+    async def run(_: ScriptRunner, name: str, arguments: list[str], timeout_s: float) -> ScriptEnd:
+        ran.append(script.read_text())
+        return ScriptEnd(name, int(ran[-1] == "bad"), 0.0, tmp_path / "log")
+
+    async def begin(version: str) -> ModuleKeeper:
+        script.write_text(version)
+        keeper = make(f'{MODES[mode]}\nservices = ["db"]')
+        await keeper.begin()
+        keeper.note_others(can=False)
+        keeper.allow(True, at_once=False)
+        await rest(keeper)
+        return keeper
+
+    async def story() -> None:
+        keeper = await begin("good")
+        if was == "stopped":
+            keeper.order("stop")
+        await end(keeper)
+        if was == "rebooted":
+            units.running.clear()
+            memory.save(tmp_path, replace(memory.load(tmp_path), boot="the boot before"))
+
+        keeper = await begin("bad")
+        assert data_of(keeper, [])["trouble"].startswith("is not configured: ")
+        assert [keeper.machine.wanted, keeper.machine.runs, "db" in units.running] == [was == "running"] * 3
+        await end(keeper)
+
+        keeper = await begin("good")
+        assert data_of(keeper, [])["trouble"] == ""
+        assert [keeper.machine.wanted, keeper.machine.runs, "db" in units.running] == [was != "stopped"] * 3
+        await end(keeper)
+
+    monkeypatch.setattr(ScriptRunner, "run", run)
+    asyncio.run(story())
+    assert ran == ["good", "bad", "good"]  # The failed script may have done half of its work.
+
+
+@pytest.mark.parametrize("running", [(), ("db",)])
+def test_farmd_remembers_in_which_boot_the_application_ran_here(
+    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch, tmp_path: Path, running: tuple[str, ...]
+) -> None:
+    Units(monkeypatch, *running)
+
+    async def story() -> None:
+        keeper = make(f'{MODES["mirror"]}\nservices = ["db"]')
+        await keeper.begin()
+        await rest(keeper)
+        await keeper.stop_strays()
+        assert (memory.load(tmp_path).displaced_in, memory.load(tmp_path).ran_in) == (boot_id() if running else "", "")
+        keeper.allow(True, at_once=False)
+        await end(keeper)
+
+    asyncio.run(story())
+    assert memory.load(tmp_path).ran_in == boot_id()
+
+
+def test_a_restart_of_farmd_does_not_change_since_when_a_module_runs(
+    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    Units(monkeypatch)
+    times = iter(["09:00", "10:00", "11:00", "12:00"])
+    monkeypatch.setattr("farmd.modules.keeper.utc_text", lambda: next(times))
+    seen = []
+
+    async def story() -> None:
+        for _ in range(2):
+            keeper = make('services = ["nginx"]')
+            await keeper.begin()
+            seen.append(keeper.since)
+            await end(keeper)
+            seen.append(keeper.since)
+
+    asyncio.run(story())
+    assert seen == ["09:00", "11:00", "11:00", "11:00"], "it waits first, and then starts"
+
+
+@pytest.mark.parametrize(("order", "state"), [("stop", ModuleState.STOP), ("start", ModuleState.UP)])
+def test_an_order_counts_while_the_module_waits_after_a_boot(
+    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch, tmp_path: Path, order: str, state: ModuleState
+) -> None:
+    units = Units(monkeypatch)
+    memory.save(tmp_path, ModuleMemory(boot="the one before", wanted=True, rests=True))
+
+    async def story() -> None:
+        keeper = make('services = ["nginx"]\nboot_delay = "1h"')
+        begins = asyncio.create_task(keeper.begin())
+        await asyncio.sleep(0)
+        keeper.order(order)
+        await begins
+        await end(keeper)
+        assert keeper.machine.state is state
+
+    asyncio.run(story())
+    assert units.running == ({"nginx"} if order == "start" else set())
+
+
+def test_a_file_that_only_scripts_may_read_hinders_nothing(
+    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    """Scripts are started with all rights, and farmd itself has few."""
+    Units(monkeypatch)
+    (tmp_path / "web" / "password").touch()
+
+    def read_bytes(path: Path) -> bytes:
+        raise PermissionError(13, "Permission denied", str(path))
+
+    monkeypatch.setattr(Path, "read_bytes", read_bytes)
+
+    async def story() -> None:
+        keeper = make('services = ["nginx"]')
+        await keeper.begin()
+        await end(keeper)
+        assert keeper.machine.state is ModuleState.UP
+
+    asyncio.run(story())
+
+
+def test_a_module_that_could_not_be_looked_after_is_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(manager, "_AGAIN_S", 0.0)
+    tries = [ValueError("a fault"), FarmError("systemd", "it is busy", "Wait"), None]
+    keeper = cast(ModuleKeeper, SimpleNamespace(config=SimpleNamespace(name="web"), has_begun=False, obstacle=""))
+    told: list[str] = []
+    obstacles: list[str] = []
+
+    async def begin() -> None:
+        obstacles.append(keeper.obstacle)
+        if (error := tries.pop(0)) is not None:
+            raise error
+
+    host = cast(ModuleHost, SimpleNamespace(_tell=lambda name, kind, text, **_: told.append(text)))
+    asyncio.run(ModuleHost._insist(host, keeper, begin))
+    assert (tries, len(told), keeper.obstacle) == ([], 2, "")
+    assert ["a fault" in text for text in obstacles] == [False, True, False]
+
+
+def test_an_application_is_stopped_also_where_the_disk_takes_no_new_file(
+    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    """First a script's log cannot be made; then no process can be started, either."""
+    units = Units(monkeypatch, "nginx")
+    (tmp_path / "web" / "bin").mkdir()
+    (script := tmp_path / "web" / "bin" / "stop_both").write_text(f"#!/bin/sh\necho said; touch {tmp_path}/ran\n")
+    script.chmod(0o755)
+    (tmp_path / "logs").touch()
+
+    async def story() -> None:
+        memory.save(tmp_path, ModuleMemory(boot=boot_id(), wanted=True, settled=True))
+        keeper = make('services = ["nginx"]')
+        await keeper.begin()
+        keeper.order("stop")
+        await end(keeper)
+
+    asyncio.run(story())
+    assert units.running == set()
+    assert (tmp_path / "ran").exists()
+
+    units.running.add("nginx")
+
+    def spawn(*_: object) -> None:
+        raise OSError(28, "No space left on device")
+
+    monkeypatch.setattr(ScriptRunner, "_spawn", spawn)
+    asyncio.run(story())
+    assert units.running == set()
+
+
+def test_what_a_restart_starts_without_its_files_is_killed(
+    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A virtual machine without its disk does not go by its power button."""
+    units, hung = Units(monkeypatch), list[str]()
+
+    async def stop(unit: str, timeout_s: float) -> None:
+        hung.extend({unit} & units.running)
+
+    async def story() -> None:
+        keeper = make('mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]\nservices = ["vm"]')
+
+        async def start(unit: str, timeout_s: float | None = None) -> None:
+            keeper.allow(False, at_once=True)
+            await asyncio.sleep(0.01)
+            units.running.add(unit)
+
+        await keeper.begin()
+        keeper.allow(True, at_once=False)
+        await rest(keeper)
+        units.running.clear()
+        monkeypatch.setattr(systemd, "start", start)
+        monkeypatch.setattr(systemd, "stop", stop)
+        keeper.order("restart")
+        await end(keeper)
+        assert keeper.machine.state is ModuleState.WAIT
+
+    asyncio.run(story())
+    assert (units.running, hung) == (set(), [])
+
+
+def test_status_names_a_slow_stop_with_its_deadline_and_the_way_out(
+    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    Units(monkeypatch)
+
+    async def story() -> None:
+        keeper = make('mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]\nservices = ["vm"]')
+        await keeper.begin()
+        keeper.allow(True, at_once=False)
+        await rest(keeper)
+        begun, ended = asyncio.Event(), asyncio.Event()
+
+        async def stop(unit: str, timeout_s: float) -> None:
+            begun.set()
+            await ended.wait()
+
+        monkeypatch.setattr(systemd, "stop", stop)
+        keeper.allow(False, at_once=False)
+        await begun.wait()
+        assert keeper.waits_for.why == ""
+        monkeypatch.setattr("farmd.modules.application._SLOW_S", 0)
+        (found,) = module_problems([data_of(keeper, [])])
+        assert found["text"] == "module web waits: vm has not stopped yet. farmd kills it 300 s after the stop began"
+        assert "`farmctl module forcestop web`" in found["next_step"]
+        ended.set()
+        await end(keeper)
+        assert keeper.waits_for.why == ""
+
+    asyncio.run(asyncio.wait_for(story(), 20))
+
+
+def test_an_application_that_loses_its_files_during_an_orderly_stop_is_killed_once(
+    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Else it may take minutes to end, and nobody serves meanwhile."""
+    Units(monkeypatch)
+
+    async def story() -> None:
+        keeper = make('mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]\nservices = ["vm"]')
+        await keeper.begin()
+        keeper.allow(True, at_once=False)
+        await rest(keeper)
+        killed = asyncio.Event()
+        kill = AsyncMock(side_effect=lambda _: killed.set())
+
+        async def stop(unit: str, timeout_s: float) -> None:
+            await killed.wait()
+
+        monkeypatch.setattr(systemd, "kill", kill)
+        monkeypatch.setattr(systemd, "stop", stop)
+        keeper.allow(False, at_once=False)
+        await asyncio.sleep(0.01)
+        for _ in range(3):
+            keeper.allow(False, at_once=True)
+        await asyncio.wait_for(end(keeper), 20)
+        assert (keeper.machine.state, kill.call_count) == (ModuleState.WAIT, 2), "every stop ends with a kill, too"
+
+    asyncio.run(story())
+
+
+def test_what_a_person_has_started_since_a_forced_stop_is_not_killed(
+    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    units, killed = Units(monkeypatch), list[str]()
+
+    async def kill(unit: str) -> None:
+        killed.extend({unit} & units.running)
+
+    async def story() -> None:
+        keeper = make('services = ["cache"]')
+        await keeper.begin()
+        await rest(keeper)
+        keeper.order("stop")
+        await rest(keeper)
+        keeper.order("forcestop")
+        await asyncio.sleep(0.1)
+        units.running.add("cache")
+        monkeypatch.setattr(systemd, "kill", kill)
+        keeper.order("start")
+        await end(keeper)
+
+    asyncio.run(story())
+    assert killed == []
+
+
+def test_the_last_word_of_a_checker_that_was_ended_is_forgotten(make: Callable[[str], ModuleKeeper]) -> None:
+    """It says that the application is down, as that was stopped. The next one would be restarted at once."""
+    config = make('[[check]]\nscript = "watch"').config
+    (check,) = config.checks
+    scripts, outside = cast(ScriptRunner, None), cast(DaemonCalls, None)
+    checks = ModuleChecks(
+        replace(config, checks=(replace(check, goes_on=True),)), scripts, outside, "", MagicMock(), lambda: None
+    )
+    checks.set(check.resource, ResourceState.DOWN)
+    checks.set("custom.queue", ResourceState.DOWN)
+    assert checks.states() == {"custom.queue": ResourceState.DOWN}
+
+
+def test_waits_and_failed_starts_are_decisions_that_the_next_farmd_knows(
+    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    units = Units(monkeypatch)
+
+    async def refuse(unit: str, timeout_s: float | None = None) -> None:
+        raise FarmError(unit, "it does not start", "")
+
+    async def story() -> None:
+        keeper = make("""services = ["db"]\nfailover = "x: if (custom.a == down) then wait();" """)
+        await keeper.begin()
+        await rest(keeper)
+        keeper.checks.set("custom.a", ResourceState.DOWN)
+        await rest(keeper)
+        monkeypatch.setattr(systemd, "start", refuse)
+        keeper.checks.set("custom.a", ResourceState.UP)
+        await rest(keeper)
+        monkeypatch.setattr(systemd, "start", units.start)
+        await end(keeper)
+
+    asyncio.run(story())
+    waits, fails = decided(tmp_path)[:2]
+    assert (waits["action"], waits["rule"], waits["resources"]) == ("wait", "x", {"custom.a": "down"})
+    assert (fails["action"], fails["rule"], fails["resources"]) == ("stopstart", "", {})
+    assert fails["cause"] == "db does not start"
+
+
+def test_what_a_module_waits_for_is_told_as_it_is(
+    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    Units(monkeypatch)
+    states = iter(["UP (Transient)"] * 5 + ["STOP (NotReady)"])
+    last = ""
+
+    def state(_: str) -> str:
+        nonlocal last
+        last = next(states, last)
+        return last
+
+    async def story() -> None:
+        keeper = make('services = ["web"]\n[[check]]\nmodule = "db"\ninterval = "100ms"')
+        keeper.checks._outside = replace(keeper.checks._outside, module_state=state)
+        await keeper.begin()
+        async with asyncio.timeout(10):
+            while keeper.waits_for.why != "module db is STOP (NotReady)":  # noqa: ASYNC110 - see `until` in test_checks
+                await asyncio.sleep(0.01)
+        await end(keeper)
+
+    asyncio.run(story())
+
+
+@pytest.mark.parametrize("is_ready", [True, False])
+def test_a_rule_hands_a_module_over_if_its_other_node_is_ready(
+    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch, tmp_path: Path, is_ready: bool
+) -> None:
+    units = Units(monkeypatch)
+
+    async def story() -> None:
+        keeper = make("""services = ["db"]\nfailover = "x: if (custom.a == down && cluster() == up) then swap();" """)
+        keeper.hand_over = lambda: is_ready
+        await keeper.begin()
+        keeper.checks.set("custom.a", ResourceState.DOWN)
+        await rest(keeper)
+        assert not decided(tmp_path)
+        keeper.tell_far({"cluster()": ResourceState.UP})
+        (decision,) = decided(tmp_path)
+        assert (decision["action"], decision["rule"]) == ("hands over" if is_ready else "stopstart", "x")
+        assert decision["resources"] == {"custom.a": "down", "cluster()": "up"}
+        assert units.running == {"db"}
+        await end(keeper)
+
+    asyncio.run(story())
+
+
+def test_rules_see_the_other_node() -> None:
+    """Its checks, and whether it is in the farm; what is not known any more is `unknown`."""
+    rules = "x: if (remote.tcp.? == down || remote.custom.a == down || cluster() == down) then wait();"
+    pair = PairConfig(("node1", "node2"), ("/srv",))
+    module = ModuleConfig("db", Path("db"), ModuleMode.MIRROR, failover=rules, pair=pair)
+    checks = [{"resource": "tcp.web", "state": "down"}, {"resource": "ip.a", "state": "up"}]
+    answers: list[Any] = [SimpleNamespace(data={"checks": checks}), PeerError("node2", "it is silent", "Wait")]
+    reports = iter((farms.report(farms.view()), farms.report(farms.view(frozenset(farms.NODES[:1])))))
+
+    async def call(node: str, method: str, path: str, **_: object) -> Any:
+        assert (node, method, path) == ("node2", "GET", "/v1/modules/db")
+        if isinstance(answer := answers.pop(0), Exception):
+            raise answer
+        return answer
+
+    async def report() -> EngineReport:
+        return next(reports)
+
+    far = FarResources(
+        farms.config(),
+        cast(ModuleKeeper, SimpleNamespace(config=module)),
+        cast(EngineSupervisor, SimpleNamespace(report=report)),
+        cast(ClusterNodes, SimpleNamespace(call=call)),
+    )
+    known = {
+        "remote.custom.a": ResourceState.UNKNOWN,
+        "remote.tcp.web": ResourceState.DOWN,
+        "cluster()": ResourceState.UP,
+    }
+    assert asyncio.run(far.look()) == known
+    lost = {"remote.tcp.web": ResourceState.UNKNOWN, "cluster()": ResourceState.DOWN}
+    assert asyncio.run(far.look()) == known | lost
+
+
+def test_a_standby_says_once_what_it_has_become(make: Callable[[str], ModuleKeeper], tmp_path: Path) -> None:
+    keeper, others = make('services = ["nginx"]'), MagicMock()
+    keeper.elsewhere, keeper.has_begun = others, True
+    catching_up, ready = ((ModuleState.SECOND, one) for one in (Readiness.TRANSIENT, Readiness.READY))
+    for standing in (catching_up, catching_up, ready, ready, (ModuleState.WAIT, Readiness.NOT_READY), ready):
+        others.standing.return_value = standing
+        keeper.note_others(can=keeper.machine.others_can)
+    told = [one["text"] for one in EventLog(tmp_path).since(0, 100)]
+    assert told == ["is SECOND (Transient)", "is SECOND (Ready)", "is SECOND (Ready)"]
+
+
+def test_the_fence_asks_again_if_systemd_has_failed(
+    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Behind a balancer the kernel knows a database only by its control group."""
+    show = AsyncMock(side_effect=[FarmError("systemd", "no answer", "Wait"), MagicMock(cgroup=""), AssertionError])
+    monkeypatch.setattr(systemd, "show", show)
+
+    async def story() -> None:
+        keeper = make('mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]\nservices = ["db"]')
+        fence = ApplicationFence(farms.config(), [keeper], lambda _: None)
+        for _ in range(3):
+            await fence.programs()
+
+    asyncio.run(story())
+    assert show.call_count == 2
+
+
+def test_the_fence_knows_farmd_and_when_a_database_starts(
+    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A database gets its buckets only when it is well. Until then its own server's programs must reach it without."""
+    Units(monkeypatch)
+
+    async def story() -> None:
+        keeper = make('mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]\nservices = ["db"]')
+        farm = farms.config()
+        farm = replace(farm, groups=(farm.groups[0], replace(farm.groups[1], name="web")))
+        fence = ApplicationFence(farm, [keeper], lambda _: None)
+        assert (await fence.programs()).daemon
+        assert not (await ApplicationFence(farm, [], lambda _: None).programs()).daemon
+        assert not (await fence.programs()).starting, "an old primary's database may run"
+
+        await keeper.begin()
+        await rest(keeper)
+        keeper.allow(True, at_once=False)
+        assert (await fence.programs()).starting == {1}
+        await rest(keeper)
+        async with asyncio.timeout(20):
+            while not keeper.serving:  # noqa: ASYNC110 - its check looks
+                await asyncio.sleep(0.01)
+        assert not (await fence.programs()).starting
+
+        keeper.allow(False, at_once=False)
+        assert keeper.machine.runs
+        assert not (await fence.programs()).starting, "it runs on beside the other node's database"
+        await end(keeper)
+
+    asyncio.run(story())
+
+
+@pytest.mark.parametrize(
+    ("error", "gives_up"),
+    [(OSError(errno.EAGAIN, "fork"), False), (OSError(errno.EMFILE, "pipe"), False), (OSError(errno.EIO, "I/O"), True)],
+)
+def test_starts_that_a_lack_prevents_do_not_count(
+    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch, tmp_path: Path, error: OSError, gives_up: bool
+) -> None:
+    Units(monkeypatch)
+    (tmp_path / "web" / "bin").mkdir()
+    (tmp_path / "web" / "bin" / "start_both").touch(0o755)
+    run = AsyncMock(side_effect=[*[error] * 8, ScriptEnd("start_both", 0, 0.0, tmp_path)])
+    monkeypatch.setattr(ScriptRunner, "run", run)
+    monkeypatch.setattr("farmd.modules.machine.MOST_REST_S", 0.01)
+
+    async def story() -> None:
+        keeper = make('services = ["nginx"]')
+        keeper.hand_over = hand_over = MagicMock(return_value=False)
+        await keeper.begin()
+        assert await until(lambda: keeper.machine.gave_up or keeper.machine.serves)
+        assert keeper.machine.gave_up is gives_up
+        assert keeper.machine.loops.count(time.monotonic()) == (3 if gives_up else 0)
+        assert hand_over.called is not gives_up
+        await end(keeper)
+
+    asyncio.run(story())
+
+
+def test_systemd_does_not_end_the_programs_of_checks_before_farmd() -> None:
+    """The check would fail, and farmd would restart a healthy application while it ends."""
+    unit = Path(__file__).parents[3] / "packaging/debian/farmd.service"
+    assert "KillMode=mixed" in unit.read_text().splitlines()
+
+
+CACHE_CHECK = 'services = ["nginx"]\n[[check]]\nname = "cache"\nservice = "{}"\ninterval = "100ms"\nfall = 1\n'
+
+
+async def cache_is(keeper: ModuleKeeper, state: ResourceState) -> None:
+    await until(lambda: keeper.checks.states() == {"service.nginx": ResourceState.UP, "service.cache": state})
+
+
+@pytest.mark.parametrize("first", ['services = ["nginx"]', CACHE_CHECK.format("redis")], ids=["added", "changed"])
+@pytest.mark.parametrize("more", ["", 'when = "before"\naction = "wait"'], ids=["restart", "wait"])
+@pytest.mark.parametrize("is_standby", [False, True])
+def test_a_new_check_is_only_reported_until_it_has_passed_once(
+    make: Callable[[str], ModuleKeeper],
+    monkeypatch: pytest.MonkeyPatch,
+    tmp_path: Path,
+    first: str,
+    more: str,
+    is_standby: bool,
+) -> None:
+    units, mistaken = Units(monkeypatch, "redis"), CACHE_CHECK.format("rebis") + more
+
+    async def begun(text: str) -> ModuleKeeper:
+        keeper = make(text)
+        keeper.machine.allowed = not is_standby
+        await keeper.begin()
+        return keeper
+
+    async def story() -> None:
+        await end(await begun(first))
+        await end(await begun(mistaken))
+        keeper = await begun(mistaken)
+        keeper.allow(True, at_once=False)
+        await cache_is(keeper, ResourceState.DOWN)
+        (problem,) = module_problems([data_of(keeper, [])])
+        assert (keeper.serving, decided(tmp_path), problem["severity"]) == (True, [], "error")
+        assert "service.cache that has never passed: rebis" in problem["text"]
+
+        units.running.add("rebis")
+        await cache_is(keeper, ResourceState.UP)
+        await end(keeper)
+        units.running.remove("rebis")
+        keeper = await begun(mistaken)
+        await until(lambda: bool(decided(tmp_path)))
+        await end(keeper)
+
+    asyncio.run(story())
+
+
+def test_a_slow_application_gets_through_its_start_if_no_other_node_can_run_it(
+    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    class Slow(ModuleProbe):
+        def __init__(self, *_: object) -> None:
+            self.looks = 0
+
+        async def look(self) -> str:
+            self.looks += 1
+            if self.looks < 12:  # At least 50 ms apart.
+                raise CheckFailed("nothing listens")
+            return "it answers"
+
+    monkeypatch.setattr("farmd.modules.checking.build", Slow)
+    monkeypatch.setattr("farmd.modules.checking._FIRST_GOOD_S", 0.3)
+    monkeypatch.setattr("farmd.modules.machine.MOST_REST_S", 0.0)
+
+    async def story() -> None:
+        keeper = make('mode = "light"\n[[check]]\ntcp = "192.0.2.1:80"\ninterval = "100ms"\nfall = 1')
+        keeper.machine.others_can = False
+        await keeper.begin()
+        await until(lambda: bool(keeper.serving))
+        await end(keeper)
+
+    asyncio.run(story())
+
+
+@pytest.mark.parametrize("takeover", ["auto", "manual"])
+def test_the_api_says_whether_a_takeover_needs_a_person(make: Callable[[str], ModuleKeeper], takeover: str) -> None:
+    async def story() -> None:
+        keeper = make(f'mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]\ntakeover = "{takeover}"')
+        assert data_of(keeper, [])["takeover"] == takeover
+
+    asyncio.run(story())
+
+
+def test_a_started_application_is_shown_as_ready_only_when_it_answers(
+    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    probe = AsyncMock(look=AsyncMock(side_effect=CheckFailed("nothing listens"), return_value="it answers"))
+    monkeypatch.setattr("farmd.modules.checking.build", lambda *_: probe)
+    text = 'mode = "light"\n[[check]]\ntcp = "192.0.2.1:80"'
+
+    async def story() -> None:
+        keeper = make(text)
+        await keeper.begin()
+        await until(lambda: "nothing listens" in keeper.checks.seen().values())
+        data = data_of(keeper, [])
+        assert (data["state"], data["readiness"]) == ("ALONE", "Transient")
+        assert [one["severity"] for one in module_problems([{**data, "vips": ["192.0.2.1"]}])] == ["error"]
+        probe.look.side_effect = None
+        await until(lambda: bool(keeper.serving))
+        assert data_of(keeper, [])["readiness"] == "Ready"
+        await end(keeper)
+
+        adopter = make(text)
+        await adopter.begin()
+        assert (adopter.serving, data_of(adopter, [])["readiness"]) == (None, "Ready")
+        await end(adopter)
+
+    asyncio.run(story())
+
+
+def test_a_failed_start_is_not_tried_again_during_a_pause(
+    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    units = Units(monkeypatch)
+    monkeypatch.setattr(
+        systemd, "start", start := AsyncMock(side_effect=FarmError("db", "its files are broken", "Wait"))
+    )
+    monkeypatch.setattr("farmd.modules.machine.MOST_REST_S", 0.0)
+
+    async def story() -> None:
+        keeper = make('services = ["db"]')
+        keeper.pause(True)
+        await keeper.begin()
+        await rest(keeper)
+        await asyncio.sleep(0.05)
+        assert (start.call_count, "during the pause" in keeper.waits_for.why) == (2, True)
+        start.side_effect = units.start
+        keeper.pause(False)
+        await end(keeper)
+
+    asyncio.run(story())
+    assert units.running == {"db"}

@@ -1,0 +1,259 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A light module runs on one node: random farms in which everybody sees the same view, and some see nothing."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from farmd.config.module.values import ModuleMode
+from farmd.daemon.modules import light
+from farmd.daemon.modules.light import LightModule
+from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.host.launch import PlainProcesses
+from farmd.model.hindrance import Hindrance
+from farmd.model.nodes import NodeId
+from farmd.model.rules import Group
+from farmd.model.view import weights_table
+from farmd.modules.keeper import ModuleKeeper
+from farmd.modules.loops import LoopCounter
+from farmd.modules.machine import ModuleMachine
+from farmd.modules.single_owner import PATIENCE_S, OwnerSeen, SingleOwner
+from tests.unit import farms
+
+NAMES = {NodeId(number): f"node{number + 1}" for number in range(3)}
+
+
+def nodes(*numbers: int) -> frozenset[NodeId]:
+    return frozenset(map(NodeId, numbers))
+
+
+def test_the_first_able_node_begins_and_keeps_it_when_others_come() -> None:
+    owner = SingleOwner()
+
+    assert not owner.look(0.0, OwnerSeen(NodeId(1), False, has_lease=False), NAMES)
+    assert owner.look(1.0, OwnerSeen(NodeId(1), False, True, nodes(), nodes(1, 2)), NAMES)
+    assert owner.look(2.0, OwnerSeen(NodeId(1), False, True, nodes(1), nodes(0, 1, 2)), NAMES)
+    assert not owner.look(3.0, OwnerSeen(NodeId(1), False, True, nodes(0, 1), nodes(0, 1, 2)), NAMES)
+    assert owner.why == "node1 runs it"
+
+
+def test_a_drained_owner_gives_it_up_before_the_next_one_begins() -> None:
+    old, new = SingleOwner(), SingleOwner()
+
+    assert old.look(0.0, OwnerSeen(NodeId(0), False, True, nodes(0), nodes(0, 1)), NAMES)
+    assert not old.look(1.0, OwnerSeen(NodeId(0), False, True, nodes(0), nodes(1)), NAMES)
+    assert not new.look(1.0, OwnerSeen(NodeId(1), False, True, nodes(0), nodes(1)), NAMES)
+    assert new.look(2.0, OwnerSeen(NodeId(1), False, True, nodes(), nodes(1)), NAMES)
+
+
+def test_a_drained_node_runs_it_only_if_nobody_else_can() -> None:
+    """With three nodes of which this one is drained."""
+    config = replace(farms.config(), groups=(Group(0, "job"),))
+    keeper = SimpleNamespace(config=SimpleNamespace(name="job"), machine=SimpleNamespace())
+    engine = SimpleNamespace(goes_by_our_config=lambda _: True)
+    module = LightModule(config, cast(ModuleKeeper, keeper), cast(EngineSupervisor, engine), lambda *_: None)
+
+    def able(*members: int) -> frozenset[NodeId]:
+        view = farms.view(nodes(*members), drained=nodes(0))
+        return module._look(farms.report(view), allowed=False).able
+
+    assert able(0, 1, 2) == nodes(1, 2)
+    assert able(0) == nodes(0)
+
+
+def test_a_blink_of_the_network_restarts_nothing_and_a_lost_node_stops() -> None:
+    owner = SingleOwner()
+    owner.look(0.0, OwnerSeen(NodeId(0), False, True, nodes(0), nodes(0, 1)), NAMES)
+
+    assert owner.look(PATIENCE_S, OwnerSeen(NodeId(0), True, has_lease=False), NAMES)
+    assert not owner.look(PATIENCE_S + 0.1, OwnerSeen(NodeId(0), True, has_lease=False), NAMES)
+    assert owner.why == "this node hears no majority of the farm"
+
+
+class Job:
+    """A module of mode `light` on node1 of three, and the view that it works with."""
+
+    def __init__(self, folder: Path = Path("/nowhere")) -> None:
+        config = replace(farms.config(folder), groups=(Group(0, "job"),))
+        self.machine = ModuleMachine(ModuleMode.LIGHT, LoopCounter(3, 60.0))
+        self.cleared = 0
+        self.keeper = SimpleNamespace(
+            config=SimpleNamespace(name="job", rules=("a VIP",)),
+            machine=self.machine,
+            has_begun=True,
+            is_paused=False,
+            serving=False,
+            allow=lambda allowed, at_once: self.machine.allow(allowed, at_once=at_once),
+            stop_strays=self._stop_strays,
+            note_standby=lambda: None,
+            last_will=lambda: "end it" if self.machine.runs else "",
+        )
+        engine = SimpleNamespace(goes_by_our_config=lambda _: True, ask=self._ask)
+        keeper, supervisor = cast(ModuleKeeper, self.keeper), cast(EngineSupervisor, engine)
+        self.module = LightModule(config, keeper, supervisor, lambda *_: None)
+        self.weights = dict.fromkeys(farms.NODES, 0)
+        self.hinders = False
+
+    async def _ask(self, what: str, **arguments: Any) -> None:
+        if what == "request":
+            self.weights[arguments["member"]] = arguments["weight"]
+        else:
+            self.hinders = arguments["there"]
+
+    async def _stop_strays(self, but: object) -> None:
+        self.cleared += 1
+
+    def look(self) -> set[NodeId]:
+        """One look of node1; who has the job's clients then."""
+        view = replace(farms.view(nodes(0, 1, 2)), weights=(weights_table(self.weights),))
+        report = farms.report(view)
+        me, *others = report.peers
+        me = replace(me, hindered=(Hindrance.NOT_WELL if self.hinders else Hindrance.NONE,))
+        asyncio.run(self.module._step(replace(report, peers=(me, *others))))
+        return {node for node, weight in self.weights.items() if weight}
+
+
+def test_nobody_else_starts_a_job_before_it_has_ended() -> None:
+    """1. The owner is told to stop. 2. Its job needs a minute to end. 3. Another node starts one beside it."""
+    job = Job()
+    job.machine.start()
+    job.machine.finished("", 0.0)
+    assert job.look() == set()
+    assert job.machine.busy is not None
+    job.machine.finished("", 0.0)
+    job.keeper.serving = True
+    assert job.look() == {NodeId(0)}
+
+    job.machine.stop()
+    job.keeper.serving = False
+    assert job.look() == {NodeId(0)}
+    assert job.hinders
+    job.machine.finished("", 0.0)
+    assert job.look() == set()
+
+
+def test_a_node_that_lacks_processes_for_a_job_lets_another_have_it_until_its_rest_is_over() -> None:
+    job = Job()
+    job.machine.start()
+    job.machine.finished("", 0.0)
+    job.look()
+    job.machine.finished("no process", 0.0, is_lack=True)
+    for _ in range(4):
+        job.look()
+        assert job.hinders
+        job.machine.finished("", 0.0)
+    assert not job.machine.allowed
+    job.machine.rested()
+    job.look()
+    assert not job.hinders
+
+
+def test_what_ends_a_job_without_farmd_is_written_down_while_it_runs(tmp_path: Path) -> None:
+    job = Job(tmp_path)
+    job.machine.start()
+    job.machine.finished("", 0.0)
+    for _ in range(2):
+        job.look()
+    assert (tmp_path / "light" / "job").read_text() == "end it"
+    job.machine.finished("", 0.0)
+    job.machine.stop()
+    job.machine.finished("", 0.0)
+    job.look()
+    assert not (tmp_path / "light" / "job").exists()
+
+
+def test_a_job_without_clients_is_claimed_before_it_is_well() -> None:
+    """1. It needs a minute to start. 2. Meanwhile the first node comes back, and would start it, too."""
+    job = Job()
+    job.keeper.config.rules = ()
+    job.machine.start()
+    job.machine.finished("", 0.0)
+    assert job.look() == {NodeId(0)}
+
+
+def test_a_job_that_systemd_has_started_ends_where_another_node_runs_it() -> None:
+    job = Job()
+    job.machine.start()
+    job.machine.finished("", 0.0)
+    job.weights[NodeId(1)] = 100
+    assert job.look() == {NodeId(1)}
+    assert job.cleared == 1
+    job.look()
+    assert job.cleared == 1  # It is looked for every ten seconds.
+
+    owner = SingleOwner()  # If nobody runs it, a person may work with it here.
+    assert not owner.look(0.0, OwnerSeen(NodeId(0), False, True, nodes(), nodes()), NAMES)
+    assert not owner.is_elsewhere
+
+
+def test_others_do_not_wait_for_a_node_on_which_it_begins_slowly(monkeypatch: pytest.MonkeyPatch) -> None:
+    """After a boot the module may wait there for minutes."""
+    job = Job()
+    job.keeper.has_begun = False
+    job.look()
+    assert not job.hinders  # farmd was restarted.
+    monkeypatch.setattr(light, "_BEGINS_S", -1.0)
+    job = Job()
+    job.keeper.has_begun = False
+    job.look()
+    assert job.hinders
+
+
+def most_at_once(seed: int) -> int:
+    """On how many nodes of one view it ran at the same time, in a farm where things happen at random."""
+    chance = random.Random(seed)
+    machines = {node: SingleOwner() for node in NAMES}
+    running: set[NodeId] = set()
+    owners: frozenset[NodeId] = frozenset()
+    able = frozenset(NAMES)
+    most = 0
+    for second in range(60):
+        if owners and chance.random() < 0.3:
+            able = able ^ {chance.choice(list(NAMES))}
+        for node in chance.sample(list(NAMES), 3):
+            if machines[node].look(second, OwnerSeen(node, node in running, True, owners, able), NAMES):
+                running.add(node)
+            else:
+                running.discard(node)
+                owners -= {node}  # Who stopped gives its clients up.
+            most = max(most, len(running))
+        if running and chance.random() < 0.7:
+            owners = frozenset({min(running)})
+    return most
+
+
+def test_it_never_runs_twice_in_one_view() -> None:
+    assert max(most_at_once(seed) for seed in range(300)) == 1
+
+
+def test_that_would_be_seen(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without the rule that an owner gives it up first."""
+    original = SingleOwner.look
+
+    def hasty(self: SingleOwner, now_s: float, seen: OwnerSeen, names: dict[NodeId, str]) -> bool:
+        owners = seen.owners & seen.able
+        return original(self, now_s, OwnerSeen(seen.me, seen.allowed, seen.has_lease, owners, seen.able), names)
+
+    monkeypatch.setattr(SingleOwner, "look", hasty)
+    assert max(most_at_once(seed) for seed in range(300)) > 1
+
+
+def test_modules_that_look_in_the_same_moment_ask_the_engine_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    config = farms.config()
+    configs: Any = SimpleNamespace(current=SimpleNamespace(config=config))
+    reports = [farms.report(farms.view()), farms.report(farms.view(nodes(0)))]
+    left = iter(reports)
+    monkeypatch.setattr(EngineSupervisor, "report", lambda _: asyncio.sleep(0, next(left)))
+    engine = EngineSupervisor(configs, config, lambda _: None, lambda *_: None, PlainProcesses())
+
+    async def look() -> list[Any]:
+        return [*await asyncio.gather(*(engine.glance() for _ in range(3))), await engine.glance()]
+
+    assert asyncio.run(look()) == [*reports[:1] * 3, reports[1]]

@@ -1,0 +1,180 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Stores of registers: of two that change the same value one succeeds, whatever keeps it."""
+
+from __future__ import annotations
+
+import json
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
+from hashlib import md5
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+import pytest
+
+from farmd.base.errors import BadRequest, PeerError
+from farmd.config.store_url import check_place
+from farmd.registers.objects import sign
+from farmd.registers.store import RegisterStore, StoredValue, honours_conditions, open_store, read_credentials
+
+
+class Emulator(BaseHTTPRequestHandler):
+    """As much of an object store and of etcd's gateway as their documents promise and we use."""
+
+    objects: dict[str, tuple[int, bytes]]
+    lock = threading.Lock()
+    revision = 0
+
+    def log_message(self, *_: object) -> None:
+        """Quiet."""
+
+    def _say(self, status: int, data: bytes = b"", tag: str = "") -> None:
+        self.send_response(status)
+        self.send_header("Content-Length", str(len(data)))
+        if tag:
+            self.send_header("ETag", tag)
+        self.end_headers()
+        self.wfile.write(data)
+
+    def do_GET(self) -> None:
+        with self.lock:
+            _, data = self.objects.get(self.path, (0, b""))
+        self._say(200, data, _tag(data)) if data else self._say(404)
+
+    def do_PUT(self) -> None:
+        body = self.rfile.read(int(self.headers["Content-Length"]))
+        with self.lock:
+            _, data = self.objects.get(self.path, (0, b""))
+            wanted = self.headers.get("If-Match", "")
+            if (self.headers.get("If-None-Match") == "*" and data) or (wanted and wanted != _tag(data)):
+                self._say(412)
+                return
+            self.objects[self.path] = (0, body)
+        self._say(200, tag=_tag(body))
+
+    def do_POST(self) -> None:
+        asked = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        answer: dict[str, object]
+        with self.lock:
+            if self.path.endswith("range"):
+                found = self.objects.get(asked["key"])
+                answer = {"kvs": [{"mod_revision": str(found[0]), "value": found[1].decode()}]} if found else {}
+            else:
+                condition, change = asked["compare"][0], asked["success"][0]["request_put"]
+                done = str(self.objects.get(condition["key"], (0, b""))[0]) == condition["mod_revision"]
+                if done:
+                    type(self).revision += 1
+                    self.objects[change["key"]] = (self.revision, change["value"].encode())
+                answer = {"header": {"revision": str(self.revision)}, "succeeded": done}
+        self._say(200, json.dumps(answer).encode())
+
+
+def _tag(data: bytes) -> str:
+    return f'"{md5(data).hexdigest()}"'
+
+
+@pytest.fixture(scope="module")
+def emulator() -> Iterator[str]:
+    Emulator.objects = {}
+    with ThreadingHTTPServer(("127.0.0.1", 0), Emulator) as server:
+        thread = threading.Thread(target=server.serve_forever)
+        thread.start()
+        yield f"127.0.0.1:{server.server_port}"
+        server.shutdown()
+        thread.join()
+
+
+@pytest.fixture(params=["file", "http", "etcd"])
+def store(request: pytest.FixtureRequest, emulator: str, tmp_path: Path) -> RegisterStore:
+    places = {"file": f"file:{tmp_path}", "http": f"http://{emulator}/bucket/farm", "etcd": f"etcd://{emulator}"}
+    return open_store(places[request.param], {})
+
+
+def test_a_register_is_changed_by_who_knows_what_it_holds(store: RegisterStore) -> None:
+    assert store.read("one") == StoredValue()
+
+    first = store.swap("one", StoredValue(), b"first")
+    assert first is not None
+    assert store.swap("one", StoredValue(), b"second") is None
+    assert store.read("one") == first
+    second = store.swap("one", first, b"second")
+    assert second is not None
+    assert store.swap("one", first, b"third") is None
+    assert store.read("one").data == b"second"
+
+
+def test_of_many_at_once_one_gets_it(store: RegisterStore) -> None:
+    old = store.swap("crowd", StoredValue(), b"0")
+    assert old is not None
+
+    with ThreadPoolExecutor(8) as crowd:
+        done = list(crowd.map(lambda number: store.swap("crowd", old, b"by %d" % number), range(1, 9)))
+
+    winners = [held for held in done if held is not None]
+    assert len(winners) == 1
+    assert store.read("crowd") == winners[0]
+
+
+def test_a_good_store_passes_its_trial_again_and_again(store: RegisterStore) -> None:
+    assert [honours_conditions(store, "trial") for _ in range(2)] == [True, True]
+
+
+@pytest.mark.parametrize("ignored", ["If-Match", "If-None-Match"])
+def test_a_store_that_ignores_a_condition_fails_its_trial(
+    emulator: str, monkeypatch: pytest.MonkeyPatch, ignored: str
+) -> None:
+    put = Emulator.do_PUT
+
+    def careless(self: Emulator) -> None:
+        del self.headers[ignored]
+        put(self)
+
+    monkeypatch.setattr(Emulator, "do_PUT", careless)
+    assert not honours_conditions(open_store(f"http://{emulator}/bucket", {}), ignored)
+
+
+def test_a_missing_bucket_is_no_empty_register(emulator: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Emulator, "do_GET", lambda self: self._say(404, b"<Error><Code>NoSuchBucket</Code></Error>"))
+    with pytest.raises(PeerError, match="status 404, NoSuchBucket"):
+        open_store(f"http://{emulator}/bucket", {}).read("one")
+
+
+def test_a_register_can_be_changed_while_the_first_member_of_etcd_is_down(emulator: str) -> None:
+    store = open_store(f"etcd://127.0.0.1:9,{emulator}", {})
+    assert store.swap("one", store.read("one"), b"first") is not None
+
+
+@pytest.mark.parametrize("place", ["http://127.0.0.1:9/bucket", "etcd://127.0.0.1:9", "file:/nowhere/at/all"])
+def test_a_store_that_is_away_says_so(place: str) -> None:
+    with pytest.raises(PeerError, match="does not answer"):
+        open_store(place, {}).read("one")
+
+
+@pytest.mark.parametrize("place", ["", "s3:bucket", "https://host", "file:relative", "https://me:secret@host/bucket"])
+def test_what_is_no_store_is_refused_and_shows_no_password(place: str) -> None:
+    with pytest.raises(BadRequest) as refused:
+        check_place(place)
+    assert "secret@" not in str(refused.value)
+
+
+def test_a_signature_is_the_one_of_the_documentation() -> None:
+    """The example "GET Object" of AWS Signature Version 4, with its published key that opens nothing."""
+    known = {"id": "AKIAIOSFODNN7EXAMPLE", "secret": "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY"}
+    headers = {"Host": "examplebucket.s3.amazonaws.com", "Range": "bytes=0-9"}
+
+    signed = sign("GET", "/test.txt", headers, b"", known, datetime(2013, 5, 24, tzinfo=UTC))
+
+    wanted = "f0e8bdb87c964420e857bd35b5d6ed310bd44f0170aba48dd91039c6036bdb41"
+    assert signed["authorization"].endswith(f"Signature={wanted}")
+
+
+def test_credentials_are_read_from_a_file(tmp_path: Path) -> None:
+    file = tmp_path / "third-vote.key"
+    assert read_credentials(file) == {}
+    file.write_text("# ours\nid: farm\nsecret: a:b\n")
+    assert read_credentials(file) == {"id": "farm", "secret": "a:b"}
+    file.write_text("nonsense\n")
+    with pytest.raises(BadRequest, match="key:1"):
+        read_credentials(file)

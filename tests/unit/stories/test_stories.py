@@ -1,0 +1,953 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Stories: which events begin one, and the sentence that they lead to."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import cast
+from unittest.mock import AsyncMock, MagicMock
+
+import pytest
+
+from farmd.base.errors import FarmError
+from farmd.base.phrases import listed
+from farmd.client import Answer
+from farmd.config.farm.values import Notify
+from farmd.daemon.admin import stories
+from farmd.daemon.admin.stories import StoryDesk, without_last_words
+from farmd.model.answers import EventData
+from farmd.model.storydata import StoryData
+from farmd.stories.book import QUIET_MS, Draft, StoryBook
+from farmd.stories.moments import FarmNames, Moment, moments_of, span, utc_ms
+from farmd.stories.notice import send
+from farmd.stories.sentence import tell
+from farmd.stories.timeline import silence, timeline
+from tests.unit import farms
+
+NODES = {0: "node1", 1: "node2", 2: "node3"}
+NAMES = FarmNames(NODES, {"web.80-tcp": "web", "www": "default", "www6": "default"}, ["web"])
+SECOND_MS = 1_000_000
+
+
+def event(number: int, at_ms: int, kind: str, text: str = "", **data: object) -> EventData:
+    at = f"2026-12-17T03:12:{at_ms // 1000:02}.{at_ms % 1000:03}Z"
+    return EventData(id=number, at=at, type=kind, text=text or kind, data=data)
+
+
+def hear(me: str, events: Sequence[EventData]) -> tuple[StoryBook, list[Moment]]:
+    book, moments = StoryBook(me), moments_of(me, events, NAMES)
+    for one, moment in zip(events, moments, strict=True):
+        book.hear(one["id"], moment)
+    return book, moments
+
+
+KILLED = [
+    event(7, 100, "module.restart", "web restarts", module="web", cause="nginx was killed by SIGKILL"),
+    event(8, 101, "module.share", "web gives away", module="web", cause="nginx was killed by SIGKILL", serves=False),
+    event(9, 120, "share.given", "node1 gives its clients of web to node2", member=0, group="web", to=[1, 2]),
+    event(10, 600, "module.state", "web is UP (Ready)", module="web"),
+    event(
+        11, 610, "module.share", "web takes its share", module="web", cause="the application is healthy", serves=True
+    ),
+]
+
+
+def test_a_failover_right_after_a_swap_has_its_own_story() -> None:
+    events = [
+        event(1, 100, "module.swap_requested", module="web", by="root"),
+        event(2, 200, "module.share", module="web", serves=False),
+        event(3, 2000, "module.takes_over", module="web", cause="node2 is gone"),
+        event(4, 2500, "module.state", module="web"),
+        event(5, 2500, "module.share", module="web", serves=True),
+    ]
+    book, moments = hear("node1", events)
+
+    assert [tell(draft, moments).text for draft in book.due(moments[-1].at_ms + QUIET_MS)] == [
+        "web on node1 was handed over to its other node, because root ordered it.",
+        f"web moved to node1, because node2 is gone. Clients waited {span(500)}.",
+    ]
+
+
+def test_a_dead_application_has_one_story_that_begins_with_its_cause() -> None:
+    book, moments = hear("node1", KILLED)
+    assert list(book.due(moments[-1].at_ms + QUIET_MS - 1)) == []
+    (draft,) = book.due(moments[-1].at_ms + QUIET_MS)
+
+    told = tell(draft, moments)
+
+    assert draft.ident == "node1-7"
+    assert told.text == (
+        "web on node1 was restarted, because nginx was killed by SIGKILL. node2 and node3 served its clients after "
+        "19 ms. It was healthy again after 0.51 s."
+    )
+    assert (told.waited_ms, told.needs_help) == (19, False)
+
+
+def test_the_story_of_a_lost_node_outlasts_its_removal() -> None:
+    failed = [event(7, 100, "member.failed", "node3 failed", member=2)]
+    book, _ = hear("node1", failed)
+    moments = moments_of("node1", failed, replace(NAMES, nodes={0: "node1", 1: "node2"}))
+
+    assert tell(book.drafts[0], moments).text == "node3 fell silent."
+
+
+def test_a_restart_knows_more_than_the_first_bad_look() -> None:
+    look = event(6, 99, "module.share", module="web", cause="nginx is deactivating", serves=False)
+    book, moments = hear("node1", [look, *KILLED])
+
+    assert tell(book.drafts[0], moments).cause == "nginx was killed by SIGKILL"
+
+
+def test_a_story_is_not_over_while_the_application_takes_long_to_start() -> None:
+    late = [event(one["id"], 9_000, one["type"], **one["data"]) for one in KILLED[3:]]
+    book, moments = hear("node1", KILLED[:3])
+    assert not list(book.due(moments[0].at_ms + QUIET_MS + 1_000))
+    for one, moment in zip(late, moments_of("node1", late, NAMES), strict=True):
+        book.hear(one["id"], moment)
+    assert [draft.is_over for draft in book.due(moments[0].at_ms + 9_000 + QUIET_MS)] == [True]
+
+
+def test_a_first_bad_look_and_the_restart_seconds_later_are_one_story() -> None:
+    """Else one of them says for ever that the application is not well yet."""
+    silent = {"module": "web", "cause": "it gave no answer within 5 s"}
+    book, _ = hear("node1", [event(7, 0, "module.share", **silent, serves=False)])
+    assert [draft.is_over for draft in book.due(utc_ms(event(0, 9_000, "")["at"]))] == [False]
+    later = [
+        event(8, 12_000, "module.restart", **silent),
+        event(9, 14_000, "module.state", module="web"),
+        event(10, 14_100, "module.share", module="web", cause="the application is healthy", serves=True),
+    ]
+    for one, moment in zip(later, moments_of("node1", later, NAMES), strict=True):
+        book.hear(one["id"], moment)
+    assert [draft.ident for draft in book.due(utc_ms(event(0, 19_000, "")["at"]))] == ["node1-7"]
+    assert not book.drafts
+
+
+def test_what_a_module_did_minutes_later_is_not_in_a_story_that_is_told_anew(tmp_path: Path) -> None:
+    """Another node is asked late, and says that it had lost this one."""
+    own = [
+        event(7, 0, "module.restart", module="web", cause="nginx was killed by SIGKILL"),
+        event(8, 900, "module.share", module="web", cause="the application is healthy", serves=True),
+        event(9, 40_000, "module.share", module="web", cause="the module is PRIM (Transient)", serves=False),
+        event(10, 50_000, "module.share", module="web", cause="the application is healthy", serves=True),
+    ]
+    began_ms = utc_ms(own[0]["at"])
+    said = {"events": [event(3, 100, "member.failed", member=0)], "now_ms": stories._now_ms(), "up_since_ms": 0}
+    daemon, nodes = (
+        MagicMock(),
+        MagicMock(call_all=AsyncMock(return_value={"node2": MagicMock(spec=Answer, data=said)})),
+    )
+    daemon.events.during.return_value = own
+    draft = Draft("node1-7", "web", ("node1",), began_ms, began_ms + 900, False, "module.restart", is_over=True)
+    story = asyncio.run(StoryDesk(farms.config(tmp_path), daemon, nodes)._compose(draft))
+    assert story["text"].endswith("It was healthy again after 0.9 s.")
+
+
+def test_that_an_application_is_well_is_no_cause() -> None:
+    """It was back for a moment, and fell again."""
+    well = event(6, 99, "module.share", module="web", cause="the application is healthy", serves=True)
+    _, moments = hear("node1", [well, *KILLED])
+    draft = Draft("node1-6", "web", ("node1",), moments[0].at_ms, moments[0].at_ms, ordered=False)
+
+    assert tell(draft, moments).cause == "nginx was killed by SIGKILL"
+
+
+def test_what_a_person_wanted_is_no_failure() -> None:
+    book, moments = hear(
+        "node1",
+        [
+            event(1, 0, "module.stop_requested", module="web"),
+            event(2, 1, "module.share", module="web", cause="the module is UP (Transient)", serves=False),
+            event(3, 9, "service.lost", rule="web.80-tcp"),
+        ],
+    )
+    (draft,) = book.drafts
+
+    assert draft.ordered
+    assert tell(draft, moments).text == "web on node1 was stopped, because somebody ordered it."
+
+
+def test_a_database_that_writes_for_long_before_it_is_handed_over_has_one_story() -> None:
+    """It tells its clients how long they waited, not that something failed."""
+    book, _ = hear("node1", [event(1, 0, "module.swap_requested", module="web", by="ops")])
+    assert [draft.is_over for draft in book.due(utc_ms(event(0, 9_000, "")["at"]))] == [False]
+    leaves = event(2, 9_500, "module.share", module="web", cause="the module is PRIM (Transient)", serves=False)
+    ends = [leaves, event(3, 12_500, "module.state", module="web")]
+    moments = moments_of("node1", [event(1, 0, "module.swap_requested", module="web", by="ops"), *ends], NAMES)
+    for number, moment in enumerate(moments[1:], start=2):
+        book.hear(number, moment)
+    (draft,) = book.due(moments[-1].at_ms + QUIET_MS)
+    assert draft.is_over
+
+    moments += moments_of("node2", [event(7, 14_700, "module.share", module="web", serves=True)], NAMES)
+    told = tell(draft, moments)
+    text = "web on node1 was handed over to its other node, because ops ordered it. Clients waited 5.2 s."
+    assert (told.text, told.waited_ms) == (text, 5200)
+
+
+def test_a_lease_that_is_back_at_once_has_no_story() -> None:
+    blink = [event(1, 0, "lease.lost"), event(2, 9, "lease.regained")]
+
+    assert not hear("node1", blink)[0].drafts
+    assert hear("node1", [blink[0], event(2, 3000, "lease.regained")])[0].drafts
+
+
+def test_an_engine_that_ended_by_order_has_not_crashed() -> None:
+    order = [event(2, 2000, "engine.ordered", "somebody ordered it"), event(3, 2500, "engine.started")]
+
+    book, moments = hear("node1", order)
+    assert tell(book.drafts[0], moments).text == "node1: somebody ordered it."
+    book, moments = hear("node1", [event(1, 0, "lease.lost"), *order])
+    said = "node1 heard no majority of the voters, so it served nobody. Then somebody ordered it."
+    assert tell(book.drafts[0], moments).text == said
+
+
+def lost(*numbers: int, cut: int = 0) -> list[EventData]:
+    left = [number for number in NODES if number not in numbers]
+    phases = {"detect_ns": 412 * SECOND_MS, "agree_ns": 60 * SECOND_MS, "program_ns": 8 * SECOND_MS}
+    return [
+        event(1, 1000, "view.started", members=left),
+        *(event(2 + n, 1001, "member.failed", f"{NODES[n]} failed", member=n, connections=cut) for n in numbers),
+        event(9, 1010, "failover.done", "takeover done", **phases),
+        event(10, 1020, "clients.answered", clients=3),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("confession", "why"),
+    [
+        ([], "node1 fell silent"),
+        (
+            [event(5, 9000, "engine.started"), event(6, 9030, "engine.stalled")],
+            "farmd and its engine were ended on node1",
+        ),
+        ([event(5, 1500, "engine.stalled")], "node1 was frozen for a while"),
+        ([event(5, 900, "lease.lost")], "node1 ran on, but lost contact with the others"),
+        ([event(5, 1500, "server.started"), event(6, 1900, "engine.started")], "node1 lost power or was rebooted"),
+        ([event(5, 1500, "server.young"), event(6, 1900, "engine.started")], "node1 lost power or was rebooted"),
+    ],
+)
+def test_a_lost_nodes_story_says_what_the_node_itself_tells_later(confession: list[EventData], why: str) -> None:
+    book, moments = hear("node2", lost(0, cut=121))
+    (draft,) = book.drafts
+    moments += moments_of("node1", confession, NAMES)
+
+    assert (fallen := silence(draft, moments)) is not None
+    assert moments[0].at_ms - fallen.at_ms == 470
+    told = tell(draft, moments)
+
+    assert told.text == (
+        f"{why}, so node2 took its clients over after 0.48 s. About 121 connections had to be reopened. "
+        "3 new clients waited up to 0.48 s."
+    )
+    assert [ms for ms, _ in told.budget] == [412, 60, 8]
+
+
+def test_a_lost_node_that_hears_no_other_one_does_not_say_whether_it_had_clients() -> None:
+    moments = moments_of("node1", [*lost(0, cut=35)[:2], event(5, 1500, "engine.stalled")], NAMES)
+    draft = Draft("node1-2", "", ("node1",), 1001, 1001, ordered=False)
+
+    assert tell(draft, moments).text == "node1 was frozen for a while."
+
+
+def dead(at_ms: int, *rules: str) -> list[EventData]:
+    return [event(1, at_ms, "service.lost", "nothing listens", rule=rule) for rule in rules]
+
+
+def test_a_dead_application_that_is_no_module_says_what_it_served_and_who_served_its_clients() -> None:
+    given = event(2, 11, "share.given", member=1, group="default", to=[0, 2])
+    back = [event(3, 19_000, "service.back", rule=rule, gone_ms=19_000) for rule in ("www", "www6")]
+    answered = event(1, 0, "clients.answered", "answered 1 client", clients=1)
+    lost = dead(0, "www")
+    book, moments = hear("node2", [*lost, answered, given, *dead(900, "www6"), back[0]])
+    (draft,) = book.drafts
+    moments.sort(key=lambda one: one.kind)  # Two events of one millisecond may come in any order.
+
+    what = "nothing on node2 listened on www and www6. node1 and node3 served its clients after 11 ms. "
+    told = tell(draft, sorted(moments, key=lambda one: one.at_ms))
+    assert (told.text, told.needs_help) == (f"{what}It is not healthy yet: see `farmctl status`.", True)
+    told = tell(draft, [*sorted(moments, key=lambda one: one.at_ms), *moments_of("node2", back[1:], NAMES)])
+    assert (told.text, told.waited_ms) == (f"{what}It was healthy again after 19 s.", 11)
+
+
+def test_a_story_stops_asking_for_help_when_its_rule_is_deleted() -> None:
+    book, _ = hear("node2", dead(0, "www"))
+    told = tell(book.drafts[0], moments_of("node2", dead(0, "www"), replace(NAMES, groups={})))
+    assert told.text == "nothing on node2 listened on www. The configuration no longer has www."
+    assert not told.needs_help
+
+
+def test_an_application_that_died_on_all_nodes_was_served_by_none_of_them() -> None:
+    """Each gave its clients to those that had not missed it yet."""
+    given = event(2, 11, "share.given", member=1, group="default", to=[0, 2])
+    taken = event(3, 40, "share.taken", member=1, group="default")
+    back = event(4, 900, "service.back", rule="www")
+    for events, is_served in (([given, back, taken], True), ([given, taken, back], False)):
+        book, moments = hear("node2", [*dead(0, "www"), *events])
+        assert ("served its clients" in tell(book.drafts[0], moments).text) is is_served
+
+
+def test_a_database_that_leaves_a_full_disk_says_so() -> None:
+    full = "its server's disk has no room left"
+    leaves = event(1, 0, "module.hands_over", f"db goes to node1: {full}", module="db", cause=full)
+    book, moments = hear("node2", [leaves, event(2, 90, "module.share", "gives", module="db", serves=False, cause="x")])
+    assert tell(book.drafts[0], moments).text == (f"db on node2 was handed over to its other node, because {full}.")
+
+
+def test_a_database_that_systemd_stops_with_its_server_has_not_failed() -> None:
+    """farmd may see that it has ended before it hears of the drain."""
+    ended = "postgresql@15-main is inactive"
+    shutdown = [
+        event(1, 0, "module.restart", module="web", cause=ended),
+        event(2, 1, "module.share", module="web", cause=ended, serves=False),
+        event(3, 50, "member.drained", member=0),
+        event(4, 60, "module.hands_over", module="web", cause="its server is drained"),
+    ]
+    book, moments = hear("node1", shutdown)
+    moments += moments_of("node1", [event(5, 9000, "server.started")], NAMES)
+    text = "web on node1 was handed over to its other node, because node1 was rebooted."
+    assert tell(book.drafts[0], moments).text == text
+
+
+def test_a_module_that_starts_has_no_story_because_nobody_listens_yet() -> None:
+    silent = [event(1, 0, "service.silent", "nothing on node2 listens on tcp port 80", rule="web.80-tcp")]
+    assert not hear("node2", silent)[0].drafts
+    assert hear("node2", [*silent, *KILLED])[0].drafts
+
+
+def test_the_story_of_a_dead_service_is_over_when_it_is_back() -> None:
+    lost = event(1, 0, "service.lost", "nothing listens on 10.77.0.100:80/tcp any more", rule="web")
+    book, moments = hear("node2", [lost])
+    began_ms = moments[0].at_ms
+    assert [draft.is_over for draft in book.due(began_ms + 9_000)] == [False]
+    assert not list(book.due(began_ms + 40_000))
+    for moment in moments_of("node2", [event(2, 40_000, "service.back", "somebody listens", rule="web")], NAMES):
+        book.hear(2, moment)
+    assert [draft.is_over for draft in book.due(began_ms + 45_000)] == [True]
+
+
+def test_a_farmd_that_was_restarted_meanwhile_says_how_long_a_service_was_gone() -> None:
+    lost = event(1, 0, "service.lost", "nothing listens on 10.77.0.100:80/tcp any more", rule="web")
+    book, moments = hear("node2", [lost, event(2, 1, "service.back", "somebody listens", rule="web", gone_ms=5020)])
+    assert tell(book.drafts[0], moments).text.endswith("It was healthy again after 5 s.")
+
+
+def test_only_the_first_node_that_is_left_tells_of_a_lost_one() -> None:
+    assert not hear("node3", lost(0))[0].drafts
+    assert hear("node3", lost(0, 1))[0].drafts[0].nodes == ("node1", "node2")
+
+
+def test_a_module_that_waits_for_another_one_says_what_happened_to_that() -> None:
+    _, moments = hear(
+        "node1",
+        [
+            event(1, 0, "module.restart", module="db", cause="no process db runs"),
+            event(1, 3, "module.gave_up", module="db", cause="the disk is full"),
+            event(2, 5, "module.wait", module="web", cause="module db is STOP (NotReady)"),
+        ],
+    )
+    draft = Draft("node1-2", "web", ("node1",), moments[2].at_ms, moments[2].at_ms, ordered=False)
+    assert tell(replace(draft, module="db", began_ms=moments[0].at_ms), moments).cause == "the disk is full"
+
+    assert tell(draft, moments).text == (
+        "web on node1 was stopped and waits, because module db is STOP (NotReady) (the disk is full). "
+        "It starts by itself when that is fixed."
+    )
+
+
+def test_a_takeover_says_why_and_how_long_clients_waited() -> None:
+    taken = [
+        event(12, 1030, "module.takes_over", module="shopdb", cause="node1 is gone"),
+        event(13, 1300, "module.state", module="shopdb"),
+        event(14, 1400, "module.share", module="shopdb", serves=True),
+    ]
+    book, moments = hear("node2", [*lost(0), *taken])
+    (draft,) = (one for one in book.drafts if one.module)
+    moments += moments_of("node1", [event(5, 9000, "server.started")], NAMES)
+    assert silence(draft, moments) is not None
+
+    told = tell(draft, moments)
+    assert told.text == "shopdb moved to node2, because node1 lost power or was rebooted. Clients waited 0.87 s."
+    assert told.budget == (
+        (500, "Make sure that nobody else runs it"),
+        (270, "Start it"),
+        (100, "Check that it is healthy"),
+    )
+
+    wanted = [event(1, 1000, "module.stop_requested", module="shopdb", by="ops")]
+    _, moments = hear("node2", taken)
+    told = tell(replace(draft, began_ms=moments[0].at_ms), [*moments_of("node1", wanted, NAMES), *moments])
+    assert (told.cause, told.is_ordered) == ("ops ordered it", True)
+
+    broken = [event(1, 1000, "module.gave_up", module="shopdb", cause="the disk is full")]
+    told = tell(replace(draft, began_ms=moments[0].at_ms), [*moments_of("node1", broken, NAMES), *moments])
+    assert told.cause == "node1 gave it up: the disk is full"
+
+
+def test_the_story_of_a_takeover_waits_for_a_slow_start_and_a_slow_check() -> None:
+    taken = [
+        event(12, 1030, "module.takes_over", module="shopdb", cause="nobody serves it"),
+        event(13, 15_000, "module.state", module="shopdb", runs=True),
+        event(14, 30_000, "module.share", module="shopdb", serves=True),
+    ]
+    refused = event(13, 1100, "module.refused", module="shopdb")
+    for events, is_over in ((taken[:1], False), (taken[:2], False), (taken, True), ([taken[0], refused], True)):
+        book, moments = hear("node2", events)
+        list(book.due(moments[-1].at_ms + QUIET_MS))
+        assert (not book.drafts) is is_over
+
+
+def test_clients_wait_also_while_a_node_hesitates_to_take_over() -> None:
+    taken = [
+        event(12, 11_030, "module.takes_over", module="shopdb", cause="node1 is gone"),
+        event(14, 13_010, "module.share", module="shopdb", serves=True),
+    ]
+    book, moments = hear("node2", [*lost(0), *taken])
+    draft = next(one for one in book.drafts if one.module)
+    assert silence(draft, moments) is not None
+    assert tell(draft, moments).text == "shopdb moved to node2, because node1 fell silent. Clients waited 12 s."
+
+
+def test_clients_wait_from_the_failure_on_the_old_primary() -> None:
+    failed = [
+        event(1, 900, "mirror.process.lost", mirror="web", cause="its mirror ended"),
+        event(2, 1000, "module.share", module="web", serves=False),
+    ]
+    taken = [
+        event(12, 13_000, "module.takes_over", module="web", cause="nobody serves it"),
+        event(14, 25_000, "module.share", module="web", serves=True),
+    ]
+    book, moments = hear("node2", taken)
+    theirs = moments_of("node1", failed, NAMES)
+
+    told = tell(book.drafts[0], [*theirs, *moments])
+    assert told.text == "web moved to node2, because node1 gave it up: its mirror ended. Clients waited 24 s."
+    assert sum(ms for ms, _ in told.budget) == 24_000
+    again = moments_of("node1", [event(3, 2000, "module.share", module="web", serves=True)], NAMES)
+    assert tell(book.drafts[0], [*theirs, *again, *moments]).waited_ms == 12_000
+
+
+@pytest.mark.parametrize("is_disk_full", [False, True])
+def test_a_story_is_told_anew_when_the_copy_is_up_to_date_long_after(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_disk_full: bool
+) -> None:
+    if is_disk_full:
+        monkeypatch.setattr(stories, "replace_file", MagicMock(side_effect=OSError))
+    events = [
+        event(1, 1000, "module.takes_over", module="web", cause="nobody serves it"),
+        event(2, 1200, "module.refused", "web cannot take over: this copy is stale", module="web"),
+    ]
+    follows = event(3, 40_000, "mirror.secondary", mirror="web")
+    monkeypatch.setattr(stories, "up_since_ms", lambda: 0)
+    monkeypatch.setattr(stories, "_now_ms", lambda: utc_ms(follows["at"]))
+    daemon = MagicMock()
+    daemon.events.during.return_value = daemon.events.since.return_value = events
+    desk = StoryDesk(farms.config(tmp_path), daemon, MagicMock(call_all=AsyncMock(return_value={})))
+
+    def after(new: list[EventData]) -> tuple[str, bool]:
+        daemon.events.wait = AsyncMock(side_effect=[new, EOFError])
+        with pytest.raises(EOFError):
+            asyncio.run(desk._follow())
+        (story,) = desk._kept()
+        return story["text"], story["needs_help"]
+
+    text = "node1 could not take web over, because its copy is stale."
+    assert after(events) == (text, True)
+    events.append(follows)
+    assert after([follows]) == (f"{text} It is up to date again.", False)
+
+
+def test_a_takeover_that_was_refused_is_none() -> None:
+    text = "shopdb cannot take over: this copy is stale: it has generation 23"
+    taken = [
+        event(12, 1030, "module.takes_over", module="shopdb", cause="node1 is gone"),
+        event(13, 1200, "module.refused", text, module="shopdb"),
+    ]
+    book, moments = hear("node2", taken)
+    starts = moments_of("node2", [event(2, 0, "server.young"), event(3, 9, "mirror.secondary", mirror="shopdb")], NAMES)
+    told = tell(book.drafts[0], [*starts, *moments])
+    assert told.text == "node2 could not take shopdb over, because its copy is stale."
+    forced = moments_of("node2", [event(14, 9000, "module.prim_requested", module="shopdb", accept="stale")], NAMES)
+    assert "writes of the other server may be missing" in tell(book.drafts[0], [*moments, *forced]).text
+    assert told.needs_help
+    follows = moments_of("node2", [event(14, 1900, "mirror.secondary", mirror="shopdb")], NAMES)
+    assert not tell(book.drafts[0], [*moments, *follows]).needs_help
+
+
+def test_a_planned_reboot_is_the_cause_of_a_takeover() -> None:
+    gone = event(11, 900, "member.left", member=0)
+    taken = event(12, 1030, "module.takes_over", module="shopdb", cause="node1 gave it up")
+    book, moments = hear("node2", [event(10, 800, "member.drained", member=2), gone, taken])
+    (draft,) = book.drafts
+
+    assert tell(draft, moments).cause == "node1 gave its clients away"
+    moments += moments_of("node1", [event(5, 59_000, "server.started")], NAMES)
+    assert tell(draft, moments).cause == "node1 was rebooted"
+
+
+BOOTED = event(1, 0, "server.young")
+TAKEN_AGAIN = [
+    event(12, 5000, "module.takes_over", module="web", cause="node1 is gone"),
+    event(14, 7000, "module.share", module="web", serves=True),
+]
+DATA_PATH = "the mirror's data path ended unexpectedly"
+
+
+@pytest.mark.parametrize(
+    ("end", "first", "cause"),
+    [
+        (event(1, 0, "mirror.stepped-down", mirror="web", cause=DATA_PATH), KILLED[1], DATA_PATH),
+        (
+            event(1, 0, "mirror.process.lost", mirror="web", cause="its mirror ended"),
+            KILLED[0],
+            "its mirror ended",
+        ),
+    ],
+)
+def test_a_database_that_lost_its_mirror_is_not_blamed_itself(end: EventData, first: EventData, cause: str) -> None:
+    again = event(12, 300, "module.takes_over", module="web", cause="nobody serves it")
+    book, moments = hear("node1", [end, first, again, *KILLED[3:]])
+
+    assert tell(book.drafts[0], moments).cause == cause
+    moved = event(12, 5300, "module.takes_over", module="web", cause="nobody serves it")
+    book, theirs = hear("node2", [moved])
+    assert tell(book.drafts[0], [*moments, *theirs]).cause == f"node1 gave it up: {cause}"
+
+
+def test_a_primary_that_comes_back_behind_the_new_one_is_well() -> None:
+    leaves = event(1, 0, "module.share", module="web", cause="the module is PRIM (Transient)", serves=False)
+    ends = event(2, 350, "mirror.stepped-down", mirror="web", cause="node1 has taken over")
+    follows = event(3, 2500, "mirror.secondary", mirror="web")
+    book, moments = hear("node2", [leaves, ends, follows])
+
+    told = tell(book.drafts[0], moments)
+    text = "web on node2 gave its clients away, because node1 has taken over. Its copy is up to date again."
+    assert (told.text, told.needs_help) == (text, False)
+
+
+def test_a_takeover_after_a_power_cut_of_all_servers_says_so_and_not_that_one_was_gone() -> None:
+    book, moments = hear("node2", TAKEN_AGAIN)
+    starts = [*moments_of("node1", [BOOTED], NAMES), *moments_of("node2", [BOOTED], NAMES)]
+
+    told = tell(book.drafts[0], [*starts, *moments])
+    cause = "node1 and node2 had lost power or were rebooted"
+    assert told.text == f"web was started on node2, because {cause}. Clients waited at least 7 s."
+    assert told.waited_ms == 7000
+    told = tell(book.drafts[0], [starts[1], *moments])
+    assert told.cause == "node2 had lost power or was rebooted"
+
+
+def test_after_a_reboot_of_all_servers_the_shutdown_is_not_told_as_a_crash() -> None:
+    book, moments = hear("node2", TAKEN_AGAIN)
+    ended = event(1, 0, "mirror.process.lost", mirror="web", cause="the process of mirror web ended")
+    before = [*moments_of("node1", [ended, BOOTED], NAMES), *moments_of("node2", [BOOTED], NAMES)]
+
+    assert tell(book.drafts[0], [*before, *moments]).cause == "node1 and node2 had lost power or were rebooted"
+
+
+def test_an_earlier_reboot_is_not_blamed_for_a_primary_that_ended_without_farmd() -> None:
+    taken = [
+        event(12, 54_000, "module.takes_over", module="web", cause="nobody serves it", unserved_ms=5_000),
+        event(14, 58_000, "module.share", module="web", serves=True),
+    ]
+    book, moments = hear("node2", taken)
+    told = tell(book.drafts[0], [*moments_of("node2", [BOOTED], NAMES), *moments])
+    assert told.text == "web moved to node2, because nobody serves it. Clients waited at least 9 s."
+
+
+@pytest.mark.parametrize(("kind", "waited"), [("member.left", "13 s"), ("member.joined", "4 s")])
+def test_the_wait_for_a_primary_without_farmd_counts_from_when_it_left_the_farm(kind: str, waited: str) -> None:
+    taken = [
+        event(11, 2_000, "module.asks", module="web"),
+        event(12, 10_000, "module.takes_over", module="web", cause="node1 was primary", unserved_ms=0),
+        event(14, 14_000, "module.share", module="web", serves=True),
+    ]
+    book, moments = hear("node2", taken)
+    (failed,) = (one for one in moments_of("node2", lost(0), NAMES) if one.kind == "member.failed")
+    assert tell(book.drafts[0], [replace(failed, kind=kind), *moments]).text.endswith(f"waited at least {waited}.")
+
+
+def test_clients_did_not_wait_while_the_last_server_still_served() -> None:
+    """The other one had been rebooted before, and had not everything yet."""
+    leaves = event(11, 1000, "module.share", module="web", cause="it is stopped", serves=False)
+    book, moments = hear("node2", [leaves, *TAKEN_AGAIN])
+    starts = moments_of("node1", [BOOTED], NAMES) + moments_of("node2", [event(1, 3000, "server.young")], NAMES)
+    draft = replace(book.drafts[0], kind="module.takes_over", began_ms=moments[1].at_ms)
+
+    told = tell(draft, [*starts, *moments])
+    cause = "node2 had lost power or was rebooted"
+    assert told.text == f"web was started on node2, because {cause}. Clients waited at least 4 s."
+
+
+def test_the_timeline_has_one_row_for_what_several_nodes_saw_and_a_slab_for_each_state() -> None:
+    book, moments = hear("node2", lost(0))
+    (draft,) = book.drafts
+    moments += moments_of("node3", lost(0), NAMES, ahead_ms=-3)
+    rows = timeline(draft, sorted(moments, key=lambda one: one.at_ms), ["node1", "node2", "node3"])
+
+    assert [(row["at_ms"], row["who"], row["what"]) for row in rows][:2] == [
+        (-1, "node2, node3", "view.started"),
+        (0, "node2, node3", "node1 failed"),
+    ]
+    assert [row["cells"][0] for row in rows] == [
+        {"state": "serves", "word": "serves", "rows": 1},
+        {"state": "gone", "word": "silent", "rows": 3},
+        None,
+        None,
+    ]
+
+
+def test_what_happened_long_before_is_in_no_row_but_in_the_states() -> None:
+    book, moments = hear("node2", lost(0))
+    (draft,) = book.drafts
+    before = [Moment("node2", draft.began_ms - 20_000, "member.failed", "node3 failed", {"member": "node3"})]
+    rows = timeline(draft, [*before, *moments], ["node1", "node2", "node3"])
+
+    assert "node3 failed" not in [row["what"] for row in rows]
+    assert rows[0]["cells"][2] == {"state": "gone", "word": "silent", "rows": len(rows)}
+
+
+def test_the_timeline_of_a_database_shows_who_had_it_and_the_gap() -> None:
+    taken = [
+        event(12, 1030, "module.takes_over", module="shopdb", cause="node1 is gone"),
+        event(14, 1400, "module.share", module="shopdb", serves=True),
+    ]
+    book, moments = hear("node2", [*lost(0), *taken])
+    (draft,) = (one for one in book.drafts if one.module)
+    fallen = silence(draft, moments)
+    assert fallen is not None
+    back = moments_of("node1", [event(5, 9000, "mirror.secondary", mirror="shopdb")], NAMES)
+    moments = sorted([fallen, *moments, *back], key=lambda one: one.at_ms)
+    rows = timeline(draft, moments, ["node1", "node2"], has_one_owner=True)
+
+    def column(number: int) -> list[tuple[int, str]]:
+        return [(row["at_ms"], cell["word"]) for row in rows if (cell := row["cells"][number]) is not None]
+
+    assert column(0) == [(0, "silent"), (8470, "ready")]
+    assert column(1) == [(0, "ready"), (500, "starts"), (870, "serves")]
+
+
+def test_a_node_that_failed_twice_is_not_silent_about_both() -> None:
+    """Its own word counts unless another node tells the same."""
+
+    def story(ident: str, about: str) -> StoryData:
+        return cast(StoryData, {"id": ident, "about": about, "at": "2026-12-23T20:00:00.000Z"})
+
+    own = [story("node1-1", "node1"), story("node1-2", "node1")]
+    seen = story("node2-7", "node1")
+    assert without_last_words(own) == own
+    assert without_last_words([*own, seen]) == [seen]
+    others = [story("node2-7", "node10"), story("node2-8", "node1-db")]
+    assert without_last_words([*own, *others]) == [*own, *others], "nobody tells of node1"
+    both = story("node2-9", "node10, node1")
+    assert without_last_words([*own, both]) == [both]
+
+
+def test_orders_do_not_push_a_failure_out_of_the_status(tmp_path: Path) -> None:
+    daemon = MagicMock()
+    daemon.events.last_id = 0
+    desk = StoryDesk(farms.config(tmp_path), daemon, MagicMock())
+    for number in range(1, 8):
+        desk._keep({**STORY, "id": f"node1-{number}", "ordered": number > 1})
+    assert [one["id"] for one in asyncio.run(desk.show()).data] == ["node1-1"]
+
+
+def test_a_story_that_goes_on_is_sent_again_only_with_what_is_new(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bad, well = "web on node1 was restarted, because nginx 1.2 died.", "It was healthy again after 9 s."
+    sent: list[str] = []
+
+    def take(_: Notify, __: str, story: StoryData) -> list[FarmError]:
+        sent.append(story["text"])
+        return []
+
+    monkeypatch.setattr(stories, "send", take)
+    config = replace(farms.config(tmp_path), notify=Notify(mail=("ops@example.com",), smtp=("", 25), webhooks=()))
+    daemon, nodes = MagicMock(), MagicMock(call_all=AsyncMock(return_value={}))
+    daemon.events.last_id = 0
+    desk = StoryDesk(config, daemon, nodes)
+
+    async def write(about: str, texts: Sequence[str]) -> list[str]:
+        sent.clear()
+        draft = Draft("node1-7", about, ("node1",), 0, 0, ordered=False)
+        for text in texts:
+            story = {**STORY, "text": text, "about": about or "node1", "ordered": False}
+            monkeypatch.setattr(desk, "_compose", AsyncMock(return_value=story))
+            await desk._write(draft)
+        return list(sent)
+
+    ill = f"{bad} It is not healthy yet."
+    assert asyncio.run(write("web", [ill, ill, f"{bad} {well}"])) == [ill, f"web on node1: {well}"]
+    worse = "web on node1 was stopped for good, because nginx 1.2 died."
+    assert asyncio.run(write("web", [ill, worse])) == [ill, worse]
+
+    theirs = {**STORY, "id": "node2-3", "about": "node1"}
+    nodes.call_all.return_value = {"node2": MagicMock(spec=Answer, data={"stories": [theirs]})}
+    assert asyncio.run(write("", ["node1 heard no majority."])) == [], "node2 has told it"
+
+
+def test_a_story_whose_events_are_gone_stays_as_it_was_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(stories, "up_since_ms", lambda: 0)
+    daemon, nodes = MagicMock(), MagicMock(call_all=AsyncMock(return_value={}))
+    daemon.events.last_id = 9000
+    daemon.events.during.return_value = []
+    desk = StoryDesk(farms.config(tmp_path), daemon, nodes)
+    told = {**STORY, "about": "node2", "nodes": ["node2"], "silent": ["node2"], "ordered": False, "cause": ""}
+    desk._keep(cast(StoryData, told))
+    for oldest in ([], [event(4904, 0, "member.failed", member=1)]):
+        daemon.events.since.return_value = oldest
+        asyncio.run(desk._hear_late("node2"))
+        assert desk._kept() == [told]
+
+
+@pytest.mark.parametrize(
+    "end", ["It is not healthy yet: see `farmctl status`.", "It does not serve there yet: see it."]
+)
+def test_a_story_that_a_power_cut_has_broken_off_is_past(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, end: str
+) -> None:
+    desk = StoryDesk(farms.config(tmp_path), MagicMock(), MagicMock())
+    desk._keep({**STORY, "text": f"web moved. {end}", "is_over": False, "ordered": False})
+
+    def shown(started_ms: int) -> tuple[str, bool]:
+        monkeypatch.setattr(stories, "up_since_ms", lambda: utc_ms(STORY["at"]) + started_ms)
+        (story,) = asyncio.run(desk.show()).data
+        return story["text"], story["is_over"]
+
+    assert shown(-60_000) == (f"web moved. {end}", False)
+    assert shown(60_000) == ("web moved. That was before node1 last started.", True)
+
+
+def test_a_node_that_becomes_a_standby_is_in_no_story(tmp_path: Path) -> None:
+    standby, daemon = event(30, 3000, "module.standby", module="web"), MagicMock()
+    assert hear("node1", [*KILLED, standby])[0].drafts == hear("node1", KILLED)[0].drafts
+    daemon.events.during.return_value = [*KILLED, standby]
+    assert StoryDesk(farms.config(tmp_path), daemon, MagicMock())._during(0, 1) == KILLED
+
+
+def test_a_story_goes_on_after_the_reboot_that_it_is_about(tmp_path: Path) -> None:
+    drained = "its server is drained"
+    before = [
+        event(1, 0, "member.drained", member=0),
+        event(2, 90, "module.hands_over", module="web", cause=drained),
+        event(3, 95, "module.share", module="web", cause="the module is PRIM (Transient)", serves=False),
+    ]
+    draft = hear("node1", before)[0].drafts[0]
+
+    def desk() -> StoryDesk:
+        return StoryDesk(farms.config(tmp_path), MagicMock(), MagicMock())
+
+    async def follow(one: StoryDesk) -> None:
+        one._follow = AsyncMock()  # type: ignore[method-assign]
+        await one.run()
+
+    first, second = desk(), desk()
+    first._after = 3
+    first._book.take_up([draft])
+    asyncio.run(follow(first))
+    second._take_up()
+    assert (second._book.drafts, second._after) == ((draft,), 3)
+    assert not desk()._book.drafts
+
+    moments = moments_of("node1", [*before, event(9, 9000, "server.started")], NAMES)
+    text = "web on node1 was handed over to its other node, because node1 was rebooted."
+    assert tell(draft, moments).text == text
+
+
+def test_durations_and_lists_are_as_people_say_them() -> None:
+    assert [span(ms) for ms in (0.2, 12, 480, 4321, 61_000, 240_000, 16_560_000)] == [
+        "1 ms",
+        "12 ms",
+        "0.48 s",
+        "4.3 s",
+        "61 s",
+        "4 min",
+        "4.6 h",
+    ]
+    assert listed(["a"]) == "a"
+    assert listed(["a", "b", "c"]) == "a, b and c"
+
+
+STORY = cast(
+    StoryData, {"id": "node1-7", "at": "2026-12-17T03:12:07.000Z", "text": "web moved. Well again.", "rows": []}
+)
+
+
+async def _take(port_of: asyncio.Future[int], said: list[bytes], answers: Mapping[bytes, bytes]) -> None:
+    """A server that takes lines, and says of each what `answers` has for its first word."""
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.write(answers.get(b"", b""))
+        body = False
+        while line := await reader.readline():
+            said.append(line)
+            if body and line != b".\r\n":
+                continue
+            word = line.split()[0] if line.split() else line
+            body = word == b"DATA"
+            writer.write(answers.get(word, b""))
+        writer.close()
+
+    server = await asyncio.start_server(serve, "127.0.0.1", 0)
+    port_of.set_result(server.sockets[0].getsockname()[1])
+    async with server:
+        await server.serve_forever()
+
+
+def test_mail_and_webhook_say_the_same_and_one_failure_keeps_nobody_from_the_rest() -> None:
+    smtp = {b"": b"220 mail\r\n", b"ehlo": b"250 mail\r\n", b"mail": b"250 ok\r\n", b"rcpt": b"250 ok\r\n"}
+    smtp |= {b"data": b"354 go\r\n", b"DATA": b"354 go\r\n", b".": b"250 taken\r\n", b"QUIT": b"221 bye\r\n"}
+    smtp |= {word.upper(): answer for word, answer in smtp.items()}
+
+    async def run() -> tuple[list[bytes], list[bytes], list[str]]:
+        mails: list[bytes] = []
+        posts: list[bytes] = []
+        ports = [asyncio.get_running_loop().create_future() for _ in range(2)]
+        tasks = [
+            asyncio.create_task(_take(ports[0], mails, smtp)),
+            asyncio.create_task(_take(ports[1], posts, {b"\r\n": b"HTTP/1.1 204 No Content\r\n\r\n"})),
+        ]
+        mail, web = [await port for port in ports]
+        notify = Notify(
+            mail=("ops@example.com",),
+            smtp=("127.0.0.1", mail),
+            webhooks=("http://127.0.0.1:1/secret", f"http://127.0.0.1:{web}/hook?key=1"),
+        )
+        failed = await asyncio.to_thread(lambda: [str(error) for error in send(notify, "shop", STORY)])
+        for task in tasks:
+            task.cancel()
+        return mails, posts, failed
+
+    mails, posts, failed = asyncio.run(run())
+
+    assert b"Subject: [shop] web moved\r\n" in mails
+    assert b"web moved. Well again.\r\n" in mails
+    assert posts[0] == b"POST /hook?key=1 HTTP/1.1\r\n"
+    assert b'"text": "shop: web moved. Well again."' in posts[-1] or len(posts) > 3
+    assert len(failed) == 1
+    assert "secret" not in failed[0]
+
+
+def test_a_cause_of_several_lines_is_no_header_of_the_mail() -> None:
+    """A script's last words stand in the story."""
+    notify = Notify(mail=("ops@example.com",), smtp=("127.0.0.1", 1), webhooks=())
+    story = cast(StoryData, {**STORY, "text": "web moved because: no\r\nBcc: evil@example.com"})
+
+    assert ["could not be sent" in str(error) for error in send(notify, "shop", story)] == [True]
+
+
+def test_an_unfit_nodes_story_promises_no_longest_wait() -> None:
+    """A node believes in a lost route only after 5 s, and the others count from its report."""
+    events = lost(0, cut=0)
+    events[1]["data"]["unfit"] = True
+    book, moments = hear("node2", events)
+
+    text = tell(book.drafts[0], moments).text
+
+    assert "waited up to" not in text
+    assert text.endswith("Clients may have waited for some seconds before, until the fault was noticed.")
+
+
+@pytest.mark.parametrize(
+    "first",
+    [
+        event(1, 0, "mirror.process.lost", mirror="web", cause="it ended", unwatched=True),
+        event(1, 0, "mirror.process.hangs", mirror="web", cause="it does not answer"),
+    ],
+)
+def test_an_outage_whose_beginning_no_farmd_saw_is_told_as_a_lower_bound(first: EventData) -> None:
+    book, moments = hear("node1", [first, event(2, 20, "mirror.process.lost", mirror="web", cause="x"), *KILLED])
+    assert "It was healthy again after at least " in tell(book.drafts[0], moments).text
+    book, theirs = hear("node2", TAKEN_AGAIN)
+    told = tell(book.drafts[0], [*moments[:4], *theirs])
+    assert told.text.endswith(f"node1 gave it up: {first['data']['cause']}. Clients waited at least 6.9 s.")
+
+
+def test_failures_that_follow_each_other_within_seconds_are_all_in_the_story() -> None:
+    events = []
+    for at_ms in (0, 3300, 6600):
+        events += [
+            event(1, at_ms, "mirror.process.lost", mirror="web", cause="its mirror ended"),
+            event(2, at_ms + 100, "module.share", module="web", cause="nginx ended", serves=False),
+            event(3, at_ms + 3000, "module.share", module="web", serves=True),
+        ]
+    stop = [event(4, 9900, "module.stop_requested", module="web"), event(5, 9910, "module.share", **events[1]["data"])]
+    for heard in (events, [*events, *stop]):
+        book, moments = hear("node1", heard)
+        (draft,) = book.drafts
+        assert tell(draft, moments).text.endswith(" It failed 3 times in all, later because its mirror ended.")
+
+
+def test_a_handover_that_the_other_node_asks_for_is_no_order_and_counts_from_the_failure() -> None:
+    own = [
+        event(1, 540, "engine.lost"),
+        event(2, 3300, "module.swap_requested", module="web", by="farmd on node2", cause="node1 was not in the farm"),
+        event(3, 3350, "module.share", module="web", cause="the module is PRIM (Transient)", serves=False),
+    ]
+    book, moments = hear("node1", own)
+    (draft,) = (one for one in book.drafts if one.module)
+    failure = moments_of("node2", lost(0), NAMES)
+    serves = moments_of("node2", [event(20, 4230, "module.share", module="web", serves=True)], NAMES)
+
+    assert not draft.ordered
+    handed = "web on node1 was handed over to its other node, because"
+    text = tell(draft, sorted([*moments, *failure, *serves], key=lambda one: one.at_ms)).text
+    assert text == f"{handed} the membership engine of node1 ended. Clients waited 3.7 s."
+    text = tell(draft, [*moments, *serves]).text
+    assert text == f"{handed} node1 was not in the farm. Clients waited at least 0.93 s."
+
+
+def test_an_event_that_farmd_hears_late_has_its_own_time_in_a_story() -> None:
+    late = [event(1, 20_000, "lease.lost", at=event(0, 1000, "")["at"])]
+    late.append(event(2, 20_001, "lease.regained", at=event(0, 8000, "")["at"]))
+    book, moments = hear("node1", late)
+    assert tell(book.drafts[0], moments).text.endswith("so it served nobody for 7 s.")
+    assert not list(book.due(utc_ms(late[0]["at"]) + QUIET_MS - 1)), "what the new farmd does about it is still to come"
+
+
+@pytest.mark.parametrize(("went", "came"), [("member.failed", "member.joined"), ("member.drained", "member.ready")])
+def test_a_later_reboot_does_not_rewrite_a_story(tmp_path: Path, went: str, came: str) -> None:
+    events = [event(n, n * 9000, kind, member=1) for n, kind in enumerate([went, came, "member.left", "member.joined"])]
+    daemon = MagicMock()
+    daemon.events.since.return_value = events[:1]
+    desk = StoryDesk(farms.config(tmp_path), daemon, MagicMock())
+    told: StoryData = {**STORY, "id": "node1-0", "about": "node2", "nodes": ["node2"], "silent": ["node2"]}
+    told["ordered"] = False
+    desk._keep(told)
+    for heard, times in ((events[:2], 1), (events, 0)):
+        desk._compose = compose = AsyncMock(return_value=told)  # type: ignore[method-assign]
+        daemon.events.during.return_value = heard
+        asyncio.run(desk._hear_late("node2"))
+        assert compose.await_count == times
+
+
+@pytest.mark.parametrize(
+    "waits",
+    [
+        event(20, 1200, "module.refused", "db cannot take over: this copy is stale", module="db"),
+        event(20, 1200, "mirror.no-primary", mirror="db"),
+    ],
+)
+def test_a_lost_nodes_story_tells_of_no_takeover_while_its_database_waits(waits: EventData) -> None:
+    book, moments = hear("node2", [*lost(0, cut=1), waits])
+    assert tell(book.drafts[0], moments).text.startswith("node1 fell silent. No other server took db over by itself.")
+    moments += moments_of("node2", [event(21, 1300, "mirror.primary", mirror="db")], NAMES)
+    assert "took its clients over" in tell(book.drafts[0], moments).text
+    moments += moments_of("node2", [event(22, 1301, "module.prim_requested", module="db")], NAMES)
+    assert "No other server took db over by itself" in tell(book.drafts[0], moments).text
+
+
+def test_the_story_of_a_node_that_has_become_the_standby_awaits_no_start() -> None:
+    book, _ = hear("node1", [event(1, 0, "module.wait", module="db"), event(2, 900, "module.standby", module="db")])
+    assert [draft.awaits for draft in book.drafts] == [""]
+
+
+def test_a_takeover_right_after_a_standby_drill_has_a_story_of_its_own() -> None:
+    book, kinds = StoryBook("node2"), ["module.trial_requested", "module.takes_over"]
+    for number, kind in enumerate(kinds):
+        book.hear(number, Moment("node2", number, kind, "", {"module": "db"}))
+    assert [draft.kind for draft in book.drafts] == kinds

@@ -1,0 +1,508 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The house rules that a reader cannot check by eye: who imports whom, how long a module is, what a text may say."""
+
+from __future__ import annotations
+
+import ast
+import os
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from dataclasses import fields
+from functools import cache
+from pathlib import Path
+
+import pytest
+
+from farmd.config.farm.values import ApplicationsConfig, ClusterConfig, FarmConfig
+from tests import diagrams
+
+ROOT = Path(__file__).parents[2]
+
+COMMON = {"model", "base", "config"}
+"""Rooms that every room may import; among themselves they go by this order."""
+
+MAY_IMPORT: dict[str, set[str]] = {
+    "model": set(),
+    "base": {"model"},
+    "config": {"model", "base"},
+    "client": COMMON,
+    "filter": COMMON,
+    "host": COMMON,
+    "cluster.protocol": COMMON,
+    "cluster.engine": COMMON | {"filter", "host", "cluster.protocol"},
+    "mirror.protocol": COMMON,
+    "mirror.connection": COMMON | {"mirror.protocol"},
+    "mirror.datapath": COMMON | {"mirror.protocol"},
+    "mirror.activitylog": COMMON | {"mirror.protocol", "mirror.datapath"},
+    "mirror.resync": COMMON | {"mirror.protocol", "mirror.connection", "mirror.datapath", "mirror.activitylog"},
+    "mirror.node": COMMON
+    | {"mirror.protocol", "mirror.connection", "mirror.datapath", "mirror.activitylog", "mirror.resync", "registers"},
+    "checks": COMMON | {"host"},
+    "modules": COMMON | {"host", "checks"},
+    "access": COMMON,
+    "stories": COMMON,
+    "metrics": COMMON | {"client"},
+    "revisions": COMMON,
+    "registers": COMMON | {"cluster.protocol", "mirror.protocol", "mirror.connection"},
+    "joining": COMMON | {"client", "host", "revisions"},
+    "console": COMMON | {"client", "joining"},
+    "web": COMMON | {"client", "joining", "revisions", "console"},
+    "daemon": COMMON
+    | {
+        "access",
+        "client",
+        "revisions",
+        "registers",
+        "joining",
+        "filter",
+        "host",
+        "cluster.protocol",
+        "cluster.engine",
+        "metrics",
+        "mirror.connection",
+        "mirror.datapath",
+        "modules",
+        "stories",
+    },
+    # A frozen daemon cannot say how its lease stands, so the lab also looks at what is pinned.
+    "lab": COMMON | {"client", "host", "filter", "joining", "revisions"},
+    "doctor": COMMON | {"client", "host", "filter"},
+    "trace": COMMON | {"client", "host", "filter"},
+    "cli": COMMON
+    | {"access", "revisions", "joining", "client", "lab", "doctor", "mirror.connection", "mirror.datapath"},
+}
+"""Which rooms a room may import besides itself. `client` is the module that speaks the daemon's API."""
+
+UNCALLED = {
+    "check_invariants": "the simulators look into the shipped core with it",
+}
+"""Public functions without a caller in the product, and why they are there."""
+
+ONLY_IN = {"tomllib": "farmd/config/toml_text.py", "uvicorn": "farmd/base/net/httpd.py"}
+"""Libraries that only one module may import: there is one reader of configuration, and one HTTP server."""
+ONLY_CALLED_IN = {
+    "CDLL(": "farmd/base/libc.py",
+    "SSLContext(": "farmd/base/net/tls.py",
+    ".isoformat(": "farmd/base/clock.py",
+}
+"""The same for calls: there is one way to libc, one set of TLS settings, and one way to write a moment."""
+
+TABLE = "TRANSITIONS"
+"""How the name of a state machine's table ends. Tests hold the code to it, so the product need not read it."""
+NO_ROOM = {"README.md", "failures.md", "processes.md"}
+"""Design pages that describe no single room."""
+DESIGN = ROOT / "docs/design"
+
+MAX_LINES = 420
+MAX_FUNCTION_LINES = 48
+"""About 40 and some grace, docstring not counted."""
+HEAVY = {
+    "prometheus_client",
+    "pyroute2",
+    "scapy",
+    "pydantic",
+    "cryptography",
+    "starlette",
+    "uvicorn",
+    "spanned_toml",
+    "hypothesis",
+}
+LIGHT_MODULES = [
+    "farmd.cli.main",
+    "farmd.config.farm.reader",
+    "farmd.host.vips.setup",
+    "farmd.host.net.sockets",
+    "farmd.host.frames.gateway",
+]
+"""Modules that must import quickly: nothing of HEAVY at import time."""
+SPDX = {
+    ".py": "# SPDX-License-Identifier: Apache-2.0",
+    ".c": "// SPDX-License-Identifier:",
+    ".h": "// SPDX-License-Identifier:",
+    "Makefile": "# SPDX-License-Identifier: Apache-2.0",
+    ".toml": "# SPDX-License-Identifier: Apache-2.0",
+}
+FORBIDDEN = {
+    "unfinished work": re.compile(r"\b(TO" r"DO|FIX" r"ME|XXX|HACK)\b"),
+    "a path of one machine": re.compile(r"(?<![\w.])/(work|root|home/\w+)/"),
+    "the host of a package index": re.compile(r"\b(pypi\.org|pythonhosted|index-url)\b"),
+    "a text that is not in the repository": re.compile(r"\b(DESIGN(\.md| \d)|design text)\b|\.\./shared/"),
+    "a test that is switched off": re.compile(r"pytest\.(skip|importorskip|xfail|mark\.(skip|skipif|xfail))\b"),
+}
+
+
+def _files() -> list[Path]:
+    """Every text file of the project, as git sees it; without git, as the folder has it."""
+    listed = subprocess.run(
+        ["git", "-c", f"safe.directory={ROOT}", "ls-files", "--cached", "--others", "--exclude-standard"],
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    if listed.returncode == 0:
+        found = [ROOT / line for line in listed.stdout.splitlines()]
+    else:
+        found = [
+            Path(folder) / name
+            for folder, folders, names in os.walk(ROOT)
+            if not folders.__setitem__(
+                slice(None), [each for each in folders if not each.startswith((".venv", ".git"))]
+            )
+            for name in names
+        ]
+    return [path for path in found if path.is_file() and path.suffix not in {".so", ".o", ".pyc", ".png"}]
+
+
+FILES = _files()
+PACKAGE = [path for path in FILES if path.suffix == ".py" and path.is_relative_to(ROOT / "farmd")]
+TREES = {path: ast.parse(path.read_text(), str(path)) for path in PACKAGE}
+NODES = {path: list(ast.walk(tree)) for path, tree in TREES.items()}
+
+
+def _room(module: str) -> str | None:
+    """`host` for `farmd.host.vips.setup`, `mirror.node` for `farmd.mirror.node.agent`; None for what has no room."""
+    parts = module.split(".")
+    if parts[0] != "farmd":
+        return None
+    return next((room for room in (".".join(parts[1:3]), ".".join(parts[1:2])) if room in MAY_IMPORT), None)
+
+
+def _imports(path: Path) -> Iterator[tuple[str, int]]:
+    """Every module that is imported anywhere in a file, and the line."""
+    for node in NODES[path]:
+        if isinstance(node, ast.Import):
+            yield from ((alias.name, node.lineno) for alias in node.names)
+        elif isinstance(node, ast.ImportFrom) and node.module and node.level == 0:
+            # `from farmd import net` names the room among the names.
+            yield from ((f"{node.module}.{alias.name}", node.lineno) for alias in node.names)
+
+
+def _shown(path: Path) -> str:
+    return str(path.relative_to(ROOT))
+
+
+def test_rooms_import_only_what_the_house_allows() -> None:
+    wrong = []
+    for path in PACKAGE:
+        here = _room(".".join(path.relative_to(ROOT).with_suffix("").parts))
+        if here is None:
+            continue
+        for module, line in _imports(path):
+            there = _room(module)
+            if there not in {None, here} | MAY_IMPORT[here]:
+                wrong.append(f"{_shown(path)}:{line}: {here} imports {module}")
+
+    assert wrong == []
+
+
+@pytest.mark.parametrize("library", ONLY_IN)
+def test_only_one_module_imports(library: str) -> None:
+    users = {_shown(path) for path in PACKAGE for module, _ in _imports(path) if module.split(".")[0] == library}
+
+    assert users == {ONLY_IN[library]}
+
+
+def test_the_cluster_and_its_applications_are_apart_in_the_configuration() -> None:
+    cluster, applications, both = (
+        {field.name for field in fields(each)} for each in (ClusterConfig, ApplicationsConfig, FarmConfig)
+    )
+
+    assert cluster >= {"members", "voters", "timing", "delivery", "interfaces"}
+    assert applications >= {"modules", "vips", "rules", "groups"}
+    assert not cluster & applications
+    assert both == cluster | applications
+
+
+def test_every_room_is_in_the_plan() -> None:
+    modules = {".".join(path.relative_to(ROOT).with_suffix("").parts) for path in PACKAGE}
+
+    assert {module for module in modules if _room(module) is None and not module.endswith("__init__")} == set()
+    assert set(MAY_IMPORT) - {_room(module) for module in modules} == set()
+
+
+def test_modules_are_short() -> None:
+    lines = {_shown(path): len(path.read_text().splitlines()) for path in PACKAGE}
+
+    assert {name: count for name, count in lines.items() if count > MAX_LINES} == {}
+
+
+def _types(path: Path) -> Iterator[tuple[str, int]]:
+    """The classes and type aliases of a file, with their lines. An alias is a global that is named like a class."""
+    yield from ((node.name, node.lineno) for node in NODES[path] if isinstance(node, ast.ClassDef))
+    for node in TREES[path].body:
+        if isinstance(node, ast.Assign | ast.AnnAssign) and "TypeVar(" not in ast.unparse(node):
+            yield from ((name, node.lineno) for name in _made_by(node) if re.match(r"_?[A-Z]\w*[a-z]", name))
+
+
+def test_names_of_classes_and_type_aliases_are_unique() -> None:
+    """A search for a name, or a line of a stack trace, leads to one type."""
+    homes: dict[str, list[str]] = {}
+    for path in PACKAGE:
+        for name, line in _types(path):
+            homes.setdefault(name, []).append(f"{_shown(path)}:{line}")
+
+    assert homes.keys() >= {"FarmConfig", "NodeId", "MakeFiles"}, "the search finds each kind of type"
+    assert {name: places for name, places in homes.items() if len(places) > 1} == {}
+
+
+def _functions(path: Path) -> Iterator[tuple[ast.ClassDef | None, ast.FunctionDef | ast.AsyncFunctionDef]]:
+    """Functions of a module, and methods with their class."""
+    classes = [node for node in NODES[path] if isinstance(node, ast.ClassDef)]
+    for holder, body in ((None, TREES[path].body), *((each, each.body) for each in classes)):
+        for node in body:
+            if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+                yield holder, node
+
+
+@cache
+def _used_in_the_product() -> set[str]:
+    """Every name that the package reads, also in annotations that are text."""
+    return {
+        node.id if isinstance(node, ast.Name) else node.attr
+        for path in PACKAGE
+        for node in NODES[path]
+        if isinstance(node, ast.Name | ast.Attribute) and isinstance(node.ctx, ast.Load)
+    }
+
+
+@cache
+def _read_elsewhere() -> set[tuple[str, str]]:
+    """(module, name) of all that one module reads of another: by `from module import name`, or as `module.name`."""
+    found = set()
+    for path in PACKAGE:
+        imports = [node for node in NODES[path] if isinstance(node, ast.ImportFrom)]
+        found |= {(str(node.module).rpartition(".")[2], name.name) for node in imports for name in node.names}
+        called = {name.asname: name.name for node in imports for name in node.names if name.asname}
+        found |= {
+            (called.get(node.value.id, node.value.id), node.attr)
+            for node in NODES[path]
+            if isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name)
+        }
+    return found
+
+
+def _is_called(path: Path, function: str) -> bool:
+    """Whether the product reads this function of the module at `path`, and not just another one of the same name."""
+    here = any(isinstance(node, ast.Name) and node.id == function for node in NODES[path])
+    return here or (path.stem, function) in _read_elsewhere()
+
+
+def test_every_public_function_has_a_caller_in_the_product() -> None:
+    """What only tests call lives in `tests/`. The lab is a tool of theirs."""
+    used = _used_in_the_product()
+    foreign = {"asyncio.Protocol", "H11Protocol", "logging.Handler"}  # Their methods are called by libraries.
+    unused = [
+        f"{_shown(path)}:{function.lineno} {function.name}"
+        for path in PACKAGE
+        if not path.is_relative_to(ROOT / "farmd/lab")
+        for holder, function in _functions(path)
+        if not function.name.startswith("_") and function.name not in UNCALLED
+        if not (_is_called(path, function.name) if holder is None else function.name in used)
+        if not function.decorator_list or holder is not None
+        if holder is None or not foreign & {ast.unparse(base) for base in holder.bases}
+    ]
+
+    assert unused == []
+
+
+def test_the_product_uses_every_class_and_constant_that_it_has() -> None:
+    used = _used_in_the_product()
+    unused = [
+        f"{_shown(path)}:{node.lineno} {name}"
+        for path in PACKAGE
+        if not path.is_relative_to(ROOT / "farmd/lab")
+        for node in TREES[path].body
+        for name in _made_by(node)
+        if name not in used and not name.startswith("_") and not name.endswith(TABLE)
+    ]
+
+    assert unused == []
+
+
+def _made_by(node: ast.stmt) -> list[str]:
+    """The names of classes and constants that a line of a module makes."""
+    if isinstance(node, ast.ClassDef):
+        return [node.name]
+    targets = node.targets if isinstance(node, ast.Assign) else [node.target] if isinstance(node, ast.AnnAssign) else []
+    return [name.id for target in targets for name in ast.walk(target) if isinstance(name, ast.Name)]
+
+
+def test_functions_are_short() -> None:
+    long = {}
+    for path in PACKAGE:
+        for node in NODES[path]:
+            if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+                start = node.body[1 if ast.get_docstring(node) and len(node.body) > 1 else 0].lineno
+                count = (node.end_lineno or start) - start + 1
+                if count > MAX_FUNCTION_LINES:
+                    long[f"{_shown(path)}:{node.lineno} {node.name}"] = count
+
+    assert long == {}
+
+
+@pytest.mark.parametrize("module", [name for name in LIGHT_MODULES if (ROOT / f"{name.replace('.', '/')}.py").exists()])
+def test_light_modules_import_nothing_heavy(module: str) -> None:
+    code = f"import {module}, sys; print(*sorted({{name.split('.')[0] for name in sys.modules}}))"
+    loaded = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
+
+    assert HEAVY & set(loaded.stdout.split()) == set()
+
+
+def test_every_source_file_names_its_licence_first() -> None:
+    wrong = []
+    for path in FILES:
+        expected = SPDX.get(path.suffix) or SPDX.get(path.name)
+        if expected is None or path.name == "pyproject.toml":
+            continue
+        first = next((line for line in path.read_text().splitlines() if not line.startswith("#!")), "")
+        if first and not first.startswith(expected):
+            wrong.append(_shown(path))
+
+    assert wrong == []
+
+
+def test_kernel_code_may_be_loaded() -> None:
+    """The kernel gives its GPL-only helpers to nobody else."""
+    sources = [path for path in FILES if path.parent == ROOT / "ebpf" and path.suffix in {".c", ".h"}]
+    expected = "// SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)"
+
+    assert [_shown(path) for path in sources if not path.read_text().startswith(expected)] == []
+
+
+@pytest.mark.parametrize("call", ONLY_CALLED_IN)
+def test_only_one_module_calls(call: str) -> None:
+    callers = [str(_shown(path)) for path in (ROOT / "farmd").rglob("*.py") if call in path.read_text()]
+
+    assert callers == [ONLY_CALLED_IN[call]]
+
+
+@pytest.mark.parametrize("what", FORBIDDEN)
+def test_no_file_has(what: str) -> None:
+    found = [
+        f"{_shown(path)}:{number}: {line.strip()}"
+        for path in FILES
+        if path != Path(__file__)
+        for number, line in enumerate(path.read_text(errors="replace").splitlines(), start=1)
+        if FORBIDDEN[what].search(line)
+    ]
+
+    assert found == []
+
+
+@cache
+def _design_pages() -> dict[str, str]:
+    """The name of each room's design page, as the table of rooms in ARCHITECTURE.md links it."""
+    row = re.compile(r"(?m)^\| \[`farmd/([\w/]+?)(?:/|\.py)`\]\(docs/design/([\w-]+\.md)\)")
+    return {path.replace("/", "."): page for path, page in row.findall((ROOT / "ARCHITECTURE.md").read_text())}
+
+
+def test_each_room_has_a_design_page_of_its_own() -> None:
+    pages = _design_pages()
+    listed = re.findall(r"(?m)^\| `([\w.]+)` \| \[.+?\]\((.+?)\)", (DESIGN / "README.md").read_text())
+
+    assert sorted(pages) == sorted(MAY_IMPORT)
+    assert sorted(pages.values()) == sorted({path.name for path in DESIGN.glob("*.md")} - NO_ROOM)
+    assert listed == list(pages.items())
+
+
+def test_each_state_diagram_is_drawn_from_a_table_as_that_is_now() -> None:
+    pages = {_shown(path): path.read_text() for path in diagrams.PAGES}
+    by_hand = [name for name, text in pages.items() if text.count("stateDiagram") != len(diagrams.BLOCK.findall(text))]
+
+    assert by_hand == []
+    assert [name for name, text in pages.items() if diagrams.redrawn(text) != text] == [], "run `make diagrams`"
+
+
+def test_each_table_of_transitions_is_on_the_page_of_its_room() -> None:
+    tables = {
+        (".".join(path.relative_to(ROOT).with_suffix("").parts), name)
+        for path in PACKAGE
+        for node in TREES[path].body
+        for name in _made_by(node)
+        if name.endswith(TABLE)
+    }
+    drawn = {
+        (room, module, name)
+        for room, page in _design_pages().items()
+        for _, module, name in diagrams.BLOCK.findall((DESIGN / page).read_text())
+    }
+
+    assert drawn == {(_room(module), module, name) for module, name in tables}
+
+
+@pytest.mark.parametrize("room", MAY_IMPORT)
+def test_a_design_page_has_terms_invariant_failures_and_roads_not_taken(room: str) -> None:
+    text = (DESIGN / _design_pages()[room]).read_text()
+    terms, invariant, _ = text.partition("\n## ")[0].partition("**Always true:**")
+    failures, roads = (
+        text.partition(f"\n## {title}\n")[2].partition("\n## ")[0]
+        for title in ("When something fails", "Roads not taken")
+    )
+
+    assert re.search(r"\n- .*\*\*[\w`]", terms)
+    assert invariant
+    assert "\n|---" in failures
+    assert "\n- " in roads
+    assert "stateDiagram" in text or re.search(r"(no|state)\sdiagram", text), "draw its states, or say why not"
+
+
+def _anchors(page: Path) -> set[str]:
+    """The names by which links reach the headings of a page."""
+    headings = re.findall(r"(?m)^#+ (.+)", page.read_text())
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+def test_each_link_between_documents_leads_to_a_file_and_a_heading() -> None:
+    wrong = []
+    for page in (path for path in FILES if path.suffix == ".md"):
+        for file, anchor in re.findall(r"\]\(([^\s:#)]*)(?:#([^\s)]+))?\)", page.read_text()):
+            target = page.parent / file if file else page
+            if not target.exists() or (anchor and anchor not in _anchors(target)):
+                wrong.append(f"{_shown(page)}: {file}#{anchor}")
+
+    assert wrong == []
+
+
+def test_the_licence_is_the_whole_standard_text() -> None:
+    text = (ROOT / "LICENSE").read_text()
+
+    assert "Version 2.0, January 2004" in text
+    assert "END OF TERMS AND CONDITIONS" in text
+    assert len(text.splitlines()) == 202
+
+
+@pytest.mark.parametrize("script", [".ci/run", ".ci/setup"])
+def test_scripts_are_executable_and_stop_at_the_first_error(script: str) -> None:
+    path = ROOT / script
+
+    assert os.access(path, os.X_OK)
+    assert "\nset -euo pipefail\n" in path.read_text()
+    subprocess.run(["bash", "-n", str(path)], check=True)
+
+
+def _python_calls(path: Path) -> list[list[str]]:
+    """For each place where a file starts Python, the words that follow the interpreter."""
+    if path in NODES:
+        lists = [node.elts for node in NODES[path] if isinstance(node, ast.List | ast.Tuple)]
+        commands = [[ast.unparse(word).strip("'") for word in words] for words in lists]
+        return [words[words.index("sys.executable") + 1 :] for words in commands if "sys.executable" in words]
+    lines = [line for line in path.read_text(errors="replace").splitlines() if not line.lstrip().startswith("#")]
+    return [call.split() for line in lines for call in re.findall(r"(?i)python[\d.]*\}?\"?( +-.*)", line)]
+
+
+def test_processes_of_ours_take_no_code_from_the_current_folder() -> None:
+    """`python -m` and `-c` look there first, and farmctl is run as root from anywhere. `-P` or `-I` forbids that."""
+    shipped = (ROOT / "farmd", ROOT / "packaging/bin", ROOT / "packaging/debian")
+    files = [path for path in FILES if any(map(path.is_relative_to, shipped)) and path.suffix != ".md"]
+    calls = [(_shown(path), words) for path in files for words in _python_calls(path)]
+
+    assert [(name, words) for name, words in calls if words[:1] not in (["-P"], ["-I"])] == []
+    assert {name for name, _ in calls} >= {
+        "farmd/host/launch.py",
+        "farmd/modules/commands/safekit",
+        "packaging/bin/farmctl",
+        "packaging/debian/farmd.farm-engine.service",
+    }, "the search finds each kind of call"

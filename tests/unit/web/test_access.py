@@ -1,0 +1,277 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Who asks farmd from the network, and what he may do: passes, roles, and farm-web before the real API."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import contextvars
+import json
+import socket
+import ssl
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from farmd.access import accounts, authenticator, passes, secrets
+from farmd.access.accounts import Account
+from farmd.access.authenticator import Authenticator
+from farmd.access.passes import LoginSession
+from farmd.access.tries import FREE, WAIT_S, LoginTries
+from farmd.base.errors import BadRequest, NotPermitted, Refused
+from farmd.base.net import httpd
+from farmd.base.net.http_client import exchange
+from farmd.base.net.httpd import ClientLimits, HttpServer
+from farmd.client import network_socket
+from farmd.config.farm.keyring import KeyRing
+from farmd.daemon.admin.certificate import ServerCertificate
+from farmd.daemon.api import server as api
+from farmd.daemon.runtime.attribution import given
+from farmd.daemon.runtime.events import EventLog
+from farmd.joining import certificates, founding
+from farmd.joining.founding import NAMED, NAMED_KEY
+from farmd.model.callers import AccessRole, Caller
+from farmd.web.__main__ import build
+from farmd.web.certificate import ShownCertificates
+from farmd.web.forwarding import Farmd
+from tests.unit.console.test_site import send
+from tests.unit.fake_farmd import FakeFarmd
+from tests.unit.farms import config
+
+RING = KeyRing.new()
+OPS = Caller("ops", AccessRole.CONTROL)
+NOW_S = 1_800_000_000.0
+
+Ask = Callable[..., Awaitable[tuple[int, dict[str, Any]]]]
+
+
+def test_a_pass_is_believed_by_every_node_with_the_key_whichever_is_active() -> None:
+    second = KeyRing(dict(RING.keys) | {2: b"x" * 32}, 2, RING.hash_key)
+
+    assert passes.read(second, passes.issue(RING, OPS, NOW_S, "x"), NOW_S + 600) == (OPS, "x")
+    assert passes.read(second, passes.issue(second, OPS, NOW_S, "x"), NOW_S - 600) == (OPS, "x")
+
+
+def test_a_pass_that_is_forged_old_or_of_another_cluster_is_refused() -> None:
+    good = passes.issue(RING, OPS, NOW_S, "x")
+    admin = passes.issue(KeyRing.new(), Caller("ops", AccessRole.ADMIN), NOW_S, "x")
+
+    for wrong in ("", ".", "x", good[:-6], admin, f"{admin.partition('.')[0]}.{good.partition('.')[2]}", "é.é"):
+        with pytest.raises(NotPermitted, match="cluster's key"):
+            passes.read(RING, wrong, NOW_S)
+    with pytest.raises(NotPermitted, match="h old"):
+        passes.read(RING, good, NOW_S + passes.VALID_S + 1)
+
+
+def account(name: str, role: AccessRole, password: str = "correct horse") -> Account:
+    return Account(name, role, secrets.of_password(password), 1)
+
+
+def test_passwords_and_tokens_are_known_again_and_nothing_else_is() -> None:
+    kept = secrets.of_password("correct horse")
+    token, kept_token = secrets.new_token()
+
+    assert secrets.is_password("correct horse", kept)
+    assert not secrets.is_password("correct hors", kept)
+    assert not secrets.is_password("", None)
+    assert not secrets.is_password(token, kept_token)
+    assert secrets.is_token(token, kept_token)
+    assert not secrets.is_token(token, kept)
+    with pytest.raises(BadRequest, match="less than"):
+        secrets.of_password("horse")
+
+
+def test_a_session_ends_when_idle_after_a_day_and_with_another_password() -> None:
+    ops, screen = account("ops", AccessRole.CONTROL), account("screen", AccessRole.MONITOR)
+    known = {"ops": ops, "screen": screen}
+    text = passes.session_text(RING, ops, LoginSession("ops", 1000, 2000))
+    wall = passes.session_text(RING, screen, LoginSession("screen", 1000, 1000))
+
+    assert passes.read_session(RING, known, text, 2000 + passes.IDLE_S)[0] == ops
+    assert passes.read_session(RING, known, wall, 1000 + 7 * 86400)[0] == screen
+    used = passes.session_text(RING, ops, LoginSession("ops", 1000, 1000 + passes.SESSION_S))
+    changed = known | {"ops": account("ops", AccessRole.CONTROL, "battery staple")}
+    gone = known | {"ops": replace(ops, role=AccessRole.NOBODY)}
+    for who, shown, now_s, why in (
+        (known, text, 2001 + passes.IDLE_S, "30 minutes"),
+        (known, used, 1001 + passes.SESSION_S, "has expired"),
+        (changed, text, 2000, "not valid any more"),
+        (gone, text, 2000, "not valid any more"),
+        (known, "x", 2000, "not valid any more"),
+        (known, passes.issue(RING, OPS, 2000, "x"), 2000, "not valid any more"),
+    ):
+        with pytest.raises(NotPermitted, match=why):
+            passes.read_session(RING, who, shown, now_s)
+
+
+def test_changes_on_two_nodes_that_do_not_hear_each_other_are_both_kept() -> None:
+    start = {"ops": Account("ops", AccessRole.ADMIN, "x", 1), "old": Account("old", AccessRole.MONITOR, "x", 1)}
+    one = accounts.changed(start, "new", AccessRole.CONTROL, "y")
+    other = accounts.removed(start, "old")
+
+    both = accounts.merged(one, other)
+    assert both == accounts.merged(other, one) == accounts.merged(both, start)
+    assert [name for name, who in both.items() if who.is_there] == ["new", "ops"]
+    assert accounts.parse(accounts.render(both)) == both
+
+
+def test_changes_on_a_node_that_was_cut_off_bring_no_removed_account_back() -> None:
+    here = {"old": Account("old", AccessRole.MONITOR, "x", 1)}
+    for _ in range(2):  # An account that was added anew is removed for good, too.
+        gone, cut_off = accounts.removed(here, "old"), here
+        for secret in "abc":
+            cut_off = accounts.changed(cut_off, "old", AccessRole.CONTROL, secret)
+        assert accounts.merged(gone, cut_off) == accounts.merged(cut_off, gone) == gone
+
+        here = accounts.changed(gone, "old", AccessRole.MONITOR, "new")
+        assert accounts.merged(gone, here) == accounts.merged(cut_off, here) == here
+
+
+def test_the_last_admin_stays() -> None:
+    start = {"ops": Account("ops", AccessRole.ADMIN, "x", 1)}
+
+    with pytest.raises(Refused, match="nobody would be an admin"):
+        accounts.removed(start, "ops")
+    with pytest.raises(Refused, match="nobody would be an admin"):
+        accounts.changed(start, "ops", AccessRole.CONTROL, None)
+
+
+def test_who_guesses_has_to_wait_and_others_have_not() -> None:
+    tries = LoginTries()
+    for _ in range(FREE):
+        tries.check("192.0.2.1", 100)
+        tries.wrong("192.0.2.1", 100)
+
+    with pytest.raises(NotPermitted, match="Wait 50 s"):
+        tries.check("192.0.2.1", 110)
+    tries.check("192.0.2.2", 110)
+    tries.check("192.0.2.1", 100 + WAIT_S)
+
+
+def test_events_of_an_order_name_its_giver_and_later_ones_do_not(tmp_path: Path) -> None:
+    log = EventLog(tmp_path)
+    with given("ops"):
+        assert log.append("a", "ordered")["data"] == {"by": "ops"}
+        context = contextvars.copy_context()
+    assert context.run(log.append, "b", "went on by itself")["data"] == {}
+
+
+@contextlib.asynccontextmanager
+async def farm_web(folder: Path, limits: ClientLimits) -> AsyncIterator[tuple[Ask, int]]:
+    """farm-web with TLS, before the real API with a farm that is not there; how to ask it, and its port."""
+    authority, authority_key = certificates.make_authority("web")
+    keys = {"ca.pem": authority, "ca.key": authority_key}
+    (folder / "ca.pem").write_text(authority)
+    founding.certify(folder, keys, "node1", "127.0.0.1")
+    stop, path = asyncio.Event(), network_socket(folder / "api.sock")
+    farmd = api.from_network(api.build(FakeFarmd(folder), (), Authenticator(RING)))
+    serving = asyncio.create_task(httpd.serve(farmd, path, stop))
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.setblocking(False)
+        port = listener.getsockname()[1]
+        server = HttpServer(build(folder, Farmd(path)), listener, limits, ShownCertificates(folder).tls)
+        await server.start()
+        trust = ssl.create_default_context(cafile=str(folder / "ca.pem"))
+
+        async def ask(method: str, path: str, caller: Caller | None = None) -> tuple[int, dict[str, Any]]:
+            asked = passes.digest(method, path, b"")
+            headers = {} if caller is None else authenticator.header(passes.issue(RING, caller, time.time(), asked))
+            connection = await asyncio.open_connection("127.0.0.1", port, ssl=trust)
+            answer = await exchange(connection, method, path, headers)
+            return answer.status, json.loads(answer.body)
+
+        try:
+            yield ask, port
+        finally:
+            await server.stop()
+            stop.set()
+            await serving
+
+
+def test_each_role_may_do_its_part_and_a_stranger_nothing(tmp_path: Path) -> None:
+    orders = [("GET", "/v1/status"), ("POST", "/v1/members/node2/drain"), ("POST", "/v1/reload")]
+
+    async def check() -> dict[str, list[int]]:
+        async with farm_web(tmp_path, ClientLimits()) as (ask, _):
+            found = {"stranger": [(await ask(*order))[0] for order in orders]}
+            for role in (AccessRole.MONITOR, AccessRole.CONTROL, AccessRole.ADMIN):
+                found[role] = [(await ask(*order, Caller("ops", role)))[0] for order in orders]
+            return found
+
+    assert asyncio.run(check()) == {
+        "stranger": [403, 403, 403],
+        "monitor": [200, 403, 403],
+        "control": [200, 200, 403],
+        "admin": [200, 200, 200],
+    }
+
+
+def test_who_comes_by_name_sees_the_other_certificate_and_nodes_do_not(tmp_path: Path) -> None:
+    async def shown(port: int, name: str) -> bytes | None:
+        anybody = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        anybody.check_hostname, anybody.verify_mode = False, ssl.CERT_NONE
+        _, writer = await asyncio.open_connection("127.0.0.1", port, ssl=anybody, server_hostname=name)
+        certificate: bytes | None = writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
+        writer.transport.abort()
+        return certificate
+
+    async def check() -> list[bytes | None]:
+        authority = certificates.make_authority("known to browsers")
+        pem, key = certificates.make_server(*authority, "console", "203.0.113.9")
+        (tmp_path / NAMED).write_text(pem)
+        (tmp_path / NAMED_KEY).write_text(key)
+        async with farm_web(tmp_path, ClientLimits()) as (_, port):
+            return [ssl.PEM_cert_to_DER_cert(pem), await shown(port, "console.example"), await shown(port, "127.0.0.1")]
+
+    named, by_name, by_address = asyncio.run(check())
+    assert by_name == named != by_address
+
+
+def test_another_certificate_for_the_console_needs_its_own_key(tmp_path: Path) -> None:
+    part = ServerCertificate(config(tmp_path), lambda *_: None)
+    app = api.build(FakeFarmd(tmp_path), part.endpoints, Authenticator())
+    authority = certificates.make_authority("known to browsers")
+    (pem, key), (_, other) = (certificates.make_server(*authority, name, "203.0.113.9") for name in "ab")
+
+    def give(chain: str, its_key: str) -> int:
+        body = json.dumps({"chain": chain, "key": its_key}).encode()
+        return asyncio.run(send(app, "POST", "/v1/certificate", {"content-type": "application/json"}, body))[0]
+
+    assert [give(pem, other), give(pem, "nonsense"), give("nonsense", key)] == [400, 400, 400]
+    assert list(tmp_path.glob("console.*")) == []
+    assert give(pem, key) == 200
+    assert [(tmp_path / name).read_text() for name in (NAMED, NAMED_KEY)] == [pem, key]
+    assert (tmp_path / NAMED_KEY).stat().st_mode & 0o777 == 0o640
+
+
+def test_who_holds_all_connections_keeps_nobody_out(tmp_path: Path) -> None:
+    async def check() -> int:
+        async with farm_web(tmp_path, ClientLimits(connections=8, patience_s=60, waits_for_answers=True)) as (
+            ask,
+            port,
+        ):
+            anybody = ssl.create_default_context(cafile=str(tmp_path / "ca.pem"))
+            held = [await asyncio.open_connection("127.0.0.1", port, ssl=anybody) for _ in range(30)]
+            raw = [await asyncio.open_connection("127.0.0.1", port) for _ in range(30)]
+            status, _ = await ask("GET", "/v1/status", OPS)
+            for _, writer in (*held, *raw):
+                writer.transport.abort()
+            return status
+
+    assert asyncio.run(asyncio.wait_for(check(), 60)) == 200
+
+
+def test_a_service_without_rights_has_none_on_the_local_socket_either(tmp_path: Path) -> None:
+    async def ask_as(uid: int) -> int:
+        farmd = api.build(FakeFarmd(tmp_path), (), Authenticator(RING))
+
+        async def as_user(scope: Any, receive: Any, answer: Any) -> None:
+            await farmd({**scope, "state": {"uid": uid}}, receive, answer)
+
+        return (await send(as_user, "GET", "/v1/status", {}))[0]
+
+    assert [asyncio.run(ask_as(uid)) for uid in (0, 1000, 61184, 65519)] == [200, 200, 403, 403]
