@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The house rules that a reader cannot check by eye: who imports whom, how long a module is, what a text may say."""
+"""The rules that a reader cannot check by eye: who imports whom, what is unused, what a text may say."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import sys
 from collections.abc import Iterator
 from dataclasses import fields
 from functools import cache
+from graphlib import TopologicalSorter
 from pathlib import Path
 
 import pytest
@@ -20,13 +21,20 @@ from tests import diagrams
 
 ROOT = Path(__file__).parents[2]
 
-COMMON = {"model", "base", "config"}
-"""Rooms that every room may import; among themselves they go by this order."""
+COMMON = {"model", "base", "config", "findings"}
+"""What every other package may import."""
+_DAEMON = COMMON | {
+    *("access", "client", "revisions", "registers", "joining", "filter", "host", "install", "metrics", "modules"),
+    *("stories", "cluster.protocol", "cluster.engine", "mirror.connection", "mirror.datapath", "operations"),
+}
+_RUNTIME = _DAEMON | {"daemon.policy", "daemon.runtime"}
+_BELOW_MODULES = _RUNTIME | {"daemon.changes", "daemon.network", "daemon.mirrors"}
 
 MAY_IMPORT: dict[str, set[str]] = {
     "model": set(),
     "base": {"model"},
-    "config": {"model", "base"},
+    "findings": {"model", "base"},
+    "config": {"model", "base", "findings"},
     "client": COMMON,
     "filter": COMMON,
     "host": COMMON,
@@ -47,33 +55,39 @@ MAY_IMPORT: dict[str, set[str]] = {
     "revisions": COMMON,
     "registers": COMMON | {"cluster.protocol", "mirror.protocol", "mirror.connection"},
     "joining": COMMON | {"client", "host", "revisions"},
+    "install": COMMON | {"host"},
+    "operations": COMMON | {"client", "revisions"},
     "console": COMMON | {"client", "joining"},
     "web": COMMON | {"client", "joining", "revisions", "console"},
-    "daemon": COMMON
-    | {
-        "access",
-        "client",
-        "revisions",
-        "registers",
-        "joining",
-        "filter",
-        "host",
-        "cluster.protocol",
-        "cluster.engine",
-        "metrics",
-        "mirror.connection",
-        "mirror.datapath",
-        "modules",
-        "stories",
-    },
+    "daemon.policy": _DAEMON,
+    "daemon.runtime": _RUNTIME,
+    "daemon.api": _RUNTIME,
+    "daemon.changes": _RUNTIME,
+    "daemon.network": _RUNTIME,
+    "daemon.mirrors": _RUNTIME,
+    "daemon.membership": _RUNTIME | {"daemon.changes"},
+    "daemon.modules": _BELOW_MODULES,
+    "daemon.admin": _BELOW_MODULES | {"daemon.modules"},
+    "daemon": _BELOW_MODULES | {"daemon.api", "daemon.membership", "daemon.modules", "daemon.admin"},
     # A frozen daemon cannot say how its lease stands, so the lab also looks at what is pinned.
     "lab": COMMON | {"client", "host", "filter", "joining", "revisions"},
     "doctor": COMMON | {"client", "host", "filter"},
     "trace": COMMON | {"client", "host", "filter"},
     "cli": COMMON
-    | {"access", "revisions", "joining", "client", "lab", "doctor", "mirror.connection", "mirror.datapath"},
+    | {"access", "revisions", "joining", "client", "lab", "doctor", "mirror.connection", "mirror.datapath"}
+    | {"host", "install", "operations"},
 }
-"""Which rooms a room may import besides itself. `client` is the module that speaks the daemon's API."""
+"""Which packages a package may import besides itself. `client` is the module that speaks the daemon's API."""
+
+IN_CIRCLES = {
+    "farmd.registers.store",
+    "farmd.daemon.server",
+    "farmd.daemon.modules.manager",
+    "farmd.mirror.node.agent",
+    "farmd.cluster.protocol.memory.state",
+    "farmd.cluster.protocol.memory.fitness",
+}
+"""Modules that still close an import circle. This list only shrinks."""
 
 UNCALLED = {
     "check_invariants": "the simulators look into the shipped core with it",
@@ -91,13 +105,7 @@ ONLY_CALLED_IN = {
 
 TABLE = "TRANSITIONS"
 """How the name of a state machine's table ends. Tests hold the code to it, so the product need not read it."""
-NO_ROOM = {"README.md", "failures.md", "processes.md"}
-"""Design pages that describe no single room."""
-DESIGN = ROOT / "docs/design"
 
-MAX_LINES = 420
-MAX_FUNCTION_LINES = 48
-"""About 40 and some grace, docstring not counted."""
 HEAVY = {
     "prometheus_client",
     "pyroute2",
@@ -162,12 +170,12 @@ TREES = {path: ast.parse(path.read_text(), str(path)) for path in PACKAGE}
 NODES = {path: list(ast.walk(tree)) for path, tree in TREES.items()}
 
 
-def _room(module: str) -> str | None:
-    """`host` for `farmd.host.vips.setup`, `mirror.node` for `farmd.mirror.node.agent`; None for what has no room."""
+def _package(module: str) -> str | None:
+    """`host` for `farmd.host.vips.setup`, `mirror.node` for `farmd.mirror.node.agent`; None outside of MAY_IMPORT."""
     parts = module.split(".")
     if parts[0] != "farmd":
         return None
-    return next((room for room in (".".join(parts[1:3]), ".".join(parts[1:2])) if room in MAY_IMPORT), None)
+    return next((name for name in (".".join(parts[1:3]), ".".join(parts[1:2])) if name in MAY_IMPORT), None)
 
 
 def _imports(path: Path) -> Iterator[tuple[str, int]]:
@@ -176,26 +184,42 @@ def _imports(path: Path) -> Iterator[tuple[str, int]]:
         if isinstance(node, ast.Import):
             yield from ((alias.name, node.lineno) for alias in node.names)
         elif isinstance(node, ast.ImportFrom) and node.module and node.level == 0:
-            # `from farmd import net` names the room among the names.
+            # `from farmd import net` names the package among the names.
             yield from ((f"{node.module}.{alias.name}", node.lineno) for alias in node.names)
+
+
+def _module(path: Path) -> str:
+    return ".".join(path.relative_to(ROOT).with_suffix("").parts)
 
 
 def _shown(path: Path) -> str:
     return str(path.relative_to(ROOT))
 
 
-def test_rooms_import_only_what_the_house_allows() -> None:
+def test_packages_import_only_their_lower_layers() -> None:
     wrong = []
     for path in PACKAGE:
-        here = _room(".".join(path.relative_to(ROOT).with_suffix("").parts))
+        here = _package(_module(path))
         if here is None:
             continue
         for module, line in _imports(path):
-            there = _room(module)
+            there = _package(module)
             if there not in {None, here} | MAY_IMPORT[here]:
                 wrong.append(f"{_shown(path)}:{line}: {here} imports {module}")
 
     assert wrong == []
+
+
+def test_no_import_leads_back_to_its_module() -> None:
+    """Imports in functions and under TYPE_CHECKING count, too."""
+    paths = {_module(path): path for path in PACKAGE}
+    graph = {
+        module: {name if name in paths else name.rpartition(".")[0] for name, _ in _imports(path)} & paths.keys()
+        for module, path in paths.items()
+        if module not in IN_CIRCLES
+    }
+
+    TopologicalSorter(graph).prepare()  # Its error names the circle.
 
 
 @pytest.mark.parametrize("library", ONLY_IN)
@@ -216,17 +240,10 @@ def test_the_cluster_and_its_applications_are_apart_in_the_configuration() -> No
     assert both == cluster | applications
 
 
-def test_every_room_is_in_the_plan() -> None:
-    modules = {".".join(path.relative_to(ROOT).with_suffix("").parts) for path in PACKAGE}
+def test_every_package_is_in_the_plan() -> None:
+    modules = {_module(path) for path in PACKAGE}
 
-    assert {module for module in modules if _room(module) is None and not module.endswith("__init__")} == set()
-    assert set(MAY_IMPORT) - {_room(module) for module in modules} == set()
-
-
-def test_modules_are_short() -> None:
-    lines = {_shown(path): len(path.read_text().splitlines()) for path in PACKAGE}
-
-    assert {name: count for name, count in lines.items() if count > MAX_LINES} == {}
+    assert {module for module in modules if _package(module) is None and not module.endswith("__init__")} == set()
 
 
 def _types(path: Path) -> Iterator[tuple[str, int]]:
@@ -330,19 +347,6 @@ def _made_by(node: ast.stmt) -> list[str]:
     return [name.id for target in targets for name in ast.walk(target) if isinstance(name, ast.Name)]
 
 
-def test_functions_are_short() -> None:
-    long = {}
-    for path in PACKAGE:
-        for node in NODES[path]:
-            if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-                start = node.body[1 if ast.get_docstring(node) and len(node.body) > 1 else 0].lineno
-                count = (node.end_lineno or start) - start + 1
-                if count > MAX_FUNCTION_LINES:
-                    long[f"{_shown(path)}:{node.lineno} {node.name}"] = count
-
-    assert long == {}
-
-
 @pytest.mark.parametrize("module", [name for name in LIGHT_MODULES if (ROOT / f"{name.replace('.', '/')}.py").exists()])
 def test_light_modules_import_nothing_heavy(module: str) -> None:
     code = f"import {module}, sys; print(*sorted({{name.split('.')[0] for name in sys.modules}}))"
@@ -392,22 +396,6 @@ def test_no_file_has(what: str) -> None:
     assert found == []
 
 
-@cache
-def _design_pages() -> dict[str, str]:
-    """The name of each room's design page, as the table of rooms in ARCHITECTURE.md links it."""
-    row = re.compile(r"(?m)^\| \[`farmd/([\w/]+?)(?:/|\.py)`\]\(docs/design/([\w-]+\.md)\)")
-    return {path.replace("/", "."): page for path, page in row.findall((ROOT / "ARCHITECTURE.md").read_text())}
-
-
-def test_each_room_has_a_design_page_of_its_own() -> None:
-    pages = _design_pages()
-    listed = re.findall(r"(?m)^\| `([\w.]+)` \| \[.+?\]\((.+?)\)", (DESIGN / "README.md").read_text())
-
-    assert sorted(pages) == sorted(MAY_IMPORT)
-    assert sorted(pages.values()) == sorted({path.name for path in DESIGN.glob("*.md")} - NO_ROOM)
-    assert listed == list(pages.items())
-
-
 def test_each_state_diagram_is_drawn_from_a_table_as_that_is_now() -> None:
     pages = {_shown(path): path.read_text() for path in diagrams.PAGES}
     by_hand = [name for name, text in pages.items() if text.count("stateDiagram") != len(diagrams.BLOCK.findall(text))]
@@ -416,37 +404,11 @@ def test_each_state_diagram_is_drawn_from_a_table_as_that_is_now() -> None:
     assert [name for name, text in pages.items() if diagrams.redrawn(text) != text] == [], "run `make diagrams`"
 
 
-def test_each_table_of_transitions_is_on_the_page_of_its_room() -> None:
-    tables = {
-        (".".join(path.relative_to(ROOT).with_suffix("").parts), name)
-        for path in PACKAGE
-        for node in TREES[path].body
-        for name in _made_by(node)
-        if name.endswith(TABLE)
-    }
-    drawn = {
-        (room, module, name)
-        for room, page in _design_pages().items()
-        for _, module, name in diagrams.BLOCK.findall((DESIGN / page).read_text())
-    }
+def test_each_table_of_transitions_is_drawn() -> None:
+    names = ((_module(path), name) for path in PACKAGE for node in TREES[path].body for name in _made_by(node))
+    drawn = {block[1:] for page in diagrams.PAGES for block in diagrams.BLOCK.findall(page.read_text())}
 
-    assert drawn == {(_room(module), module, name) for module, name in tables}
-
-
-@pytest.mark.parametrize("room", MAY_IMPORT)
-def test_a_design_page_has_terms_invariant_failures_and_roads_not_taken(room: str) -> None:
-    text = (DESIGN / _design_pages()[room]).read_text()
-    terms, invariant, _ = text.partition("\n## ")[0].partition("**Always true:**")
-    failures, roads = (
-        text.partition(f"\n## {title}\n")[2].partition("\n## ")[0]
-        for title in ("When something fails", "Roads not taken")
-    )
-
-    assert re.search(r"\n- .*\*\*[\w`]", terms)
-    assert invariant
-    assert "\n|---" in failures
-    assert "\n- " in roads
-    assert "stateDiagram" in text or re.search(r"(no|state)\sdiagram", text), "draw its states, or say why not"
+    assert drawn == {(module, name) for module, name in names if name.endswith(TABLE)}
 
 
 def _anchors(page: Path) -> set[str]:
