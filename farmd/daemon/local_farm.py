@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from farmd.base.clock import boot_ns
-from farmd.base.errors import FarmError, KernelError, Refused
+from farmd.base.errors import FarmError, Refused
 from farmd.cluster.engine.config_store import KeyedConfig
 from farmd.cluster.engine.settings.engine_config import UNWRITTEN, VOTE_WANTED
 from farmd.cluster.engine.settings.fingerprint import check_change, fingerprint
@@ -20,9 +20,11 @@ from farmd.daemon.admin.history import ConnectionHistory
 from farmd.daemon.admin.stories import StoryDesk
 from farmd.daemon.admin.timed_switchover import TimedSwaps
 from farmd.daemon.api.health_server import HealthChecks, HealthServer, drop_inherited
-from farmd.daemon.changes.host_rules import host_faults, new_faults, taken_vips
+from farmd.daemon.changes.cluster_rules import KEY_BACK, check_numbers
+from farmd.daemon.changes.host_rules import check_node_table, host_faults, new_faults, taken_vips
 from farmd.daemon.changes.rules import check_reload
 from farmd.daemon.changes.warnings import warnings, weights_warning
+from farmd.daemon.farm_backend import DaemonBackend
 from farmd.daemon.membership.clones import CloneWatch
 from farmd.daemon.membership.gateway import GatewayWatch
 from farmd.daemon.membership.leave import Departure
@@ -32,13 +34,14 @@ from farmd.daemon.membership.store_change import StoreChange
 from farmd.daemon.membership.third_vote import VoteKeeper
 from farmd.daemon.mirrors.register_monitor import RegisterWatch
 from farmd.daemon.mirrors.registers import Registers, keys_of
+from farmd.daemon.modules import routes as module_routes
 from farmd.daemon.modules.fence import ApplicationFence
 from farmd.daemon.modules.manager import ModuleHost
 from farmd.daemon.network.balancer_fence import BalancerFence
 from farmd.daemon.network.firewall import PortWatch
 from farmd.daemon.network.host import HostKeeper
+from farmd.daemon.network.setup import write_ahead
 from farmd.daemon.network.socket_census import SocketCensus
-from farmd.daemon.overview import DaemonBackend
 from farmd.daemon.policy.health import ModuleHere
 from farmd.daemon.policy.preflight import (
     refuse_busy_witness,
@@ -46,23 +49,15 @@ from farmd.daemon.policy.preflight import (
     refuse_dark_weights,
     refuse_renumbered,
 )
-from farmd.daemon.runtime.configs import (
-    KEY_BACK,
-    ConfigUndo,
-    LocalConfigs,
-    check_node_table,
-    check_numbers,
-    with_interfaces,
-)
+from farmd.daemon.runtime.configs import ConfigUndo, LocalConfigs
+from farmd.daemon.runtime.context import DaemonLifetime, Ending
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.events import dated
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.daemon.server import Daemon, Ending
 from farmd.filter.control import Filter
 from farmd.filter.lone_fence import LoneFence
 from farmd.host.frames import reach
 from farmd.host.net import listeners
-from farmd.host.vips import setup
 from farmd.model.answers import ProblemData
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import SILENT, NodeId, Role
@@ -70,14 +65,6 @@ from farmd.model.view import ConfigId, View
 
 if TYPE_CHECKING:
     from farmd.metrics.server import MetricsServer
-
-
-def write_ahead(newest: KeyedConfig, filter_: Filter, facts: Sequence[InterfaceFacts], current: FarmConfig) -> None:
-    """Have this host ready for `newest`, which a view may put in force at any moment. Raises KernelError."""
-    config = with_interfaces(newest.config)
-    with suppress(KernelError):  # A failure is reported once `newest` is in force.
-        setup.prepare(config, facts)
-    filter_.stage(config, newest.ring.hash_key, facts, retired=current.vips, vips_at=reach.recall(config).virtual_mac)
 
 
 _LEFT_S = 1.0
@@ -95,7 +82,7 @@ class LocalFarm:
         config: FarmConfig,
         filter_: Filter | None,
         facts: Sequence[InterfaceFacts],
-        daemon: Daemon,
+        daemon: DaemonLifetime,
         nodes: ClusterNodes,
     ) -> None:
         """`config` is that of `configs.current`, with the names of the interfaces filled in."""
@@ -124,6 +111,7 @@ class LocalFarm:
             daemon.add(gateway)
         keys = keys_of(config, configs.current.ring)
         self._modules = ModuleHost(config, self._engine, daemon, nodes, filter_, keys)
+        self._modules.endpoints = module_routes.paths(self._modules)
         daemon.add(self._modules)
         if Registers.are_here(config):
             registers = Registers(config, keys, daemon.launcher, daemon.tell)

@@ -16,15 +16,13 @@ from pathlib import Path
 from farmd import __version__
 from farmd.access.authenticator import Authenticator
 from farmd.base.clock import refuse_time_namespace
-from farmd.base.errors import ConfigError, FarmError, KernelError, Refused
+from farmd.base.errors import ConfigError, FarmError
 from farmd.base.log import log, log_libraries
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.base.service_manager import tell_systemd
-from farmd.cluster.engine.config_store import ConfigStore, KeyedConfig
-from farmd.cluster.engine.settings.fingerprint import fingerprint
+from farmd.cluster.engine.config_store import KeyedConfig
 from farmd.config import excerpt
 from farmd.config.farm import reader
-from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig, Member, ServerConfig
 from farmd.daemon.admin.certificate import ServerCertificate
 from farmd.daemon.admin.load import ServerLoad
@@ -35,39 +33,26 @@ from farmd.daemon.admin.support import SupportDesk
 from farmd.daemon.admin.upgrade import PackageUpgrade
 from farmd.daemon.admin.users import People
 from farmd.daemon.changes.coordinator import ConfigurationKeeper
+from farmd.daemon.changes.files import reloaded
 from farmd.daemon.changes.former_ports import note_ports
-from farmd.daemon.changes.host_rules import host_faults, refuse_wrong_card
 from farmd.daemon.changes.routes import ConfigurationApi
-from farmd.daemon.changes.rules import check_start
-from farmd.daemon.local_farm import LocalFarm, write_ahead
+from farmd.daemon.changes.startup import examine, load_at_start, undo_unfit_edit
+from farmd.daemon.local_farm import LocalFarm
 from farmd.daemon.membership.join import ClusterAdmission
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.mirrors.names import ServerNames
 from farmd.daemon.mirrors.orphans import LostFarm
-from farmd.daemon.network.local_routes import before_vips
-from farmd.daemon.network.old_connections import OldConnections
-from farmd.daemon.runtime.configs import (
-    LocalConfigs,
-    check_nobody_dropped,
-    install,
-    load_files,
-    reloaded,
-    with_interfaces,
-)
+from farmd.daemon.network.setup import clear_host, purge_host, purge_or_log, set_up, set_up_unfiltered
+from farmd.daemon.runtime.configs import LocalConfigs, with_interfaces
+from farmd.daemon.runtime.context import Ending
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.daemon.server import Daemon, Ending
-from farmd.filter.control import Filter, purge
-from farmd.host.frames import reach
+from farmd.daemon.server import Daemon
+from farmd.filter.control import Filter
 from farmd.host.launch import PlainProcesses, SystemdUnits
-from farmd.host.net import interfaces
-from farmd.host.vips import answering, changes, local_routes, other_interfaces, setup
-from farmd.host.vips.local_routes import WayOut
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import Role
-from farmd.model.view import NO_CONFIG
 from farmd.revisions import folder
 from farmd.revisions.archive import RevisionArchive
-from farmd.revisions.files import FARM_KEY, ClusterFiles
 
 EXIT_FAILED = 1
 EXIT_CONFIG = 9
@@ -105,7 +90,7 @@ def main() -> None:
     log_libraries("farmd")
     try:
         if arguments.purge:
-            _purge(_load(arguments)[0].config)
+            purge_host(load_at_start(arguments.config, as_ordered=arguments.as_ordered)[0].config)
             return
         server = reader.without_farm(arguments.config)
         # A truncated file names no farm either. So believe it only after `farmctl leave`, or if the file is gone.
@@ -138,7 +123,9 @@ def _check(path: Path, server: ServerConfig | None) -> None:
 
 
 def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
-    newest, files, told = _load(arguments)  # From here on, somebody may have edited the files on the disk.
+    newest, files, told = load_at_start(
+        arguments.config, as_ordered=arguments.as_ordered
+    )  # From here on, somebody may have edited the files on the disk.
     config = newest.config
     if config.filters:
         refuse_time_namespace()
@@ -151,15 +138,15 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
     daemon.add(nodes)
     daemon.add(People(config.state_dir, daemon.guard, nodes, daemon.tell))
     daemon.add(OpenIdDesk(arguments.config.parent, daemon.guard, daemon.tell))
-    reload, examine = daemon.reload_revision, partial(_examine, now=config)
-    keeper = ConfigurationKeeper(arguments.config, config.state_dir, daemon.tell, reload, nodes.post, examine)
+    reload, faults = daemon.reload_revision, partial(examine, now=config)
+    keeper = ConfigurationKeeper(arguments.config, config.state_dir, daemon.tell, reload, nodes.post, faults)
     _add_cluster_parts(daemon, config, keeper, nodes)
     waits = False
     if arguments.has_left_the_farm:
         daemon.left = config
         if arguments.as_ordered:
             folder.note_used(config, files)  # Else the next start would take these files for an unapplied edit.
-        # Only now: `_load` must first judge an edit from before the leave. Each reboot begins with a leave.
+        # Only now: `load_at_start` must first judge an edit from before the leave. Each reboot begins with a leave.
         keeper.archive.note_left()
     else:
         configs = LocalConfigs.make(newest)
@@ -169,13 +156,13 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
         try:
             if config.me.role is Role.NODE:
                 config = with_interfaces(config)
-                filter_, facts = _set_up(config, configs) if config.filters else _set_up_unfiltered(config)
+                filter_, facts = set_up(config, configs) if config.filters else set_up_unfiltered(config)
             else:
-                _purge_or_log(config)  # This witness may have been a node.
+                purge_or_log(config)  # This witness may have been a node.
         except FarmError:
             # Another server may have a revision that fixes this. Fetch it for the next farmd.
             asyncio.run(keeper.catch_up([member for member in config.members if member != config.me]))
-            if edit := _undo_edit(newest.config, keeper.archive):
+            if edit := undo_unfit_edit(newest.config, keeper.archive):
                 daemon.tell("configuration.edited", edit)
             raise
         daemon.farm = LocalFarm(configs, config, filter_, facts, daemon, nodes)
@@ -184,7 +171,7 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
         daemon.farm.when_in_force(partial(keeper.reloaded.update, reloaded(configs, keeper.archive, files)))
         keeper.heard = daemon.farm.heard
     daemon.add(ConfigurationApi(keeper, newest.config, daemon.why_held_up, is_in_force=not waits, view=daemon.view))
-    _run(daemon, lambda: _clear_host(newest.config))
+    _run(daemon, lambda: clear_host(newest.config))
 
 
 def _add_cluster_parts(daemon: Daemon, config: FarmConfig, keeper: ConfigurationKeeper, nodes: ClusterNodes) -> None:
@@ -192,97 +179,6 @@ def _add_cluster_parts(daemon: Daemon, config: FarmConfig, keeper: Configuration
     daemon.add(ServerCertificate(config, daemon.tell))
     daemon.add(Errands(config, daemon.launcher))
     daemon.add(PlannedOrders(config, nodes, lambda: daemon.guard.accounts, daemon.tell))
-
-
-def _load(arguments: argparse.Namespace) -> tuple[KeyedConfig, ClusterFiles | None, str]:
-    """Load the configuration, with the files that it came from. Raises ConfigError.
-
-    If the files hold an edit that is invalid, would take this server out of its farm or would end a mirror, go back to
-    the files with which farmd last came up. The returned text then says what was done with the edit. Files that a
-    reload has just checked are no such edit; if somebody has edited them since, they are the files to go back to.
-    """
-    path: Path = arguments.config
-    archive = folder.archive_of(path)
-    try:
-        install(path, archive)
-    except FarmError as error:
-        log("farmd", "configuration.late", f"this server starts with its previous configuration: {error}")
-    newest, files, checked = None, None, archive.take_checked() if arguments.as_ordered else None
-    with suppress(FarmError):
-        newest, files = load_files(path)
-    if checked is not None:
-        if newest is not None and files == checked:
-            return newest, files, ""
-        with suppress(OSError):
-            archive.set_used(checked)
-    try:
-        if newest is None:
-            newest, files = load_files(path)
-        _check_edit(archive, newest)
-        check_start(archive, newest.config, files)
-    except FarmError as error:
-        with suppress(FarmError):
-            if edit := folder.go_back(path, archive):
-                return *load_files(path), _with_reason(error, edit)
-        if newest is None:
-            raise
-    return newest, files, ""
-
-
-def _with_reason(error: FarmError, edit: str) -> str:
-    """The event for an edit that farmd has put aside: first why, then where the edit is."""
-    stop = "" if str(error).endswith((".", "?")) else "."
-    return f"{error}{stop} {edit}"
-
-
-def _check_edit(archive: RevisionArchive, newest: KeyedConfig) -> None:
-    """Refused if `newest` would put this server in a farm of its own, or end a server's service."""
-    config, used = newest.config, archive.used()
-    with suppress(ConfigError):  # Another release of farmd wrote `used`.
-        if used is None:
-            return
-        before = reader.parse(used.farm_toml, config.path)
-        if fingerprint(before) != fingerprint(config):
-            cause = "it has an edit that nobody has applied. That edit would take this server out of its farm"
-            raise Refused(str(config.path), cause, "If you mean it, make the edit again, and see `farmctl diff`")
-        refuse_wrong_card(config, before)
-        # A stored text has passed these checks at an earlier reload.
-        if (stored := ConfigStore(config.state_dir).find(newest.id, config)) is None:
-            check_nobody_dropped(before, config)
-        known = [used, *([applied.revision.files] if (applied := archive.newest()) else [])]
-        rings = [KeyRing.parse(files.keys[FARM_KEY], config.key_file) for files in known]
-        rings += [stored.ring] if stored else []  # A reload that waits for a view.
-        if len(before.members) > 1 and not any(map(newest.ring.speaks_with, rings)):
-            cause = "it has a key that nobody has applied. With that key this server could not talk to the others"
-            step = "If the others have that key, put it back and run `farmctl reload`; otherwise run `farmctl rekey`"
-            raise Refused(str(config.key_file), cause, step)
-
-
-def _undo_edit(config: FarmConfig, archive: RevisionArchive) -> str:
-    """Go back to the files with which farmd last came up, if they fit this host and `config` does not."""
-    used = archive.used() or archive.left()
-    with suppress(FarmError):
-        if used and (faults := _examine(config)) and not _examine(reader.parse(used.farm_toml, config.path)):
-            edit = folder.go_back(config.path, archive)
-            return _with_reason(faults[0], edit) if edit else ""
-    return ""
-
-
-def _examine(config: FarmConfig, keeps_farmd_out: bool = True, now: FarmConfig | None = None) -> list[FarmError]:
-    """Why this host could not serve with `config`: it cannot have an interface, address, VIP or directory.
-
-    With `keeps_farmd_out`, only the interfaces are examined: farmd starts in spite of the other faults. The switch and
-    the services are tested only for a change from `now`.
-    """
-    found: list[FarmError] = []
-    try:
-        if not keeps_farmd_out:
-            found += host_faults(config, now or config)
-        if config.me.role is Role.NODE:
-            interfaces.facts(interfaces.for_clients(config))
-    except KernelError as error:
-        found.append(error)
-    return found
 
 
 def _daemon(
@@ -305,13 +201,13 @@ def _daemon(
     return daemon
 
 
-def _run(daemon: Daemon, clear_host: Callable[[], None] = lambda: None) -> None:
-    """Run the daemon, then exec its successor if it has one. Calls `clear_host` if the node has left its farm."""
+def _run(daemon: Daemon, on_left: Callable[[], None] = lambda: None) -> None:
+    """Run the daemon, then exec its successor if it has one. Calls `on_left` if the node has left its farm."""
     ending = asyncio.run(_serve(daemon))
     if ending is Ending.LEFT:
         if not daemon.has_successor:
             RevisionArchive(daemon.server.state_dir).note_left()
-        clear_host()
+        on_left()
     if daemon.is_stopped or not daemon.has_successor:
         return
     words = [word for word in sys.argv[1:] if word not in (_LEFT, _ORDERED)]
@@ -360,69 +256,3 @@ async def _serve(daemon: Daemon) -> Ending:
 async def _reload(daemon: Daemon) -> None:
     with suppress(FarmError):  # The error is logged as an event; there is no caller to answer.
         await daemon.reload_edit()
-
-
-def _set_up(config: FarmConfig, configs: LocalConfigs) -> tuple[Filter, tuple[InterfaceFacts, ...]]:
-    """Remove retired VIPs, attach the filter, then add the new VIPs.
-
-    Until an engine renews its lease the filter drops everything for a VIP, so adding the VIPs to this host afterwards
-    cannot make it answer beside the farm.
-    """
-    facts = interfaces.present(config.interfaces)
-    setup.retire(config)
-    filter_ = Filter.attach(config, configs.current.ring.hash_key, facts, in_force=configs.serving)
-    # A full disk may have lost the text that is in force. `waits` is then False although farm.toml differs.
-    if configs.waits or configs.serving not in (None, NO_CONFIG, configs.newest.id):
-        write_ahead(configs.newest, filter_, facts, config)
-    now = reach.recall(config)  # Not earlier: the virtual MAC goes into the configuration's id.
-    if now != config:
-        filter_.follow(now, configs.current.ring.hash_key, facts)
-    if trouble := other_interfaces.close(config):
-        text = f"clients can bypass the filter through interfaces other than {', '.join(config.interfaces)}"
-        log(config.me.name, "host.open", f"{text}: {trouble}. Install nftables")
-    before_vips(now)
-    with suppress(KernelError):  # `HostKeeper` tries again each second, and reports a failure.
-        setup.apply(now, facts)
-    return filter_, facts
-
-
-def _set_up_unfiltered(config: FarmConfig) -> tuple[None, tuple[InterfaceFacts, ...]]:
-    """Remove VIPs that this host must not have, and add those it must have.
-
-    `BalancerFence` removes an old filter and loads the fence.
-    """
-    facts = interfaces.present(config.interfaces)
-    setup.retire(config)
-    before_vips(config)
-    with suppress(KernelError):  # `HostKeeper` tries again.
-        setup.apply(config, facts)
-    other_interfaces.open_again()
-    return None, facts
-
-
-def _clear_host(config: FarmConfig) -> None:
-    """Remove filter and VIPs after this node has left its farm: it may join another farm with the same VIPs."""
-    with suppress(FarmError, OSError):  # The resets can be sent only while this host has the VIPs.
-        OldConnections(config).end_all()
-    _purge_or_log(config)
-
-
-def _purge_or_log(config: FarmConfig) -> None:
-    try:
-        _purge(config)
-    except FarmError as error:
-        log(config.me.name, "host.failed", str(error))  # Do not fail: after `leave`, a restart would join the farm.
-
-
-def _purge(config: FarmConfig) -> None:
-    if config.me.role is not Role.NODE and not (config.run_dir / changes.FILE).exists():
-        return
-    facts: tuple[InterfaceFacts, ...] = ()
-    with suppress(KernelError):  # If the interfaces are gone, nothing is left to undo on them.
-        facts = interfaces.present(interfaces.for_clients(config))
-    # VIPs first: without the filter this host would answer for them.
-    local_routes.follow((), WayOut((), (), None))
-    setup.remove(config, facts)
-    answering.forget(config)
-    purge(config.pin_dir)
-    other_interfaces.open_again()

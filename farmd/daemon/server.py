@@ -8,9 +8,8 @@ import os
 import time
 from collections.abc import Mapping
 from contextlib import suppress
-from enum import StrEnum
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from starlette.types import ASGIApp
 
@@ -24,18 +23,18 @@ from farmd.cluster.engine.config_store import KeyedConfig
 from farmd.config.farm import reader
 from farmd.config.farm.values import FarmConfig, ServerConfig
 from farmd.daemon.api import server as api
-from farmd.daemon.runtime.configs import check_node_table, load_files
+from farmd.daemon.api.backend import ServerBackend
+from farmd.daemon.changes.files import load_files
+from farmd.daemon.changes.host_rules import check_node_table
+from farmd.daemon.local_farm import LocalFarm
+from farmd.daemon.runtime.context import Ending
 from farmd.daemon.runtime.controller import Part
 from farmd.daemon.runtime.events import EventLog
-from farmd.daemon.server_overview import ServerBackend
 from farmd.host.launch import Launcher, SystemdUnits
 from farmd.model.nodes import NodeId
 from farmd.model.view import View
 from farmd.revisions.files import ClusterFiles
 from farmd.revisions.folder import edits_aside, snapshot
-
-if TYPE_CHECKING:
-    from farmd.daemon.local_farm import LocalFarm
 
 _ANSWER_FIRST_S = 0.1
 """Seconds from accepting a reload to stopping the API, so that the caller still gets the answer."""
@@ -47,14 +46,6 @@ _WRITABLE_S = 1.0
 """Seconds between two checks of a read-only folder that holds up a revision."""
 _TOLD_AGAIN_S = 600.0
 """Least seconds between two events about the same failure of a part."""
-
-
-class Ending(StrEnum):
-    """Why a daemon ended."""
-
-    STOPPED = "stopped"
-    LEFT = "left"
-    RELOAD = "reload"
 
 
 class Daemon:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Defines the interface of all stores of registers, and opens the store that a name such as `file:/PATH` means."""
+"""The interface of all stores of registers, and their credentials."""
 
 from __future__ import annotations
 
@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Protocol
 
 from farmd.base.errors import BadRequest, PeerError, reason
-from farmd.config.store_url import check_place
 
 ANSWER_S = 2.0
 """After this many seconds without an answer a store counts as unreachable. It may still carry out the request."""
@@ -40,23 +39,6 @@ class RegisterStore(Protocol):
 
     def swap(self, name: str, old: StoredValue, new: bytes) -> StoredValue | None:
         """Replace `old` by `new`, and return it with its tag. None: the register holds something else than `old`."""
-
-
-def open_store(place: str, credentials: Mapping[str, str]) -> RegisterStore:
-    """Open the store `file:/PATH`, `http[s]://HOST/BUCKET` or `etcd[s]://HOST:2379`. Raises BadRequest otherwise."""
-    check_place(place)
-    kind, _, where = place.partition(":")
-    if kind == "file":
-        from farmd.registers.files import FolderStore
-
-        return FolderStore(Path(where))
-    if kind in ("etcd", "etcds"):
-        from farmd.registers.etcd import EtcdStore
-
-        return EtcdStore(place, credentials)
-    from farmd.registers.objects import ObjectStore
-
-    return ObjectStore(place, credentials)
 
 
 def honours_conditions(store: RegisterStore, name: str) -> bool:

@@ -15,7 +15,7 @@ import pytest
 
 from farmd.config.mirror import reader
 from farmd.config.mirror.reader import FILE, STARTED_WITH, Directory, MirrorConfig, as_text, save
-from farmd.daemon.server_overview import ServerBackend
+from farmd.daemon.api.backend import ServerBackend
 from farmd.mirror.datapath import covers
 from farmd.mirror.datapath.copy_state import MUST_COMPARE_ALL
 from farmd.mirror.datapath.covers import BACKING, NOTICE, cover, is_covered

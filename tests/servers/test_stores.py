@@ -14,7 +14,8 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import PeerError
-from farmd.registers.store import RegisterStore, StoredValue, open_store
+from farmd.registers.opening import open_store
+from farmd.registers.store import RegisterStore, StoredValue
 
 _CLIENTS, _PEERS = "http://127.0.0.1:23790", "http://127.0.0.1:23800"
 

@@ -8,8 +8,9 @@ from dataclasses import replace
 import pytest
 
 from farmd.cluster.protocol import asking
-from farmd.cluster.protocol.asking import Inbox, Wishes, fold
+from farmd.cluster.protocol.asking import Inbox, fold
 from farmd.cluster.protocol.memory.state import State
+from farmd.cluster.protocol.values.intent import Wishes
 from farmd.cluster.protocol.values.messages import Ask
 from farmd.cluster.protocol.values.requests import Drain, Ready, RequestId, SetWeight, carried_out
 from farmd.model.nodes import NodeId

@@ -16,10 +16,10 @@ from typing import IO, Any
 from farmd.base.errors import NotFound, Refused
 from farmd.base.net import httpd
 from farmd.daemon.admin.support import SupportDesk
+from farmd.daemon.api.backend import ServerBackend
 from farmd.daemon.api.server import build
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.runtime.events import EventLog
-from farmd.daemon.server_overview import ServerBackend
 from farmd.host.launch import PlainProcesses
 from farmd.model.answers import (
     CounterData,

@@ -80,12 +80,7 @@ MAY_IMPORT: dict[str, set[str]] = {
 """Which packages a package may import besides itself. `client` is the module that speaks the daemon's API."""
 
 IN_CIRCLES = {
-    "farmd.registers.store",
-    "farmd.daemon.server",
-    "farmd.daemon.modules.manager",
     "farmd.mirror.node.agent",
-    "farmd.cluster.protocol.memory.state",
-    "farmd.cluster.protocol.memory.fitness",
 }
 """Modules that still close an import circle. This list only shrinks."""
 

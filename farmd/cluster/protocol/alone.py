@@ -10,12 +10,13 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from farmd.cluster.protocol.asking import Inbox, Wishes
+from farmd.cluster.protocol.asking import Inbox
 from farmd.cluster.protocol.memory.state import State
 from farmd.cluster.protocol.news import tell_view
 from farmd.cluster.protocol.next_view import recast
 from farmd.cluster.protocol.serving import adopt, close, direct, renew, tell_neighbours
 from farmd.cluster.protocol.values.commands import EventType, WantVote
+from farmd.cluster.protocol.values.intent import Wishes
 from farmd.cluster.protocol.values.messages import Propose
 from farmd.cluster.protocol.values.settings import FAR_NS
 from farmd.model.view import NO_BALLOT, Ballot, ConfigId, successor

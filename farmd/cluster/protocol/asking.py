@@ -15,10 +15,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
-from farmd.cluster.protocol.memory.fitness import Hindered
 from farmd.cluster.protocol.memory.state import State
 from farmd.cluster.protocol.serving import vouch
 from farmd.cluster.protocol.values.commands import EventType, Send
+from farmd.cluster.protocol.values.intent import Wishes
 from farmd.cluster.protocol.values.messages import Ask
 from farmd.cluster.protocol.values.requests import (
     PROMPT_NS,
@@ -33,38 +33,13 @@ from farmd.cluster.protocol.values.requests import (
 )
 from farmd.cluster.protocol.values.settings import FAR_NS
 from farmd.model.nodes import NodeId
-from farmd.model.view import NO_DEPARTURES, Departures, View
+from farmd.model.view import Departures, View
 
 REQUEST_LIFE_NS = 10_000_000_000
 """A node gives a request up after this long. For a person's request, time without a proposer does not count."""
 LEAVE_LIFE_NS = 3_000_000_000
 """If no view has let a node go after this long, the node leaves anyway."""
 _INBOX_LIFE_NS = 2_000_000_000
-
-
-@dataclass(frozen=True, slots=True)
-class Wishes:
-    """What the next view should say besides its members."""
-
-    drained: frozenset[NodeId]
-    weights: tuple[bytes, ...]
-    leaving: frozenset[NodeId]
-    answered: tuple[RequestId, ...]
-    """See `Propose.answered`."""
-    hindered: Hindered = ()
-    departures: Departures = NO_DEPARTURES
-    is_asked: bool = False
-    """`answered` has a request that the adopted view has not carried out."""
-
-    def differ(self, view: View) -> bool:
-        """Whether these wishes need a view other than `view`."""
-        said = (self.drained, self.weights, self.hindered) == (view.drained, view.weights, view.hindered)
-        return not said or self.departures != view.departures or self.is_asked
-
-    def among(self, nodes: frozenset[NodeId]) -> Wishes:
-        """These wishes with only the drains and departures of `nodes`."""
-        departures = Departures(self.departures.waiting & nodes, self.departures.drained & nodes)
-        return replace(self, drained=self.drained & nodes, departures=departures)
 
 
 def as_it_is(state: State) -> Wishes:

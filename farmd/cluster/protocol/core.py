@@ -53,9 +53,9 @@ from __future__ import annotations
 
 from farmd.cluster.protocol import alone
 from farmd.cluster.protocol.asking import Asker, Inbox
+from farmd.cluster.protocol.burden import guard, hinder, told
 from farmd.cluster.protocol.election import Election
 from farmd.cluster.protocol.handover import Handover, bequeath, inherit
-from farmd.cluster.protocol.memory.fitness import guard, hinder, told
 from farmd.cluster.protocol.memory.peers import Peer
 from farmd.cluster.protocol.memory.state import ConfigStatus, State
 from farmd.cluster.protocol.offering import offer, withdraw

@@ -12,7 +12,7 @@ from __future__ import annotations
 from dataclasses import replace
 from enum import Enum
 
-from farmd.cluster.protocol.asking import Inbox, Wishes
+from farmd.cluster.protocol.asking import Inbox
 from farmd.cluster.protocol.memory.state import State
 from farmd.cluster.protocol.next_view import (
     NextView,
@@ -26,6 +26,7 @@ from farmd.cluster.protocol.next_view import (
 )
 from farmd.cluster.protocol.serving import adopt, begin, start_of
 from farmd.cluster.protocol.values.commands import Send
+from farmd.cluster.protocol.values.intent import Wishes
 from farmd.cluster.protocol.values.messages import Fetch, PreVote, PreVoteReply, Promise, Propose
 from farmd.cluster.protocol.values.settings import FAR_NS, NEVER_NS
 from farmd.model.nodes import NodeId
@@ -83,8 +84,16 @@ class Election:
         """Take the next step of a change, if one is needed."""
         state = self._state
         self.wake_ns = FAR_NS
-        has_majority = state.hears_majority(now_ns)
-        state.patience.note(state, now_ns, has_majority=has_majority)
+        has_majority, members = state.hears_majority(now_ns), state.view.members
+        state.patience.note(
+            now_ns,
+            members,
+            state.unfit_nodes() & members,
+            (state.peers[node].mutual_ns for node in members if node != state.me),
+            has_majority=has_majority,
+            notice_ns=state.contact_ns + state.heartbeat_ns,
+            promise_ns=state.promise_ns,
+        )
         if not has_majority:
             self.stage, self._needed_ns = Stage.IDLE, NEVER_NS
             return

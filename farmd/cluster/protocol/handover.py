@@ -16,7 +16,7 @@ from __future__ import annotations
 from dataclasses import astuple
 from typing import Any, NewType, TypeVar
 
-from farmd.cluster.protocol.memory.fitness import guard
+from farmd.cluster.protocol.burden import guard
 from farmd.cluster.protocol.memory.peers import Peer
 from farmd.cluster.protocol.memory.state import State
 from farmd.cluster.protocol.serving import direct

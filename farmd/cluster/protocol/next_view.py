@@ -10,9 +10,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
 
-from farmd.cluster.protocol.asking import Wishes, as_it_is
-from farmd.cluster.protocol.memory.fitness import Hindered, hindered, told
+from farmd.cluster.protocol.asking import as_it_is
+from farmd.cluster.protocol.burden import hindered, told
 from farmd.cluster.protocol.memory.state import State
+from farmd.cluster.protocol.values.intent import Hindered, Wishes
 from farmd.cluster.protocol.values.messages import PreVoteReply
 from farmd.cluster.protocol.values.settings import FAR_NS, NEVER_NS
 from farmd.model.buckets import NO_OWNERS

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from itertools import zip_longest
 
-from farmd.cluster.protocol.memory.fitness import guard
+from farmd.cluster.protocol.burden import guard
 from farmd.cluster.protocol.memory.peers import Peer
 from farmd.cluster.protocol.memory.state import State
 from farmd.cluster.protocol.news import is_dismissed, tell_failover, tell_view

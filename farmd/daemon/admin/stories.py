@@ -21,10 +21,10 @@ from farmd.base.errors import NotFound, Refused
 from farmd.base.files.durable import replace_file
 from farmd.client import Answer
 from farmd.config.farm.values import FarmConfig
+from farmd.daemon.runtime.context import DaemonContext
 from farmd.daemon.runtime.controller import ApiPath, Part, PartStatus
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import Body, Query
-from farmd.daemon.server import Daemon
 from farmd.host.processes import up_since_ms
 from farmd.model.answers import EventData, Operation, ProblemData, TestimonyData
 from farmd.model.storydata import BudgetPart, StoryData, StoryList
@@ -53,7 +53,7 @@ _CAUGHT_UP = "mirror.secondary"
 class StoryDesk(Part):
     """Follows this node's events, makes stories of them, and answers the API's questions about stories."""
 
-    def __init__(self, config: FarmConfig, daemon: Daemon, nodes: ClusterNodes) -> None:
+    def __init__(self, config: FarmConfig, daemon: DaemonContext, nodes: ClusterNodes) -> None:
         self.name = "stories"
         self.endpoints = (
             ApiPath("/v1/stories", "StoryList", self._list),

@@ -27,11 +27,11 @@ from farmd.access import passes
 from farmd.access.authenticator import Authenticator
 from farmd.base.envelope import envelope, error_data
 from farmd.base.errors import BadRequest, ConfigError, FarmError, NotPermitted
+from farmd.daemon.api.backend import ServerBackend
 from farmd.daemon.api.openapi import describe
 from farmd.daemon.runtime.attribution import given
 from farmd.daemon.runtime.controller import ApiPath, TellEvent
 from farmd.daemon.runtime.routes import Body, Query
-from farmd.daemon.server_overview import ServerBackend
 from farmd.model.answers import ErrorData, EventList, Operation
 from farmd.model.callers import AccessRole, Caller
 from farmd.model.explanation import Explanation

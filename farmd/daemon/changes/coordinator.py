@@ -27,12 +27,13 @@ from farmd.cluster.engine.config_store import ConfigStore
 from farmd.cluster.engine.settings.fingerprint import check_change
 from farmd.config.farm import reader
 from farmd.config.farm.values import FarmConfig, Member
+from farmd.daemon.changes.cluster_rules import HeardNodes, check_agreed, check_members, check_roll
+from farmd.daemon.changes.files import install, parse_here
 from farmd.daemon.changes.host_rules import new_faults, refuse_former_mirrors
 from farmd.daemon.changes.initial_data import NO_CONTENT, MirrorContent, check_content, check_new_pairs, new_mirrors
 from farmd.daemon.changes.round import NEWEST, AskServer, ChangeRound
-from farmd.daemon.membership.third_vote import try_store
-from farmd.daemon.runtime.configs import HeardNodes, check_agreed, check_members, check_roll, install, parse_here
 from farmd.daemon.runtime.controller import TellEvent
+from farmd.daemon.runtime.store_check import try_store
 from farmd.joining import farm_text
 from farmd.model.nodes import NodeId
 from farmd.model.view import ConfigId

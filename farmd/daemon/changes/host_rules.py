@@ -15,6 +15,8 @@ from farmd.cluster.engine.config_store import ConfigStore
 from farmd.cluster.engine.net.transport import is_taken
 from farmd.config.farm.values import Delivery, FarmConfig, Profile
 from farmd.config.mirror import reader
+from farmd.config.positions import Mistake
+from farmd.config.toml_text import config_error, read_text
 from farmd.daemon.changes.former_ports import two_writers
 from farmd.filter.routes import peer_macs
 from farmd.host import systemd
@@ -198,27 +200,37 @@ def unknown_services(config: FarmConfig, now: FarmConfig) -> Iterator[Refused]:
                     yield Refused(f"module {module.name}", f'systemd on {me} knows no service "{unit}"', step)
 
 
-def services_warning(before: FarmConfig, after: FarmConfig) -> str:
-    """What `diff` and `apply` add for each service that a module loses; "" if no module loses one."""
-    kept = {one.name: one.services for one in after.modules}
-    return "".join(
-        f"\n\nfarmd stops the service {unit}: module {module.name} no longer names it"
-        for module in before.modules
-        for unit in module.services
-        if module.name in kept and unit not in kept[module.name]
-    )
+def check_node_table(edited: FarmConfig, now: FarmConfig) -> None:
+    """Raises ConfigError if `edited` gives this server an interface or address that it lacks, or another's name.
+
+    A mistake that `now` has, too, is ignored. A farm.toml that was copied from another server has these mistakes.
+    Raises KernelError for an address that this server lacks, or that is unusable in its network.
+    Refused if the edit takes the filter off the card with a VIP's network.
+    """
+    there = [link.name for link in interfaces.every()]
+    step = f"There are: {', '.join(sorted(there)) or 'none'}."
+    wrong = [
+        Mistake(("node", "interfaces", place), f'this server has no interface "{name}"', step)
+        for place, name in enumerate(edited.interfaces)
+        if name not in (*there, *now.interfaces)
+    ]
+    if edited.me.name != now.me.name and addresses.places().keys().isdisjoint(edited.me.addresses):
+        cause = f"this server is {now.me.name}, and has no address of {edited.me.name}"
+        wrong.append(Mistake(("node", "name"), cause, f'Write name = "{now.me.name}".'))
+    if wrong:
+        raise config_error(wrong, read_text(edited.path), edited.path)
+    refuse_wrong_card(edited, now)
+    for fault in new_faults(address_faults(edited), address_faults(now)):
+        raise fault
 
 
-def delivery_warning(before: FarmConfig, after: FarmConfig) -> str:
-    """What `diff` and `apply` add for a change to a delivery that needs a switch or a balancer; "" for any other."""
-    if after.delivery in (before.delivery, Delivery.DIRECTED):
-        return ""
-    if after.delivery is Delivery.EXTERNAL:
-        return (
-            '\n\nWith delivery "external" clients get no answer unless a load balancer brings them to the nodes'
-            "\n`status` cannot tell whether one does. `farmctl apply --confirm 60` takes the change back by itself"
-        )
-    return (
-        f'\n\nWith delivery "{after.delivery}" clients get no answer unless the switch brings each frame to all nodes'
-        "\n`farmctl apply --confirm 60` takes the change back by itself; `farmctl doctor --flood-test` tests the switch"
-    )
+def check_attachment(edited: FarmConfig, now: FarmConfig) -> None:
+    """Raises ConfigError if `edited` changes a setting of `[node]` that no revision may bring in.
+
+    With another value, farmd would attach a new filter or start a new engine, which ends this server's connections.
+    """
+    cause = "its value is not the one that farmd runs with, and a change of it ends this server's connections"
+    step = "Write the old value again. To change it, run `farmctl leave` here, edit the file, then restart farmd."
+    keys = [key for key in ("attach_mode", "pin_dir", "engine_socket") if getattr(edited, key) != getattr(now, key)]
+    if wrong := [Mistake(("node", key), f'"{key}" in [node]: {cause}', step) for key in keys]:
+        raise config_error(wrong, read_text(edited.path), edited.path)

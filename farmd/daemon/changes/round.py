@@ -14,8 +14,8 @@ from typing import Any
 from farmd.base.clock import boot_ns
 from farmd.base.errors import DaemonUnreachable, FarmError, PeerError, TimedOut, error_of
 from farmd.config.farm.values import FarmConfig, Member
+from farmd.daemon.changes.cluster_rules import HeardNodes, check_reached
 from farmd.daemon.changes.initial_data import MirrorContent, absent_from_new_pairs, new_mirrors
-from farmd.daemon.runtime.configs import HeardNodes, check_reached
 from farmd.model.nodes import NodeId
 from farmd.revisions.change_lock import LOCK_NS, ChangeLock, has_majority
 from farmd.revisions.revision import Revision

@@ -19,24 +19,18 @@ from farmd.cluster.protocol.values.binary import read_roll
 from farmd.config.farm.values import FarmConfig
 from farmd.config.store_url import part_of
 from farmd.daemon.changes import packages, rules
+from farmd.daemon.changes.cluster_rules import check_key, check_numbers, check_roles
 from farmd.daemon.changes.coordinator import ConfigurationKeeper
 from farmd.daemon.changes.edits import MODULE_TOML, back_to, with_module, without_member
-from farmd.daemon.changes.host_rules import taken_vips
+from farmd.daemon.changes.files import parse_here
+from farmd.daemon.changes.host_rules import check_attachment, check_node_table, taken_vips
 from farmd.daemon.changes.initial_data import MirrorContent
 from farmd.daemon.changes.round import LOCK, NEWEST, TAKE
 from farmd.daemon.changes.warnings import node_warning, undo_warning, warnings, weights_warning
-from farmd.daemon.membership.third_vote import make_store_folder
 from farmd.daemon.policy.preflight import refuse_dark_weights
-from farmd.daemon.runtime.configs import (
-    check_attachment,
-    check_key,
-    check_node_table,
-    check_numbers,
-    check_roles,
-    parse_here,
-)
 from farmd.daemon.runtime.controller import ApiPath, Part, PartStatus
 from farmd.daemon.runtime.routes import Body
+from farmd.daemon.runtime.store_check import make_store_folder
 from farmd.joining import certificates, farm_text
 from farmd.model.answers import Operation, ProblemData
 from farmd.model.callers import AccessRole

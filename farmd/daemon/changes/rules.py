@@ -19,7 +19,7 @@ from farmd.config.module.pair import check_contents
 from farmd.config.module.values import ModuleConfig
 from farmd.config.toml_text import tables
 from farmd.daemon.changes.coordinator import ConfigurationKeeper
-from farmd.daemon.runtime.configs import parse_here
+from farmd.daemon.changes.files import parse_here
 from farmd.daemon.runtime.routes import Body
 from farmd.model.nodes import NodeId
 from farmd.revisions.archive import RevisionArchive

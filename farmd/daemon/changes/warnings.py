@@ -6,7 +6,6 @@ from __future__ import annotations
 from farmd.cluster.engine.settings.engine_config import has_third_vote
 from farmd.cluster.engine.settings.fingerprint import needing_new_engine
 from farmd.config.farm.values import Delivery, FarmConfig, given_up
-from farmd.daemon.changes.host_rules import delivery_warning, services_warning
 from farmd.daemon.policy.voters import too_few_votes
 from farmd.joining import founding
 from farmd.model.view import View
@@ -94,3 +93,29 @@ def undo_warning(applied: ClusterFiles, basis: ClusterFiles, new: ClusterFiles) 
     if basis != applied:
         text += "\n\nIf nobody confirms this change, farmd also undoes earlier edits that were reloaded, not applied"
     return text
+
+
+def services_warning(before: FarmConfig, after: FarmConfig) -> str:
+    """What `diff` and `apply` add for each service that a module loses; "" if no module loses one."""
+    kept = {one.name: one.services for one in after.modules}
+    return "".join(
+        f"\n\nfarmd stops the service {unit}: module {module.name} no longer names it"
+        for module in before.modules
+        for unit in module.services
+        if module.name in kept and unit not in kept[module.name]
+    )
+
+
+def delivery_warning(before: FarmConfig, after: FarmConfig) -> str:
+    """What `diff` and `apply` add for a change to a delivery that needs a switch or a balancer; "" for any other."""
+    if after.delivery in (before.delivery, Delivery.DIRECTED):
+        return ""
+    if after.delivery is Delivery.EXTERNAL:
+        return (
+            '\n\nWith delivery "external" clients get no answer unless a load balancer brings them to the nodes'
+            "\n`status` cannot tell whether one does. `farmctl apply --confirm 60` takes the change back by itself"
+        )
+    return (
+        f'\n\nWith delivery "{after.delivery}" clients get no answer unless the switch brings each frame to all nodes'
+        "\n`farmctl apply --confirm 60` takes the change back by itself; `farmctl doctor --flood-test` tests the switch"
+    )

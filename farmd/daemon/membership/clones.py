@@ -16,9 +16,9 @@ from contextlib import ExitStack, suppress
 from farmd.base.clock import boot_ns
 from farmd.cluster.engine.net.source_filter import accept_strangers
 from farmd.cluster.engine.net.wire import Channel, Dropped, DropReason, sender_of
-from farmd.daemon.network.address_conflicts import Offenders
 from farmd.daemon.runtime.configs import LocalConfigs
 from farmd.daemon.runtime.controller import Part, PartStatus, TellEvent
+from farmd.daemon.runtime.offenders import Offenders
 from farmd.model.answers import ProblemData
 from farmd.model.nodes import BootId
 

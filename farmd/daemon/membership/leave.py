@@ -15,9 +15,9 @@ from farmd.base.waiting import in_loose_thread
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.engine.settings.engine_config import has_third_vote
 from farmd.config.farm.values import FarmConfig, Profile
+from farmd.daemon.changes.files import after_undo
 from farmd.daemon.policy.health import shared_groups
 from farmd.daemon.policy.preflight import refuse_dark_leave
-from farmd.daemon.runtime.configs import after_undo
 from farmd.daemon.runtime.controller import TellEvent
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes

@@ -7,21 +7,18 @@ import asyncio
 import hashlib
 import json
 import secrets
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from pathlib import Path
 from typing import Self
 
 from farmd.base.clock import boot_ns
-from farmd.base.errors import BadRequest, FarmError, PeerError, Refused, reason_and_file, writing
-from farmd.base.places import DEFAULT_CONFIG
+from farmd.base.errors import BadRequest, FarmError, PeerError, Refused, reason_and_file
 from farmd.base.waiting import in_loose_thread, is_set_within
 from farmd.cluster.engine.settings.key_file import read_key_file
 from farmd.cluster.protocol.third_vote import GrantVote, ReadVote, ThirdVote, VoteCommand, VoteRecord, WriteVote
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
-from farmd.config.mirror.reader import MirrorConfig
 from farmd.config.store_url import CREDENTIALS
 from farmd.daemon.membership.lockout import Lockout
 from farmd.daemon.membership.store_change import StoreChange
@@ -29,17 +26,15 @@ from farmd.daemon.runtime.controller import Part, PartStatus
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.model.answers import ProblemData, ThirdVoteData
 from farmd.model.nodes import MemberState, NodeId
+from farmd.registers.opening import open_store
 from farmd.registers.store import (
     RegisterStore,
     StoredValue,
-    honours_conditions,
     no_answer,
-    open_store,
-    parse_credentials,
     read_credentials,
 )
 from farmd.revisions.archive import RevisionArchive
-from farmd.revisions.files import FARM_KEY, ClusterFiles
+from farmd.revisions.files import FARM_KEY
 
 _POLL_S = 1.0
 """Seconds between questions to the engine when it tells nothing: a new engine may have started."""
@@ -198,46 +193,6 @@ class VoteKeeper(Part):
 
 def _register(config: FarmConfig) -> str:
     return f"{config.farm}-third-vote"
-
-
-def make_store_folder(place: str) -> None:
-    """Make the folder of a `file:` store. This is done only once: later, a missing folder means a missing disk."""
-    if place.startswith("file:"):
-        with writing(place, "Mount it, or name another folder"):
-            Path(place.removeprefix("file:")).mkdir(mode=0o700, exist_ok=True)
-
-
-async def try_store(before: FarmConfig, after: FarmConfig, old: ClusterFiles, new: ClusterFiles) -> None:
-    """Try the store of the third vote if it or its credentials change. Refused if this server cannot rely on it.
-
-    `old` and `new` are the files of `before` and `after`.
-    """
-    login = new.keys.get(CREDENTIALS, "")
-    if not after.third_vote or (after.third_vote, login) == (before.third_vote, old.keys.get(CREDENTIALS, "")):
-        return
-    credentials = parse_credentials(login, Path(CREDENTIALS))
-    await _refuse_unfit(after.third_vote, credentials, f"{after.farm}-trial-{after.me.id}", after.me.name)
-
-
-async def try_arbiter(mirror: MirrorConfig) -> None:
-    """Try a new mirror's arbiter, if that is a bucket or etcd. Refused if this server cannot rely on it."""
-    if mirror.arbiter.startswith(("http", "etcd")):
-        credentials = read_credentials(DEFAULT_CONFIG.with_name(CREDENTIALS))  # The mirror's agent reads these.
-        await _refuse_unfit(mirror.arbiter, credentials, f"{mirror.mirror}-trial-{mirror.node}", "this server")
-
-
-async def _refuse_unfit(place: str, credentials: Mapping[str, str], name: str, server: str) -> None:
-    """Try the store at `place` by writing to its register `name`. `server` is what an error calls this server."""
-    store = open_store(place, credentials)
-    try:
-        is_fit = await asyncio.wait_for(in_loose_thread(lambda: honours_conditions(store, name)), _ANSWER_S)
-    except (PeerError, TimeoutError) as error:
-        cause = error.cause if isinstance(error, PeerError) else f"no answer came within {_ANSWER_S:g} s"
-        step = f"Both servers must reach it: see its address, the firewall, and the credentials in {CREDENTIALS}"
-        raise Refused(f"the store {place}", f"{server} cannot use it: {cause}", step) from error
-    if not is_fit:
-        cause = "it does not honour conditional writes, so it could give its vote to both servers"
-        raise Refused(f"the store {place}", cause, "Update the store's software, or choose another store")
 
 
 @dataclass(frozen=True, slots=True)

@@ -27,7 +27,6 @@ from farmd.base.net.rpc_format import Message
 from farmd.base.waiting import to_next
 from farmd.config.mirror import reader
 from farmd.config.mirror.reader import FILE, IMAGE_FILE, SOCKET, WANTED, MirrorConfig, as_data, clash, load, parse, save
-from farmd.daemon.membership.third_vote import try_arbiter
 from farmd.daemon.mirrors import problems as mirrorproblems
 from farmd.daemon.mirrors.names import ServerNames
 from farmd.daemon.mirrors.problems import awaits_peer, disk_advice, is_serving, mirror_problems, path_problems, worded
@@ -37,6 +36,7 @@ from farmd.daemon.runtime.controller import ApiPath, Part, PartStatus, TellEvent
 from farmd.daemon.runtime.events import dated
 from farmd.daemon.runtime.process import MISSED, KeptProcess
 from farmd.daemon.runtime.routes import Body
+from farmd.daemon.runtime.store_check import try_arbiter
 from farmd.host.launch import LastingProcess, Launcher
 from farmd.mirror.connection.keys import check_keys
 from farmd.mirror.datapath.copy_state import check_removal

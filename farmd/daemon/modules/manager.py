@@ -17,22 +17,22 @@ from farmd.config.module.pair import mirror_of
 from farmd.config.module.values import BootPolicy
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.modules import plan as moduleplan
-from farmd.daemon.modules import routes
 from farmd.daemon.modules.decision_log import DecisionLog
 from farmd.daemon.modules.light import WILLS, LightModule
 from farmd.daemon.modules.pair import MirrorModule
 from farmd.daemon.modules.pair_clients import clients_here
-from farmd.daemon.modules.problems import NOT_IN_FORCE, is_in_force, module_problems
+from farmd.daemon.modules.problems import NOT_IN_FORCE, module_problems
 from farmd.daemon.modules.remote_resources import FarResources, far_names
 from farmd.daemon.modules.removed import FormerMirrors
 from farmd.daemon.modules.shares import ModuleShares
 from farmd.daemon.modules.status import data_of
 from farmd.daemon.modules.trial import StandbyTrial
 from farmd.daemon.network.local_routes import Detours
+from farmd.daemon.policy.health import is_in_force
+from farmd.daemon.runtime.context import DaemonContext
 from farmd.daemon.runtime.controller import Part, PartStatus
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.daemon.server import Daemon
 from farmd.filter.control import Filter
 from farmd.model.answers import (
     CatalogueData,
@@ -88,14 +88,13 @@ class ModuleHost(Part):
         self,
         config: FarmConfig,
         engine: EngineSupervisor,
-        daemon: Daemon,
+        daemon: DaemonContext,
         nodes: ClusterNodes,
         filter_: Filter | None,
         keys: Path,
     ) -> None:
         """`keys` is the folder with the keys of the farm's mirrors."""
         self.name = "modules"
-        self.endpoints = routes.paths(self)
         self._daemon, self._decisions = daemon, DecisionLog(daemon.events)
         self._config, self._engine, self._nodes = config, engine, nodes
         self._me, self._waits_until_s = config.me.name, time.monotonic() + _FIRST_S

@@ -5,25 +5,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from farmd.config.farm.values import FarmConfig
-from farmd.config.module.values import ModuleConfig, ModuleMode
+from farmd.config.module.values import ModuleMode
 from farmd.model.answers import ModuleData, ProblemData
 from farmd.modules.machine import ModuleState, Readiness
 
 NOT_IN_FORCE = "other nodes have a different version of it"
 """Why a module waits if its VIPs or rules in this node's files are not in force."""
-
-
-def is_in_force(config: FarmConfig, module: ModuleConfig) -> bool:
-    """Whether the farm uses the VIPs and rules of `module` as this node's files have it."""
-    found = {
-        (rule.vip, rule.protocol, rule.ports, rule.affinity)
-        for rule in config.rules
-        if config.groups[rule.group].name == module.name
-    }
-    wanted = {(rule.vip, rule.protocol, rule.ports, rule.affinity) for rule in module.rules}
-    has_group = not module.has_group or module.name in {group.name for group in config.groups}
-    return found == wanted and set(module.vips) <= set(config.vips) and has_group
 
 
 def module_problems(modules: Sequence[ModuleData]) -> Iterator[ProblemData]:

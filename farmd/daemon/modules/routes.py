@@ -6,20 +6,17 @@ from __future__ import annotations
 import asyncio
 import re
 from ipaddress import ip_address
-from typing import TYPE_CHECKING
 
 from starlette.requests import Request
 
 from farmd.base.errors import BadRequest, NotPermitted
+from farmd.daemon.modules.manager import ModuleHost
 from farmd.daemon.runtime.controller import ApiPath
 from farmd.daemon.runtime.routes import Body, Query
 from farmd.model.answers import DirectoriesData, ModuleFitnessData, Operation, OutputData, PlanData
 from farmd.model.callers import AccessRole
 from farmd.model.resources import ResourceState
 from farmd.model.wishes import ReadyWishes
-
-if TYPE_CHECKING:
-    from farmd.daemon.modules.manager import ModuleHost
 
 ADMIN = AccessRole.ADMIN
 _SEVERITIES = ("info", "warning", "error")

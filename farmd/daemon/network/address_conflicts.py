@@ -9,7 +9,6 @@ import socket
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from time import monotonic
-from typing import Generic, TypeVar
 
 from farmd.base.errors import FarmError, KernelError
 from farmd.base.waiting import readable
@@ -17,6 +16,7 @@ from farmd.cluster.engine.kernel.announcer import Whereabouts, announcements, op
 from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.daemon.runtime.controller import TellEvent
 from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.daemon.runtime.offenders import Offenders
 from farmd.filter.routes import peer_macs
 from farmd.host.frames import claims
 from farmd.host.net.addresses import interface_of
@@ -31,35 +31,6 @@ _MOVE_S = 5.0
 """Within this time all nodes have moved the VIPs to the farm's other virtual MAC."""
 _BELIEVED_S = 60.0
 """Seconds for which a rival stays a problem after its last claim. Neighbours believe a claim about this long."""
-_NAMED = 8
-"""At most this many hosts are tracked: a forger may have any number of addresses."""
-
-Who = TypeVar("Who")
-
-
-class Offenders(Generic[Who]):
-    """A list of hosts that do harm. Each host stays in the list for `shown_s` after it was last seen."""
-
-    def __init__(self, shown_s: float) -> None:
-        self._shown_s = shown_s
-        self._seen_s: dict[Who, float] = {}
-
-    def now(self) -> tuple[Who, ...]:
-        """The hosts that were seen within the last `shown_s`."""
-        since_s = monotonic() - self._shown_s
-        self._seen_s = {who: at_s for who, at_s in self._seen_s.items() if at_s > since_s}
-        return tuple(self._seen_s)
-
-    def see(self, who: Who) -> bool:
-        """Note an offence by `who`. True if the host is new to the list, so that people should be told."""
-        known = self.now()
-        if who in known or len(known) < _NAMED:
-            self._seen_s[who] = monotonic()
-        return who not in known and len(known) < _NAMED
-
-    def forget(self, who: Who) -> None:
-        """Take `who` out of the list, if it is there."""
-        self._seen_s.pop(who, None)
 
 
 class Rivals:

@@ -20,13 +20,14 @@ from farmd.base.errors import FarmError, KernelError
 from farmd.base.phrases import listed
 from farmd.base.waiting import readable, to_next
 from farmd.config.farm.values import Delivery, FarmConfig
-from farmd.daemon.network.address_conflicts import Offenders, Rivals
+from farmd.daemon.network.address_conflicts import Rivals
 from farmd.daemon.network.forwarding import MarkProbes
 from farmd.daemon.network.listeners import UnservedRules
 from farmd.daemon.policy.health import named
 from farmd.daemon.policy.traffic import START
 from farmd.daemon.runtime.controller import Part, PartStatus, TellEvent
 from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.daemon.runtime.offenders import Offenders
 from farmd.filter.control import Filter
 from farmd.filter.routes import duplicate_macs
 from farmd.host.frames import impostor, reach, solicited

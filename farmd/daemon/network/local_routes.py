@@ -11,7 +11,7 @@ from contextlib import suppress
 from farmd.base.errors import FarmError, KernelError
 from farmd.base.waiting import is_set_within, to_next
 from farmd.config.farm.values import Delivery, FarmConfig
-from farmd.daemon.modules.problems import is_in_force
+from farmd.daemon.policy.health import is_in_force
 from farmd.daemon.runtime.controller import TellEvent
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.filter.control import Filter

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from farmd.base.phrases import some_of
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import ClusterConfig, Delivery, FarmConfig
+from farmd.config.module.values import ModuleConfig
 from farmd.host.net.listeners import Listener
 from farmd.model.nodes import MemberState, Role
 from farmd.model.planes import Planes
@@ -172,3 +173,15 @@ def _share_trouble(config: FarmConfig, report: EngineReport, group: int) -> str:
         return f"{name} has weight 0 in group {config.groups[group].name}"
     planes = report.planes[group] if group < len(report.planes) else Planes()
     return "" if planes.own else f"{name} owns no bucket of group {config.groups[group].name} yet"
+
+
+def is_in_force(config: FarmConfig, module: ModuleConfig) -> bool:
+    """Whether the farm uses the VIPs and rules of `module` as this node's files have it."""
+    found = {
+        (rule.vip, rule.protocol, rule.ports, rule.affinity)
+        for rule in config.rules
+        if config.groups[rule.group].name == module.name
+    }
+    wanted = {(rule.vip, rule.protocol, rule.ports, rule.affinity) for rule in module.rules}
+    has_group = not module.has_group or module.name in {group.name for group in config.groups}
+    return found == wanted and set(module.vips) <= set(config.vips) and has_group

@@ -4,8 +4,6 @@
 `farmd.daemon.main` makes the parts of any server, and `farmd.daemon.local_farm` those that need a farm. `Daemon.add`
 takes them. The daemon then runs each part, shows it in `status`, and serves its paths of the API in the common
 envelope. A part tells events through `Daemon.tell`.
-
-In this room a *desk* answers the API, and a *keeper* holds something in the state that is wanted.
 """
 
 from __future__ import annotations

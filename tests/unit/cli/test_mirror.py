@@ -353,11 +353,11 @@ def test_create_refuses_a_store_that_ignores_conditions(
 ) -> None:
     words = _create(tmp_path, "--arbiter", "https://store.example/votes")
     monkeypatch.setattr("farmd.daemon.membership.third_vote.DEFAULT_CONFIG", tmp_path / "farm.toml")
-    monkeypatch.setattr("farmd.daemon.membership.third_vote.open_store", lambda *_: Mock())  # It makes every swap.
+    monkeypatch.setattr("farmd.daemon.runtime.store_check.open_store", lambda *_: Mock())  # It makes every swap.
     assert "does not honour conditional writes" in _farmctl(capsys, *words)[2]
     assert not (tmp_path / "mirrors/db").exists()
 
-    monkeypatch.setattr("farmd.daemon.membership.third_vote.open_store", lambda *_: FolderStore(tmp_path))
+    monkeypatch.setattr("farmd.daemon.runtime.store_check.open_store", lambda *_: FolderStore(tmp_path))
     assert _farmctl(capsys, *words)[0] == 0
 
 

@@ -11,7 +11,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from farmd.daemon.overview import disk_problems
+from farmd.daemon.farm_backend import disk_problems
 from tests.unit import farms
 from tests.unit.daemon.membership.test_commands import backend_of
 
@@ -31,7 +31,7 @@ def test_a_read_only_folder_is_not_called_full(
 @pytest.mark.parametrize("free_blocks", [0, 1 << 20])
 def test_a_drain_says_that_a_full_disk_may_not_keep_it(monkeypatch: pytest.MonkeyPatch, free_blocks: int) -> None:
     monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_flag=0, f_bavail=free_blocks, f_frsize=4096))
-    monkeypatch.setattr("farmd.daemon.overview.carry_out", AsyncMock())
+    monkeypatch.setattr("farmd.daemon.farm_backend.carry_out", AsyncMock())
     backend, _ = backend_of(farms.report(farms.view()), AsyncMock())
     text = asyncio.run(backend.drain("node2", force=True, reason=None))["text"]
     assert text.startswith("node2 takes no new clients")

@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import argparse
 import errno
 import os
 import signal
@@ -28,7 +27,7 @@ from farmd.client import Client
 from farmd.cluster.engine.config_store import ConfigStore
 from farmd.cluster.protocol.values.binary import read_roll
 from farmd.config.farm import reader
-from farmd.daemon import main
+from farmd.daemon.changes.startup import load_at_start, undo_unfit_edit
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.filter.control import purge
 from farmd.host.launch import PlainProcesses
@@ -67,13 +66,13 @@ main.main()
 """A farmd whose farm.toml gets another delivery just when it starts again."""
 RESTARTS_IN_AN_ORDER = """
 import asyncio
-from farmd.daemon import backend, main
-set_weight = backend.DaemonBackend.set_weight
+from farmd.daemon import farm_backend, main
+set_weight = farm_backend.DaemonBackend.set_weight
 async def late(self, *arguments):
     self._daemon.start_again()
     await asyncio.sleep(0.2)
     return await set_weight(self, *arguments)
-backend.DaemonBackend.set_weight = late
+farm_backend.DaemonBackend.set_weight = late
 main.main()
 """
 """A farmd that begins to start again just after it has got an order."""
@@ -183,8 +182,7 @@ def test_an_edit_that_nobody_has_applied_takes_no_server_out_of_its_farm(tmp_pat
         assert edited.read_text() == "[[vip"
     for edit in (text.replace('name = "alone"', 'name = "other"'), text.replace("[farm]", "[farm"), with_own("", text)):
         config.write_text(edit)
-        arguments = argparse.Namespace(config=config, as_ordered=False)
-        assert main._load(arguments)[0].config.farm == "alone"
+        assert load_at_start(config, as_ordered=False)[0].config.farm == "alone"
         assert edited.read_text() == edit
 
 
@@ -418,6 +416,6 @@ def test_an_edit_that_is_put_aside_for_a_missing_interface_names_it(
     config = write_farm(tmp_path)
     note_used(reader.load(config))
     config.write_text(config.read_text().replace('["lo"]', '["eth99"]'))
-    told = main._undo_edit(reader.load(config), archive_of(config))
+    told = undo_unfit_edit(reader.load(config), archive_of(config))
     assert "eth99" in told
     assert told.endswith(f"is kept as {config}.edited")

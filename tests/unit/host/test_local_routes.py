@@ -14,7 +14,7 @@ from unittest.mock import MagicMock
 import pytest
 
 from farmd.config.module.values import ModuleConfig, ModuleMode, ModuleRule
-from farmd.daemon import main
+from farmd.daemon.network import setup as node_setup
 from farmd.host.net import interfaces
 from farmd.host.vips import local_routes
 from farmd.host.vips.local_routes import WayOut
@@ -109,8 +109,8 @@ def test_a_booting_server_leads_its_programs_out_and_a_restart_of_farmd_does_not
     assert pair.way.mac is not None
     config = replace(farms.config(tmp_path), vips=tuple(VIPS), rules=tuple(RULES), modules=(module,))
     config = replace(config, virtual_mac=pair.way.mac)
-    monkeypatch.setattr(main, "Filter", MagicMock())
-    set_up = partial(pair.here.run, main._set_up, config, MagicMock(waits=False, serving=None))
+    monkeypatch.setattr(node_setup, "Filter", MagicMock())
+    set_up = partial(pair.here.run, node_setup.set_up, config, MagicMock(waits=False, serving=None))
     set_up()
     assert pair.rules() == [LOCAL], "the VIPs were there, so the module may serve here"
 

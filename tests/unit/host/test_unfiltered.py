@@ -3,9 +3,9 @@
 
 from __future__ import annotations
 
-import argparse
 from collections.abc import Iterator
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -14,8 +14,9 @@ from farmd.base.errors import Refused
 from farmd.config.farm import reader
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import Delivery, FarmConfig
-from farmd.daemon import main
-from farmd.daemon.runtime.configs import check_node_table, parse_here
+from farmd.daemon.changes.files import parse_here
+from farmd.daemon.changes.host_rules import check_node_table
+from farmd.daemon.changes.startup import load_at_start
 from farmd.doctor import examine
 from farmd.host.vips.answering import AnswerWatch
 from farmd.host.vips.unfiltered import unfiltered
@@ -53,7 +54,7 @@ def test_no_order_revision_or_restart_takes_the_wrong_card(server: Namespace, ed
     with pytest.raises(Refused, match=BOTH):
         server.run(check_node_table, edited, replace(edited, interfaces=()))
     assert server.run(parse_here, folder.read(edited), edited.path).interfaces == ("eth0",)
-    newest, _, told = server.run(main._load, argparse.Namespace(config=edited.path, as_ordered=False))
+    newest, _, told = server.run(partial(load_at_start, as_ordered=False), edited.path)
     assert (newest.config.interfaces, BOTH in told) == (("eth0",), True)
 
 

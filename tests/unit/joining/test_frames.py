@@ -14,9 +14,9 @@ import pytest
 from farmd.base.errors import KernelError, Refused
 from farmd.config.farm import reader
 from farmd.config.farm.values import Delivery, FarmConfig
-from farmd.daemon import main
+from farmd.daemon.changes.host_rules import check_node_table
+from farmd.daemon.changes.startup import examine
 from farmd.daemon.local_farm import LocalFarm
-from farmd.daemon.runtime.configs import check_node_table
 from farmd.host.net import interfaces
 from farmd.joining import farm_text, frames
 from farmd.joining.farm_text import NewMember
@@ -66,7 +66,7 @@ class Network:
 
     def objections(self, wanted: FarmConfig, now: FarmConfig) -> list[str]:
         """What the first server objects to when `farmctl apply` asks it."""
-        return [one.subject for one in self._here.run(main._examine, wanted, False, now)]
+        return [one.subject for one in self._here.run(examine, wanted, False, now)]
 
     def check_edit(self, edited: FarmConfig, now: FarmConfig) -> None:
         """As `farmctl diff` and `reload` do on the first server."""

@@ -17,7 +17,8 @@ import pytest
 from farmd.base.errors import BadRequest, PeerError
 from farmd.config.store_url import check_place
 from farmd.registers.objects import sign
-from farmd.registers.store import RegisterStore, StoredValue, honours_conditions, open_store, read_credentials
+from farmd.registers.opening import open_store
+from farmd.registers.store import RegisterStore, StoredValue, honours_conditions, read_credentials
 
 
 class Emulator(BaseHTTPRequestHandler):

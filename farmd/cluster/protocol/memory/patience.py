@@ -8,13 +8,11 @@ on it.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from farmd.cluster.protocol.values.settings import FAR_NS, NEVER_NS
-
-if TYPE_CHECKING:
-    from farmd.cluster.protocol.memory.state import State
+from farmd.model.nodes import NodeId
 
 _SWITCH_NS = 3_000_000_000
 """The ports of a switch that reboots come back within this time of each other."""
@@ -39,13 +37,25 @@ class SwitchPatience:
     _left_ns: int = 0
     """For how long that member could still be waited for at `_back_ns`."""
 
-    def note(self, state: State, now_ns: int, *, has_majority: bool) -> None:
-        """Call it before each decision about the members."""
-        members, since_ns = state.view.members, self._outage_ns
-        unfit = state.unfit_nodes() & members
-        # If all carriers are lost for less than `contact_ns`, the majority remains. So wait that long, and one
-        # heartbeat more, in which a node notices that its carrier is back.
-        self.unfit_ns = min(self.unfit_ns, now_ns + state.contact_ns + state.heartbeat_ns) if unfit else FAR_NS
+    def note(
+        self,
+        now_ns: int,
+        members: frozenset[NodeId],
+        unfit: frozenset[NodeId],
+        mutual_ns: Iterable[int],
+        *,
+        has_majority: bool,
+        notice_ns: int,
+        promise_ns: int,
+    ) -> None:
+        """Call it before each decision about the members.
+
+        `unfit` are those of `members` that say so. `mutual_ns` has, for each other member, when it last showed that it
+        hears us. A node notices within `notice_ns` that its carrier is back.
+        """
+        since_ns = self._outage_ns
+        # If all carriers are lost for a moment only, the majority remains. So wait until they could be back.
+        self.unfit_ns = min(self.unfit_ns, now_ns + notice_ns) if unfit else FAR_NS
         if not has_majority or (unfit and unfit == members):
             self._outage_ns = now_ns if since_ns is None else since_ns
             return
@@ -54,13 +64,13 @@ class SwitchPatience:
             return
         # Ports may bounce while a switch boots, so a later outage renews the wait for a member that is still silent.
         # All waits for it add up to `_SWITCH_NS` at most. Otherwise a flapping link would keep a dead node in the view.
-        if all(state.peers[node].mutual_ns >= self._first_ns for node in members - {state.me}):
-            self._begun_ns, self._first_ns, self._left_ns = since_ns, now_ns, max(state.promise_ns, _SWITCH_NS)
+        if all(at_ns >= self._first_ns for at_ns in mutual_ns):
+            self._begun_ns, self._first_ns, self._left_ns = since_ns, now_ns, max(promise_ns, _SWITCH_NS)
         else:
             self._left_ns -= since_ns - self._back_ns
         self._back_ns = now_ns
         if self._left_ns > 0:
-            self.silent_ns = now_ns + min(max(state.promise_ns, now_ns - self._begun_ns), self._left_ns)
+            self.silent_ns = now_ns + min(max(promise_ns, now_ns - self._begun_ns), self._left_ns)
 
     def believes_unfit(self, now_ns: int) -> bool:
         """Whether members that report being unfit are left out now."""

@@ -32,7 +32,8 @@ from farmd.mirror.protocol.arbiter import (
 from farmd.mirror.protocol.generation import Generation
 from farmd.model.nodes import NodeId
 from farmd.registers.files import FolderStore
-from farmd.registers.store import RegisterStore, StoredValue, open_store, read_credentials
+from farmd.registers.opening import open_store
+from farmd.registers.store import RegisterStore, StoredValue, read_credentials
 from farmd.registers.voters import VoterConnections, VotersStore
 
 

@@ -607,7 +607,7 @@ def test_nobody_examines_the_own_table_while_there_is_nothing_to_install(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """farmd looks every ten seconds whether a revision is left to install."""
-    monkeypatch.setattr("farmd.daemon.runtime.configs._table_to_keep", lambda *_: pytest.fail("it was examined"))
+    monkeypatch.setattr("farmd.daemon.changes.files._table_to_keep", lambda *_: pytest.fail("it was examined"))
     asyncio.run(cluster.keepers["node0"]._finish())
 
 
@@ -764,16 +764,16 @@ def test_a_store_gets_the_third_vote_only_if_every_server_reaches_it(
     files = cluster.files("node0")
     voted = replace(files, farm_toml=farm_text.with_third_vote(files.farm_toml, place))
     stores = chain([FolderStore(tmp_path)], repeat(FolderStore(tmp_path / "not mounted")))
-    monkeypatch.setattr("farmd.daemon.membership.third_vote.open_store", lambda *_: next(stores))
+    monkeypatch.setattr("farmd.daemon.runtime.store_check.open_store", lambda *_: next(stores))
     with pytest.raises(Refused, match=rf"the store {place}: node[12] cannot use it: .*No such file"):
         asyncio.run(cluster.change("node0", voted, "ops", "a mistake"))
     assert cluster.files("node0") == files
 
-    monkeypatch.setattr("farmd.daemon.membership.third_vote.open_store", lambda *_: Mock())  # It makes every swap.
+    monkeypatch.setattr("farmd.daemon.runtime.store_check.open_store", lambda *_: Mock())  # It makes every swap.
     with pytest.raises(Refused, match="does not honour conditional writes"):
         asyncio.run(cluster.change("node0", voted, "ops", "a careless store"))
 
-    monkeypatch.setattr("farmd.daemon.membership.third_vote.open_store", lambda *_: FolderStore(tmp_path))
+    monkeypatch.setattr("farmd.daemon.runtime.store_check.open_store", lambda *_: FolderStore(tmp_path))
     assert asyncio.run(cluster.change("node0", voted, "ops", "a store"))[0].number == 1
 
 

@@ -84,7 +84,7 @@ def test_another_module_may_serve_the_port_from_all_nodes(tmp_path: Path) -> Non
 def test_status_shows_the_rule_and_advises_no_start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     usual = [START, START_ELSEWHERE, "Wait"]
     status = {"problems": [{"next_step": step} for step in usual]}
-    monkeypatch.setattr("farmd.daemon.overview.farm_status", lambda *_: status)
+    monkeypatch.setattr("farmd.daemon.farm_backend.farm_status", lambda *_: status)
 
     def steps() -> list[str]:
         backend, _ = backend_of(farms.report(farms.view()), AsyncMock(), config_in(tmp_path))

@@ -13,8 +13,8 @@ import pytest
 from farmd.base.errors import KernelError
 from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.config.module.values import ModuleConfig
-from farmd.daemon import main
 from farmd.daemon.changes import host_rules
+from farmd.daemon.changes.startup import examine
 from farmd.host import systemd
 from farmd.model.nodes import Role
 from tests.unit import farms
@@ -33,7 +33,7 @@ def web(unit: str, *pair: str) -> FarmConfig:
 
 
 def refuses(config: FarmConfig, now: FarmConfig, *, is_agreed: bool = False) -> bool:
-    return any("knows no service" in one.cause for one in main._examine(config, is_agreed, now))
+    return any("knows no service" in one.cause for one in examine(config, is_agreed, now))
 
 
 def test_only_an_unknown_new_service_of_an_existing_module_is_refused() -> None:

@@ -10,7 +10,7 @@ import pytest
 from farmd.base.errors import Refused
 from farmd.config.farm.config_id import agreed_text, with_agreed
 from farmd.config.farm.values import FarmConfig
-from farmd.daemon.runtime.configs import check_members, check_numbers
+from farmd.daemon.changes.cluster_rules import check_members, check_numbers
 from farmd.model.nodes import NodeId
 from tests.unit import farms
 

@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import argparse
 import stat
 from dataclasses import replace
 from pathlib import Path
@@ -12,7 +11,7 @@ import pytest
 
 from farmd.cluster.engine.config_store import ConfigStore, KeyedConfig
 from farmd.config.farm.keyring import KeyRing
-from farmd.daemon import main
+from farmd.daemon.changes.startup import load_at_start
 from farmd.revisions import folder
 from farmd.revisions.revision import Revision
 from tests.unit.alone import write_farm
@@ -33,7 +32,7 @@ def start_with(home: Path, ring: KeyRing, *, as_ordered: bool = False) -> tuple[
         files = folder.snapshot(KeyedConfig.load(home / "farm.toml").config)
         assert files is not None
         folder.archive_of(home / "farm.toml").note_checked(files)
-    newest, _, told = main._load(argparse.Namespace(config=home / "farm.toml", as_ordered=as_ordered))
+    newest, _, told = load_at_start(home / "farm.toml", as_ordered=as_ordered)
     return newest.ring, told
 
 
@@ -107,7 +106,7 @@ def test_an_edit_while_the_files_are_loaded_is_never_taken_for_them(
         return loaded
 
     monkeypatch.setattr(KeyedConfig, "load", load_and_edit)
-    _, files, _ = main._load(argparse.Namespace(config=config.path, as_ordered=as_ordered))
+    _, files, _ = load_at_start(config.path, as_ordered=as_ordered)
 
     assert files is not None
     assert "wrong" not in files.farm_toml

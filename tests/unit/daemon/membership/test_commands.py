@@ -13,8 +13,8 @@ import pytest
 from farmd.base.errors import FarmError, PeerError, Refused, error_of
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig
+from farmd.daemon.farm_backend import DaemonBackend
 from farmd.daemon.membership.leave import Departure
-from farmd.daemon.overview import DaemonBackend
 from farmd.daemon.policy.preflight import refuse_dark_drain
 from farmd.model.nodes import MemberState, Role
 from farmd.model.view import weights_table
@@ -80,7 +80,7 @@ def test_a_weight_is_not_set_for_a_module_that_one_node_serves_alone(monkeypatch
     """That would give a database's clients to a server without the database."""
     groups = tuple(replace(FARM.groups[0], name=name, index=at) for at, name in enumerate(("web", "db", "mail")))
     monkeypatch.setattr(FarmConfig, "single", frozenset({"db"}))
-    monkeypatch.setattr("farmd.daemon.overview.carry_out", ordered := AsyncMock())
+    monkeypatch.setattr("farmd.daemon.farm_backend.carry_out", ordered := AsyncMock())
     backend, _ = backend_of(seen({}), AsyncMock(), replace(FARM, groups=groups))
 
     assert asyncio.run(backend.set_weight("node3", 50, None))["text"] == "node3 has the weight 50"
@@ -96,7 +96,7 @@ def test_a_weight_is_not_set_for_a_module_that_one_node_serves_alone(monkeypatch
 def test_an_order_must_leave_a_node_that_serves_after_the_undo(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, order: str, without_second: EngineReport
 ) -> None:
-    monkeypatch.setattr("farmd.daemon.overview.carry_out", AsyncMock())
+    monkeypatch.setattr("farmd.daemon.farm_backend.carry_out", AsyncMock())
     cluster = Cluster(tmp_path)
     files = cluster.files("node0")
     standby = replace(files, farm_toml=files.farm_toml.replace("number = 2\n", "number = 2\nweight = 0\n"))
@@ -128,8 +128,8 @@ def test_a_drain_must_leave_a_node_for_a_group_that_only_the_undo_brings_back() 
 
 def test_orders_that_are_never_refused_do_not_wait_for_the_archive(monkeypatch: pytest.MonkeyPatch) -> None:
     """Its disk may hang."""
-    monkeypatch.setattr("farmd.daemon.overview.carry_out", AsyncMock())
-    monkeypatch.setattr("farmd.daemon.overview.after_undo", lambda _: pytest.fail("the archive was read"))
+    monkeypatch.setattr("farmd.daemon.farm_backend.carry_out", AsyncMock())
+    monkeypatch.setattr("farmd.daemon.farm_backend.after_undo", lambda _: pytest.fail("the archive was read"))
     backend, _ = backend_of(seen({}), AsyncMock())
     asyncio.run(backend.drain("node2", force=True, reason=None))
     asyncio.run(backend.set_weight("node2", 50, None))

@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from farmd.base.errors import PeerError
+from farmd.daemon.api.backend import ServerBackend
 from farmd.daemon.membership.lockout import _OUT, Lockout
 from farmd.daemon.runtime.controller import Part, PartStatus
-from farmd.daemon.server_overview import ServerBackend
 from farmd.joining import caller
 from farmd.joining.certificates import make_authority
 from farmd.model.answers import ProblemData

@@ -22,7 +22,7 @@ from farmd.client import Answer
 from farmd.config.farm.values import Member
 from farmd.config.mirror import reader
 from farmd.config.module.folder import load_any
-from farmd.daemon import main
+from farmd.daemon.changes.startup import examine
 from farmd.daemon.modules import plan
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.host import datafolders
@@ -167,7 +167,7 @@ def test_a_module_does_not_get_a_directory_of_a_mirror_that_a_person_has_made(
     mirror = reader.MirrorConfig("old", "0" * 32, 1, (reader.Directory(directory),), "a:1", "b:1", keys=keys)
     reader.save(tmp_path / "mirrors/old", mirror)
 
-    found = main._examine(replace(config, state_dir=tmp_path, modules=(load_any(folder),)), keeps_farmd_out=False)
+    found = examine(replace(config, state_dir=tmp_path, modules=(load_any(folder),)), keeps_farmd_out=False)
     assert any("`farmctl mirror remove old` on both" in one.next_step for one in found) == is_refused
     assert not any("is the same as" in one.cause for one in found)
 

@@ -15,10 +15,12 @@ import pytest
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import Delivery
 from farmd.daemon.network import address_conflicts, listeners
-from farmd.daemon.network.address_conflicts import Offenders, Rivals
+from farmd.daemon.network.address_conflicts import Rivals
 from farmd.daemon.network.host import HostKeeper
 from farmd.daemon.network.listeners import UnservedRules
+from farmd.daemon.runtime import offenders
 from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.daemon.runtime.offenders import Offenders
 from farmd.host.frames import reach
 from farmd.host.net.listeners import Listener
 from farmd.model.hindrance import Hindrance
@@ -122,7 +124,8 @@ def test_who_says_that_vips_are_at_the_farms_other_virtual_mac_is_named_unless_t
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     now_s = 100.0
-    monkeypatch.setattr(address_conflicts, "monotonic", lambda: now_s)
+    for module in (address_conflicts, offenders):
+        monkeypatch.setattr(module, "monotonic", lambda: now_s)
     config = farms.config()
     assert config.spare_mac is not None
     engine = cast(EngineSupervisor, SilentEngine(farms.view()))
@@ -223,7 +226,8 @@ def test_a_deaf_node_names_every_way_out() -> None:
 
 def test_a_farm_that_has_moved_back_blames_nobody(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     now_s, config = 100.0, farms.config(tmp_path)
-    monkeypatch.setattr(address_conflicts, "monotonic", lambda: now_s)
+    for module in (address_conflicts, offenders):
+        monkeypatch.setattr(module, "monotonic", lambda: now_s)
     assert config.spare_mac is not None
     keeper = HostKeeper(config, bytes(16), None, (), AsyncMock(), list, MagicMock())
     keeper._reach = wire = MagicMock(is_quiet=False, is_lost=False)

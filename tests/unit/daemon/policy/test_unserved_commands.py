@@ -72,7 +72,7 @@ def test_new_credentials_are_tried(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     asyncio.run(cluster.change("node0", voted, "ops", "a store"))
     good = iter([FolderStore(tmp_path)] * good_on)
     monkeypatch.setattr(
-        "farmd.daemon.membership.third_vote.open_store", lambda *_: next(good, FolderStore(tmp_path / "shut"))
+        "farmd.daemon.runtime.store_check.open_store", lambda *_: next(good, FolderStore(tmp_path / "shut"))
     )
     with pytest.raises(Refused, match="cannot use it"):
         asyncio.run(cluster.change("node0", replace(voted, keys={**voted.keys, CREDENTIALS: "id: x\n"}), "ops", "typo"))
@@ -161,7 +161,7 @@ def test_a_shutdown_gives_its_clients_away_though_an_undo_waits(
 
 
 def test_a_weight_is_judged_by_the_view_that_it_brings(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("farmd.daemon.overview.carry_out", AsyncMock())
+    monkeypatch.setattr("farmd.daemon.farm_backend.carry_out", AsyncMock())
 
     def weigh(view: View | None, node: str, weight: int) -> None:
         backend, _ = backend_of(farms.report(view), AsyncMock())
@@ -175,7 +175,7 @@ def test_a_weight_is_judged_by_the_view_that_it_brings(monkeypatch: pytest.Monke
 
 
 def test_drained_nodes_that_serve_for_an_absent_one_need_its_weight(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("farmd.daemon.overview.carry_out", AsyncMock())
+    monkeypatch.setattr("farmd.daemon.farm_backend.carry_out", AsyncMock())
     backend, _ = backend_of(seen({THREE: MemberState.FAILED}, frozenset({ONE, TWO})), AsyncMock())
     with pytest.raises(Refused, match="no other node would serve group default"):
         asyncio.run(backend.set_weight("node3", 0, None))

@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import shutil
 import signal
@@ -22,6 +21,7 @@ from farmd.config.farm.values import ServerConfig
 from farmd.config.mirror.reader import Directory, MirrorConfig, save
 from farmd.config.module import store
 from farmd.daemon import main, server
+from farmd.daemon.changes.startup import examine, load_at_start
 from farmd.daemon.local_farm import LocalFarm
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.mirrors.orphans import LostFarm
@@ -182,10 +182,10 @@ def test_a_restart_ends_no_mirror_by_an_edit_that_was_not_applied(tmp_path: Path
         (tmp_path / AUTHORITY).touch()
         files = folder.read(KeyedConfig.load(path).config)
         folder.archive_of(path).add(Revision(1, "2026-01-01T00:00:00.000Z", "ops", "module db is changed", files))
-        main._load(argparse.Namespace(config=path, as_ordered=False))
+        load_at_start(path, as_ordered=False)
         store.remove(path, "db")
 
-    newest, _, told = main._load(argparse.Namespace(config=path, as_ordered=False))
+    newest, _, told = load_at_start(path, as_ordered=False)
 
     assert [one.name for one in newest.config.modules if one.pair] == ["db"]
     assert (module / "module.toml").read_text() == MIRRORED
@@ -201,7 +201,7 @@ def test_a_restart_takes_other_directories_of_a_mirror_only_from_a_revision(tmp_
         files = folder.read(KeyedConfig.load(path).config)
         folder.archive_of(path).add(Revision(2, "2026-01-01T00:00:00.000Z", "ops", "module db is added", files))
 
-    main._load(argparse.Namespace(config=path, as_ordered=False))
+    load_at_start(path, as_ordered=False)
 
     assert (module / "module.toml").read_text() == (edit if is_applied else MIRRORED)
 
@@ -219,7 +219,7 @@ def test_a_restart_brings_no_removed_mirror_module_back(tmp_path: Path, is_appli
         store.remove(path, "db")
     path.write_text(f"# edited\n{path.read_text()}")
 
-    newest, _, told = main._load(argparse.Namespace(config=path, as_ordered=False))
+    newest, _, told = load_at_start(path, as_ordered=False)
 
     assert (newest.config.modules, module.exists(), told) == ((), False, "")
 
@@ -322,7 +322,7 @@ def test_a_server_objects_to_an_address_that_it_does_not_have(tmp_path: Path) ->
     mistyped = KeyedConfig.load(path)
     with pytest.raises(KernelError, match=r"address 10\.77\.0\.31: node1 does not have it"):
         farm.check(mistyped, {0: 0})
-    assert "address 10.77.0.31" in [one.subject for one in main._examine(mistyped.config, keeps_farmd_out=False)]
+    assert "address 10.77.0.31" in [one.subject for one in examine(mistyped.config, keeps_farmd_out=False)]
 
 
 def test_a_reload_takes_no_key_that_cuts_this_node_off(tmp_path: Path) -> None:
@@ -349,7 +349,7 @@ def test_a_start_takes_an_applied_removal_that_a_power_cut_has_kept_from_coming_
     path.write_text(text)
     folder.archive_of(path).add(Revision(1, "2026-01-01T00:00:00.000Z", "ops", "remove node3", files))
 
-    newest, _, told = main._load(argparse.Namespace(config=path, as_ordered=False))
+    newest, _, told = load_at_start(path, as_ordered=False)
 
     assert (len(newest.config.members), told) == (2, "")
 
@@ -359,7 +359,7 @@ def test_the_event_after_a_typo_ends_its_question_with_one_mark(tmp_path: Path) 
     folder.note_used(KeyedConfig.load(path).config)
     path.write_text(path.read_text().replace("[farm]\n", '[farm]\ngatewya = "192.0.2.1"\n'))
 
-    _, _, told = main._load(argparse.Namespace(config=path, as_ordered=False))
+    _, _, told = load_at_start(path, as_ordered=False)
 
     assert 'Did you mean "gateway"? farmd has restored' in told
 
@@ -370,7 +370,7 @@ def test_a_restart_makes_no_witness_by_an_edit_that_was_not_applied(tmp_path: Pa
     folder.note_used(before.config)
     path.write_text(path.read_text().replace('name = "node3"', 'name = "node3"\nrole = "witness"'))
 
-    newest, _, told = main._load(argparse.Namespace(config=path, as_ordered=False))
+    newest, _, told = load_at_start(path, as_ordered=False)
 
     assert newest.id == before.id
     assert "would make a witness of node3" in told
@@ -383,17 +383,18 @@ def test_a_restart_throws_out_nobody_by_an_edit_that_was_not_applied(
     path = write_farm(tmp_path, peers=PEERS)
     before = KeyedConfig.load(path)
     folder.note_used(before.config)
-    arguments = argparse.Namespace(config=path, as_ordered=False)
     without(path, *numbers)
     edited = path.read_text()
 
-    newest, _, told = main._load(arguments)
+    newest, _, told = load_at_start(path, as_ordered=False)
 
     assert (newest.id, path.with_name(folder.EDITED).read_text()) == (before.id, edited)
     assert f"would put {names} out of the farm" in told
     path.write_text(edited)
     ConfigStore(before.config.state_dir).keep(KeyedConfig.load(path))
-    assert len(main._load(arguments)[0].config.members) == 3 - len(numbers), "it was reloaded, and farmd ended then"
+    assert len(load_at_start(path, as_ordered=False)[0].config.members) == 3 - len(numbers), (
+        "it was reloaded, and farmd ended then"
+    )
 
 
 @pytest.mark.parametrize("farm", [None, "a farm"])

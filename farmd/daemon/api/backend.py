@@ -5,16 +5,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from farmd.base.errors import Refused
+from farmd.daemon.runtime.context import DaemonLifetime
 from farmd.model.answers import Counters, EventList, FarmStatus, LeaseData, Operation, ProblemData
 from farmd.model.explanation import Explanation
 from farmd.model.question import Question
 from farmd.revisions.folder import saved_edit_advice
-
-if TYPE_CHECKING:
-    from farmd.daemon.server import Daemon
 
 
 class ServerBackend:
@@ -22,7 +20,7 @@ class ServerBackend:
 
     is_member = False
 
-    def __init__(self, daemon: Daemon) -> None:
+    def __init__(self, daemon: DaemonLifetime) -> None:
         self._daemon = daemon
         self._events = daemon.events
 

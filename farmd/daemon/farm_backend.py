@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 from urllib.parse import quote
 
 from farmd.base.clock import boot_ns
@@ -18,17 +18,19 @@ from farmd.base.errors import ConfigError, FarmError, NotFound, PeerError, Refus
 from farmd.base.phrases import listed
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig, Member
+from farmd.daemon.api.backend import ServerBackend
+from farmd.daemon.changes.files import after_undo
 from farmd.daemon.changes.former_ports import with_two_writers
 from farmd.daemon.membership.leave import Departure
 from farmd.daemon.policy.explain import explain
 from farmd.daemon.policy.health import shared_groups
 from farmd.daemon.policy.preflight import refuse_dark_drain, refuse_dark_leave, refuse_dark_share, refuse_dark_zero
 from farmd.daemon.policy.status import LocalFacts, farm_status
-from farmd.daemon.runtime.configs import LocalConfigs, after_undo
+from farmd.daemon.runtime.configs import LocalConfigs
+from farmd.daemon.runtime.context import DaemonLifetime
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.requesting import carry_out
-from farmd.daemon.server_overview import ServerBackend
 from farmd.filter.control import Filter, Probe
 from farmd.filter.reasons import verdict_of
 from farmd.host.net.link_ioctl import mac_of
@@ -44,9 +46,6 @@ from farmd.model.explanation import Explanation
 from farmd.model.nodes import LEAVE_WITHIN_S, MemberState, Role
 from farmd.model.question import Question
 
-if TYPE_CHECKING:
-    from farmd.daemon.server import Daemon
-
 _LEAST_BYTES = 16 << 20
 """With less free space than this, `status` warns that the disk is full."""
 
@@ -58,7 +57,7 @@ class DaemonBackend(ServerBackend):
 
     def __init__(
         self,
-        daemon: Daemon,
+        daemon: DaemonLifetime,
         configs: LocalConfigs,
         config: FarmConfig,
         engine: EngineSupervisor,

@@ -1,0 +1,40 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What the next view should say besides its members."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+
+from farmd.cluster.protocol.values.requests import (
+    RequestId,
+)
+from farmd.model.nodes import NodeId
+from farmd.model.view import NO_DEPARTURES, Departures, View
+
+Hindered = tuple[frozenset[NodeId], ...]
+"""By group, the nodes that count as weight 0 there; () if there are none."""
+
+
+@dataclass(frozen=True, slots=True)
+class Wishes:
+    """What the next view should say besides its members."""
+
+    drained: frozenset[NodeId]
+    weights: tuple[bytes, ...]
+    leaving: frozenset[NodeId]
+    answered: tuple[RequestId, ...]
+    """See `Propose.answered`."""
+    hindered: Hindered = ()
+    departures: Departures = NO_DEPARTURES
+    is_asked: bool = False
+    """`answered` has a request that the adopted view has not carried out."""
+
+    def differ(self, view: View) -> bool:
+        """Whether these wishes need a view other than `view`."""
+        said = (self.drained, self.weights, self.hindered) == (view.drained, view.weights, view.hindered)
+        return not said or self.departures != view.departures or self.is_asked
+
+    def among(self, nodes: frozenset[NodeId]) -> Wishes:
+        """These wishes with only the drains and departures of `nodes`."""
+        departures = Departures(self.departures.waiting & nodes, self.departures.drained & nodes)
+        return replace(self, drained=self.drained & nodes, departures=departures)

@@ -1,0 +1,109 @@
+# SPDX-License-Identifier: Apache-2.0
+"""This server's configuration files: loads them, and installs those of a revision."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+
+from farmd.base.errors import ConfigError, FarmError, Refused
+from farmd.cluster.engine.config_store import KeyedConfig
+from farmd.config.farm import reader
+from farmd.config.farm.keyring import KeyRing
+from farmd.config.farm.values import FarmConfig
+from farmd.daemon.changes.host_rules import (
+    check_attachment,
+    check_node_table,
+)
+from farmd.daemon.runtime.configs import LocalConfigs
+from farmd.revisions import folder
+from farmd.revisions.archive import RevisionArchive
+from farmd.revisions.files import FARM_KEY, ClusterFiles, shared, with_own
+from farmd.revisions.revision import RevisionRank
+
+_READINGS = 5
+
+
+def load_files(path: Path) -> tuple[KeyedConfig, ClusterFiles | None]:
+    """The configuration at `path`, and the `folder.snapshot` of the very files that it came from. Raises ConfigError.
+
+    Somebody may edit the files meanwhile. So they count when they are the same before and after they were loaded.
+    """
+    files = None
+    for _ in range(_READINGS):  # A module may write into its own folder all the time.
+        newest = KeyedConfig.load(path)
+        before, files = files, folder.snapshot(newest.config)
+        if files == before:
+            break
+    return newest, files
+
+
+def reloaded(
+    configs: LocalConfigs, archive: RevisionArchive, files: ClusterFiles | None
+) -> dict[RevisionRank, ClusterFiles]:
+    """{the newest revision's rank: the loaded `files`} if their configuration differs from that revision's.
+
+    That is so after `farmctl reload`. Once they are in force, a change based on the revision's files would undo them.
+    """
+    known, here = archive.newest(), configs.newest
+    if known is None or not archive.is_installed(known.revision):
+        return {}
+    path, applied = here.config.path, known.revision.files
+    with suppress(FarmError):
+        if files and (files := replace(files, farm_toml=shared(files.farm_toml))) != applied:
+            ring = KeyRing.parse(applied.keys[FARM_KEY], path)
+            if KeyedConfig(folder.check(applied, path), ring).id != here.id:
+                return {known.revision.rank: files}
+    return {}
+
+
+def after_undo(config: FarmConfig) -> FarmConfig | None:
+    """The configuration after an undo of the newest revision. None if no undo is pending, or it is unknown here."""
+    archive = RevisionArchive(config.state_dir)
+    newest = archive.newest()
+    if newest is not None and newest.revision.confirm_s and (before := archive.before(newest.revision)):
+        with suppress(FarmError):
+            return parse_here(newest.revision.taken_back(before).files, config.path)
+    return None
+
+
+def parse_here(files: ClusterFiles, farm_toml: Path) -> FarmConfig:
+    """The configuration that this server would have after `install` of `files`. Raises as `folder.check`."""
+    return folder.check(files, farm_toml, _table_to_keep(files, farm_toml, folder.archive_of(farm_toml)))
+
+
+def install(
+    farm_toml: Path,
+    archive: RevisionArchive,
+    tell: Callable[[str], None] = lambda _: None,
+    in_force: Iterable[ClusterFiles] = (),
+) -> bool:
+    """`folder.finish`, which also puts an edit of the `[node]` table aside if `_table_to_keep` says so."""
+    newest = archive.newest()
+    if newest is None or archive.is_installed(newest.revision):
+        return False
+    return folder.finish(farm_toml, archive, tell, _table_to_keep(newest.revision.files, farm_toml, archive), in_force)
+
+
+def _table_to_keep(files: ClusterFiles, farm_toml: Path, archive: RevisionArchive) -> str | None:
+    """The farm.toml with which farmd came up, if its `[node]` table was edited since and `files` must not get the edit.
+
+    That is so if `check_node_table` refuses the edit. On a server that has not left its farm, `check_attachment` must
+    accept it, too.
+    """
+    in_farm = archive.used()
+    used = in_farm or archive.left()
+    with suppress(FarmError, OSError):  # Another release wrote `used`, or the fault is not in the table.
+        text = farm_toml.read_text(errors="replace")
+        if used is not None and with_own("", text) != with_own("", used.farm_toml):
+            now = reader.parse(used.farm_toml, farm_toml)
+            try:
+                edited = reader.parse(with_own(files.farm_toml, text), farm_toml)
+                if in_farm is not None:
+                    check_attachment(edited, now)
+                check_node_table(edited, now)
+            except (ConfigError, Refused):
+                return used.farm_toml
+    return None

@@ -1,0 +1,114 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Which files farmd starts with: an edit that nobody has applied must not take this server out of its cluster."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+
+from farmd.base.errors import ConfigError, FarmError, KernelError, Refused
+from farmd.base.log import log
+from farmd.cluster.engine.config_store import ConfigStore, KeyedConfig
+from farmd.cluster.engine.settings.fingerprint import fingerprint
+from farmd.config.farm import reader
+from farmd.config.farm.keyring import KeyRing
+from farmd.config.farm.values import FarmConfig
+from farmd.daemon.changes.cluster_rules import check_nobody_dropped
+from farmd.daemon.changes.files import install, load_files
+from farmd.daemon.changes.host_rules import host_faults, refuse_wrong_card
+from farmd.daemon.changes.rules import check_start
+from farmd.host.net import interfaces
+from farmd.model.nodes import Role
+from farmd.revisions import folder
+from farmd.revisions.archive import RevisionArchive
+from farmd.revisions.files import FARM_KEY, ClusterFiles
+
+
+def load_at_start(path: Path, *, as_ordered: bool) -> tuple[KeyedConfig, ClusterFiles | None, str]:
+    """Load the configuration, with the files that it came from. Raises ConfigError.
+
+    If the files hold an edit that is invalid, would take this server out of its farm or would end a mirror, go back to
+    the files with which farmd last came up. The returned text then says what was done with the edit. Files that a
+    reload has just checked are no such edit; if somebody has edited them since, they are the files to go back to.
+    """
+    archive = folder.archive_of(path)
+    try:
+        install(path, archive)
+    except FarmError as error:
+        log("farmd", "configuration.late", f"this server starts with its previous configuration: {error}")
+    newest, files, checked = None, None, archive.take_checked() if as_ordered else None
+    with suppress(FarmError):
+        newest, files = load_files(path)
+    if checked is not None:
+        if newest is not None and files == checked:
+            return newest, files, ""
+        with suppress(OSError):
+            archive.set_used(checked)
+    try:
+        if newest is None:
+            newest, files = load_files(path)
+        _check_edit(archive, newest)
+        check_start(archive, newest.config, files)
+    except FarmError as error:
+        with suppress(FarmError):
+            if edit := folder.go_back(path, archive):
+                return *load_files(path), _with_reason(error, edit)
+        if newest is None:
+            raise
+    return newest, files, ""
+
+
+def _with_reason(error: FarmError, edit: str) -> str:
+    """The event for an edit that farmd has put aside: first why, then where the edit is."""
+    stop = "" if str(error).endswith((".", "?")) else "."
+    return f"{error}{stop} {edit}"
+
+
+def _check_edit(archive: RevisionArchive, newest: KeyedConfig) -> None:
+    """Refused if `newest` would put this server in a farm of its own, or end a server's service."""
+    config, used = newest.config, archive.used()
+    with suppress(ConfigError):  # Another release of farmd wrote `used`.
+        if used is None:
+            return
+        before = reader.parse(used.farm_toml, config.path)
+        if fingerprint(before) != fingerprint(config):
+            cause = "it has an edit that nobody has applied. That edit would take this server out of its farm"
+            raise Refused(str(config.path), cause, "If you mean it, make the edit again, and see `farmctl diff`")
+        refuse_wrong_card(config, before)
+        # A stored text has passed these checks at an earlier reload.
+        if (stored := ConfigStore(config.state_dir).find(newest.id, config)) is None:
+            check_nobody_dropped(before, config)
+        known = [used, *([applied.revision.files] if (applied := archive.newest()) else [])]
+        rings = [KeyRing.parse(files.keys[FARM_KEY], config.key_file) for files in known]
+        rings += [stored.ring] if stored else []  # A reload that waits for a view.
+        if len(before.members) > 1 and not any(map(newest.ring.speaks_with, rings)):
+            cause = "it has a key that nobody has applied. With that key this server could not talk to the others"
+            step = "If the others have that key, put it back and run `farmctl reload`; otherwise run `farmctl rekey`"
+            raise Refused(str(config.key_file), cause, step)
+
+
+def undo_unfit_edit(config: FarmConfig, archive: RevisionArchive) -> str:
+    """Go back to the files with which farmd last came up, if they fit this host and `config` does not."""
+    used = archive.used() or archive.left()
+    with suppress(FarmError):
+        if used and (faults := examine(config)) and not examine(reader.parse(used.farm_toml, config.path)):
+            edit = folder.go_back(config.path, archive)
+            return _with_reason(faults[0], edit) if edit else ""
+    return ""
+
+
+def examine(config: FarmConfig, keeps_farmd_out: bool = True, now: FarmConfig | None = None) -> list[FarmError]:
+    """Why this host could not serve with `config`: it cannot have an interface, address, VIP or directory.
+
+    With `keeps_farmd_out`, only the interfaces are examined: farmd starts in spite of the other faults. The switch and
+    the services are tested only for a change from `now`.
+    """
+    found: list[FarmError] = []
+    try:
+        if not keeps_farmd_out:
+            found += host_faults(config, now or config)
+        if config.me.role is Role.NODE:
+            interfaces.facts(interfaces.for_clients(config))
+    except KernelError as error:
+        found.append(error)
+    return found

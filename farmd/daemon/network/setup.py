@@ -1,0 +1,99 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Puts the filter and the VIPs on this host when farmd starts, and takes them away when it leaves."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+
+from farmd.base.errors import FarmError, KernelError
+from farmd.base.log import log
+from farmd.cluster.engine.config_store import KeyedConfig
+from farmd.config.farm.values import FarmConfig
+from farmd.daemon.network.local_routes import before_vips
+from farmd.daemon.network.old_connections import OldConnections
+from farmd.daemon.runtime.configs import LocalConfigs, with_interfaces
+from farmd.filter.control import Filter, purge
+from farmd.host.frames import reach
+from farmd.host.net import interfaces
+from farmd.host.vips import answering, changes, local_routes, other_interfaces, setup
+from farmd.host.vips.local_routes import WayOut
+from farmd.model.interfaces import InterfaceFacts
+from farmd.model.nodes import Role
+from farmd.model.view import NO_CONFIG
+
+
+def set_up(config: FarmConfig, configs: LocalConfigs) -> tuple[Filter, tuple[InterfaceFacts, ...]]:
+    """Remove retired VIPs, attach the filter, then add the new VIPs.
+
+    Until an engine renews its lease the filter drops everything for a VIP, so adding the VIPs to this host afterwards
+    cannot make it answer beside the farm.
+    """
+    facts = interfaces.present(config.interfaces)
+    setup.retire(config)
+    filter_ = Filter.attach(config, configs.current.ring.hash_key, facts, in_force=configs.serving)
+    # A full disk may have lost the text that is in force. `waits` is then False although farm.toml differs.
+    if configs.waits or configs.serving not in (None, NO_CONFIG, configs.newest.id):
+        write_ahead(configs.newest, filter_, facts, config)
+    now = reach.recall(config)  # Not earlier: the virtual MAC goes into the configuration's id.
+    if now != config:
+        filter_.follow(now, configs.current.ring.hash_key, facts)
+    if trouble := other_interfaces.close(config):
+        text = f"clients can bypass the filter through interfaces other than {', '.join(config.interfaces)}"
+        log(config.me.name, "host.open", f"{text}: {trouble}. Install nftables")
+    before_vips(now)
+    with suppress(KernelError):  # `HostKeeper` tries again each second, and reports a failure.
+        setup.apply(now, facts)
+    return filter_, facts
+
+
+def set_up_unfiltered(config: FarmConfig) -> tuple[None, tuple[InterfaceFacts, ...]]:
+    """Remove VIPs that this host must not have, and add those it must have.
+
+    `BalancerFence` removes an old filter and loads the fence.
+    """
+    facts = interfaces.present(config.interfaces)
+    setup.retire(config)
+    before_vips(config)
+    with suppress(KernelError):  # `HostKeeper` tries again.
+        setup.apply(config, facts)
+    other_interfaces.open_again()
+    return None, facts
+
+
+def clear_host(config: FarmConfig) -> None:
+    """Remove filter and VIPs after this node has left its farm: it may join another farm with the same VIPs."""
+    with suppress(FarmError, OSError):  # The resets can be sent only while this host has the VIPs.
+        OldConnections(config).end_all()
+    purge_or_log(config)
+
+
+def purge_or_log(config: FarmConfig) -> None:
+    """`purge_host`, which only logs a failure."""
+    try:
+        purge_host(config)
+    except FarmError as error:
+        log(config.me.name, "host.failed", str(error))  # Do not fail: after `leave`, a restart would join the farm.
+
+
+def purge_host(config: FarmConfig) -> None:
+    """Remove the VIPs and the filter from this host."""
+    if config.me.role is not Role.NODE and not (config.run_dir / changes.FILE).exists():
+        return
+    facts: tuple[InterfaceFacts, ...] = ()
+    with suppress(KernelError):  # If the interfaces are gone, nothing is left to undo on them.
+        facts = interfaces.present(interfaces.for_clients(config))
+    # VIPs first: without the filter this host would answer for them.
+    local_routes.follow((), WayOut((), (), None))
+    setup.remove(config, facts)
+    answering.forget(config)
+    purge(config.pin_dir)
+    other_interfaces.open_again()
+
+
+def write_ahead(newest: KeyedConfig, filter_: Filter, facts: Sequence[InterfaceFacts], current: FarmConfig) -> None:
+    """Have this host ready for `newest`, which a view may put in force at any moment. Raises KernelError."""
+    config = with_interfaces(newest.config)
+    with suppress(KernelError):  # A failure is reported once `newest` is in force.
+        setup.prepare(config, facts)
+    filter_.stage(config, newest.ring.hash_key, facts, retired=current.vips, vips_at=reach.recall(config).virtual_mac)

@@ -1,0 +1,58 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What the daemon offers to the code that it runs. That code never imports the daemon itself."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from enum import StrEnum
+from pathlib import Path
+from typing import Any, Protocol
+
+from farmd.config.farm.values import FarmConfig, ServerConfig
+from farmd.daemon.runtime.controller import Part
+from farmd.daemon.runtime.events import EventLog
+from farmd.host.launch import Launcher
+
+
+class Ending(StrEnum):
+    """Why a daemon ended."""
+
+    STOPPED = "stopped"
+    LEFT = "left"
+    RELOAD = "reload"
+
+
+class DaemonContext(Protocol):
+    """The server that a controller runs on."""
+
+    server: ServerConfig
+    launcher: Launcher
+    """Starts what outlives this process."""
+    events: EventLog
+    parts: list[Part]
+
+    def add(self, part: Part) -> None:
+        """Run `part` too, show it in `status`, serve its paths of the API."""
+
+    def tell(self, kind: str, text: str, data: Mapping[str, Any] | None = None) -> None:
+        """Record an event, for the log and the API."""
+
+
+class DaemonLifetime(DaemonContext, Protocol):
+    """Also the means to reload and restart the daemon. Only the API and the wiring get them."""
+
+    left: FarmConfig | None
+    joins_again: bool
+    is_applied: bool
+
+    async def reload_edit(self) -> str:
+        """Reload files that were edited on this server. Returns warnings."""
+
+    def edits_aside(self) -> list[Path]:
+        """Edits that a reload does not read."""
+
+    async def restarts_soon(self) -> bool:
+        """Whether a reload is under way."""
+
+    def start_again(self) -> None:
+        """End soon, and become the next daemon."""

@@ -1,0 +1,64 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Tries a tiebreaker's store before a server relies on it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from pathlib import Path
+
+from farmd.base.errors import PeerError, Refused, writing
+from farmd.base.places import DEFAULT_CONFIG
+from farmd.base.waiting import in_loose_thread
+from farmd.config.farm.values import FarmConfig
+from farmd.config.mirror.reader import MirrorConfig
+from farmd.config.store_url import CREDENTIALS
+from farmd.registers.opening import open_store
+from farmd.registers.store import (
+    honours_conditions,
+    parse_credentials,
+    read_credentials,
+)
+from farmd.revisions.files import ClusterFiles
+
+_ANSWER_S = 3.0
+
+
+def make_store_folder(place: str) -> None:
+    """Make the folder of a `file:` store. This is done only once: later, a missing folder means a missing disk."""
+    if place.startswith("file:"):
+        with writing(place, "Mount it, or name another folder"):
+            Path(place.removeprefix("file:")).mkdir(mode=0o700, exist_ok=True)
+
+
+async def try_store(before: FarmConfig, after: FarmConfig, old: ClusterFiles, new: ClusterFiles) -> None:
+    """Try the store of the third vote if it or its credentials change. Refused if this server cannot rely on it.
+
+    `old` and `new` are the files of `before` and `after`.
+    """
+    login = new.keys.get(CREDENTIALS, "")
+    if not after.third_vote or (after.third_vote, login) == (before.third_vote, old.keys.get(CREDENTIALS, "")):
+        return
+    credentials = parse_credentials(login, Path(CREDENTIALS))
+    await _refuse_unfit(after.third_vote, credentials, f"{after.farm}-trial-{after.me.id}", after.me.name)
+
+
+async def try_arbiter(mirror: MirrorConfig) -> None:
+    """Try a new mirror's arbiter, if that is a bucket or etcd. Refused if this server cannot rely on it."""
+    if mirror.arbiter.startswith(("http", "etcd")):
+        credentials = read_credentials(DEFAULT_CONFIG.with_name(CREDENTIALS))  # The mirror's agent reads these.
+        await _refuse_unfit(mirror.arbiter, credentials, f"{mirror.mirror}-trial-{mirror.node}", "this server")
+
+
+async def _refuse_unfit(place: str, credentials: Mapping[str, str], name: str, server: str) -> None:
+    """Try the store at `place` by writing to its register `name`. `server` is what an error calls this server."""
+    store = open_store(place, credentials)
+    try:
+        is_fit = await asyncio.wait_for(in_loose_thread(lambda: honours_conditions(store, name)), _ANSWER_S)
+    except (PeerError, TimeoutError) as error:
+        cause = error.cause if isinstance(error, PeerError) else f"no answer came within {_ANSWER_S:g} s"
+        step = f"Both servers must reach it: see its address, the firewall, and the credentials in {CREDENTIALS}"
+        raise Refused(f"the store {place}", f"{server} cannot use it: {cause}", step) from error
+    if not is_fit:
+        cause = "it does not honour conditional writes, so it could give its vote to both servers"
+        raise Refused(f"the store {place}", cause, "Update the store's software, or choose another store")
