@@ -11,6 +11,7 @@ import contextlib
 import io
 import os
 import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -41,9 +42,9 @@ def build_filter(root: Path) -> Path:
         return target
     clang = shutil.which(os.environ.get("CLANG", "clang"))
     if clang is None:
-        raise BuildError("clang is missing: apt-get install clang")
+        raise BuildError(_missing("clang", "clang", "clang"))
     if not Path("/usr/include/bpf/bpf_helpers.h").exists():
-        raise BuildError("the headers of libbpf are missing: apt-get install libbpf-dev")
+        raise BuildError(_missing("<bpf/libbpf.h>", "libbpf-dev", "libbpf-devel"))
     command = [clang, "-O2", "-g", "-target", "bpf", "-mcpu=v3", "-Wall", "-Wextra", "-Werror"]
     command += [f"-fdebug-prefix-map={root}=.", "-Iebpf", *(f"-I{path}" for path in _multiarch_includes())]
     _replace(target, lambda out: _run([*command, "-c", "ebpf/farm.bpf.c", "-o", str(out)], root))
@@ -59,12 +60,12 @@ def build_binding(root: Path) -> Path:
         return target
     compiler, includes = _python_compiler()
     if not Path("/usr/include/bpf/libbpf.h").exists():
-        raise BuildError("the headers of libbpf are missing: apt-get install libbpf-dev")
+        raise BuildError(_missing("<bpf/libbpf.h>", "libbpf-dev", "libbpf-devel"))
     with tempfile.TemporaryDirectory() as folder:
         source = Path(folder) / "_libbpf.c"
         declarations = [abi_declarations(abi.read_text()), cdef.read_text()]
         source.write_text(_binding_source(MODULE, declarations, glue.read_text()))
-        command = [compiler, "-O2", "-g0", "-fPIC", "-shared", "-Wall", "-Wextra", "-Werror", "-Wno-unused-parameter"]
+        command = [*compiler, "-O2", "-g0", "-fPIC", "-shared", "-Wall", "-Wextra", "-Werror", "-Wno-unused-parameter"]
         # -Wno-unused-parameter: cffi's generated functions have some.
         command += [f"-I{root / 'ebpf'}", f"-I{root / 'cext'}", f"-I{includes}", str(source), "-lbpf"]
         _replace(target, lambda out: _run([*command, "-o", str(out)], root))
@@ -80,26 +81,26 @@ def build_checksum(root: Path = ROOT) -> Path:
         return target
     compiler, includes = _python_compiler()
     if not Path("/usr/include/xxhash.h").exists():
-        raise BuildError("the headers of xxHash are missing: apt-get install libxxhash-dev")
+        raise BuildError(_missing("<xxhash.h>", "libxxhash-dev", "xxhash-devel"))
     with tempfile.TemporaryDirectory() as temporary:
         glue = Path(temporary) / "_checksum.c"
         abi = abi_declarations((folder / "api.h").read_text())
         glue.write_text(_binding_source(CHECKSUM_MODULE, [abi], '#include "api.h"'))
-        command = [compiler, "-std=gnu11", "-O2", "-g0", "-fPIC", "-shared", "-fvisibility=hidden", "-pthread"]
+        command = [*compiler, "-std=gnu11", "-O2", "-g0", "-fPIC", "-shared", "-fvisibility=hidden", "-pthread"]
         command += ["-Wall", "-Wextra", "-Werror", "-Wno-unused-parameter"]
         command += [f"-I{folder}", f"-I{includes}", str(glue), *map(str, sources), "-lxxhash"]
         _replace(target, lambda out: _run([*command, "-o", str(out)], root))
     return target
 
 
-def _python_compiler() -> tuple[str, Path]:
-    """A C compiler, and where Python's headers are."""
-    compiler = shutil.which((os.environ.get("CC") or "cc").split()[0])
-    if compiler is None:
-        raise BuildError("a C compiler is missing: apt-get install gcc")
+def _python_compiler() -> tuple[list[str], Path]:
+    """A C compiler with the options that CC gives it, and where Python's headers are."""
+    compiler = shlex.split(os.environ.get("CC") or "cc")
+    if shutil.which(compiler[0]) is None:
+        raise BuildError(_missing("a C compiler", "gcc", "gcc"))
     includes = Path(sysconfig.get_path("include"))
     if not (includes / "Python.h").exists():
-        raise BuildError("the headers of Python are missing: apt-get install python3-dev")
+        raise BuildError(_missing("<Python.h>", "python3-dev", f"python3.{sys.version_info.minor}-devel"))
     return compiler, includes
 
 
@@ -110,17 +111,16 @@ def build_mirrorfs(root: Path) -> Path:
     sources = sorted(folder.glob("*.c"))
     if _is_fresh(target, [*sources, *folder.glob("*.h"), *(root / "cext").glob("*.h"), Path(__file__)]):
         return target
-    compiler = shutil.which((os.environ.get("CC") or "cc").split()[0])
-    if compiler is None:
-        raise BuildError("a C compiler is missing: apt-get install gcc")
-    for header, package in {"xxhash.h": "libxxhash-dev", "openssl/ssl.h": "libssl-dev"}.items():
-        if not Path("/usr/include", header).exists():
-            raise BuildError(f"<{header}> is missing: apt-get install {package}")
+    compiler, includes = _python_compiler()
+    if not Path("/usr/include/xxhash.h").exists():
+        raise BuildError(_missing("<xxhash.h>", "libxxhash-dev", "xxhash-devel"))
+    if not Path("/usr/include/openssl/ssl.h").exists():
+        raise BuildError(_missing("<openssl/ssl.h>", "libssl-dev", "openssl-devel"))
     with tempfile.TemporaryDirectory() as scratch:
         glue = Path(scratch) / "_mirrorfs.c"
         glue.write_text(_mirrorfs_source((folder / "api.h").read_text()))
-        command = [compiler, "-std=gnu11", "-O2", "-g0", "-fPIC", "-shared", "-pthread", "-Wall", "-Wextra", "-Werror"]
-        command += ["-Wno-unused-parameter", f"-I{folder}", f"-I{sysconfig.get_path('include')}", str(glue)]
+        command = [*compiler, "-std=gnu11", "-O2", "-g0", "-fPIC", "-shared", "-pthread", "-Wall", "-Wextra", "-Werror"]
+        command += ["-Wno-unused-parameter", f"-I{folder}", f"-I{includes}", str(glue)]
         libraries = ["-lssl", "-lcrypto", "-lxxhash"]
         _replace(target, lambda out: _run([*command, *map(str, sources), *libraries, "-o", str(out)], root))
     return target
@@ -165,6 +165,12 @@ def _multiarch_includes() -> list[Path]:
     return [path.parent.parent for path in Path("/usr/include").glob("*-linux-gnu/asm/types.h")][:1]
 
 
+def _missing(what: str, apt_name: str, dnf_name: str) -> str:
+    return f"{what} is missing: " + (
+        f"dnf install {dnf_name}" if shutil.which("dnf") else f"apt-get install {apt_name}"
+    )
+
+
 def _is_fresh(target: Path, sources: list[Path]) -> bool:
     return target.exists() and all(target.stat().st_mtime > source.stat().st_mtime for source in sources)
 
@@ -180,6 +186,8 @@ def _replace(target: Path, write: Callable[[Path], None]) -> None:
 
 
 def _run(command: list[str], folder: Path) -> None:
+    if not (folder / ".venv").exists():  # Not a developer's clone: a newer compiler's warning must not stop a user.
+        command = [word for word in command if word != "-Werror"]
     done = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
     if done.returncode:
         raise BuildError(f"{Path(command[0]).name} failed:\n{done.stderr.strip()}")

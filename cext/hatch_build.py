@@ -28,5 +28,9 @@ class FarmBuildHook(BuildHookInterface):  # type: ignore[type-arg]
             module.build(Path(self.root))
         except module.BuildError as error:
             raise SystemExit(f"farmd cannot be built: {error}") from None
+        if version == "standard":  # An editable install reads the clone's own folder.
+            docs = Path(self.root) / "docs"
+            pages = {str(page): f"farmd/docs/{page.relative_to(docs)}" for page in docs.rglob("*.md")}
+            build_data["force_include"].update(pages)
         build_data["pure_python"] = False
         build_data["tag"] = f"cp311-abi3-linux_{platform.machine()}"

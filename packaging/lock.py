@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Writes the locks: exact versions, each with its hash. `make lock` runs it.
+"""Writes the locks: exact versions, with the hash of each wheel for each Python and architecture. `make lock` runs it.
 
-`requirements.lock` is what goes into the package, `development.lock` what `.ci/setup` installs: two machines that were
-set up on two days run the same code. Only wheels for this machine's architecture and for Debian's Python are named.
+`requirements.lock` is what goes into the packages, `development.lock` what `.ci/setup` installs: two machines that were
+set up on two days run the same code. With `--keep`, what is locked already keeps its version.
 """
 
 from __future__ import annotations
@@ -10,7 +10,12 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
+import tempfile
+from collections.abc import Iterable
 from pathlib import Path
+from typing import Any
+
+from targets import ARCHITECTURES, PYTHONS, pip_options
 
 ROOT = Path(__file__).parents[1]
 LOCK = Path(__file__).with_name("requirements.lock")
@@ -22,21 +27,41 @@ _NOT_NEWER = ("typer<0.29",)
 
 
 def main() -> None:
-    """Resolve farmd's dependencies anew and write them down."""
-    _write(LOCK)
-    _write(DEVELOPMENT, "--group", f"{ROOT / 'pyproject.toml'}:dev", *_BUILDING)
+    """Resolve farmd's dependencies and write them down."""
+    kept = [line.split()[0] for line in DEVELOPMENT.read_text().splitlines()[1:]] if "--keep" in sys.argv else []
+    everything = _resolve(kept, "--group", f"{ROOT / 'pyproject.toml'}:dev", *_BUILDING)
+    hashes = {pin: {_hash(wheel)} if _is_pure(wheel) else set() for pin, wheel in everything.items()}
+    compiled = [pin for pin, found in hashes.items() if not found]
+    for architecture in ARCHITECTURES:
+        for python in PYTHONS:
+            for pin, wheel in _wheels("--no-deps", *pip_options(python, architecture), *compiled).items():
+                hashes[pin].add(_hash(wheel))
+    for lock, pins in ((LOCK, _resolve(everything)), (DEVELOPMENT, everything)):
+        lines = [" --hash=sha256:".join([pin, *sorted(hashes[pin])]) for pin in sorted(pins, key=str.lower)]
+        lock.write_text("\n".join(["# Written by packaging/lock.py.", *lines]) + "\n")
 
 
-def _write(lock: Path, *more: str) -> None:
+def _resolve(pins: Iterable[str], *more: str) -> dict[str, Any]:
+    """What farmd and `more` need. A package among `pins` gets that version."""
+    with tempfile.NamedTemporaryFile("w") as constraints:
+        print(*pins, sep="\n", file=constraints, flush=True)
+        return _wheels("--no-build-isolation", "--constraint", constraints.name, *_NOT_NEWER, *more, str(ROOT))
+
+
+def _wheels(*arguments: str) -> dict[str, Any]:
+    """The files that pip would download, by `NAME==VERSION`."""
     pip = [sys.executable, "-m", "pip", "install", "--quiet", "--dry-run", "--ignore-installed", "--report", "-"]
-    pip += ["--no-build-isolation", *_NOT_NEWER, *more, str(ROOT)]
-    report = subprocess.run(pip, stdout=subprocess.PIPE, check=True).stdout
-    lines = []
-    for item in json.loads(report)["install"]:
-        about, hashes = item["metadata"], item["download_info"].get("archive_info", {}).get("hashes")
-        if hashes:
-            lines.append(f"{about['name']}=={about['version']} --hash=sha256:{hashes['sha256']}")
-    lock.write_text("\n".join(["# Written by packaging/lock.py.", *sorted(lines, key=str.lower)]) + "\n")
+    report = json.loads(subprocess.run([*pip, *arguments], stdout=subprocess.PIPE, check=True).stdout)
+    downloads = [item for item in report["install"] if "archive_info" in item["download_info"]]
+    return {"{name}=={version}".format_map(item["metadata"]): item["download_info"] for item in downloads}
+
+
+def _hash(wheel: Any) -> str:
+    return str(wheel["archive_info"]["hashes"]["sha256"])
+
+
+def _is_pure(wheel: Any) -> bool:
+    return str(wheel["url"]).endswith("-none-any.whl")
 
 
 if __name__ == "__main__":

@@ -50,6 +50,7 @@ _FAMILIES = {
     "cluster.configuration": ("apply", "diff", "history", "rollback", "confirm"),
     "cluster.members": ("remove", "replace", "rekey", "third-vote"),
     "cluster.upgrade": ("upgrade",),
+    "cluster.install": ("install", "uninstall"),
     "cluster.backup": ("backup", "restore"),
     "report.status": ("status",),
     "module.commands": ("module",),

@@ -16,6 +16,7 @@ import pytest
 from farmd.config.mirror import reader
 from farmd.config.mirror.reader import FILE, STARTED_WITH, Directory, MirrorConfig, as_text, save
 from farmd.daemon.api.backend import ServerBackend
+from farmd.install import layout
 from farmd.mirror.datapath import covers
 from farmd.mirror.datapath.copy_state import MUST_COMPARE_ALL
 from farmd.mirror.datapath.covers import BACKING, NOTICE, cover, is_covered
@@ -653,12 +654,12 @@ def test_removing_the_package_warns_of_a_half_synced_copy_and_of_the_only_curren
         (mirrors / name / FILE).write_text(as_text(config))
         record = MirrorRecord(bytes(16), me, Generation(1, 1), consistent=name == "whole", peer_stale=True)
         (mirrors / name / "record").write_bytes(encode_slot(record, 0))
-    script = (Path(__file__).parents[2] / "packaging/debian/farmd.prerm").read_text()
+    script = layout.scriptlet(layout.Kind.DEB, "before_removal")
     for place in ("/var/lib/farmd", "/etc/farmd", "/run/"):
         script = script.replace(place, f"{tmp_path}{place}")
-    script = script.replace("/usr/lib/farmd/bin/python3", sys.executable).replace("py3clean", "true")
+    script = script.replace("/usr/lib/farmd/bin/python3", sys.executable).replace("/usr/lib/farmd", str(tmp_path))
 
-    done = subprocess.run(["sh", "-c", script, "prerm", "remove"], capture_output=True, text=True, check=True)
+    done = subprocess.run(["sh", "-c", script], capture_output=True, text=True, check=True)
 
     warning, other = done.stderr.splitlines()
     assert "/srv/whole from programs. Warning: this may be the only current copy" in other
@@ -670,11 +671,11 @@ def test_removing_the_package_shows_why_leave_fails_unless_there_is_no_cluster(t
     backend = MagicMock()
     backend.name, backend._daemon.left = "node1", has_left
     said = f"farmctl: {ServerBackend.outside(backend)}\n"
-    script = (Path(__file__).parents[2] / "packaging/debian/farmd.prerm").read_text().split("#DEBHELPER#")[0]
+    script = layout.scriptlet(layout.Kind.DEB, "leave")
     script = 'farmctl() { echo data; printf %s "$SAID" >&2; return 1; }\n' + script
-    script = script.replace("-S /run/farmd/api.sock", f"-d {tmp_path}").replace("/usr/lib/farmd/bin/python3", "true")
+    script = script.replace("-S /run/farmd/api.sock", f"-d {tmp_path}")
 
-    command = ["env", f"SAID={said}", "sh", "-c", script, "prerm", "remove"]
+    command = ["env", f"SAID={said}", "sh", "-c", script]
     done = subprocess.run(command, capture_output=True, text=True, check=True)
 
     assert (done.stdout, done.stderr) == ("data\n", "farmctl: node1: this server has left the farm.\n" * has_left)
@@ -686,11 +687,11 @@ def test_the_package_can_be_purged_and_every_file_of_a_mirror_stays(tmp_path: Pa
     backing.mkdir(parents=True)
     share.mkdir()
     (share / "file").touch()
-    script = (Path(__file__).parents[2] / "packaging/debian/farmd.postrm").read_text()
-    for place in ("/var/lib/farmd", "/etc/farmd", "/run/farmd"):
+    script = layout.scriptlet(layout.Kind.DEB, "purge")
+    for place in ("/var/lib/farmd", "/etc/farmd", "/run/"):
         script = script.replace(place, f"{tmp_path}{place}")
 
-    begin = 'mount --bind "$1" "$2" && mount -t tmpfs farmd-cover "$1" && sh -c "$3" postrm purge; ls "$1"'
+    begin = 'mount --bind "$1" "$2" && mount -t tmpfs farmd-cover "$1" && sh -c "$3"; ls "$1"'
     words = ["unshare", "--mount", "sh", "-c", begin, "sh", str(share), str(backing), script]
     done = subprocess.run(words, capture_output=True, text=True, check=True)
 

@@ -46,7 +46,7 @@ MOST_EXPOSED = 3.0
 
 @pytest.fixture(scope="module")
 def lab(module_servers: MakeServers, package: Path) -> Lab:
-    lab = module_servers(len(NODES), clients=1)
+    lab = module_servers(len(NODES), clients=1, debian=(13, 12))
     for node in NODES:
         lab.server(node).install(package)
     return lab

@@ -452,7 +452,7 @@ def _python_calls(path: Path) -> list[list[str]]:
 
 def test_processes_of_ours_take_no_code_from_the_current_folder() -> None:
     """`python -m` and `-c` look there first, and farmctl is run as root from anywhere. `-P` or `-I` forbids that."""
-    shipped = (ROOT / "farmd", ROOT / "packaging/bin", ROOT / "packaging/debian")
+    shipped = (ROOT / "farmd", ROOT / "packaging/debian", ROOT / "packaging/rpm")
     files = [path for path in FILES if any(map(path.is_relative_to, shipped)) and path.suffix != ".md"]
     calls = [(_shown(path), words) for path in files for words in _python_calls(path)]
 
@@ -460,6 +460,6 @@ def test_processes_of_ours_take_no_code_from_the_current_folder() -> None:
     assert {name for name, _ in calls} >= {
         "farmd/host/launch.py",
         "farmd/modules/commands/safekit",
-        "packaging/bin/farmctl",
-        "packaging/debian/farmd.farm-engine.service",
+        "farmd/install/scripts/farmctl",
+        "farmd/install/units/farm-engine.service",
     }, "the search finds each kind of call"

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 AWAY = SILENT | {MemberState.JOINING}
 _JOIN_S = 20.0
 _SHUTDOWN_S = 5.0
-"""A server that shuts down orders its leave again within this time (`packaging/bin/drain-before-shutdown`)."""
+"""A server that shuts down orders its leave again within this time (`farmd/install/scripts/drain-before-shutdown`)."""
 
 
 def order_ready(client: Client, node: str) -> Answer[Operation]:

@@ -5,8 +5,8 @@ from __future__ import annotations
 
 import base64
 import hashlib
-import subprocess
 import time
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
@@ -28,6 +28,8 @@ from farmd.cli.output import note
 from farmd.cli.report.elsewhere import ask_pairs
 from farmd.cli.report.status import unhealthy
 from farmd.cli.session import Session, verb
+from farmd.install import package
+from farmd.install.layout import Kind
 from farmd.model.nodes import SILENT
 
 if TYPE_CHECKING:
@@ -43,7 +45,14 @@ _AWAY = (DaemonUnreachable, KernelError, PeerError, TimedOut)
 @verb()
 def upgrade(
     session: Session,
-    packages: Annotated[list[Path], typer.Argument(metavar="FILE.deb", readable=False, help="farmd's package")],
+    packages: Annotated[
+        list[Path],
+        typer.Argument(
+            metavar="FILE...",
+            readable=False,
+            help="farmd's .deb or .rpm; one for each kind of server",
+        ),
+    ],
     force: Annotated[
         bool, typer.Option("--force", help="Even if something is not healthy; servers that are away keep their version")
     ] = False,
@@ -54,13 +63,7 @@ def upgrade(
     after its upgrade, that server goes back to the old version by itself, and the upgrade ends there. If this command
     is interrupted, run it again: it skips the servers that have the new version.
     """
-    package, *others = packages
-    if others:
-        raise BadRequest(" ".join(map(str, packages)), "these are several packages", "Name only the new package")
-    try:
-        data = package.read_bytes()
-    except OSError as error:
-        raise BadRequest(str(package), f"it cannot be read: {reason(error)}", "Name farmd's package") from error
+    offered = _read(packages)
     status = session.client().status().data
     if (reasons := unhealthy(status, ask_pairs(session, status))) and not force:
         raise Refused(
@@ -70,32 +73,57 @@ def upgrade(
         )
     members = sorted(status["members"], key=lambda member: member["self"])  # This server is the last one.
     away = [member["name"] for member in members if member["state"] in SILENT]
-    new = _identity(package)
-    for member in members:
-        name = member["name"]
-        if name in away:
-            note(f"{name} is away and keeps its version: run this again when it is back")
-            continue
-        client = replace(session, node=None if member["self"] else name, timeout_s=30.0).client()
+    clients = {
+        member["name"]: replace(session, node=None if member["self"] else member["name"], timeout_s=30.0).client()
+        for member in members
+        if member["name"] not in away
+    }
+    # Before any server is changed.
+    fitting = {name: _fitting(offered, name, _ask(client, _START_S)) for name, client in clients.items()}
+    for name in away:
+        note(f"{name} is away and keeps its version: run this again when it is back")
+    for name, client in clients.items():
+        new = fitting[name]
         now = _ask(client, _START_S)
         if now.get("runs"):
             note(f"{name}: another upgrade is under way there")
             _follow(client, name)
             now = _ask(client, _START_S)
-        if (now["version"], now.get("files")) == new:
+        if (now["version"], now.get("files")) == (new.version, new.files):
             note(f"{name} runs {now['version']} already")
             continue
         note(f"{name}: gets the package")
-        _send(client, data)
+        _send(client, offered[new])
         note(f"{name} runs {_follow(client, name)}")
     session.done(f"all servers {f'but {listed(away)} ' if away else ''}run the new version")
 
 
-def _identity(package: Path) -> tuple[str, str]:
-    """The version and checksum that a server reports once it has `package`. The first server refuses a bad file."""
-    asked = (["--field", str(package), "Version"], ["--info", str(package), "md5sums"])
-    version, sums = (subprocess.run(["dpkg-deb", *one], capture_output=True, check=False).stdout for one in asked)
-    return version.decode().strip(), hashlib.sha256(sums).hexdigest()
+def _read(files: list[Path]) -> dict[package.Package, bytes]:
+    """The packages and their bytes. Raises FarmError unless they are one version, for different kinds of server."""
+    offered = {}
+    for file in files:
+        try:
+            data = file.read_bytes()
+        except OSError as error:
+            raise BadRequest(str(file), f"it cannot be read: {reason(error)}", "Name farmd's package") from error
+        offered[package.read(data, str(file))] = data
+    kinds = {(one.kind, one.architecture) for one in offered}
+    if len(kinds) < len(offered) or len({one.version for one in offered}) > 1:
+        raise BadRequest(" ".join(map(str, files)), "these are several packages", "Name only the new package")
+    return offered
+
+
+def _fitting(offered: Iterable[package.Package], name: str, server: Mapping[str, Any]) -> package.Package:
+    """The package for a server that has answered `server`. Raises Refused."""
+    kind, architecture = server.get("kind", Kind.DEB), server.get("architecture", "x86_64")  # An earlier release.
+    if kind not in (Kind.DEB, Kind.RPM):
+        step = package.WITH_PIPX if kind == Kind.WHEEL else "Upgrade it by hand"
+        raise Refused(name, "farmd was not installed from its package there", step)
+    for one in offered:
+        if (one.kind, one.architecture) == (kind, architecture):
+            return one
+    step = "Give `farmctl upgrade` a package for each kind of server"
+    raise Refused(name, f"it needs the .{kind} for {architecture}", step)
 
 
 def _send(client: Client, data: bytes) -> None:

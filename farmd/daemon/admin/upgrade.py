@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Takes another version of farmd's package, and has it installed on this server by `packaging/bin/upgrade-server`."""
+"""Takes another version of farmd's package, and has it installed on this server by the script `upgrade-server`."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import asyncio
 import base64
 import binascii
 import hashlib
+import platform
 import shutil
 from collections.abc import Mapping
 from pathlib import Path
@@ -14,14 +15,17 @@ from typing import Any
 
 from starlette.requests import Request
 
+from farmd import __version__
 from farmd.base.clock import utc_of_s
 from farmd.base.errors import BadRequest, KernelError, Refused, writing
 from farmd.daemon.runtime.controller import ApiPath, Part, TellEvent
 from farmd.daemon.runtime.routes import Body
 from farmd.host import command, systemd
 from farmd.host.launch import Launcher
+from farmd.install import layout, package
+from farmd.install.layout import Kind
 
-_SCRIPT = Path("/usr/lib/farmd/upgrade-server")
+_SCRIPT = layout.HOME / "upgrade-server"
 _SUMS = Path("/var/lib/dpkg/info/farmd.md5sums")
 """Checksums of the installed package's files."""
 _MOST_BYTES = 200 << 20
@@ -29,12 +33,12 @@ _PIECE_BYTES = 1 << 20
 UNIT = "farm-upgrade"
 UNIT_OF_ALL = "farm-upgrade-all"
 """The unit that runs `farmctl upgrade` for a person at the console. It survives restarts of farmd."""
-_ALL, _PROGRESS = "all.deb", "progress"
+_ALL, _PROGRESS = "all.package", "progress"
 """The package that `UNIT_OF_ALL` installs, and the file with its output."""
 _LAST_WORDS = ("all servers ", "farmctl: ")
 """How the last line of that output begins after success, and after failure."""
 _LOOK_S = 5.0
-_COMING = "coming.deb"
+_COMING = "coming.package"
 """The file for an upload. It is not the file being installed, because two administrators may upgrade at once."""
 
 
@@ -65,13 +69,14 @@ class PackageUpgrade(Part):
     async def _show(self, _: Request) -> Mapping[str, Any]:
         """Which version is installed here, how its upgrade goes, and that of all servers if it was ordered here.
 
-        `files` tells packages apart that were built under one version.
+        `files` tells packages apart that were built under one version. `kind` and `architecture` say which one fits.
         """
-        version, status = await _installed()
-        is_whole = status == "installed"  # Else dpkg was interrupted.
+        version, files = await _installed()
         return {
             "version": version,
-            "files": hashlib.sha256(await asyncio.to_thread(_SUMS.read_bytes)).hexdigest() if is_whole else "",
+            "files": files,
+            "kind": layout.installed_kind() or "",
+            "architecture": platform.machine(),
             "runs": systemd.present() and (await systemd.show(UNIT)).runs,
             "state": self._said("state"),
             "of_all": self._said(_PROGRESS),
@@ -113,7 +118,7 @@ class PackageUpgrade(Part):
         digest, everywhere = body.value("sha256", str), body.value("everywhere", bool, default=False)
         if systemd.present() and (await systemd.show(UNIT_OF_ALL if everywhere else UNIT)).runs:
             raise Refused("the package", "another package is being installed", "See `farmctl status` in a minute")
-        await self._check()
+        await asyncio.to_thread(self._check)
         words = await asyncio.to_thread(self._prepare_all if everywhere else self._prepare, digest)
         if everywhere:
             await self._launcher.farmctl(UNIT_OF_ALL, words, self._folder / _PROGRESS)
@@ -129,34 +134,47 @@ class PackageUpgrade(Part):
         return ["upgrade", str(self._folder / _ALL)]
 
     def _prepare(self, sha256: str) -> list[str]:
-        self._whole(sha256).rename(self._folder / "new.deb")
+        kind = layout.installed_kind()
+        self._whole(sha256).rename(self._folder / f"new.{kind}")
         script = self._folder / _SCRIPT.name
         shutil.copy(_SCRIPT, script)
         (self._folder / "state").write_text("starting\n")
-        return [str(script), str(self._folder)]
+        return [str(script), str(self._folder), str(kind)]
 
     def _whole(self, sha256: str) -> Path:
         """The uploaded package; Refused if its checksum is wrong. Move it away at once: another upload may begin."""
-        package = self._folder / _COMING
-        if not package.exists() or hashlib.sha256(package.read_bytes()).hexdigest() != sha256:
+        file = self._folder / _COMING
+        if not file.exists() or hashlib.sha256(file.read_bytes()).hexdigest() != sha256:
             raise Refused("the package", "it arrived incomplete or damaged", "Send it again")
-        return package
+        return file
 
-    async def _check(self) -> None:
-        """Raises Refused unless the uploaded package can be installed."""
-        # Not `dpkg-deb --field`: it changes the owner of unpacked files to root, which farmd's service may not do.
-        control = ["sh", "-c", 'dpkg-deb --ctrl-tarfile "$0" | tar -xO ./control', str(self._folder / _COMING)]
-        if "Package: farmd" not in (await command.run(control, "Upgrade this server by hand")).output.splitlines():
-            raise Refused("the file", "it is not a farmd package", "Name the one that `make deb` has written")
-        if not (systemd.present() and await asyncio.to_thread(_SCRIPT.exists)):
-            raise Refused("this server", "farmd was not installed from its package here", "Upgrade it by hand")
+    def _check(self) -> None:
+        """Raises Refused unless the uploaded package can be installed here."""
+        file, kind, architecture = self._folder / _COMING, layout.installed_kind(), platform.machine()
+        new = package.read(file.read_bytes() if file.exists() else b"", "the file")
+        if not systemd.present() or kind not in (Kind.DEB, Kind.RPM):
+            step = package.WITH_PIPX if kind is Kind.WHEEL else "Upgrade it by hand"
+            raise Refused("this server", "farmd was not installed from its package here", step)
+        if (new.kind, new.architecture) != (kind, architecture):
+            cause = f"it is a .{new.kind} for {new.architecture or 'another architecture'}"
+            raise Refused("the package", cause, f"Name the .{kind} for {architecture}")
 
 
 async def _installed() -> tuple[str, str]:
-    """The version of farmd's package on this server, and dpkg's status of that package."""
-    told = await _run("dpkg-query", "--show", "--showformat=${Version} ${db:Status-Status}", "farmd")
-    version, _, status = told.strip().partition(" ")
-    return version, status
+    """The version of this server's farmd, and `Package.files` of its package: empty without a whole one."""
+    match layout.installed_kind():
+        case Kind.DEB:
+            told = await _run("dpkg-query", "--show", "--showformat=${Version} ${db:Status-Status}", "farmd")
+            version, _, status = told.strip().partition(" ")
+            is_whole = status == "installed"  # Else dpkg was interrupted.
+            return version, hashlib.sha256(await asyncio.to_thread(_SUMS.read_bytes)).hexdigest() if is_whole else ""
+        case Kind.RPM:
+            told = await _run("rpm", "--query", r"--queryformat=farmd %{VERSION} %{SHA256HEADER}\n", "farmd")
+            # While rpm works, or after it was interrupted, it lists both versions.
+            *others, (_, version, files) = (line.split() for line in told.splitlines() if line.startswith("farmd "))
+            return version, "" if others else files
+        case _:
+            return __version__, ""
 
 
 async def _run(*argv: str) -> str:

@@ -39,7 +39,7 @@ Each node must see that the previous node has left, before it decides whether th
 The lowest node waits one turn, too: another node may have got its order earlier, and be leaving right now.
 """
 _WHY_READY = "somebody has run `farmctl ready`"
-"""`packaging/bin/drain-before-shutdown` looks for these words."""
+"""`farmd/install/scripts/drain-before-shutdown` looks for these words."""
 _RESTART_S = 30.0
 """A farmd that starts this long after the deadline drops the departure: it was started to bring its node back."""
 _HANDOVER_NS = 20_000_000_000

@@ -217,7 +217,7 @@ def _unserved(group: str) -> str:
 
 
 def _unserved_after_undo(action: str, group: str, force: str = "") -> Refused:
-    """`packaging/bin/drain-before-shutdown` looks for the words "farmd undoes it"."""
+    """`farmd/install/scripts/drain-before-shutdown` looks for the words "farmd undoes it"."""
     cause = f"if nobody confirms the last change of the configuration, farmd undoes it. Then {_unserved(group)}"
     return Refused(action, cause, f"First run `farmctl confirm`, or `farmctl rollback`{force}")
 

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Checks the mirrors when farmd's Debian package is removed: `python -m farmd.mirror.datapath.leftbehind STEP STATE`.
+"""Checks the mirrors when farmd is removed from a server: `python -m farmd.mirror.datapath.leftbehind STEP STATE`.
 
-STATE is the folder of this server's mirrors. `farmd.prerm` first runs the STEP `object`, which prints objections to the
-removal. When the mirrors have stopped, it runs `warn`, which warns about the copies that stay on this server.
+STATE is the folder of this server's mirrors. `before_removal` first runs the STEP `object`, which prints objections to
+the removal. When the mirrors have stopped, it runs `warn`, which warns about the copies that stay on this server.
 """
 
 from __future__ import annotations

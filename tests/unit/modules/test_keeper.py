@@ -677,7 +677,7 @@ def test_starts_that_a_lack_prevents_do_not_count(
 
 def test_systemd_does_not_end_the_programs_of_checks_before_farmd() -> None:
     """The check would fail, and farmd would restart a healthy application while it ends."""
-    unit = Path(__file__).parents[3] / "packaging/debian/farmd.service"
+    unit = Path(__file__).parents[3] / "farmd/install/units/farmd.service"
     assert "KillMode=mixed" in unit.read_text().splitlines()
 
 

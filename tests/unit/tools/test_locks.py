@@ -12,6 +12,8 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
+from farmd.install import layout
+
 ROOT = Path(__file__).parents[3]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 SHIPPED = PROJECT["project"]["dependencies"]
@@ -19,11 +21,11 @@ WANTED = {"requirements.lock": SHIPPED, "development.lock": [*SHIPPED, *PROJECT[
 
 
 def pins(lock: str) -> dict[str, tuple[str, str]]:
-    """Version and hash by name. A line that lacks one of them fails the test."""
+    """Version and hashes by name. A line that lacks one of them fails the test."""
     found: dict[str, tuple[str, str]] = {}
     for line in (ROOT / "packaging" / lock).read_text().splitlines():
         if not line.startswith("#"):
-            pin = re.fullmatch(r"([\w.-]+)==([\w.]+) --hash=sha256:([0-9a-f]{64})", line)
+            pin = re.fullmatch(r"([\w.-]+)==([\w.]+)((?: --hash=sha256:[0-9a-f]{64})+)", line)
             assert pin, f"{lock}: {line}"
             found[canonicalize_name(pin[1])] = pin[2], pin[3]
     return found
@@ -42,16 +44,14 @@ def test_the_tests_run_on_the_files_that_the_package_ships() -> None:
     assert pins("requirements.lock").items() - pins("development.lock").items() == set()
 
 
-@pytest.mark.parametrize(
-    ("script", "lock"),
-    [
-        ("packaging/build", "requirements.lock"),
-        ("packaging/build", "development.lock"),
-        (".ci/setup", "development.lock"),
-    ],
-)
-def test_pip_checks_the_hashes(script: str, lock: str) -> None:
-    assert re.search(rf"(?m)^[^#\n]* --require-hashes -r packaging/{lock}\b", (ROOT / script).read_text())
+@pytest.mark.parametrize("name", ["cffi", "pydantic-core", "markupsafe"])
+def test_a_wheel_that_is_bound_to_one_python_is_locked_for_each_python_and_architecture(name: str) -> None:
+    assert pins("requirements.lock")[name][1].count("--hash") == len(layout.PYTHONS) * len(layout.ARCHITECTURES)
+
+
+@pytest.mark.parametrize("script", ["packaging/libraries.py", "packaging/packages.py", ".ci/setup"])
+def test_pip_checks_the_hashes(script: str) -> None:
+    assert re.search(r"(?m)^[^#\n]*pip.*--require-hashes", (ROOT / script).read_text())
 
 
 @pytest.mark.parametrize("has_lock", [True, False], ids=["the index has all", "the index lacks a version"])

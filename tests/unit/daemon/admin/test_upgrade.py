@@ -15,17 +15,20 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from farmd.base.errors import KernelError, Refused
+from farmd.base.errors import BadRequest, KernelError, Refused
 from farmd.cli.cluster import upgrade as order
 from farmd.cli.session import Session
 from farmd.daemon.admin import upgrade
 from farmd.daemon.api import server as api
-from farmd.host import command, systemd
+from farmd.host import systemd
 from farmd.host.launch import SystemdUnits
+from farmd.install import layout
+from farmd.install.layout import Kind
 from farmd.model.answers import ServiceData
 from farmd.model.nodes import MemberState
 from tests.unit.console.test_site import send
 from tests.unit.fake_farmd import FakeFarmd, farm_status
+from tests.unit.install.debs import SUMS, deb
 
 
 def test_a_package_that_is_being_installed_is_not_written_over(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -51,18 +54,13 @@ def test_a_package_that_is_being_installed_is_not_written_over(tmp_path: Path, m
 def test_a_package_that_comes_while_another_one_is_looked_at_is_not_installed_for_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    coming = tmp_path / "upgrade" / "coming.deb"
+    coming = tmp_path / "upgrade" / "coming.package"
     coming.parent.mkdir()
     coming.write_bytes(b"mine")
 
-    async def look(*_: object) -> Any:
-        coming.write_bytes(b"theirs")
-        return SimpleNamespace(output="Package: farmd")
-
     monkeypatch.setattr(systemd, "present", lambda: True)
     monkeypatch.setattr(systemd, "show", AsyncMock(return_value=SimpleNamespace(runs=False)))
-    monkeypatch.setattr(command, "run", look)
-    monkeypatch.setattr(upgrade, "_SCRIPT", Path(__file__))
+    monkeypatch.setattr(upgrade.PackageUpgrade, "_check", lambda _: coming.write_bytes(b"theirs"))
     part = upgrade.PackageUpgrade(tmp_path, SystemdUnits(), lambda *_: None)
     order = json.dumps({"sha256": hashlib.sha256(b"mine").hexdigest()}).encode()
 
@@ -98,25 +96,27 @@ def test_who_ordered_an_upgrade_at_the_console_is_told_how_it_ended(
     assert told == [("upgrade.ended", "the upgrade of node1: it went back")]
 
 
-@pytest.mark.parametrize("name", ["farmd", "nginx", ""])
-def test_only_a_package_of_farmd_is_installed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
-    """farmd's service has a group of its own and may give no file away."""
-    run, service = command.run, ["setpriv", "--regid=65534", "--clear-groups", "--bounding-set=-chown"]
-    monkeypatch.setattr(command, "run", lambda argv, *more: run([*service, *argv], *more))
-    told: list[str] = []
-    part = upgrade.PackageUpgrade(tmp_path, SystemdUnits(), lambda kind, *_: told.append(kind))
+@pytest.mark.parametrize(
+    ("name", "architecture", "installed", "said"),
+    [
+        ("nginx", "amd64", Kind.DEB, "not a farmd package"),
+        ("farmd", "amd64", None, "not installed from its package here"),
+        ("farmd", "amd64", Kind.WHEEL, "pipx upgrade"),
+        ("farmd", "amd64", Kind.RPM, "Name the .rpm for x86_64"),
+        ("farmd", "arm64", Kind.DEB, "it is a .deb for aarch64"),
+    ],
+)
+def test_only_a_package_of_farmd_that_fits_is_installed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, architecture: str, installed: Kind | None, said: str
+) -> None:
+    monkeypatch.setattr(systemd, "present", lambda: True)
+    monkeypatch.setattr("platform.machine", lambda: "x86_64")
+    monkeypatch.setattr(layout, "installed_kind", lambda: installed)
     (tmp_path / "upgrade").mkdir()
-    coming = tmp_path / "upgrade" / "coming.deb"
-    coming.write_text("[farm]")
-    if name:
-        (tmp_path / "tree" / "DEBIAN").mkdir(parents=True)
-        control = f"Package: {name}\nVersion: 2\nArchitecture: all\nMaintainer: x <x@y>\nDescription: x\n"
-        (tmp_path / "tree" / "DEBIAN" / "control").write_text(control)
-        subprocess.run(["dpkg-deb", "--build", tmp_path / "tree", coming], check=True, capture_output=True)
-    cause = "farmd was not installed from its package here" if name == "farmd" else "not a farmd package"
+    coming = deb(tmp_path / "upgrade" / "coming.package", name, architecture=architecture)
 
-    with pytest.raises(Refused, match=cause):
-        asyncio.run(part._check())
+    with pytest.raises(Refused, match=said):
+        upgrade.PackageUpgrade(tmp_path, SystemdUnits(), lambda *_: None)._check()
     assert coming.exists()
 
 
@@ -151,18 +151,24 @@ def test_a_server_goes_back_if_something_new_is_wrong(
         (tmp_path / "bin" / name).write_text(f"#!/bin/sh\n{text}\n")
         (tmp_path / "bin" / name).chmod(0o755)
     (tmp_path / "new.deb").touch()
-    script = Path(__file__).parents[4] / "packaging" / "bin" / "upgrade-server"
+    script = Path(__file__).parents[4] / "farmd/install/scripts/upgrade-server"
 
-    subprocess.run([script, tmp_path], env={"PATH": f"{tmp_path}/bin:/usr/bin:/bin"}, check=False, capture_output=True)
+    subprocess.run(
+        [script, tmp_path, "deb"], env={"PATH": f"{tmp_path}/bin:/usr/bin:/bin"}, check=False, capture_output=True
+    )
 
     assert (tmp_path / "state").read_text().startswith(end)
+
+
+NEW = hashlib.sha256(SUMS).hexdigest()
 
 
 class Server:
     """A server's farmd, which installs what it gets within one look."""
 
-    def __init__(self, files: str) -> None:
+    def __init__(self, files: str, **about: str) -> None:
         self.files = files
+        self.about = about
         self.runs = False
         self.starts = False
         self.got = 0
@@ -175,22 +181,22 @@ class Server:
             self.starts = False
             raise KernelError("`systemctl show`", "exit status -15", "See the log")
         self.runs, runs = False, self.runs
-        return SimpleNamespace(data={"version": "2", "files": self.files, "runs": runs, "state": "done"})
+        return SimpleNamespace(data={"version": "2", "files": self.files, "runs": runs, "state": "done"} | self.about)
 
     def send_package(self, *_: object) -> None:
         self.got += 1
 
-    def install_package(self, _: str) -> None:
-        self.files = "new"
+    def install_package(self, sha256: str) -> None:
+        self.sha256 = sha256
+        self.files = NEW
 
 
 def test_an_interrupted_upgrade_goes_on_where_it_was(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    servers = {"node2": Server("new"), "node3": Server("old"), None: Server("new")}
+    servers = {"node2": Server(NEW), "node3": Server("old"), None: Server(NEW)}
     servers["node3"].runs = True  # The order was interrupted, the installation was not: this one was another version's.
     monkeypatch.setattr(Session, "client", lambda session: servers[session.node])
-    monkeypatch.setattr(order, "_identity", lambda _: ("2", "new"))
     servers["node2"].starts = True  # farmd was just ended, with the programs that it had asked.
-    (tmp_path / "new.deb").write_bytes(b"package")
+    deb(tmp_path / "new.deb")
 
     order.upgrade(Session.from_environment(), [tmp_path / "new.deb"])
 
@@ -203,11 +209,26 @@ def test_an_upgrade_may_leave_out_a_server_that_is_away(tmp_path: Path, monkeypa
     server = Server("old")
     monkeypatch.setattr(server, "status", lambda: SimpleNamespace(data=status))
     monkeypatch.setattr(Session, "client", lambda _: server)
-    monkeypatch.setattr(order, "_identity", lambda _: ("2", "new"))
-    (tmp_path / "new.deb").write_bytes(b"package")
+    deb(tmp_path / "new.deb")
 
     with pytest.raises(Refused, match="node2 is failed"):
         order.upgrade(Session.from_environment(), [tmp_path / "new.deb"])
     order.upgrade(Session.from_environment(), [tmp_path / "new.deb"], force=True)
 
     assert server.got == 1  # This one stands for node3 and node1.
+
+
+def test_each_server_gets_its_kind_of_package_or_none_gets_any(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    servers = {"node2": Server("old"), "node3": Server("old", kind="deb", architecture="aarch64"), None: Server("old")}
+    monkeypatch.setattr(Session, "client", lambda session: servers[session.node])
+    intel, arm = (deb(tmp_path / name, architecture=name) for name in ("amd64", "arm64"))
+
+    with pytest.raises(Refused, match=r"node3.*needs the \.deb for aarch64"):
+        order.upgrade(Session.from_environment(), [intel])
+    with pytest.raises(BadRequest, match="several packages"):
+        order.upgrade(Session.from_environment(), [intel, deb(tmp_path / "other", version="3", architecture="arm64")])
+    assert [server.got for server in servers.values()] == [0, 0, 0]
+
+    order.upgrade(Session.from_environment(), [intel, arm])
+    wanted = [hashlib.sha256(file.read_bytes()).hexdigest() for file in (intel, arm, intel)]
+    assert [server.sha256 for server in servers.values()] == wanted

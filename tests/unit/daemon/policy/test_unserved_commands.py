@@ -154,7 +154,7 @@ def test_a_shutdown_gives_its_clients_away_though_an_undo_waits(
     for name, text in programs.items():
         (tmp_path / name).write_text(f"#!/bin/sh\n{text}\n")
         (tmp_path / name).chmod(0o755)
-    script = Path(__file__).parents[4] / "packaging/bin/drain-before-shutdown"
+    script = Path(__file__).parents[4] / "farmd/install/scripts/drain-before-shutdown"
     environment = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "REFUSAL": str(refusal.value)}
     said = subprocess.run([script], env=environment, capture_output=True, text=True, timeout=30, check=True).stdout
     assert said.splitlines() == [str(refusal.value), *["forced"] * bool(undone)]

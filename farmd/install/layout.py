@@ -1,0 +1,100 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Where farmd's files lie on a server.
+
+`HOME` is a virtual environment on the system's Python. It serves each of `PYTHONS`, so that the system may be upgraded
+under it: compiled modules carry their Python's version in their names, and lie side by side.
+"""
+
+from __future__ import annotations
+
+import shutil
+from enum import StrEnum
+from pathlib import Path
+
+PYTHONS = ("3.11", "3.12", "3.13", "3.14")
+ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
+"""The kernel's and RPM's name, and Debian's."""
+HOME = Path("/usr/lib/farmd")
+PYTHON = HOME / "bin/python3"
+LIBRARIES = HOME / f"lib/python{PYTHONS[0]}/site-packages"
+SHARED = Path("/usr/share/farmd")
+NEEDRESTART = Path("/etc/needrestart/conf.d/farmd.conf")
+_KIND = HOME / "installed-from"
+
+_HERE = Path(__file__).parent
+FILES = {
+    Path("/usr/bin/farmctl"): _HERE / "scripts/farmctl",
+    Path("/usr/sbin/farmd"): _HERE / "scripts/farmd",
+    HOME / "upgrade-server": _HERE / "scripts/upgrade-server",
+    HOME / "drain-before-shutdown": _HERE / "scripts/drain-before-shutdown",
+    HOME / "end-light-modules": _HERE / "scripts/end-light-modules",
+    Path("/usr/lib/systemd/logind.conf.d/50-farmd.conf"): _HERE / "conf/logind.conf",
+    Path("/usr/lib/sysusers.d/farmd.conf"): _HERE / "conf/sysusers.conf",
+    Path("/usr/lib/tmpfiles.d/farmd.conf"): _HERE / "conf/tmpfiles.conf",
+    NEEDRESTART: _HERE / "conf/needrestart.conf",
+}
+"""The place of each file, and its source. `files` adds the units."""
+
+
+class Kind(StrEnum):
+    """What farmd was installed from."""
+
+    DEB = "deb"
+    RPM = "rpm"
+    WHEEL = "wheel"
+
+
+def installed_kind() -> Kind | None:
+    """What this server's farmd was installed from; None if it has none."""
+    try:
+        return Kind(_KIND.read_text().strip())
+    except (FileNotFoundError, ValueError):
+        return Kind.DEB if PYTHON.is_symlink() else None  # The .deb of an earlier release does not say it.
+
+
+def note_kind(root: Path, kind: Kind) -> None:
+    """Write what `installed_kind` reads."""
+    below(root, HOME).mkdir(parents=True, exist_ok=True)
+    below(root, _KIND).write_text(f"{kind}\n")
+
+
+def files() -> dict[Path, Path]:
+    """All files outside `LIBRARIES`: the place of each, and its source."""
+    return FILES | {Path("/usr/lib/systemd/system", unit.name): unit for unit in sorted(_HERE.glob("units/*"))}
+
+
+def below(root: Path, place: Path) -> Path:
+    """`place` in a tree whose top is `root`."""
+    return root / place.relative_to("/")
+
+
+def write(root: Path, interpreter: Path, pythons: tuple[str, ...] = PYTHONS) -> None:
+    """Write `files` and the virtual environment for `interpreter` below `root`, without its libraries."""
+    for place, source in files().items():
+        target = below(root, place)
+        target.parent.mkdir(parents=True, exist_ok=True)
+        target.unlink(missing_ok=True)  # A shell may be reading the old one.
+        shutil.copyfile(source, target)
+        target.chmod(0o755 if source.parent.name == "scripts" else 0o644)
+    libraries = below(root, LIBRARIES)
+    libraries.mkdir(parents=True, exist_ok=True)
+    links = {libraries.parent.with_name(f"python{version}"): Path(libraries.parent.name) for version in pythons}
+    links.pop(libraries.parent, None)
+    links[below(root, PYTHON)] = interpreter
+    links[below(root, SHARED / "monitoring")] = Path("../..", LIBRARIES.relative_to("/usr"), "farmd/metrics/files")
+    for link, destination in links.items():
+        link.parent.mkdir(parents=True, exist_ok=True)
+        link.unlink(missing_ok=True)
+        link.symlink_to(destination)
+    below(root, HOME / "pyvenv.cfg").write_text(f"home = {interpreter.parent}\ninclude-system-site-packages = false\n")
+
+
+def scriptlet(kind: Kind, steps: str) -> str:
+    """A shell script that runs `steps`, with the functions of `scriptlets.sh`."""
+    return f"#!/bin/sh\nset -e\nkind={kind}\n\n{(_HERE / 'scripts/scriptlets.sh').read_text()}\n{steps}"
+
+
+def manual() -> Path:
+    """The folder of the manual's Markdown pages: inside an installed farmd, or `docs` of a clone."""
+    shipped = _HERE.parent / "docs"
+    return shipped if shipped.is_dir() else _HERE.parents[1] / "docs"

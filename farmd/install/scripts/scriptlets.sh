@@ -1,0 +1,122 @@
+# SPDX-License-Identifier: Apache-2.0
+# What happens on a server when farmd comes or goes. The .deb, the .rpm and `farmctl install` put these functions
+# before their scripts, and set `kind` to deb, rpm or wheel.
+
+home=/usr/lib/farmd
+python=/usr/lib/farmd/bin/python3
+# farmd starts the other units, and they outlive it: an upgrade restarts these alone.
+started="farmd.service farm-web.service farm-drain.service"
+enabled="$started farm-cover.service"
+
+has_systemd() {
+    [ -d /run/systemd/system ]
+}
+
+# start, stop or restart. Debian lets the administrator forbid that (policy-rc.d).
+units() {
+    has_systemd || return 0
+    if [ "$kind" = deb ]; then deb-systemd-invoke "$@" >/dev/null || true; else systemctl "$@" || true; fi
+}
+
+reload_units() {
+    if has_systemd; then systemctl --system daemon-reload >/dev/null || true; fi
+}
+
+# A package takes the place of what `farmctl install` has copied.
+drop_wheel() {
+    if grep -qsx wheel "$home/installed-from"; then rm -rf "$home/lib"; fi
+}
+
+drop_bytecode() {
+    [ -d "$home/lib" ] || return 0
+    find "$home/lib" -name __pycache__ -prune -exec rm -rf {} +
+}
+
+# The units may not write bytecode, and would compile at each start. Nothing here uses Pygments' 300 languages.
+compile_bytecode() {
+    drop_bytecode
+    "$python" -I -m compileall -q -j 0 -x /pygments/lexers/ "$home/lib"
+}
+
+configure() {
+    compile_bytecode
+    systemd-sysusers farmd.conf
+    systemd-tmpfiles --create farmd.conf >/dev/null || true
+    has_systemd || return 0
+    # It reads how long a shutdown may wait.
+    systemctl kill --signal=HUP systemd-logind.service 2>/dev/null || true
+    # A removal has deleted /run/farmd, and has uncovered the mirrors' directories. No agent covers those of a stopped mirror.
+    if [ ! -e /run/farmd ] && [ -d /var/lib/farmd/mirrors ]; then
+        farmctl mirror cover || true
+    fi
+}
+
+restart() {
+    reload_units
+    units restart $started
+}
+
+# The system's Python has been replaced. A process of the old one can import nothing more once that is removed.
+follow_python() {
+    compile_bytecode
+    units try-restart $started
+}
+
+mirrors() {
+    "$python" -I -B -m farmd.mirror.datapath.leftbehind "$1" /var/lib/farmd/mirrors || true
+}
+
+# A server that loses farmd leaves the farm in the planned way first: no connection is reset.
+leave() {
+    [ -S /run/farmd/api.sock ] || return 0
+    # A server that runs only mirrors has no farm to leave, and that is no error. No reboot brings this one back.
+    { farmctl leave --force 2>&1 >&3 | sed -u '/: this server is not in a cluster/d; s/ .farmctl ready .* brings it back//' >&2; } 3>&1 || true
+}
+
+before_removal() {
+    if mirrors object | grep . >&2; then
+        exit 1
+    fi
+    leave
+    units stop $started
+    # farmd has ended. Until then it started again what was stopped.
+    units stop 'farm-mirror@*.service' farm-registers.service farm-engine.service farm-cover.service
+    if [ -e /etc/farmd/farm.toml ]; then
+        farmd --purge || echo "farmd: virtual IPs may still be on this server: look at 'ip address show lo'" >&2
+    fi
+    # `after_removal` takes the mirrors' covers away, and can no longer read their records.
+    mirrors warn
+    drop_bytecode
+}
+
+# Where mirrors have mounted something of the kinds $1, the latest first.
+mounted() {
+    awk -v kinds="$1" '$0 ~ kinds { print $5 }' /proc/self/mountinfo | tac
+}
+
+uncover() {
+    mounted "$1" | while read -r place; do
+        umount --lazy "$(printf %b "$place")" || true
+    done
+}
+
+covers=' - tmpfs farmd-cover'
+all_mounts="$covers| - fuse[.]farmd-mirror|^[^ ]+ [^ ]+ [^ ]+ [^ ]+ /var/lib/farmd/"
+
+after_removal() {
+    reload_units
+    rm -rf /run/farmd
+    # Databases find their files again. And the files of a mirrored directory can also be reached in /var/lib/farmd:
+    # whoever deletes that folder would delete them.
+    uncover "$all_mounts"
+}
+
+purge() {
+    after_removal
+    rm -rf /etc/farmd
+    if [ -z "$(mounted "$all_mounts")" ]; then
+        rm -rf /var/lib/farmd
+    else
+        echo "farmd: /var/lib/farmd stays, because this is mounted:" $(mounted "$all_mounts") >&2
+    fi
+}

@@ -1,0 +1,145 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Installs on a server what the package would, from the farmd that runs: one of pipx, pip or a clone.
+
+farmd and its libraries are copied. pipx keeps them below /root, where the confined units cannot look, and replaces them
+under running processes.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import shutil
+import subprocess
+import sys
+from importlib import metadata
+from pathlib import Path
+
+from farmd import __version__
+from farmd.base.errors import FarmError, NotPermitted, Refused, writing
+from farmd.install import layout
+from farmd.install.layout import Kind
+
+_ROOT = Path("/")
+_FARMD = Path(__file__).parents[1]
+_PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
+_HIDDEN = ("/root", "/home", "/run/user", "/tmp", "/var/tmp")
+"""What ProtectHome and PrivateTmp hide from the units."""
+_COMPILED = "import farmd.filter._libbpf, farmd._checksum, farmd._mirrorfs"
+_REMOVERS = {Kind.DEB: "apt-get remove farmd", Kind.RPM: "dnf remove farmd"}
+
+
+def install() -> str:
+    """Copy this farmd to the system, enable its units, and restart them. Returns what was done. Raises FarmError."""
+    _check_may_change("Install another version with `farmctl upgrade FILE`")
+    if not _has_systemd():
+        raise Refused("this server", "it does not run systemd, which farmd's units need", "Use one that does")
+    if _is_the_copy():
+        step = "Run the farmctl of the new version by its path, such as `~/.local/bin/farmctl install`"
+        raise Refused("this farmctl", f"it is the installed one, in {layout.HOME}", step)
+    interpreter = _interpreter()
+    _check_system_libraries()
+    is_first = layout.installed_kind() is None
+    umask = os.umask(0o022)  # farm-web is not root.
+    try:
+        with writing(layout.HOME, "See `df`, then run `farmctl install`"):
+            new, old = (layout.LIBRARIES.with_suffix(suffix) for suffix in (".new", ".old"))
+            for folder in (new, old):
+                shutil.rmtree(folder, ignore_errors=True)
+            layout.note_kind(_ROOT, Kind.WHEEL)
+            _copy_libraries(new)
+            layout.write(_ROOT, interpreter, (_PYTHON,))
+            layout.LIBRARIES.rename(old)
+            new.rename(layout.LIBRARIES)
+            shutil.rmtree(old)
+        _run(f"configure\n{'systemctl --quiet enable $enabled' if is_first else ''}\nrestart", "farmctl install")
+    finally:
+        os.umask(umask)
+    return (
+        f"installed farmd {__version__} in {layout.HOME}, with its systemd units, the group farmd and /etc/farmd; "
+        "`farmctl uninstall --purge` removes them"
+    )
+
+
+def uninstall(*, purge: bool) -> None:
+    """Leave the farm, and remove what `install` has made; with `purge`, configuration and state, too."""
+    _check_may_change(f"Run `{_REMOVERS.get(layout.installed_kind() or Kind.WHEEL)}`")
+    steps = []
+    if layout.installed_kind() is Kind.WHEEL:
+        places = " ".join(map(str, [*layout.files(), layout.SHARED, layout.HOME]))
+        steps += ["before_removal", "systemctl --quiet disable $enabled || true", f"rm -rf {places}", "after_removal"]
+    elif not purge:
+        raise Refused("farmd", "it is not installed on this server", "To delete what it has left, add --purge")
+    if purge:
+        steps += ["purge", "groupdel farmd 2>/dev/null || true"]
+    _run("\n".join(steps), "farmctl uninstall")
+
+
+def _check_may_change(step_with_package: str) -> None:
+    if (kind := layout.installed_kind()) in _REMOVERS:
+        raise Refused("farmd", f"it was installed from its .{kind} here", step_with_package)
+    if os.geteuid():
+        raise NotPermitted("farmd's installation", "only root may change it", "Run it again with sudo")
+
+
+def _has_systemd() -> bool:
+    return Path("/run/systemd/system").is_dir()
+
+
+def _is_the_copy() -> bool:
+    return _FARMD.resolve().is_relative_to(layout.HOME)
+
+
+def _interpreter() -> Path:
+    """A Python of this version that the units can run: the libraries were chosen for this version."""
+    for prefix in (sys.base_prefix, "/usr"):
+        python = Path(prefix, f"bin/python{_PYTHON}").resolve()
+        if python.exists() and not any(map(python.is_relative_to, _HIDDEN)):
+            return python
+    cause = f"it runs on the Python in {sys.base_prefix}, which farmd's confined units cannot read"
+    raise Refused("this farmctl", cause, "Run `pipx reinstall --python /usr/bin/python3 farmd`, then try it again")
+
+
+def _check_system_libraries() -> None:
+    """A wheel cannot ask for them, as a package does."""
+    done = subprocess.run([sys.executable, "-P", "-c", _COMPILED], capture_output=True, text=True, check=False)
+    if done.returncode:
+        packages = "dnf install libbpf xxhash-libs" if shutil.which("dnf") else "apt-get install libbpf1 libxxhash0"
+        cause = done.stderr.strip().rpartition("\n")[2]
+        raise Refused("farmd's compiled modules", cause, f"Run `{packages}`, then try it again")
+
+
+def _copy_libraries(folder: Path) -> None:
+    """Contents only: owners, modes and SELinux labels of a home folder are wrong here."""
+    own = [file for file in _FARMD.rglob("*") if file.is_file()]
+    files = {file.relative_to(_FARMD.parent): file for file in own}
+    if not layout.manual().is_relative_to(_FARMD):
+        files |= {"farmd/docs" / page.relative_to(layout.manual()): page for page in layout.manual().rglob("*.md")}
+    for library in _needed("farmd", {}).values():
+        files |= {Path(file): Path(file.locate()) for file in library.files or () if ".." not in file.parts}
+    for name, source in files.items():
+        if "__pycache__" not in name.parts:
+            (folder / name).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copyfile(source, folder / name)
+            (folder / name).chmod(0o755 if os.access(source, os.X_OK) else 0o644)
+
+
+def _needed(name: str, found: dict[str, metadata.Distribution]) -> dict[str, metadata.Distribution]:
+    """Add to `found` the installed libraries that `name` needs, and those that they need."""
+    for requirement in metadata.requires(name) or ():
+        if "extra ==" not in requirement:
+            with contextlib.suppress(metadata.PackageNotFoundError):  # It is for another system.
+                library = metadata.distribution(re.split(r"[^\w.-]", requirement)[0])
+                if library.name not in found:
+                    found[library.name] = library
+                    _needed(library.name, found)
+    return found
+
+
+def _run(steps: str, command: str) -> None:
+    """Run steps of `scriptlets.sh`. They write to standard error: standard output may be JSON."""
+    environment = os.environ | {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin"}
+    script = ["sh", "-c", layout.scriptlet(Kind.WHEEL, steps)]
+    if subprocess.run(script, env=environment, stdout=sys.stderr, check=False).returncode:
+        raise FarmError(f"`{command}`", "it has stopped, for the reason above", "Mend that, then run it again")
