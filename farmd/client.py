@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 from urllib.parse import quote, urlencode
 
 from farmd.base.envelope import API_VERSION
-from farmd.base.errors import AnswerLost, DaemonUnreachable, FarmError, NotPermitted, TimedOut, error_of, reason
+from farmd.base.errors import AnswerLost, DaemonUnreachable, FarmError, NotPermitted, TimedOut, error_from, reason
 from farmd.base.places import LABS_DIR
 from farmd.model.nodes import LEAVE_WITHIN_S
 
@@ -347,7 +347,7 @@ def read_answer(status: int, raw: bytes, subject: str, kind: str | None = None) 
             raise ValueError(f"API version {envelope['apiVersion']}")
         data = envelope["data"]
         if envelope["kind"] == "Error":
-            raise error_of(data["code"], data["subject"], data["cause"], data["next_step"], data.get("accept", ""))
+            raise error_from(data)
         if status != 200 or envelope["kind"] != (kind or envelope["kind"]):
             raise ValueError(f"{envelope['kind']} with status {status}")
         return Answer(data, envelope["node"], envelope["generatedAt"], tuple(envelope["warnings"]), envelope)

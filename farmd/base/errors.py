@@ -20,9 +20,10 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
+from typing import Any
 
 
 class FarmError(Exception):
@@ -31,12 +32,16 @@ class FarmError(Exception):
     code = "failed"
     accept = ""
     """What a person has to accept, such as `stale`, so that the order is carried out all the same."""
+    finding = ""
+    """The code of the finding behind it, such as `no-other-node`; "" if it has none. See `farmd.findings`."""
 
     def __init__(self, subject: str, cause: str, next_step: str) -> None:
         super().__init__(f"{subject}: {cause}. {next_step}")
         self.subject = subject
         self.cause = cause
         self.next_step = next_step
+        self.values: Mapping[str, Any] = {}
+        """What the finding's sentences are made from."""
 
 
 class KernelError(FarmError):
@@ -176,4 +181,11 @@ def error_of(code: str, subject: str, cause: str, next_step: str, accept: str = 
     """Rebuild the error that another process has sent as texts."""
     error = _KINDS.get(code, FarmError)(subject, cause, next_step)
     error.code, error.accept = code, accept
+    return error
+
+
+def error_from(data: Mapping[str, Any]) -> FarmError:
+    """Rebuild an error, with its finding, from the data of kind Error."""
+    error = error_of(data["code"], data["subject"], data["cause"], data["next_step"], data.get("accept", ""))
+    error.finding, error.values = data.get("finding", ""), data.get("values", {})
     return error
