@@ -36,4 +36,8 @@ def envelope(kind: str, data: Any, *, node: str = "", warnings: Sequence[str] = 
 def error_data(error: FarmError) -> ErrorData:
     """The data of kind Error."""
     data: ErrorData = {"code": error.code, "subject": error.subject, "cause": error.cause, "next_step": error.next_step}
-    return {**data, "accept": error.accept} if error.accept else data
+    if error.accept:
+        data["accept"] = error.accept
+    if error.finding:
+        data["finding"], data["values"] = error.finding, dict(error.values)
+    return data

@@ -21,6 +21,9 @@ class ErrorData(TypedDict):
     next_step: str
     accept: NotRequired[str]
     """If the order is repeated with this word as `accept`, it is carried out, and what `cause` names is lost."""
+    finding: NotRequired[str]
+    """The stable code of this very error, as `ProblemData.code`. `values` are what its sentences are made from."""
+    values: NotRequired[dict[str, Any]]
 
 
 class ViewData(TypedDict):
@@ -96,6 +99,10 @@ class ProblemData(TypedDict):
     severity: str
     text: str
     next_step: str
+    code: NotRequired[str]
+    """Stable, unlike the sentences: `farmctl help CODE` explains it. Nodes of the first release send none."""
+    values: NotRequired[dict[str, Any]]  # What the sentences are made from.
+    runbook: NotRequired[str]  # The page of the manual that helps.
     module: NotRequired[str]  # The module that the problem is about; without one, the mirror or the group of rules.
     is_departure: NotRequired[bool]  # A node waits to leave, as it does when it shuts down.
     node: NotRequired[str]  # The member that the problem is about, if that is not the answering node.

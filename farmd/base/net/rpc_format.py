@@ -3,7 +3,8 @@
 
     {"ask": "report", "n": 7, ...}           a request; with `"fds": 2`, two descriptors were sent with it
     {"n": 7, ...}                            its answer
-    {"n": 7, "error": [...], "accept": ""}   its refusal: code, subject, cause, next step; what a person may accept
+    {"n": 7, "error": [...], "accept": ""}   its refusal: code, subject, cause, next step; what a person may accept;
+                                             and `finding` and `values`, if it has a finding
     {"event": {"type": "lost", ...}}         what the called process reports on its own
 
 `farmd.base.net.rpc` has both ends for asyncio. This module imports no asyncio, so that a mirror's children stay small.
@@ -14,7 +15,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from farmd.base.errors import FarmError, error_of
+from farmd.base.errors import FarmError, error_from
 
 Message = dict[str, Any]
 
@@ -27,7 +28,9 @@ def request_line(what: str, number: int, arguments: Message, fd_count: int = 0) 
 def answer_line(number: int, answer: Message | FarmError) -> bytes:
     """The line that answers or refuses request `number`."""
     if isinstance(answer, FarmError):
-        answer = {"error": [answer.code, answer.subject, answer.cause, answer.next_step], "accept": answer.accept}
+        finding = {"finding": answer.finding, "values": dict(answer.values)} if answer.finding else {}
+        parts = [answer.code, answer.subject, answer.cause, answer.next_step]
+        answer = {"error": parts, "accept": answer.accept, **finding}
     return _line({"n": number, **answer})
 
 
@@ -40,8 +43,7 @@ def opened(answer: Message) -> Message | FarmError:
     """The answer itself, or the error if it is a refusal."""
     if "error" not in answer:
         return answer
-    code, subject, cause, next_step = answer["error"]
-    return error_of(code, subject, cause, next_step, answer.get("accept", ""))
+    return error_from(answer | dict(zip(("code", "subject", "cause", "next_step"), answer["error"], strict=True)))
 
 
 def _line(message: Message) -> bytes:

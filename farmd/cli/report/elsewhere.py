@@ -79,7 +79,7 @@ def with_their_problems(me: str, status: FarmStatus, said: Said) -> FarmStatus:
             if (step := problem["next_step"]) != module_split_advice(problem["module"]):  # It is for both servers.
                 step = f"On {node}: {step}"
             more.append(problem | {"text": f"{node} says: {text}", "next_step": step})
-    return status | {"problems": [*status["problems"], *more]}
+    return {**status, "problems": [*status["problems"], *more]}
 
 
 def primary_of(session: Session, module: str) -> str:

@@ -9,6 +9,7 @@ from typing import Any
 
 from farmd.base.errors import Refused
 from farmd.daemon.runtime.context import DaemonLifetime
+from farmd.findings.finding import without_consequences
 from farmd.model.answers import Counters, EventList, FarmStatus, LeaseData, Operation, ProblemData
 from farmd.model.explanation import Explanation
 from farmd.model.question import Question
@@ -90,7 +91,9 @@ class ServerBackend:
         more: dict[str, Any] = {
             part.name: list(each.data) for part, each in zip(self._daemon.parts, shown, strict=True)
         }
-        problems = [*(problem for each in shown for problem in each.problems), *status["problems"]]
+        found = without_consequences(one for each in shown for one in each.findings)
+        problems = [problem for each in shown for problem in each.problems]
+        problems += [*(one.as_problem() for one in found), *status["problems"]]
         causes = [problem for problem in problems if problem.get("explains_all")]
         return status | more | {"problems": causes or problems}  # type: ignore[return-value]
 

@@ -11,6 +11,7 @@ from typing import Any, NotRequired, get_args, get_origin, get_type_hints, is_ty
 
 from farmd import __version__
 from farmd.daemon.runtime.controller import ApiPath
+from farmd.findings.catalogue import kinds_by_code
 from farmd.model import answers, explanation, storydata
 
 _ERROR = "Error"
@@ -25,6 +26,7 @@ def describe(paths: Sequence[ApiPath]) -> dict[str, Any]:
     for kind in sorted({_ERROR, *(each.kind for each in paths if each.kind)}):
         shape = shapes.get(kind) or shapes.get(f"{kind}Data")
         schemas[kind] = {"type": "object"} if shape is None else _object(shape, schemas)
+    schemas["FindingCode"] = {"type": "string", "examples": list(kinds_by_code())}  # No enum: releases add codes.
     described: dict[str, dict[str, Any]] = {}
     for each in paths:
         described.setdefault(_PARAMETER.sub(r"{\1}", each.path), {})[each.method.lower()] = _operation(each)

@@ -7,6 +7,7 @@ from farmd.cluster.engine.settings.engine_config import has_third_vote
 from farmd.cluster.engine.settings.fingerprint import needing_new_engine
 from farmd.config.farm.values import Delivery, FarmConfig, given_up
 from farmd.daemon.policy.voters import too_few_votes
+from farmd.findings.catalogue.members import ONE_VOTER
 from farmd.joining import founding
 from farmd.model.view import View
 from farmd.revisions.files import MEMBERS_STAY, ClusterFiles
@@ -20,8 +21,8 @@ def warnings(before: FarmConfig, after: FarmConfig) -> str:
         text += f"\n\nIf a firewall blocks UDP port {after.port} between the servers, {fate}"
     if has_third_vote(before) and after.third_vote != before.third_vote:
         text += "\n\nKeep the old store running until this change is in force. That needs both servers in the farm"
-    if (few := too_few_votes(after)) and few["order"] == "voters" and few != too_few_votes(before):
-        text += f"\n\nWarning: {few['text']}\n{few['next_step']}"
+    if (few := too_few_votes(after)) and ONE_VOTER.matches(few) and few != too_few_votes(before):
+        text += f"\n\nWarning: {few.text}\n{few.remedy}"
     if (only := _only_answerer(after)) and only != _only_answerer(before):
         text += f"\n\nWarning: only {only} has a weight in group default. If it fails, nobody answers ARP or neighbour "
         text += "discovery for any VIP, so the other groups lose their clients, too"

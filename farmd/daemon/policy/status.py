@@ -12,6 +12,27 @@ from farmd.cluster.engine.report import EngineReport, PeerReport
 from farmd.config.farm.values import FarmConfig, Listen, Member, Profile
 from farmd.daemon.policy.traffic import START_FARMD, hindered_problems, hindrance_of, is_standby
 from farmd.daemon.policy.voters import is_overdue, no_vote_to_spare, roll_in_force, too_few_votes, voter_change
+from farmd.findings.catalogue.members import (
+    FARM_NOT_STARTED,
+    NO_LEASE,
+    NO_LEASE_HELD_DOWN,
+    NO_LEASE_JUST_STARTED,
+    NO_LEASE_OTHER_CONFIG,
+    NO_LEASE_UNREACHABLE,
+    NO_LEASE_VOTER_REMOVED,
+    NO_LEASE_VOTERS_AWAY,
+    NODE_DRAINED,
+    NODE_FAILED,
+    NODE_JOINING,
+    NODE_LEAVING,
+    NODE_LEFT,
+    NODE_UNHEARD,
+    NODE_UNREACHABLE,
+    NODE_UNSEEN,
+    SERVES_ALONE,
+    SERVES_ALONE_PEER_JOINS,
+)
+from farmd.findings.finding import Finding, without_consequences
 from farmd.model.answers import (
     EngineData,
     FarmStatus,
@@ -91,9 +112,9 @@ def farm_status(config: FarmConfig, report: EngineReport, now_ns: int, local: Lo
         config_hash=f"{local.config_id:016x}",
     )
     if (change := voter_change(config, report)) is not None:
-        status["voter_change"] = change
+        status["voter_change"] = change.as_problem()
         if is_overdue(report, now_ns):
-            status["problems"].append(change)
+            status["problems"].append(change.as_problem())
     if pairs := {module.name: list(module.pair.nodes) for module in config.modules if module.pair is not None}:
         status["pairs"] = pairs
     if config.health is not None:
@@ -184,14 +205,8 @@ def _configuration_problems(config: FarmConfig, report: EngineReport, local: Loc
     view, me = report.view, config.me
     if view is None:
         if not report.founded and not any(peer.leased for peer in report.peers):
-            missing = ", ".join(names[peer.id] for peer in report.peers if not peer.config_ids and peer.id in names)
-            yield ProblemData(
-                severity="error",
-                text=f"a new farm serves as soon as all its servers have started; not heard yet: {missing or 'none'}",
-                next_step=f"If the farm runs already, add {me.name} there first: put its [[member]] into farm.toml on "
-                "a server that serves, and run `farmctl apply` there. If the farm is new, start farmd on all servers. "
-                "To begin without one, take it out of farm.toml on the others, and run `farmctl reload` on each",
-            )
+            unheard = [names[peer.id] for peer in report.peers if not peer.config_ids and peer.id in names]
+            yield FARM_NOT_STARTED(me=me.name, unheard=unheard or ["none"]).as_problem()
         return
     if view.config_id not in _offered(config, report):
         havers = ", ".join(names[node] for node, known in files.items() if view.config_id in known and node in names)
@@ -279,32 +294,7 @@ def _problems(
     config: FarmConfig, report: EngineReport, members: Sequence[MemberData], lease: LeaseData
 ) -> Iterator[ProblemData]:
     yield from _dark_groups(config, report) if lease["valid"] else ()
-    if not lease["valid"] and config.me.role is Role.NODE:
-        step, order = _without_lease(config, report, members)
-        yield ProblemData(
-            severity="error",
-            text=f"{config.me.name} serves nobody, as it has no lease: "
-            + ("its filter accepts nothing" if config.filters else "its health URLs say 503"),
-            next_step=step,
-            order=order,
-        )
-    if few := too_few_votes(config):
-        yield few
-    if not report.exclusive and config.profile is Profile.AVAILABLE:
-        is_back = any(member["state"] == MemberState.JOINING for member in members)
-        mend = "Bring the peer or the link to it back, or add a witness and use profile exclusive"
-        yield ProblemData(
-            severity="warning",
-            text=f"{config.me.name} serves alone; if only the link broke, the other server serves, too",
-            next_step="Wait: the other server is back, and is let in soon" if is_back else mend,
-        )
-    waiting = () if report.view is None else report.view.departures.waiting & report.view.members
-    departing = {node.name for node in config.nodes if node.id in waiting}
-    for member in members:
-        is_needed, is_departing = not lease["valid"], member["name"] in departing
-        for problem in _member_problems(config, member, is_needed=is_needed, is_departing=is_departing):
-            yield {**problem, "node": member["name"]}
-    yield from no_vote_to_spare(config, report)
+    yield from (one.as_problem() for one in without_consequences(_membership(config, report, members, lease)))
     yield from hindered_problems(config, report)
     for warning in report.warnings:
         text, _, step = warning.partition(". ")
@@ -328,91 +318,64 @@ def _dark_groups(config: FarmConfig, report: EngineReport) -> Iterator[ProblemDa
             yield ProblemData(severity="error", text=text, next_step=step)
 
 
-def _without_lease(config: FarmConfig, report: EngineReport, members: Sequence[MemberData]) -> tuple[str, str]:
-    """How this node gets its lease back, and the order that helps, if one does."""
+def _membership(
+    config: FarmConfig, report: EngineReport, members: Sequence[MemberData], lease: LeaseData
+) -> Iterator[Finding]:
+    if not lease["valid"] and config.me.role is Role.NODE:
+        yield _without_lease(config, report, members)
+    if few := too_few_votes(config):
+        yield few
+    if not report.exclusive and config.profile is Profile.AVAILABLE:
+        is_back = any(member["state"] == MemberState.JOINING for member in members)
+        yield (SERVES_ALONE_PEER_JOINS if is_back else SERVES_ALONE)(me=config.me.name)
+    waiting = () if report.view is None else report.view.departures.waiting & report.view.members
+    for member in members:
+        yield from _of_member(config, member, has_lease=lease["valid"], is_departing=member["number"] in waiting)
+    yield from no_vote_to_spare(config, report)
+
+
+def _without_lease(config: FarmConfig, report: EngineReport, members: Sequence[MemberData]) -> Finding:
+    """That this node has no lease, with the remedy that gets it back."""
+    me = config.me.name
+    facts = {"me": me, "filters": config.filters, "balanced": not config.filters}
     leased = {peer.id for peer in report.peers if peer.leased}
     serving = [member.name for member in config.members if member.id in leased]
     is_in = report.view is not None and report.started and config.me.id in report.view.members
     away = [member["name"] for member in members if member["voter"] and member["state"] in SILENT]
     if serving and not (is_in and away):  # A peer that serves alone does not send its view: ours is old then.
         if any(peer.id == config.me.id and peer.state is MemberState.UNFIT for peer in report.peers):
-            return f"Fix what keeps clients from reaching this node: only then can {listed(serving)} let it in", ""
+            return NO_LEASE_UNREACHABLE(**facts, serving=serving)
         if report.view is not None and report.view.config_id not in _offered(config, report):
-            return f"Give this node the configuration that is in force: only then can {listed(serving)} let it in", ""
-        longest_s = config.timing.hold_down_max_ns // 1_000_000_000
-        step = f"Wait: {listed(serving)} will let this node in within {longest_s} s. Recent failures add to the wait"
-        return step, ""
-    me = config.me.name
+            return NO_LEASE_OTHER_CONFIG(**facts, serving=serving)
+        return NO_LEASE_HELD_DOWN(**facts, serving=serving, within_s=config.timing.hold_down_max_ns // 10**9)
     since_ns = next((peer.since_ns for peer in report.peers if peer.id == config.me.id), None) or 0
     if report.founded and report.view is None and report.at_ns - since_ns < _JUST_STARTED_S * 10**9:
-        unheard = f", and has not heard {listed(away)} yet" if away else ""
-        return f"Wait: {me} has just started{unheard}. Look again in {_JUST_STARTED_S} s at the latest", ""
-    roll = roll_in_force(config, report)
+        return NO_LEASE_JUST_STARTED(**facts, away=away, within_s=_JUST_STARTED_S)
     heard = {NodeId(member["number"]) for member in members if member["state"] not in SILENT}
-    copies = [module.name for module in config.modules if module.pair is not None and me in module.pair.nodes]
-    loss = f". With that order, all that was written to {listed(copies)} without {me} is lost" if copies else ""
-    if not report.founded or not away or roll.quorum(heard):
-        text = "It must hear more than half of the voting nodes: `farmctl status` shows which it does not hear"
-        if away or not report.founded:
-            return text, ""
-        alone = f"If it hears all, it waits for the vote of a removed server: run `farmctl ready {me} --alone`"
-        return f"{text}. {alone}{loss}", "alone"
-    alone = f"Only if they are off for good, run `farmctl ready {me} --alone`: if they run, clients are served twice"
-    return f"Start {listed(away)}, or fix the network. {alone}{loss}", "alone"
+    if not report.founded or (away and roll_in_force(config, report).quorum(heard)):
+        return NO_LEASE(**facts)
+    mirrors = [module.name for module in config.modules if module.pair is not None and me in module.pair.nodes]
+    return (NO_LEASE_VOTERS_AWAY if away else NO_LEASE_VOTER_REMOVED)(**facts, away=away, mirrors=mirrors)
 
 
-def _member_problems(
-    config: FarmConfig, member: MemberData, *, is_needed: bool, is_departing: bool
-) -> Iterator[ProblemData]:
-    """Why a member does not serve, as far as this node can tell.
-
-    `is_needed`: this node has no lease, so it must not advise removing the member, or waiting for it to join.
-    """
-    if member["state"] in (MemberState.FAILED, MemberState.UNSEEN):
-        yield ProblemData(
-            severity="error" if member["state"] == MemberState.FAILED else "warning",
-            text=f"{member['name']} is {member['state']}",
-            next_step=f"Check that {member['name']} is on and that farmd runs there, that its farm.toml has this "
-            f"server's address and farm name, and that no firewall blocks UDP port {config.port} between the nodes",
-        )
-    if member["state"] == MemberState.JOINING and not member["self"] and not is_needed:
-        yield ProblemData(
-            severity="warning",
-            text=f"{member['name']} is joining",
-            next_step=f"Wait. If this lasts, run `farmctl status` on {member['name']}: it says what keeps it out",
-        )
-    if member["state"] == MemberState.LEFT:
-        do_without = "" if is_needed else f". To do without it: farmctl remove {member['name']}"
-        yield ProblemData(
-            severity="warning",
-            text=f"{member['name']} has left the farm: by an order, at a shutdown, or because its farmd had stopped",
-            next_step=f"It comes back when it boots, or with `farmctl ready {member['name']}`{do_without}",
-        )
-    if member["state"] == MemberState.UNHEARD:
-        yield ProblemData(
-            severity="warning",
-            text=f"{config.me.name} does not hear {member['name']}, but other nodes do, so {member['name']} serves",
-            next_step=f"Find out what blocks UDP port {config.port} from there to here",
-        )
+def _of_member(config: FarmConfig, member: MemberData, *, has_lease: bool, is_departing: bool) -> Iterator[Finding]:
+    """Why a member does not serve, as far as this node can tell."""
+    node = member["name"]
+    match member["state"]:
+        case MemberState.FAILED:
+            yield NODE_FAILED(node=node, port=config.port)
+        case MemberState.UNSEEN:
+            yield NODE_UNSEEN(node=node, port=config.port)
+        case MemberState.JOINING if has_lease and not member["self"]:
+            yield NODE_JOINING(node=node)
+        case MemberState.LEFT:
+            yield NODE_LEFT(node=node, is_spare=has_lease)  # Without a lease, this node may need its vote.
+        case MemberState.UNHEARD:
+            yield NODE_UNHEARD(node=node, me=config.me.name, port=config.port)
+        case MemberState.UNFIT:
+            yield NODE_UNREACHABLE(node=node)
+        case MemberState.DRAINING | MemberState.DRAINED if not is_departing:
+            if not any(share["effective_weight"] for share in member["groups"]):
+                yield NODE_DRAINED(node=node)
     if is_departing and not member["self"]:  # `Departure` says this of our own node, and with its deadline.
-        yield ProblemData(
-            severity="warning",
-            text=f"{member['name']} leaves the farm when its last connection ends, or its time is up",
-            next_step=f"Wait. Unless it shuts down, `farmctl ready {member['name']}` keeps it in the farm",
-            order="ready",
-            is_departure=True,
-        )
-    is_drained = member["state"] in (MemberState.DRAINING, MemberState.DRAINED) and not is_departing
-    if is_drained and not any(share["effective_weight"] for share in member["groups"]):
-        yield ProblemData(
-            severity="warning",
-            text=f"{member['name']} is drained, so it takes no new clients",
-            next_step=f"`farmctl ready {member['name']}` ends the drain",
-            order="ready",
-        )
-    if member["state"] == MemberState.UNFIT:
-        yield ProblemData(
-            severity="error",
-            text=f"clients cannot reach {member['name']}, so it has handed them over",
-            next_step="Look at its cable and switch port; `farmctl status` there says what else is wrong",
-        )
+        yield NODE_LEAVING(node=node, is_departure=True)

@@ -12,7 +12,18 @@ from farmd.base.phrases import listed
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.engine.settings.engine_config import has_third_vote
 from farmd.config.farm.values import FarmConfig, Profile
-from farmd.model.answers import ProblemData
+from farmd.findings.catalogue.members import (
+    NO_SPARE_VOTE,
+    NO_SPARE_VOTE_FOR_MIRROR,
+    NO_TIEBREAKER,
+    ONE_VOTER,
+    ONE_VOTER_OF_TWO,
+    TWO_VOTERS,
+    VOTERS_CHANGING,
+    VOTERS_CHANGING_AWAY,
+    VOTERS_CHANGING_UNWRITTEN,
+)
+from farmd.findings.finding import Finding
 from farmd.model.nodes import SILENT, MemberState, NodeId
 from farmd.model.view import NO_BALLOT, NO_ROLL, Roll
 
@@ -27,7 +38,7 @@ def roll_in_force(config: FarmConfig, report: EngineReport) -> Roll:
     return roll if is_known else Roll(NO_BALLOT, (config.voters,))
 
 
-def voter_change(config: FarmConfig, report: EngineReport) -> ProblemData | None:
+def voter_change(config: FarmConfig, report: EngineReport) -> Finding | None:
     """The problem that the voters of farm.toml are not in force, with its cause; None if they are in force.
 
     It is only a warning if the cause is that half of those voters or more are away: `status` reports each of them.
@@ -35,19 +46,14 @@ def voter_change(config: FarmConfig, report: EngineReport) -> ProblemData | None
     roll = roll_in_force(config, report)
     if roll.lists == (config.voters,):
         return None
-    needs = " and of ".join(f"({_names(config, voters)})" for voters in roll.lists)
-    text = f"the voters of farm.toml are not in force: the farm still needs a majority of {needs}"
+    needs = " and of ".join(f"({listed(_names(config, voters))})" for voters in roll.lists)
     away = config.voters & {peer.id for peer in report.peers if peer.state in SILENT}
     if report.voters.late:
         # Only that server knows why: its disk may be full, but its farmd may also be slow to start.
-        names = _names(config, report.voters.late)
-        text += f", because the new list has not been written on {names}"
-        step = f"Fix what `farmctl status` and `farmctl events` say on {names}. Switch no server off until then"
-    elif 2 * len(away) >= len(config.voters):
-        return ProblemData(severity="warning", text=text, next_step=f"Bring {_names(config, away)} back")
-    else:
-        step = "If this lasts, see `farmctl status` on each server. Switch no server off until it has ended"
-    return ProblemData(severity="error", text=text, next_step=step)
+        return VOTERS_CHANGING_UNWRITTEN(needs=needs, late=_names(config, report.voters.late))
+    if 2 * len(away) >= len(config.voters):
+        return VOTERS_CHANGING_AWAY(needs=needs, away=_names(config, away))
+    return VOTERS_CHANGING(needs=needs)
 
 
 def is_overdue(report: EngineReport, now_ns: int) -> bool:
@@ -56,12 +62,12 @@ def is_overdue(report: EngineReport, now_ns: int) -> bool:
     return since_ns is not None and now_ns - since_ns >= _USUAL_NS
 
 
-def _names(config: FarmConfig, nodes: Iterable[NodeId]) -> str:
+def _names(config: FarmConfig, nodes: Iterable[NodeId]) -> list[str]:
     names = {member.id: member.name for member in config.members}
-    return listed([names.get(node, f"the former member number {node}") for node in sorted(nodes)])
+    return [names.get(node, f"the former member number {node}") for node in sorted(nodes)]
 
 
-def no_vote_to_spare(config: FarmConfig, report: EngineReport) -> Iterator[ProblemData]:
+def no_vote_to_spare(config: FarmConfig, report: EngineReport) -> Iterator[Finding]:
     """A problem if some voters were never heard or have left, and so the farm cannot lose another voter.
 
     With a mirror module it is an error, like all else that prevents a failover. Other farms get a warning. If they
@@ -73,15 +79,10 @@ def no_vote_to_spare(config: FarmConfig, report: EngineReport) -> Iterator[Probl
     named = (MemberState.LEFT, MemberState.UNSEEN) if len(voters) > 3 or config.has_database else (MemberState.LEFT,)
     away = [one.name for one in voters if states.get(one.id, MemberState.UNSEEN) in named]
     if len(voters) > 2 and away and roll.quorum(heard) and not all(roll.quorum(heard - {one}) for one in heard):
-        yield ProblemData(
-            severity="error" if config.has_database else "warning",
-            text=f"the farm lacks the vote of {listed(away)}: if one more voter fails, all servers stop serving",
-            next_step="Start the missing servers, or run `farmctl ready NODE` for one that has left. "
-            "`farmctl remove NODE` takes out a member that does not exist",
-        )
+        yield (NO_SPARE_VOTE_FOR_MIRROR if config.has_database else NO_SPARE_VOTE)(away=away)
 
 
-def too_few_votes(config: FarmConfig) -> ProblemData | None:
+def too_few_votes(config: FarmConfig) -> Finding | None:
     """A warning if farm.toml lets the failure of one voter stop the other servers.
 
     Two voters are not a majority without each other. A store can be the third vote only in a farm of two servers.
@@ -90,19 +91,7 @@ def too_few_votes(config: FarmConfig) -> ProblemData | None:
         return None
     voters, others = _names(config, config.voters), [one.name for one in config.members if one.id not in config.voters]
     if len(config.voters) == 1:
-        text = f"{voters} is the only voter: if it fails, all servers stop serving"
-        step = "Name at least three servers in `voters` in farm.toml, and run `farmctl apply`"
-        if len(others) == 1:
-            step = "Take `voters` out of farm.toml, and run `farmctl apply`. Then see `farmctl third-vote`"
-    elif others:
-        text = f"only {voters} vote: if one of them fails, all servers stop serving"
-        step = f"Add a third server, such as {others[0]}, to `voters` in farm.toml, and run `farmctl apply`"
-    elif has_third_vote(config):
-        return None
-    else:
-        text = "the two servers have no third vote: if one server fails, the other server stops serving, too"
-        step = (
-            "Choose a store for that with `farmctl third-vote`, or let a third server join. Or set `gateway` and "
-            '`profile = "available"` in farm.toml, at the risk that both serve when they lose contact'
-        )
-    return ProblemData(severity="warning", text=text, next_step=step, order="voters" if others else "third-vote")
+        return (ONE_VOTER_OF_TWO if len(others) == 1 else ONE_VOTER)(voters=voters)
+    if others:
+        return TWO_VOTERS(voters=voters, other=others[0])
+    return None if has_third_vote(config) else NO_TIEBREAKER()

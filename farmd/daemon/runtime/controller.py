@@ -16,6 +16,7 @@ from typing import Any, Protocol
 from starlette.requests import Request
 from starlette.responses import Response
 
+from farmd.findings.finding import Finding
 from farmd.model.answers import ProblemData
 from farmd.model.callers import AccessRole
 
@@ -54,6 +55,7 @@ class PartStatus:
 
     data: Sequence[Mapping[str, Any]] = ()
     problems: Sequence[ProblemData] = ()
+    findings: Sequence[Finding] = ()
 
 
 class Part:

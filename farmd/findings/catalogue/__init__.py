@@ -1,0 +1,22 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Every kind of finding, in one file for each subject. A new file or constant needs no registration."""
+
+from __future__ import annotations
+
+from functools import cache
+
+from farmd.findings.finding import FindingKind
+
+
+@cache
+def kinds_by_code() -> dict[str, list[FindingKind]]:
+    """The whole catalogue, sorted by code: each kind, followed by its variants."""
+    from importlib import import_module
+    from pkgutil import iter_modules  # Slow to import, and `farmctl status` needs only single files.
+
+    found: dict[str, list[FindingKind]] = {}
+    for file in iter_modules(__path__):
+        for kind in vars(import_module(f"{__name__}.{file.name}")).values():
+            if isinstance(kind, FindingKind) and kind not in found.setdefault(kind.code, []):
+                found[kind.code].append(kind)
+    return dict(sorted(found.items()))

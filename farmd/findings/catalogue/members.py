@@ -1,0 +1,149 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Findings about the members of the cluster: who is there, who votes, who has a lease."""
+
+from farmd.findings.finding import Severity, error, warning
+
+# ---- this node's lease ----
+
+FARM_NOT_STARTED = error(
+    "farm-not-started",
+    "a new farm serves as soon as all its servers have started; not heard yet: {unheard:,}",
+    "If the farm runs already, add {me} there first: put its [[member]] into farm.toml on a server that serves, and "
+    "run `farmctl apply` there. If the farm is new, start farmd on all servers. To begin without one, take it out of "
+    "farm.toml on the others, and run `farmctl reload` on each",
+    runbook="join-fails",
+)
+
+_MAJORITY = "It must hear more than half of the voting nodes: `farmctl status` shows which it does not hear"
+_LOSS = "{mirrors:?. With that order, all that was written to {mirrors} without {me} is lost}"
+NO_LEASE = error(
+    "no-lease",
+    "{me} serves nobody, as it has no lease: {filters:?its filter accepts nothing}{balanced:?its health URLs say 503}",
+    _MAJORITY,
+    runbook="no-quorum",
+)
+NO_LEASE_VOTERS_AWAY = NO_LEASE.variant(
+    remedy="Start {away}, or fix the network. Only if they are off for good, run `farmctl ready {me} --alone`: "
+    "if they run, clients are served twice" + _LOSS,
+    action="alone",
+)
+NO_LEASE_VOTER_REMOVED = NO_LEASE.variant(
+    remedy=_MAJORITY
+    + ". If it hears all, it waits for the vote of a removed server: run `farmctl ready {me} --alone`"
+    + _LOSS,
+    action="alone",
+)
+NO_LEASE_JUST_STARTED = NO_LEASE.variant(
+    remedy="Wait: {me} has just started{away:?, and has not heard {away} yet}. Look again in {within_s} s at the latest"
+)
+NO_LEASE_HELD_DOWN = NO_LEASE.variant(
+    remedy="Wait: {serving} will let this node in within {within_s} s. Recent failures add to the wait"
+)
+NO_LEASE_UNREACHABLE = NO_LEASE.variant(
+    remedy="Fix what keeps clients from reaching this node: only then can {serving} let it in"
+)
+NO_LEASE_OTHER_CONFIG = NO_LEASE.variant(
+    remedy="Give this node the configuration that is in force: only then can {serving} let it in"
+)
+
+SERVES_ALONE = warning(
+    "serves-alone",
+    "{me} serves alone; if only the link broke, the other server serves, too",
+    "Bring the peer or the link to it back, or add a witness and use profile exclusive",
+    runbook="split-brain",
+)
+SERVES_ALONE_PEER_JOINS = SERVES_ALONE.variant(remedy="Wait: the other server is back, and is let in soon")
+
+# ---- the states of members ----
+
+NODE_FAILED = error(
+    "node-failed",
+    "{node} is failed",
+    "Check that {node} is on and that farmd runs there, that its farm.toml has this server's address and farm name, "
+    "and that no firewall blocks UDP port {port} between the nodes",
+    runbook="node-lost",
+)
+NODE_UNSEEN = warning("node-unseen", "{node} is unseen", NODE_FAILED.remedy, runbook="node-lost")
+NODE_JOINING = warning(
+    "node-joining",
+    "{node} is joining",
+    "Wait. If this lasts, run `farmctl status` on {node}: it says what keeps it out",
+    runbook="join-fails",
+)
+NODE_LEFT = warning(
+    "node-left",
+    "{node} has left the farm: by an order, at a shutdown, or because its farmd had stopped",
+    "It comes back when it boots, or with `farmctl ready {node}`{is_spare:?. To do without it: farmctl remove {node}}",
+    runbook="node-lost",
+)
+NODE_UNHEARD = warning(
+    "node-unheard",
+    "{me} does not hear {node}, but other nodes do, so {node} serves",
+    "Find out what blocks UDP port {port} from there to here",
+    runbook="node-lost",
+)
+NODE_LEAVING = warning(
+    "node-leaving",
+    "{node} leaves the farm when its last connection ends, or its time is up",
+    "Wait. Unless it shuts down, `farmctl ready {node}` keeps it in the farm",
+    action="ready",
+)
+NODE_DRAINED = warning(
+    "node-drained",
+    "{node} is drained, so it takes no new clients",
+    "`farmctl ready {node}` ends the drain",
+    action="ready",
+)
+NODE_UNREACHABLE = error(
+    "node-unreachable",
+    "clients cannot reach {node}, so it has handed them over",
+    "Look at its cable and switch port; `farmctl status` there says what else is wrong",
+    runbook="node-unhealthy",
+)
+
+# ---- voters ----
+
+_NOT_IN_FORCE = "the voters of farm.toml are not in force: the farm still needs a majority of {needs}"
+VOTERS_CHANGING = error(
+    "voters-changing",
+    _NOT_IN_FORCE,
+    "If this lasts, see `farmctl status` on each server. Switch no server off until it has ended",
+    runbook="config-stuck",
+)
+VOTERS_CHANGING_UNWRITTEN = VOTERS_CHANGING.variant(
+    text=_NOT_IN_FORCE + ", because the new list has not been written on {late}",
+    remedy="Fix what `farmctl status` and `farmctl events` say on {late}. Switch no server off until then",
+)
+VOTERS_CHANGING_AWAY = VOTERS_CHANGING.variant(severity=Severity.WARNING, remedy="Bring {away} back")
+
+NO_SPARE_VOTE = warning(
+    "no-spare-vote",
+    "the farm lacks the vote of {away}: if one more voter fails, all servers stop serving",
+    "Start the missing servers, or run `farmctl ready NODE` for one that has left. "
+    "`farmctl remove NODE` takes out a member that does not exist",
+    runbook="no-quorum",
+)
+NO_SPARE_VOTE_FOR_MIRROR = NO_SPARE_VOTE.variant(severity=Severity.ERROR)
+
+ONE_VOTER = warning(
+    "too-few-voters",
+    "{voters} is the only voter: if it fails, all servers stop serving",
+    "Name at least three servers in `voters` in farm.toml, and run `farmctl apply`",
+    runbook="no-quorum",
+    action="voters",
+)
+ONE_VOTER_OF_TWO = ONE_VOTER.variant(
+    remedy="Take `voters` out of farm.toml, and run `farmctl apply`. Then see `farmctl third-vote`"
+)
+TWO_VOTERS = ONE_VOTER.variant(
+    text="only {voters} vote: if one of them fails, all servers stop serving",
+    remedy="Add a third server, such as {other}, to `voters` in farm.toml, and run `farmctl apply`",
+)
+NO_TIEBREAKER = warning(
+    "no-tiebreaker",
+    "the two servers have no third vote: if one server fails, the other server stops serving, too",
+    "Choose a store for that with `farmctl third-vote`, or let a third server join. Or set `gateway` and "
+    '`profile = "available"` in farm.toml, at the risk that both serve when they lose contact',
+    runbook="no-quorum",
+    action="third-vote",
+)

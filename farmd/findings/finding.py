@@ -1,0 +1,177 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A kind of finding, and one finding of that kind.
+
+    MEMBER_LEFT = warning("node-left", "{node} has left the farm", "Run `farmctl ready {node}`", runbook="node-lost")
+
+    MEMBER_LEFT(node="node2")             a Finding: for `status`, or for an event
+    raise NO_SUCH_NODE.error(name=name)   a FarmError that carries the code and the values
+
+Some values also name the subject: `node` is the member that the finding is about, and `module`, `mirror` or `group`
+is the service. A server that a sentence only mentions has another name, such as `me` or `peer`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, replace
+from enum import Enum, StrEnum
+from typing import TYPE_CHECKING, Any
+
+from farmd.base.errors import FarmError, Refused, option_to
+from farmd.findings.template import fill
+
+if TYPE_CHECKING:
+    from farmd.model.answers import ProblemData
+
+
+class Severity(StrEnum):
+    """How bad a finding is."""
+
+    ERROR = "error"
+    """Clients are not served, or the next failure would not be survived. The cluster is not healthy."""
+    WARNING = "warning"
+    REFUSAL = "refusal"
+    """A command was not carried out."""
+
+
+@dataclass(frozen=True, slots=True)
+class FindingKind:
+    """An entry of the catalogue. `about`, `text` and `remedy` are templates: see `farmd.findings.template`."""
+
+    code: str
+    """Public, and never given another meaning."""
+    severity: Severity
+    text: str
+    remedy: str
+    runbook: str = ""
+    """The page of the manual that helps, without folder and suffix."""
+    action: str = ""
+    """The command that helps, for the console's button: `ProblemData.order`."""
+    caused_by: tuple[FindingKind, ...] = ()
+    """It is hidden while one of these is open for the same subject."""
+    explains_all: bool = False
+    """It hides every other finding."""
+    about: str = ""
+    """The subject of its error, which stands before the text."""
+    raises: type[FarmError] = Refused
+
+    def __call__(self, **values: object) -> Finding:
+        """A finding of this kind."""
+        return Finding(self, {name: _plain(value) for name, value in values.items()})
+
+    def error(self, **values: object) -> FarmError:
+        """A finding of this kind, to be raised."""
+        return self(**values).as_error()
+
+    def variant(self, **changes: Any) -> FindingKind:
+        """The same code with another text, remedy or severity, for a situation in which those fit better."""
+        return replace(self, **changes)
+
+    def matches(self, what: Finding | ProblemData | BaseException) -> bool:
+        """Whether a finding, a problem of a status or an error has this code."""
+        if isinstance(what, Finding):
+            return what.kind.code == self.code
+        if isinstance(what, BaseException):
+            return isinstance(what, FarmError) and what.finding == self.code
+        return what.get("code") == self.code
+
+
+def error(code: str, text: str, remedy: str, **more: Any) -> FindingKind:
+    """A kind of problem that makes the cluster unhealthy."""
+    return FindingKind(code, Severity.ERROR, text, remedy, **more)
+
+
+def warning(code: str, text: str, remedy: str, **more: Any) -> FindingKind:
+    """A kind of problem with which the cluster is still healthy."""
+    return FindingKind(code, Severity.WARNING, text, remedy, **more)
+
+
+def refusal(code: str, about: str, text: str, remedy: str, **more: Any) -> FindingKind:
+    """A kind of error that ends a command. It is a `Refused`, unless `raises` names another class."""
+    return FindingKind(code, Severity.REFUSAL, text, remedy, about=about, **more)
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """One thing that is wrong. `values` are plain JSON values."""
+
+    kind: FindingKind
+    values: Mapping[str, Any]
+
+    @property
+    def text(self) -> str:
+        """What is wrong."""
+        return fill(f"{self.kind.about}: {self.kind.text}" if self.kind.about else self.kind.text, self.values)
+
+    @property
+    def remedy(self) -> str:
+        """What to do."""
+        return fill(self.kind.remedy, self.values)
+
+    @property
+    def node(self) -> str:
+        """The member that it is about; "" if it names none."""
+        return str(self.values.get("node", ""))
+
+    @property
+    def service(self) -> str:
+        """The module, mirror or group that it is about; "" if it names none."""
+        return next((str(self.values[key]) for key in ("module", "mirror", "group") if key in self.values), "")
+
+    def as_problem(self) -> ProblemData:
+        """For a status. A refusal that lasts shows as an error."""
+        kind = self.kind
+        problem: ProblemData = {
+            "severity": Severity.WARNING if kind.severity is Severity.WARNING else Severity.ERROR,
+            "text": self.text,
+            "next_step": self.remedy,
+            "code": kind.code,
+            "values": dict(self.values),
+            "order": kind.action,
+        }
+        if self.service:
+            problem["module"] = self.service
+        if self.node:
+            problem["node"] = self.node
+        if kind.runbook:
+            problem["runbook"] = kind.runbook
+        if kind.explains_all:
+            problem["explains_all"] = True
+        if self.values.get("is_departure"):
+            problem["is_departure"] = True
+        return problem
+
+    def as_error(self) -> FarmError:
+        """To be raised. The value `accept` is the loss that a person could accept."""
+        kind, accept = self.kind, self.values.get("accept", "")
+        made = kind.raises(fill(kind.about, self.values), fill(kind.text, self.values), self.remedy + option_to(accept))
+        made.finding, made.values, made.accept = kind.code, self.values, accept
+        return made
+
+    def as_event(self) -> dict[str, Any]:
+        """The `data` of an event that tells of it."""
+        return {"code": self.kind.code, "values": dict(self.values)}
+
+    def follows_from(self, cause: Finding) -> bool:
+        """Whether `cause` explains this finding. A warning explains no error: that would look healthy."""
+        is_graver = self.kind.severity is Severity.ERROR and cause.kind.severity is Severity.WARNING
+        subjects = ((self.node, cause.node), (self.service, cause.service))
+        is_same_subject = all(own == other for own, other in subjects if own and other)
+        return not is_graver and is_same_subject and any(kind.matches(cause) for kind in self.kind.caused_by)
+
+
+def without_consequences(findings: Iterable[Finding]) -> list[Finding]:
+    """`findings` without those that another of them explains."""
+    found = list(findings)
+    if causes := [one for one in found if one.kind.explains_all]:
+        return causes
+    return [one for one in found if not (one.kind.caused_by and any(map(one.follows_from, found)))]
+
+
+def _plain(value: object) -> Any:
+    """`value` as JSON has it. Paths, addresses and errors become text."""
+    if isinstance(value, Enum):
+        return value.value
+    if value is None or isinstance(value, str | int | float):
+        return value
+    return [_plain(each) for each in value] if isinstance(value, Collection) else str(value)
