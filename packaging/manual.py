@@ -1,18 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Writes the manual pages into a folder, from the commands' own help texts and the commented example of farm.toml."""
+"""Builds the manual's generated parts: the reference in docs/, the man pages, and the static site."""
 
 from __future__ import annotations
 
+import argparse
 import re
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
-import typer.main
+import reference
 
 from farmd import __version__
-from farmd.cli.command_line import build
+from farmd.cli.errors import exit_code_table
 
 ROOT = Path(__file__).parents[1]
 _FILES = """\
@@ -29,51 +29,58 @@ Where \\fBfarmd\\fR(8) takes orders; members of the group \\fIfarmd\\fR may give
 .TP
 .I /var/lib/farmd
 What this server remembers: events, its changes to the host, mirrors.
+.TP
+.I /usr/share/farmd/manual/html
+The manual. \\fBfarmctl help\\fR shows its pages in the terminal.
 """
 
 
 def main() -> None:
-    """`python packaging/manual.py FOLDER`."""
-    folder = Path(sys.argv[1])
-    folder.mkdir(parents=True, exist_ok=True)
-    (folder / "farmctl.1").write_text(_farmctl())
-    (folder / "farmd.8").write_text(_farmd())
-    (folder / "farm.toml.5").write_text(_farm_toml())
+    """Do what the command line asks."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("man", nargs="?", type=Path, help="write the man pages into this folder")
+    parser.add_argument("--reference", action="store_true", help="write the generated pages of docs/reference")
+    parser.add_argument("--check", action="store_true", help="fail if they are outdated, or a key has no description")
+    parser.add_argument("--site", type=Path, metavar="FOLDER", help="build the static site into FOLDER/html")
+    arguments = parser.parse_args()
+    if arguments.man:
+        arguments.man.mkdir(parents=True, exist_ok=True)
+        for name, text in {"farmctl.1": _farmctl(), "farmd.8": _farmd(), "farm.toml.5": _farm_toml()}.items():
+            (arguments.man / name).write_text(text)
+    if arguments.reference:
+        for name, text in reference.pages().items():
+            (ROOT / "docs" / "reference" / name).write_text(text)
+    if arguments.check:
+        _check()
+    if arguments.site:
+        build = ["build", "--quiet", "-f", ROOT / "packaging" / "mkdocs.yml", "-d", arguments.site.resolve() / "html"]
+        subprocess.run([sys.executable, "-m", "mkdocs", *build], check=True)
+
+
+def _check() -> None:
+    wrong = [f"{key}: packaging/reference.toml and the code disagree" for key in reference.misdescribed()]
+    for name, text in reference.pages().items():
+        path = ROOT / "docs" / "reference" / name
+        if not path.exists() or path.read_text() != text:
+            wrong.append(f"docs/reference/{name} is outdated: run `make docs`")
+    if wrong:
+        sys.exit("\n".join(wrong))
 
 
 def _farmctl() -> str:
-    root = typer.main.get_command(build())
-    context = root.make_context("farmctl", [], resilient_parsing=True)
-    parts = [_head("farmctl", 1, "look at a farm of servers and steer it"), ".SH SYNOPSIS\n.B farmctl\n"]
-    parts += ["[\\fIOPTIONS\\fR] \\fICOMMAND\\fR [\\fIARGUMENTS\\fR]\n", ".SH DESCRIPTION\n", _text(root.help or "")]
-    parts += [".SH OPTIONS\nAccepted before the command and after it.\n", *_options(root, context), ".SH COMMANDS\n"]
-    parts += _commands(root, context, "")
-    parts += [".SH NOTES\n", _literal(str(root.epilog).replace("\b\n", "")), _FILES]
-    parts.append(_see("farmd", 8, "farm.toml", 5))
+    root, *listed = reference.commands()
+    parts = [_head("farmctl", 1, "inspect and manage a farmd cluster"), f".SH SYNOPSIS\n{_escape(root.usage)}\n"]
+    parts += [".SH OPTIONS\nAccepted before the command and after it.\n", _items(root.options), ".SH COMMANDS\n"]
+    for command in listed:
+        parts.append(f'.SS "{_escape(command.usage)}"\n')
+        parts += (".PP\n" + (_literal(one[1:]) if one[0] == "\b" else _text(one)) for one in command.paragraphs)
+        parts.append(_items(command.options))
+    parts += [".SH EXIT STATUS\n", _literal(exit_code_table()), _FILES, _see("farmd", 8, "farm.toml", 5)]
     return "".join(parts)
 
 
-def _commands(group: object, context: object, prefix: str) -> Iterator[str]:
-    for name, command in group.commands.items():  # type: ignore[attr-defined]
-        if command.hidden:
-            continue
-        inner = command.make_context(name, [], parent=context, resilient_parsing=True)
-        if hasattr(command, "commands"):
-            yield from _commands(command, inner, f"{prefix}{name} ")
-            continue
-        usage = " ".join(word for word in command.collect_usage_pieces(inner) if word != "[OPTIONS]")
-        yield f'.SS "{prefix}{name} {_escape(usage)}"\n'.replace(' "\n', '"\n')
-        yield _text(command.help or "")
-        yield from _options(command, inner)
-
-
-def _options(command: object, context: object) -> Iterator[str]:
-    """Those of the command itself: the global ones are told once."""
-    shared = {"socket", "json_output", "no_color", "timeout"} if getattr(context, "parent", None) else set()
-    for parameter in command.get_params(context):  # type: ignore[attr-defined]
-        record = None if parameter.name in shared else parameter.get_help_record(context)
-        if record is not None:
-            yield f".TP\n.B {_escape(record[0])}\n{_text(record[1] or '')}"
+def _items(items: list[tuple[str, str]]) -> str:
+    return "".join(f".TP\n.B {_escape(name)}\n{_text(meaning or '')}" for name, meaning in items)
 
 
 def _farmd() -> str:
@@ -85,9 +92,12 @@ def _farmd() -> str:
 
 
 def _farm_toml() -> str:
+    parts = [_head("farm.toml", 5, "configuration of a farmd cluster"), ".SH DESCRIPTION\n"]
+    for section in reference.sections("farm.toml"):
+        keys = [(key.name, f"{key.meaning} Default: {key.default}.") for key in section.keys]
+        text = (f".SS {section.header}\n" if section.header else "") + _text(section.about) + _items(keys)
+        parts.append(text.replace("Default: required", "Required").replace("`", ""))
     example = (ROOT / "examples" / "farm.toml").read_text().partition("\n")[2]
-    about = "Every setting with its default. \\fBfarmctl check-config\\fR names every mistake in a file.\n"
-    parts = [_head("farm.toml", 5, "configuration of a farm of servers"), ".SH DESCRIPTION\n", about]
     return "".join([*parts, ".SH EXAMPLE\n", _literal(example), _see("farmd", 8, "farmctl", 1)])
 
 

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Breaks things on a farm, one after the other, and writes down what each story said.
 
-`python -m tests.lab.storyfaults` does all of it and prints the table of `docs/stories.md`. `--only NAME` does some.
+`python -m tests.lab.storyfaults` does all of it and prints each story. `--only NAME` does some.
 """
 
 from __future__ import annotations

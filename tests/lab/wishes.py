@@ -145,7 +145,7 @@ LEFT_ALONE = {
     "node.name": "another server's name is refused",
     **dict.fromkeys(
         ("node.attach_mode", "node.engine_socket", "node.pin_dir", "node.state_dir"),
-        "docs/cluster.md lists it among the changes that end connections",
+        "the manual lists it among the changes that end connections",
     ),
 }
 """Keys of farm.toml that no duty changes, and why."""

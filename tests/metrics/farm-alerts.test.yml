@@ -16,6 +16,7 @@ tests:
             exp_annotations:
               summary: 'No node of any farm is seen.'
               description: 'Prometheus has no metric farm_up. Check that its scrape configuration names the nodes, and that it can reach them.'
+              runbook_url: '/user/farmd/how-to/monitoring.html'
   # FarmNoMemberServing: three nodes lose their leases one after the other; a witness does not count.
   - interval: 15s
     input_series:
@@ -31,6 +32,7 @@ tests:
             exp_annotations:
               summary: 'No node of a farm serves.'
               description: 'No scraped node of farm web may answer clients. Usually more than half of the servers are off or cut off. `farmctl status` on any node says why.'
+              runbook_url: '/user/farmd/runbooks/no-quorum.html'
   # FarmBucketsWithoutOwner: the last node of a group is drained by force; a node that is in no view says nothing about it.
   - interval: 15s
     input_series:
@@ -50,6 +52,7 @@ tests:
             exp_annotations:
               summary: 'Some clients of a farm get no answer.'
               description: '4096 buckets of group default in farm web have no node, so their clients get no answer. The nodes are drained, unhealthy, or have weight 0. `farmctl status` says which.'
+              runbook_url: '/user/farmd/runbooks/vip-silent.html'
   # FarmVipConflict: the first claim ever makes the series appear, so there is no increase yet.
   - interval: 15s
     input_series:
@@ -64,6 +67,7 @@ tests:
             exp_annotations:
               summary: 'Another host claims a virtual IP of a farm.'
               description: 'node1 of farm web sees ARP or neighbour messages in which a host outside the farm announces a virtual IP as its own. `farmctl doctor` there looks for its MAC address.'
+              runbook_url: '/user/farmd/runbooks/vip-silent.html'
   # FarmExporterDown: a target that once was a farmd stops answering; others are not ours to watch.
   - interval: 15s
     input_series:
@@ -79,6 +83,7 @@ tests:
             exp_annotations:
               summary: 'A node''s metrics cannot be scraped any more.'
               description: 'node1 has not answered for 2 minutes. The server or its farmd may be down. Run `farmctl status` on another node.'
+              runbook_url: '/user/farmd/runbooks/node-lost.html'
   # FarmMemberDown: one node is lost, and both that are left say so.
   - interval: 15s
     input_series:
@@ -94,6 +99,7 @@ tests:
             exp_annotations:
               summary: 'A member of a farm has failed.'
               description: 'node3 of farm web sends no heartbeats any more. The other nodes serve its clients. It joins again by itself when it comes back.'
+              runbook_url: '/user/farmd/runbooks/node-lost.html'
   # FarmNodeNotServing: node2 waits for a majority.
   - interval: 15s
     input_series:
@@ -108,6 +114,7 @@ tests:
             exp_annotations:
               summary: 'A node serves no clients of its farm.'
               description: 'farmd on node2 answers, but it does not serve farm web. `farmctl status` there says why.'
+              runbook_url: '/user/farmd/runbooks/node-unhealthy.html'
   # FarmViewsDisagree: node3 is cut off and stays in the old view.
   - interval: 15s
     input_series:
@@ -123,6 +130,7 @@ tests:
             exp_annotations:
               summary: 'The nodes of a farm disagree about who serves.'
               description: 'The views of farm web are 2 changes apart. A node with an old view does not hear the majority, and serves nobody. Check the network between the nodes.'
+              runbook_url: '/user/farmd/runbooks/node-unhealthy.html'
   # FarmNotExclusive: one of two nodes serves alone.
   - interval: 15s
     input_series:
@@ -137,6 +145,7 @@ tests:
             exp_annotations:
               summary: 'A node serves alone without proof that its peer does not.'
               description: 'node1 of farm web hears the other server no more and serves all clients, as the profile "available" allows. If only the link is cut, both servers answer. Bring the server or the link back, or add a witness.'
+              runbook_url: '/user/farmd/runbooks/node-lost.html'
   # FarmApplicationGone: a restart of 15 s is no alarm, an application that stays away is one; one that is back is none.
   - interval: 15s
     input_series:
@@ -151,6 +160,7 @@ tests:
             exp_annotations:
               summary: 'An application of a farm is gone on one node.'
               description: 'Nothing listens on node2 any more for a rule of group default of farm web. Other nodes serve its clients if they can. `farmctl status` names those nodes.'
+              runbook_url: '/user/farmd/runbooks/module-restarts.html'
   # FarmLeaseLost: one lease is lost, once.
   - interval: 15s
     input_series:
@@ -165,6 +175,7 @@ tests:
             exp_annotations:
               summary: 'A node had to stop serving for a while.'
               description: 'node1 of farm web did not hear a majority of the nodes in time, so its lease ended. Its connections may be lost. See `farmctl story`.'
+              runbook_url: '/user/farmd/runbooks/node-unhealthy.html'
   # FarmFlapping: a bad link makes a member fail again and again.
   - interval: 15s
     input_series:
@@ -179,6 +190,7 @@ tests:
             exp_annotations:
               summary: 'Members of a farm fail again and again.'
               description: 'In farm web members failed 5 times within 30 minutes. Look for a bad link or an overloaded host.'
+              runbook_url: '/user/farmd/runbooks/node-unhealthy.html'
   # FarmFailoverSlow: a takeover in which the agreement took 3 s.
   - interval: 15s
     input_series:
@@ -199,6 +211,7 @@ tests:
             exp_annotations:
               summary: 'A takeover was slow.'
               description: 'node1 of farm web took 3.501s to take over. The dashboard shows which phase was slow.'
+              runbook_url: '/user/farmd/runbooks/node-unhealthy.html'
   # FarmConfigDrift: a node was forgotten when farm.toml was changed.
   - interval: 15s
     input_series:
@@ -214,6 +227,7 @@ tests:
             exp_annotations:
               summary: 'The nodes of a farm have different farm.toml.'
               description: '2 versions of farm.toml are in use in farm web. Only the table [node] may differ. `farmctl status` on each node says whether its file is in force.'
+              runbook_url: '/user/farmd/runbooks/config-stuck.html'
   # FarmConfigReloadFailed: node1 rejected a file; node2 rejected one and then accepted another.
   - interval: 15s
     input_series:
@@ -230,6 +244,7 @@ tests:
             exp_annotations:
               summary: 'A farm.toml was rejected.'
               description: 'node1 of farm web was told to read farm.toml again, found it wrong and changed nothing. `farmctl check-config` says what is wrong.'
+              runbook_url: '/user/farmd/runbooks/config-stuck.html'
   # FarmHeartbeatLoss: node1 mostly hears node2 late; node3, which has failed, is another alert's business.
   - interval: 15s
     input_series:
@@ -246,6 +261,7 @@ tests:
             exp_annotations:
               summary: 'Heartbeats of a member get lost.'
               description: 'node1 of farm web often has not heard node2 for 300ms. Half of the heartbeats or more are lost. If more are lost, the farm takes that member for dead.'
+              runbook_url: '/user/farmd/runbooks/node-unhealthy.html'
   # FarmDatagramsRejected: somebody uses another key; copies over the second heartbeat network are normal.
   - interval: 15s
     input_series:
@@ -260,6 +276,7 @@ tests:
             exp_annotations:
               summary: 'A node refuses membership datagrams.'
               description: 'node1 of farm web refuses 10 datagrams a second for the reason forged.'
+              runbook_url: '/user/farmd/runbooks/node-unhealthy.html'
   # FarmEngineStalled: a guest was paused.
   - interval: 15s
     input_series:
@@ -273,6 +290,7 @@ tests:
             exp_annotations:
               summary: 'A node''s membership engine stood still.'
               description: 'The engine of node1 in farm web did not run for more than half a lease. Look for an overloaded host, a paused guest or missing realtime rights.'
+              runbook_url: '/user/farmd/runbooks/node-unhealthy.html'
   # FarmEngineRestarting: the engine ends at every start.
   - interval: 15s
     input_series:
@@ -287,6 +305,7 @@ tests:
             exp_annotations:
               summary: 'A node''s membership engine ends again and again.'
               description: 'farmd on node1 of farm web started 3 engines within 15 minutes. Its log says why they end.'
+              runbook_url: '/user/farmd/runbooks/node-unhealthy.html'
   # FarmCollectorFailing: the engine does not answer.
   - interval: 15s
     input_series:
@@ -301,6 +320,7 @@ tests:
             exp_annotations:
               summary: 'A part of a node''s metrics cannot be read.'
               description: 'The exporter of node1 in farm web cannot read its status, so other alerts may stay silent when they should fire.'
+              runbook_url: '/user/farmd/runbooks/node-unhealthy.html'
   # FarmDrainForgotten: node2 is drained since the beginning; node1 is up for as long.
   - interval: 15s
     input_series:
@@ -318,7 +338,8 @@ tests:
           - exp_labels: {severity: info, farm: web, member: node2}
             exp_annotations:
               summary: 'A member of a farm has been drained for long.'
-              description: 'node2 of farm web has taken no new clients for 4h 30m 0s. `farmctl ready node2` ends that.'
+              description: 'node2 of farm web has taken no new clients for 4h 30m 0s. `farmctl undrain node2` ends that.'
+              runbook_url: '/user/farmd/runbooks/node-unhealthy.html'
   # FarmRequestExpired: a drain that no view carried out.
   - interval: 15s
     input_series:
@@ -333,6 +354,7 @@ tests:
             exp_annotations:
               summary: 'A drain, ready or weight request was not carried out.'
               description: 'In farm web the nodes did not agree on a request in time. Repeat the command when `farmctl status` says healthy.'
+              runbook_url: '/user/farmd/runbooks/no-quorum.html'
   # FarmFilterGenericMode: one of two nodes has no native mode.
   - interval: 15s
     input_series:
@@ -349,6 +371,7 @@ tests:
             exp_annotations:
               summary: 'A filter runs in generic mode.'
               description: 'The filter on eth0 of node1 in farm web costs more CPU than in native mode. `farmctl status` says why it is not native.'
+              runbook_url: '/user/farmd/runbooks/node-unhealthy.html'
   # FarmMirrorNotServing and FarmMirrorNotInSync: db loses its secondary, then its primary; logs is well.
   - interval: 15s
     input_series:
@@ -365,6 +388,7 @@ tests:
             exp_annotations:
               summary: 'Applications cannot use a mirror.'
               description: 'Mirror db has no primary that may write, as node1 sees it. `farmctl mirror status db` says why, on both nodes.'
+              runbook_url: '/user/farmd/runbooks/no-primary.html'
       - {eval_time: 5m, alertname: FarmMirrorNotInSync, exp_alerts: []}
       - eval_time: 15m
         alertname: FarmMirrorNotInSync
@@ -373,6 +397,7 @@ tests:
             exp_annotations:
               summary: 'A mirror has only one good copy.'
               description: 'Mirror db on node1 is not in sync. If the server with the good copy fails now, data is lost.'
+              runbook_url: '/user/farmd/runbooks/resync-stuck.html'
   # The modules' alerts: web fails on node1, comes back, and fails for good; node2 goes on for a while.
   - interval: 15s
     input_series:
@@ -394,6 +419,7 @@ tests:
             exp_annotations:
               summary: 'An application does not start on its standby.'
               description: 'If the other server of module web fails, node1 of farm web may not take over. `farmctl status` there says why the trial start failed.'
+              runbook_url: '/user/farmd/runbooks/switchover-refused.html'
       - {eval_time: 9m, alertname: FarmCheckFails, exp_alerts: []}
       - eval_time: 12m
         alertname: FarmCheckFails
@@ -401,7 +427,8 @@ tests:
           - exp_labels: {severity: warning, farm: web, node: node2, module: web, resource: http.page}
             exp_annotations:
               summary: 'An application serves clients, but a check of it fails.'
-              description: 'http.page of module web fails on node2 of farm web. `farmctl module show web` says what it saw.'
+              description: 'http.page of module web fails on node2 of farm web. `farmctl module status web` says what it saw.'
+              runbook_url: '/user/farmd/runbooks/module-restarts.html'
       - {eval_time: 4m, alertname: FarmModuleRestarts, exp_alerts: []}
       - eval_time: 7m
         alertname: FarmModuleRestarts
@@ -410,6 +437,7 @@ tests:
             exp_annotations:
               summary: 'An application fails again and again.'
               description: 'node1 of farm web has restarted module web 2 times. After `max_loop` restarts it stays stopped.'
+              runbook_url: '/user/farmd/runbooks/module-restarts.html'
       - {eval_time: 4m, alertname: FarmModuleSick, exp_alerts: []}
       - eval_time: 9m
         alertname: FarmModuleSick
@@ -417,7 +445,8 @@ tests:
           - exp_labels: {severity: warning, farm: web, node: node1, module: web}
             exp_annotations:
               summary: 'One node does not serve an application.'
-              description: 'Module web is not healthy on node1 of farm web. `farmctl module show web` says what is wrong there.'
+              description: 'Module web is not healthy on node1 of farm web. `farmctl module status web` says what is wrong there.'
+              runbook_url: '/user/farmd/runbooks/module-restarts.html'
       - {eval_time: 15m, alertname: FarmModuleNotServed, exp_alerts: []}
       - eval_time: 23m
         alertname: FarmModuleNotServed
@@ -426,3 +455,4 @@ tests:
             exp_annotations:
               summary: 'No node serves an application.'
               description: 'Nobody serves module web of farm web. `farmctl module why web` says on each node what is wrong.'
+              runbook_url: '/user/farmd/runbooks/module-restarts.html'

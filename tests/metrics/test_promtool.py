@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import re
 from pathlib import Path
 
 import pytest
@@ -12,7 +11,8 @@ from prometheus_client.metrics_core import Metric
 
 from farmd.metrics.families import families
 from tests.metrics.running import FILES, promtool
-from tests.unit.metrics.test_families import NODE, README, everything
+from tests.servers.documents import recipe
+from tests.unit.metrics.test_families import NODE, everything
 
 HERE = Path(__file__).parent
 
@@ -40,10 +40,8 @@ def test_rules_do_what_their_cases_say(name: str) -> None:
     promtool("test", "rules", str(HERE / name))
 
 
-def test_the_readme_shows_a_valid_configuration(tmp_path: Path) -> None:
-    shown = re.search(r"```yaml\n(.*?)```", README.read_text(), re.DOTALL)
-    assert shown is not None
-    (tmp_path / "prometheus.yml").write_text(shown[1])
+def test_the_manual_shows_a_valid_configuration(tmp_path: Path) -> None:
+    (tmp_path / "prometheus.yml").write_text(recipe("how-to/monitoring.md", "scrape_configs"))
     for rules in FILES.glob("*.yml"):
         (tmp_path / rules.name).write_bytes(rules.read_bytes())
     promtool("check", "config", str(tmp_path / "prometheus.yml"))

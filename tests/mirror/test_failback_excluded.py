@@ -95,7 +95,7 @@ def test_excluded_names_stay_as_they_are_on_both_sides(pair: LogPair, crash: boo
 
 @pytest.mark.parametrize("crash", [False, True])
 def test_below_a_renamed_directory_nothing_excluded_is_sent(pair: LogPair, crash: bool) -> None:
-    """As everywhere (docs/mirror.md), a directory that is gone goes with what is excluded in it; others stay."""
+    """As everywhere, a directory that is gone goes with what is excluded in it; others stay."""
     planted = begin(pair)
     (pair.mount / "d3").rename(pair.mount / "moved")
     (pair.mount / "d5").rename(pair.mount / "logs/d5")

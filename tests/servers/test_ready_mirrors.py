@@ -99,7 +99,7 @@ def set_up(lab: Lab, node: str) -> None:
     server.path("/etc/mysql/mariadb.conf.d/99-lab.cnf").write_text("[mysqld]\nbind-address = *\nskip-name-resolve\n")
     must(lab, node, "sed", "-i", "s/^RemoteBindAddress.*/RemoteBindAddress =/", "/etc/firebird/3.0/firebird.conf")
     server.path("/etc/systemd/system/counter.service").write_text(container_unit())
-    server.path("/etc/systemd/system/store.service").write_text(recipe("modules.md", "system/store.service"))
+    server.path("/etc/systemd/system/store.service").write_text(recipe("how-to/containers.md", "system/store.service"))
     server.path("/etc/containers/containers.conf").write_text(CONTAINERS)
     must(lab, node, "sh", "-c", "tar -c -C / bin/busybox | podman import - counter && systemctl daemon-reload")
 
@@ -119,15 +119,15 @@ def first_data(lab: Lab, folder: Path) -> None:
 
 
 def container_unit() -> str:
-    """The unit that docs/modules.md recommends, for a container that counts in its volume."""
-    unit = recipe("modules.md", "system/shop.service").replace("shop", "counter")
+    """The unit that the manual recommends, for a container that counts in its volume."""
+    unit = recipe("how-to/containers.md", "system/shop.service").replace("shop", "counter")
     script = f"httpd -p {PAGE_PORT} -h /data; {COUNTING}".replace("$", "$$")
     return unit.replace("IMAGE", f"counter /bin/busybox sh -c '{script}'")
 
 
 def compose_file() -> str:
-    """The file that docs/modules.md recommends: one container counts in the volume, and the other one tells of it."""
-    text = recipe("modules.md", "/srv/store/compose.yaml")
+    """The file that the manual recommends: one container counts in the volume, and the other one tells of it."""
+    text = recipe("how-to/containers.md", "/srv/store/compose.yaml")
     web = f"trap exit TERM; httpd -f -p {STORE_PORT} -h /data & wait"
     for image, script in (("WEB_IMAGE", web), ("WORKER_IMAGE", COUNTING)):
         command = json.dumps(["/bin/busybox", "sh", "-c", script.replace("$", "$$")])

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A person sets a module back to a snapshot of one whole server, by the steps in docs/mirror.md."""
+"""A person sets a module back to a snapshot of one whole server, by the steps of its runbook."""
 
 from __future__ import annotations
 

@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import asyncio
-import re
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -18,7 +17,7 @@ from farmd.config.farm.values import FarmConfig
 from farmd.config.mirror.reader import check
 from farmd.config.module import store as modulestore
 from farmd.config.module.pair import mirror_of
-from farmd.config.module.reader import PAIR_KEYS, parse_module
+from farmd.config.module.reader import parse_module
 from farmd.config.module.writer import render_module
 from farmd.daemon.changes.edits import with_module
 from farmd.mirror.node.arbitration import arbiters
@@ -66,12 +65,6 @@ def test_both_nodes_and_the_third_know_each_other_without_being_told() -> None:
     assert (first.keys, second.keys) == ("/keys/node-1", "/keys/node-2")
     third = farm(PAIR, me="node3")
     assert mirror_of(third, third.modules[0], KEYS) is None
-
-
-def test_the_document_names_every_key() -> None:
-    page = (Path(__file__).parents[3] / "docs/modules.md").read_text()
-    table = page.partition("### All keys of mode `mirror`\n")[2].partition("\n## ")[0]
-    assert set(re.findall(r"(?m)^\| `(\w+)`", table)) == set(PAIR_KEYS)
 
 
 def test_its_text_can_be_written_again() -> None:

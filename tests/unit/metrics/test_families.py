@@ -1,10 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""From a node's answers to metrics: pure, and complete against the catalogue and README.md."""
+"""From a node's answers to metrics: pure, and complete against the catalogue."""
 
 from __future__ import annotations
 
 import re
-from pathlib import Path
 
 import pytest
 
@@ -27,7 +26,6 @@ from farmd.model.answers import (
 from farmd.model.nodes import MemberState, Role
 from tests.unit.fake_farmd import farm_status, member
 
-README = Path(__file__).parents[3] / "farmd" / "metrics" / "README.md"
 NODE = ExporterFacts("web", "node1", Role.NODE, "1.2.3", "3.11.2")
 WITNESS = ExporterFacts("web", "witness", Role.WITNESS, "1.2.3", "3.11.2")
 
@@ -127,21 +125,6 @@ def test_names_follow_prometheus_rules() -> None:
         assert name.endswith("_total") == (spec.kind is MetricType.COUNTER)
         assert spec.help.endswith(".")
         assert not set(spec.labels) & {*COMMON_LABELS, "job", "instance"}
-
-
-def test_readme_documents_exactly_what_is_exported() -> None:
-    documented = {}
-    for line in README.read_text().splitlines():
-        if line.startswith("| `farm_"):
-            name, kind, labels, text = (cell.strip() for cell in line.strip("|").split("|"))
-            assert text
-            documented[name.strip("`")] = (kind, tuple(re.findall(r"`(\w+)`", labels)))
-    assert documented == {name: (spec.kind, spec.labels) for name, spec in CATALOGUE.items()}
-
-
-def test_readme_names_no_metric_that_does_not_exist() -> None:
-    named = set(re.findall(r"\bfarm_\w+", README.read_text())) - {"farm_member_"}
-    assert named == set(CATALOGUE)
 
 
 def test_no_metric_could_name_a_client() -> None:

@@ -1,0 +1,7 @@
+# SPDX-License-Identifier: Apache-2.0
+apiVersion: 1
+providers:
+  - name: farmd
+    type: file
+    options:
+      path: /usr/share/farmd/monitoring

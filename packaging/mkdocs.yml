@@ -1,0 +1,46 @@
+# SPDX-License-Identifier: Apache-2.0
+# The manual as a static site: `packaging/manual.py --site FOLDER`. It loads nothing from other hosts.
+site_name: farmd
+docs_dir: ../docs
+site_dir: ../.build/manual/html
+use_directory_urls: false
+exclude_docs: design/
+theme: {name: mkdocs, highlightjs: false, color_mode: auto}
+markdown_extensions: [tables, pymdownx.superfences, {pymdownx.highlight: {use_pygments: false}}]
+nav:
+  - Home: README.md
+  - Start: [start/requirements.md, start/lab.md, start/install.md, start/website.md, limits.md, figures.md]
+  - Services:
+      - how-to/postgresql.md
+      - how-to/mariadb.md
+      - how-to/update-application.md
+      - how-to/test-failover.md
+      - how-to/own-service.md
+      - how-to/single-instance.md
+      - how-to/samba.md
+      - how-to/containers.md
+      - how-to/virtual-machine.md
+      - how-to/standalone-mirror.md
+      - how-to/from-keepalived.md
+      - how-to/from-safekit.md
+  - Cluster:
+      - how-to/switches.md
+      - how-to/load-balancer.md
+      - how-to/firewall.md
+      - how-to/nat.md
+      - how-to/http3.md
+      - how-to/tiebreaker.md
+      - how-to/change-config.md
+      - how-to/add-remove-node.md
+      - how-to/reboot.md
+      - how-to/upgrade.md
+      - how-to/go-back.md
+      - how-to/backup-restore.md
+      - how-to/console.md
+      - how-to/monitoring.md
+      - how-to/ansible.md
+  - Runbooks: runbooks/README.md
+  - Explanation:
+      [explain/overview.md, explain/quorum.md, explain/replication.md, explain/failures.md, explain/security.md]
+  - Reference: reference/README.md
+  - Glossary: glossary.md

@@ -1,0 +1,334 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The generated pages of docs/reference. `manual.py` writes them; `reference.toml` has what the code cannot say."""
+
+from __future__ import annotations
+
+import ast
+import inspect
+import json
+import re
+import tomllib
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import MISSING, dataclass, fields
+from importlib import import_module
+from pathlib import Path
+from typing import Any, get_origin
+
+import typer.main
+from pydantic.fields import FieldInfo
+
+from farmd.cli.command_line import build
+from farmd.cli.errors import exit_code_table
+from farmd.config.farm import schema as farm_schema
+from farmd.config.farm.values import MAX_VOTERS, TIMINGS, Timing
+from farmd.config.mirror import schema as mirror_schema
+from farmd.config.mirror.reader import Directory, MirrorConfig
+from farmd.config.module import schema as module_schema
+from farmd.filter.reasons import Reason
+from farmd.metrics.catalogue import CATALOGUE
+from farmd.model import buckets, nodes, rules
+from farmd.modules.catalogue import entries
+
+ROOT = Path(__file__).parents[1]
+_WORDS = tomllib.loads(Path(__file__).with_suffix(".toml").read_text())
+_SHAPES: dict[str, type[farm_schema.Table]] = {
+    "farm.toml": farm_schema.FarmFile,
+    "module.toml": module_schema.ModuleFile,
+    "mirror.toml": mirror_schema.MirrorFile,
+}
+# The shapes of mirror.toml leave the defaults to these classes.
+_DEFAULTS: dict[type, type] = {
+    mirror_schema.MirrorFile: MirrorConfig,
+    mirror_schema.DirectoryTable: Directory,
+}
+_GLOBAL_OPTIONS = {"socket", "json_output", "no_color", "timeout", "help"}
+_GENERATED = "<!-- Written by `make docs`: change the code or packaging/reference.toml, not this file. -->"
+
+
+def pages() -> dict[str, str]:
+    """The text of each generated page, by its file name."""
+    blocks = {f"{name.replace('.', '-')}.md": _keys(name) for name in _SHAPES} | {
+        "commands.md": _commands(),
+        "templates.md": _templates(),
+        "metrics.md": _metrics(),
+        "alerts.md": _alerts(),
+        "api.md": _api(),
+        "capacities.md": _capacities(),
+    }
+    return {name: "\n\n".join([_GENERATED, *filter(None, parts)]) + "\n" for name, parts in blocks.items()}
+
+
+def _table(headers: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
+    lines = [[" ".join(str(cell).split()).replace("|", "\\|") for cell in row] for row in (headers, *rows)]
+    head, *body = (f"| {' | '.join(line)} |" for line in lines)
+    return "\n".join([head, "|---" * len(headers) + "|", *body])
+
+
+def _prose(text: str) -> str:
+    """Plain text as Markdown: only its `code` stays markup."""
+    parts = " ".join(text.split()).split("`")
+    parts[::2] = (re.sub(r"([*\[\]])", r"\\\1", part).replace("<", "&lt;") for part in parts[::2])
+    return "`".join(parts)
+
+
+# -- keys ---------------------------------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True)
+class Key:
+    """A key of a configuration file. Default and meaning are Markdown."""
+
+    name: str
+    default: str
+    meaning: str
+
+
+@dataclass(frozen=True)
+class Section:
+    """The top of a configuration file, without a header, or one of its tables, such as `[[rule]]`."""
+
+    header: str
+    about: str
+    keys: list[Key]
+
+
+def sections(file: str) -> Iterator[Section]:
+    """All keys of a configuration file."""
+    shape, words = _SHAPES[file], _WORDS[file]
+    yield _section("", shape, words)
+    for name, table in farm_schema.tables_of(shape).items():
+        is_array = get_origin(shape.model_fields[name].annotation) is list
+        yield _section(f"[[{name}]]" if is_array else f"[{name}]", table, words.get(name, {}))
+
+
+def misdescribed() -> list[str]:
+    """Keys that lack a description, and descriptions that lack a key."""
+    wrong = []
+    for file, shape in _SHAPES.items():
+        for name, table in {"": shape, **farm_schema.tables_of(shape)}.items():
+            words = _WORDS[file].get(name, {}) if name else _WORDS[file]
+            wrong += [f"{file} [{name}] {key}" for key in sorted({"_", *table.model_fields} ^ set(words))]
+    return wrong + sorted(set(_WORDS["metrics"]) - set(CATALOGUE))
+
+
+def _section(header: str, shape: type[farm_schema.Table], words: dict[str, Any]) -> Section:
+    keys = []
+    for name, field in shape.model_fields.items():
+        if name not in farm_schema.tables_of(shape):
+            said = words.get(name, "")
+            default, meaning = said if isinstance(said, list) else (_default(shape, name, field), said)
+            keys.append(Key(name, default, f"{meaning} {_range(field)}".strip()))
+    return Section(header, words.get("_", ""), keys)
+
+
+def _default(shape: type, name: str, field: FieldInfo) -> str:
+    if field.is_required():
+        return "required"
+    value = field.default
+    if shape in _DEFAULTS:
+        value = next(one.default for one in fields(_DEFAULTS[shape]) if one.name == name)
+    if value in (None, MISSING, "", [], (), {}):
+        return "none"
+    return f"`{value:g}`" if isinstance(value, float) else f"`{json.dumps(value)}`"
+
+
+def _range(field: FieldInfo) -> str:
+    limits = {kind: getattr(one, kind) for one in field.metadata for kind in ("ge", "le", "lt") if hasattr(one, kind)}
+    top = limits["lt"] - 1 if "lt" in limits else limits.get("le")
+    return f"From {limits['ge']} to {top}." if "ge" in limits and top is not None else ""
+
+
+def _keys(file: str) -> Iterator[str]:
+    for section in sections(file):
+        yield f"## `{section.header}`" if section.header else f"# {file}"
+        yield section.about
+        if section.keys:
+            yield _table(("Key", "Default", "Meaning"), ((f"`{k.name}`", k.default, k.meaning) for k in section.keys))
+
+
+# -- commands -----------------------------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True)
+class Command:
+    """A listed command of farmctl, or farmctl itself. All of it is plain text."""
+
+    name: str
+    usage: str
+    paragraphs: list[str]
+    """Those that begin with a backspace are to be shown line by line."""
+    options: list[tuple[str, str]]
+
+
+def commands() -> Iterator[Command]:
+    """farmctl itself, then each command that its help lists."""
+    yield from _walk(typer.main.get_command(build()), None, "farmctl")
+
+
+def _walk(command: Any, parent: Any, name: str) -> Iterator[Command]:
+    context = command.make_context(name.split()[-1], [], parent=parent, resilient_parsing=True)
+    inner = getattr(command, "commands", {})
+    if parent is None or not inner:
+        own = [one for one in command.get_params(context) if parent is None or one.name not in _GLOBAL_OPTIONS]
+        records = [record for one in own if (record := one.get_help_record(context))]
+        usage = " ".join([name, *command.collect_usage_pieces(context)]).translate({ord("{"): "", ord("}"): ""})
+        text = "\n\n".join(inspect.cleandoc(part or "") for part in (command.help, parent and command.epilog))
+        yield Command(name, usage, [part for part in text.split("\n\n") if part.strip()], records)
+    for word, each in inner.items():
+        if not each.hidden:
+            yield from _walk(each, context, f"{name} {word}")
+
+
+def _commands() -> Iterator[str]:
+    root, *listed = commands()
+    yield "# Commands"
+    yield "These options work before and after any command. `farmctl COMMAND --help` shows the same text as this page."
+    yield _options(root)
+    yield "## Exit codes"
+    codes = (line.split(maxsplit=1) for line in exit_code_table().splitlines())
+    yield _table(("Code", "Meaning"), ((code, _prose(meaning)) for code, meaning in codes))
+    for command in listed:
+        yield f"## {command.name}"
+        yield f"```text\n{command.usage}\n```"
+        for part in command.paragraphs:
+            yield f"```text{part[1:]}\n```" if part.startswith("\b") else _prose(part)
+        yield _options(command) if command.options else ""
+
+
+def _options(command: Command) -> str:
+    return _table(("Argument", "Meaning"), ((f"`{name}`", _prose(meaning or "")) for name, meaning in command.options))
+
+
+# -- the other pages ----------------------------------------------------------------------------------------------
+
+
+def _templates() -> Iterator[str]:
+    yield "# Templates"
+    yield (
+        "`farmctl module add TEMPLATE --vip ADDRESS` finds the unit and the ports that it listens on, and shows the "
+        "module before it adds it. Mode `mirror` also needs `--with NODE`. A template without units needs `--service`."
+    )
+    rows = (
+        (f"`{one.name}`", _prose(one.title), f"`{one.mode}`", _codes(one.units), ", ".join(one.ports))
+        for one in entries()
+    )
+    yield _table(("Template", "For", "Mode", "Units", "Usual ports"), rows)
+
+
+def _codes(words: Iterable[str]) -> str:
+    return ", ".join(f"`{word}`" for word in words)
+
+
+def _runbook(stem: str) -> str:
+    (path,) = (ROOT / "docs").glob(f"*/{stem}.md")
+    title = path.read_text().partition("\n")[0].removeprefix("# ")
+    return f"[{title}](../{path.parent.name}/{path.name})"
+
+
+def _metrics() -> Iterator[str]:
+    yield "# Metrics"
+    yield (
+        "[Monitoring](../how-to/monitoring.md) turns them on. Each has the labels `farm` and `node`, the node that "
+        "reports. Every node reports on every member, so read `farm_member_*` with `max by (farm, member)`. Counters "
+        "of events survive a restart of farmd; the engine's own counters start over with each engine."
+    )
+    rows = (
+        (f"`{one.name}`", one.kind, _codes(one.labels), f"{_prose(one.help)} {_WORDS['metrics'].get(one.name, '')}")
+        for one in CATALOGUE.values()
+    )
+    yield _table(("Metric", "Type", "Labels", "Meaning"), rows)
+    yield "## The filter's reasons"
+    yield (
+        "`farmctl counters` and `farm_filter_packets_total` count packets by these reasons. A *held* bucket has moved "
+        "away from this node, and a *fresh* one has just moved to it."
+    )
+    said = _WORDS["reasons"] | dict(re.findall(r'= "([\w-]+)"\n +"""(.+)"""', inspect.getsource(Reason)))
+    yield _table(("Reason", "Meaning"), ((f"`{one}`", said[one]) for one in Reason))
+
+
+def _alerts() -> Iterator[str]:
+    yield "# Alerts"
+    yield (
+        "The rules of `farm-alerts.yml`. `critical`: clients suffer, or two nodes may answer them. `warning`: look "
+        "today. `info`: good to know."
+    )
+    rows = []
+    for rule in (ROOT / "farmd/metrics/files/farm-alerts.yml").read_text().split("- alert: ")[1:]:
+        said = dict(re.findall(r"\b(for|severity|summary|runbook_url): (.+?)['}]?\n", rule))
+        runbook = _runbook(Path(said["runbook_url"]).stem)
+        rows.append((f"`{rule.split()[0]}`", said["severity"], said.get("for", ""), said["summary"], runbook))
+    yield _table(("Alert", "Severity", "After", "Meaning", "Runbook"), rows)
+
+
+def _api() -> Iterator[str]:
+    yield "# API"
+    yield (
+        "farmctl and the console use this API, and so can your programs: at `https://NODE:4807` with a token from "
+        "`farmctl user token`, or on the Unix socket `/run/farmd/api.sock`. In Python, use `farmd.client`."
+    )
+    yield (
+        '```sh\ncurl --cacert ca.pem -H "Authorization: Bearer $TOKEN" https://192.0.2.11:4807/v1/status\n```\n\n'
+        "Every answer is a JSON object with `apiVersion`, `kind`, `generatedAt`, `node`, `warnings` and `data`. "
+        "`/v1/openapi` has the schema of each kind. `/v1/nodes/NODE` in front of a path asks another node. The role "
+        "is the least one that may call the route."
+    )
+    rows = ((f"`{path}`", method, role, kind) for path, method, role, kind in sorted(set(routes())))
+    yield _table(("Path", "Method", "Role", "Kind of answer"), rows)
+
+
+def routes() -> Iterator[tuple[str, str, str, str]]:
+    """Path, method, role and kind of each `ApiPath(...)` in the daemon's source; only a running daemon has them all."""
+    for file in sorted((ROOT / "farmd" / "daemon").rglob("*.py")):
+        if "ApiPath(" not in (source := file.read_text()):
+            continue
+        module, tree = ".".join(file.relative_to(ROOT).with_suffix("").parts), ast.parse(source)
+        for call in ast.walk(tree):
+            if isinstance(call, ast.Call) and ast.unparse(call.func) == "ApiPath":
+                given = dict(zip(("path", "kind", "answer", "method", "least"), call.args, strict=False))
+                given |= {str(one.arg): one.value for one in call.keywords}
+                (path,), (kind,) = (_texts(given[name], tree, module) for name in ("path", "kind"))
+                for method in _texts(given.get("method", ast.Constant("GET")), tree, module):
+                    usual = "monitor" if method == "GET" else "admin"
+                    role = ast.unparse(given["least"]).rpartition(".")[2].lower() if "least" in given else usual
+                    yield re.sub(r":\w+\}", "}", path), method, role.replace("nobody", "anyone"), kind
+
+
+def _texts(node: ast.expr, tree: ast.Module, module: str) -> list[str]:
+    """The values of a literal, or of a name: a module's constant, a local one, or one that loops over literals."""
+    if not isinstance(node, ast.Name):
+        return [ast.literal_eval(node)]
+    for other in ast.walk(tree):
+        if isinstance(other, ast.comprehension) and ast.unparse(other.target) == node.id:
+            return list(ast.literal_eval(other.iter))
+        match other:
+            case ast.Assign([ast.Name(node.id)], ast.Constant(str(text))):
+                return [text]
+    return [getattr(import_module(module), node.id)]
+
+
+def _capacities() -> Iterator[str]:
+    yield "# Capacities"
+    most = {
+        "Members": nodes.MAX_NODES,
+        "Voters": MAX_VOTERS,
+        "Heartbeat networks": farm_schema.MAX_ADDRESSES,
+        "VIPs": rules.MAX_VIPS,
+        "Rules": rules.MAX_RULES,
+        "Modules with rules, single-instance modules and groups, besides `default`": rules.MAX_GROUPS - 1,
+        "Of those, modules of mode `farm` and groups": rules.MAX_SHARED_GROUPS - 1,
+        "Buckets of a group": buckets.BUCKETS,
+        "Services of a module": module_schema.MAX_SERVICES,
+        "Checks of a module": module_schema.MAX_CHECKS,
+        "Directories of a mirror": mirror_schema.MAX_DIRECTORIES,
+    }
+    yield _table(("What", "At most"), ((what, f"{count:,}") for what, count in most.items()))
+    yield "## Timers"
+    rows = (
+        (f"`{name}`", f"{one.heartbeat_ns // 10**6} ms", f"{one.lease_ns // 10**6} ms", _hold_down(one))
+        for name, one in TIMINGS.items()
+    )
+    yield _table(("`timing`", "Heartbeat", "Lease", "Wait before a failed node rejoins"), rows)
+
+
+def _hold_down(timing: Timing) -> str:
+    return f"{timing.hold_down_ns // 10**9} s, doubling up to {timing.hold_down_max_ns // 10**9} s"

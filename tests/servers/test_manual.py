@@ -1,0 +1,140 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The commands of the README, of the two main guides and of examples/, typed into a terminal on whole servers."""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+from pathlib import Path
+
+import pytest
+
+from farmd.lab.farm import Farm
+from farmd.lab.lab import Lab
+from farmd.lab.plan import GATEWAY, VIP
+from farmd.model.nodes import Power
+from tests.servers.applications import sh
+from tests.servers.conftest import MakeServers
+from tests.servers.database import sql, wait_listed
+from tests.servers.documents import ROOT, blocks, recipe
+
+pytestmark = pytest.mark.lab
+
+_HERE = "/var/tmp/example"
+_NETWORK = str(VIP).rpartition(".")[0]
+
+
+def servers(make_servers: MakeServers, package: Path, count: int, *packages: str, install: bool = True) -> Lab:
+    lab = make_servers(count, clients=1, packages=packages)
+    for host in lab.plan.members:
+        sh(lab, host.name, f"mkdir {_HERE}; ip route add default via {GATEWAY} || true")
+        shutil.copy(package, lab.server(host.name).path(_HERE))
+        if install:
+            lab.server(host.name).install(package)
+    return lab
+
+
+def in_lab(text: str) -> str:
+    return text.replace("192.0.2.", f"{_NETWORK}.")
+
+
+def type_in(lab: Lab, host: str, commands: str) -> str:
+    """Run commands as a person does: at a terminal, who agrees to each question. Each command has to succeed."""
+    if "TOKEN" in commands:
+        commands = commands.replace("TOKEN", json.loads(sh(lab, "node1", "farmctl --json invite"))["data"]["token"])
+    if host.startswith("client"):
+        done = lab.exec(host, ["bash", "-ec", in_lab(commands)])
+    else:
+        lab.server(host).path("/run/typed").write_text(f"cd {_HERE}\n{in_lab(commands)}")
+        done = lab.server(host).run(["script", "-qec", "bash -e /run/typed", "/dev/null"], text="y\n" * 3, timeout=500)
+    assert done.returncode == 0, f"{host}: {commands}\n{done.stdout}{done.stderr}"
+    return done.stdout
+
+
+def follow(lab: Lab, commands: list[str], *hosts: str) -> str:
+    """Type each of `commands` on the hosts that stand at its place in `hosts`; what the last one printed."""
+    return [type_in(lab, host, each) for each, where in zip(commands, hosts, strict=True) for host in where.split()][-1]
+
+
+def example(lab: Lab, name: str) -> str:
+    """Copy an example to all servers, and type each block of its README where its first line says."""
+    folder = ROOT / "examples" / name
+    for host in lab.plan.members:
+        target = lab.server(host.name).path(_HERE)
+        shutil.copytree(folder, target, dirs_exist_ok=True)
+        for file in (path for path in folder.rglob("*") if path.is_file()):
+            (target / file.relative_to(folder)).write_text(in_lab(file.read_text()))
+    commands = blocks(folder / "README.md", "sh")
+    hosts = (" ".join(re.findall(r"node\d", each.partition("\n")[0])) or "client1" for each in commands)
+    return follow(lab, commands, *hosts)
+
+
+def test_the_readme_installs_a_cluster(make_servers: MakeServers, package: Path) -> None:
+    lab = servers(make_servers, package, 2, install=False)
+    (install,) = (block for block in blocks(ROOT / "README.md") if "farmctl init" in block)
+    follow(lab, install.splitlines(), "node1 node2", "node1", "node2", "node1")
+    Farm(lab).wait_serving(["node1", "node2"], seconds=60)
+    assert "<html" in type_in(lab, "client1", "curl -fsS http://192.0.2.100/")
+
+    routes = re.findall(r"(?m)^\| `(/v1/\S+)` \| (\w+)", (ROOT / "docs/reference/api.md").read_text())
+    served = json.loads(lab.exec("client1", ["curl", "-fsSk", in_lab("https://192.0.2.11:4807/v1/openapi")]).stdout)
+    assert set(routes) == {(path, method.upper()) for path, methods in served["paths"].items() for method in methods}
+
+
+def test_the_website_guide_ends_with_a_site_that_outlives_a_node(make_servers: MakeServers, package: Path) -> None:
+    lab = servers(make_servers, package, 2)
+    commands = blocks(ROOT / "docs/start/website.md", "sh")
+    assert "<html" in follow(lab, commands, "node1", "node2", "node1", "node1", "client1")
+
+    lab.power("node1", Power.CUT)
+    Farm(lab).wait_serving(["node2"], seconds=60)
+    assert "<html" in type_in(lab, "client1", commands[-1])
+
+
+def test_the_postgresql_guide_ends_with_a_database_that_fails_over(make_servers: MakeServers, package: Path) -> None:
+    lab = servers(make_servers, package, 3, "postgresql")
+    sh(lab, "node1", in_lab("echo 'host all all 192.0.2.0/24 trust' >>/etc/postgresql/15/main/pg_hba.conf"))
+    commands = [block for block in blocks(ROOT / "docs/how-to/postgresql.md", "sh") if not block.startswith("#!")]
+    follow(lab, commands, "node1", "node2", "node3", "node1", "node1 node2", "node1")
+    sql(lab, "CREATE TABLE t AS SELECT 42")
+
+    type_in(lab, "node1", "farmctl status --wait\n" + recipe("how-to/update-application.md", "farmctl switchover"))
+    type_in(lab, "node2", "farmctl status --wait")
+    lab.power("node2", Power.CUT)
+    wait_listed(lab, "node1", "postgresql", "ALONE  Ready")
+    assert sql(lab, "TABLE t") == "42\n"
+
+    lab.power("node3", Power.CUT)
+    Farm(lab).wait("node1 has no quorum", lambda: not Farm(lab).status("node1")["lease"]["valid"], seconds=30)
+    type_in(lab, "node1", recipe("runbooks/no-quorum.md", "undrain"))
+    ask = ["pg_isready", "-h", str(VIP)]
+    Farm(lab).wait("the last node serves", lambda: lab.exec("client1", ask).returncode == 0, seconds=90)
+
+
+def test_the_website_example_is_watched_by_the_prometheus_example(make_servers: MakeServers, package: Path) -> None:
+    lab = servers(make_servers, package, 3, "prometheus")
+    assert example(lab, "website").startswith("ok from node")
+    example(lab, "prometheus")
+
+    def ask(path: str) -> str:
+        return lab.exec("client1", ["curl", "-fsS", in_lab(f"http://192.0.2.13:9090{path}")]).stdout
+
+    Farm(lab).wait("both are scraped", lambda: ask("/api/v1/query?query=farm_up").count('"1"]') == 2, seconds=90)
+    runbooks = set(re.findall(r"externalURL }}(/user/[^\"]+)", ask("/api/v1/rules")))
+    assert len(runbooks) > 5
+    assert [path for path in runbooks if "<h1" not in ask(path)] == []
+
+
+def test_the_postgresql_example(make_servers: MakeServers, package: Path) -> None:
+    assert "accepting connections" in example(servers(make_servers, package, 3, "postgresql"), "postgresql")
+
+
+def test_the_dns_example(make_servers: MakeServers, package: Path) -> None:
+    assert example(servers(make_servers, package, 2, "bind9"), "dns") == "203.0.113.80\n"
+
+
+def test_the_safekit_example(make_servers: MakeServers, package: Path) -> None:
+    lab = servers(make_servers, package, 2)
+    assert "<html" in example(lab, "safekit")
+    assert "UP" in sh(lab, "node2", "farmctl module list")
