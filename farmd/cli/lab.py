@@ -15,6 +15,7 @@ from farmd.cli.options import family
 from farmd.cli.output import note, table
 from farmd.cli.session import Session, verb
 from farmd.config.farm.values import AttachMode, Delivery, Profile
+from farmd.lab.plan import DEFAULT_DEBIAN, NetworkManager
 from farmd.model.nodes import Power
 
 if TYPE_CHECKING:
@@ -41,6 +42,10 @@ DebianOption = Annotated[
     list[int] | None,
     typer.Option("--debian", metavar="12|13", help="With --servers: their release, 12 by default; repeat it to mix"),
 ]
+ManagerOption = Annotated[
+    list[NetworkManager] | None,
+    typer.Option("--network-manager", help="With --servers: they configure their own network; repeat it to mix"),
+]
 ProfileOption = Annotated[
     Profile, typer.Option("--profile", help="Without a majority of nodes: exclusive serves nobody, available goes on")
 ]
@@ -57,6 +62,7 @@ def up(
     servers: ServersOption = None,
     package: PackageOption = None,
     debian: DebianOption = None,
+    network_manager: ManagerOption = None,
     clients: Annotated[int, typer.Option("--clients", help="How many client hosts")] = 2,
     networks: Annotated[int, typer.Option("--networks", help="2 adds a second heartbeat network")] = 1,
     witness: Annotated[bool, typer.Option("--witness", help="Add a witness")] = False,
@@ -79,7 +85,7 @@ def up(
     """
     from farmd.config.farm.values import TIMINGS
     from farmd.lab.lab import Lab
-    from farmd.lab.plan import DEFAULT_DEBIAN, LabPlan
+    from farmd.lab.plan import LabPlan
 
     if timing not in TIMINGS:
         raise BadRequest("--timing", f"there is no timing {timing!r}", f"Use one of {', '.join(TIMINGS)}")
@@ -90,6 +96,7 @@ def up(
         servers=servers is not None,
         packages=tuple(one for one in package or () if not one.endswith(".deb")),
         debian=tuple(debian or [DEFAULT_DEBIAN]),
+        network_managers=tuple(network_manager or ()),
         clients=clients,
         networks=networks,
         witness=witness,

@@ -21,10 +21,10 @@ from farmd.base.places import DEFAULT_SOCKET, LABS_DIR
 from farmd.client import Client
 from farmd.config.farm.values import AttachMode, Delivery, Profile
 from farmd.host.net import ethtool
-from farmd.lab import netns, render
+from farmd.lab import netns, network_managers, render
 from farmd.lab.mirrors import forget_mirrors
 from farmd.lab.netns import Process, ProcessRole
-from farmd.lab.plan import PIN_DIR, Host, HostKind, LabPlan
+from farmd.lab.plan import PIN_DIR, Host, HostKind, LabPlan, NetworkManager
 from farmd.lab.servers import Server, forget, kill_server, wait_free
 from farmd.model.nodes import Power
 
@@ -137,7 +137,8 @@ class Lab:
         member = self._member(host)
         if not self.plan.servers:
             raise Refused(f"lab {self.plan.name}", "its nodes are not whole servers", "Build one with `--servers 3`")
-        return Server(member.name, member.namespace, self.plan.home(member))
+        own_links = [link.device for link in member.links] if self.plan.network_managers else []
+        return Server(member.name, member.namespace, self.plan.home(member), own_links)
 
     def api(self, host: str) -> Client:
         """A member's local API."""
@@ -266,9 +267,11 @@ class Lab:
         from farmd.lab import serverdisk
 
         for host in self.plan.members:
-            image = serverdisk.disk(self.plan.packages, progress, self.plan.debian_of(host))
+            network = network_managers.setup(self.plan.network_manager_of(host), host)
+            image = serverdisk.disk(self.plan.packages + network.packages, progress, self.plan.debian_of(host))
             site, stream = render.nginx_site(host, "/var/www/stream.txt"), _stream(host)
-            self.server(host.name).prepare(image, {"etc/nginx/conf.d/farm.conf": site, "var/www/stream.txt": stream})
+            files = {"etc/nginx/conf.d/farm.conf": site, "var/www/stream.txt": stream}
+            self.server(host.name).prepare(image, files | network.files, network.units)
 
     def _write_files(self) -> None:
         from farmd.joining import founding  # Slow to import, and only `up` needs it.
@@ -405,6 +408,7 @@ def _read_plan(like: LabPlan) -> LabPlan | None:
         fields = json.loads(_state_file(like).read_text())
         kinds = {"profile": Profile, "delivery": Delivery, "attach_mode": AttachMode}
         fields = {key: tuple(value) if isinstance(value, list) else value for key, value in fields.items()}
+        fields["network_managers"] = tuple(map(NetworkManager, fields.get("network_managers", ())))
         # What an older farmd wrote lacks what has come since.
         return replace(like, **fields | {key: kind(fields[key]) for key, kind in kinds.items() if key in fields})
     except FileNotFoundError:

@@ -54,6 +54,14 @@ class HostKind(StrEnum):
     """With delivery external: has the VIPs and HAProxy, and asks the nodes' health URLs."""
 
 
+class NetworkManager(StrEnum):
+    """What configures a server's network."""
+
+    NETWORKD = "systemd-networkd"
+    NETWORK_MANAGER = "NetworkManager"
+    IFUPDOWN = "ifupdown"
+
+
 @dataclass(frozen=True, slots=True)
 class Cable:
     """A cable from a host to the switch: `device` is the host's end, `port` the switch's."""
@@ -99,7 +107,8 @@ class LabPlan:
     for a second heartbeat network. `attach_mode` native works in delivery `directed` alone: veth settles what a frame
     is for before native XDP can readdress it. `servers`: every member is a whole Debian with systemd and nginx, and
     farmd is not on it until somebody installs it; `packages` are further ones of Debian's on it. `debian`: the servers'
-    releases, given out in turn: (13,) for all, (12, 13) for a mixed cluster.
+    releases, given out in turn: (13,) for all, (12, 13) for a mixed cluster. `network_managers`, given out likewise:
+    servers run udev and configure their own addresses and default route; without any, the lab sets their addresses.
     `console`: farm-web runs on every member, for orders between nodes and for browsers.
     """
 
@@ -119,6 +128,7 @@ class LabPlan:
     run_dir: Path = field(default=LABS_DIR)
     pin_dir: Path = field(default=PIN_DIR)
     debian: tuple[int, ...] = (DEFAULT_DEBIAN,)
+    network_managers: tuple[NetworkManager, ...] = ()
 
     def __post_init__(self) -> None:
         for wrong, cause, next_step in (
@@ -226,6 +236,10 @@ class LabPlan:
     def debian_of(self, host: Host) -> int:
         """The release of Debian that a server starts with."""
         return self.debian[host.number % len(self.debian)]
+
+    def network_manager_of(self, host: Host) -> NetworkManager | None:
+        """What configures a server's network, if the lab does not."""
+        return self.network_managers[host.number % len(self.network_managers)] if self.network_managers else None
 
     def home(self, host: Host) -> Path:
         """Where a member keeps its files."""

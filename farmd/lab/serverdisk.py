@@ -16,6 +16,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from farmd.base.errors import FarmError
+from farmd.lab.network_managers import NETWORKD_UNITS, UDEV_UNITS
 from farmd.lab.plan import DEFAULT_DEBIAN, SUITES
 
 PACKAGES = (
@@ -30,28 +31,27 @@ _SOURCES = Path("/etc/apt/sources.list.d/debian.sources")
 _SMALLER = ("/usr/share/man/*", "/usr/share/locale/*", "/usr/share/doc/*")
 _QUICK = "force-unsafe-io"
 """dpkg flushes each file to the disk otherwise, which takes minutes on a busy one."""
-_MASKED = (
-    # The lab sets addresses from outside, unless its plan names a network manager. Units would wait for these.
-    *("systemd-networkd.service", "systemd-networkd.socket", "systemd-networkd-wait-online.service"),
-    *("systemd-udevd.service", "systemd-udevd-control.socket", "systemd-udevd-kernel.socket"),
-    *("systemd-udev-trigger.service", "systemd-firstboot.service"),
-)
-_ADD = """
-mount -o loop "$1" "$2"
-mount -t proc proc "$2/proc"
-cp /etc/resolv.conf "$2/etc/resolv.conf"
-shift
-root=$1
-shift
+_MASKED = (*NETWORKD_UNITS, *UDEV_UNITS, "systemd-firstboot.service")
+"""The lab sets addresses from outside, unless its plan names a network manager. Units would wait for these."""
+_ON_DISK = """
+image=$1 root=$2 script=$3
+shift 3
+mount -o loop "$image" "$root"
+mount -t proc proc "$root/proc"
 export DEBIAN_FRONTEND=noninteractive
 # A database that starts when it is installed would keep the disk busy, and write into it.
 printf '#!/bin/sh\nexit 101\n' > "$root/usr/sbin/policy-rc.d"
 chmod +x "$root/usr/sbin/policy-rc.d"
+eval "$script"
+rm "$root/usr/sbin/policy-rc.d"
+umount "$root/proc" "$root"
+"""
+_ADD = """
+cp /etc/resolv.conf "$root/etc/resolv.conf"
 chroot "$root" apt-get -q update
 chroot "$root" apt-get -qy install --no-install-recommends "$@"
 chroot "$root" apt-get clean
-rm -rf "$root"/var/lib/apt/lists/* "$root/usr/sbin/policy-rc.d"
-umount "$root/proc" "$root"
+rm -rf "$root"/var/lib/apt/lists/*
 """
 
 
@@ -115,13 +115,18 @@ def _build(debian: int, scratch: Path) -> Path:
 
 
 def _add(base: Path, packages: Sequence[str], scratch: Path) -> Path:
-    root, image = scratch / "root", scratch / "disk.img"
-    root.mkdir()
+    image = scratch / "disk.img"
     copy(base, image)
-    # In mounts of its own: they end with it, however it ends.
-    shell = ["unshare", "--mount", "--propagation", "slave", "sh", "-ec", _ADD, "add"]
-    _run([*shell, str(image), str(root), *packages])
+    change(image, _ADD, packages)
     return image
+
+
+def change(image: Path, script: str, arguments: Sequence[str]) -> None:
+    """Run a shell script while `image` is mounted at $root. Packages that it installs there start no service."""
+    # In mounts of its own: they end with it, however it ends.
+    shell = ["unshare", "--mount", "--propagation", "slave", "sh", "-ec", _ON_DISK, "change"]
+    with tempfile.TemporaryDirectory() as root:
+        _run([*shell, str(image), root, script, *arguments])
 
 
 def copy(image: Path, target: Path) -> None:

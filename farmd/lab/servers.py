@@ -42,7 +42,12 @@ _KEEPER = """
 mkdir -p /run/systemd/nspawn
 mount -t tmpfs tmpfs /run/systemd/nspawn
 mount -o loop,commit=300 disk.img root
-if [ -d files ]; then cp -a files/. root/; sync; rm -rf files; fi
+if [ -d files ]; then
+    cp -a files/. root/
+    if [ -s units ]; then systemctl --root=root unmask $(cat units); systemctl --root=root enable $(cat units); fi
+    sync --file-system root
+    rm -rf files
+fi
 status=133
 while [ $status = 133 ]; do
     status=0
@@ -70,7 +75,10 @@ ExecStart=mount -t bpf bpf /sys/fs/bpf
 _LOOP_DEVICES = "c /dev/loop-control 0600 - - - 10:237\n" + "".join(
     f"b /dev/loop{number} 0600 - - - 7:{number}\n" for number in range(128)
 )
+# All other settings of the kernel are this machine's, too.
+_OWN_SYSCTLS = "[Service]\nExecStart=\nExecStart=/lib/systemd/systemd-sysctl --prefix=/net\n"
 _UNITS = {
+    "etc/systemd/system/systemd-sysctl.service.d/lab.conf": _OWN_SYSCTLS,
     "etc/systemd/system/lab-bpffs.service": _BPFFS_UNIT,
     "etc/systemd/system/sysinit.target.d/lab.conf": "[Unit]\nWants=lab-bpffs.service\n",
     "etc/tmpfiles.d/lab-loop.conf": _LOOP_DEVICES,
@@ -83,16 +91,18 @@ _ENVIRONMENT = {"SYSTEMD_NSPAWN_API_VFS_WRITABLE": "yes", "SYSTEMD_NSPAWN_UNIFIE
 class Server:
     """One server: `home` is its folder on this machine, `namespace` its network.
 
+    `own_links` are the network cards that it configures itself: they are down and bare when it is switched on.
     Every method may raise KernelError when a tool fails, and FarmError when the server does not do what it should.
     """
 
-    def __init__(self, name: str, namespace: str, home: Path) -> None:
+    def __init__(self, name: str, namespace: str, home: Path, own_links: Sequence[str] = ()) -> None:
         self.name = name
         self.namespace = namespace
         self.home = home
+        self.own_links = own_links
 
-    def prepare(self, image: Path, files: dict[str, str]) -> None:
-        """Give it a new disk: a copy of `image`, with `files` by their path on the server."""
+    def prepare(self, image: Path, files: dict[str, str], units: Sequence[str] = ()) -> None:
+        """Give it a new disk: a copy of `image`, with `files` by their path on the server, and `units` enabled."""
         from farmd.lab import serverdisk
 
         (self.home / "root").mkdir(parents=True)
@@ -103,6 +113,9 @@ class Server:
             file = self.home / "files" / path
             file.parent.mkdir(parents=True, exist_ok=True)
             file.write_text(text)
+            if file.suffix == ".nmconnection":  # NetworkManager ignores a file that others can read.
+                file.chmod(0o600)
+        (self.home / "units").write_text(" ".join(units))
 
     # -- power ----------------------------------------------------------------------------------------------------
 
@@ -191,7 +204,8 @@ class Server:
         netns.nft(self.namespace, "flush ruleset\n")
         listed = netns.tool(["ip", "-n", self.namespace, "-brief", "link", "show", "type", "bridge"], subject=self.name)
         bridges = "".join(f"link delete {line.split()[0]}\n" for line in listed.splitlines())
-        netns.ip_batch(self.namespace, bridges + "address flush dev lo\nlink set lo down\nlink set lo up\n")
+        links = "".join(f"address flush dev {link}\nlink set {link} down\n" for link in self.own_links)
+        netns.ip_batch(self.namespace, bridges + links + "address flush dev lo\nlink set lo down\nlink set lo up\n")
         netns.in_namespace(self.namespace, conntrack.forget_all)
 
     def _running(self) -> int:

@@ -17,8 +17,9 @@ from farmd.lab.demo import summary
 from farmd.lab.load import parse
 from farmd.lab.observer import Asked, judge
 from farmd.lab.packets import Announcement, Flow, read_announcement, read_syn, syn_frame
-from farmd.lab.plan import FIRST_CLIENT_PORT, VIP, VIP6, VIRTUAL_MAC, LabPlan
+from farmd.lab.plan import FIRST_CLIENT_PORT, VIP, VIP6, VIRTUAL_MAC, LabPlan, NetworkManager
 from farmd.lab.probe import flows_of, owners, takeover
+from farmd.lab.serverdisk import sources_for
 from farmd.model.nodes import Role
 
 MAC1, MAC2 = bytes.fromhex("02fa00010001"), bytes.fromhex("02fa00010002")
@@ -184,3 +185,18 @@ def test_the_demos_table_says_what_did_not_hold() -> None:
     kept, broken = DemoPromise("a", kept=True, seen="x"), DemoPromise("b", kept=False, seen="y")
     assert "every promise held" in summary([kept], 1.0)
     assert "1 of 2 promises did not hold" in summary([kept, broken], 1.0)
+
+
+def test_releases_and_network_managers_are_given_out_in_turn() -> None:
+    plan = LabPlan(nodes=3, servers=True, debian=(12, 13), network_managers=(NetworkManager.IFUPDOWN,))
+
+    assert [plan.debian_of(host) for host in plan.members] == [12, 13, 12]
+    assert {plan.network_manager_of(host) for host in plan.members} == {NetworkManager.IFUPDOWN}
+    with pytest.raises(FarmError, match="no servers with Debian 11"):
+        LabPlan(servers=True, debian=(11,))
+
+
+def test_a_debian_13_machine_builds_debian_12_from_its_own_mirrors() -> None:
+    sources = "URIs: http://trixie.example/debian\nSuites: {0} {0}-updates\nSigned-By: /k/debian-archive-keyring.{1}\n"
+
+    assert sources_for(12, sources.format("trixie", "pgp")) == sources.format("bookworm", "gpg")
