@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import lzma
 import re
 import stat
 from collections.abc import Iterator, Sequence
@@ -17,8 +18,8 @@ def closure(modules: Path, wanted: Sequence[str]) -> list[Path]:
     `modules` is lib/modules/VERSION. Modules that are built into the kernel have no file; others must have one, else
     FileNotFoundError.
     """
-    files = {_name(path): path for path in modules.rglob("*.ko")}
-    builtin = {_name(Path(line)) for line in (modules / "modules.builtin").read_text().split()}
+    files = {module_name(path): path for pattern in ("*.ko", "*.ko.xz") for path in modules.rglob(pattern)}
+    builtin = {module_name(Path(line)) for line in (modules / "modules.builtin").read_text().split()}
     order: list[Path] = []
 
     def visit(name: str) -> None:
@@ -38,7 +39,7 @@ def closure(modules: Path, wanted: Sequence[str]) -> list[Path]:
 
 def depends(module: Path) -> list[str]:
     """The names of the modules that a module needs."""
-    found = _DEPENDS.search(module.read_bytes())
+    found = _DEPENDS.search(_content(module))
     return [name.replace("-", "_") for name in found[1].decode().split(",") if name] if found else []
 
 
@@ -46,7 +47,7 @@ def archive(init: Path, modules: Sequence[Path], command: str) -> bytes:
     """A cpio archive in the format "newc", as the kernel unpacks it."""
     entries: list[tuple[str, int, bytes]] = [("modules", stat.S_IFDIR | 0o755, b"")]
     entries += [
-        (f"modules/{number:03}-{module.name}", stat.S_IFREG | 0o644, module.read_bytes())
+        (f"modules/{number:03}-{module_name(module)}.ko", stat.S_IFREG | 0o644, _content(module))
         for number, module in enumerate(modules)
     ]
     entries.append(("command", stat.S_IFREG | 0o644, command.encode()))
@@ -54,8 +55,14 @@ def archive(init: Path, modules: Sequence[Path], command: str) -> bytes:
     return b"".join(_packed(entries))
 
 
-def _name(path: Path) -> str:
-    return path.stem.replace("-", "_")
+def module_name(path: Path) -> str:
+    """What the kernel calls the module in this file."""
+    return path.name.partition(".")[0].replace("-", "_")
+
+
+def _content(module: Path) -> bytes:
+    """Debian 13 compresses its modules."""
+    return lzma.decompress(module.read_bytes()) if module.suffix == ".xz" else module.read_bytes()
 
 
 def _packed(entries: Sequence[tuple[str, int, bytes]]) -> Iterator[bytes]:

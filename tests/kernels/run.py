@@ -2,7 +2,7 @@
 """Packet tests under another kernel: Debian's own, in QEMU, on this machine's files.
 
 `python -m tests.kernels.run` runs those in which kernels may differ, `--all` every one. The kernel is the one that
-Debian's package `linux-image-amd64` stands for (6.1 on Debian 12). It is unpacked, not installed.
+Debian's package `linux-image-amd64` stands for (6.1 on Debian 12, 6.12 on 13). It is unpacked, not installed.
 """
 
 from __future__ import annotations
@@ -101,8 +101,9 @@ def find_kernel(folder: Path = FOLDER) -> Kernel:
         part = folder / "part"
         shutil.rmtree(part, ignore_errors=True)
         part.mkdir()
-        unpack = "dpkg-deb --fsys-tarfile {} | tar --extract --directory {} --wildcards {}"
-        wanted = shlex.join(f"./{pattern}" for pattern in WANTED)
+        # Debian 13 has the modules below /usr.
+        unpack = "dpkg-deb --fsys-tarfile {} | tar --extract --directory {} --transform s,^./usr/,./, --wildcards {}"
+        wanted = shlex.join(f"*/{pattern}" for pattern in WANTED)
         _run(["bash", "-o", "pipefail", "-c", unpack.format(package.name, part.name, wanted)], folder)
         package.unlink()
         shutil.rmtree(unpacked, ignore_errors=True)

@@ -3,11 +3,12 @@
 
 from __future__ import annotations
 
+import lzma
 from pathlib import Path
 
 import pytest
 
-from tests.kernels.image import archive, closure, depends
+from tests.kernels.image import archive, closure, depends, module_name
 from tests.kernels.run import MODULES, find_kernel, run_in_guest
 
 
@@ -20,13 +21,24 @@ def test_how_a_command_ends_is_told() -> None:
 
 def test_modules_come_after_those_they_need() -> None:
     kernel = find_kernel()
-    order = [path.stem.replace("-", "_") for path in closure(kernel.modules, MODULES)]
+    order = [module_name(path) for path in closure(kernel.modules, MODULES)]
 
-    assert set(order) >= {"9p", "9pnet", "overlay", "veth", "virtio_pci"}
+    assert set(order) >= {"9p", "9pnet", "overlay", "veth"}
     for path in closure(kernel.modules, MODULES):
-        assert all(order.index(need) < order.index(path.stem.replace("-", "_")) for need in depends(path))
+        assert all(order.index(need) < order.index(module_name(path)) for need in depends(path))
     with pytest.raises(FileNotFoundError, match="has no module unheard_of"):
         closure(kernel.modules, ["unheard_of"])
+
+
+def test_compressed_modules_are_found_and_unpacked(tmp_path: Path) -> None:
+    (tmp_path / "modules.builtin").write_text("kernel/built-in.ko\n")
+    (tmp_path / "upper.ko.xz").write_bytes(lzma.compress(b"\0depends=lower-one,built_in\0"))
+    (tmp_path / "lower-one.ko.xz").write_bytes(lzma.compress(b"the lower one's code"))
+
+    order = closure(tmp_path, ["upper"])
+
+    assert [module_name(path) for path in order] == ["lower_one", "upper"]
+    assert b"\xfd7zXZ" not in archive(tmp_path / "modules.builtin", order, "true")
 
 
 def test_the_archive_is_aligned(tmp_path: Path) -> None:
