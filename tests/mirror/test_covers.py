@@ -228,10 +228,10 @@ def test_writes_below_the_unmounted_cover_of_a_stopped_mirror_are_not_discarded_
 
 SYSTEMD_HAS_JOBS = """
 import sys
-from farmd.config import mirrorfile
-from farmd.mirror.node import shutdown
+from farmd.config.mirror import reader
+from farmd.mirror.node.monitors import shutdown
 if "farmd.mirror.node" in sys.orig_argv:  # Only for the agent: farmd would start a wanted mirror again.
-    mirrorfile.WANTED = mirrorfile.FILE
+    reader.WANTED = reader.FILE
 shutdown._jobs = lambda: {jobs}
 """
 

@@ -247,14 +247,14 @@ def test_no_kill_leaves_some_directories_writable_and_others_not(who: str) -> No
 
 DIES_BETWEEN_TWO_MOUNTS = """
 import os, signal
-from farmd.mirror.datapath import kernelmounts
-bind = kernelmounts.bind
+from farmd.mirror.datapath import kernel_mounts
+bind = kernel_mounts.bind
 def last(source, directory):
     bind(source, directory)
     if "node.worker" in open("/proc/self/cmdline").read():  # The agent, whose parent is this test, mounts covers.
         os.kill(0, signal.SIGKILL)  # The agent's group. Process 1 of a namespace ignores its own signal.
         os._exit(9)
-kernelmounts.bind = last
+kernel_mounts.bind = last
 """
 
 

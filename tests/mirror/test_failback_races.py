@@ -24,8 +24,8 @@ pytestmark = pytest.mark.root
 
 HOOKS = """
 import errno, os, pathlib, subprocess, time
-from farmd.mirror.activitylog import inodepaths, journalfile
-from farmd.mirror.resync import contents, logresync, round
+from farmd.mirror.activitylog import inode_paths, journal_file
+from farmd.mirror.resync import contents, log_resync, round
 
 def hook(owner, name):
     original, script = getattr(owner, name), pathlib.Path(FOLDER, name)
@@ -44,10 +44,10 @@ for name in ("_send_names", "_send_linked", "_send_contents", "_send_path", "_se
 hook(contents.FileSender, "send_whole")
 hook(contents.FileSender, "send_differing")
 hook(contents.FileSender, "_send_range")
-hook(inodepaths.InodePaths, "last_seen_path")
-hook(logresync.LogResync, "_forget_sent")
-hook(logresync.LogResync, "_await_applied")
-hook(logresync.LogResync, "_freeze")
+hook(inode_paths.InodePaths, "last_seen_path")
+hook(log_resync.LogResync, "_forget_sent")
+hook(log_resync.LogResync, "_await_applied")
+hook(log_resync.LogResync, "_freeze")
 hook(os, "getxattr")
 hook(os, "stat")
 """
@@ -121,7 +121,7 @@ class HookedPair(LogPair):
 @pytest.fixture(name="pair")
 def _pair(tmp_path: Path) -> Iterator[HookedPair]:
     """Its first round is never frozen."""
-    pair = HookedPair(tmp_path, lines="logresync._FEW_EXTENTS = -1")
+    pair = HookedPair(tmp_path, lines="log_resync._FEW_EXTENTS = -1")
     with pair:
         yield pair
 
@@ -191,7 +191,7 @@ def test_a_changed_file_takes_the_name_of_another_with_as_many_names(pair: Hooke
 
 def test_a_name_that_waits_for_the_next_round_does_not_prove_the_log_wrong(tmp_path: Path) -> None:
     """In the frozen round the target's `a` still has the name `c`, because the names of the new `c` are not known."""
-    pair = HookedPair(tmp_path, lines="logresync.LogResync.has_little = lambda _: True")
+    pair = HookedPair(tmp_path, lines="log_resync.LogResync.has_little = lambda _: True")
     with pair:
         pair.linked("cba")
         pair.linked("pqr")
@@ -291,13 +291,13 @@ def test_large_files_beside_a_changed_name_are_not_compared(pair: HookedPair) ->
 # ---- the frozen round ----
 
 LITTLE_WHILE_FROZEN = """
-def paced(self, size, original=logresync.LogResync._paced):
+def paced(self, size, original=log_resync.LogResync._paced):
     if self._frozen_at is not None and size > 65536:
         raise ValueError("much is sent while changes are frozen")
     original(self, size)
 
-logresync.LogResync._paced = paced
-logresync._QUICK_S = 60
+log_resync.LogResync._paced = paced
+log_resync._QUICK_S = 60
 """
 
 
@@ -322,7 +322,7 @@ def test_what_was_moved_is_not_sent_while_changes_are_frozen(tmp_path: Path, wha
 
 
 def test_a_frozen_round_without_contents_ends_in_time(tmp_path: Path) -> None:
-    pair = HookedPair(tmp_path, freeze_s=3.0, lines="logresync.LogResync.has_little = lambda _: True")
+    pair = HookedPair(tmp_path, freeze_s=3.0, lines="log_resync.LogResync.has_little = lambda _: True")
     with pair:
         (pair.mount / "folder").mkdir()
         pair.before("_send_path", "time.sleep(3.1)")
@@ -373,14 +373,14 @@ def test_a_file_takes_the_place_of_a_folder_that_is_being_compared(pair: HookedP
 def test_a_folder_whose_path_cannot_be_found_ends_only_the_resync(pair: HookedPair) -> None:
     """That happens if it is moved just then."""
     pair.linked("ab")
-    pair.before("last_seen_path", "raise inodepaths.Unfindable('it is being moved')")
+    pair.before("last_seen_path", "raise inode_paths.Unfindable('it is being moved')")
     with pytest.raises(AssertionError, match="farmd will compare everything"):
         pair.fail_back()
 
 
 def test_a_journal_that_cannot_be_written_is_named(tmp_path: Path) -> None:
-    lines = "logresync._FEW_EXTENTS = logresync._SYNC_BYTES = -1\n"
-    lines += "logresync.LogKeeper.await_tally = lambda *_: None"
+    lines = "log_resync._FEW_EXTENTS = log_resync._SYNC_BYTES = -1\n"
+    lines += "log_resync.LogKeeper.await_tally = lambda *_: None"
     pair = HookedPair(tmp_path, lines=lines)
     with pair:
         pair.linked("a")

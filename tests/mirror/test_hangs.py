@@ -118,8 +118,8 @@ def test_a_primary_tells_that_its_data_disk_hangs_and_that_it_answers_again() ->
 
 
 SOON = """
-from farmd.mirror.node import hangingdisk
-hangingdisk.HANDOVER_PEER_TIMEOUTS = 4
+from farmd.mirror.node.monitors import hanging_disk
+hanging_disk.HANDOVER_PEER_TIMEOUTS = 4
 """
 
 
@@ -295,7 +295,7 @@ def test_nested_folders_are_walked_and_removed(tmp_path: Path) -> None:
 
 SLOW_SNAPSHOT = """
 import time
-from farmd.mirror.node import snapshot
+from farmd.mirror.node.local import snapshot
 
 def share_tree(*places, share=snapshot.share_tree):
     time.sleep(3 * snapshot._WAIT_S)

@@ -283,18 +283,18 @@ def test_what_it_may_do_it_does(target: Target) -> None:
 UNCHECKED = """
 import errno, json, os, socket, sys
 from farmd.mirror.datapath import beneath
-from farmd.mirror.resync import logtarget
+from farmd.mirror.resync import log_target
 from farmd.mirror.datapath.confine import confine
 from farmd.mirror.resync.frames import FrameSocket
 
 root, receiver_folder, caged = int(sys.argv[1]), int(sys.argv[2]), sys.argv[4] == "caged"
-logtarget.path_from = lambda text, *, root=False: bytes.fromhex(text)
+log_target.path_from = lambda text, *, root=False: bytes.fromhex(text)
 beneath.open_below = lambda at, path, flags: os.open(path or b".", flags, dir_fd=at)
 if caged:
     confine(root, receiver_folder)
 told = {}
 for path in json.loads(sys.argv[3]):
-    target = logtarget.LogResyncTarget(root, FrameSocket(socket.socketpair()[0]), lambda: None)
+    target = log_target.LogResyncTarget(root, FrameSocket(socket.socketpair()[0]), lambda: None)
     try:
         target._write_inline({"p": path.encode().hex(), "n": 1, "a": json.loads(sys.argv[5])}, b"taken")
         told[path] = "done"

@@ -98,7 +98,7 @@ def test_a_primary_knows_until_farmd_there_says_so_that_the_old_application_may_
 
 def test_a_forced_swap_does_not_wait_for_somebodys_shell(tmp_path: Path) -> None:
     """So a module's clients do not, either: its application has ended by then."""
-    lines = f"from farmd.mirror.node import primary\nprimary.IDLE_WAIT_S = {FAR_S}\n"
+    lines = f"from farmd.mirror.node.replication import primary\nprimary.IDLE_WAIT_S = {FAR_S}\n"
     with mutated(tmp_path, lines), TwoNodes("mts") as nodes:
         one, two = nodes.nodes
         begin(nodes)
@@ -121,7 +121,7 @@ def test_a_stop_answers_a_promotion_that_waits_for_the_arbiter() -> None:
 
 @pytest.mark.parametrize(("verb", "code"), [("demote", 8), ("swap", 8), ("stop", 0)])
 def test_a_stop_answers_an_order_to_resign_that_waits_for_programs(tmp_path: Path, verb: str, code: int) -> None:
-    lines = f"from farmd.mirror.node import primary\nprimary.FORCED_IDLE_WAIT_S = {FAR_S}\n"
+    lines = f"from farmd.mirror.node.replication import primary\nprimary.FORCED_IDLE_WAIT_S = {FAR_S}\n"
     with mutated(tmp_path, lines), TwoNodes("msr") as nodes, ThreadPoolExecutor() as people:
         one, two = nodes.nodes
         begin(nodes)

@@ -305,7 +305,7 @@ def test_without_settling_what_is_on_its_way_is_called_different(tmp_path: Path,
 BELIEVES_TIMES = """
 from farmd.mirror.resync.checksum import Reads
 from farmd.mirror.resync import checksum_pass as bulk
-from farmd.mirror.node import comparisons
+from farmd.mirror.node.replication import comparisons
 class Quick:
     QUICK = CONTENTS = Reads.QUICK
 comparisons.Reads = Quick

@@ -4,7 +4,7 @@
 **Shipped code that runs here**, on event loops in virtual time (`process`):
 
 - the membership protocol with its views and leases, in `tests.sim.world`;
-- farmd: the module's keeper, machine, rules and checks, the takeover machine with `mirrormodule` and `copyseen`, the
+- farmd: the module's keeper, machine, rules and checks, the takeover machine with `modules.pair` and `copyseen`, the
   shares, the keeper of the third vote, and what starts and watches the mirror's agent;
 - the mirror's core and activity log, in `tests.sim.mirror`;
 - the agent's answers to farmd, and its questions to the arbiter;

@@ -354,9 +354,9 @@ def test_join_says_that_the_two_servers_would_stop_together(
 ) -> None:
     for name in ("token.JoinToken", "founding", "caller", "echo", "frames"):
         monkeypatch.setattr(f"farmd.joining.{name}", MagicMock(), raising=False)
-    for name in ("revisions.revision.Revision", "revisions.archive.RevisionArchive", "config.farmfile.load"):
+    for name in ("revisions.revision.Revision", "revisions.archive.RevisionArchive", "config.farm.reader.load"):
         monkeypatch.setattr(f"farmd.{name}", MagicMock())
-    for name in ("doctor.examine.bare", "cli.cluster._stop_web", "cli.cluster.start_units"):
+    for name in ("doctor.examine.bare", "cli.cluster.init._stop_web", "cli.cluster.init.start_units"):
         monkeypatch.setattr(f"farmd.{name}", list)
     monkeypatch.setattr(cluster, "_is_member_already", lambda *_: False)
     monkeypatch.setattr("farmd.joining.founding.address_beside", lambda _: "192.0.2.12")

@@ -166,8 +166,10 @@ def test_a_second_change_of_voters_waits_for_the_copy_that_the_first_one_lacks(
         assert await _daemon_part(folder, unreachable).before_roll(*first)
         assert await _daemon_part(folder, unreachable).before_roll(*first), "the roll's write may have failed"
         assert not await _daemon_part(folder, unreachable).before_roll(*second)
+        monkeypatch.setattr(registers, "_COPY_S", 60)  # This copy must succeed, however busy the machine is.
         async with _running(folder, *ALL) as places:
             await _daemon_part(folder, places)._catch_up()
+        monkeypatch.setattr(registers, "_COPY_S", 0.3)
         assert await _daemon_part(folder, unreachable).before_roll(*second)
 
     asyncio.run(life())

@@ -69,7 +69,7 @@ def test_the_socket_of_a_dead_daemon_is_replaced(tmp_path: Path) -> None:
 _GOES_OVER = """
 import asyncio, os, sys
 from pathlib import Path
-from farmd.base import httpd
+from farmd.base.net import httpd
 async def serve(word):
     async def app(scope, receive, send):
         await send({"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"3")]})
@@ -102,6 +102,7 @@ def test_who_calls_while_farmd_starts_anew_waits_and_is_answered(tmp_path: Path)
     command = [sys.executable, "-c", _GOES_OVER, str(path)]
     with subprocess.Popen(command, stdin=subprocess.PIPE, env=clean_environment()) as daemon:
         while not path.exists():
+            assert daemon.poll() is None
             time.sleep(0.01)
         with ask() as first:
             assert answer(first).endswith(b"old")
