@@ -1,42 +1,50 @@
 # SPDX-License-Identifier: Apache-2.0
 # Everything a person types. Each target does its own set-up and may be run again at any time.
 
-# Debian's own interpreter by default: wheels and C modules are then built for what servers run.
+# The system's own interpreter by default: wheels and C modules are then built for what servers run.
 PYTHON ?= /usr/bin/python3
 BIN := .venv/bin
 C_FILES := $(wildcard ebpf/*.[ch] cext/*.[ch] cext/*/*.[ch] bench/*.[ch] tests/*/*.[ch] tests/native/shim/*/*.h)
+# Tests start farmd thousands of times. Without bytecode on disk, each start compiles it.
+unexport PYTHONDONTWRITEBYTECODE
 
-# $(call pytest,OPTIONS OF THE FIRST RUN,PATHS). Real farms miss their time on a machine that is busy: what failed is run
-# again, alone, at most twice, and counts if it fails each time. A broken promise (tests/promises.py) counts at once.
-again = { status=$$?; [ $$status = 1 ] || exit $$status; $(BIN)/pytest --last-failed --last-failed-no-failures none $(1); }
-pytest = $(BIN)/pytest $(1) $(2) || $(call again,$(2)) || $(call again,$(2))
+# `make test` first runs what no busy machine can fail, then real farms and mirrors.
+FAST := tests/unit tests/released tests/sim tests/packet tests/native tests/checksum tests/metrics/test_promtool.py
+REAL := tests/servers/test_mirror_starts.py tests/lab/test_serving.py tests/lab/test_faults.py
 MIRROR := tests/sim/mirror tests/checksum tests/mirror
+# Every file stays in one worker, so that its tests may share a farm.
+TWO_AT_ONCE := -n 2 --dist loadfile --no-loadscope-reorder
 
-.PHONY: demo test check setup clean help fuzz kernels mirror servers deb lock console diagrams
+.PHONY: help demo test test-long check setup clean fuzz kernels mirror servers vms deb packages lock console docs
 
 help:
-	@echo "make demo    three nodes, one virtual IP, on this machine: a drain, a pulled cable, a dead application (as root)"
-	@echo "make test    all checks and all tests (as root)"
-	@echo "make check   style and types only"
-	@echo "make fuzz    the filter against its oracle, 10 million packets, and ten minutes of libFuzzer"
-	@echo "make kernels the packet tests that matter under Debian's own kernel, in QEMU (as root, ten minutes)"
-	@echo "make mirror  all tests of the mirror: real processes, four databases, faults, kills (as root, two hours)"
-	@echo "make console all pages in a real browser, with axe-core (as root)"
-	@echo "make servers whole Debian servers with systemd on this machine: package, reboots, power cuts (as root)"
-	@echo "make deb     the package for Debian 12, in dist/"
-	@echo "make diagrams the state diagrams in docs/, from the tables in the code"
-	@echo "make setup   packages, .venv, C and BPF; the others call it"
-	@echo "make clean   remove what was built, .venv included"
+	@echo "make demo      three nodes, one virtual IP, on this machine: a drain, a pulled cable, a dead application (as root)"
+	@echo "make test      style, types and the quick tests (as root, ten minutes)"
+	@echo "make check     style and types only"
+	@echo "make test-long all tests that need no QEMU (as root, hours); these three are parts of it:"
+	@echo "make mirror    the mirror: real processes, four databases, faults, kills"
+	@echo "make servers   whole Debian servers with systemd on this machine: packages, reboots, power cuts"
+	@echo "make console   all pages in a real browser, with axe-core"
+	@echo "make fuzz      the filter against its oracle, 10 million packets, and ten minutes of libFuzzer"
+	@echo "make kernels   the packet tests under Debian's own kernel, in QEMU (as root, ten minutes)"
+	@echo "make vms       two virtual machines in QEMU: package, init, join, a power cut under PostgreSQL (as root)"
+	@echo "make deb       the .deb for this machine's architecture, in dist/"
+	@echo "make packages  .deb and .rpm for x86-64 and arm64, in dist/"
+	@echo "make docs      the generated pages and diagrams in docs/, and the manual as a site in .build/manual"
+	@echo "make setup     packages, .venv, C and BPF; the others call it"
+	@echo "make clean     remove what was built, .venv included"
 
 demo: setup
 	@$(BIN)/farmctl demo
 
-# Every file stays in one worker, so that its tests may share a farm.
-# One test installs the package on whole servers.
 test: check
+	@$(BIN)/pytest -q $(TWO_AT_ONCE) -m "not long and not real_time" $(FAST)
 	@packaging/build
 	@$(BIN)/python -m farmd.lab.serverdisk
-	@$(call pytest,-n 3 --dist loadfile --no-loadscope-reorder)
+	@$(BIN)/pytest -q $(TWO_AT_ONCE) -m "not long" $(REAL)
+
+test-long: check mirror console servers
+	@$(BIN)/pytest --ignore tests/sim/mirror tests/unit tests/released tests/sim tests/packet tests/native tests/metrics tests/lab
 
 fuzz: setup
 	@$(BIN)/python -m tests.native.mutants
@@ -47,31 +55,35 @@ kernels: setup
 	@$(BIN)/python -m tests.kernels.run
 
 mirror: export FARMD_CHECKSUM_LONG = 1
-# One seed for all three runs: with a new seed, a test that has found a defect would pass when it is run again.
 mirror: export FARMD_MIRROR_SEED := $(or $(FARMD_MIRROR_SEED),$(shell shuf -i 1000-4294967295 -n 1))
 mirror: setup
 	@echo "To repeat this run: FARMD_MIRROR_SEED=$$FARMD_MIRROR_SEED make mirror"
 	@PYTHON="$(PYTHON)" .ci/setup databases
-	@$(call pytest,,$(MIRROR))
+	@$(BIN)/pytest $(MIRROR)
 
 console: setup
 	@$(BIN)/pytest tests/browser
 
 deb: setup
-	@PYTHON="$(PYTHON)" .ci/setup package
 	@packaging/build
 
-diagrams: setup
+docs: setup
 	@$(BIN)/python -m tests.diagrams
+	@$(BIN)/python -m bench.figures
+	@$(BIN)/python packaging/manual.py --reference --check --site .build/manual
 
 lock: setup
 	@$(BIN)/python packaging/lock.py
 
 servers: deb
+	@PYTHON="$(PYTHON)" .ci/setup package
 	@PYTHON="$(PYTHON)" .ci/setup databases
 	@packaging/previous
 	@$(BIN)/python -m farmd.lab.serverdisk
 	@$(BIN)/pytest tests/servers
+
+vms: deb
+	@$(BIN)/pytest -x -s tests/vms
 
 check: setup
 	@$(BIN)/ruff check

@@ -12,35 +12,20 @@ import struct
 from functools import cache
 
 import pytest
-from hypothesis import settings
-
-from tests.promises import EXIT_BROKEN_PROMISE, BrokenPromise
+from hypothesis import HealthCheck, settings
 
 # A machine that does something else meanwhile may take any time for an example.
-settings.register_profile("farmd", deadline=None)
+settings.register_profile("farmd", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("farmd")
 
 _BPF_MAP_CREATE = 0
 _BPF_MAP_TYPE_ARRAY = 2
 _BPF_SYSCALL = {"x86_64": 321, "aarch64": 280}
-_broken_promises: list[str] = []
 
 
 def pytest_sessionstart() -> None:
     """Ctrl-C ends what tests start, also where they run in the background of a shell, which ignores it."""
     signal.signal(signal.SIGINT, signal.default_int_handler)
-
-
-def pytest_runtest_logreport(report: pytest.TestReport) -> None:
-    """Notes a broken promise. Only its text comes from a worker, not the exception."""
-    if report.failed and f"{BrokenPromise.__module__}.{BrokenPromise.__name__}: " in report.longreprtext:
-        _broken_promises.append(report.nodeid)
-
-
-def pytest_sessionfinish(session: pytest.Session) -> None:
-    """After a broken promise the status tells `make` to run nothing again."""
-    if _broken_promises:
-        session.exitstatus = EXIT_BROKEN_PROMISE
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:

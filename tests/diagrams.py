@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Draws the state diagrams in `docs/` from the tables in the code: `make diagrams`.
+"""Draws the state diagrams in `docs/` from the tables in the code: `make docs`.
 
-A Mermaid block names its table in a comment, `%% make diagrams: MODULE TABLE`. All below that line is written anew.
+A Mermaid block names its table in a comment, `%% make docs: MODULE TABLE`. All below that line is written anew.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from farmd.model.transitions import ANY, BEGIN
 from farmd.modules.machine import ModuleState, Transition
 
 PAGES = sorted((Path(__file__).parents[1] / "docs").rglob("*.md"))
-BLOCK = re.compile(r"(```mermaid\nstateDiagram-v2\n    %% make diagrams: (\S+) (\w+)\n)[^`]*")
+BLOCK = re.compile(r"(```mermaid\nstateDiagram-v2\n    %% make docs: (\S+) (\w+)\n)[^`]*")
 
 
 def redrawn(page: str) -> str:

@@ -1,12 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Failures that no busy machine excuses. `make test` and `make mirror` run nothing again after one of these."""
+"""Failures that no busy machine excuses. Campaigns count them apart from missed deadlines."""
 
 from __future__ import annotations
 
 from farmd.lab.observer import Observation
-
-EXIT_BROKEN_PROMISE = 9
-"""pytest's status then. Its own end at 5."""
 
 
 class BrokenPromise(AssertionError):

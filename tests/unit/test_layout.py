@@ -32,6 +32,7 @@ _BELOW_MODULES = _RUNTIME | {"daemon.changes", "daemon.network", "daemon.mirrors
 
 MAY_IMPORT: dict[str, set[str]] = {
     "model": set(),
+    "model.errors": {"base"},  # The first release had the errors here.
     "base": {"model"},
     "findings": {"model", "base"},
     "config": {"model", "base", "findings"},
@@ -57,7 +58,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "joining": COMMON | {"client", "host", "revisions"},
     "install": COMMON | {"host"},
     "operations": COMMON | {"client", "revisions"},
-    "console": COMMON | {"client", "joining"},
+    "console": COMMON | {"client", "install", "joining"},
     "web": COMMON | {"client", "joining", "revisions", "console"},
     "daemon.policy": _DAEMON,
     "daemon.runtime": _RUNTIME,
@@ -396,7 +397,7 @@ def test_each_state_diagram_is_drawn_from_a_table_as_that_is_now() -> None:
     by_hand = [name for name, text in pages.items() if text.count("stateDiagram") != len(diagrams.BLOCK.findall(text))]
 
     assert by_hand == []
-    assert [name for name, text in pages.items() if diagrams.redrawn(text) != text] == [], "run `make diagrams`"
+    assert [name for name, text in pages.items() if diagrams.redrawn(text) != text] == [], "run `make docs`"
 
 
 def test_each_table_of_transitions_is_drawn() -> None:
