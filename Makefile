@@ -29,7 +29,7 @@ help:
 	@echo "make kernels   the packet tests under Debian's own kernel, in QEMU (as root, ten minutes)"
 	@echo "make vms       two virtual machines in QEMU: package, init, join, a power cut under PostgreSQL (as root)"
 	@echo "make deb       the .deb for this machine's architecture, in dist/"
-	@echo "make packages  .deb and .rpm for x86-64 and arm64, in dist/"
+	@echo "make packages  .deb and .rpm for x86-64 and arm64, in dist/release/"
 	@echo "make docs      the generated pages and diagrams in docs/, and the manual as a site in .build/manual"
 	@echo "make setup     packages, .venv, C and BPF; the others call it"
 	@echo "make clean     remove what was built, .venv included"
@@ -66,6 +66,10 @@ console: setup
 
 deb: setup
 	@packaging/build
+
+packages: setup
+	@PYTHON="$(PYTHON)" .ci/setup package
+	@packaging/build --all
 
 docs: setup
 	@$(BIN)/python -m tests.diagrams
