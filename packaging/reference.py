@@ -25,6 +25,8 @@ from farmd.config.mirror import schema as mirror_schema
 from farmd.config.mirror.reader import Directory, MirrorConfig
 from farmd.config.module import schema as module_schema
 from farmd.filter.reasons import Reason
+from farmd.findings.catalogue import kinds_by_code
+from farmd.findings.template import outline
 from farmd.metrics.catalogue import CATALOGUE
 from farmd.model import buckets, nodes, rules
 from farmd.modules.catalogue import entries
@@ -50,6 +52,7 @@ def pages() -> dict[str, str]:
     blocks = {f"{name.replace('.', '-')}.md": _keys(name) for name in _SHAPES} | {
         "commands.md": _commands(),
         "templates.md": _templates(),
+        "findings.md": _findings(),
         "metrics.md": _metrics(),
         "alerts.md": _alerts(),
         "api.md": _api(),
@@ -219,8 +222,29 @@ def _codes(words: Iterable[str]) -> str:
     return ", ".join(f"`{word}`" for word in words)
 
 
+def _findings() -> Iterator[str]:
+    yield "# Findings"
+    yield (
+        "Every problem and refusal has a code that never changes its meaning. `farmctl help CODE` shows its runbook. "
+        "An `error` makes the cluster unhealthy, a `warning` does not, and a `refusal` ends a command. Capitals stand "
+        "for names and values, and brackets for words that may be left out. farmd may word a finding differently "
+        "where the situation calls for it."
+    )
+    rows = (
+        (
+            f"`{code}`",
+            kind.severity,
+            _prose(outline(f"{kind.about}: {kind.text}" if kind.about else kind.text)),
+            _prose(outline(kind.remedy)),
+            _runbook(kind.runbook) if kind.runbook else "",
+        )
+        for code, (kind, *_) in kinds_by_code().items()
+    )
+    yield _table(("Code", "Severity", "Message", "Next step", "Runbook"), rows)
+
+
 def _runbook(stem: str) -> str:
-    (path,) = (ROOT / "docs").glob(f"*/{stem}.md")
+    (path,) = (ROOT / "docs").glob(f"[!d]*/{stem}.md")  # Not docs/design.
     title = path.read_text().partition("\n")[0].removeprefix("# ")
     return f"[{title}](../{path.parent.name}/{path.name})"
 
