@@ -5,11 +5,16 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
+from copy import copy
 from importlib import import_module
+from typing import Any
 
 import typer
+from typer.core import TyperGroup
+from typer.models import CommandInfo
 
 from farmd import __version__
+from farmd.cli.command_table import ADDED, EXAMPLES, OLD_NAMES, TASKS
 from farmd.cli.errors import ExitCode, exit_code_table, paragraph
 from farmd.cli.options import ColourOption, JsonOption, NodeOption, SocketOption, TimeoutOption, add_verb
 from farmd.cli.output import note, say
@@ -20,23 +25,6 @@ from farmd.cli.session import Session
 _UsageError: type[Exception] = typer.BadParameter.__bases__[0]
 
 _EPILOG = f"""\b
-Words:
-  cluster        the servers that share one configuration
-  node, member   a server of the cluster
-  farm           the nodes that run now, and share the clients
-  VIP            a virtual IP address: clients connect to it, and the nodes share it
-  rule, group    a rule names ports of a VIP; the rules of a group share the nodes' weights
-  filter         farmd's program in the kernel: it accepts the packets of this node's clients
-  engine         farmd's process that talks to the other nodes and steers the filter
-  bucket         a part of a group's clients; exactly one node owns each bucket
-  voter          a node that counts for a majority; a witness votes and serves no clients
-  lease          a node's right to accept clients; it ends soon unless it is renewed
-  view           what the nodes have agreed on: the members, and the owner of each bucket
-  module         an application that farmd starts, watches and restarts
-  mirror         directories that the primary node replicates to its peer, the secondary node
-  resync         the primary sends the secondary the data that the secondary lacks
-
-\b
 Exit codes:
 {exit_code_table()}
 
@@ -45,40 +33,30 @@ Completion of commands and node names:
   eval "$(_FARMCTL_COMPLETE=source_bash farmctl)"    (or source_zsh, source_fish)
 """
 
-_FAMILIES = {
-    "cluster.init": ("init", "invite", "join"),
-    "cluster.configuration": ("apply", "diff", "history", "rollback", "confirm"),
-    "cluster.members": ("remove", "replace", "rekey", "third-vote"),
-    "cluster.upgrade": ("upgrade",),
-    "cluster.install": ("install", "uninstall"),
-    "cluster.backup": ("backup", "restore"),
-    "report.status": ("status",),
-    "module.commands": ("module",),
-    "module.drill": ("drill",),
-    "cluster.drain": ("drain", "ready", "leave", "reload"),
-    "cluster.weight": ("weight",),
-    "report.explain": ("explain",),
-    "report.trace": ("trace",),
-    "report.doctor": ("doctor",),
-    "report.story": ("story",),
-    "report.events": ("events",),
-    "report.counters": ("counters",),
-    "report.support": ("support",),
-    "files": ("check-config", "keygen"),
-    "lab": ("lab",),
-    "mirror.commands": ("mirror",),
-    "cluster.user": ("user",),
-    "cluster.certificate": ("certificate",),
-    "demo": ("demo",),
-}
-"""Modules of this folder and their verbs, in the order of the help. Each verb is a function, or a family of verbs."""
+_OPTIONS = """Options: --node NODE|all, --json, --timeout SECONDS, --socket PATH, --no-color
+`farmctl help COMMAND` has an example; `farmctl help topics` lists the manual."""
+
+
+class _Overview(TyperGroup):
+    """farmctl itself. Its help fits a screen of 80 by 24 characters."""
+
+    def get_help(self, ctx: Any) -> str:
+        formatter = ctx.make_formatter()
+        (first, everyday), *others = TASKS.items()
+        self.format_usage(ctx, formatter)
+        with formatter.section(first):
+            formatter.write_dl([(name, self.commands[name].get_short_help_str(formatter.width)) for name in everyday])
+        formatter.write_paragraph()
+        formatter.write_dl([(f"{task}:", ", ".join(names)) for task, names in others])
+        return f"{formatter.getvalue()}\n{_OPTIONS}"
 
 
 def build(arguments: Sequence[str] = ()) -> typer.Typer:
     """Build the Typer app. To save time, import only the verbs' files that `arguments` need; without a verb, all."""
     app = typer.Typer(
         name="farmctl",
-        help="Look at a farm and steer it, from any of its nodes.",
+        cls=_Overview,
+        help="Watch and manage a cluster, from any of its nodes.",
         epilog=_EPILOG,
         # Only while the shell asks for completions. At other times this would just add two options to the help.
         add_completion="_FARMCTL_COMPLETE" in os.environ,
@@ -87,15 +65,62 @@ def build(arguments: Sequence[str] = ()) -> typer.Typer:
         context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
     )
     app.callback(invoke_without_command=True)(farmctl)
-    for place in [name for name, verbs in _FAMILIES.items() if not set(verbs).isdisjoint(arguments)] or _FAMILIES:
-        module = import_module(f"farmd.cli.{place}")
-        for name in _FAMILIES[place]:
-            verb = getattr(module, name.replace("-", "_"))
-            if isinstance(verb, typer.Typer):
-                app.add_typer(verb, name=name)
-            else:
-                add_verb(app, verb)
+    known = {name: (task, place) for task, places in TASKS.items() for name, place in places.items()}
+    command = _command_in(arguments)
+    command = OLD_NAMES.get(command, command)
+    for name in [command] if command in known and command != "help" else known:
+        task, place = known[name]
+        verb = getattr(import_module(f"farmd.cli.{place}"), name.replace("-", "_"))
+        if isinstance(verb, typer.Typer):
+            app.add_typer(_family(verb, name), name=name, rich_help_panel=task)
+        else:
+            add_verb(app, verb)
+            app.registered_commands[-1].rich_help_panel = task
+    app.registered_commands = _as_listed(app.registered_commands, "")
     return app
+
+
+def _command_in(arguments: Sequence[str]) -> str:
+    """The first word that is no global option; "" if the help of farmctl itself comes first."""
+    words = iter(arguments)
+    for word in words:
+        if word in ("--socket", "--node", "--timeout"):
+            next(words, "")
+        elif word in ("-h", "--help"):
+            break
+        elif not word.startswith("-"):
+            return word
+    return ""
+
+
+def _family(defined: typer.Typer, name: str) -> typer.Typer:
+    """A copy of a family, with the commands that the table adds to it and the names that it gives them."""
+    family = copy(defined)
+    family.registered_commands = []
+    for path, place in ADDED.items():
+        if path.startswith(f"{name} "):
+            module, _, function = place.partition(":")
+            add_verb(family, getattr(import_module(f"farmd.cli.{module}"), function))
+    family.registered_commands = _as_listed([*family.registered_commands, *defined.registered_commands], f"{name} ")
+    return family
+
+
+def _as_listed(defined: Sequence[CommandInfo], family: str) -> list[CommandInfo]:
+    """The commands with their examples, and unlisted under their old names. Code defines either name, or both."""
+    commands = {f"{family}{one.name}": one for one in defined}
+    for old, new in OLD_NAMES.items():
+        one = commands.get(old) or commands.get(new)
+        if one is not None and all(name.rpartition(" ")[0] == family.strip() for name in (old, new)):
+            commands = {**commands, old: one, new: commands.get(new, one)}
+    listed = []
+    for path, one in commands.items():
+        listed.append(command := copy(one))
+        command.name = path.removeprefix(family)
+        if path in OLD_NAMES:
+            command.hidden, command.epilog = True, f"The usual name for this is `farmctl {OLD_NAMES[path]}`."
+        elif path in EXAMPLES:
+            command.epilog = command.epilog or f"\b\nExample:\n  farmctl {path} {EXAMPLES[path]}".rstrip()
+    return listed
 
 
 def _show_version(wanted: bool) -> None:
@@ -113,7 +138,7 @@ def farmctl(
     timeout: TimeoutOption = None,
     version: bool = typer.Option(False, "--version", callback=_show_version, is_eager=True, help="Show the version"),
 ) -> None:
-    """Look at a farm and steer it, from any of its nodes."""
+    """Watch and manage a cluster, from any of its nodes."""
     ctx.obj = Session.from_environment().override(socket, node, json_output, no_color, timeout)
     if ctx.invoked_subcommand is None:
         say(ctx.get_help())

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl`'s entry point: runs the order and turns what it raises into a sentence and an exit code."""
+"""`farmctl`'s entry point: runs the command and turns what it raises into a sentence and an exit code."""
 
 from __future__ import annotations
 
@@ -21,18 +21,19 @@ from farmd.cli.session import ALL, Session, on_all
 _EVERYDAY = {
     "status": ("report.status", "status"),
     "module list": ("report.status", "list_modules"),
+    "module status": ("report.status", "list_modules"),
     "story": ("report.story", "story"),
     "events": ("report.events", "events"),
 }
-"""Orders that people and their scripts give all day, each with the file in this folder and the function that run it."""
+"""Commands that people and their scripts run all day, each with its module in this package and its function."""
 
 
 def run(arguments: Sequence[str]) -> int:
     """Run farmctl with `arguments` (without the program's name) and return its exit code."""
     try:
         code: int = ExitCode.OK
-        if order := everyday(arguments):
-            order()
+        if command := everyday(arguments):
+            command()
         else:
             from farmd.cli.command_line import carry_out
 
@@ -52,9 +53,9 @@ def run(arguments: Sequence[str]) -> int:
 
 
 def everyday(arguments: Sequence[str]) -> Callable[[], None] | None:
-    """The order in `arguments`, if it is an everyday one with global options and switches only.
+    """The command in `arguments`, if it is an everyday one with global options and switches only.
 
-    Running such an order takes less time than importing Typer. None: Typer must parse `arguments`.
+    Running such a command takes less time than importing Typer. None: Typer must parse `arguments`.
     """
     session = Session.from_environment()
     words: list[str] = []
@@ -81,8 +82,8 @@ def everyday(arguments: Sequence[str]) -> Callable[[], None] | None:
     names = function.__code__.co_varnames[: function.__code__.co_argcount][-len(defaults) :]
     if not switches <= {name for name, default in zip(names, defaults, strict=False) if default is False}:
         return None
-    order = partial(function, **dict.fromkeys(switches, True))
-    return partial(on_all, session, order) if session.node == ALL else partial(order, session)
+    command = partial(function, **dict.fromkeys(switches, True))
+    return partial(on_all, session, command) if session.node == ALL else partial(command, session)
 
 
 def main() -> NoReturn:

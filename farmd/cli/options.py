@@ -15,6 +15,7 @@ import typer
 from farmd.base.errors import BadRequest
 from farmd.cli.output import note, say
 from farmd.cli.session import ALL, VERBS, Session, on_all
+from farmd.cli.waiting import Waiting
 
 _COMPLETION_TIMEOUT_S = 0.2
 
@@ -25,7 +26,7 @@ SocketOption = Annotated[
 ]
 NodeOption = Annotated[
     str | None,
-    typer.Option("--node", metavar="NODE|all", help="Ask or order this node, or all nodes  [default: this server]"),
+    typer.Option("--node", metavar="NODE|all", help="Run it on this node, or on all nodes  [default: this node]"),
 ]
 _HiddenNode = Annotated[str | None, typer.Option("--node", hidden=True)]
 JsonOption = Annotated[bool, typer.Option("--json", help="Write JSON; a stream has one object a line")]
@@ -38,11 +39,11 @@ AcceptOption = Annotated[
     str,
     typer.Option(
         "--accept",
-        help="first: begin with this node's files; stale: lose what only the other copy has; inconsistent: use a "
-        "half-synced copy",
+        help="first: begin with this node's files; stale: lose what only the other replica has; inconsistent: use "
+        "a replica whose resync did not finish",
     ),
 ]
-EmptyOption = Annotated[bool, typer.Option("--force", help="Let an empty copy replace the peer's files")]
+EmptyOption = Annotated[bool, typer.Option("--force", help="Let an empty replica replace the peer's files")]
 YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation")]
 
 
@@ -54,27 +55,36 @@ def add_verb(app: typer.Typer, function: Callable[..., None]) -> None:
     """
     own = list(inspect.signature(function, locals={"typer": typer}, eval_str=True).parameters.values())[1:]
     taken = {parameter.name for parameter in own}
+    if waiting := Waiting.of(own):
+        own = [waiting.offered(parameter) for parameter in own]
     added = [parameter for parameter in _COMMON if parameter.name not in taken]
     settings = {"name": function.__name__.replace("_", "-"), **VERBS[function]}
-    any_node = settings.pop("any_node")
+    any_node, one_node = settings.pop("any_node"), settings.pop("one_node", False)
+    if waiting:
+        settings["cls"] = waiting.command_class()
     if not any_node:  # The help must not offer `--node`. It is still parsed, so that the refusal can say why.
         added = [one.replace(annotation=_HiddenNode) if one.name == "node" else one for one in added]
 
     def run(**arguments: Any) -> None:
-        session = arguments.pop("ctx").obj
+        session = (arguments["context"] if "context" in taken else arguments.pop("ctx")).obj
         session = session.override(**{parameter.name: arguments.pop(parameter.name) for parameter in added})
         if session.node is not None and not any_node:
             raise BadRequest(
                 "--node",
-                "this command works only on the server where it runs",
+                "this command works only on the node where it runs",
                 "Log in there and run it without --node",
             )
+        if session.node == ALL and one_node:
+            raise BadRequest("--node all", "this command is for one node", "Name that node")
+        if waiting:
+            arguments = waiting.arguments(arguments)
         if session.node == ALL:
             on_all(session, lambda one: function(one, **arguments))
         else:
             function(session, **arguments)
 
-    parameters = [_CONTEXT, *(p.replace(kind=inspect.Parameter.KEYWORD_ONLY) for p in (*own, *added))]
+    parameters = [p.replace(kind=inspect.Parameter.KEYWORD_ONLY) for p in (*own, *added)]
+    parameters += [] if "context" in taken else [_CONTEXT]
     run.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
     run.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
     run.__doc__ = function.__doc__
@@ -82,7 +92,7 @@ def add_verb(app: typer.Typer, function: Callable[..., None]) -> None:
 
 
 def ask_before_first(session: Session, accept: str, what: str, *, yes: bool) -> None:
-    """At a terminal, confirm `--accept first`: on the wrong server it replaces the only data by an empty copy."""
+    """At a terminal, confirm `--accept first`: on the wrong server it replaces the only data by an empty replica."""
     if accept == "first" and not yes and sys.stdin.isatty():
         here = session.node or platform.node()
         agree(f"{here}'s files of {what} replace the other server's. Go on?")
@@ -133,7 +143,7 @@ def family(about: str, *verbs: Callable[..., None]) -> typer.Typer:
     return app
 
 
-NodeArgument = Annotated[str, typer.Argument(metavar="NODE", autocompletion=_node_names, help="A member's name")]
+NodeArgument = Annotated[str, typer.Argument(metavar="NODE", autocompletion=_node_names, help="A node's name")]
 
 _CONTEXT = inspect.Parameter("ctx", inspect.Parameter.KEYWORD_ONLY, annotation=typer.Context)
 _COMMON = [

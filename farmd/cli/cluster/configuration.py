@@ -32,13 +32,13 @@ _PROGRESS_S = 10.0
 _NO_MAJORITY = "this server has no majority of the voters"
 
 FileArgument = Annotated[
-    Path | None, typer.Argument(metavar="FILE", readable=False, help="A farm.toml  [default: this server's own]")
+    Path | None, typer.Argument(metavar="FILE", readable=False, help="A farm.toml  [default: this node's own]")
 ]
 AloneOption = Annotated[
     bool,
     typer.Option(
         "--alone",
-        help="Change it even if most servers cannot be reached. If they get another change, the later change wins",
+        help="Change it even if most nodes cannot be reached. If they get another change, the later change wins",
     ),
 ]
 
@@ -59,10 +59,10 @@ def apply(
     ] = 0,
     alone: AloneOption = False,
 ) -> None:
-    """Bring this server's farm.toml and modules to all servers.
+    """Bring this node's farm.toml and modules to all nodes.
 
-    First every server that can be reached checks the files. If the files have a mistake, nothing changes. No connection
-    is reset, unless `farmctl diff` says so. A server that is off gets the files before it serves again.
+    First every node that can be reached checks the files. If the files have a mistake, nothing changes. No connection
+    is reset, unless `farmctl diff` says so. A node that is off gets the files before it serves again.
     """
     change(session, farm_toml=_text(file), confirm_s=confirm, alone=alone)
 

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl drain`, `ready`, `leave` and `reload`: change a node without cutting its clients off."""
+"""`farmctl drain`, `undrain`, `leave` and `reload`: change a node without cutting its clients off."""
 
 from __future__ import annotations
 
+import math
 import sys
 import time
 from contextlib import suppress
@@ -69,10 +70,8 @@ def drain(
     node: NodeArgument,
     force: Annotated[bool, typer.Option("--force", help="Even if no other node would serve then")] = False,
     reason: Annotated[str | None, typer.Option("--reason", help="Why you do it; the events show it")] = None,
-    timeout: Annotated[
-        float | None, typer.Option("--timeout", metavar="SECONDS", min=0, help="Wait no longer than this (exit 7)")
-    ] = None,
-    no_wait: Annotated[bool, typer.Option("--no-wait", help="Return when the drain has begun")] = False,
+    wait: float = math.inf,
+    timeout: Annotated[float | None, typer.Option("--timeout", min=0, hidden=True)] = None,
 ) -> None:
     """Give NODE no new clients, and wait until it has none left.
 
@@ -85,12 +84,14 @@ def drain(
     If NODE was cut off earlier, or its engine has died, the count may include connections whose clients are gone.
     On NODE, `ss -K -t state established src VIP` ends them, but also cuts those that still work.
 
-    A database or a module of mode `light` moves to another node, which ends its connections at once. The command
+    A database or a single-instance module moves to another node, which ends its connections at once. The command
     also waits until that node serves it.
-    Ctrl-C ends only the waiting; `farmctl ready NODE` ends the drain. If no other node can serve any more, NODE gets
+    Ctrl-C ends only the waiting; `farmctl undrain NODE` ends the drain. If no other node can serve any more, NODE gets
     clients again although it is drained.
     """
-    client = session.client()
+    client, no_wait = session.client(), not wait
+    if timeout is None and 0 < wait < math.inf:  # --timeout is the released name for the limit.
+        timeout = wait
     had = set() if force or no_wait else _served(client, by=node)
     answer = client.drain(node, force=force, reason=reason)
     session.show(answer, answer.data["text"], stream=not no_wait)
@@ -101,31 +102,29 @@ def drain(
     try:
         _wait(session, client, node, timeout, had)
     except KeyboardInterrupt:
-        note(f"farmctl: the drain of {node} goes on; `farmctl ready {node}` ends it")
+        note(f"farmctl: the drain of {node} goes on; `farmctl undrain {node}` ends it")
         raise
 
 
 @verb(any_node=True)
-def ready(
+def undrain(
     session: Session,
     node: NodeArgument,
-    alone: Annotated[
-        bool, typer.Option("--alone", help="Serve without a majority; the lost servers must be off")
-    ] = False,
+    alone: Annotated[bool, typer.Option("--alone", help="Serve without quorum; the lost nodes must be off")] = False,
     yes: YesOption = False,
 ) -> None:
     """Give NODE new clients again, after `drain` or `leave`.
 
-    If NODE has left or is joining, the command waits until it is in the farm. It exits 7 if that takes over 20 s.
+    If NODE has left or is joining, the command waits until it is in the cluster. It exits 7 if that takes over 20 s.
     If NODE still waits to leave, the command watches it for 5 seconds, and exits 8 if it goes all the same.
     NODE need not get the same clients as before. On every node, the open connections of clients that move have an hour
     to end (`drain_deadline_s`).
 
-    With --alone NODE serves without a majority of the voters, until a majority is back. Use --alone only when the other
-    servers are lost for good. If they run and only cannot be reached, clients get answers from both sides, and both
-    sides write to their databases. A database goes on with the copy on NODE. That copy may lack what was written while
-    NODE was away. So the command warns of each mirror module whose copy on NODE is not the primary now. At a terminal
-    it then asks whether to go on. If NODE serves nobody when you give the order, its open connections are reset.
+    With --alone NODE serves without quorum, until the quorum is back. Use --alone only when the other
+    nodes are lost for good. If they run and only cannot be reached, clients get answers from both sides, and both
+    sides write to their databases. A database goes on with the replica on NODE. That may lack what was written while
+    NODE was away. So the command warns of each mirror module whose replica on NODE is not the primary now. At a
+    terminal it then asks whether to go on. If NODE serves nobody when you run it, its open connections are reset.
     """
     client = session.client()
     if alone and warn_of_old_copies(client, node) and not yes and sys.stdin.isatty():
@@ -133,7 +132,7 @@ def ready(
     answer = client.ready(node, alone=True) if alone else order_ready(client, node)
     session.show(answer, answer.data["text"])
     if not answer.data["accepted"]:
-        raise not_agreed(f"ready of {node}")
+        raise not_agreed(f"undrain of {node}")
 
 
 def warn_of_old_copies(client: Client, node: str) -> bool:
@@ -146,9 +145,9 @@ def warn_of_old_copies(client: Client, node: str) -> bool:
     for name, pair in pairs.items():
         other = next(each for each in pair if each != node)
         note(
-            f"farmctl: warning: module {name} may start with an old copy, because {node} is not its primary now. "
+            f"farmctl: warning: module {name} may start with an old replica, because {node} is not its primary now. "
             f"All that {other} wrote without {node} would be lost. If you can, start {other} instead. "
-            f"If the module waits, `farmctl status` says why, and whether it needs `farmctl module prim {name}`"
+            f"If the module waits, `farmctl status` says why, and whether it needs `farmctl promote {name}`"
         )
     return bool(pairs)
 
@@ -163,11 +162,11 @@ def leave(
             "--within", metavar="SECONDS", min=0, help="Connections that are still open after this time are cut"
         ),
     ] = LEAVE_WITHIN_S,
-    no_wait: Annotated[bool, typer.Option("--no-wait", help="Return at once; the node leaves all the same")] = False,
+    wait: float = math.inf,
 ) -> None:
-    """Take this node out of the farm.
+    """Take this node out of service until it is undrained or restarted.
 
-    The node gives its clients to the other nodes, and stops serving. The node comes back with `farmctl ready NODE`, a
+    The node gives its clients to the other nodes, and stops serving. The node comes back with `farmctl undrain NODE`, a
     restart of farmd or a reboot. `farmctl drain` keeps new clients away also after a reboot.
     To take the node out for good, run `farmctl remove` on another node.
 
@@ -175,7 +174,7 @@ def leave(
     leave if the other nodes could not go on: too few of them vote, or none of them serves. If that happens while this
     node waits to leave, this node stays.
 
-    While the node waits, `farmctl ready NODE` on any node keeps it in the farm. Ctrl-C only ends the display.
+    While the node waits, `farmctl undrain NODE` on any node keeps it in service. Ctrl-C only ends the display.
     A `drain_deadline_s` that is shorter than --within cuts the connections sooner.
     If all other nodes are drained, this node takes new clients until it leaves.
     """
@@ -188,13 +187,13 @@ def leave(
             raise
         session.done(f"{now.node} has left the farm already", now.node)
         return
-    session.show(answer, answer.data["text"], stream=not no_wait)
+    session.show(answer, answer.data["text"], stream=bool(wait))
     try:
-        if not no_wait:
-            _follow_leave(session, client, seen, within + _LEAVE_MORE_S)
-            note(f"{answer.node} has left the farm. `farmctl ready {answer.node}` or a reboot brings it back")
+        if wait:
+            _follow_leave(session, client, seen, min(wait, within + _LEAVE_MORE_S))
+            note(f"{answer.node} has left the farm. `farmctl undrain {answer.node}` or a reboot brings it back")
     except KeyboardInterrupt:
-        note(f"farmctl: the node still leaves. To keep it in the farm, run `farmctl ready {answer.node}`")
+        note(f"farmctl: the node still leaves. To keep it in the farm, run `farmctl undrain {answer.node}`")
         raise
 
 
@@ -238,7 +237,7 @@ def reload(session: Session) -> None:
     """Read farm.toml of this node again, after a change to [node].
 
     For any other change run `farmctl apply` instead, which sends the files to all nodes. If you only reload such a
-    change, it comes into force when every node has the same files. Until then `farmctl status` names the nodes that
+    change, it becomes active when every node has the same files. Until then `farmctl status` names the nodes that
     lack them. A file with a mistake changes nothing. If farmd restarts at once, this command waits until it answers.
 
     farmd may have undone your edit already, for example because it could not start with it. Then this command fails,
@@ -277,7 +276,7 @@ def _wait_begun(client: Client, node: str, within_s: float) -> None:
 def not_agreed(order: str) -> TimedOut:
     """The error for an order that still waits. A script must not take it for done: farmd may drop it."""
     cause = "this server has not seen the other nodes agree to it; it may be cut off from them"
-    return TimedOut(order, cause, "See `farmctl status`. If other servers serve, give the order on one of them")
+    return TimedOut(order, cause, "See `farmctl status`. If other servers serve, run the command on one of them")
 
 
 def _wait(session: Session, client: Client, node: str, timeout_s: float | None, groups: set[str]) -> None:
@@ -325,7 +324,7 @@ def _wait(session: Session, client: Client, node: str, timeout_s: float | None, 
             raise TimedOut(
                 f"drain of {node}",
                 f"{left} {are} left after {duration(timeout_s)}; the drain goes on",
-                f"Wait with `farmctl drain {node}`, or end it with `farmctl ready {node}`. "
+                f"Wait with `farmctl drain {node}`, or end it with `farmctl undrain {node}`. "
                 "If their number does not fall, see `farmctl drain --help`",
             )
         time.sleep(_POLL_S if timeout_s is None else min(_POLL_S, max(timeout_s - waited, 0)))

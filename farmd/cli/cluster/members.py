@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl remove`, `replace`, `rekey` and `third-vote`: change the cluster's members, keys and third vote."""
+"""`farmctl remove`, `replace`, `rekey` and `tiebreaker`: change the cluster's members, keys and tiebreaker."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def remove(session: Session, node: NodeArgument, force: ForceKeysOption = False,
     NODE may be off, or stolen. If NODE runs, its connections first get a minute to end. Then the cluster gets new keys,
     so that nobody can use the old keys that are still on NODE. If this command is interrupted, run it again.
 
-    If two servers are left, give them a third vote (`farmctl third-vote`). Without a third vote, when one server fails,
+    If two servers are left, give them a tiebreaker (`farmctl tiebreaker`). Without a tiebreaker, when one server fails,
     the other server goes on only if it reaches a gateway, and no database fails over by itself.
     """
     known = patient_client(session).configuration().data  # farmd may be restarting for an earlier call.
@@ -116,19 +116,19 @@ def rekey(session: Session, force: ForceKeysOption = False, alone: AloneOption =
 
 
 @verb()
-def third_vote(
+def tiebreaker(
     session: Session,
     place: Annotated[
-        str, typer.Argument(metavar="STORE|none", help="https://HOST/BUCKET, etcd://HOST:2379 or file:/FOLDER")
+        str, typer.Argument(metavar="STORE|none", help="https://HOST/BUCKET, etcd://HOST:2379 or file:/DIRECTORY")
     ],
     alone: AloneOption = False,
 ) -> None:
-    """Choose a store that decides between two servers.
+    """Choose the tiebreaker of a cluster of two nodes.
 
-    With a store, a cluster of two servers needs no third server. When the two servers cannot reach each other, the
-    server that writes into STORE first goes on, and the other server stops serving. Both servers must reach STORE.
-    First write the store's credentials into /etc/farmd/third-vote.key on this server: a line `id: ...` and a line
-    `secret: ...`. Three or more servers need no STORE: their majority decides.
+    With an outside store as its tiebreaker, a cluster of two nodes needs no third one. When the two cannot reach each
+    other, the node that writes into STORE first goes on, and the other node stops serving. Both nodes must reach STORE.
+    First write the store's credentials into /etc/farmd/third-vote.key on this node: a line `id: ...` and a line
+    `secret: ...`. Three or more nodes need no STORE: their quorum decides.
     """
     change(session, third_vote="" if place == "none" else place, alone=alone)
 
@@ -155,7 +155,7 @@ def _undrain_if_refused(session: Session, member: MemberData) -> Iterator[None]:
         raise
     except FarmError:
         if was_drained_for_it:
-            note(f"{node} stays drained. If it is still a member and should serve, run `farmctl ready {node}`")
+            note(f"{node} stays drained. If it is still a member and should serve, run `farmctl undrain {node}`")
         raise
 
 
@@ -231,7 +231,7 @@ def _rekey(session: Session, others: Sequence[MemberData], **how: Any) -> None:
     """
     # The only server left may still need the removed server's vote. With new keys it could no longer get that vote.
     if not others and not wait_until(lambda: session.client().configuration().data["is_settled"], _EVERYWHERE_S):
-        step = "Switch the removed server off. Then run `farmctl ready NODE --alone` here, with this server's name"
+        step = "Switch the removed server off. Then run `farmctl undrain NODE --alone` here, with this server's name"
         raise TimedOut("new keys", "this server still needs the vote of a server that was removed", step)
     names = _present(others)
     _wait_everywhere(session, names, session.client().configuration().data["revision"]["number"])

@@ -31,7 +31,7 @@ def weight(
     Nodes get new clients in proportion to their weights. Connections stay where they are. The weight counts until you
     set another one; farm.toml is not changed. It does not count for a module that runs on one node at a time.
 
-    The column NOW shows the weight in force. It is 0, for example, while the node is away.
+    The column NOW shows the active weight. It is 0, for example, while the node is away.
     """
     if value is None:
         _show(session, node, group)

@@ -77,7 +77,7 @@ def test_every_kind_of_error_has_its_exit_code() -> None:
 
 
 def test_the_help_lists_every_exit_code() -> None:
-    text = farmctl("--help").stdout
+    text = farmctl("help", "exit-codes").stdout
     assert set(MEANING) == set(ExitCode)
     for code, meaning in MEANING.items():
         assert re.search(rf"^ +{int(code)}  {re.escape(meaning)}$", text, re.MULTILINE)
@@ -90,7 +90,7 @@ def test_no_verb_shows_the_help(arguments: list[str]) -> None:
     assert "Usage: farmctl" in result.stdout
 
 
-@pytest.mark.parametrize("family", [[], ["module"], ["mirror"], ["user"], ["lab"]])
+@pytest.mark.parametrize("family", [["module"], ["mirror"], ["user"], ["lab"]])
 def test_the_list_of_verbs_has_whole_sentences(family: list[str]) -> None:
     """A sentence that is too long for a terminal of 80 columns would end in "..."."""
     listed = farmctl(*family, "--help", COLUMNS="80").stdout.partition("Commands:")[2].partition("\n\n")[0]
@@ -101,7 +101,10 @@ def test_the_list_of_verbs_has_whole_sentences(family: list[str]) -> None:
 @pytest.mark.parametrize(
     ("arguments", "says"),
     [
-        (["drian"], "farmctl: no such command 'drian'. Did you mean 'drain', 'drill'? See `farmctl --help`."),
+        (
+            ["drian"],
+            "farmctl: no such command 'drian'. Did you mean 'drain', 'undrain', 'drill'? See `farmctl --help`.",
+        ),
         (["drain"], "farmctl drain: missing argument 'NODE'. See `farmctl drain --help`."),
         (["status", "--wrong"], "farmctl status: no such option: --wrong"),
         (["weight", "node1", "many"], "farmctl weight: invalid value for 'N'"),

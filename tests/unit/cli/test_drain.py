@@ -164,7 +164,7 @@ def test_ctrl_c_ends_the_waiting_and_says_what_goes_on(farm: Served) -> None:
         draining.send_signal(signal.SIGINT)
         _, errors = draining.communicate(timeout=20)
         assert draining.returncode == 130
-    assert errors == "farmctl: the drain of node2 goes on; `farmctl ready node2` ends it\n"
+    assert errors == "farmctl: the drain of node2 goes on; `farmctl undrain node2` ends it\n"
 
 
 def test_a_daemon_restart_does_not_end_the_waiting(tmp_path: Path) -> None:
@@ -233,7 +233,7 @@ def test_weight_of_what_is_not_there_is_4(farm: Served) -> None:
 def test_leave_waits_no_longer_when_the_node_stays_and_says_why(
     farm: Served, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    usual, reasons = farm.backend.status, ["too few would stay", "`farmctl ready` was run"]
+    usual, reasons = farm.backend.status, ["too few would stay", "`farmctl undrain` was run"]
 
     async def status() -> FarmStatus:
         if not reasons:

@@ -1,0 +1,107 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`farmctl help` and `version`. The manual is read from this node's disk, so it needs no network and no farmd."""
+
+from __future__ import annotations
+
+import difflib
+import shutil
+from itertools import groupby
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from farmd import __version__
+from farmd.base.errors import DaemonUnreachable, NotFound, NotPermitted
+from farmd.base.manual import linked_topic, manual, title_of, topics
+from farmd.cli.errors import exit_code_table
+from farmd.cli.output import say
+from farmd.cli.session import Session, verb
+
+_WIDEST = 100
+
+
+def _topic_names(incomplete: str) -> list[str]:
+    return [name for name in topics(manual()) if name.startswith(incomplete)]
+
+
+@verb()
+def help(  # noqa: A001 - the command's name
+    session: Session,
+    context: typer.Context,
+    words: Annotated[
+        list[str] | None,
+        typer.Argument(metavar="[COMMAND|CODE|TOPIC]", autocompletion=_topic_names, show_default=False),
+    ] = None,
+) -> None:
+    """Explain a command, a problem's code or a topic.
+
+    For the CODE of a problem, as `farmctl status` and `farmctl doctor` print it, this shows the runbook: what it means
+    for clients and data, and how to fix it. `farmctl help topics` lists the manual's pages, and
+    `farmctl help exit-codes` the exit codes. It needs no network and no running farmd.
+    """
+    root, pages = context.find_root(), topics(manual())
+    asked = " ".join(words or ()).strip("[]").lower()
+    parts = [_of_command(root, asked.split())]
+    if asked == "topics":
+        parts.append(_index(pages))
+    elif asked == "exit-codes":
+        parts.append(exit_code_table())
+    elif page := pages.get(asked.replace(" ", "-")):
+        parts.append(_rendered(session, page, pages))
+    if not any(parts):
+        commands = getattr(root.command, "commands", {})
+        near = difflib.get_close_matches(asked, list(dict.fromkeys([*pages, *commands])))
+        guess = f"Did you mean {' or '.join(f'`farmctl help {one}`' for one in near)}? " if near else ""
+        step = f"{guess}`farmctl help topics` lists the manual's pages"
+        raise NotFound(f"help {asked}", "there is no such command, code or topic", step)
+    text = "\n\n".join(filter(None, parts))
+    if session.json:
+        session.tell("Help", {"topic": asked, "text": text}, text)
+    else:
+        say(text)
+
+
+def _of_command(context: Any, words: list[str]) -> str:
+    """The help of the command that `words` name; "" if there is none."""
+    for word in words:
+        if (command := getattr(context.command, "commands", {}).get(word)) is None:
+            return ""
+        context = command.make_context(word, [], parent=context, resilient_parsing=True)
+    return str(context.get_help())
+
+
+def _index(pages: dict[str, Path]) -> str:
+    width = max(map(len, pages), default=0)
+    return "\n\n".join(
+        "\n".join([f"{folder.name}:", *(f"  {topic:<{width}}  {title_of(page)}" for topic, page in found)])
+        for folder, found in groupby(pages.items(), key=lambda one: one[1].parent)
+    )
+
+
+def _rendered(session: Session, page: Path, pages: dict[str, Path]) -> str:
+    from farmd.cli.terminal_text import TerminalText
+
+    def reach(link: str) -> str:
+        if "://" in link:
+            return link
+        topic = linked_topic(page, link, pages)
+        return f"farmctl help {topic}" if topic and pages[topic] != page else ""
+
+    width = min(shutil.get_terminal_size().columns - 1, _WIDEST)
+    return TerminalText(session.style, reach).render(page.read_text(encoding="utf-8"), width)
+
+
+@verb(any_node=True)
+def version(session: Session) -> None:
+    """Show the version of farmctl, and of the farmd that runs."""
+    running, node = None, ""
+    try:
+        answer = session.client().status()
+        running, node = next((one["version"] for one in answer.data.get("machine", ())), None), answer.node
+        told = f"farmd {running or 'of an unknown version'} on {node}"
+    except (DaemonUnreachable, NotPermitted) as error:
+        if session.node is not None:
+            raise
+        told = f"farmd cannot be asked: {error.cause}"
+    session.tell("Versions", {"farmctl": __version__, "farmd": running}, f"farmctl {__version__}\n{told}", node)

@@ -1,0 +1,85 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A Markdown page as text for a terminal. Commands stay on one line, so that they can be copied. Pure."""
+
+from __future__ import annotations
+
+import re
+import textwrap
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+
+from markdown_it import MarkdownIt
+from markdown_it.tree import SyntaxTreeNode
+
+from farmd.cli.output import Style
+
+_GLUE = "\0"
+"""Stands for a space at which no line may end. The parser leaves no such character in a text."""
+
+
+@dataclass(frozen=True, slots=True)
+class TerminalText:
+    """Renders pages. `reach` says how a reader follows a link; "" if there is no way."""
+
+    style: Style
+    reach: Callable[[str], str]
+
+    def render(self, markdown: str, width: int) -> str:
+        """The page in lines of at most `width` characters, where its words allow."""
+        tree = SyntaxTreeNode(MarkdownIt("commonmark").enable("table").parse(markdown))
+        return self._blocks(tree.children, width).replace(_GLUE, " ")
+
+    def _blocks(self, nodes: Sequence[SyntaxTreeNode], width: int) -> str:
+        return "\n\n".join(filter(None, (self._block(node, width) for node in nodes)))
+
+    def _block(self, node: SyntaxTreeNode, width: int) -> str:
+        match node.type:
+            case "heading":
+                text = self._words(node)
+                return f"{self.style(text, 'bold')}\n{('=' if node.tag == 'h1' else '-') * min(len(text), width)}"
+            case "paragraph":
+                return _wrapped(self._words(node), width)
+            case "fence" | "code_block":
+                return textwrap.indent(node.content.rstrip(), "    ")
+            case "bullet_list" | "ordered_list":
+                return "\n".join(self._items(node, width))
+            case "table":
+                return "\n\n".join(self._records(node, width))
+            case "blockquote":
+                return textwrap.indent(self._blocks(node.children, width - 2), "| ")
+        return ""
+
+    def _items(self, node: SyntaxTreeNode, width: int) -> Iterator[str]:
+        for number, item in enumerate(node.children, int(node.attrs.get("start", 1))):
+            mark = f"{number}. " if node.type == "ordered_list" else "- "
+            text = self._blocks(item.children, width - len(mark))
+            gap = "\n" if "\n\n" in text and item.next_sibling else ""
+            yield mark + textwrap.indent(text, " " * len(mark)).lstrip() + gap
+
+    def _records(self, table: SyntaxTreeNode, width: int) -> Iterator[str]:
+        """Each row as a paragraph: columns of sentences do not fit into a terminal."""
+        heads, *rows = ([self._words(cell) for cell in row.children] for part in table.children for row in part)
+        for first, *cells in rows:
+            told = (f"{head}: {cell}" if head else cell for head, cell in zip(heads[1:], cells, strict=True) if cell)
+            yield "\n".join(
+                [_wrapped(first, width), *(textwrap.indent(_wrapped(one, width - 4), "    ") for one in told)]
+            )
+
+    def _words(self, node: SyntaxTreeNode) -> str:
+        inner = "".join(self._words(child) for child in node.children)
+        match node.type:
+            case "text":
+                return node.content
+            case "softbreak" | "hardbreak":
+                return " "
+            case "code_inline":
+                return f"`{node.content.replace(' ', _GLUE)}`"
+            case "html_inline":
+                return " " if re.match("<br", node.content) else ""
+            case "link" if way := self.reach(str(node.attrs["href"])):
+                return inner if way == inner else f"{inner} ({way.replace(' ', _GLUE)})"
+        return inner
+
+
+def _wrapped(text: str, width: int) -> str:
+    return textwrap.fill(text, max(width, 20), break_long_words=False, break_on_hyphens=False)

@@ -1,0 +1,119 @@
+# SPDX-License-Identifier: Apache-2.0
+"""farmctl's help: the overview, the examples, and the manual in a terminal."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+from pathlib import Path
+
+import pytest
+import typer
+
+from farmd.base.manual import manual, topics
+from farmd.cli.command_line import build
+from farmd.cli.command_table import EXAMPLES, OLD_NAMES, TASKS
+from farmd.cli.errors import ExitCode
+from farmd.cli.main import run
+from farmd.cli.output import Style
+from farmd.cli.terminal_text import TerminalText
+
+ROOT = typer.main.get_group(build())
+COMMANDS = {
+    f"{name} {inner}".strip(): command
+    for name, top in ROOT.commands.items()
+    for inner, command in getattr(top, "commands", {"": top}).items()
+}
+LONG = "farmctl promote postgresql --accept stale --node a-node-with-a-long-name --wait 600 --yes --no-color"
+PAGE = f"""# No quorum
+
+Most nodes are lost, so this one serves nobody. Run `farmctl undrain node1 --alone` only if they are off for good.
+See [the limits](../limits.md#votes), [below](#check) and <https://example.org/a>.
+
+1. Look:
+
+   ```sh
+   {LONG}
+   ```
+2. Wait.
+
+| Cause | Fix |
+|---|---|
+| A cable | Plug it **in** |
+"""
+
+
+def said(capsys, *words):
+    assert run(words) == 0
+    return capsys.readouterr().out
+
+
+@pytest.fixture
+def pages(tmp_path: Path, monkeypatch):
+    (tmp_path / "runbooks").mkdir()
+    (tmp_path / "runbooks/no-quorum.md").write_text(PAGE)
+    (tmp_path / "limits.md").write_text("# Limits\n")
+    (tmp_path / "upgrade.md").write_text("# Upgrade a cluster\n")
+    monkeypatch.setattr("farmd.cli.help.manual", lambda: tmp_path)
+    monkeypatch.setenv("COLUMNS", "80")
+
+
+@pytest.mark.parametrize("words", [[], ["--help"], ["help"], ["-h", "status"]])
+def test_the_overview_names_every_command_on_one_screen(capsys, pages, words):
+    text = said(capsys, *words)
+    lines = text.splitlines()
+    assert len(lines) <= 24
+    assert max(map(len, lines)) <= 80
+    assert lines[3].split()[0] == "status"
+    assert "..." not in "".join(lines[1:])
+    shown = set(re.findall(r"[\w-]+", text))
+    assert {name for names in TASKS.values() for name in names} <= shown
+    assert not shown & set(OLD_NAMES)
+
+
+def test_each_command_is_listed_with_an_example_or_is_an_old_name():
+    assert {path for path, one in COMMANDS.items() if not one.hidden} == set(EXAMPLES), "see cli/command_table.py"
+    assert set(OLD_NAMES.values()) <= set(EXAMPLES)
+    assert all(COMMANDS[old].hidden for old in OLD_NAMES)
+
+
+@pytest.mark.parametrize("path", EXAMPLES)
+def test_every_example_parses(path):
+    examples = re.findall(rf"^  farmctl {path}\b(.*?)(?:   .*)?$", COMMANDS[path].epilog, re.MULTILINE)
+    assert examples
+    for example in examples:
+        assert COMMANDS[path].make_context(path, shlex.split(example)).args == []
+
+
+@pytest.mark.parametrize("path", ["drain", "module", "module start", "ready"])
+def test_help_of_a_command_is_what_its_option_shows(capsys, pages, path):
+    assert said(capsys, "help", *path.split()) == said(capsys, *path.split(), "--help")
+
+
+def test_a_page_is_wrapped_but_its_commands_are_not(capsys, pages):
+    lines = said(capsys, "help", "no-quorum").splitlines()
+    assert lines[:2] == ["No quorum", "========="]
+    assert [line.strip() for line in lines if len(line) > 80] == [LONG]
+    assert any("`farmctl undrain node1 --alone`" in line for line in lines)
+    assert "the limits (farmctl help limits), below and https://example.org/a." in " ".join(lines)
+    assert lines[-4:] == ["2. Wait.", "", "A cable", "    Fix: Plug it in"]
+
+
+def test_a_word_that_is_command_and_topic_shows_both(capsys, pages):
+    text = said(capsys, "help", "upgrade")
+    assert text.index("Usage: farmctl upgrade") < text.index("Upgrade a cluster")
+    assert json.loads(said(capsys, "help", "upgrade", "--json"))["data"]["text"] == text.rstrip("\n")
+
+
+def test_topics_are_listed_and_guessed(capsys, pages):
+    assert re.search(r"runbooks:\n  no-quorum +No quorum\n", said(capsys, "help", "topics"))
+    for wrong in ("no-qorum", "../limits"):
+        assert run(["help", wrong]) == ExitCode.NOT_FOUND
+    assert "Did you mean `farmctl help no-quorum`?" in capsys.readouterr().err
+
+
+def test_every_page_of_the_manual_can_be_shown():
+    assert topics(manual())
+    for page in topics(manual()).values():
+        assert TerminalText(Style(), lambda link: link).render(page.read_text(), 79).strip()

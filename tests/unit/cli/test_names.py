@@ -1,0 +1,133 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The usual names of commands beside the released ones, and `--wait`."""
+
+from __future__ import annotations
+
+import json
+import math
+import os
+from unittest.mock import Mock
+
+import pytest
+import typer
+
+from farmd import __version__
+from farmd.base.errors import NotFound
+from farmd.cli import roles
+from farmd.cli.errors import ExitCode
+from farmd.cli.main import run
+from farmd.cli.options import add_verb
+from farmd.cli.session import Session, verb
+from tests.unit.fake_farmd import serving
+
+
+@pytest.fixture
+def ctl(tmp_path):
+    with serving(tmp_path) as served:
+        yield lambda line: run(["--socket", str(served.path), *line.split()])
+
+
+@pytest.mark.parametrize(("node", "code"), [("node2", 0), ("nobody", ExitCode.NOT_FOUND)])
+def test_an_old_name_answers_as_the_new_one(ctl, capsys, node, code):
+    answers = []
+    for name in ("ready", "undrain"):
+        assert ctl(f"{name} {node} --json") == code
+        out, err = capsys.readouterr()
+        answers.append((out and json.loads(out)["data"], err))
+    assert answers[0] == answers[1]
+
+
+@pytest.mark.parametrize(
+    ("line", "taken"),
+    [
+        ("web", 60),
+        ("--wait web", 60),
+        ("web --wait", 60),
+        ("--wait 5 web", 5),
+        ("web --wait=1e3", 1000),
+        ("web --no-wait", 0),
+        ("web --reason --no-wait", 60),
+        ("--wait inf -- --no-wait", math.inf),
+    ],
+)
+def test_wait_takes_seconds_or_none(line, taken):
+    got = []
+
+    @verb()
+    def start(session: Session, name: str, reason: str = "", wait: float = 60):
+        got.append(wait)
+
+    app = typer.Typer()
+    add_verb(app, start)
+    app(line.split(), standalone_mode=False, obj=Session.from_environment())
+    assert got == [taken]
+
+
+@pytest.mark.parametrize("wait", ["--wait 0.01", "--wait --wait-duration 0.01", "--wait-duration 0 --wait"])
+def test_status_waits_as_long_as_it_is_told(tmp_path, wait):
+    with serving(tmp_path) as served:
+        served.backend.problem("a disk is full")
+        assert run(["--socket", str(served.path), "status", *wait.split()]) == ExitCode.UNHEALTHY
+
+
+@pytest.mark.parametrize(("wait", "code"), [("--wait 0.01", 7), ("--timeout 0", 7), ("--wait 0", 0), ("--no-wait", 0)])
+def test_a_drain_waits_as_long_as_it_is_told(tmp_path, wait, code):
+    with serving(tmp_path) as served:
+        served.backend.draining = [12] * 1000
+        assert run(["--socket", str(served.path), "drain", "node2", *wait.split()]) == code
+
+
+@pytest.fixture
+def did(monkeypatch):
+    """A node with the module `db`, whose primary is node2, and the standalone mirror `files`."""
+
+    def mirror(name):
+        if name not in ("db", "files"):
+            raise NotFound(name, "no such mirror", "")
+
+    did, client = Mock(), Mock(mirror=mirror)
+    client.modules().data = {"modules": [{"name": "db"}]}
+    monkeypatch.setattr(Session, "client", lambda _: client)
+    monkeypatch.setattr(roles, "primary_of", lambda *_: "node2")
+    monkeypatch.setattr(roles, "modules", did.modules)
+    monkeypatch.setattr(roles, "mirrors", did.mirrors)
+    return did
+
+
+@pytest.mark.parametrize(
+    ("line", "function", "node"),
+    [
+        ("switchover db", "modules.swap", "node2"),
+        ("switchover db --node node1", "modules.swap", "node1"),
+        ("switchover elsewhere", "modules.swap", "node2"),
+        ("switchover files --force", "mirrors.swap", None),
+        ("promote db --node node1", "modules.prim", "node1"),
+        ("promote files", "mirrors.promote", None),
+    ],
+)
+def test_one_command_serves_modules_and_standalone_mirrors(did, line, function, node):
+    assert run(line.split()) == 0
+    assert [(name, arguments[0].node, arguments[1]) for name, arguments, _ in did.mock_calls] == [
+        (function, node, line.split()[1])
+    ]
+
+
+@pytest.mark.parametrize(
+    "line", ["promote db --node all", "switchover db --node all", "switchover db --force", "promote files --node node2"]
+)
+def test_what_cannot_be_meant_is_refused(did, line):
+    assert run(line.split()) == ExitCode.USAGE
+    assert did.mock_calls == []
+
+
+def test_logs_reads_the_journal_without_farmd(tmp_path, monkeypatch, capfd):
+    (tmp_path / "journalctl").write_text('#!/bin/sh\necho "$@"\n')
+    (tmp_path / "journalctl").chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    assert run(["--socket", str(tmp_path / "none"), "logs", "-f"]) == 0
+    assert capfd.readouterr().out == "--no-pager --lines=200 --unit=farmd* --unit=farm-* --follow\n"
+
+
+def test_version_needs_no_farmd(tmp_path, capsys):
+    assert run(["--socket", str(tmp_path / "none"), "version", "--json"]) == 0
+    assert json.loads(capsys.readouterr().out)["data"] == {"farmctl": __version__, "farmd": None}
