@@ -7,6 +7,7 @@ import sys
 from enum import IntEnum
 
 from farmd.base.errors import ConfigError, FarmError
+from farmd.findings.runbooks import runbook_of
 
 
 class ExitCode(IntEnum):
@@ -72,6 +73,8 @@ def tell(error: FarmError, source: str | None = None) -> None:
         text = excerpt.render(error, source)
     else:
         text = paragraph(error.subject, error.cause, error.next_step)
+    if runbook_of(error.finding):
+        text += f" More: `farmctl help {error.finding}`"
     print(f"farmctl: {text}", file=sys.stderr)
 
 

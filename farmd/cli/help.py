@@ -14,9 +14,12 @@ import typer
 from farmd import __version__
 from farmd.base.errors import DaemonUnreachable, NotFound, NotPermitted
 from farmd.base.manual import linked_topic, manual, title_of, topics
-from farmd.cli.errors import exit_code_table
+from farmd.cli.errors import exit_code_table, paragraph
 from farmd.cli.output import say
 from farmd.cli.session import Session, verb
+from farmd.findings.catalogue import kinds_by_code
+from farmd.findings.finding import FindingKind
+from farmd.findings.template import outline
 
 _WIDEST = 100
 
@@ -47,11 +50,14 @@ def help(  # noqa: A001 - the command's name
         parts.append(_index(pages))
     elif asked == "exit-codes":
         parts.append(exit_code_table())
-    elif page := pages.get(asked.replace(" ", "-")):
-        parts.append(_rendered(session, page, pages))
+    else:
+        kinds = kinds_by_code().get(asked, []) if asked else []
+        parts.append(_of_finding(kinds))
+        wanted = dict.fromkeys([asked.replace(" ", "-"), *(kind.runbook for kind in kinds)])
+        parts += [_rendered(session, pages[one], pages) for one in wanted if one in pages]
     if not any(parts):
         commands = getattr(root.command, "commands", {})
-        near = difflib.get_close_matches(asked, list(dict.fromkeys([*pages, *commands])))
+        near = difflib.get_close_matches(asked, list(dict.fromkeys([*pages, *commands, *kinds_by_code()])))
         guess = f"Did you mean {' or '.join(f'`farmctl help {one}`' for one in near)}? " if near else ""
         step = f"{guess}`farmctl help topics` lists the manual's pages"
         raise NotFound(f"help {asked}", "there is no such command, code or topic", step)
@@ -69,6 +75,19 @@ def _of_command(context: Any, words: list[str]) -> str:
             return ""
         context = command.make_context(word, [], parent=context, resilient_parsing=True)
     return str(context.get_help())
+
+
+def _of_finding(kinds: list[FindingKind]) -> str:
+    """What the catalogue says of a code: each way in which farmd words it."""
+    told = (
+        paragraph(
+            f"{kind.code} ({kind.severity})",
+            outline(f"{kind.about}: {kind.text}".removeprefix(": ")),
+            outline(kind.remedy),
+        )
+        for kind in kinds
+    )
+    return "\n".join(dict.fromkeys(told))
 
 
 def _index(pages: dict[str, Path]) -> str:

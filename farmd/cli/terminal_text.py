@@ -58,7 +58,9 @@ class TerminalText:
 
     def _records(self, table: SyntaxTreeNode, width: int) -> Iterator[str]:
         """Each row as a paragraph: columns of sentences do not fit into a terminal."""
-        heads, *rows = ([self._words(cell) for cell in row.children] for part in table.children for row in part.children)
+        heads, *rows = (
+            [self._words(cell) for cell in row.children] for part in table.children for row in part.children
+        )
         for first, *cells in rows:
             told = (f"{head}: {cell}" if head else cell for head, cell in zip(heads[1:], cells, strict=True) if cell)
             yield "\n".join(

@@ -11,13 +11,15 @@ from pathlib import Path
 import pytest
 import typer
 
+from farmd.base.errors import FarmError
 from farmd.base.manual import manual, topics
 from farmd.cli.command_line import build
 from farmd.cli.command_table import EXAMPLES, OLD_NAMES, TASKS
-from farmd.cli.errors import ExitCode
+from farmd.cli.errors import ExitCode, tell
 from farmd.cli.main import run
 from farmd.cli.output import Style
 from farmd.cli.terminal_text import TerminalText
+from farmd.findings.catalogue import kinds_by_code
 
 ROOT = typer.main.get_group(build())
 COMMANDS = {
@@ -117,3 +119,14 @@ def test_every_page_of_the_manual_can_be_shown():
     assert topics(manual())
     for page in topics(manual()).values():
         assert TerminalText(Style(), lambda link: link).render(page.read_text(), 79).strip()
+
+
+def test_an_error_leads_to_its_code_and_the_code_to_its_runbook(capsys, pages):
+    code, (kind, *_) = next(one for one in kinds_by_code().items() if one[1][0].runbook == "no-quorum")
+    error = FarmError("node1", "it has no quorum", "Start node2")
+    error.finding = code
+    tell(error)
+    assert capsys.readouterr().err.endswith(f"Start node2. More: `farmctl help {code}`\n")
+    text = said(capsys, "help", f"[{code}]")
+    assert text.startswith(f"{code} ({kind.severity}): ")
+    assert text.count("No quorum\n=========") == 1
