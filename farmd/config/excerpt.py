@@ -3,10 +3,13 @@
 
 from __future__ import annotations
 
+import os
 import re
 from pathlib import Path
 
 from farmd.base.errors import ConfigError, Problem
+from farmd.base.terminal import printable
+from farmd.config.text_file import decode_anyhow, read_bytes
 
 MAX_WIDTH = 100
 _TOKEN = re.compile(r"\"[^\"]*\"|'[^']*'|[^\s=,\[\]{}#\"']+|\S")
@@ -19,8 +22,8 @@ def render(error: ConfigError, text: str | None = None) -> str:
     blocks = []
     for problem in error.problems:
         if problem.file not in sources:
-            sources[problem.file] = (text if text is not None else _read(problem.file)).splitlines()
-        blocks.append("\n".join([str(problem), *_excerpt(problem, sources[problem.file])]))
+            sources[problem.file] = (text if text is not None else _read(problem.file)).split("\n")
+        blocks.append("\n".join([printable(str(problem)), *_excerpt(problem, sources[problem.file])]))
     return "\n".join(blocks)
 
 
@@ -28,7 +31,7 @@ def _excerpt(problem: Problem, lines: list[str]) -> list[str]:
     if not 1 <= problem.line <= len(lines):
         return []
     # Tabs and control characters would put the caret elsewhere, or worse, talk to the terminal.
-    line = "".join(character if character.isprintable() else " " for character in lines[problem.line - 1])
+    line = "".join(character if character.isprintable() else " " for character in lines[problem.line - 1].rstrip("\r"))
     if not line.strip() or problem.column > MAX_WIDTH:
         return []
     token = _TOKEN.match(line, problem.column - 1)
@@ -39,6 +42,6 @@ def _excerpt(problem: Problem, lines: list[str]) -> list[str]:
 
 def _read(file: str) -> str:
     try:
-        return Path(file).read_text(encoding="utf-8", errors="replace")
-    except OSError:
+        return decode_anyhow(read_bytes(Path(file))) if os.path.isfile(file) else ""
+    except ConfigError:
         return ""

@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Where a key or a value stands in a TOML text. Only used once something is wrong, so it may take its time."""
+"""Where a key or a value stands in a TOML text. Not used for a file without fault, so it may take its time."""
 
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any
@@ -36,6 +37,11 @@ class Place:
     line: int
     column: int
 
+    @classmethod
+    def at(cls, text: str, offset: int) -> Place:
+        """The place of the character `offset` of `text`."""
+        return cls(text.count("\n", 0, offset) + 1, offset - text.rfind("\n", 0, offset))
+
 
 class Positions:
     """Finds places in one text that `tomllib` has accepted."""
@@ -63,7 +69,16 @@ class Positions:
             elif isinstance(step, int):
                 offset = self._header(str(path[depth - 1]), step, offset)
             tree = value
-        return self._place(offset)
+        return Place.at(self._text, offset)
+
+    def replaced(self, values: Mapping[Path, str]) -> str:
+        """The text with `values` in the place of the single values at their paths."""
+        spans = sorted((span.start, span.stop, values[path]) for path, span in _spans(self._tree, ()) if path in values)
+        pieces, done = [], 0
+        for start, stop, value in spans:
+            pieces += [self._text[done:start], value]
+            done = stop
+        return "".join([*pieces, self._text[done:]])
 
     def _header(self, table: str, index: int, default: int) -> int:
         """Where the name in the `index`-th `[[table]]` header stands: array tables carry no span of their own."""
@@ -71,9 +86,18 @@ class Positions:
         starts = [match.start(1) for match in headers]
         return starts[index] if index < len(starts) else default
 
-    def _place(self, offset: int) -> Place:
-        before = self._text[:offset]
-        return Place(before.count("\n") + 1, offset - (before.rfind("\n") + 1) + 1)
+
+def _spans(tree: Any, path: Path) -> Iterator[tuple[Path, slice]]:
+    """Where each single value below `tree` stands."""
+    inner = tree.inner() if hasattr(tree, "inner") else tree
+    if isinstance(inner, dict):
+        for key, value in inner.items():
+            yield from _spans(value, (*path, key.inner()))
+    elif isinstance(inner, list):
+        for index, value in enumerate(inner):
+            yield from _spans(value, (*path, index))
+    else:
+        yield path, tree.span()
 
 
 def _child(tree: Any, step: str | int) -> tuple[Any, Any]:

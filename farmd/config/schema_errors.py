@@ -3,16 +3,23 @@
 
 from __future__ import annotations
 
+import re
+from contextlib import suppress
+from functools import reduce
+from operator import getitem
 from pathlib import Path as FilePath
 from typing import Any, TypeVar
 
 from pydantic import ValidationError
 from pydantic_core import ErrorDetails
 
+from farmd.base.errors import ConfigError
 from farmd.base.phrases import listed, suggestion
+from farmd.config import spellings
+from farmd.config.durations import seconds
 from farmd.config.farm.schema import FarmFile, Table, known_keys, shown, tables_of
 from farmd.config.positions import EntryPart, Mistake, Path
-from farmd.config.toml_text import config_error, tables
+from farmd.config.toml_text import MAX_PROBLEMS, config_error, tables, with_values
 
 _T = TypeVar("_T", bound=Table)
 
@@ -28,6 +35,7 @@ _EXPECTED = {
     "model_attributes_type": "a table",
 }
 """pydantic's error types that mean "of another type", and what was expected."""
+_HOW = {"string_type": "Write a string, in quotes.", "list_type": 'Write an array, such as ["one", "two"].'}
 
 
 _BOUNDS = {
@@ -43,16 +51,63 @@ _BOUNDS = {
 
 def read_shape(shape: type[_T], text: str, path: FilePath) -> _T:
     """`text`, the contents of `path`, as tables of this shape. Raises ConfigError with the place of each mistake."""
+    return _read(shape, text, path)[0]
+
+
+def plainly(shape: type[Table], text: str) -> str:
+    """`text` with each value in its plain spelling: `"tcp"` for `"TCP"`, `80` for `"80"`.
+
+    A text that has only plain spellings, or has a mistake, comes back as it is.
+    """
+    with suppress(ConfigError):
+        if respelt := _read(shape, text, FilePath())[1]:
+            return with_values(text, respelt)
+    return text
+
+
+def _read(shape: type[_T], text: str, path: FilePath) -> tuple[_T, dict[Path, object]]:
+    """The tables, and the plain spellings that were put in the place of other ones."""
     data = tables(text, path)
-    try:
-        return shape.model_validate(data)
-    except ValidationError as error:
-        raise config_error(_shape_mistakes(error, data, shape), text, path) from None
+    tried: set[Path] = set()
+    while True:
+        try:
+            return shape.model_validate(data), {at: _value_at(data, at) for at in tried}
+        except ValidationError as error:
+            details = error.errors(include_url=False)
+        meant = {tuple(one["loc"]): value for one in details if (value := _meant(one)) is not None}
+        if not (fresh := meant.keys() - tried):  # Each value gets one try, so this ends.
+            raise config_error(_shape_mistakes(details[:MAX_PROBLEMS], data, shape), text, path)
+        for at in fresh:
+            _value_at(data, at[:-1])[at[-1]] = meant[at]
+        tried |= fresh
 
 
-def _shape_mistakes(error: ValidationError, data: dict[str, Any], shape: type[Table]) -> list[Mistake]:
-    """Every error of `error`, which came of `data`. A key that is missing because it is misspelt is one, not two."""
-    details = error.errors(include_url=False)
+def _value_at(data: Any, path: Path) -> Any:
+    return reduce(getitem, path, data)
+
+
+def _meant(detail: ErrorDetails) -> object:
+    """The plain spelling of a value that was refused; None if it has none."""
+    given, key = detail["input"], detail["loc"][-1]
+    match detail["type"]:
+        case "farm":
+            return detail["ctx"]["means"]
+        case "int_type":
+            return spellings.whole_number(given)
+        case "bool_type":
+            return spellings.truth(given)
+        case "float_type":
+            if isinstance(given, str) and str(key).endswith("_s") and (plain := spellings.duration(given)):
+                with suppress(ValueError):
+                    return seconds(plain, "ms")
+            return spellings.number(given)
+        case "list_type" if isinstance(given, str) and re.fullmatch(r"[!-+\--~]+", given):
+            return [given]  # With a comma or a space it could be one entry or several.
+    return None
+
+
+def _shape_mistakes(details: list[ErrorDetails], data: dict[str, Any], shape: type[Table]) -> list[Mistake]:
+    """The errors that came of `data`. A key that is missing because it is misspelt is one, not two."""
     unknown = [_shape_finding(detail, data, shape) for detail in details if detail["type"] == "extra_forbidden"]
     misspelt = {(mistake.path[:-1], mistake.next_step) for mistake in unknown}
     found = []
@@ -85,7 +140,8 @@ def _shape_finding(detail: ErrorDetails, data: dict[str, Any], shape: type[Table
     if expected := _EXPECTED.get(detail["type"]):
         if named in tables_of(shape) and len(path) <= 2:
             return _not_a_table(path, named, detail["input"])
-        return Mistake(path, f"{subject} is {shown(detail['input'])}, not {expected}", f"Write {expected}.")
+        step = _HOW.get(detail["type"], f"Write {expected}.")
+        return Mistake(path, f"{subject} is {shown(detail['input'])}, not {expected}", step)
     given = detail["input"]
     value = f"has {len(given)} entries" if isinstance(given, list) else f"is {shown(given)}"
     for bound, words in _BOUNDS.items():
@@ -107,7 +163,7 @@ def _required(table: str, shape: type[Table]) -> str:
 
 
 def _unknown_key(path: Path, where: str, shape: type[Table]) -> Mistake:
-    key = str(path[-1])
+    key = str(path[-1])[:60]
     table = None if len(path) == 1 else str(path[0])
     known = known_keys(table, shape)
     if table is None:

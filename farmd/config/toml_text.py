@@ -3,59 +3,97 @@
 
 from __future__ import annotations
 
+import json
 import re
 import tomllib
+from itertools import islice
 from pathlib import Path as FilePath
 from typing import TYPE_CHECKING, Any
 
-from farmd.base.errors import ConfigError, Problem, reason
-from farmd.config.positions import Mistake, Place, Positions
+from farmd.base.errors import ConfigError, Problem
+from farmd.config.positions import Mistake, Path, Place, Positions
+from farmd.config.text_file import decode, naming_characters, read_bytes
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Mapping
 
 
-MAX_BYTES = 1 << 20
-"""A farm.toml with 64 members and 1000 rules has about 150 kB."""
+MAX_DEPTH = 16
+"""Brackets within each other, and parts of a dotted key. tomllib needs the stack for those, and memory for these."""
+MAX_WORD = 256
+"""Characters of a key or a number that stands without quotes."""
+MAX_WORDS = 50_000
+"""Keys, values and brackets. A farm.toml with 64 members and 1000 rules has about 15,000."""
+MAX_PROBLEMS = 100
+"""So many mistakes of one file are reported. Each costs a search for its place, and for what was meant."""
+_TOKEN = re.compile(
+    r"""
+    (?P<comment>\#[^\n]*)
+    | (?P<string>
+        \"{3}[^"\\]*(?:(?:\\.|"(?!""))[^"\\]*)*"{0,5} | '{3}.*?(?:'{3,5}|\Z)
+        | "[^"\\\n]*(?:\\.[^"\\\n]*)*"? | '[^'\n]*'?
+    )
+    | (?P<word>[\w+-]+)
+    | [][{}.,=\n]
+    """,
+    re.VERBOSE | re.DOTALL,
+)
 
 
 def read_text(path: FilePath, missing: str = "Write one, or name another file.") -> str:
-    """The text of a configuration file. Raises ConfigError for one that cannot be read, is too long or is not UTF-8."""
-    try:
-        with path.open("rb") as file:
-            data = file.read(MAX_BYTES + 1)
-    except FileNotFoundError:
-        raise ConfigError.of_file(path, "there is no such file", missing) from None
-    except OSError as error:
-        cause = f"it cannot be read: {reason(error)}"
-        raise ConfigError.of_file(path, cause, "Check its path and permissions.") from error
-    if len(data) > MAX_BYTES:
-        raise ConfigError.of_file(path, f"it has more than {MAX_BYTES >> 20} MiB", f"Check that this is a {path.name}.")
-    try:
-        return data.decode("utf-8-sig")  # Some editors mark a file as UTF-8.
-    except UnicodeDecodeError as error:
-        line = data.count(b"\n", 0, error.start) + 1
-        column = error.start - (data.rfind(b"\n", 0, error.start) + 1) + 1
-        cause = f"byte 0x{data[error.start]:02x} is not UTF-8"
-        raise ConfigError((Problem(str(path), line, column, cause, "Save the file as UTF-8."),)) from None
+    """The text of a configuration file. Raises ConfigError for one that cannot be read, is too long or is no text."""
+    return decode(read_bytes(path, missing), path)
 
 
 def tables(text: str, path: FilePath = FilePath("farm.toml")) -> dict[str, Any]:
     """`text` as TOML. Raises ConfigError with the place of the first mistake."""
+    _check_limits(text, path)
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
-        raise ConfigError((_syntax_problem(str(error), text, path),)) from None
+        raise ConfigError((naming_characters(_syntax_problem(str(error), text, path), text),)) from None
 
 
 def config_error(found: Iterable[Mistake], text: str, path: FilePath) -> ConfigError:
-    """All mistakes of a file with their places, by line."""
+    """The mistakes of a file with their places, by line."""
     positions = _positions(text)
     problems = []
-    for mistake in found:
+    for mistake in islice(found, MAX_PROBLEMS):
         place = positions.find(mistake.path, mistake.part) if positions else Place(0, 0)
-        problems.append(Problem(str(path), place.line, place.column, mistake.cause, mistake.next_step))
+        problem = Problem(str(path), place.line, place.column, mistake.cause, mistake.next_step)
+        problems.append(naming_characters(problem, text))
     return ConfigError(tuple(sorted(problems, key=lambda problem: (problem.line, problem.column))))
+
+
+def with_values(text: str, values: Mapping[Path, object]) -> str:
+    """The TOML `text` with other single values at these paths. Comments and layout stay; lines end in LF."""
+    positions = _positions(text)
+    if positions is None:
+        return text
+    # Texts, numbers, truth values and lists of them are written alike in JSON and TOML.
+    return positions.replaced({path: json.dumps(value, ensure_ascii=False) for path, value in values.items()})
+
+
+def _check_limits(text: str, path: FilePath) -> None:
+    """One pass that refuses what would cost tomllib too much."""
+    depth = dots = words = 0
+    for token in _TOKEN.finditer(text):
+        kind, first = token.lastgroup, text[token.start()]
+        depth = max(0, depth + (first in "[{") - (first in "]}"))
+        dots = dots + (first == ".") if kind or first == "." else 0
+        words += kind in ("word", "string") or first in "[{"
+        if depth > MAX_DEPTH:
+            cause = f"more than {MAX_DEPTH} brackets are open"
+        elif dots >= MAX_DEPTH:
+            cause = f"a key has more than {MAX_DEPTH} parts"
+        elif kind == "word" and token.end() - token.start() > MAX_WORD:
+            cause = f"a key or a number has more than {MAX_WORD} characters"
+        elif words > MAX_WORDS:
+            cause = f"the file has more than {MAX_WORDS:,} keys and values"
+        else:
+            continue
+        place, step = Place.at(text, token.start()), "Check that this is the right file."
+        raise ConfigError((Problem(str(path), place.line, place.column, cause, step),))
 
 
 def _syntax_problem(message: str, text: str, path: FilePath) -> Problem:
@@ -70,6 +108,8 @@ def _syntax_problem(message: str, text: str, path: FilePath) -> Problem:
     step = "Correct the line; strings need quotes."
     if "overwrite a value" in message:
         step = "Write the name once; a table that may come again has two brackets each time, as [[vip]]."
+    elif re.search(r"(?i)=\s*(true|false)\b", "".join(text.split("\n")[line - 1 : line])):
+        step = "Correct the line; true and false are in lower case."
     return Problem(str(path), line, column, cause, step)
 
 

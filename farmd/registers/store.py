@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Protocol
 
 from farmd.base.errors import BadRequest, PeerError, reason
+from farmd.config.text_file import decode_anyhow
 
 ANSWER_S = 2.0
 """After this many seconds without an answer a store counts as unreachable. It may still carry out the request."""
@@ -60,7 +61,7 @@ def read_credentials(path: Path) -> Mapping[str, str]:
     A file that does not exist gives no credentials. Raises BadRequest, OSError.
     """
     try:
-        return parse_credentials(path.read_text(), path)
+        return parse_credentials(decode_anyhow(path.read_bytes()), path)
     except FileNotFoundError:
         return {}
 

@@ -14,10 +14,11 @@ from pathlib import PurePosixPath
 from typing import Any
 
 from farmd.base.errors import ConfigError
+from farmd.config.farm.reader import plain_farm
 from farmd.config.store_url import CREDENTIALS
 from farmd.config.toml_text import tables
 
-_OWN_TABLE = re.compile(r"(?ms)^\[node\][^\n]*\n.*?(?=^\s*\[|\Z)")
+_OWN_TABLE = re.compile(r"(?ms)^[ \t]*\[[ \t]*node[ \t]*\][^\n]*\n.*?(?=^\s*\[|\Z)")
 
 FARM_TOML, FARM_KEY, AUTHORITY, AUTHORITY_KEY = "farm.toml", "farm.key", "ca.pem", "ca.key"
 MEMBERS_STAY = "The servers keep their new addresses and names, even if nobody confirms this change"
@@ -79,13 +80,13 @@ class ClusterFiles:
 
 
 def shared(farm_toml: str) -> str:
-    """`farm_toml` without its `[node]` table, which is each server's own."""
-    return _OWN_TABLE.sub("", farm_toml).rstrip() + "\n"
+    """`farm_toml` as all servers get it: with plain spellings, and without `[node]`, which is each server's own."""
+    return plain_farm(_OWN_TABLE.sub("", f"{farm_toml}\n").rstrip() + "\n")
 
 
 def with_own(farm_toml: str, here: str) -> str:
     """`farm_toml` with the `[node]` table of the text `here`."""
-    own = "".join(found[0].rstrip() + "\n" for found in _OWN_TABLE.finditer(here))
+    own = "".join(found[0].rstrip() + "\n" for found in _OWN_TABLE.finditer(f"{here}\n"))
     return f"{shared(farm_toml)}\n{own}" if own else shared(farm_toml)
 
 

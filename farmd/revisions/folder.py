@@ -19,8 +19,9 @@ from farmd.base.places import DEFAULT_STATE_DIR
 from farmd.config.farm import reader
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
-from farmd.config.module.folder import MODULES
+from farmd.config.module.folder import MODULES, plain_file
 from farmd.config.module.store import earlier, keep, named_as
+from farmd.config.text_file import decode_anyhow
 from farmd.config.toml_text import read_text
 from farmd.revisions.archive import RevisionArchive
 from farmd.revisions.files import AUTHORITY, FARM_KEY, KEYS, ClusterFiles, StoredFile, shared, with_own
@@ -40,19 +41,40 @@ def read(config: FarmConfig, if_lost: ClusterFiles | None = None) -> ClusterFile
     """The files of `config` as they are now. FarmError if they cannot be read. `if_lost` may give a lost farm.key."""
     folder = config.path.absolute().parent / MODULES
     try:
-        key = if_lost.keys[FARM_KEY] if if_lost and not config.key_file.exists() else config.key_file.read_text()
+        key = if_lost.keys[FARM_KEY] if if_lost and not config.key_file.exists() else _key_text(config.key_file)
         keys = {FARM_KEY: key}
         for name in KEYS[1:]:
             with suppress(FileNotFoundError):
-                keys[name] = config.path.with_name(name).read_text()
+                keys[name] = _key_text(config.path.with_name(name))
         return ClusterFiles(shared(read_text(config.path)), keys, dict(modules_in(folder)))
     except OSError as error:
         step = "Copy it from another server" if isinstance(error, FileNotFoundError) else "Run farmd as root"
         raise FarmError(str(error.filename or folder.parent), f"it cannot be read: {reason(error)}", step) from error
 
 
+def _key_text(path: Path) -> str:
+    return _text_of(path.read_bytes())
+
+
+def text_here(farm_toml: Path) -> str:
+    """The text of this server's farm.toml, whatever is wrong with it; "" if there is no such file. Raises OSError."""
+    return _text_of(farm_toml.read_bytes()) if farm_toml.exists() else ""
+
+
+def _text_of(data: bytes) -> str:
+    return decode_anyhow(data).replace("\r\n", "\n")
+
+
 def modules_in(folder: Path, left: float = MOST_BYTES) -> Iterator[tuple[str, StoredFile]]:
-    """The files of all modules in `folder`, by their path there. Raises Refused if they have more than `left` bytes."""
+    """The files of all modules in `folder` as all servers get them, by their path there.
+
+    Raises Refused if they have more than `left` bytes.
+    """
+    for path, file in _as_saved(folder, left):
+        yield path, replace(file, data=plain_file(path.partition("/")[2], file.data))
+
+
+def _as_saved(folder: Path, left: float) -> Iterator[tuple[str, StoredFile]]:
     for path in sorted(folder.glob("[!.]*/**/*")):  # Earlier versions lie in a folder that begins with a dot.
         if not path.is_file():
             continue
@@ -79,7 +101,7 @@ def put(files: ClusterFiles, farm_toml: Path, own: str | None = None) -> None:
     folder = farm_toml.absolute().parent
     with _staged(files, farm_toml, own) as staged:
         (folder / MODULES).mkdir(mode=0o755, exist_ok=True)
-        here = dict(modules_in(folder / MODULES, math.inf))
+        here = dict(_as_saved(folder / MODULES, math.inf))
         key_file = reader.load(staged).key_file
         for name in sorted({path.split("/")[0] for path in here.keys() | files.modules.keys()}):
             if _of(here, name) != _of(files.modules, name):
@@ -101,7 +123,7 @@ def put(files: ClusterFiles, farm_toml: Path, own: str | None = None) -> None:
 def archive_of(farm_toml: Path) -> RevisionArchive:
     """This server's archive. It is found even if farm.toml has a mistake."""
     with suppress(OSError):
-        if found := _STATE_DIR.search(farm_toml.read_text(errors="replace")):
+        if found := _STATE_DIR.search(text_here(farm_toml)):
             return RevisionArchive(farm_toml.absolute().parent / found[1])
     return RevisionArchive(DEFAULT_STATE_DIR)
 
@@ -129,7 +151,7 @@ def finish(
     saved = []
     if (own or here not in known) and farm_toml.exists():
         saved, text = _save_modules(farm_toml, known), farm_toml.read_bytes()
-        now = text.decode(errors="replace")
+        now = decode_anyhow(text)
         is_unedited = shared(now) in (one.farm_toml for one in known) and _with_good_table(farm_toml) == now
         if own or not (saved and is_unedited):
             saved.append(_save(farm_toml.with_name(EDITED), text))
@@ -173,7 +195,7 @@ def go_back(farm_toml: Path, archive: RevisionArchive) -> str:
     with suppress(FarmError):
         here = read(reader.parse(used.farm_toml, farm_toml))
     is_known = here in known
-    if is_known and with_own("", text.decode(errors="replace")) == with_own("", used.farm_toml):
+    if is_known and with_own("", decode_anyhow(text)) == with_own("", used.farm_toml):
         return ""
     back = here if here is not None and is_known else known[0]
     edits = {} if text == used.farm_toml.encode() else {EDITED: text}
@@ -289,7 +311,7 @@ def _with_good_table(farm_toml: Path) -> str:
     from farmd.config.farm.schema import ServerFile
     from farmd.config.schema_errors import read_shape
 
-    text = farm_toml.read_text(errors="replace") if farm_toml.exists() else ""
+    text = text_here(farm_toml)
     if (table := with_own("", text)).strip() and (used := archive_of(farm_toml).used()) is not None:
         try:
             read_shape(ServerFile, table, farm_toml)

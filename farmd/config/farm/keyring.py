@@ -21,6 +21,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from farmd.base.errors import ConfigError, Problem
+from farmd.config.text_file import odd_character
 
 KEY_BYTES = 32
 HASH_KEY_BYTES = 16
@@ -77,7 +78,11 @@ class _Parser:
     def parse(self, text: str) -> KeyRing:
         for number, line in enumerate(text.splitlines(), start=1):
             stripped = line.strip()
-            if stripped and not stripped.startswith("#"):
+            if not stripped or stripped.startswith("#"):
+                continue
+            if not line.isascii() and (odd := odd_character(line)):
+                self._problem(number, f"the line has {odd}", "Copy the file itself from another node")
+            else:
                 self._line(number, stripped)
         if self._hash_key is None and not self._problems:
             self._problem(

@@ -75,6 +75,14 @@ def parse(
     return replace(_config(file, path, host_name), modules=tuple(modules))
 
 
+def plain_farm(text: str) -> str:
+    """A farm.toml as every release reads it, and as farmd edits it: with plain spellings. One that is so stays."""
+    from farmd.config.farm.schema import FarmFile
+    from farmd.config.schema_errors import plainly
+
+    return plainly(FarmFile, text)
+
+
 def without_farm(path: FilePath) -> ServerConfig | None:
     """The settings of a server that is in no farm: `DEFAULT` does not exist, or the file has only a `[node]` table.
 

@@ -18,6 +18,7 @@ from pydantic_core import PydanticCustomError
 from farmd.base.errors import BadRequest
 from farmd.base.phrases import listed, suggestion
 from farmd.base.places import DEFAULT_SOCKET, DEFAULT_STATE_DIR
+from farmd.config import spellings
 from farmd.config.farm.values import (
     HEALTH_PORT,
     MEMBERSHIP_PORT,
@@ -45,9 +46,17 @@ _MAC = re.compile(r"[0-9A-Fa-f]{2}([:-])[0-9A-Fa-f]{2}(\1[0-9A-Fa-f]{2}){4}")
 _T = TypeVar("_T", bound=str)
 
 
-def refuse(what: str, next_step: str) -> PydanticCustomError:
-    """The error of a validator: `what` follows the key's name ("is ..."), `next_step` is a sentence."""
-    return PydanticCustomError("farm", "{what}", {"what": what, "next_step": next_step})
+def refuse(what: str, next_step: str, means: object = None) -> PydanticCustomError:
+    """The error of a validator: `what` follows the key's name ("is ..."), `next_step` is a sentence.
+
+    `means`: the value is only another spelling of this one, which the reader then takes (`farmd.config.spellings`).
+    """
+    return PydanticCustomError("farm", "{what}", {"what": what, "next_step": next_step, "means": means})
+
+
+def trimmed(value: object) -> str | None:
+    """For `refuse`: a text without the spaces around it; None if it has none."""
+    return value.strip() if isinstance(value, str) and value != value.strip() != "" else None
 
 
 def quoted(words: Sequence[str]) -> str:
@@ -81,7 +90,8 @@ def choice(kind: Callable[[str], _T], known: Sequence[str]) -> PlainValidator:
         word = _text(value)
         if word not in known:
             choices = f"It can be {quoted(known)}." if len(known) == 1 else f"It is one of {quoted(known)}."
-            raise refuse(f"is {shown(word)}", suggestion(word, known, choices))
+            means = spellings.word(word)
+            raise refuse(f"is {shown(word)}", suggestion(word, known, choices), means if means in known else None)
         return kind(word)
 
     return PlainValidator(check)
@@ -92,8 +102,9 @@ def _address(value: object) -> Address:
     try:
         address = ip_address(text)
     except ValueError:
-        hint = "Leave out the prefix length." if "/" in text else 'Write one such as "192.0.2.7" or "2001:db8::7".'
-        raise refuse(f"is {shown(text)}, not an IP address", hint) from None
+        hint = 'Write one such as "192.0.2.7" or "2001:db8::7".'
+        hint = f"Name one host, not a network. {hint}" if "/" in text else hint
+        raise refuse(f"is {shown(text)}, not an IP address", hint, spellings.address(text)) from None
     if isinstance(address, IPv6Address) and (address.scope_id or address.ipv4_mapped):
         hint = "Write a plain global or unique local address."
         raise refuse(f"is {shown(text)}, an address with a scope or a mapped IPv4 address", hint)
@@ -108,7 +119,9 @@ _BROADCAST = IPv4Address(0xFFFFFFFF)
 def _mac(value: object) -> bytes:
     text = _text(value)
     if not _MAC.fullmatch(text):
-        raise refuse(f"is {shown(text)}, not a MAC address", 'Write six bytes such as "02:fa:00:00:00:01".')
+        raise refuse(
+            f"is {shown(text)}, not a MAC address", 'Write six bytes such as "02:fa:00:00:00:01".', trimmed(text)
+        )
     mac = bytes.fromhex(re.sub("[:-]", "", text))
     if not any(mac) or mac == b"\xff" * 6:
         raise refuse(f"is {text}, which no farm can have", 'Write one such as "02:fa:00:00:00:01".')
@@ -119,14 +132,15 @@ def _name(value: object) -> str:
     text = _text(value)
     if not _NAME.fullmatch(text):
         hint = "Use up to 63 letters, digits, dots, hyphens and underscores, a letter or digit first."
-        raise refuse(f"is {shown(text)}, which cannot be a name", hint)
+        raise refuse(f"is {shown(text)}, which cannot be a name", hint, trimmed(text))
     return text
 
 
 def _interface(value: object) -> str:
     text = _text(value)
     if not _INTERFACE.fullmatch(text) or text in {".", ".."}:
-        raise refuse(f"is {shown(text)}, which cannot be an interface", "See `ip link` for the names on this machine.")
+        hint = "See `ip link` for the names on this machine."
+        raise refuse(f"is {shown(text)}, which cannot be an interface", hint, trimmed(text))
     return text
 
 
@@ -145,11 +159,11 @@ def _listen(value: object) -> Listen:
     try:
         address = ip_address(host[1:-1] if bracketed else host)
     except ValueError:
-        raise refuse(f"is {shown(text)}, not an IP address and a port", hint) from None
+        raise refuse(f"is {shown(text)}, not an IP address and a port", hint, trimmed(text)) from None
     if bracketed != (address.version == 6) or address.is_multicast:
         raise refuse(f"is {shown(text)}, not an IP address and a port", hint)
     if not re.fullmatch(r"[0-9]{1,5}", port) or not 1 <= int(port) <= 65535:
-        raise refuse(f"is {shown(text)}, which has no port from 1 to 65535", hint)
+        raise refuse(f"is {shown(text)}, which has no port from 1 to 65535", hint, trimmed(text))
     return Listen(address, int(port))
 
 
@@ -162,13 +176,21 @@ def ports_value(value: object) -> range:
         return range(value, value + 1)
     match = _RANGE.fullmatch(value) if isinstance(value, str) else None
     if match is None:
-        raise refuse(f"is {shown(value)}, which names no ports", hint)
+        raise refuse(f"is {shown(value)}, which names no ports", hint, _ports_meant(value))
     first, last = int(match[1]), int(match[2])
     if not 1 <= first <= last <= ALL_PORTS[-1]:
         raise refuse(
             f"is {shown(value)}, which is not a range of ports from 1 to {ALL_PORTS[-1]}, lower end first", hint
         )
     return range(first, last + 1)
+
+
+def _ports_meant(value: object) -> object:
+    if isinstance(value, str):
+        plain = "-".join(part.strip() for part in value.lower().split("-", 1))
+        if plain == "any" or _RANGE.fullmatch(plain):
+            return plain
+    return spellings.whole_number(value)
 
 
 def _store(value: object) -> str:
@@ -273,7 +295,7 @@ class HealthTable(Table):
 def _mail(value: object) -> str:
     text = _text(value)
     if not _MAIL.fullmatch(text):
-        raise refuse(f"is {shown(text)}, not a mail address", 'Write one such as "ops@example.com".')
+        raise refuse(f"is {shown(text)}, not a mail address", 'Write one such as "ops@example.com".', trimmed(text))
     return text
 
 
@@ -288,7 +310,9 @@ def _server(value: object) -> tuple[str, int]:
 def _webhook(value: object) -> str:
     text = _text(value)
     if not _WEBHOOK.fullmatch(text):
-        raise refuse("is not the URL of a webhook", 'Write one such as "https://chat.example.com/hooks/...".')
+        raise refuse(
+            "is not the URL of a webhook", 'Write one such as "https://chat.example.com/hooks/...".', trimmed(text)
+        )
     return text
 
 

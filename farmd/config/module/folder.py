@@ -9,9 +9,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from farmd.base.errors import BadRequest, ConfigError, Problem
-from farmd.config.module.reader import load_module
+from farmd.config.module.reader import MODULE_FILE, load_module, plain_module
 from farmd.config.module.values import CheckKind, ModuleConfig
 from farmd.config.positions import Mistake
+from farmd.config.text_file import encoding_of
 from farmd.config.toml_text import tables
 from farmd.model.nodes import Role
 
@@ -52,6 +53,15 @@ def load_any(folder: Path) -> ModuleConfig:
     from farmd.config.safekit.package import is_package, load_package
 
     return load_package(folder).config if is_package(folder) else load_module(folder)
+
+
+def plain_file(name: str, data: bytes) -> bytes:
+    """The file `name` of a module as every release reads it. What the earlier releases have read stays as it is."""
+    from farmd.config.safekit.package import USERCONFIG, in_utf8
+
+    if name == USERCONFIG and encoding_of(data) != "utf-8":
+        return in_utf8(data)
+    return plain_module(data) if name == MODULE_FILE else data
 
 
 def name_problem(name: str) -> tuple[str, str] | None:
@@ -132,7 +142,8 @@ def without_replaced_rules(text: str, modules: Sequence[ModuleConfig], removed: 
 
     Such a rule would count again, and spread clients over two databases that know nothing of each other.
     """
-    from farmd.config.farm.schema import RuleTable
+    from farmd.config.farm.schema import FarmFile, RuleTable
+    from farmd.config.schema_errors import plainly
 
     rules = (rule for module in modules if module.name == removed and module.pair for rule in module.rules)
     taken = {(rule.vip, rule.protocol, rule.ports) for rule in rules}
@@ -141,7 +152,9 @@ def without_replaced_rules(text: str, modules: Sequence[ModuleConfig], removed: 
         rule = RuleTable.model_validate(tables(found[0])["rule"][0])
         return "" if (rule.vip, rule.protocol, rule.port) in taken else found[0]
 
-    return _RULE.sub(kept, text)
+    plain = plainly(FarmFile, text)
+    rest = _RULE.sub(kept, plain)
+    return text if rest == plain else rest
 
 
 def _group(module: ModuleConfig, file: FarmFile) -> GroupTable:

@@ -3,14 +3,17 @@
 
 from __future__ import annotations
 
+import codecs
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import replace
 from ipaddress import ip_address
 from pathlib import Path as FilePath
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
+from farmd.base.errors import ConfigError
 from farmd.config.module.values import (
     CheckKind,
     CheckPhase,
@@ -25,6 +28,7 @@ from farmd.config.module.values import (
     service_checks,
 )
 from farmd.config.positions import Mistake
+from farmd.config.text_file import decode
 from farmd.config.toml_text import config_error, read_text
 from farmd.model.rules import ports_text
 
@@ -62,6 +66,18 @@ def parse_module(text: str, path: FilePath) -> ModuleConfig:
     if found := [*_mistakes(file)]:
         raise config_error(found, text, path)
     return _module(file, path.parent)
+
+
+def plain_module(data: bytes) -> bytes:
+    """A module.toml as every release reads it: in UTF-8, with plain spellings. One that is so stays as it is."""
+    from farmd.config.module.schema import ModuleFile
+    from farmd.config.schema_errors import plainly
+
+    with suppress(ConfigError):
+        plain = plainly(ModuleFile, decode(data, FilePath(MODULE_FILE))).encode()
+        if plain != data.removeprefix(codecs.BOM_UTF8):
+            return plain
+    return data
 
 
 def _module(file: ModuleFile, folder: FilePath) -> ModuleConfig:
@@ -279,7 +295,7 @@ def _wrong_target(key: str, target: str) -> tuple[str, str] | None:
             ip_address(target)
         elif key == "script" and (target.startswith("/") or ".." in target.split("/")):
             raise ValueError(f'is "{target[:60]}", outside of the module')
-    except re.error as error:
+    except (re.error, RecursionError, OverflowError) as error:
         return f"is not a regular expression: {error}", "Write a process's name."
     except ValueError as error:
         text = str(error)

@@ -3,12 +3,14 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
 from typing import Annotated
 
 from pydantic import Field, PlainValidator
 
 from farmd.base.errors import BadRequest
+from farmd.config import spellings
 from farmd.config.durations import seconds
 from farmd.config.farm.schema import (
     FilePath,
@@ -20,6 +22,7 @@ from farmd.config.farm.schema import (
     ports_value,
     refuse,
     shown,
+    trimmed,
 )
 from farmd.config.mirror.reader import MIN_IMAGE_BYTES, size
 from farmd.config.mirror.schema import MAX_DIRECTORIES
@@ -62,12 +65,13 @@ def _duration(value: object) -> float:
     try:
         return seconds(value, "ms") if value[-1:] == "s" else seconds(value)
     except ValueError as error:
-        raise refuse(str(error), 'Write one such as "10s", "500ms" or "24h".') from None
+        raise refuse(str(error), 'Write one such as "10s", "500ms" or "24h".', spellings.duration(value)) from None
 
 
 def _unit(value: object) -> str:
     if not isinstance(value, str) or not value or value.startswith("-") or any(c.isspace() or c == "/" for c in value):
-        raise refuse(f"is {shown(value)}, not the name of a systemd unit", "See `systemctl list-units --type=service`.")
+        hint = "See `systemctl list-units --type=service`."
+        raise refuse(f"is {shown(value)}, not the name of a systemd unit", hint, trimmed(value))
     return value
 
 
@@ -75,7 +79,9 @@ def _image(value: object) -> int:
     with suppress(BadRequest):
         if (size_bytes := size(str(value))) >= MIN_IMAGE_BYTES:
             return size_bytes
-    raise refuse(f"is {shown(value)}, not a size of {MIN_IMAGE_BYTES >> 20}M or more", 'Write one such as "20G".')
+    means = found[1] + found[2] if (found := re.fullmatch(r"([0-9]+)\s+([A-Za-z]+)", str(value).strip())) else None
+    hint = 'Write one such as "20G".'
+    raise refuse(f"is {shown(value)}, not a size of {MIN_IMAGE_BYTES >> 20}M or more", hint, means)
 
 
 Duration = Annotated[float, PlainValidator(_duration)]

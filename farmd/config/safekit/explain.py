@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from farmd.config.safekit.document import SafeElement, XmlMistake, own_macros, parse_xml
-from farmd.config.safekit.package import USERCONFIG
+from farmd.config.safekit.package import read_userconfig
 from farmd.config.safekit.vocabulary import TAGS, WordEffect
 
 
@@ -29,7 +29,7 @@ def explain(package: Path) -> tuple[list[Explained], dict[str, str]]:
     Nothing of a file that is not XML: the reader says it, with its place.
     """
     try:
-        tree = parse_xml((package / USERCONFIG).read_text(errors="replace"))
+        tree = parse_xml(read_userconfig(package))
     except XmlMistake:
         return [], {}
     return list(explain_tree(tree)), own_macros(tree)

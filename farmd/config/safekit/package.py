@@ -6,7 +6,9 @@ What `--set` says stands beside the files, in `macros.json`.
 
 from __future__ import annotations
 
+import codecs
 import json
+import re
 import stat
 import zipfile
 import zlib
@@ -15,8 +17,8 @@ from pathlib import Path, PurePosixPath
 
 from farmd.base.errors import BadRequest, ConfigError, reason
 from farmd.config.module.reader import MODULE_FILE
-from farmd.config.safekit.document import MAX_BYTES
 from farmd.config.safekit.reader import SafeModule, parse_userconfig
+from farmd.config.text_file import decode_anyhow, read_bytes
 
 USERCONFIG = "conf/userconfig.xml"
 MACROS = "macros.json"
@@ -33,18 +35,27 @@ def is_package(folder: Path) -> bool:
 def load_package(folder: Path) -> SafeModule:
     """The module in `folder`. Raises ConfigError."""
     path = folder / USERCONFIG
-    try:
-        data = path.read_bytes()[: MAX_BYTES + 1]
-    except OSError as error:
-        raise ConfigError.of_file(path, f"it cannot be read: {reason(error)}", "Add the package again.") from error
-    return parse_userconfig(_text(data), path, folder, read_macros(folder))
+    return parse_userconfig(read_userconfig(folder), path, folder, read_macros(folder))
+
+
+def read_userconfig(folder: Path) -> str:
+    """The text of a package's userconfig.xml. Raises ConfigError."""
+    return decode_anyhow(read_bytes(folder / USERCONFIG, "Add the package again."))
+
+
+def in_utf8(data: bytes) -> bytes:
+    """A userconfig.xml in UTF-8, with a declaration that says so. One that is UTF-8 stays as it is."""
+    text = decode_anyhow(data)
+    if text.encode() == data.removeprefix(codecs.BOM_UTF8):
+        return data
+    return re.sub(r"""\A(<\?xml[^>]*\sencoding\s*=\s*["'])[\w.-]+""", r"\1UTF-8", text).encode()
 
 
 def read_macros(folder: Path) -> dict[str, str]:
     """What the administrator set. Raises ConfigError."""
     path = folder / MACROS
     try:
-        macros = dict(json.loads(path.read_text())) if path.exists() else {}
+        macros = dict(json.loads(decode_anyhow(read_bytes(path)))) if path.exists() else {}
     except (OSError, ValueError, TypeError, RecursionError) as error:
         raise ConfigError.of_file(path, f"it cannot be read: {reason(error)}", "Add the package again.") from error
     return {str(name): str(value) for name, value in macros.items()}
@@ -122,10 +133,3 @@ def _inside(package: Path, name: str) -> PurePosixPath:
 
 def _refused(package: Path, cause: str) -> ConfigError:
     return ConfigError.of_file(package, cause, "Get the package again from where it came from.")
-
-
-def _text(data: bytes) -> str:
-    try:
-        return data.decode("utf-8-sig")
-    except UnicodeDecodeError:
-        return data.decode("latin-1")

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import ConfigError
-from farmd.config import toml_text
+from farmd.config import text_file
 from farmd.config.farm import reader
 from farmd.config.farm.values import TIMINGS, AttachMode, Delivery, FarmConfig, Profile
 from farmd.model.nodes import Role
@@ -156,7 +156,7 @@ def test_rules_count_from_one_and_name_their_group_by_index() -> None:
     ("text", "ports", "told"),
     [
         ("80", range(80, 81), "80"),
-        ('"80"', None, None),
+        ('"80"', range(80, 81), "80"),
         ('"8000-8099"', range(8000, 8100), "8000-8099"),
         ('"7-7"', range(7, 8), "7"),
         ('"1-65535"', range(1, 65536), "1-65535"),
@@ -266,7 +266,7 @@ def test_the_examples_commented_out_settings_are_valid_too() -> None:
     assert len(config.groups) > 1
 
 
-@pytest.mark.parametrize("size", [toml_text.MAX_BYTES + 1, toml_text.MAX_BYTES * 3])
+@pytest.mark.parametrize("size", [text_file.MAX_BYTES + 1, text_file.MAX_BYTES * 3])
 def test_a_file_that_is_too_large_is_not_read_as_a_farm(tmp_path: Path, size: int) -> None:
     path = tmp_path / "farm.toml"
     path.write_bytes(b"#" * size)

@@ -68,7 +68,7 @@ CASES = [
     ("[node]", "[nod]", '3:2: unknown table or key "nod". Did you mean "node"?'),
     ('name = "web"\n[node]', "[node]", "1:2: [farm] has no name. Add name = ... to it."),
     ("port = 53\n", "", '22:3: [[rule]] "dns" has no port. Add port = ... to it.'),
-    ("port = 80", 'port = "80"', f'21:8: "port" in [[rule]] "web" is "80"{NO_PORTS}'),
+    ("port = 80", 'port = "www"', f'21:8: "port" in [[rule]] "web" is "www"{NO_PORTS}'),
     ("port = 80", "port = 80.5", f'21:8: "port" in [[rule]] "web" is 80.5{NO_PORTS}'),
     ("port = 80", "port = true", f'21:8: "port" in [[rule]] "web" is true{NO_PORTS}'),
     ("port = 80", "port = 0", f'21:8: "port" in [[rule]] "web" is 0{NO_PORTS}'),
@@ -80,15 +80,16 @@ CASES = [
     ("number = 1", "number = 64", '10:10: "number" in [[member]] "node2" is 64. It must be less than 64.'),
     ("number = 1", "number = 1\nweight = 256", '11:10: "weight" in [[member]] "node2" is 256. It can be at most 255.'),
     ("node1 = 50", "node1 = -1", '16:21: "node1" in [[group]] "heavy" is -1. It must be at least 0.'),
-    ('"tcp"', '"TCP"', '20:12: "protocol" in [[rule]] "web" is "TCP". Did you mean "tcp"?'),
+    ('"tcp"', '"tpc"', '20:12: "protocol" in [[rule]] "web" is "tpc". Did you mean "tcp"?'),
     ('"tcp"', '"sctp"', '20:12: "protocol" in [[rule]] "web" is "sctp". It is one of "tcp" and "udp".'),
     ('"tcp"', '"x"', '20:12: "protocol" in [[rule]] "web" is "x". It is one of "tcp" and "udp".'),
     ("[node]", '[node]\nattach_mode = "drv"',
      '4:15: "attach_mode" in [node] is "drv". It is one of "auto", "native" and "generic".'),
     ('"10.77.0.12"', '"10.77.0.300"', '11:14: "addresses" in [[member]] "node2" is "10.77.0.300", not an IP address. '
      'Write one such as "192.0.2.7" or "2001:db8::7".'),
-    ('address = "10.77.0.100"', 'address = "10.77.0.100/32"', '13:11: "address" in [[vip]] "10.77.0.100/32" is '
-     '"10.77.0.100/32", not an IP address. Leave out the prefix length.'),
+    ('address = "10.77.0.100"', 'address = "10.77.0.0/24"', '13:11: "address" in [[vip]] "10.77.0.0/24" is '
+     '"10.77.0.0/24", not an IP address. Name one host, not a network. '
+     'Write one such as "192.0.2.7" or "2001:db8::7".'),
     ('"10.77.0.12"', '"224.0.0.1"',
      '11:14: "addresses" in [[member]] "node2" is 224.0.0.1, which no host on a network can '
      "have. Write a unicast address."),
@@ -113,7 +114,8 @@ CASES = [
     ("[node]", "drain_deadline_s = inf", '3:20: "drain_deadline_s" in [farm] is inf. Input should be a finite number.'),
     ("[node]", "drop_without_rule = 1",
      '3:21: "drop_without_rule" in [farm] is 1, not true or false. Write true or false.'),
-    ("[node]", '[node]\ninterfaces = "eth0"', '4:14: "interfaces" in [node] is "eth0", not an array. Write an array.'),
+    ("[node]", '[node]\ninterfaces = "a, b"', '4:14: "interfaces" in [node] is "a, b", not an array. '
+     'Write an array, such as ["one", "two"].'),
     ("[node]", '[node]\ninterfaces = ["a b"]', '4:15: "interfaces" in [node] is "a b", which cannot be an interface. '
      "See `ip link` for the names on this machine."),
     ("[node]", '[node]\npin_dir = ""', '4:11: "pin_dir" in [node] is "", which cannot be a path. '
@@ -232,7 +234,7 @@ def test_limits_of_voters_witnesses_and_groups() -> None:
 
 
 def test_all_problems_are_reported_at_once_in_the_files_order() -> None:
-    text = GOOD.replace("port = 80", "port = 80000\nfliter = 3").replace("number = 0", 'number = "0"')
+    text = GOOD.replace("port = 80", "port = 80000\nfliter = 3").replace("number = 0", 'number = "O"')
 
     places = [":".join(problem.split(":")[:2]) for problem in problems(text)]
 

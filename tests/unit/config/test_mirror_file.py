@@ -56,7 +56,7 @@ def _where(text: str) -> list[tuple[int, int, str]]:
         (_lines(colour=1), "colour", "unknown"),
         (_lines([{"path": "srv"}]), 'path = "srv"', "begin with /"),
         (_lines([{"path": "/a", "exclude": ["*.x", "a/../b"]}]), '"a/../b"', "'..'"),
-        (_lines([{"path": "/a", "exclude": "x"}]), 'exclude = "x"', "not an array"),
+        (_lines([{"path": "/a", "exclude": "x y"}]), 'exclude = "x y"', "not an array"),
         (_lines([{"path": "/a", "image_bytes": 5}]), "image_bytes = 5", "16 MiB"),
     ],
 )

@@ -14,6 +14,7 @@ from pathlib import Path
 from farmd.base.errors import ConfigError, reason
 from farmd.base.log import log
 from farmd.config.farm.keyring import KeyRing
+from farmd.config.text_file import decode_anyhow
 
 _LARGEST = 65536
 
@@ -40,4 +41,4 @@ def read_key_file(path: Path) -> KeyRing:
         except OSError as error:
             raise ConfigError.of_file(path, cause, f"Run `chmod 600 {path}`") from error
         log("farmd", "keys.closed", f"{path}: {cause}. It is 0600 now. If others may have read it, run `farmctl rekey`")
-    return KeyRing.parse(raw.decode("ascii", "replace"), path)
+    return KeyRing.parse(decode_anyhow(raw), path)

@@ -1,0 +1,67 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Values as people write them, and the plain spelling of each. Pure.
+
+Readers validate plain spellings only, and revisions carry only those: so nodes of every release read the same.
+Each function returns None for a text that is no such spelling, or could mean two things.
+"""
+
+from __future__ import annotations
+
+import re
+from ipaddress import ip_interface
+
+_TRUTHS = {"true": True, "yes": True, "on": True, "false": False, "no": False, "off": False}
+_UNITS = {
+    "d": ("day", "days"),
+    "h": ("hr", "hrs", "hour", "hours"),
+    "m": ("min", "mins", "minute", "minutes"),
+    "s": ("sec", "secs", "second", "seconds"),
+    "ms": ("msec", "millisecond", "milliseconds"),
+    "us": ("usec", "\u00b5s", "\u03bcs"),
+}
+_UNIT_OF = {word: unit for unit, words in _UNITS.items() for word in (unit, *words)}
+_PART = re.compile(r"([0-9]{1,12}(?:\.[0-9]{1,6})?)\s*([^\W\d]+)\s*")
+_LONGEST = 100
+
+
+def whole_number(value: object) -> int | None:
+    """80 for `"80"` and `80.0`."""
+    if isinstance(value, float):
+        return int(value) if value.is_integer() and abs(value) < 1e18 else None
+    return int(value) if isinstance(value, str) and re.fullmatch(r"\s*[+-]?[0-9]{1,18}\s*", value) else None
+
+
+def number(value: object) -> float | None:
+    """1.5 for `"1.5"`."""
+    is_fraction = isinstance(value, str) and re.fullmatch(r"\s*[+-]?[0-9]{1,18}\.[0-9]{1,18}\s*", value)
+    return float(str(value)) if is_fraction else whole_number(value)
+
+
+def truth(value: object) -> bool | None:
+    """True for `"true"`, `"Yes"` and `"on"`."""
+    return _TRUTHS.get(value.strip().lower()) if isinstance(value, str) else None
+
+
+def word(text: str) -> str:
+    """`client-ip` for `Client_IP `."""
+    return text.strip().lower().replace("_", "-")
+
+
+def address(text: str) -> str | None:
+    """`192.0.2.7` for `192.0.2.7/24`. A network such as `192.0.2.0/24` is no address."""
+    try:
+        found = ip_interface(text.strip().strip("[]"))
+    except ValueError:
+        return None
+    is_network = found.ip == found.network.network_address and found.network.num_addresses > 2
+    return None if is_network or "%" in text else str(found.ip)
+
+
+def duration(text: str) -> str | None:
+    """`1m30s` for `1 min 30 s`."""
+    given = text.strip().lower()
+    if len(given) > _LONGEST or _PART.sub("", given):
+        return None
+    parts = _PART.findall(given)
+    is_known = parts and all(unit in _UNIT_OF for _, unit in parts)
+    return "".join(count + _UNIT_OF[unit] for count, unit in parts) if is_known else None

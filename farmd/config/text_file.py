@@ -1,0 +1,123 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The one way from a file that a person has saved to its text: size, encoding, line ends, misleading characters."""
+
+from __future__ import annotations
+
+import codecs
+import re
+import unicodedata
+from contextlib import suppress
+from pathlib import Path
+
+from farmd.base.errors import ConfigError, Problem, reason
+
+MAX_BYTES = 1 << 20
+"""A farm.toml with 64 members and 1000 rules has about 150 kB."""
+_MARKS = (
+    (codecs.BOM_UTF32_LE, "utf-32"),  # It begins like the mark of UTF-16.
+    (codecs.BOM_UTF32_BE, "utf-32"),
+    (codecs.BOM_UTF16_LE, "utf-16"),
+    (codecs.BOM_UTF16_BE, "utf-16"),
+)
+_DECLARED = re.compile(rb"""<\?xml[^>]{0,100}\sencoding\s*=\s*["']([A-Za-z][\w.-]{0,40})["']""")
+_WINDOWS = {code: char for code in range(0x80, 0xA0) if (char := bytes([code]).decode("cp1252", "ignore"))}
+"""Where windows-1252 differs from Latin-1, which has only control characters there."""
+_LINE_END = re.compile(r"\r+\n?")
+_NOT_PLAIN = re.compile(r"[^\t\n\r -~]")
+_QUOTES = "\u2018\u2019\u201a\u201c\u201d\u201e\u00ab\u00bb\u00b4\u2032\u2033"
+_DASHES = "\u2010\u2011\u2012\u2013\u2014\u2212"
+
+
+def read_bytes(path: Path, missing: str = "Write one, or name another file.", most: int = MAX_BYTES) -> bytes:
+    """The content of a file. Raises ConfigError if it cannot be read, or has more than `most` bytes."""
+    try:
+        with path.open("rb") as file:
+            data = file.read(most + 1)
+    except FileNotFoundError:
+        raise ConfigError.of_file(path, "there is no such file", missing) from None
+    except OSError as error:
+        cause = f"it cannot be read: {reason(error)}"
+        raise ConfigError.of_file(path, cause, "Check its path and permissions.") from error
+    if len(data) > most:
+        raise ConfigError.of_file(path, f"it has more than {most >> 20} MiB", f"Check that this is a {path.name}.")
+    return data
+
+
+def decode(data: bytes, path: Path) -> str:
+    """`data` as text: UTF-8, UTF-16, UTF-32, or what an XML declaration names. Raises ConfigError: it never guesses.
+
+    Lines end in LF or CRLF. CRLF stays, because revisions have stored it and are compared with what is read here.
+    """
+    encoding = encoding_of(data)
+    try:
+        return _text(data.decode(encoding))
+    except UnicodeDecodeError as error:
+        if (declared := _as_declared(data)) is not None:
+            return _text(declared)
+        before = _text(data[: error.start].decode(encoding, "replace"))
+        line, column = before.count("\n") + 1, len(before) - before.rfind("\n")
+        cause = f"byte 0x{data[error.start]:02x} is not {encoding.upper()}"
+        raise ConfigError((Problem(str(path), line, column, cause, "Save the file as UTF-8."),)) from None
+
+
+def decode_anyhow(data: bytes) -> str:
+    """As `decode`, but what names no encoding counts as windows-1252. For files that must load whatever they hold."""
+    try:
+        return decode(data, Path())
+    except ConfigError:
+        return _text(_as_windows(data))
+
+
+def encoding_of(data: bytes) -> str:
+    """The form of Unicode that the first bytes show. No plain text has a zero byte, but ASCII in UTF-16 does."""
+    if marked := next((name for mark, name in _MARKS if data.startswith(mark)), ""):
+        return marked
+    if len(data) < 2 or data[:2].count(0) != 1:
+        return "utf-8"
+    return "utf-16-le" if data[0] else "utf-16-be"
+
+
+def odd_character(text: str, *, typographic: bool = True) -> str:
+    """The first character of `text` that is invisible or only looks like ASCII, named; "" if there is none."""
+    for found in _NOT_PLAIN.finditer(text):
+        char = found[0]
+        name = f"U+{ord(char):04X} ({unicodedata.name(char, 'control character').lower()})"
+        if not char.isprintable():
+            return f"the invisible character {name}"
+        if typographic and char in _QUOTES + _DASHES:
+            return f"the typographic {'quote' if char in _QUOTES else 'dash'} {name}"
+    return ""
+
+
+def naming_characters(problem: Problem, text: str) -> Problem:
+    """`problem`, with the odd character in its line of `text`, which is mostly what caused it."""
+    lines = text.split("\n", problem.line)
+    line = lines[problem.line - 1] if 0 < problem.line <= len(lines) else ""
+    end = line.find(" #", problem.column)  # A comment after the place causes nothing.
+    if not (odd := odd_character(line if end < 0 else line[:end])):
+        return problem
+    step = f"Type that part again, with plain spaces, hyphens and straight quotes. {problem.next_step}"
+    return Problem(problem.file, problem.line, problem.column, f"{problem.cause}; the line has {odd}", step)
+
+
+def _text(text: str) -> str:
+    """Without a byte order mark. A lone CR, or CRLF that was converted twice, is a line end like any other."""
+    return _LINE_END.sub(_line_end, text.lstrip("\ufeff"))
+
+
+def _line_end(found: re.Match[str]) -> str:
+    return "\r\n" if found[0].endswith("\n") else "\n" * len(found[0])
+
+
+def _as_declared(data: bytes) -> str | None:
+    if found := _DECLARED.match(data):
+        with suppress(LookupError, ValueError):
+            name = codecs.lookup(found[1].decode()).name
+            # Editors on Windows call their own code page ISO-8859-1, and browsers read it so, too.
+            text = _as_windows(data) if name in ("iso8859-1", "cp1252") else data.decode(name)
+            return text if text.encode().startswith(b"<?xml") else None
+    return None
+
+
+def _as_windows(data: bytes) -> str:
+    return data.decode("latin-1").translate(_WINDOWS)

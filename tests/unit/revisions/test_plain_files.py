@@ -1,0 +1,49 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Revisions carry files in the form that every release reads, and what was stored in that form is no edit."""
+
+import pytest
+
+from farmd.config.farm import reader
+from farmd.config.farm.keyring import KeyRing
+from farmd.revisions import folder
+from farmd.revisions.files import FARM_KEY, shared
+from tests.unit.config.samples import FARM, MODULE, SAVED, USERCONFIG
+
+KEY = KeyRing.new().render()
+SHARED = FARM.partition("\n[node]")[0]
+
+
+def server(home, save, farm=FARM, module=MODULE):
+    files = {
+        "farm.toml": farm,
+        "farm.key": KEY,
+        "modules/a/module.toml": module,
+        "modules/b/conf/userconfig.xml": USERCONFIG.replace("100.80", "100.81"),
+    }
+    for name, text in files.items():
+        (home / name).parent.mkdir(parents=True, exist_ok=True)
+        (home / name).write_bytes(save(text))
+    return folder.read(reader.load(home / "farm.toml"))
+
+
+def test_other_servers_get_utf8_and_plain_spellings_and_so_does_this_one(tmp_path):
+    clean = server(tmp_path / "clean", SAVED["utf-8"])
+    farm, module = FARM.replace('"tcp"', '"TCP"'), MODULE.replace('"5s"', '"5 s"')
+    files = server(tmp_path, SAVED["utf-16 big-endian"], farm, module)
+
+    assert files == clean
+    assert (files.farm_toml, files.keys[FARM_KEY]) == (SHARED, KEY)
+    folder.put(files, tmp_path / "farm.toml")
+    assert [(tmp_path / name).read_text() for name in ("farm.toml", "modules/a/module.toml")] == [FARM, MODULE]
+
+
+@pytest.mark.parametrize("how", ["crlf", "utf-8 with a mark"])
+def test_what_an_earlier_release_has_stored_is_read_unchanged(tmp_path, how):
+    files = server(tmp_path, SAVED[how])
+
+    assert files.modules["a/module.toml"].data == SAVED[how](MODULE)
+    assert files.farm_toml == SAVED[how](SHARED.rstrip()).decode("utf-8-sig") + "\n"
+
+
+def test_the_own_table_stays_here_however_it_is_indented():
+    assert shared(FARM.replace("[node]", "  [ node ]")) == SHARED
