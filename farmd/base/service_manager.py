@@ -14,9 +14,9 @@ HANG_S = 30.0
 """systemd ends a farmd that says nothing for this long, and starts another: before the engine leaves the farm."""
 
 
-async def show_life() -> None:
-    """Until cancelled. systemd ends a process whose event loop has stood still for `HANG_S`."""
-    tell_systemd(f"WATCHDOG_USEC={HANG_S * 1e6:.0f}")
+async def show_life(slack: int = 1) -> None:
+    """Until cancelled. systemd ends a process whose event loop has stood still for `slack` times `HANG_S`."""
+    tell_systemd(f"WATCHDOG_USEC={slack * HANG_S * 1e6:.0f}")
     while True:
         tell_systemd("WATCHDOG=1")
         await asyncio.sleep(to_next(HANG_S / 10))

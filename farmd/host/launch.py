@@ -12,16 +12,21 @@ import contextlib
 import os
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Protocol
+from typing import Protocol, TypeVar
 
-from farmd.base.errors import KernelError, Refused, reason_and_file
+from farmd.base.errors import FarmError, KernelError, Refused, TimedOut, reason_and_file
 from farmd.base.phrases import last_line_of
-from farmd.host import command, systemd
+from farmd.host import command, processes, systemd
+from farmd.host.progress import StartProgress
 
+_T = TypeVar("_T")
+NOT_STARTED = "it did not start: "
+"""How the cause of a failed start begins."""
 _START_S = 20.0
+_LOOK_S, _SLOW_LOOK_S = 0.02, 1.0
 _REAP_S, _REAP_LOOKS = 1.0, 50
 
 
@@ -50,6 +55,9 @@ class Launcher(Protocol):
     async def last_words(self, program: LastingProcess) -> str | None:
         """The last line that the process wrote, or why it ended. None while it runs."""
 
+    async def used_ns(self, program: LastingProcess) -> int:
+        """The processor time that it has used since its start."""
+
     async def end(self, program: LastingProcess) -> None:
         """End the process that `start` began, at once. Raises KernelError."""
 
@@ -61,6 +69,28 @@ class Launcher(Protocol):
 
         Its output goes into the file `says`. Raises KernelError; Refused if the last order of this `unit` still runs.
         """
+
+
+async def launch(
+    launcher: Launcher, program: LastingProcess, name: str, look: Callable[[], Awaitable[_T | None]]
+) -> _T:
+    """Start a program, and return what `look` finds once it is ready. It may take its time as long as it works.
+
+    Raises FarmError with `name` as its subject if the program ends, and TimedOut after ending one that hangs.
+    """
+    await launcher.start(program)
+    now_s, see_log = asyncio.get_running_loop().time, launcher.see_log(program)
+    began_s = now_s()
+    progress = StartProgress(began_s)
+    while (found := await look()) is None:
+        if (said := await launcher.last_words(program)) is not None:
+            raise FarmError(name, f"{NOT_STARTED}{said}", see_log)
+        if progress.is_due(now_s()) and not progress.goes_on(now_s(), await launcher.used_ns(program)):
+            await launcher.end(program)  # Else it might come up later, beside the next one.
+            raise TimedOut(name, progress.verdict(), see_log)
+        # Each look runs systemctl, which takes processor time from a start that is slow already.
+        await asyncio.sleep(min(max(_LOOK_S, (now_s() - began_s) / 30), _SLOW_LOOK_S))
+    return found
 
 
 class PlainProcesses:
@@ -90,6 +120,11 @@ class PlainProcesses:
             return None
         said = last_line_of(program.log) if program.log else ""
         return said or f"it ended with status {process.returncode}"
+
+    async def used_ns(self, program: LastingProcess) -> int:
+        """As /proc says."""
+        process = self._running.get(program.unit)
+        return 0 if process is None else processes.used_ns(process.pid)
 
     def see_log(self, program: LastingProcess) -> str:
         """Name the log file."""
@@ -131,7 +166,11 @@ class SystemdUnits:
 
     async def start(self, program: LastingProcess) -> None:
         """Do what `systemctl start` does."""
-        await systemd.start(program.unit, _START_S)
+        try:
+            await systemd.start(program.unit, _START_S)
+        except FarmError:
+            if not await self.runs(program):  # Else the server is busy, and systemd goes on starting the unit.
+                raise
 
     async def runs(self, program: LastingProcess) -> bool:
         """A unit of the type `oneshot` is `activating` until it ends."""
@@ -145,6 +184,10 @@ class SystemdUnits:
             return None
         said = await systemd.last_line(state.invocation) if state.invocation else ""
         return said or f"{program.unit} {state.trouble}"
+
+    async def used_ns(self, program: LastingProcess) -> int:
+        """Of all processes of the unit."""
+        return (await systemd.show(program.unit)).used_ns
 
     def see_log(self, program: LastingProcess) -> str:
         """Name the unit's journal."""

@@ -64,6 +64,13 @@ def state_of(pid: int) -> str:
     return ""
 
 
+def used_ns(pid: int) -> int:
+    """The processor time of this process and of its children that have ended. 0 if there is none."""
+    with suppress(OSError):
+        return _stat(pid).used_ticks * 1_000_000_000 // os.sysconf("SC_CLK_TCK")
+    return 0
+
+
 def is_ending(pid: int) -> bool:
     """Whether the kernel is taking this process down. False if there is none."""
     with suppress(OSError):
@@ -78,12 +85,13 @@ def up_since_ms() -> int:
 
 
 class _ProcStat(NamedTuple):
-    """Fields 2, 3, 9 and 22 of /proc/PID/stat, as proc(5) counts them."""
+    """Fields 2, 3, 9 and 22 of /proc/PID/stat, as proc(5) counts them, and the sum of 14 to 17."""
 
     name: str
     state: str
     flags: int
     start_ticks: int
+    used_ticks: int
 
 
 def _stat(pid: int) -> _ProcStat:
@@ -91,7 +99,8 @@ def _stat(pid: int) -> _ProcStat:
         # The name stands in brackets, and may itself contain brackets and spaces.
         name, _, rest = file.read().partition(b"(")[2].rpartition(b")")
     fields = rest.split()
-    return _ProcStat(name.decode(errors="replace"), fields[0].decode(), int(fields[6]), int(fields[19]))
+    used_ticks = sum(map(int, fields[11:15]))
+    return _ProcStat(name.decode(errors="replace"), fields[0].decode(), int(fields[6]), int(fields[19]), used_ticks)
 
 
 async def end_of(pid: int) -> None:

@@ -13,6 +13,7 @@ import re
 import shutil
 import subprocess
 import sys
+from collections.abc import Callable
 from importlib import metadata
 from pathlib import Path
 
@@ -28,6 +29,13 @@ _HIDDEN = ("/root", "/home", "/run/user", "/tmp", "/var/tmp")
 """What ProtectHome and PrivateTmp hide from the units."""
 _COMPILED = "import farmd.filter._libbpf, farmd._checksum, farmd._mirrorfs"
 _REMOVERS = {Kind.DEB: "apt-get remove farmd", Kind.RPM: "dnf remove farmd"}
+
+
+def ensure(note: Callable[[str], None]) -> None:
+    """For `init` and `join`: install, unless a package has. A developer's clone installs only when it is asked to."""
+    is_clone = _FARMD.with_name("pyproject.toml").exists()
+    if layout.installed_kind() not in _REMOVERS and _has_systemd() and not is_clone and not _is_the_copy():
+        note(install())
 
 
 def install() -> str:

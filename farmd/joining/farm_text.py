@@ -141,6 +141,11 @@ def with_delivery(text: str, delivery: Delivery) -> str:
     return _in_farm(_DELIVERY.sub("", text), f'delivery = "{delivery}"')
 
 
+def with_timing(text: str, timing: str) -> str:
+    """The text of `first` with one of `TIMINGS`."""
+    return text if timing == "default" else _in_farm(text, f'timing = "{timing}"')
+
+
 def _in_farm(text: str, line: str) -> str:
     """`text` with one more line in the table `[farm]`."""
     return _FARM.sub(lambda found: f"{found[0]}{line}\n", text, count=1)

@@ -264,14 +264,15 @@ def test_a_program_cannot_send_control_characters_to_roots_terminal_by_its_name(
 def test_status_names_who_has_the_most_descriptors_if_a_start_takes_too_long(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("farmd.daemon.runtime.process._START_S", 0.01)
+    monkeypatch.setattr("farmd.host.progress.QUIET_S", 0.01)
     monkeypatch.setattr(in_use, "_MANY_DESCRIPTORS", 900)
     config = MirrorConfig("m", "ab" * 16, 1, (Directory("/data"),), "192.0.2.1:7800", "192.0.2.2:7800", keys="/keys")
     save(tmp_path / "m", config)
     (tmp_path / "m" / WANTED).touch()
 
     async def why() -> str:
-        mirrors = Mirrors(tmp_path, AsyncMock(last_words=AsyncMock(return_value=None), see_log=str), Mock())
+        launcher = AsyncMock(last_words=AsyncMock(return_value=None), used_ns=AsyncMock(return_value=0), see_log=str)
+        mirrors = Mirrors(tmp_path, launcher, Mock())
         mirrors._process("m")._check = lambda: None
         await mirrors._process("m").try_to_start()
         return str((await mirrors.status("m"))["why"])
@@ -280,4 +281,4 @@ def test_status_names_who_has_the_most_descriptors_if_a_start_takes_too_long(
         monkeypatch.setattr(in_use, "_processes", lambda: [Path("/proc", name.strip("(pid )"))])
         said = asyncio.run(why())
     assert (name in said, "user 4713" in said) == (True, True), said
-    assert asyncio.run(why()) == "it does not answer after 0.01 s"
+    assert asyncio.run(why()).endswith("has done no work for 0.01 s")

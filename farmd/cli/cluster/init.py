@@ -4,8 +4,11 @@
 from __future__ import annotations
 
 import os
+import socket
 import subprocess
-from collections.abc import Iterable, Mapping
+import sys
+import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import ip_address
 from pathlib import Path
@@ -27,7 +30,7 @@ if TYPE_CHECKING:
 
 _UNITS_S = 30
 _SERVES_S = 90
-"""How long to wait until this node serves. After repeated failures, the farm keeps a node out for up to a minute."""
+"""How long a node that runs may need to serve. After repeated failures, the farm keeps it out for up to a minute."""
 
 
 @verb()
@@ -38,12 +41,23 @@ def init(
     name: Annotated[
         str, typer.Option("--name", help="The cluster's name; clusters on one network need different names")
     ] = "web",
+    timing: Annotated[
+        str,
+        typer.Option(
+            "--timing",
+            metavar="NAME",
+            help="How soon a silent server counts as failed: default (0.5 s), fast (0.3 s), "
+            "or slow (5 s) for virtual machines that pause",
+        ),
+    ] = "default",
 ) -> None:
     """Make this server the first one of a new cluster.
 
     Checks the server, writes /etc/farmd, starts farmd, and prints the line that lets the next server in. To undo it,
     run `systemctl stop farmd farm-engine farm-web farm-drain` and `farmd --purge`, and move /etc/farmd/farm.toml away.
     """
+    from farmd.config.farm.values import TIMINGS
+    from farmd.install import wheel
     from farmd.joining import farm_text, founding
     from farmd.joining.caller import PORT
     from farmd.revisions.files import ClusterFiles
@@ -52,13 +66,16 @@ def init(
         address = ip_address(vip)
     except ValueError as error:
         raise BadRequest("--vip", f"{vip!r} is not an IP address", "Give an address that no server has yet") from error
+    if timing not in TIMINGS:
+        raise BadRequest("--timing", f"there is no timing {timing!r}", f"Use one of {', '.join(TIMINGS)}")
     if _is_member_already(session, address, port):
         return
     founding.check_new(founding.FOLDER)
     own = founding.address_beside(address)
     founding.check_free(address, own)
     me = farm_text.NewMember(os.uname().nodename, 0, str(own))
-    files = ClusterFiles(_first_text(name, me, address, port), founding.new_keys(name))
+    files = ClusterFiles(farm_text.with_timing(_first_text(name, me, address, port), timing), founding.new_keys(name))
+    wheel.ensure(note)
     founding.write(founding.FOLDER, files, me.name, me.address)
     note(f"this server is {me.name} at {me.address}; its files are in {founding.FOLDER}")
     _examine(founding.FOLDER)
@@ -89,7 +106,12 @@ def invite(session: Session, alone: AloneOption = False) -> None:
 def join(
     session: Session,
     address: Annotated[str, typer.Argument(metavar="ADDRESS", help="The address of any server of the cluster")],
-    token: Annotated[str, typer.Argument(metavar="TOKEN", help="The token that `farmctl init` or `invite` printed")],
+    token: Annotated[
+        str,
+        typer.Argument(
+            metavar="TOKEN", help="The token that `farmctl init` or `invite` printed; - reads it from stdin"
+        ),
+    ],
     witness: Annotated[
         bool, typer.Option("--witness", help="This server only votes and serves no clients; it may be a small machine")
     ] = False,
@@ -103,13 +125,14 @@ def join(
     from farmd import __version__
     from farmd.config.farm import reader
     from farmd.doctor import ask_host, examine, host
+    from farmd.install import wheel
     from farmd.joining import caller, echo, founding, frames
     from farmd.joining.token import JoinToken
     from farmd.revisions.archive import RevisionArchive
     from farmd.revisions.files import FARM_TOML
     from farmd.revisions.revision import Revision
 
-    known = JoinToken.parse(token)
+    known = JoinToken.parse(sys.stdin.readline().strip() if token == "-" else token)
     try:
         there = ip_address(address)
         if _is_member_already(session, there):
@@ -125,6 +148,7 @@ def join(
     name = os.uname().nodename
     about = {"secret": known.secret.hex(), "name": name, "address": own, "version": __version__, "is_witness": witness}
     member = caller.RemoteServer(address, authority)
+    wheel.ensure(note)
     _stop_web()
     with echo.answering(own, member.heartbeat_port(), caller.PORT), frames.answering(ip_address(own)):
         got = member.post("/v1/join", "Admission", about)
@@ -277,7 +301,37 @@ def start_units() -> None:
 
 def _start(session: Session, name: str) -> None:
     """Start the units, and wait until this node is in the phase "serving". Raises FarmError."""
+    from farmd.config.farm import reader
+    from farmd.joining import founding
+    from farmd.revisions.files import FARM_TOML
+
+    config = reader.load(founding.FOLDER / FARM_TOML)
+    slack = config.timing.slack
     start_units()
-    if not wait_until(lambda: session.client().status().data["phase"] == "serving", _SERVES_S):
+    _wait_for_start(("farmd", "farm-engine"), lambda: bool(session.client().status().data["phase"]))
+    _wait_for_start(("farm-web",), lambda: _web_listens(str(config.me.addresses[0])))
+    if not wait_until(lambda: session.client().status().data["phase"] == "serving", _SERVES_S * slack):
         step = "See `farmctl status`. When it serves, `farmctl invite` prints the line for the next server"
-        raise FarmError(name, f"it does not serve after {_SERVES_S} s", step)
+        raise FarmError(name, f"it does not serve after {_SERVES_S * slack} s", step)
+
+
+def _web_listens(address: str) -> bool:
+    from farmd.joining.caller import PORT
+
+    with suppress(OSError), socket.create_connection((address, PORT), timeout=_UNITS_S):
+        return True
+    return False
+
+
+def _wait_for_start(units: Sequence[str], is_up: Callable[[], bool]) -> None:
+    """Wait until these units are up, as long as they work on their start. Raises FarmError."""
+    import asyncio
+
+    from farmd.host import progress, systemd
+
+    start = progress.StartProgress(time.monotonic())
+    while not wait_until(is_up, progress.QUIET_S):
+        used_ns = sum(asyncio.run(systemd.show(unit)).used_ns for unit in units)
+        if not start.goes_on(time.monotonic(), used_ns):
+            raise FarmError(units[0], start.verdict(), f"See `journalctl -u {' -u '.join(units)}`")
+        note(f"{units[0]} is still starting")

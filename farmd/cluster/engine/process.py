@@ -40,6 +40,7 @@ from farmd.cluster.engine.net.transport import Transport
 from farmd.cluster.engine.net.wire import Channel, Opened
 from farmd.cluster.engine.offers import Offers
 from farmd.cluster.engine.orders import request_of
+from farmd.cluster.engine.promise_file import PromiseFile
 from farmd.cluster.engine.realtime import go_realtime
 from farmd.cluster.engine.report import EngineReport, PeerReport, encode_report
 from farmd.cluster.engine.settings.engine_config import UNWRITTEN, VOTE_WANTED, EngineConfig, name_in
@@ -98,8 +99,16 @@ class Engine:
         newest, *older = start.configs or (EngineConfig.of(config, ring.hash_key),)
         before = older[0].settings if older else None
         self._is_heir = handover is not None
+        self._promises = PromiseFile(config.run_dir)
         self._node = Node(
-            newest.settings, self._boot, now, controls.plane_of, roll=start.roll, older=before, handover=handover
+            newest.settings,
+            self._boot,
+            now,
+            controls.plane_of,
+            roll=start.roll,
+            older=before,
+            handover=handover,
+            promised_until_ns=self._promises.read(now),
         )
         self._configs = {one.settings.config_id: one for one in (newest, *older)}
         self._channel = Channel(ring, config.farm, config.me.id, self._boot, frozenset())
@@ -233,6 +242,7 @@ class Engine:
     def _execute(self, commands: list[Command]) -> None:
         if self._stop.is_set():
             return
+        self._promises.note(boot_ns(), self._node.view.lease_ns)
         for command in commands:
             match command:
                 case WritePlanes(planes):

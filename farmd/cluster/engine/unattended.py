@@ -112,9 +112,15 @@ class Unattended:
         self._farewell: asyncio.TimerHandle | None = None
 
     @property
+    def _slack(self) -> int:
+        """The factor for all times that a daemon gets. A view may change the timing while the engine runs."""
+        config = self._configs.get(self._node.view.config_id)
+        return config.settings.timing.slack if config else 1
+
+    @property
     def lacks_vip(self) -> bool:
         """Whether a daemon is there, and yet does not put back a VIP that has vanished."""
-        return self._missed >= _MEND_LOOKS
+        return self._missed >= _MEND_LOOKS * self._slack
 
     @property
     def is_unfit(self) -> bool:
@@ -144,7 +150,7 @@ class Unattended:
     def _deputize(self) -> None:
         self._deputy.begin()
         self._is_alone = True
-        self._silence = asyncio.get_running_loop().call_later(HANG_S - DEPUTY_S, self._doubt)
+        self._silence = asyncio.get_running_loop().call_later(HANG_S * self._slack - DEPUTY_S, self._doubt)
         self._look_again()
 
     def _look_again(self) -> None:
@@ -200,7 +206,7 @@ class Unattended:
         if self._server.is_called:
             self._begin()
         else:
-            self._silence = asyncio.get_running_loop().call_later(GRACE_S - HANG_S, self._begin)
+            self._silence = asyncio.get_running_loop().call_later((GRACE_S - HANG_S) * self._slack, self._begin)
 
     def _begin(self, besides: str = "", cause: str = "farmd does not run here, or hangs") -> None:
         if not self._given_away:

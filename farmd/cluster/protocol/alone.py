@@ -133,7 +133,7 @@ def lost_ns(state: State) -> int:
     settings = state.settings
     if not settings.may_be_alone or state.alone or not state.is_node or state.decides_alone or _is_out(state):
         return FAR_NS
-    lost = max(state.born_ns + settings.restart_ns, state.lease.deadline_ns)
+    lost = max(state.silent_until_ns, state.lease.deadline_ns)
     if not settings.third_vote:
         # When our own link comes back, the gateway may answer before the peer is heard: silence counts only from then.
         lost = max(lost, state.gateway_since_ns + settings.timing.promise_ns)

@@ -27,7 +27,7 @@ ballots carry the boot id of their proposer.
    node that got the promise has adopted this very ballot and so has released. The proposer needs the message PROMISE
    from a majority, and waits up to H/2 for the others that it hears. Then it sends START with the buckets in which live
    nodes have connections. A node opens what it gained when it has START *and* a lease under the new view.
-7. *Restart.* Close everything at the start; stay silent as a voter for the longest Lp of any timing, + 50 ms.
+7. *Restart.* Close everything at the start; stay silent as a voter until every earlier promise is over, + 50 ms.
 8. *Stall.* After an own stall > L/2 the shell drops what waits in its socket before calling here; a deadline that
    passed meanwhile closes everything before anything else is done.
 9. *Leave.* Ask the proposer for a view without me, and adopt it, so nobody waits for a promise; then say goodbye.
@@ -112,10 +112,12 @@ class Node:
         roll: Roll | None = None,
         older: Settings | None = None,
         handover: Handover | None = None,
+        promised_until_ns: int = NEVER_NS,
     ) -> None:
         """`roll`: the last `Remember` on the disk. `older`: the configuration last in force, if farm.toml is newer.
-        `handover`: the state of the engine that this engine replaces."""
+        `handover`: the state of the engine that this engine replaces. `promised_until_ns`: see `State`."""
         self._state = state = State(settings, boot, now_ns, plane_of, roll)
+        state.promised_until_ns = promised_until_ns
         if older is not None:
             state.learn(older)
         self._member_states = MemberStates()
@@ -167,11 +169,11 @@ class Node:
 
     def tick(self, now_ns: int) -> list[Command]:
         """Time has passed; call it at or after `next_wakeup_ns`."""
-        state, settings = self._state, self._state.settings
+        state = self._state
         if state.halted:
             return self._done()
         expire(state, now_ns)
-        if not state.voting and now_ns >= state.born_ns + settings.restart_ns:
+        if not state.voting and now_ns >= state.silent_until_ns:
             state.voting = True
         check_clear(state, now_ns)
         replay_later(state, now_ns)
@@ -205,7 +207,7 @@ class Node:
         if state.voting and not state.clear:
             times.append(state.clear_at_ns)
         if not state.voting:
-            times.append(state.born_ns + state.settings.restart_ns)
+            times.append(state.silent_until_ns)
         settling_ns = next_settling_ns(state)
         if settling_ns != NEVER_NS:
             times.append(settling_ns)

@@ -73,11 +73,18 @@ class Timing:
         """How long a voter stands by a node it has heard: the lease, as the slowest holder's clock may count it."""
         return int(self.lease_ns * (1 + self.clock_error) / (1 - self.clock_error)) + 1
 
+    @property
+    def slack(self) -> int:
+        """The factor for timeouts outside of the protocol: servers that need a long lease are slow at everything."""
+        return 3 if self.lease_ns > TIMINGS["default"].lease_ns else 1
+
 
 TIMINGS = {
     "default": Timing(heartbeat_ns=100_000_000, lease_ns=500_000_000),
     "fast": Timing(heartbeat_ns=50_000_000, lease_ns=300_000_000),
+    "slow": Timing(heartbeat_ns=1_000_000_000, lease_ns=5_000_000_000),
 }
+"""`slow` is for servers that pause for seconds: guests on a busy host, or under emulation."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,6 +114,8 @@ class ServerConfig:
     name: str
     api_socket: Path
     state_dir: Path
+    slack: int = 1
+    """See `Timing.slack`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,7 +174,7 @@ class ClusterConfig:
     @property
     def server(self) -> ServerConfig:
         """What the daemon needs, in a farm or not."""
-        return ServerConfig(self.me.name, self.api_socket, self.state_dir)
+        return ServerConfig(self.me.name, self.api_socket, self.state_dir, self.timing.slack)
 
     @property
     def run_dir(self) -> Path:

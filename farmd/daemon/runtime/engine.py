@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import os
 import time
+from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
@@ -43,6 +44,8 @@ from farmd.revisions.archive import RevisionArchive
 
 UNIT = "farm-engine.service"
 _RESTART_PAUSE_S = 1.0
+_QUICK_TRIES = 3
+"""So many engines may follow each other at once, because clients wait. On average they are `_RESTART_PAUSE_S` apart."""
 _REPLACE_TIMEOUT_S = 10.0
 _HEIR_S = 5.0
 """Seconds to wait for the answer of an engine that has succeeded another."""
@@ -74,6 +77,7 @@ class EngineSupervisor:
             self._hear,
             self._tell_process,
             "Try again in a second; if this persists, see `journalctl -u farm-engine`",
+            slack=config.timing.slack,
         )
         self._on_event = on_event
         self._tell = tell
@@ -101,7 +105,9 @@ class EngineSupervisor:
         try:
             with suppress(FarmError):  # `try_to_start` reports a socket that cannot be used.
                 await self._process.tell_if_missed()
+            tries_s = deque[float](maxlen=_QUICK_TRIES)
             while not self.leaving:
+                tries_s.append(time.monotonic())
                 link = await self._process.try_to_start()
                 if link is None:
                     await asyncio.to_thread(self._go_back)
@@ -118,6 +124,8 @@ class EngineSupervisor:
                         self._tell("engine.ordered", f"{order}, so a new engine starts, and open connections are reset")
                     elif not self.leaving:
                         self._tell("engine.lost", "the membership engine ended; starting another")
+                if len(tries_s) == _QUICK_TRIES and not self.leaving:
+                    await asyncio.sleep(tries_s[0] + _QUICK_TRIES * _RESTART_PAUSE_S - time.monotonic())
         finally:
             self._process.hang_up()
 
@@ -267,7 +275,7 @@ class EngineSupervisor:
         self._tell("engine.replaced", f"{reason}: this engine leaves the farm, and a new engine joins")
         with suppress(FarmError):
             await link.ask("request", kind="leave")
-        if not await is_set_within(link.lost, _REPLACE_TIMEOUT_S):
+        if not await is_set_within(link.lost, _REPLACE_TIMEOUT_S * self._config.timing.slack):
             link.end()
             await link.lost.wait()
         return False
@@ -300,7 +308,7 @@ class EngineSupervisor:
             await reap(link.pid)
             self._maps_are_new = False
             self._tell("engine.succeeded", "another engine has taken the place of the one that ran")
-            await self._process.find(_HEIR_S)
+            await self._process.find(_HEIR_S * self._config.timing.slack)
             return True
         except FarmError as error:
             self._tell("engine.failed", str(error))

@@ -16,15 +16,12 @@ from farmd.base.errors import DaemonUnreachable, FarmError, TimedOut
 from farmd.base.net.rpc import Line
 from farmd.base.net.rpc_format import Message
 from farmd.base.waiting import is_set_within, to_next
-from farmd.host.launch import LastingProcess, Launcher, reap
+from farmd.host.launch import NOT_STARTED as NOT_STARTED
+from farmd.host.launch import LastingProcess, Launcher, launch, reap
 from farmd.host.processes import is_ending, state_of, up_since_ms
 
-NOT_STARTED = "it did not start: "
-"""How the cause of a failed start begins."""
 MISSED = "missed"
 """Told instead of `lost` if farmd finds at its own start that the process has ended, at an unknown time."""
-_START_S, _LONGEST_START_S = 30.0, 600.0
-"""Seconds that a new process has to answer. The time doubles after each timeout, because the server may be busy."""
 _LOOK_S = 0.02
 _PAUSE_S = 1.0
 """The pause between two looks for a process that is not wanted, and before another try to start one."""
@@ -51,11 +48,13 @@ class KeptProcess:
         next_step: str,
         check: Callable[[], None] = lambda: None,
         why_slow: Callable[[], str] = lambda: "",
+        slack: int = 1,
     ) -> None:
         """`name` is the process's name in messages. `next_step` says what people can do when it does not run.
 
         `tell` gets `found`, `started`, `lost`, `hangs`, `failed` or `MISSED`, and a sentence. `check` runs before each
         start, and raises FarmError if the process could not work. `why_slow` names what may have delayed a start.
+        `slack`: see `Timing.slack`.
         """
         self.trouble = ""
         """Why the process does not run although it is wanted."""
@@ -76,7 +75,7 @@ class KeptProcess:
         """A process has appeared that `run` does not watch yet. A module starts its mirror without `run`'s pause."""
         self._looking = asyncio.Lock()
         self._starting = asyncio.Lock()
-        self._patience_s = _START_S
+        self._most_misses = _MISSES * slack
         self._is_launching = False
         """`start` waits for its new process. Any other caller of `_look` may see that process first."""
 
@@ -157,23 +156,12 @@ class KeptProcess:
             return
 
     async def _launch(self) -> Line:
-        await self._launcher.start(self._program)
-        see_log = self._launcher.see_log(self._program)
-        with suppress(TimeoutError):
-            async with asyncio.timeout(self._patience_s):
-                while (line := await self._look()) is None:
-                    if (said := await self._launcher.last_words(self._program)) is not None:
-                        raise FarmError(self._name, f"{NOT_STARTED}{said}", see_log)
-                    await asyncio.sleep(_LOOK_S)
-                self._patience_s = _START_S
-                return line
-        # End the slow process, or it would come up later beside the next one.
-        await self._launcher.end(self._program)
-        waited_s, self._patience_s = self._patience_s, min(2 * self._patience_s, _LONGEST_START_S)
-        cause = f"it does not answer after {waited_s:g} s"
-        if why := await asyncio.to_thread(self._why_slow):
-            cause += f"; the next try gets {self._patience_s:g} s. {why}"
-        raise TimedOut(self._name, cause, see_log)
+        try:
+            return await launch(self._launcher, self._program, self._name, self._look)
+        except TimedOut as error:
+            if why := await asyncio.to_thread(self._why_slow):
+                raise TimedOut(error.subject, f"{error.cause}. {why}", error.next_step) from error
+            raise
 
     async def ask(self, what: str, *, within_s: float, **arguments: object) -> Message:
         """As `Line.ask`. Raises DaemonUnreachable if the process does not run."""
@@ -223,7 +211,7 @@ class KeptProcess:
                 await line.ask("pulse", within_s=_ANSWER_S)
             # A late answer counts, too: farmd itself may be slow at every pulse.
             missed, answers = missed + 1 if line.answers == answers else 0, line.answers
-            self.hangs = missed >= _MISSES and not line.lost.is_set()
+            self.hangs = missed >= self._most_misses and not line.lost.is_set()
             # A process that waits for its disk cannot be killed, and goes on when the disk answers.
             if self.hangs and state_of(line.pid) != "D":
                 self._tell("hangs", f"{self._name} does not answer; ending its process {line.pid}")

@@ -15,7 +15,7 @@ from farmd.cluster.protocol.memory.peers import Peer
 from farmd.cluster.protocol.values.commands import Command, Event, EventType, GuardClients, Happened, Remember
 from farmd.cluster.protocol.values.messages import Propose, Start
 from farmd.cluster.protocol.values.requests import RequestId
-from farmd.cluster.protocol.values.settings import FAR_NS, NEVER_NS, Settings
+from farmd.cluster.protocol.values.settings import FAR_NS, NEVER_NS, RESTART_MARGIN_NS, Settings
 from farmd.model.buckets import NO_OWNERS, PlaneOf
 from farmd.model.nodes import BootId, NodeId, Role
 from farmd.model.planes import CLOSED, Planes
@@ -99,6 +99,8 @@ class State:
     """When a member that this view gave up was last heard; None once our share is open."""
 
     # Voting.
+    promised_until_ns: int = NEVER_NS
+    """Promises of earlier engines that are longer than `Settings.restart_ns` last until then."""
     voting: bool = False
     """A voter whose restart wait is over."""
     clear: bool = False
@@ -187,6 +189,11 @@ class State:
         self.adopted_ns = self.born_ns
         self.shares = self.contested = self.unanswered = (0,) * groups
         self.planes = (CLOSED,) * groups
+
+    @property
+    def silent_until_ns(self) -> int:
+        """The end of the restart wait (rule 7)."""
+        return max(self.born_ns + self.settings.restart_ns, self.promised_until_ns + RESTART_MARGIN_NS)
 
     @property
     def serves(self) -> bool:

@@ -103,9 +103,10 @@ class Settings:
     def restart_ns(self) -> int:
         """How long a voter stays silent after a start (rule 7): until any promise that it may have given is over.
 
-        The view before the start set the length of those promises, perhaps by another configuration.
+        The view before the start set the length of those promises, perhaps by another configuration. Of longer
+        promises than these the shell knows (`State.promised_until_ns`).
         """
-        longest_ns = max(self.timing.lease_ns, *(timing.lease_ns for timing in TIMINGS.values()))
+        longest_ns = max(self.timing.lease_ns, TIMINGS["default"].lease_ns)
         return replace(self.timing, lease_ns=longest_ns).promise_ns + RESTART_MARGIN_NS
 
     @property

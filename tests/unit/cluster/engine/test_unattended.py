@@ -297,6 +297,7 @@ def test_it_asks_for_many_vips_by_turns_and_misses_none(monkeypatch: pytest.Monk
     monkeypatch.setattr(unattended, "way", way)
     monkeypatch.setattr(unattended, "places", lambda: dict.fromkeys(there))
     node, config = Mock(), Mock(rules=[Mock(vip=vip) for vip in vips])
+    config.settings.timing.slack = 1
 
     async def scene() -> None:
         watch = unattended.Unattended(Mock(), node, NodeId(0), {node.view.config_id: config}, Mock(), Mock(), Mock())

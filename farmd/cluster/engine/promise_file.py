@@ -1,0 +1,50 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Tells the next engine until when this engine's promises last (rule 7).
+
+Every start waits out a promise of the default timing. A view may ask for longer promises, even of a voter whose
+farm.toml does not know of that yet. Only those are noted, so that they do not slow down the start of other farms.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+
+from farmd.config.farm.values import TIMINGS
+
+_USUAL = TIMINGS["default"]
+_LONGEST_NS = max(timing.promise_ns for timing in TIMINGS.values())
+_AHEAD_NS = 500_000_000
+"""The file says this much more than is promised, so that it is written twice a second at most."""
+
+
+class PromiseFile:
+    """A time of CLOCK_BOOTTIME in the run folder, which is in memory: the engine waits for no disk."""
+
+    def __init__(self, run_dir: Path) -> None:
+        self._path = run_dir / "promised-until"
+        self._until_ns = self._lease_ns = 0
+
+    def read(self, now_ns: int) -> int:
+        """When all promises of earlier engines are over. Those of an earlier boot began before the clock's zero."""
+        noted_ns = 0
+        with suppress(FileNotFoundError):
+            noted_ns = int.from_bytes(self._path.read_bytes())
+        return max(_LONGEST_NS, min(noted_ns, now_ns + _LONGEST_NS + _AHEAD_NS))
+
+    def note(self, now_ns: int, lease_ns: int) -> None:
+        """Call this after each step of the core, before its messages go out. Raises OSError."""
+        # The step may have promised under the old view, and then adopted a view with a shorter lease.
+        longest_ns, self._lease_ns = max(self._lease_ns, lease_ns), lease_ns
+        if longest_ns <= _USUAL.lease_ns:
+            return
+        until_ns = now_ns + replace(_USUAL, lease_ns=longest_ns).promise_ns
+        if until_ns > self._until_ns:
+            file = os.open(self._path, os.O_WRONLY | os.O_CREAT, 0o600)  # Not truncated: a kill leaves the old time.
+            try:
+                os.write(file, (until_ns + _AHEAD_NS).to_bytes(8))
+            finally:
+                os.close(file)
+            self._until_ns = until_ns + _AHEAD_NS

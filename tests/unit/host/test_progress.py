@@ -1,0 +1,48 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A slow start goes on, and one that hangs is ended."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from farmd.base.errors import TimedOut
+from farmd.host import progress
+from farmd.host.launch import LastingProcess, PlainProcesses, launch
+from farmd.host.progress import LONGEST_S, QUIET_S, StartProgress
+
+S = 1_000_000_000
+
+
+def test_a_start_goes_on_while_it_works() -> None:
+    start = StartProgress(0.0)
+    assert (start.is_due(QUIET_S - 1), start.is_due(QUIET_S)) == (False, True)
+    assert all(start.goes_on(turn * QUIET_S, turn * S) for turn in range(1, 6))
+    assert not start.goes_on(6 * QUIET_S, 5 * S + 1000)
+    assert start.verdict() == "it does not answer after 180 s, and has done no work for 30 s"
+
+
+def test_an_endless_loop_is_given_up() -> None:
+    start = StartProgress(0.0)
+    assert not start.goes_on(LONGEST_S, 600 * S)
+    assert start.verdict() == "it does not answer after 600 s, and is still busy"
+
+
+def test_a_process_is_ended_only_when_it_has_stopped_working(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(progress, "QUIET_S", 0.0)
+    launcher, used = PlainProcesses(), [S, 2 * S, 3 * S, 3 * S]
+    (tmp_path / "sleeper.py").write_text("import time; time.sleep(60)")
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+    program = LastingProcess("sleeper", "sleeper", ())
+
+    async def used_ns(_: LastingProcess) -> int:
+        assert await launcher.runs(program)
+        return used.pop(0)
+
+    async def start() -> None:
+        monkeypatch.setattr(launcher, "used_ns", used_ns)
+        with pytest.raises(TimedOut, match="has done no work"):
+            await launch(launcher, program, "sleeper", lambda: asyncio.sleep(0))
+        assert (used, await launcher.runs(program)) == ([], False)
+
+    asyncio.run(start())
