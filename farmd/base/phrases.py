@@ -8,6 +8,8 @@ from collections.abc import Sequence
 from difflib import get_close_matches
 from pathlib import Path
 
+from farmd.base.terminal import printable
+
 
 def listed(names: Sequence[str]) -> str:
     """`node1, node2 and node3`."""
@@ -46,7 +48,7 @@ def with_node_name(node: str, text: str) -> str:
 def last_line(output: bytes) -> str:
     """What a program said last, mostly why it ended; "" if it said nothing."""
     # A power cut may leave zeros in a log, in place of its last lines.
-    lines = output.replace(b"\0", b"\n").decode(errors="replace").strip().splitlines()
+    lines = printable(output.replace(b"\0", b"\n").decode(errors="replace")).strip().splitlines()
     return lines[-1].strip() if lines else ""
 
 

@@ -22,11 +22,11 @@ _CODES = {1: "bad question", 2: "server failure", 3: "no such name", 5: "refused
 class DnsCheck(ModuleProbe):
     """Asks one server for the addresses of one name, over UDP."""
 
-    def __init__(self, name: str, server: str, port: int, expected: str | None) -> None:
+    def __init__(self, name: str, server: str, port: int, expected: IPv4Address | IPv6Address | None) -> None:
         self._name = name
         self._server = server
         self._port = port
-        self._expected = None if expected is None else ip_address(expected)
+        self._expected = expected
 
     async def look(self) -> str:
         """Says that the server answers for the name."""

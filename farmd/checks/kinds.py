@@ -52,17 +52,17 @@ def _http(check: ModuleCheck, around: CheckContext) -> ModuleProbe:
 
 
 def _dns(check: ModuleCheck, around: CheckContext) -> ModuleProbe:
-    name, server = check.target.split("@", 1)
-    host, port = host_port(server, _DNS_PORT)
-    return DnsCheck(name, around.reached(host), port, check.text)
+    name, expected = check.dns_question()
+    host, port = host_port(check.target.partition("@")[2], _DNS_PORT)
+    return DnsCheck(name, around.reached(host), port, expected)
 
 
 def _script(check: ModuleCheck, around: CheckContext) -> ModuleProbe:
-    return ScriptCheck(around.scripts / check.target, check.arguments, around.environment, around.group)
+    return ScriptCheck(around.scripts / check.target, check.argument_words(), around.environment, around.group)
 
 
 _MAKERS: dict[CheckKind, Callable[[ModuleCheck, CheckContext], ModuleProbe]] = {
-    CheckKind.PROCESS: lambda one, _: ProcessCheck(one.target, one.arguments, one.at_least, one.at_most),
+    CheckKind.PROCESS: lambda one, _: ProcessCheck(one.target, one.argument_pattern(), one.at_least, one.at_most),
     CheckKind.SERVICE: lambda one, _: ServiceCheck(one.target),
     CheckKind.TCP: _tcp,
     CheckKind.HTTP: _http,

@@ -74,7 +74,7 @@ class LoopingScript:
             self._group.make()
             try:
                 self._process = self._start()
-            except OSError as error:
+            except (OSError, ValueError) as error:
                 self.text = f"{self._argv[0]} cannot be run: {reason(error)}"
             else:
                 await self._end_of(self._process.pid)

@@ -31,6 +31,17 @@ class ModuleProbe:
         await asyncio.Event().wait()
 
 
+class BrokenCheck(ModuleProbe):
+    """Stands for a check that cannot be built, and always fails."""
+
+    def __init__(self, cause: str) -> None:
+        self._cause = cause
+
+    async def look(self) -> str:
+        """Raises CheckFailed."""
+        raise CheckFailed(self._cause)
+
+
 @dataclass(frozen=True, slots=True)
 class CheckContext:
     """What checks may need of the module that they belong to."""

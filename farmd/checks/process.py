@@ -15,9 +15,9 @@ _WATCHED = 64
 class ProcessCheck(ModuleProbe):
     """Counts processes whose name matches, and whose command line does if `arguments` is given."""
 
-    def __init__(self, name: str, arguments: str | None, at_least: int, at_most: int | None) -> None:
+    def __init__(self, name: str, arguments: re.Pattern[str] | None, at_least: int, at_most: int | None) -> None:
         self._name = re.compile(name)
-        self._arguments = None if arguments is None else re.compile(arguments)
+        self._arguments = arguments
         self._at_least = at_least
         self._at_most = at_most
         self._pids: list[int] = []

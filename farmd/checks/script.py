@@ -5,8 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-import shlex
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from farmd.base.phrases import last_line
@@ -29,8 +28,10 @@ async def _end_of(output: asyncio.StreamReader) -> bytes:
 class ScriptCheck(ModuleProbe):
     """Runs the script at each look, with all of root's rights. When the script ends, its control group is killed."""
 
-    def __init__(self, path: Path, arguments: str | None, environment: Mapping[str, str], group: ControlGroup) -> None:
-        self._argv = [str(path), *shlex.split(arguments or "")]
+    def __init__(
+        self, path: Path, arguments: Sequence[str], environment: Mapping[str, str], group: ControlGroup
+    ) -> None:
+        self._argv = [str(path), *arguments]
         self._path = path
         self._environment = environment
         self._group = group

@@ -6,7 +6,6 @@ from __future__ import annotations
 import asyncio
 import ssl
 from contextlib import suppress
-from ipaddress import ip_address
 
 from farmd.base.errors import reason
 from farmd.checks.probe import CheckFailed, ModuleProbe
@@ -48,7 +47,7 @@ class DatabaseProbe(ModuleProbe):
 
     async def look(self) -> str:
         """Says that the database takes clients."""
-        itself = "127.0.0.1" if ip_address(self._host).version == 4 else "::1"
+        itself = "::1" if ":" in self._host else "127.0.0.1"
         reader, writer = await connect(self._host, self._port, local_addr=None if self._from_afar else (itself, 0))
         try:
             await self.ask(reader, writer)

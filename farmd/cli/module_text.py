@@ -6,6 +6,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from farmd.base.errors import FarmError
+from farmd.base.terminal import printable
 from farmd.cli.output import Style, age, table
 
 if TYPE_CHECKING:
@@ -34,13 +35,13 @@ def _trouble_of(module: ModuleData) -> str:
     """What is wrong with a module, or nothing."""
     bad = next((check["text"] for check in module["checks"] if check["state"] == "down"), "")
     waits_for = ". ".join(filter(None, (module["waits_for"], module.get("way_out", ""))))
-    return module["trouble"] or waits_for or bad
+    return printable(module["trouble"] or waits_for or bad)
 
 
 def condition(module: ModuleData) -> str:
     """A sentence such as `web is UP (Ready)`, with what is wrong. If the module has `trouble`, only that is said."""
     if module["trouble"]:
-        return f"{module['name']} {module['trouble']}"
+        return f"{module['name']} {_trouble_of(module)}"
     more = _trouble_of(module)
     if not more and (module["state"], module["readiness"]) == ("ALONE", "Ready"):
         more = "it runs on this server"
@@ -50,7 +51,7 @@ def condition(module: ModuleData) -> str:
 
 def start_failure(module: ModuleData) -> str:
     """Why the module's application does not start; "" if it has not failed."""
-    return module["trouble"] or (module["waits_for"] if module.get("fails") else "")
+    return printable(module["trouble"] or (module["waits_for"] if module.get("fails") else ""))
 
 
 def require_started(module: ModuleData) -> None:

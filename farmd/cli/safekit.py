@@ -14,6 +14,7 @@ from pathlib import Path
 
 from farmd.base.errors import BadRequest, FarmError
 from farmd.base.places import DEFAULT_SOCKET
+from farmd.base.terminal import printable
 from farmd.client import Client
 
 _SEVERITIES = {"printi": "info", "printw": "warning", "printe": "error"}
@@ -63,7 +64,7 @@ def run(arguments: Sequence[str]) -> int:
     call = _Call(arguments)
     verb = call.words[0] if call.words else ""
     if verb in _SEVERITIES:
-        text = " ".join(call.words[1:])
+        text = printable(" ".join(call.words[1:]))
         _client().order_module(call.module, "say", {"severity": _SEVERITIES[verb], "text": text})
         return 0
     if verb in _ORDERS:

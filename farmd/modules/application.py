@@ -183,7 +183,7 @@ class ApplicationRunner:
         arguments += ["-Services", ",".join(only)] if only else []
         try:
             return (await self._scripts.run(call.name, arguments, self._config.guard.script_s)).trouble
-        except (FarmError, OSError, RuntimeError) as error:  # What the script should have stopped is ended without it.
+        except (FarmError, OSError, RuntimeError, ValueError) as error:  # A stop goes on without its script.
             if _is_start(call, row) and is_lack(error):
                 raise
             return _words(error) if isinstance(error, FarmError) else f"{call.name} cannot be run: {reason(error)}"

@@ -3,13 +3,14 @@
 
 from __future__ import annotations
 
-import shlex
+import os
 from collections.abc import Callable
 
 from farmd.checks.kinds import build
 from farmd.checks.looping import LoopingScript
-from farmd.checks.probe import CheckContext
+from farmd.checks.probe import BrokenCheck, CheckContext
 from farmd.checks.watch import CheckWatch, LookPace
+from farmd.config.module.review import build_fault
 from farmd.config.module.values import CheckPhase, ModuleAction, ModuleCheck, ModuleConfig
 from farmd.host.cgroups import ControlGroup
 from farmd.model.resources import ResourceState
@@ -50,7 +51,7 @@ class ModuleChecks:
 
     async def begin(self) -> None:
         """Kill the scripts of checks that a killed farmd has left running, and find the untried checks."""
-        self.untried.begin()
+        self.untried.begin({check.resource for check in self._config.checks if self._fault(check)})
         await self.group.kill()
 
     def end(self) -> None:
@@ -121,13 +122,31 @@ class ModuleChecks:
         if known != set(self._watches):
             self._on_news()
 
+    def _fault(self, check: ModuleCheck) -> str:
+        """Why `check` cannot be built; "" if it can. `module add` refuses such a check, but a stored one may be so."""
+        if fault := build_fault(check):
+            return fault.as_error().cause
+        if check.goes_on and not os.path.isfile(self._config.scripts / check.target):
+            return f"{check.target} cannot be run: the file is missing"
+        return ""
+
     def _watch(self, check: ModuleCheck, patience: int) -> CheckWatch | LoopingScript:
+        """Never raises: the module's orders pass through here."""
+        if not (fault := self._fault(check)):
+            try:
+                return self._built(check, patience)
+            except Exception as error:
+                fault = f"the check cannot be built: {type(error).__name__}: {error}"
+        pace = LookPace(check.interval_s, check.timeout_s, rise=1, fall=1)
+        return CheckWatch(BrokenCheck(fault), pace, lambda: self._news(check.resource))
+
+    def _built(self, check: ModuleCheck, patience: int) -> CheckWatch | LoopingScript:
         environment = self._scripts.environment
         group = ControlGroup(f"{self._group}/{check.resource.replace('/', '_')}")
         first_s = _FIRST_GOOD_S * patience if check.kind in ANSWERS else 0.0
         if check.goes_on:
             script = self._config.scripts / check.target
-            argv = [str(script), self._config.name, check.resource, *shlex.split(check.arguments or "")]
+            argv = [str(script), self._config.name, check.resource, *check.argument_words()]
             return LoopingScript(argv, group, environment, self._looked, first_s)
         daemon = self._outside
         around = CheckContext(self._config.scripts, environment, daemon.module_state, group, daemon.reached)

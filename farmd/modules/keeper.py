@@ -39,6 +39,7 @@ from farmd.modules.machine import (
 )
 from farmd.modules.outside import DaemonCalls, OtherNodes
 from farmd.modules.scripts import ScriptRunner
+from farmd.modules.standby import StandbyScripts
 from farmd.modules.untried import UntriedChecks
 
 _REST_S = 0.15
@@ -82,6 +83,9 @@ class ModuleKeeper:
         untried = UntriedChecks(config, self._file)
         self.checks = ModuleChecks(config, self.scripts, outside, f"{group}-checks", untried, self._judge)
         self._application = ApplicationRunner(config, self.scripts, outside.tell)
+        standby_scripts = ScriptRunner(config, ControlGroup(f"{group}-standby"), folder, outside.socket)
+        self._standby = StandbyScripts(config, standby_scripts, self._file, outside.tell)
+        self._is_prepared = False
         self._rules = failover_rules(config)
         loops = LoopCounter(config.guard.max_loop, config.guard.loop_interval_s)
         loops.restore(list(self._file.now.loops), time.monotonic())
@@ -107,10 +111,13 @@ class ModuleKeeper:
 
     async def begin(self) -> None:
         """Take over an application that runs already, or start it if it should run. Call it again if it raises."""
-        self.scripts.prepare()
-        await self._application.prepare()
-        await self.checks.begin()
-        self.unconfigured = await self._configure()
+        try:
+            await self._prepare()
+            self.unconfigured = await self._configure()
+        except Exception:
+            if not self._orders or self._orders[-1][0] != "stop":
+                raise
+            # Whatever is wrong with a module, it can be stopped.
         self._file.is_held = bool(self.unconfigured) and not self._file.may_run
         if self._file.is_held:
             self.machine.trouble = ""  # Else farmd might start a module again that it has given up.
@@ -122,6 +129,12 @@ class ModuleKeeper:
         for order in orders:
             with suppress(Refused):  # The order was `restart`, and the module is stopped.
                 self.order(*order)
+
+    async def _prepare(self) -> None:
+        self.scripts.prepare()
+        await self._application.prepare()
+        await self.checks.begin()
+        self._is_prepared = True
 
     async def _take_up(self) -> None:
         before = self._file.now
@@ -139,6 +152,10 @@ class ModuleKeeper:
             # Scripts were cut off by the end of farmd: nobody knows how far they came. A stop makes a clean base.
             self.machine.adopt(wanted=bool(before.wanted))
             self._execute(self.machine.order(ModuleAction.STOPSTART))
+            return
+        if self._standby.is_on and before.wanted and self.config.pair is not None:
+            self.machine.adopt_standby()
+            self._settle()
             return
         as_before = same_boot or self.at_boot is BootPolicy.AUTO
         wanted = before.wanted if as_before else self.at_boot is BootPolicy.ON
@@ -172,6 +189,7 @@ class ModuleKeeper:
     def end(self) -> None:
         """farmd ends: stop the checks, and leave the application as it is."""
         self.checks.end()
+        self._standby.close()
         if self._work is not None:
             self._work.cancel()
         if self._rest is not None:
@@ -190,6 +208,7 @@ class ModuleKeeper:
         machine, name = self.machine, self.config.name
         if verb == "forcestop" and not cause:
             self._abandoning = asyncio.create_task(self._application.abandon(), name=f"end of {name}")
+            self._standby.kill()
             verb = "stop"
         if not self.has_begun:
             self._orders.append((verb, cause))
@@ -208,6 +227,8 @@ class ModuleKeeper:
         if verb in ("start", "stop"):
             self.unconfigured, self._file.is_held = "", False
             self._execute(machine.start() if verb == "start" else machine.stop())
+            if verb == "stop" and machine.busy is None and self._standby.is_on:  # An earlier version has begun it.
+                self._work = asyncio.create_task(self._standby.end(ModuleState.STOP, "stop"), name=f"end of {name}")
         else:
             self._execute(machine.order(ModuleAction(verb)))
 
@@ -249,7 +270,10 @@ class ModuleKeeper:
         self.note_standby()
 
     def note_standby(self) -> None:
-        """Tell people if this node has become a standby. No script runs for that, so no other event says it."""
+        """If this node has become a standby, run its script, and tell people: no other event says it."""
+        is_idle = self.has_begun and self.machine.busy is None
+        if is_idle and self.standing == (ModuleState.SECOND, Readiness.READY):
+            self._standby.begin()
         if self.has_begun and self.state != self._told_state:
             self._told_state = self.state
             if self.standing[0] is ModuleState.SECOND:
@@ -280,6 +304,8 @@ class ModuleKeeper:
     @property
     def standing(self) -> tuple[ModuleState, Readiness]:
         """The module's state on this node, as people know it."""
+        if self.obstacle and self._orders:  # STOP would say that an order to stop has been carried out.
+            return ModuleState.WAIT, Readiness.TRANSIENT
         state, readiness = self.machine.state, self.machine.readiness
         return (state, readiness) if self.elsewhere is None else self.elsewhere.standing(state, readiness)
 
@@ -341,6 +367,9 @@ class ModuleKeeper:
                 await self._application.abandon()
         await asyncio.sleep(rest_s)
         try:
+            await self._standby.end(transition.target, transition.action)
+            if transition.target in RUNNING and not self._is_prepared:
+                await self._prepare()
             failure, lacks = await self._application.carry_out(transition, only, ill=ill), False
         except Exception as error:  # A fault of ours is the module's failure, and never leaves it between two states.
             failure, lacks = f"farmd could not carry out its scripts: {type(error).__name__}: {error}", is_lack(error)

@@ -212,6 +212,10 @@ class ModuleMachine:
         self.state, self.readiness, self.wanted = self._running_state, Readiness.READY, wanted
         self.allowed = True
 
+    def adopt_standby(self) -> None:
+        """The module was started, and stands by: farmd was restarted, and `prestart` must not run again."""
+        self.state, self.wanted = ModuleState.WAIT, True
+
     def allow(self, allowed: bool, *, at_once: bool = False) -> list[ModuleCommand]:
         """The application may run on this node, or must not. That is not a failure and is not counted as one.
 

@@ -60,6 +60,8 @@ class ModuleMemory:
     """The last boot in which farmd has run the application here."""
     displaced_in: str = ""
     """The last boot in which farmd has stopped the application here, after somebody else had started it."""
+    standby_in: str = ""
+    """The boot in which `start_second` has begun here; "" again after `stop_second`."""
 
 
 class MemoryFile:
@@ -164,6 +166,7 @@ def load(folder: Path) -> ModuleMemory:
             checks=None if data.get("checks") is None else dict(data["checks"]),
             ran_in=str(data.get("ran_in", "")),
             displaced_in=str(data.get("displaced_in", "")),
+            standby_in=str(data.get("standby_in", "")),
         )
     return ModuleMemory()
 
@@ -182,7 +185,7 @@ def save(folder: Path, memory: ModuleMemory) -> None:
     """Write the module's file; durably if it says something new to the next boot. Raises FarmError."""
     text, before = json.dumps(asdict(memory)), load(folder)
     passing = replace(memory, settled=before.settled, rests=before.rests, loops=before.loops, since=before.since)
-    passing = replace(passing, ran_in=before.ran_in)
+    passing = replace(passing, ran_in=before.ran_in, standby_in=before.standby_in)
     with writing(folder / _FILE, MAKE_ROOM):
         if memory.wanted and passing == before and len(memory.loops) == len(before.loops):
             # No sync: it would delay a takeover. Until a reboot farmd reads the new file without a sync. If a power

@@ -9,10 +9,11 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Set
+from contextlib import suppress
 from dataclasses import fields, replace
 
 from farmd.base.lack import may_be_gone
-from farmd.config.module.values import CheckKind, ModuleCheck, ModuleConfig
+from farmd.config.module.values import CheckKind, CheckPhase, ModuleCheck, ModuleConfig
 from farmd.modules.memory import MemoryFile, content_of
 
 _PACE = ("interval_s", "rise", "fall")
@@ -28,8 +29,12 @@ class UntriedChecks:
         self.resources: frozenset[str] = frozenset()
         """The resources that the untried checks set."""
 
-    def begin(self) -> None:
-        """Compare the module's checks with those that the last farmd knew."""
+    def begin(self, broken: Set[str] = frozenset()) -> None:
+        """Compare the module's checks with those that the last farmd knew.
+
+        `broken` checks cannot be built. They have never passed, though an earlier release ran the application without
+        them: an upgrade must not stop that.
+        """
         config, before = self._config, self._file.now
         self._digests = {
             check.resource: _digest(check, config)
@@ -37,7 +42,10 @@ class UntriedChecks:
             if not (check.kind is CheckKind.SERVICE and check.target in config.services)  # That is the application.
         }
         known, new_counts = before.checks or {}, before.checks is None or not before.wanted
-        self._keep(frozenset(name for name, digest in self._digests.items() if not known.get(digest, new_counts)))
+        untried = {name for name, digest in self._digests.items() if not known.get(digest, new_counts)}
+        if before.wanted:
+            untried |= broken & {check.resource for check in config.checks if check.phase is CheckPhase.RUNNING}
+        self._keep(frozenset(untried))
 
     def passed(self, resources: Set[str]) -> None:
         """The checks of these resources are good now."""
@@ -60,6 +68,6 @@ def _digest(check: ModuleCheck, config: ModuleConfig) -> str:
     ]
     digest = hashlib.sha256("\n".join(sorted(settings)).encode())
     if check.kind is CheckKind.SCRIPT:
-        with may_be_gone():
+        with may_be_gone(), suppress(IsADirectoryError, NotADirectoryError, ValueError):
             digest.update(content_of(config.scripts / check.target))
     return digest.hexdigest()[:16]

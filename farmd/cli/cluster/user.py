@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import sys
+from pathlib import Path
 from typing import Annotated, Any
 
 import typer
@@ -22,6 +23,8 @@ RoleOption = Annotated[
         help="monitor only reads; control also drains, starts, stops and moves; admin may do everything",
     ),
 ]
+StdinOption = Annotated[bool, typer.Option("--password-stdin", help="Read the password from standard input")]
+_MOST_BYTES = 4096
 
 
 @verb(any_node=True, name="list")
@@ -35,19 +38,19 @@ def list_users(session: Session) -> None:
 
 
 @verb(any_node=True)
-def add(session: Session, name: UserArgument, role: RoleOption = None) -> None:
+def add(session: Session, name: UserArgument, role: RoleOption = None, from_stdin: StdinOption = False) -> None:
     """Let a person use the console and the API of all nodes. Asks for a password, or makes one if you type none.
 
     Without --role, a new account is an admin, and an existing one keeps its role.
     """
     present = _present_role(session, name)
-    _with_password(session, name, role=role or present or AccessRole.ADMIN)
+    _with_password(session, name, from_stdin, role=role or present or AccessRole.ADMIN)
 
 
 @verb(any_node=True)
-def password(session: Session, name: UserArgument) -> None:
+def password(session: Session, name: UserArgument, from_stdin: StdinOption = False) -> None:
     """Give a person another password. All sessions of that person end."""
-    _with_password(session, name)
+    _with_password(session, name, from_stdin)
 
 
 @verb(any_node=True)
@@ -83,12 +86,28 @@ def _present_role(session: Session, name: str) -> str:
     return next((one["role"] for one in session.client().users().data["users"] if one["name"] == name), "")
 
 
-def _with_password(session: Session, name: str, **settings: Any) -> None:
+def _piped_password() -> str:
+    """The one line on standard input, without its line end. Raises FarmError."""
+    from farmd.config.text_file import decode
+    from farmd.findings.catalogue.files import NO_PASSWORD
+
+    data = sys.stdin.buffer.read(_MOST_BYTES)
+    text = decode(data, Path("standard input")).rstrip("\r\n")
+    if not text or "\n" in text or len(data) == _MOST_BYTES:
+        raise NO_PASSWORD.error()
+    return text
+
+
+def _with_password(session: Session, name: str, from_stdin: bool, **settings: Any) -> None:
     from farmd.access.secrets import new_password
 
     typed = ""
     if sys.stdin.isatty():
         typed = typer.prompt("Password (empty: farmd makes one)", default="", show_default=False, hide_input=True)
+    elif from_stdin:
+        typed = _piped_password()
+    elif not session.json:  # Without the option, standard input may be the rest of a script.
+        note("farmctl: farmd makes the password. To give one on standard input, add --password-stdin")
     made = typed or new_password()
     answer = session.client().set_user(name, password=made, **settings)
     if session.json:

@@ -15,6 +15,7 @@ import typer
 
 from farmd.base.errors import BadRequest, ConfigError, FarmError, NotFound, Refused, writing
 from farmd.base.places import DEFAULT_CONFIG
+from farmd.base.terminal import printable
 from farmd.cli.errors import tell
 from farmd.cli.module.install import (
     ConfigOption,
@@ -23,6 +24,7 @@ from farmd.cli.module.install import (
     has_mirror,
     put_in_force,
     refuse_other_edits,
+    warn_of,
 )
 from farmd.cli.output import note
 from farmd.cli.session import Session, verb
@@ -59,9 +61,10 @@ def edit(
     previous version is kept: see `farmctl module undo`.
     """
     from farmd.config.module import store
-    from farmd.config.module.folder import load_any
     from farmd.config.module.reader import MODULE_FILE
+    from farmd.config.module.review import review
     from farmd.config.safekit.package import USERCONFIG, is_package, load_package, parse_settings
+    from farmd.config.text_file import decode_anyhow
 
     folder = _folder(config, module)
     refuse_other_edits(session, config, module)
@@ -75,11 +78,11 @@ def edit(
             edited = draft / (USERCONFIG if is_package(folder) else MODULE_FILE)
             _open_editor(edited)
             try:
-                with store.named_as(folder, draft):
-                    load_any(draft)
+                with store.named_as(folder, draft), store.copied(draft, {}, lambda _: None, module) as staged:
+                    review(staged, lambda _: None)
                 break
             except ConfigError as error:
-                tell(error, edited.read_text(errors="replace"))
+                tell(error, decode_anyhow(edited.read_bytes()))
                 typer.confirm("Edit it again?", default=True, abort=True, err=True)
         if not macros and _files(draft) == opened:
             session.done("nothing has changed")
@@ -89,7 +92,7 @@ def edit(
             step = f"See `farmctl history`, and edit it again. Your edit is kept in {kept}"
             raise Refused(f"module {module}", "somebody has changed it while your editor was open", step)
         with store.undone_if_refused(config, module):
-            store.add(config, draft, macros, module)
+            store.add(config, draft, macros, module, warn_of)
             put_in_force(session, config, f"the change of module {module} is in force", module, is_edit=True)
 
 
@@ -124,15 +127,12 @@ def convert(session: Session, source: SourceArgument, settings: SetOption = None
     from farmd.config.module.writer import as_plain, lost_in_toml, render_module
     from farmd.config.safekit.package import parse_settings
 
-    with tempfile.TemporaryDirectory(prefix="farmctl-") as folder:
-        staged = Path(folder) / source.absolute().name.removesuffix(store.PACKAGE_SUFFIX)
-        store.stage(source, staged, parse_settings(settings or []))
-        with store.named_as(source, staged):
-            module = load_any(staged)
+    with store.copied(source, parse_settings(settings or []), warn_of) as staged:
+        module = load_any(staged)
     text, lost = render_module(as_plain(module)), list(lost_in_toml(module))
     session.tell("ModulePlan", {"text": text, "notes": lost}, text.rstrip())
     for remark in lost:
-        note(f"farmctl: {remark}")
+        note(printable(f"farmctl: {remark}"))
 
 
 @verb()

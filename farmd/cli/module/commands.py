@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from farmd.base.errors import BadRequest, FarmError, NotFound, TimedOut
+from farmd.base.terminal import printable
 from farmd.cli.module.authoring import convert, edit, new, package, undo
 from farmd.cli.module.install import PROMOTION_S, add, check, remove
 from farmd.cli.module_text import condition, modules_table, require_started, start_failure
@@ -54,7 +55,7 @@ def show(session: Session, module: ModuleArgument) -> None:
     lines = [modules_table([data], answer.generated_at, style)]
     lines += [f"  {name:<9} {', '.join(data[name])}" for name in ("services", "vips") if data[name]]
     if data["checks"]:
-        rows = [(one["resource"], one["state"], one["text"]) for one in data["checks"]]
+        rows = [(printable(one["resource"]), one["state"], printable(one["text"])) for one in data["checks"]]
         colours = {"up": "green", "down": "red", "init": "yellow"}
         lines += ["", table(("RESOURCE", "STATE", "SEEN"), rows, style=style, colours=colours)]
     session.show(answer, "\n".join(lines))
@@ -323,7 +324,7 @@ def why(session: Session, module: ModuleArgument) -> None:
     if answer.data["waits_for"]:
         lines.append(f"{module} waits: {answer.data['waits_for']}")
     nothing = f"this server's events have no decision about {module}: see `farmctl story`"
-    session.show(answer, "\n".join(lines) or nothing)
+    session.show(answer, printable("\n".join(lines)) or nothing)
 
 
 @verb(any_node=True)
@@ -344,7 +345,7 @@ def output(session: Session, module: ModuleArgument, follow: FollowOption = Fals
             note(f"--- {data['run']}")
             shown = data["run"]
         if data["text"]:
-            say(data["text"].rstrip("\n"))
+            say(printable(data["text"]).rstrip("\n"))
         if not follow:
             return
         following = next((run for run in data["runs"] if run > shown), "")
@@ -370,7 +371,7 @@ def log(
     """Show what happened to a module on this node, newest last."""
     answer = session.client().events(-_LOG_EVENTS, _LOG_EVENTS)
     found = [event for event in answer.data["events"] if event["data"].get("module") == module][-limit:]
-    lines = [f"{local_clock(event['at'])}  {event['text']}" for event in found]
+    lines = [f"{local_clock(event['at'])}  {printable(event['text'])}" for event in found]
     session.tell("EventList", {"events": found}, "\n".join(lines) or f"nothing has happened to {module} lately")
 
 

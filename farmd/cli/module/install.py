@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import os
 import sys
-import tempfile
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -15,8 +14,9 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from farmd.base.errors import BadRequest, ConfigError, DaemonUnreachable, FarmError, Refused, TimedOut
-from farmd.base.phrases import listed
+from farmd.base.phrases import counted, listed
 from farmd.base.places import DEFAULT_CONFIG
+from farmd.base.terminal import printable
 from farmd.cli.cluster.configuration import change, patient_client
 from farmd.cli.module.catalogue import add_ready, show_ready
 from farmd.cli.module.removal import advice_after_removal, server_with_data
@@ -30,6 +30,7 @@ from farmd.revisions.change_lock import has_majority
 
 if TYPE_CHECKING:
     from farmd.client import Client
+    from farmd.findings.finding import Finding
     from farmd.model.answers import MemberData, ModuleData
 
 _RETURN_S = 20.0
@@ -44,7 +45,7 @@ SetOption = Annotated[
     list[str] | None, typer.Option("--set", metavar="NAME=VALUE", help="A macro of a .safe package; repeatable")
 ]
 SourceArgument = Annotated[
-    Path, typer.Argument(metavar="SOURCE", readable=False, help="A folder with a module.toml, or a .safe package")
+    Path, typer.Argument(metavar="SOURCE", readable=False, help="A module's folder or file, or a zip such as a .safe")
 ]
 AddArgument = Annotated[
     Path | None,
@@ -83,29 +84,52 @@ ImageOption = Annotated[
 
 
 @verb()
-def check(session: Session, source: SourceArgument, settings: SetOption = None) -> None:
-    """Check a module's files, and show each mistake with its place. Needs no farmd.
+def check(
+    session: Session, source: SourceArgument, settings: SetOption = None, config: ConfigOption = DEFAULT_CONFIG
+) -> None:
+    """Check whether a module will run, and show each mistake with its place. Needs no farmd.
 
-    For a package of SafeKit it says, line by line, what farmd will do.
+    It names each file in bin that will never run. For a package of SafeKit it says, line by line, what farmd will do.
+    On a server of a farm it also warns if the module does not fit into that farm.
     """
     from farmd.config.module import store
-    from farmd.config.module.folder import load_any
+    from farmd.config.module.folder import name_problem
+    from farmd.config.module.review import review
     from farmd.config.safekit.explain import explain
     from farmd.config.safekit.package import is_package, parse_settings
+    from farmd.findings.catalogue.files import BAD_NAME, DOES_NOT_FIT
 
-    with tempfile.TemporaryDirectory(prefix="farmctl-") as folder:
-        staged = Path(folder) / source.absolute().name.removesuffix(store.PACKAGE_SUFFIX)
-        store.stage(source, staged, parse_settings(settings or []))
+    macros = parse_settings(settings or [])
+    warnings: list[Finding] = []
+
+    def warn(finding: Finding) -> None:
+        warnings.append(finding)
+        warn_of(finding)
+
+    with store.copied(source, macros, warn) as staged:
         lines = explain(staged)[0] if is_package(staged) else []
         if lines and not session.json:
-            rows = [(str(one.line), one.word, str(one.effect), one.says) for one in lines]
+            rows = [(str(one.line), printable(one.word), str(one.effect), one.says) for one in lines]
             note(table(("LINE", "WORD", "HERE", "WHAT IT DOES"), rows, right=("LINE",)) + "\n")
-        with store.named_as(source, staged):
-            module = load_any(staged)
-            store.check_rules(module)
+        module = review(staged, warn)
+        if wrong := name_problem(module.name):
+            warn(BAD_NAME(cause=wrong[0]))
+        elif os.access(config, os.R_OK):
+            try:
+                with store.named_as(source, staged):
+                    store.fit(config, staged, macros)
+            except FarmError as error:
+                warn(DOES_NOT_FIT(cause=f"{error.subject}: {error.cause}", step=error.next_step.rstrip(".")))
     explained = [{"line": one.line, "word": one.word, "effect": str(one.effect), "text": one.says} for one in lines]
     report = {"valid": True, "name": module.name, "words": explained}
-    session.tell("ModuleReport", report, f"{source}: valid. {module.summary}")
+    report["warnings"] = [one.as_problem() for one in warnings]
+    verdict = f"valid, with {counted(len(warnings), 'warning')}" if warnings else "valid"
+    session.tell("ModuleReport", report, f"{source}: {verdict}. {module.summary}")
+
+
+def warn_of(finding: Finding) -> None:
+    """Print what a person should know about a module's files."""
+    note(printable(f"farmctl: warning: {finding.text}. {finding.remedy}."))
 
 
 @verb()
@@ -134,21 +158,22 @@ def add(
     """
     from farmd.config.module import store
     from farmd.config.module.folder import MODULES
+    from farmd.config.module.source import is_source, name_of
     from farmd.config.safekit.package import parse_settings
 
     if source is None:
         show_ready(session)
         return
-    name = name or source.absolute().name.removesuffix(store.PACKAGE_SUFFIX)
+    name = name or name_of(source)
     wanted = ReadyWishes(vip, service, tuple(port or ()), other, tuple(directory or ()), image)
     refuse_other_edits(session, config, name)
     folder = config.absolute().parent / MODULES / name
     done, had_mirror = "replaced" if os.path.isdir(folder) else "added", has_mirror(folder)
     with store.undone_if_refused(config, name):
-        if not store.is_source(source):
+        if not is_source(source):
             add_ready(session, source, config, name, wanted, yes=yes, ask_all=_takes_orders(config))
         elif wanted == ReadyWishes():
-            store.add(config, source.absolute(), parse_settings(settings or []), name)
+            store.add(config, source.absolute(), parse_settings(settings or []), name, warn_of)
         else:
             step = (
                 "Leave out --vip and similar options: the module's files set those, and --set fills a package's macros"

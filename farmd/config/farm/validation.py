@@ -42,6 +42,11 @@ def mistakes(file: FarmFile, host_name: str, single: Collection[str] = ()) -> li
     ]
 
 
+def traffic_mistakes(file: FarmFile) -> list[Mistake]:
+    """Those of `mistakes` that are about VIPs and rules. The file needs no members for that."""
+    return [*_vips(file), *_rules(file)]
+
+
 def group_names(file: FarmFile) -> list[str]:
     """All groups in index order: `default`, then the others as written."""
     return [DEFAULT_GROUP, *(group.name for group in file.group if group.name != DEFAULT_GROUP)]

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 from farmd.base.errors import Problem, Refused
 from farmd.config.farm.values import FarmConfig, Member
-from farmd.config.mirror.reader import Directory, MirrorConfig, overlap
+from farmd.config.mirror.reader import Directory, MirrorConfig, check, overlap
 from farmd.config.module.values import ModuleConfig, PairConfig
 from farmd.model.nodes import NodeId, Role
 from farmd.model.rules import at_port
@@ -48,7 +48,7 @@ def mirror_of(config: FarmConfig, module: ModuleConfig, keys: Path) -> MirrorCon
     store = config.third_vote
     if store.startswith("file:"):
         store += f"/{identity}"  # A farm's third vote names a folder, a mirror's arbiter a file.
-    return MirrorConfig(
+    usual = MirrorConfig(
         name=module.name,
         mirror=identity,
         node=number,
@@ -57,6 +57,10 @@ def mirror_of(config: FarmConfig, module: ModuleConfig, keys: Path) -> MirrorCon
         peer=place_of(peer, pair.port),
         arbiter=f"voters:{voters}" if voters else store or "operator",
         keys=str(keys / f"node-{number}"),
+    )
+    slack = config.timing.slack
+    return replace(
+        usual, peer_timeout_s=usual.peer_timeout_s * slack, hold_s=usual.hold_s * slack, freeze_s=usual.freeze_s * slack
     )
 
 
@@ -81,6 +85,12 @@ def check_contents(module: str, old: PairConfig | None, new: PairConfig | None) 
         raise Refused(f"module {module}", cause, f"Write them in the old order: {', '.join(old.nodes)}")
     cause = "its nodes cannot change once it is added: a new node would lose what it has in these directories"
     raise Refused(f"module {module}", cause, f"{step}. For a server that is lost there is `farmctl replace`")
+
+
+def check_directories(module: ModuleConfig) -> None:
+    """Raises BadRequest if the module's mirror would refuse its directories, in whatever farm."""
+    if module.pair is not None:
+        check(MirrorConfig("any", "0" * 32, 1, _directories(module.pair), listen="any:1", peer="any:1"))
 
 
 def _directories(pair: PairConfig) -> tuple[Directory, ...]:

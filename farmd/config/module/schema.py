@@ -84,6 +84,16 @@ def _image(value: object) -> int:
     raise refuse(f"is {shown(value)}, not a size of {MIN_IMAGE_BYTES >> 20}M or more", hint, means)
 
 
+def _address_text(value: object) -> str:
+    """Whether it is an address at all is said with the other mistakes of a check."""
+    if not isinstance(value, str):
+        raise refuse(f"is {shown(value)}, not a string", "Write it in quotes.")
+    if re.search(r"[/\s\[]", value) and (means := spellings.address(value)):
+        raise refuse(f"is {shown(value)}, not an IP address", f'Write "{means}".', means)
+    return value
+
+
+AddressText = Annotated[str, PlainValidator(_address_text)]
 Duration = Annotated[float, PlainValidator(_duration)]
 Unit = Annotated[str, PlainValidator(_unit)]
 
@@ -111,9 +121,9 @@ class CheckTable(Table):
     service: Unit | None = None
     tcp: str | None = None
     http: str | None = None
-    ping: str | None = None
+    ping: AddressText | None = None
     interface: str | None = None
-    address: str | None = None
+    address: AddressText | None = None
     script: FilePath | None = None
     module: Name | None = None
     dns: str | None = None

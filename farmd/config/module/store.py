@@ -13,37 +13,37 @@ from pathlib import Path
 
 from farmd.base.errors import BadRequest, ConfigError, FarmError, NotFound, error_of, writing
 from farmd.base.files.durable import exchange, replace_file, sync_folder, sync_tree
-from farmd.base.phrases import listed, suggestion
 from farmd.config.farm import reader
 from farmd.config.farm.values import FarmConfig
-from farmd.config.module.failover_rules import CLUSTER, REMOTE, parse_rules, resources_of
 from farmd.config.module.folder import MODULES, check_name, load_any, load_modules, without_replaced_rules
 from farmd.config.module.pair import check_contents
-from farmd.config.module.reader import MODULE_FILE
-from farmd.config.module.values import MIRROR_PORT, ModuleConfig
+from farmd.config.module.review import Warn, review
+from farmd.config.module.source import PACKAGE_SUFFIX as PACKAGE_SUFFIX
+from farmd.config.module.source import name_of, shown_as, stage
+from farmd.config.module.values import MIRROR_PORT
 from farmd.config.safekit.document import PORT_MACRO
-from farmd.config.safekit.package import is_package, read_macros, unpack, write_macros
+from farmd.config.safekit.package import is_package, read_macros, write_macros
 from farmd.config.toml_text import read_text
 
 KEPT = 3
 """Earlier versions of a module."""
-PACKAGE_SUFFIX = ".safe"
-"""Also of modules of ours that were packed: a zip with their files."""
 _OLD, _REFUSED = ".earlier", "refused"
 _REFUSALS = ("refused", "config", "kernel", "bad-request", "not-permitted")
 """Codes of errors after which no server has the change. After others one may have it."""
 
 
-def add(farm_toml: Path, source: Path, macros: Mapping[str, str] | None = None, name: str = "") -> str:
-    """Copy the module in `source`, a folder or a `.safe` package, beside `farm_toml`, if the farm is valid with it.
+def add(
+    farm_toml: Path, source: Path, macros: Mapping[str, str] | None = None, name: str = "", warn: Warn = lambda _: None
+) -> str:
+    """Copy the module in `source`, as `stage` takes it, beside `farm_toml`, if the farm is valid with it.
 
     Returns its name, which is that of the source unless given. `macros` are for packages.
 
     Raises ConfigError, and changes nothing then; FarmError if the folder cannot be written.
     """
-    name = name or source.name.removesuffix(PACKAGE_SUFFIX)
+    name = name or name_of(source)
     folder = farm_toml.absolute().parent / MODULES
-    with prepared(farm_toml, source, macros or {}, name) as staged:
+    with prepared(farm_toml, source, macros or {}, name, warn) as staged:
         sync_tree(staged)
         if (folder / name).is_dir():
             exchange(staged, folder / name)  # At no moment is the module missing.
@@ -59,7 +59,9 @@ def add(farm_toml: Path, source: Path, macros: Mapping[str, str] | None = None, 
 
 
 @contextmanager
-def prepared(farm_toml: Path, source: Path, macros: Mapping[str, str], name: str) -> Iterator[Path]:
+def prepared(
+    farm_toml: Path, source: Path, macros: Mapping[str, str], name: str, warn: Warn = lambda _: None
+) -> Iterator[Path]:
     """The module in `source` as the folder that it would become beside `farm_toml`. Raises as `add`."""
     check_name(name)
     folder = farm_toml.absolute().parent / MODULES
@@ -68,13 +70,28 @@ def prepared(farm_toml: Path, source: Path, macros: Mapping[str, str], name: str
         with tempfile.TemporaryDirectory(prefix=".new-", dir=folder) as staging:
             staged = Path(staging) / name
             with named_as(source, staged):
-                stage(source, staged, macros)
-                _settle_port(staged, farm_toml, is_given=PORT_MACRO in macros)
-                config = reader.load_with(farm_toml, staged)
-                check_rules(next(module for module in config.modules if module.name == name))
-                _check_units(config, name)
-                _check_data(config, name, folder / name)
+                stage(source, staged, macros, warn)
+                review(staged, warn)
+                fit(farm_toml, staged, macros)
             yield staged
+
+
+@contextmanager
+def copied(source: Path, macros: Mapping[str, str], warn: Warn, name: str = "") -> Iterator[Path]:
+    """The module in `source` as `add` would copy it, in a temporary folder. Raises FarmError."""
+    with writing(tempfile.gettempdir(), "See `df`"), tempfile.TemporaryDirectory(prefix="farmctl-") as folder:
+        staged = Path(folder) / (name or name_of(source).strip(".") or "module")
+        with named_as(source, staged):
+            stage(source, staged, macros, warn)
+            yield staged
+
+
+def fit(farm_toml: Path, staged: Path, macros: Mapping[str, str]) -> None:
+    """Raises ConfigError, BadRequest or Refused unless the module in the copy `staged` can join this farm."""
+    _settle_port(staged, farm_toml, is_given=PORT_MACRO in macros)
+    config = reader.load_with(farm_toml, staged)
+    _check_units(config, staged.name)
+    _check_data(config, staged.name, farm_toml.absolute().parent / MODULES / staged.name)
 
 
 @contextmanager
@@ -143,20 +160,6 @@ def _settle_port(staged: Path, farm_toml: Path, *, is_given: bool) -> None:
         write_macros(staged, macros | {PORT_MACRO: str(port)})
 
 
-def check_rules(module: ModuleConfig) -> None:
-    """Refuse a failover rule about a check that the module does not have: it would never do anything.
-
-    Packages of SafeKit name what only that has.
-    """
-    known = [check.resource for check in module.checks]
-    for rule in parse_rules(module.failover) if module.source == MODULE_FILE else ():
-        for name in resources_of(rule.condition):
-            name = name.removeprefix(REMOTE)
-            if not (name in known or name == CLUSTER or name.startswith("custom.") or name.endswith(("?", "*"))):
-                step = suggestion(name, known, f"Its checks are {listed(known) or 'none'}")
-                raise BadRequest(f"rule {rule.label}", f"module {module.name} has no check {name}", step)
-
-
 def _check_units(config: FarmConfig, name: str) -> None:
     """Refuse a unit that another module runs on the same servers: each would stop and restart it for both.
 
@@ -190,37 +193,19 @@ def _check_data(config: FarmConfig, name: str, current: Path) -> None:
             raise BadRequest(f"module {name}", f"there is no directory {path} on {config.me.name}", step)
 
 
-def is_source(path: Path) -> bool:
-    """Whether a person means files by this: `nginx` is a ready module, also where a folder of that name lies about."""
-    has_module = is_package(path) or (path / MODULE_FILE).is_file()
-    return has_module or path.suffix == PACKAGE_SUFFIX or len(path.parts) > 1
-
-
 @contextmanager
 def named_as(source: Path, staged: Path) -> Iterator[None]:
     """Mistakes in the copy `staged` are told about `source`, which people know."""
+
+    def known(file: Path) -> str:
+        return str(shown_as(source, str(file.relative_to(staged))) if file.is_relative_to(staged) else file)
+
     try:
         yield
     except ConfigError as error:
-        problems = (replace(one, file=one.file.replace(str(staged), str(source))) for one in error.problems)
-        raise ConfigError(tuple(problems)) from None
-
-
-def stage(source: Path, target: Path, macros: Mapping[str, str]) -> None:
-    """Copy or unpack a module's files into the new folder `target`. Raises ConfigError, BadRequest, OSError."""
-    if source.is_dir():
-        shutil.copytree(source, target, symlinks=False)
-        for script in (target / "bin").glob("*"):  # Editors make files that nobody may run.
-            script.chmod(0o755)
-    elif source.suffix == PACKAGE_SUFFIX:
-        unpack(source, target)
-    else:
-        raise BadRequest(str(source), "it is neither a folder nor a .safe package", "Name one of them")
-    if not macros:
-        return
-    if not is_package(target):
-        raise BadRequest("--set", "only SafeKit's packages have macros", "Edit module.toml")
-    write_macros(target, read_macros(target) | dict(macros))
+        renamed = ConfigError(tuple(replace(one, file=known(Path(one.file))) for one in error.problems))
+        renamed.finding, renamed.values = error.finding, error.values
+        raise renamed from None
 
 
 def remove(farm_toml: Path, name: str) -> Path:

@@ -6,9 +6,12 @@ Both syntaxes, `module.toml` and SafeKit's `userconfig.xml`, end in one `ModuleC
 
 from __future__ import annotations
 
+import re
+import shlex
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
+from ipaddress import ip_address
 from pathlib import Path
 
 from farmd.model.rules import Address, Affinity, Protocol
@@ -131,6 +134,22 @@ class ModuleCheck:
     def resource(self) -> str:
         """The resource that this check sets: `class.id`."""
         return f"{self.family or self.kind}.{self.name}"
+
+    def argument_words(self) -> list[str]:
+        """custom: the script's arguments, split as a shell does. Raises ValueError."""
+        if "\0" in (self.arguments or ""):
+            raise ValueError("they have a zero byte")
+        return shlex.split(self.arguments or "")
+
+    def argument_pattern(self) -> re.Pattern[str] | None:
+        """proc: what the command line must contain. Raises re.error."""
+        return None if self.arguments is None else re.compile(self.arguments)
+
+    def dns_question(self) -> tuple[str, Address | None]:
+        """dns: the name that is asked for, and the address that is expected. Raises ValueError."""
+        name = self.target.partition("@")[0]
+        name.rstrip(".").encode("idna")
+        return name, None if self.text is None else ip_address(self.text)
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,11 +8,12 @@ grow and no file is read. Everything is bounded.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from xml.parsers import expat
 from xml.sax.saxutils import escape, quoteattr
 
+from farmd.config import spellings
 from farmd.config.module.values import MIRROR_PORT
 
 MAX_BYTES = 512 * 1024
@@ -27,6 +28,8 @@ _SERVICES = "SERVICES"
 """Units that a package starts, if it has this macro."""
 _DIRECTORY = "DIRECTORY"
 """The macro for the only replicated directory: published packages name that of another distribution."""
+_PORT = "PORT"
+"""The macro for the port of a farm whose file has no rule, or leaves its port empty."""
 _NODES, PORT_MACRO = "NODES", "MIRROR_PORT"
 """Macros for what no package says of a mirror: its two nodes in a larger farm, and their port."""
 
@@ -142,9 +145,12 @@ def fill_macros(root: SafeElement, given: Mapping[str, str], environment: Mappin
     What is `given` counts before what the file says, and that before the environment. Raises XmlMistake for one that
     nobody has defined.
     """
-    macros = own_macros(root)
+    lacking = _lacking(root)
+    _complete(root, [name for name in lacking if given.get(name)])
+    macros = _file_macros(root)
+    given = {name: value for name, value in given.items() if value or name not in lacking}
     if unknown := [name for name in given if name not in macros]:
-        known = ", ".join(macros) or "none"
+        known = ", ".join({**macros, **lacking}) or "none"
         raise XmlMistake(root.line, root.column, f'there is no macro "{unknown[0]}"', f"The file's macros are {known}.")
     if _SERVICES in given:
         # Packages name the process as it is called where they were made, such as mysqld. Here it may be mariadbd.
@@ -166,17 +172,59 @@ def fill_macros(root: SafeElement, given: Mapping[str, str], environment: Mappin
 
 
 def own_macros(root: SafeElement) -> dict[str, str]:
-    """All macros that can be set, with the file's values; what packages leave open becomes one, also in the tree."""
+    """All macros that can be set, with the file's values."""
+    return _lacking(root) | _file_macros(root)
+
+
+def _lacking(root: SafeElement) -> dict[str, str]:
+    """The macros for elements that generic packages lack: their users add those in SafeKit's console."""
+    names = {element.name for element in root.walk()}
+    modes = {_mode(service) for service in root.every("service")}
+    lacks = {
+        _VIP: "virtual_addr" not in names,
+        _DIRECTORY: "replicated" not in names and "mirror" in modes,
+        _PORT: "rule" not in names and "farm" in modes,
+    }
+    own = {one.attributes.get("name") for one in root.every("macro")}
+    return {name: "" for name, is_lacking in lacks.items() if is_lacking and name not in own}
+
+
+def _complete(root: SafeElement, macros: Sequence[str]) -> None:
+    """Add the elements that these macros of `_lacking` stand for."""
+    elements = {
+        _VIP: ("vip/interface_list/interface/real_interface/virtual_addr", {"addr": ""}),
+        _DIRECTORY: ("rfs/replicated", {"dir": ""}),
+        _PORT: ("vip/loadbalancing_list/group/rule", {"port": "", "proto": "tcp", "filter": "on_addr"}),
+    }
+    for service in root.every("service"):
+        for path, attributes in map(elements.__getitem__, macros):
+            element = service
+            for name in path.split("/"):
+                if (child := element.first(name)) is None:
+                    element.children.append(child := SafeElement(name, {}, service.line, service.column))
+                element = child
+            element.attributes |= attributes
+
+
+def _mode(service: SafeElement) -> str:
+    return spellings.word(service.attributes.get("mode", ""))
+
+
+def _file_macros(root: SafeElement) -> dict[str, str]:
+    """The file's macros with their values; an attribute that packages leave open becomes one, also in the tree."""
     macros = {one.attributes.get("name", ""): one.attributes.get("value", "") for one in root.every("macro")}
     for element in root.walk():
         if element.name == "virtual_addr" and not element.attributes.get("addr"):
             element.attributes["addr"] = f"%{_VIP}%"
             macros.setdefault(_VIP, "")
+        if element.name == "rule" and element.attributes.get("port") == "" and element.attributes.get("proto") != "arp":
+            element.attributes["port"] = f"%{_PORT}%"
+            macros.setdefault(_PORT, "")
     replicated = [element for element in root.walk() if element.name == "replicated"]
     if len(replicated) == 1 and _DIRECTORY not in macros:
         macros[_DIRECTORY] = replicated[0].attributes.get("dir", "")
         replicated[0].attributes["dir"] = f"%{_DIRECTORY}%"
-    for service in (one for one in root.every("service") if one.attributes.get("mode") == "mirror"):
+    for service in (one for one in root.every("service") if _mode(one) == "mirror"):
         macros = {_NODES: "", PORT_MACRO: str(MIRROR_PORT)} | macros
         service.attributes |= {"nodes": f"%{_NODES}%", "port": f"%{PORT_MACRO}%"}
     return macros

@@ -45,5 +45,5 @@ def explain_tree(tree: SafeElement) -> Iterator[Explained]:
         for name, value in element.attributes.items():
             word = tag.attributes.get(name)
             if word is not None:
-                effect = WordEffect.IDLE if value in word.harmless else word.effect
+                effect = WordEffect.IDLE if value.lower() in word.harmless else word.effect
                 yield Explained(element.line, f'  {name}="{value[:40]}"', effect, word.says)

@@ -25,14 +25,16 @@ def pair_of(service: SafeElement, wrong: Wrong) -> PairConfig:
     directories = tuple(element.attributes.get("dir", "").rstrip("/") for element in found)
     for element, path in zip(found, directories, strict=True):
         if not path.startswith("/"):
-            wrong(element, f'dir="{path[:60]}" is not a directory', "Write its whole path.")
+            step = "Write its whole path" + " with `--set DIRECTORY=/srv/data`" * (len(found) == 1)
+            wrong(element, f'dir="{path[:60]}" is not a directory', f"{step}.")
     if not found:
-        wrong(service, "nothing says which directories both servers should have", 'Add <rfs><replicated dir="..."/>.')
+        step = 'Write `--set DIRECTORY=/srv/data`, or add <rfs><replicated dir="..."/>.'
+        wrong(service, "nothing says which directories both servers should have", step)
     nodes = re.findall(r"[^,\s]+", service.attributes.get("nodes", ""))
     port = service.attributes.get("port", str(MIRROR_PORT))
     if len(set(nodes)) not in (0, 2) or len(nodes) > 2:
         wrong(service, f"a mirror has two nodes, not {', '.join(nodes)[:60]}", "Write `--set NODES=node1,node2`.")
-    if not re.fullmatch(r"[1-9]\d{0,4}", port) or int(port) > 65535:
+    if not re.fullmatch(r"[1-9][0-9]{0,4}", port) or int(port) > 65535:
         wrong(service, f'"{port[:20]}" is not a port', "Write `--set MIRROR_PORT=7801`.")
         port = str(MIRROR_PORT)
     primary = service.attributes.get("defaultprim", "alone")
@@ -41,7 +43,7 @@ def pair_of(service: SafeElement, wrong: Wrong) -> PairConfig:
         directories=directories,
         exclude=tuple(_pattern(one, wrong) for one in service.walk() if one.name == "notreplicated"),
         port=int(port),
-        by_itself=service.attributes.get("failover", "on") != "off",
+        by_itself=service.attributes.get("failover", "on").strip().lower() != "off",
         default_primary="" if primary in _NOBODY else primary,
     )
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""SafeKit's packages: a zip with `conf/userconfig.xml` and `bin/`, unpacked into a module's folder without a change.
+"""SafeKit's packages: a zip with `conf/userconfig.xml` and `bin/`, unpacked into a module's folder.
 
 What `--set` says stands beside the files, in `macros.json`.
 """
@@ -7,7 +7,9 @@ What `--set` says stands beside the files, in `macros.json`.
 from __future__ import annotations
 
 import codecs
+import io
 import json
+import lzma
 import re
 import stat
 import zipfile
@@ -16,6 +18,7 @@ from collections.abc import Mapping
 from pathlib import Path, PurePosixPath
 
 from farmd.base.errors import BadRequest, ConfigError, reason
+from farmd.base.phrases import some_of
 from farmd.config.module.reader import MODULE_FILE
 from farmd.config.safekit.reader import SafeModule, parse_userconfig
 from farmd.config.text_file import decode_anyhow, read_bytes
@@ -25,6 +28,19 @@ MACROS = "macros.json"
 _MOST_FILES = 500
 _MOST_BYTES = 32 << 20
 """Of all files together, unpacked. Published packages have 100 kB."""
+_METHODS = (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED, zipfile.ZIP_LZMA)
+"""Not bzip2: zipfile unpacks gigabytes of it before anybody can count them."""
+_LITTER = re.compile(r"__MACOSX|\.DS_Store|\._.*|Thumbs\.db|desktop\.ini")
+_DAMAGE = (
+    zipfile.BadZipFile,
+    zlib.error,
+    lzma.LZMAError,
+    EOFError,
+    RuntimeError,
+    ValueError,
+    OverflowError,
+    MemoryError,
+)
 
 
 def is_package(folder: Path) -> bool:
@@ -67,33 +83,44 @@ def write_macros(folder: Path, macros: Mapping[str, str]) -> None:
 
 
 def unpack(package: Path, target: Path) -> None:
-    """Unpack a `.safe` file, or a module of ours that was packed, into the new folder `target`.
+    """Unpack a `.safe` file, or any other zip with a module in it, into the new folder `target`.
 
     Raises ConfigError for a file that is neither; nothing outside of `target` is written, whatever it says.
     """
+    content = read_bytes(package, "Name a .safe package, or a folder.", _MOST_BYTES)
+    if content.count(b"PK\x01\x02") > 20 * _MOST_FILES:  # zipfile would first read all these entries.
+        raise _refused(package, f"it has more than {_MOST_FILES} files")
     try:
-        with zipfile.ZipFile(package) as archive:
-            entries = [entry for entry in archive.infolist() if not entry.is_dir()]
-            _check_entries(package, entries)
+        with zipfile.ZipFile(io.BytesIO(content)) as archive:
             left = _MOST_BYTES
-            for entry in entries:
-                path = target / _inside(package, entry.filename)
+            for name, entry in _module_files(package, archive).items():
+                path = target / name
                 path.parent.mkdir(parents=True, exist_ok=True)
-                with archive.open(entry) as source:
-                    data = source.read(left + 1)  # What the entry says of its size may be a lie.
-                left -= len(data)
-                if left < 0:
-                    raise _refused(package, f"it has more than {_MOST_BYTES >> 20} MiB unpacked")
-                path.write_bytes(data)
+                with archive.open(entry) as source, path.open("wb") as file:
+                    while some := source.read(4096):  # What the entry says of its size may be a lie.
+                        if (left := left - file.write(some)) < 0:
+                            raise _refused(package, f"it has more than {_MOST_BYTES >> 20} MiB unpacked")
                 path.chmod(0o755 if path.parent == target / "bin" else 0o644)
-    except (zipfile.BadZipFile, zlib.error, EOFError, NotImplementedError, RuntimeError, ValueError) as error:
-        raise _refused(package, f"it is not a zip file: {error}") from None
-    except FileNotFoundError:
-        raise ConfigError.of_file(package, "there is no such file", "Name a .safe package, or a folder.") from None
+    except _DAMAGE as error:
+        step = f"Name a zip such as a .safe package, a module's folder, or its {MODULE_FILE}."
+        raise ConfigError.of_file(package, f"it is not a zip file: {error}", step) from None
     except OSError as error:  # Such as a name that is a file and a folder at once.
         raise _refused(package, f"it cannot be unpacked: {reason(error)}") from None
-    if not is_package(target) and not (target / MODULE_FILE).is_file():
-        raise _refused(package, f"it has neither {USERCONFIG} nor {MODULE_FILE}")
+
+
+def _module_files(package: Path, archive: zipfile.ZipFile) -> dict[PurePosixPath, zipfile.ZipInfo]:
+    """The files by their paths in the module: without the folders around it, and without what a desktop has added."""
+    entries = [entry for entry in archive.infolist() if not entry.filename.endswith(("/", "\\"))]
+    named = {_inside(package, entry.filename): entry for entry in entries}
+    files = {path: entry for path, entry in named.items() if not any(map(_LITTER.fullmatch, path.parts))}
+    _check_entries(package, list(files.values()))
+    tops = {path.parents[own.count("/")] for path in files for own in (USERCONFIG, MODULE_FILE) if path.match(own)}
+    if not tops:
+        raise _refused(package, f"it has neither {USERCONFIG} nor {MODULE_FILE}", "Name a zip of a module's folder.")
+    top = min(tops, key=lambda path: len(path.parts))
+    if not all(one.is_relative_to(top) for one in tops):
+        raise _refused(package, f"it has several modules: {some_of(sorted(map(str, tops)))}", "Pack each by itself.")
+    return {path.relative_to(top): entry for path, entry in files.items() if path.is_relative_to(top)}
 
 
 def pack(folder: Path, package: Path) -> None:
@@ -110,7 +137,7 @@ def parse_settings(settings: list[str]) -> dict[str, str]:
         name, equal, value = one.partition("=")
         if not name or not equal:
             raise BadRequest("--set", f'"{one}" is not a macro with a value', "Write --set NAME=VALUE")
-        values[name] = value
+        values[name.strip()] = value
     return values
 
 
@@ -122,6 +149,9 @@ def _check_entries(package: Path, entries: list[zipfile.ZipInfo]) -> None:
             raise _refused(package, f'"{entry.filename[:80]}" is a link')
         if entry.flag_bits & 1:
             raise _refused(package, "it is encrypted")
+        if entry.compress_type not in _METHODS:
+            cause = f"it is compressed by method {entry.compress_type}, which farmd does not unpack"
+            raise _refused(package, cause, "Unpack it with `unzip`, and name the folder.")
 
 
 def _inside(package: Path, name: str) -> PurePosixPath:
@@ -131,5 +161,5 @@ def _inside(package: Path, name: str) -> PurePosixPath:
     return path
 
 
-def _refused(package: Path, cause: str) -> ConfigError:
-    return ConfigError.of_file(package, cause, "Get the package again from where it came from.")
+def _refused(package: Path, cause: str, step: str = "Get the package again from where it came from.") -> ConfigError:
+    return ConfigError.of_file(package, cause, step)

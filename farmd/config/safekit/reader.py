@@ -13,6 +13,7 @@ from typing import TypeVar
 
 from farmd.base.errors import ConfigError, Problem
 from farmd.base.phrases import suggestion
+from farmd.config import spellings
 from farmd.config.durations import seconds
 from farmd.config.module.failover_rules import RuleError, parse_rules
 from farmd.config.module.values import (
@@ -29,6 +30,8 @@ from farmd.config.module.values import (
 from farmd.config.safekit.document import SafeElement, XmlMistake, fill_macros, parse_xml
 from farmd.config.safekit.mirror import pair_of
 from farmd.config.safekit.vocabulary import TAGS, WordEffect
+from farmd.config.text_file import naming_characters
+from farmd.config.toml_text import MAX_PROBLEMS
 from farmd.model.nodes import MAX_WEIGHT
 from farmd.model.rules import ALL_PORTS, Address, Affinity, Protocol, at_port, ports_text
 
@@ -44,8 +47,12 @@ _ACTIONS = {
 _STANDBY = ("second", "sec")
 _NEVER = {ModuleMode.FARM: ("prim", *_STANDBY), ModuleMode.LIGHT: _STANDBY, ModuleMode.MIRROR: _STANDBY}
 """Roles that no node with the application has: what is for them never runs."""
+_ONE_VIP, _FIRST_VIP = "Write one of the <virtual_addr>, or *.", "Give the module one: `--set VIRTUAL_IP=...`."
 _CHAIN = 'Write a power in that range. If the other servers should only wait for the first to fail, use mode="light".'
-_HANDLER = " For a handler of your own write a <custom> check, whose script calls `safekit restart`."
+_HANDLER = (
+    'For a handler of your own write action="restart" with restart_services="...", '
+    "or a <custom> check whose script does the handler's work."
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +77,8 @@ def parse_userconfig(text: str, path: Path, folder: Path, macros: Mapping[str, s
         problems.append(error)
     except _Several as error:
         problems += error.mistakes
-    raise ConfigError(tuple(Problem(str(path), one.line, one.column, one.cause, one.next_step) for one in problems))
+    placed = (Problem(str(path), one.line, one.column, one.cause, one.next_step) for one in problems[:MAX_PROBLEMS])
+    raise ConfigError(tuple(naming_characters(one, text) for one in placed))
 
 
 def _vocabulary(tree: SafeElement) -> list[XmlMistake]:
@@ -91,17 +99,17 @@ def _vocabulary(tree: SafeElement) -> list[XmlMistake]:
         for name, value in element.attributes.items():
             word = tag.attributes.get(name)
             if word is None:
-                found.append(
-                    _unknown(element, name, tuple(tag.attributes), f'<{element.name}> has no attribute "{name}"')
-                )
-            elif word.effect is WordEffect.NOT_HERE and value not in word.harmless:
+                cause = f'<{element.name}> has no attribute "{name[:60]}"'
+                found.append(_unknown(element, name, tuple(tag.attributes), cause))
+            elif word.effect is WordEffect.NOT_HERE and value.lower() not in word.harmless:
                 found.append(_here(element, f'{name}="{value}" does not work here: {word.says}', "Remove it."))
     return found
 
 
 def _unknown(element: SafeElement, word: str, known: tuple[str, ...], cause: str) -> XmlMistake:
     otherwise = f"It can have {', '.join(known)}." if known else "Remove it."
-    return _here(element, cause, suggestion(word, known, otherwise))
+    older = " Remove it if it is of an older version of SafeKit." * bool(known)
+    return _here(element, cause, suggestion(word, known, otherwise) + older)
 
 
 def _here(element: SafeElement, cause: str, next_step: str) -> XmlMistake:
@@ -186,16 +194,17 @@ class _UserconfigReader:
             for protocol in Protocol:
                 yield from (ModuleRule(f"any-{protocol}", vip, protocol, ALL_PORTS) for vip in vips)
         for element in found:
-            if element.attributes.get("proto") == "arp":
+            if element.attributes.get("proto", "").lower() == "arp":
                 continue
             protocol = self._choice(element, "proto", {one.value: one for one in Protocol}, "")
             affinity = self._choice(element, "filter", _FILTERS, "")
             port = element.attributes.get("port", "*")
             ports = ALL_PORTS if port == "*" else self._ports(element)
             wanted = element.attributes.get("virtual_addr", "*")
+            wanted = spellings.address(wanted) or wanted
             meant = vips if wanted == "*" else tuple(vip for vip in vips if str(vip) == wanted)
             if not meant and not self._empty:
-                self._wrong(element, f'there is no VIP "{wanted}"', "Write one of the <virtual_addr>, or *.")
+                self._wrong(element, f'there is no VIP "{wanted}"', _ONE_VIP if vips else _FIRST_VIP)
             yield from (ModuleRule(f"{ports_text(ports)}-{protocol}", vip, protocol, ports, affinity) for vip in meant)
 
     def _ports(self, element: SafeElement) -> range:
@@ -334,11 +343,13 @@ class _UserconfigReader:
 
     def _choice(self, element: SafeElement, name: str, known: Mapping[str, _T], usual: str, otherwise: str = "") -> _T:
         word = element.attributes.get(name, usual)
-        if word not in known:
-            step = suggestion(word, tuple(known), f"It is one of {', '.join(known)}.{otherwise}")
-            self._wrong(element, f'{name}="{word}" in <{element.name}> is not known', step)
+        if (plain := word.strip().lower()) not in known:
+            step = suggestion(word, tuple(known), f"It is one of {', '.join(known)}.")
+            self._wrong(
+                element, f'{name}="{word[:60]}" in <{element.name}> is not known', f"{step} {otherwise}".strip()
+            )
             return next(iter(known.values()))
-        return known[word]
+        return known[plain]
 
     def _is_on(self, element: SafeElement, name: str, *, default: bool) -> bool:
         words = {"on": True, "yes": True, "off": False, "no": False}
@@ -356,8 +367,9 @@ class _UserconfigReader:
         return int(text)
 
     def _seconds(self, element: SafeElement, name: str, usual: str, unit: str = "s") -> float:
+        text = element.attributes.get(name, usual)
         try:
-            return seconds(element.attributes.get(name, usual), unit)
+            return seconds(spellings.duration(text) or text, unit)
         except ValueError as error:
             self._wrong(element, f"{name} in <{element.name}> {error}", 'Write one such as "10s".')
             return 1.0
@@ -366,8 +378,9 @@ class _UserconfigReader:
         if self._is_empty(element, name):
             return None
         text = element.attributes.get(name, "").strip("[] ")
+        is_here = element.name == "to" and text.lower() == "localhost"
         try:
-            return ip_address(text)
+            return ip_address("127.0.0.1" if is_here else spellings.address(text) or text)
         except ValueError:
             cause = f'{name}="{text[:60]}" in <{element.name}> is not an IP address'
             self._wrong(element, cause, "Write an address, not a name.")
@@ -377,8 +390,8 @@ class _UserconfigReader:
         text = element.attributes.get(name)
         try:
             re.compile(text or "")
-        except re.error as error:
-            self._wrong(element, f'{name}="{text}" is not a regular expression: {error}', "Correct it.")
+        except (re.error, RecursionError, OverflowError) as error:
+            self._wrong(element, f'{name}="{str(text)[:60]}" is not a regular expression: {error}', "Correct it.")
             return None
         return text or None
 

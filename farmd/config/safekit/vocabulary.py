@@ -128,6 +128,7 @@ TAGS: dict[str, SafeTag] = {
         {
             **dict.fromkeys(_RFS, _COPY),
             "async": _idle("an fsync returns when both disks have it"),
+            "mountover": _idle("of older versions; the directory is always mounted in its place"),
             "acl": _idle("ACLs are always replicated"),
             "syncat": _not("every write is on both nodes at once, not at certain hours"),
             "scripts": _not("there are no scripts around a resync", "off"),
@@ -224,9 +225,12 @@ TAGS: dict[str, SafeTag] = {
     ),
     "var": SafeTag(_DONE, "a variable for scripts", {"name": _done("its name"), "value": _done("its value")}),
     "vhost": SafeTag(
-        _NOT, "another host name for the application: write it into its configuration", children=("virtualhostname",)
+        _NOT,
+        "another host name for the application: write it into the application's configuration, "
+        "and with the VIP into /etc/hosts",
+        children=("virtualhostname",),
     ),
-    "virtualhostname": SafeTag(_NOT, "see vhost"),
+    "virtualhostname": SafeTag(_IDLE, "see <vhost>", dict.fromkeys(("name", "envfile", "when"), _idle("see <vhost>"))),
     "errd": SafeTag(_DONE, "processes that must run", {"polltimer": _idle("their end is known at once")}, ("proc",)),
     "proc": SafeTag(
         _DONE,

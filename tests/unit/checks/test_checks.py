@@ -299,8 +299,10 @@ async def name_server() -> AsyncIterator[int]:
 def test_name_servers() -> None:
     async def run() -> None:
         async with name_server() as port:
-            assert await said(DnsCheck("a", "127.0.0.1", port, "192.0.2.7")) == "127.0.0.1 answers for a"
-            assert "says 192.0.2.7 for a, not 192.0.2.8" in await said(DnsCheck("a", "127.0.0.1", port, "192.0.2.8"))
+            assert await said(DnsCheck("a", "127.0.0.1", port, ip_address("192.0.2.7"))) == "127.0.0.1 answers for a"
+            assert "says 192.0.2.7 for a, not 192.0.2.8" in await said(
+                DnsCheck("a", "127.0.0.1", port, ip_address("192.0.2.8"))
+            )
         assert "does not answer" in await said(DnsCheck("a", "127.0.0.1", port, None))
 
     asyncio.run(run())

@@ -12,7 +12,7 @@ import pytest
 from farmd.base.errors import FarmError, PeerError, TimedOut
 from farmd.cli.errors import ExitCode
 from farmd.cli.main import run
-from farmd.cli.module.commands import pause, start, swap
+from farmd.cli.module.commands import output, pause, show, start, swap
 from farmd.cli.session import Session
 from farmd.client import Answer
 
@@ -134,3 +134,21 @@ def test_pause_on_a_primary_says_how_to_keep_the_standby_from_taking_over(capsys
     session.client().module().data = {"state": "PRIM", "peer": "node2"}
     pause(session, "db")
     assert "farmctl --node node2 module stop db" in capsys.readouterr().err
+
+
+def test_a_scripts_escapes_do_not_reach_the_terminal(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    said, now = "\x1b]0;title\x07\x1b[31mdisk\x1b[0m full\x9b\x08", "2026-01-01T00:00:00Z"
+    check = {"resource": "custom.disk", "state": "down", "text": said}
+    module = PRIM | {"mode": "mirror", "since": now, "services": [], "vips": [], "checks": [check]}
+    client = Mock()
+    client.module.return_value = Answer(module, "node1", now, (), {})
+    client.module_output.return_value = Answer({"run": "", "text": said}, "node1", now, (), {})
+    monkeypatch.setattr(Session, "client", lambda _: client)
+    show(SESSION, "db")
+    output(SESSION, "db")
+
+    printed = capsys.readouterr().out
+    assert printed.count("disk full\\x9b\\x08") == 3
+    assert printed.replace("\n", "").isprintable()

@@ -3,19 +3,20 @@
 
 from __future__ import annotations
 
+import io
 from unittest.mock import MagicMock
 
 import pytest
 
 from farmd.access import accounts
-from farmd.base.errors import Refused
+from farmd.base.errors import BadRequest, Refused
 from farmd.cli.cluster import user
 from farmd.model.callers import AccessRole
 
 
 @pytest.fixture(name="session")
 def _session(monkeypatch: pytest.MonkeyPatch) -> MagicMock:
-    monkeypatch.setattr(user, "_with_password", lambda one, name, **more: one.client().set_user(name, **more))
+    monkeypatch.setattr(user, "_with_password", lambda one, name, _, **more: one.client().set_user(name, **more))
     session = MagicMock()
     screen = {"name": "screen", "role": "monitor", "program": False}
     session.client().users().data = {"users": [screen, {"name": "deploy", "role": "control", "program": True}]}
@@ -41,3 +42,14 @@ def test_no_token_replaces_a_password_and_no_password_a_token(old: str, new: str
     assert (
         accounts.changed(accounts.removed(known, "screen"), "screen", AccessRole.MONITOR, new)["screen"].secret == new
     )
+
+
+@pytest.mark.parametrize("given", [b"two words \n", b"two words ", "two words \r\n".encode("utf-16")])
+def test_a_password_on_standard_input_loses_only_its_line_end(monkeypatch: pytest.MonkeyPatch, given: bytes) -> None:
+    session = MagicMock(json=False)
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(given)))
+    user.password(session, "screen", from_stdin=True)
+
+    session.client().set_user.assert_called_once_with("screen", password="two words ")
+    with pytest.raises(BadRequest, match="not one line"):
+        user.password(session, "screen", from_stdin=True)

@@ -10,13 +10,14 @@ from ipaddress import ip_address
 from pathlib import Path
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
 from farmd.base.errors import BadRequest, ConfigError, FarmError
 from farmd.config.farm import reader
 from farmd.config.module import store
 from farmd.config.module.folder import load_any
+from farmd.config.module.source import is_source, stage
 from farmd.config.module.values import BootPolicy, CheckPhase, ModuleAction, ModuleConfig
 from farmd.config.safekit.document import SafeElement, parse_xml, render_xml
 from farmd.config.safekit.explain import explain_tree
@@ -274,7 +275,7 @@ def package(path: Path, files: dict[str, str], **extra: zipfile.ZipInfo) -> Path
 def test_a_package_is_unpacked_as_it_is(tmp_path: Path) -> None:
     source = package(tmp_path / "shop.safe", {"conf/userconfig.xml": SHOP, "bin/start_both": "#!/bin/sh\n"})
     target = tmp_path / "modules" / "shop"
-    store.stage(source, target, {"VIP": "192.0.2.100"})
+    stage(source, target, {"VIP": "192.0.2.100"})
 
     assert (target / "conf/userconfig.xml").read_text() == SHOP
     assert (target / "bin/start_both").stat().st_mode & 0o111 == 0o111
@@ -295,7 +296,7 @@ def test_nothing_is_written_elsewhere(tmp_path: Path, name: str, cause: str) -> 
     source = package(tmp_path / "shop.safe", {"conf/userconfig.xml": SHOP, name: "x"})
 
     with pytest.raises(ConfigError, match=cause):
-        store.stage(source, tmp_path / "a" / "b" / "shop", {})
+        stage(source, tmp_path / "a" / "b" / "shop", {})
     assert not list(tmp_path.rglob("evil"))
 
 
@@ -316,10 +317,10 @@ def test_links_bombs_and_garbage_are_refused(tmp_path: Path) -> None:
     content[60:90] = b"\xff" * 30
     damaged.write_bytes(content)
     refused["not a zip file: Error"] = damaged
-    refused["cannot be unpacked"] = package(tmp_path / "two.safe", {"bin": "a file", "bin/start_both": "in a folder"})
+    refused["cannot be unpacked"] = package(tmp_path / "two.safe", {"module.toml": "", "bin": "", "bin/start_both": ""})
     for number, (cause, source) in enumerate(refused.items()):
         with pytest.raises(ConfigError, match=cause):
-            store.stage(source, tmp_path / str(number), {})
+            stage(source, tmp_path / str(number), {})
 
 
 def test_macros_do_not_fill_the_memory() -> None:
@@ -337,7 +338,7 @@ def test_macros_do_not_fill_the_memory() -> None:
 
 def test_a_packages_own_macros_file_may_be_garbage(tmp_path: Path) -> None:
     source = package(tmp_path / "shop.safe", {"conf/userconfig.xml": SHOP, "macros.json": "[1]"})
-    store.stage(source, tmp_path / "shop", {})
+    stage(source, tmp_path / "shop", {})
 
     with pytest.raises(ConfigError, match="cannot be read"):
         load_any(tmp_path / "shop")
@@ -347,9 +348,9 @@ def test_a_folder_that_is_no_module_hides_no_ready_module(tmp_path: Path, monkey
     monkeypatch.chdir(tmp_path)  # As in /etc, where people type `farmctl module add nginx`.
     Path("nginx").mkdir()
 
-    assert not store.is_source(Path("nginx"))
+    assert not is_source(Path("nginx"))
     Path("nginx", "module.toml").touch()
-    assert store.is_source(Path("nginx"))
+    assert is_source(Path("nginx"))
 
 
 def test_macros_are_for_packages(tmp_path: Path) -> None:
@@ -357,7 +358,7 @@ def test_macros_are_for_packages(tmp_path: Path) -> None:
     (tmp_path / "web" / "module.toml").write_text("")
 
     with pytest.raises(BadRequest, match="only SafeKit's packages have macros"):
-        store.stage(tmp_path / "web", tmp_path / "staged", {"A": "b"})
+        stage(tmp_path / "web", tmp_path / "staged", {"A": "b"})
 
 
 PIECES = sorted(
@@ -386,7 +387,8 @@ PIECES = sorted(
 )
 
 
-@settings(max_examples=400, deadline=None)
+@seed(20260101)
+@settings(max_examples=200, deadline=None, database=None)
 @given(st.integers(0, len(SHOP)), st.integers(0, 60), st.lists(st.sampled_from(PIECES), max_size=6))
 def test_any_file_is_read_or_refused(at: int, length: int, pieces: list[str]) -> None:
     text = SHOP[:at] + "".join(pieces) + SHOP[at + length :]

@@ -1,0 +1,146 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Whether a module will run. `module check`, `module add` and `apply` ask this of new files.
+
+Loading a module does not: what an earlier release has stored must never keep farmd from starting.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+
+from farmd.base.errors import BadRequest, ConfigError, Problem, reason_and_file
+from farmd.base.phrases import listed, suggestion
+from farmd.config.module.failover_rules import CLUSTER, REMOTE, parse_rules, resources_of
+from farmd.config.module.folder import Merge, circles, load_any
+from farmd.config.module.pair import check_directories
+from farmd.config.module.reader import MODULE_FILE
+from farmd.config.module.scripts import called_scripts, script_findings, windows_script
+from farmd.config.module.values import CheckKind, ModuleCheck, ModuleConfig
+from farmd.config.positions import Place
+from farmd.config.safekit.package import is_package, load_package
+from farmd.config.text_file import decode_anyhow, odd_character, read_bytes
+from farmd.findings.catalogue import files as found
+from farmd.findings.finding import Finding, Severity
+
+Warn = Callable[[Finding], None]
+"""Is told what a person should know, though the module can run."""
+_PHASES = ("pre", "prim", "both", "second", "sec")
+
+
+def review(folder: Path, warn: Warn) -> ModuleConfig:
+    """The module in `folder`, if it can run in a farm that fits it. Raises ConfigError, or BadRequest for a rule."""
+    try:
+        if script := windows_script(folder):  # Its other mistakes would only distract.
+            raise _refusal([found.FOR_WINDOWS(file=f"bin/{script}")], folder)
+        module = load_any(folder)
+        findings = [*_about_values(module), *_about_checks(module), *_about_package(folder), *script_findings(module)]
+    except OSError as error:
+        cause = f"it cannot be read: {reason_and_file(error)}"
+        raise ConfigError.of_file(folder, cause, "Check the permissions of its files.") from error
+    for one in findings:
+        if one.kind.severity is Severity.WARNING:
+            warn(one)
+    if refusals := [one for one in findings if one.kind.severity is Severity.REFUSAL]:
+        raise _refusal(refusals, folder)
+    if problems := (*circles([module]), *_traffic_problems(module)):
+        raise ConfigError(problems)
+    check_rules(module)
+    return module
+
+
+def build_fault(check: ModuleCheck) -> Finding | None:
+    """Why no probe can be made of `check`. This uses the values that the probes are made of."""
+    kinds = {
+        CheckKind.SCRIPT: (found.CHECK_ARGUMENTS, check.argument_words, check.arguments),
+        CheckKind.PROCESS: (found.CHECK_PATTERN, check.argument_pattern, check.arguments),
+        CheckKind.DNS: (found.CHECK_QUESTION, check.dns_question, check.target),
+    }
+    if check.kind not in kinds:
+        return None
+    kind, build, value = kinds[check.kind]
+    try:
+        build()
+    except (ValueError, re.error, RecursionError, OverflowError) as error:
+        return kind(check=check.resource, cause=str(error)[:1].lower() + str(error)[1:200], value=value)
+    return None
+
+
+def check_rules(module: ModuleConfig) -> None:
+    """Refuse a failover rule about a check that the module does not have: it would never do anything.
+
+    Packages of SafeKit name what only that has.
+    """
+    known = [check.resource for check in module.checks]
+    for rule in parse_rules(module.failover) if module.source == MODULE_FILE else ():
+        for name in resources_of(rule.condition):
+            name = name.removeprefix(REMOTE)
+            if not (name in known or name == CLUSTER or name.startswith("custom.") or name.endswith(("?", "*"))):
+                step = suggestion(name, known, f"Its checks are {listed(known) or 'none'}")
+                raise BadRequest(f"rule {rule.label}", f"module {module.name} has no check {name}", step)
+
+
+def _about_values(module: ModuleConfig) -> Iterator[Finding]:
+    file = module.source
+    if not (module.pair or module.vips or module.checks or called_scripts(module)):
+        yield found.DOES_NOTHING(file=file)
+    if module.vips and not module.rules:
+        yield found.NO_RULE()
+    directories = module.pair.directories if module.pair else ()
+    for value in (*(check.target for check in module.checks), *directories):
+        if odd := odd_character(value, typographic=False) or "a space at its start or end" * (value != value.strip()):
+            yield found.ODD_VALUE(file=file, value=value[:80], odd=odd)
+    for name, value in module.environment.items():
+        if not name or "=" in name or "\0" in name + value:
+            yield found.BAD_VARIABLE(file=file, value=name[:80])
+    try:
+        check_directories(module)
+    except BadRequest as error:
+        yield found.BAD_DIRECTORIES(file=file, cause=f"{error.subject}: {error.cause}")
+
+
+def _about_checks(module: ModuleConfig) -> Iterator[Finding]:
+    for check in module.checks:
+        if fault := build_fault(check):
+            yield fault.kind(file=module.source, **fault.values)
+        elif odd := odd_character(check.arguments or ""):
+            yield found.TYPOGRAPHIC_ARGUMENTS(check=check.resource, odd=odd)
+
+
+def _about_package(folder: Path) -> Iterator[Finding]:
+    if not is_package(folder):
+        return
+    package = load_package(folder)
+    file = package.config.source
+    for element in package.tree.walk():
+        when, group = element.attributes.get("when", "both"), element.attributes.get("class", "both")
+        if when not in _PHASES:
+            yield found.UNKNOWN_PHASE(file=file, attribute="when", value=when[:80], known=_PHASES)
+        if group not in _PHASES and group.strip().lower() in _PHASES:  # Any other word is a class of one's own.
+            yield found.UNKNOWN_PHASE(file=file, attribute="class", value=group[:80], known=_PHASES)
+        if element.name == "proc" and not (element.attributes.get("name") or element.attributes.get("nameregex")):
+            yield found.EMPTY_PROCESS(file=file)
+
+
+def _traffic_problems(module: ModuleConfig) -> Iterator[Problem]:
+    """What every farm would refuse of its VIPs and rules."""
+    from farmd.config.farm.schema import FarmFile, FarmTable
+    from farmd.config.farm.validation import traffic_mistakes
+
+    merge = Merge(FarmFile.model_construct(farm=FarmTable(name="any"), member=[]), [module])
+    return merge.problems(traffic_mistakes(merge.file))
+
+
+def _refusal(findings: Sequence[Finding], folder: Path) -> ConfigError:
+    """The error for `findings`. Each stands where its file first has its `value`."""
+    problems = []
+    for one in findings:
+        path, worded = folder / one.values["file"], one.as_error()
+        text = decode_anyhow(read_bytes(path)) if (value := one.values.get("value")) else ""
+        offset = max(text.find(f'"{value}'), text.find(f"'{value}"))
+        place = Place(0, 0) if offset < 0 else Place.at(text, offset)
+        problems.append(Problem(str(path), place.line, place.column, worded.cause, f"{worded.next_step}."))
+    error = ConfigError(tuple(problems))
+    error.finding, error.values = findings[0].kind.code, findings[0].values
+    return error

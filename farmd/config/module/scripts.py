@@ -1,0 +1,153 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The files in a module's folder `bin`: which of them run, and whether Linux can run them."""
+
+from __future__ import annotations
+
+import codecs
+import os
+import re
+import shutil
+from collections.abc import Iterator
+from difflib import get_close_matches
+from pathlib import Path
+
+from farmd.config.module.values import CheckKind, ModuleConfig, ModuleMode
+from farmd.config.text_file import decode_anyhow, encoding_of
+from farmd.findings.catalogue import files as found
+from farmd.findings.finding import Finding
+
+_ALWAYS = ("start_both", "stop_both", "prestart", "poststop", "transition", "config", "postconfig")
+CALLED = {
+    ModuleMode.FARM: _ALWAYS,
+    ModuleMode.LIGHT: ("start_prim", "stop_prim", "start_sec", "stop_sec", *_ALWAYS),
+    ModuleMode.MIRROR: ("start_prim", "stop_prim", "start_second", "stop_second", *_ALWAYS, "trial"),
+}
+"""The scripts that farmd calls by their names."""
+_ANY_MODE = sorted({name for names in CALLED.values() for name in names})
+_WINDOWS = (".ps1", ".cmd", ".bat", ".vbs", ".exe")
+_HEAD_BYTES = 1 << 20
+"""So much of a file is searched for the names of other files."""
+
+
+def convert_scripts(folder: Path) -> Iterator[Finding]:
+    """Make the scripts in the copy `folder` of a module runnable, however they were saved. Raises OSError."""
+    for path in _entries(folder / "bin"):
+        path.chmod(0o755)  # Editors make files that nobody may run.
+        if not path.is_file() or not (flaws := _flaws(head := _head(path))):
+            continue
+        if decode_anyhow(head).startswith("#!") or path.name in _ANY_MODE or path.suffix == ".sh":
+            data = path.read_bytes()
+            data = data if encoding_of(data) == "utf-8" else decode_anyhow(data).encode()
+            path.write_bytes(re.sub(rb"\r+\n|\r", b"\n", data.removeprefix(codecs.BOM_UTF8)))
+            yield found.CONVERTED(file=f"bin/{path.name}", flaws=flaws)
+
+
+def windows_script(folder: Path) -> str:
+    """A script that shows that the module in `folder` was written for Windows; "" if it was not."""
+    scripts = _entries(folder / "bin")
+    if any(path.name in _ANY_MODE for path in scripts):
+        return ""
+    return next((path.name for path in scripts if path.suffix.lower() in _WINDOWS and path.stem in _ANY_MODE), "")
+
+
+def called_scripts(module: ModuleConfig) -> list[Path]:
+    """The files that farmd itself runs: by their names, or for a check."""
+    names = [*(CALLED[module.mode] if module.runs_scripts else ())]
+    names += [check.target for check in module.checks if check.kind is CheckKind.SCRIPT]
+    return [module.scripts / name for name in dict.fromkeys(names) if os.path.isfile(module.scripts / name)]
+
+
+def script_findings(module: ModuleConfig) -> Iterator[Finding]:
+    """Each script that cannot run, and each file that never will. Raises OSError."""
+    called, present = called_scripts(module), _entries(module.scripts)
+    for check in module.checks:
+        if check.kind is CheckKind.SCRIPT and module.scripts / check.target not in called:
+            close = get_close_matches(check.target, [path.name for path in present], n=1)
+            kind = found.COMMAND_AS_SCRIPT if " " in check.target else found.NO_SCRIPT
+            step = f'Name "{close[0]}", if that is the one' if close else "Put the script there"
+            yield kind(file=module.source, check=check.resource, value=check.target[:80], suggestion=step)
+    for path in called:
+        yield from _obstacles(path, module)
+    for path in _unnamed(module, called, present):
+        yield _why_never(path, module)
+
+
+def _obstacles(path: Path, module: ModuleConfig) -> Iterator[Finding]:
+    head = _head(path)
+    file = str(path.relative_to(module.folder) if path.is_relative_to(module.folder) else path)
+    if flaws := _flaws(head):
+        yield found.SAVED_FOR_WINDOWS(file=file, flaws=flaws)
+    elif not path.stat().st_mode & 0o111:
+        yield found.NOT_EXECUTABLE(file=file)
+    elif interpreter := _missing_interpreter(head, module):
+        yield found.NO_INTERPRETER(file=file, interpreter=interpreter[:80])
+
+
+def _missing_interpreter(head: bytes, module: ModuleConfig) -> str:
+    """A file without `#!` needs none: it is a program, or `sh` reads it."""
+    words = os.fsdecode(head.partition(b"\n")[0][2:256]).split() if head.startswith(b"#!") else []
+    if not words:
+        return ""
+    if not os.path.isfile(module.scripts / words[0]):
+        return words[0]
+    if Path(words[0]).name != "env":
+        return ""
+    program = next((word for word in words[1:] if not word.startswith("-") and "=" not in word), "")
+    usual = f"{os.environ.get('PATH', '')}:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+    return "" if "\0" not in program and shutil.which(program, path=module.environment.get("PATH", usual)) else program
+
+
+def _flaws(head: bytes) -> list[str]:
+    """What an editor on Windows has done to a script."""
+    if head.startswith(b"\x7fELF"):
+        return []
+    encoding = encoding_of(head)
+    flaws = {
+        f"the encoding {encoding.upper()}": encoding != "utf-8",
+        "a byte order mark": head.startswith(codecs.BOM_UTF8),
+        "CRLF or CR line ends": b"\r" in head.partition(b"\n")[0],
+    }
+    return [flaw for flaw, is_there in flaws.items() if is_there]
+
+
+def _unnamed(module: ModuleConfig, called: list[Path], present: list[Path]) -> list[Path]:
+    """Those of `present` that neither the module's settings name, nor a script that runs, outside of comments."""
+    settings = [value for unit in module.unit_settings.values() for value in unit.values()]
+    settings += [*module.environment.values(), *(f"{one.target} {one.arguments}" for one in module.checks)]
+    texts = [" ".join(settings), *map(_code, called)]
+    rest = [path for path in present if path not in called]
+    while texts:
+        words = set(re.findall(r"[\w.+-]+", text := texts.pop()))
+        named = [
+            path
+            for path in rest
+            if path.name.removesuffix(".py") in words or path.name in words or (" " in path.name and path.name in text)
+        ]
+        rest = [path for path in rest if path not in named]
+        texts += [_code(path) for path in named if path.is_file()]
+    return rest
+
+
+def _why_never(path: Path, module: ModuleConfig) -> Finding:
+    file, known = f"bin/{path.name}", CALLED[module.mode]
+    if path.name in known:
+        return found.NO_USER(file=file)
+    if path.name in _ANY_MODE:
+        return found.OTHER_MODE(file=file, mode=module.mode, known=known)
+    free = [name for name in known if not (module.scripts / name).exists()]
+    if close := get_close_matches(path.name.partition(".")[0].lower(), free, n=1, cutoff=0.8):
+        return found.MISNAMED(file=file, name=close[0])
+    return found.NEVER_RUNS(file=file, known=known)
+
+
+def _code(path: Path) -> str:
+    return re.sub(r"(?m)^[ \t]*#.*", "", _head(path).decode(errors="replace"))
+
+
+def _head(path: Path) -> bytes:
+    with path.open("rb") as file:
+        return file.read(_HEAD_BYTES)
+
+
+def _entries(folder: Path) -> list[Path]:
+    return sorted(folder.iterdir()) if folder.is_dir() else []

@@ -1,0 +1,119 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What people name as a module (a folder, its file, or a zip), and the copy that farmd makes of it."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from farmd.base.errors import BadRequest, ConfigError
+from farmd.base.phrases import some_of
+from farmd.config.module.folder import plain_file
+from farmd.config.module.reader import MODULE_FILE
+from farmd.config.module.review import Warn
+from farmd.config.module.scripts import convert_scripts
+from farmd.config.safekit.package import MACROS, USERCONFIG, in_utf8, is_package, read_macros, unpack, write_macros
+from farmd.config.text_file import decode, read_bytes
+from farmd.findings.catalogue import files as found
+
+PACKAGE_SUFFIX = ".safe"
+"""Also of modules of ours that were packed: a zip with their files."""
+_OWN_FILES = {".toml": MODULE_FILE, ".xml": USERCONFIG}
+_BESIDE = ("bin", "conf", MACROS, MODULE_FILE)
+"""What comes with a module's file. Its folder may be a person's home, and all servers get what is taken."""
+
+
+def is_source(path: Path) -> bool:
+    """Whether a person means files by this: `nginx` is a ready module, also where a folder of that name lies about."""
+    has_module = is_package(path) or (path / MODULE_FILE).is_file()
+    return has_module or bool(path.suffix) or len(path.parts) > 1 or _is_zip(path)
+
+
+def name_of(source: Path) -> str:
+    """What the module in `source` is called unless a person says."""
+    path = _folder_of(source) or source.absolute()
+    return path.name.removesuffix(PACKAGE_SUFFIX) if path.is_dir() else path.stem
+
+
+def shown_as(source: Path, inside: str) -> Path:
+    """How people know the file `inside` of the copy of `source`."""
+    if inside == _OWN_FILES.get(source.suffix.lower()) and source.is_file():
+        return source
+    return (_folder_of(source) or source) / inside
+
+
+def stage(source: Path, target: Path, macros: Mapping[str, str], warn: Warn = lambda _: None) -> None:
+    """Copy or unpack a module's files into the new folder `target`, in the form that Linux and every release read.
+
+    Raises ConfigError, BadRequest, and OSError if `target` cannot be written.
+    """
+    if source.is_dir():
+        _copy(source, target)
+    elif source.suffix.lower() in _OWN_FILES and not _is_zip(source):
+        _copy_file(source, target, warn)
+    elif source.suffix.lower() in (PACKAGE_SUFFIX, ".zip") or _is_zip(source):
+        unpack(source, target)
+    else:
+        raise found.NO_MODULE.error(path=source, is_missing=not os.path.lexists(source))
+    for finding in convert_scripts(target):
+        warn(finding)
+    _convert_own_file(target, warn)
+    if not macros:
+        return
+    if not is_package(target):
+        raise BadRequest("--set", "only SafeKit's packages have macros", "Edit module.toml")
+    write_macros(target, read_macros(target) | dict(macros))
+
+
+def _folder_of(source: Path) -> Path | None:
+    """The module's folder, if `source` is its module.toml or userconfig.xml."""
+    if source.name not in (MODULE_FILE, Path(USERCONFIG).name):
+        return None
+    path = source.absolute()
+    return path.parents[1] if path.match(USERCONFIG) else path.parent
+
+
+def _is_zip(path: Path) -> bool:
+    try:
+        with path.open("rb") as file:
+            return file.read(4) == b"PK\x03\x04"
+    except OSError:
+        return False
+
+
+def _copy_file(source: Path, target: Path, warn: Warn) -> None:
+    data, own = read_bytes(source, "Name a module's folder, or a package."), target / _OWN_FILES[source.suffix.lower()]
+    if folder := _folder_of(source):
+        wanted = {*_BESIDE} - {"conf" if own.name == MODULE_FILE else MODULE_FILE}
+        others = sorted(one.name for one in folder.iterdir() if one.name not in {*wanted, source.name})
+        _copy(folder, target, without=others)
+        if others:
+            warn(found.LEFT_OUT(file=source.name, names=some_of(others)))
+    own.parent.mkdir(parents=True, exist_ok=True)
+    own.write_bytes(data)
+
+
+def _copy(folder: Path, target: Path, without: Sequence[str] = ()) -> None:
+    try:
+        shutil.copytree(folder, target, ignore=lambda at, _: without if Path(at) == folder else ())
+    except shutil.Error as error:  # Such as a link that leads nowhere.
+        path, _, why = error.args[0][0]
+        raise ConfigError.of_file(Path(path), f"it cannot be copied: {why}", "Correct or remove it.") from None
+    for path in (target, *target.rglob("*")):  # The source may be read-only.
+        path.chmod(path.stat().st_mode | 0o200)
+
+
+def _convert_own_file(target: Path, warn: Warn) -> None:
+    name = USERCONFIG if is_package(target) else MODULE_FILE
+    if not (path := target / name).is_file():
+        return  # The reader says so.
+    data = read_bytes(path)
+    if name == USERCONFIG:
+        try:
+            decode(data, path)
+        except ConfigError:
+            warn(found.ENCODING_GUESSED(file=name))
+    if (plain := in_utf8(data) if name == USERCONFIG else plain_file(name, data)) != data:
+        path.write_bytes(plain)

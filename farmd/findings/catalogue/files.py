@@ -1,0 +1,110 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Findings about what people hand in, mostly a module's files. `file` is a path in the module's folder."""
+
+from __future__ import annotations
+
+from farmd.base.errors import BadRequest
+from farmd.findings.finding import refusal, warning
+
+NO_PASSWORD = refusal(
+    "no-password-given",
+    "standard input",
+    "it is not one line with a password",
+    "Give the password alone, as in `farmctl user add NAME --password-stdin < FILE`",
+    raises=BadRequest,
+)
+NO_MODULE = refusal(
+    "not-a-module",
+    "{path}",
+    "{is_missing:?there is no such file, so }it is neither a folder nor a .safe package",
+    "Name a module's folder, its module.toml, or a zip of it. Unpack any other archive first",
+    raises=BadRequest,
+)
+DOES_NOTHING = refusal(
+    "module-empty",
+    "{file}",
+    "the module is empty: it has no services, scripts, checks or VIPs",
+    'Name its systemd units, as in services = ["nginx"]; see `farmctl module new`',
+)
+FOR_WINDOWS = refusal(
+    "module-for-windows",
+    "{file}",
+    "this is a module for Windows, and farmd runs on Linux",
+    "Take the package for Linux. Or run Windows in a virtual machine, and add that with `farmctl module add vm`",
+)
+ODD_VALUE = refusal("module-odd-value", "{file}", '"{value}" has {odd}', "Type it again")
+BAD_VARIABLE = refusal(
+    "module-bad-variable", "{file}", 'no script can get the variable "{value}"', "Leave out = and zero bytes"
+)
+EMPTY_PROCESS = refusal(
+    "module-empty-process", "{file}", "a <proc> has no name", "Give its macro a value, as in `--set SERVICES=nginx`"
+)
+UNKNOWN_PHASE = refusal(
+    "module-unknown-phase", "{file}", '{attribute}="{value}" is not known', "Write one of {known:,}, in lower case"
+)
+BAD_DIRECTORIES = refusal("module-bad-directories", "{file}", "{cause}", "Correct the replicated directories")
+
+CHECK_ARGUMENTS = refusal(
+    "check-cannot-be-built",
+    "{file}",
+    "the arguments of check {check} cannot be split into words: {cause}",
+    'They are read as by a shell: close each quote, and put a word with an apostrophe into double quotes, "O\'Brien"',
+)
+CHECK_PATTERN = CHECK_ARGUMENTS.variant(
+    text="the arguments of check {check} are not a regular expression: {cause}",
+    remedy="Put a backslash before each character that stands for itself, such as ( or +",
+)
+CHECK_QUESTION = CHECK_ARGUMENTS.variant(
+    text="check {check} cannot be asked: {cause}", remedy="Write a host's name in `dns`, and an IP address in `text`"
+)
+NO_SCRIPT = refusal("script-missing", "{file}", 'there is no file "{value}" in bin for check {check}', "{suggestion}")
+COMMAND_AS_SCRIPT = NO_SCRIPT.variant(
+    remedy="A check names a script, not a command: write the command into a script in bin, and name that"
+)
+NO_INTERPRETER = refusal(
+    "script-interpreter-missing",
+    "{file}",
+    "its first line names the interpreter {interpreter}, which this server does not have",
+    "Install it on every node of the module, or correct that line",
+)
+NOT_EXECUTABLE = refusal("script-not-executable", "{file}", "it is not executable", "Run `chmod +x` on it")
+SAVED_FOR_WINDOWS = refusal(
+    "script-not-plain",
+    "{file}",
+    "it has {flaws}, so Linux cannot run it",
+    "Save it as UTF-8 without a byte order mark, with LF line ends",
+)
+
+CONVERTED = warning(
+    "script-converted", "{file} has {flaws}, so farmd converts its own copy", "Save it as UTF-8 with LF line ends"
+)
+ENCODING_GUESSED = warning(
+    "encoding-guessed",
+    "{file} is not UTF-8 and names no encoding that fits, so it is read as windows-1252",
+    "If that is wrong, save it as UTF-8",
+)
+NEVER_RUNS = warning(
+    "script-never-runs",
+    "{file} never runs: farmd calls no script of this name, and no check or other script names it",
+    "In this mode farmd calls {known}",
+)
+MISNAMED = NEVER_RUNS.variant(
+    text="{file} never runs: farmd calls its scripts by their exact names", remedy="Rename it to {name}"
+)
+OTHER_MODE = NEVER_RUNS.variant(text="{file} never runs: it is not for mode {mode}")
+NO_USER = NEVER_RUNS.variant(text="{file} never runs: there is no <user> element", remedy="Add <user/> to <service>")
+TYPOGRAPHIC_ARGUMENTS = warning(
+    "check-odd-arguments", "the arguments of check {check} have {odd}", "If they were pasted, type them again"
+)
+NO_RULE = warning(
+    "module-without-rule",
+    "no rule of the module names a port of its VIP",
+    "Add a [[rule]]; for a package, `--set PORT=80`",
+)
+LEFT_OUT = warning(
+    "module-files-left-out",
+    "of the folder of {file} only bin and conf are taken, not {names}",
+    "Name the folder to take all of it",
+)
+BAD_NAME = warning("module-bad-name", "{cause}", "Add it with --name NAME")
+DOES_NOT_FIT = warning("module-does-not-fit", "this server would refuse it: {cause}", "{step}")

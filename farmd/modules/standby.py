@@ -1,0 +1,83 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a module of mode `mirror` runs on its standby: `start_second`, and `stop_second` before any other script.
+
+They stand beside the module's machine: whatever they do, the standby stays ready to take over.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
+
+from farmd.base.clock import boot_id
+from farmd.base.errors import FarmError, reason
+from farmd.config.module.values import ModuleConfig, ModuleMode
+from farmd.modules.machine import ModuleState
+from farmd.modules.memory import MemoryFile
+from farmd.modules.outside import TellWhy
+from farmd.modules.scripts import ScriptRunner
+
+START, STOP = "start_second", "stop_second"
+_KILLS, _KILL_S = 20, 0.1
+"""A script that was just started may enter its control group only after a kill."""
+
+
+class StandbyScripts:
+    """The two scripts of one module. What they start outlives farmd, as the application does."""
+
+    def __init__(self, config: ModuleConfig, scripts: ScriptRunner, file: MemoryFile, tell: TellWhy) -> None:
+        """`scripts` has a control group that nothing else uses."""
+        self._config, self._scripts, self._file, self._tell = config, scripts, file, tell
+        self._is_used = config.mode is ModuleMode.MIRROR and any(map(scripts.has, (START, STOP)))
+        self._starting: asyncio.Task[None] | None = None
+        self._ending = asyncio.Lock()
+
+    @property
+    def is_on(self) -> bool:
+        """`start_second` has begun in this boot, and `stop_second` has not followed."""
+        return self._file.now.standby_in == boot_id()
+
+    def begin(self) -> None:
+        """This node is a standby with all data."""
+        if self._is_used and not self.is_on:
+            self._file.write(replace(self._file.now, standby_in=boot_id()))
+            run = self._run(START, [ModuleState.WAIT, ModuleState.SECOND, "start"])
+            self._starting = asyncio.create_task(run, name=f"standby of {self._config.name}")
+
+    async def end(self, target: ModuleState, action: str) -> None:
+        """This node takes over, or the module stops here. Neither waits for a `start_second` that still runs."""
+        async with self._ending:
+            if not self.is_on:
+                return
+            starting, self._starting = self._starting, None
+            for _ in range(_KILLS):
+                if starting is not None and not starting.done():
+                    self.kill()
+                    await asyncio.wait([starting], timeout=_KILL_S)
+            for force in ([], ["force"]):
+                await self._run(STOP, [*force, ModuleState.SECOND, target, action])
+            with suppress(FarmError):
+                await self._scripts.group.kill()
+            self._file.write(replace(self._file.now, standby_in=""))
+
+    def kill(self) -> None:
+        """End the running script, and all that the scripts have started."""
+        self._scripts.group.end()
+
+    def close(self) -> None:
+        """farmd ends."""
+        if self._starting is not None:
+            self._starting.cancel()
+
+    async def _run(self, script: str, arguments: Sequence[str]) -> None:
+        if not self._scripts.has(script):
+            return
+        try:
+            trouble = (await self._scripts.run(script, arguments, self._config.guard.script_s)).trouble
+        except (FarmError, OSError, RuntimeError, ValueError) as error:
+            trouble = f"{script} cannot be run: {reason(error)}"
+        is_cut_off = script == START and self._starting is None
+        if trouble and not is_cut_off:
+            self._tell("module.script_failed", trouble, trouble)

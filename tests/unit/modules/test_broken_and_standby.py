@@ -1,0 +1,157 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A stored module that `module add` would refuse can be stopped; and what runs on a mirror's standby."""
+
+import asyncio
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from farmd.base.clock import boot_id
+from farmd.base.errors import KernelError
+from farmd.config.module.reader import parse_module
+from farmd.daemon.modules.status import data_of
+from farmd.host import systemd
+from farmd.host.cgroups import ControlGroup
+from farmd.modules import memory
+from farmd.modules.keeper import ModuleKeeper
+from farmd.modules.machine import ModuleState, Obstacle, Readiness
+from farmd.modules.outside import DaemonCalls
+from farmd.modules.scripts import ScriptEnd, ScriptRunner
+from tests.unit.cluster.engine.test_process import until
+from tests.unit.modules.test_keeper import Units, end, rest
+
+BROKEN = 'services = ["web"]\n[[check]]\nscript = "ask"\narguments = "d\'Arc"\naction = "{}"\n'
+RUNNING = memory.ModuleMemory(boot=boot_id(), wanted=True, settled=True, services=("web",))
+
+
+def keeper_of(home, text):
+    (home / "web" / "bin").mkdir(parents=True, exist_ok=True)
+    quiet = lambda *_, **__: None  # noqa: E731
+    outside = DaemonCalls(quiet, quiet, quiet, str, str, home / "api.sock")
+    return ModuleKeeper(parse_module(text, home / "web" / "module.toml"), home, outside)
+
+
+def ask(keeper):
+    return next((one for one in data_of(keeper, [])["checks"] if one["resource"] == "custom.ask"), {})
+
+
+def test_a_check_that_cannot_be_built_fails(tmp_path, monkeypatch):
+    units = Units(monkeypatch)
+
+    async def story():
+        keeper = keeper_of(tmp_path, BROKEN.format("stop"))
+        await keeper.begin()
+        await until(lambda: bool(keeper.machine.trouble))
+        await end(keeper)
+        assert "no closing quotation" in keeper.machine.trouble
+
+    asyncio.run(story())
+    assert units.running == set()
+
+
+def test_an_upgrade_does_not_stop_what_ran_without_that_check_and_a_person_can(tmp_path, monkeypatch):
+    units = Units(monkeypatch, "web")
+    memory.save(tmp_path, RUNNING)
+
+    async def story():
+        keeper = keeper_of(tmp_path, BROKEN.format("restart"))
+        await keeper.begin()
+        await until(lambda: ask(keeper).get("state") == "down" and bool(keeper.serving))
+        assert ("no closing quotation" in ask(keeper)["text"], keeper.state) == (True, "UP (Ready)")
+        keeper.order("stop")
+        await end(keeper)
+
+    asyncio.run(story())
+    assert units.running == set()
+
+
+def test_a_module_that_farmd_cannot_take_up_is_stopped_all_the_same(tmp_path, monkeypatch):
+    units = Units(monkeypatch, "web")
+    memory.save(tmp_path, RUNNING)
+
+    async def refuse(*_):
+        raise KernelError("systemd", "it refuses the setting", "Correct it")
+
+    monkeypatch.setattr(systemd, "override", refuse)
+
+    async def story():
+        keeper = keeper_of(tmp_path, 'services = ["web"]\n[settings.web]\nNice = "x"')
+        with pytest.raises(KernelError):
+            await keeper.begin()
+        keeper.obstacle = "it refuses the setting"
+        keeper.order("stop")
+        assert keeper.standing[0] is not ModuleState.STOP
+        await keeper.begin()
+        await end(keeper)
+        assert keeper.standing[0] is ModuleState.STOP
+
+    asyncio.run(story())
+    assert units.running == set()
+
+
+class Standby:
+    """A mirror's secondary, whose scripts are only noted."""
+
+    def __init__(self, home, monkeypatch, hangs=False):
+        self.home, self.ran, self.killed = home, [], asyncio.Event()
+        (home / "web" / "bin").mkdir(parents=True)
+        for name in ("prestart", "start_second", "stop_second", "start_prim"):
+            (home / "web" / "bin" / name).touch()
+        monkeypatch.setattr(ControlGroup, "end", lambda _: self.killed.set())
+
+        async def run(_, script, arguments, __):
+            self.ran.append(" ".join([script, *arguments]))
+            if hangs and script == "start_second":
+                await self.killed.wait()
+            return ScriptEnd(script, 0, 0.0, Path("log"))
+
+        monkeypatch.setattr(ScriptRunner, "run", run)
+
+    async def start_farmd(self):
+        keeper = keeper_of(self.home, 'mode = "mirror"\ndirectories = ["/srv/web"]')
+        second = ModuleState.SECOND, Readiness.READY
+        keeper.elsewhere = SimpleNamespace(
+            obstacle=Obstacle(""), standing=lambda *own: second if own[0] is ModuleState.WAIT else own
+        )
+        await keeper.begin()
+        await rest(keeper)
+        for _ in range(2):
+            keeper.note_others(can=True)
+            await asyncio.sleep(0)
+        return keeper
+
+
+@pytest.mark.parametrize("hangs", [False, True])
+def test_the_standby_runs_its_scripts_and_a_takeover_does_not_wait_for_the_start(tmp_path, monkeypatch, hangs):
+    node = Standby(tmp_path, monkeypatch, hangs)
+
+    async def story():
+        keeper = await node.start_farmd()
+        keeper.allow(True, at_once=False)
+        await end(keeper)
+
+    asyncio.run(story())
+    assert node.killed.is_set() is hangs
+    assert node.ran == [
+        "prestart STOP WAIT start",
+        "start_second WAIT SECOND start",
+        "stop_second SECOND PRIM start",
+        "stop_second force SECOND PRIM start",
+        "start_prim WAIT PRIM start",
+    ]
+
+
+def test_a_restart_of_farmd_leaves_the_standby_alone_and_a_stop_ends_it(tmp_path, monkeypatch):
+    node = Standby(tmp_path, monkeypatch)
+
+    async def story():
+        await end(await node.start_farmd())
+        node.ran.clear()
+        keeper = await node.start_farmd()
+        assert (node.ran, keeper.state) == ([], "SECOND (Ready)")
+        keeper.order("stop")
+        await end(keeper)
+
+    asyncio.run(story())
+    assert node.ran == ["stop_second SECOND STOP stop", "stop_second force SECOND STOP stop"]
