@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The client of a node's local API: blocking, standard library only, one connection a call."""
+"""The client of a node's local API: blocking, standard library only, one connection a call.
+
+It never repeats a request, and writes its HTTP by hand, because importing http.client takes longer than most commands.
+It tells farmd 95 % of the caller's time limit, so that farmd's word on a silent node still arrives.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Phrases that messages of several rooms have in common."""
+"""Phrases that messages of several packages have in common."""
 
 from __future__ import annotations
 

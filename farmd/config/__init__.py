@@ -1,2 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reads configuration files: every mistake is reported with file, line, column and next step."""
+"""Reads configuration files: every mistake is reported with file, line, column and next step.
+
+A reader returns a whole, checked value or raises `ConfigError`. It checks syntax, then the schema, then the meaning,
+and reports all mistakes of the first step that has any. Places are found by a second parse, only after a mistake
+(`positions`). SafeKit's files end in the same `ModuleConfig` as module.toml, so no other package knows both.
+"""

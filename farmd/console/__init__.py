@@ -4,4 +4,12 @@
 `visit` is a browser's request with this person's rights, `seen` what one look at the cluster found. `overview`,
 `servicepage`, `nodepage`, `eventlist` and `orders` make of it what a page shows (pure). `pages` lists the pages, `site`
 answers browsers. All words are in `texts.toml`.
+
+The console has no rights of its own: it passes each command on with the person's session, and takes none from another
+site's page. One poll of the cluster serves all browsers for 0.4 s. An open page is rendered again each second, and its
+changed parts are sent as server-sent events, so the same code draws page and updates. A tab in the background keeps no
+connection, because browsers allow only six to a server.
+
+It claims that a replica has every write only if the primary says so and `ack` is `strict`. Only its own two nodes know
+a mirror without a module, so while two nodes are silent it does not call all data safe.
 """

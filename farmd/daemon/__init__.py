@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The only room that wires the others together: the daemon process, its parts and the local API."""
+"""The process farmd, and the only package that wires the others together. Start in `main` and `server`."""

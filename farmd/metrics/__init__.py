@@ -3,4 +3,7 @@
 
 `catalogue` names every metric, `families` maps answers to them without any side effect, `exporter` fetches and maps
 the answers on every scrape, and `server` answers HTTP. README.md is the reference for people.
+
+The exporter only reads the API, and leaves out what it could not get. Counters made of events are kept in a file with
+the last event's id (`totals`), because the event log forgets.
 """

@@ -10,4 +10,7 @@ was asked to tell ends by itself. What became of connections comes from tracepoi
 
 Seen working: generic mode and veth's native mode; not tried on a physical NIC. Kernels before 6.10 tell of a reset only
 where there was a socket; what they answer with a reset for want of one shows as the `stack-drop` of the segment.
+
+Offsets of the kernel's fields come from the running kernel (`btf`), since the installed headers may be another's.
+fentry on the filter would cost nothing at rest, but kernels may refuse it.
 """
