@@ -50,6 +50,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     | {"mirror.protocol", "mirror.connection", "mirror.datapath", "mirror.activitylog", "mirror.resync", "registers"},
     "checks": COMMON | {"host"},
     "modules": COMMON | {"host", "checks"},
+    "mirrord": {"registers"},  # An alias for the first release.
     "access": COMMON,
     "stories": COMMON,
     "metrics": COMMON | {"client"},
