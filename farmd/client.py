@@ -17,9 +17,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 from urllib.parse import quote, urlencode
 
-from farmd.base.envelope import API_VERSION
 from farmd.base.errors import AnswerLost, DaemonUnreachable, FarmError, NotPermitted, TimedOut, error_from, reason
-from farmd.base.places import LABS_DIR
+from farmd.base.errors import RemoteError as RemoteError
+from farmd.base.places import DEFAULT_SOCKET, LABS_DIR
+from farmd.model.envelope import API_VERSION
 from farmd.model.nodes import LEAVE_WITHIN_S
 
 if TYPE_CHECKING:
@@ -76,7 +77,9 @@ class Client:
     socket may not be opened; TimedOut without an answer in `timeout_s`; anything else is what the daemon answered.
     """
 
-    def __init__(self, path: Path, timeout_s: float = DEFAULT_TIMEOUT_S, node: str | None = None) -> None:
+    def __init__(
+        self, path: Path = DEFAULT_SOCKET, timeout_s: float = DEFAULT_TIMEOUT_S, node: str | None = None
+    ) -> None:
         """With `node`, the local farmd passes each call on to that node."""
         self.path = path
         self.timeout_s = timeout_s

@@ -4,26 +4,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, TypedDict
+from typing import TYPE_CHECKING, Any
 
 from farmd.base.clock import utc_text
 from farmd.base.errors import FarmError
+from farmd.model.envelope import API_VERSION, Envelope
 
 if TYPE_CHECKING:
     from farmd.model.answers import ErrorData
-
-API_VERSION = "farm/v1"
-
-
-class Envelope(TypedDict):
-    """What every answer is wrapped in."""
-
-    apiVersion: str
-    kind: str
-    generatedAt: str
-    node: str
-    warnings: list[str]
-    data: Any
 
 
 def envelope(kind: str, data: Any, *, node: str = "", warnings: Sequence[str] = ()) -> Envelope:

@@ -10,6 +10,7 @@
     ├── NotPermitted         the caller may not do this
     ├── BadRequest           a request or an argument that means nothing; nothing was done
     ├── DaemonUnreachable    farmctl found no farmd on the socket
+    ├── RemoteError          another process has reported an error with a code that has no class here
     └── TimedOut             we stopped waiting; the operation itself goes on
 
 Each carries three sentences, because a person at three in the morning needs all of them: the object it is about, the
@@ -101,6 +102,14 @@ class TimedOut(FarmError):
     code = "timed-out"
 
 
+class RemoteError(FarmError):
+    """Another process has reported an error with a code that has no class here."""
+
+    def __init__(self, code: str, subject: str, cause: str, next_step: str) -> None:
+        super().__init__(subject, cause, next_step)
+        self.code = code
+
+
 @dataclass(frozen=True, slots=True)
 class Problem:
     """One thing wrong with a file. `line` and `column` count from 1; both are 0 when the whole file is meant."""
@@ -179,8 +188,8 @@ _KINDS: dict[str, type[FarmError]] = {
 
 def error_of(code: str, subject: str, cause: str, next_step: str, accept: str = "") -> FarmError:
     """Rebuild the error that another process has sent as texts."""
-    error = _KINDS.get(code, FarmError)(subject, cause, next_step)
-    error.code, error.accept = code, accept
+    error = _KINDS[code](subject, cause, next_step) if code in _KINDS else RemoteError(code, subject, cause, next_step)
+    error.accept = accept
     return error
 
 

@@ -1,0 +1,70 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`farmctl mirror VERB --state FOLDER`, for scripts of the first release, whose mirrors needed no farmd.
+
+If no farmd keeps the mirrors in FOLDER, one is started for the time of the command. Agents outlive it.
+"""
+
+from __future__ import annotations
+
+import inspect
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import wraps
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from farmd.base.errors import FarmError, writing
+from farmd.base.phrases import last_line_of
+from farmd.base.places import DEFAULT_STATE_DIR, EVENTS_FILE
+from farmd.cli.session import VERBS, Session, wait_until
+
+_START_S = 60.0
+_OPTION = Annotated[Path | None, typer.Option("--state", envvar="FARMCTL_MIRRORS", hidden=True)]
+
+
+def with_state(verb: Callable[..., None]) -> Callable[..., None]:
+    """The same verb with the hidden option `--state`."""
+
+    @wraps(verb)
+    def run(session: Session, state: Path | None, **arguments: Any) -> None:
+        if state is None or _has_farmd(state.resolve()):
+            return verb(session, **arguments)
+        with _farmd_for(state.resolve()) as socket:
+            return verb(session.override(socket), **arguments)
+
+    own = inspect.signature(verb, eval_str=True).parameters.values()
+    option = inspect.Parameter("state", inspect.Parameter.KEYWORD_ONLY, default=None, annotation=_OPTION)
+    run.__signature__ = inspect.Signature([*own, option])  # type: ignore[attr-defined]
+    VERBS[run] = VERBS[verb]
+    return run
+
+
+def _has_farmd(state: Path) -> bool:
+    is_in_state_dir = state.name == "mirrors" and state.with_name(EVENTS_FILE).exists()
+    return is_in_state_dir or state == (DEFAULT_STATE_DIR / "mirrors").resolve()
+
+
+@contextmanager
+def _farmd_for(state: Path) -> Iterator[Path]:
+    """Run a farmd that is in no farm and has the mirrors in `state`. Yields its socket."""
+    with writing(state, "Give --state a folder that you may write to"):
+        state.mkdir(mode=0o700, parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(prefix="farmd-") as name, open(f"{name}/log", "wb") as log:
+        config, socket = Path(name, "farm.toml"), Path(name, "api.sock")
+        config.write_text('[node]\napi_socket = "api.sock"\nstate_dir = "."\n')
+        Path(name, "mirrors").symlink_to(state)
+        command = [sys.executable, "-P", "-m", "farmd.daemon", "--config", str(config)]
+        with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log) as farmd:
+            try:
+                wait_until(lambda: socket.exists() or farmd.poll() is not None, _START_S)
+                if not socket.exists():
+                    cause = f"farmd did not start for it: {last_line_of(Path(log.name))}"
+                    raise FarmError(f"--state {state}", cause, "Fix that, then try again")
+                yield socket
+            finally:
+                farmd.terminate()
