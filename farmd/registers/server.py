@@ -186,6 +186,7 @@ def main() -> None:
     try:
         keys = _usable_keys(arguments.keys, is_alone=arguments.alone)
         disk = VoterDisk(arguments.folder, ALONE if arguments.alone else None)
+        disk.migrate()
         with contextlib.suppress(KeyboardInterrupt):
             asyncio.run(_run(address(arguments.listen), RegisterServer(disk, only_nodes=arguments.alone), keys))
     except (FarmError, OSError) as error:

@@ -51,6 +51,16 @@ class VoterDisk:
         roll = self._roll or read_roll((self._folder.with_name(ROLL)).read_text())
         return Voter(roll_for_registers(roll), cells, self._write, self.forgot()).answer(ask)
 
+    def migrate(self) -> None:
+        """Take over the registers that the first release's witness has kept as `FOLDER/NAME`. Raises OSError."""
+        for path in self._folder.glob("*"):
+            if _NAME.fullmatch(path.name):
+                if not (self._folder / "cells" / path.name).exists():  # Else a crash came before the renaming.
+                    ballot = NO_BALLOT._replace(counter=1)
+                    self._write(path.name, Cell(ballot, ballot, path.read_bytes()))
+                path.rename(path.with_suffix(".migrated"))
+                sync_folder(self._folder)
+
     def try_write(self) -> str:
         """Write `FOLDER/probe` in place, as a vote is written. Returns why that failed; "" if it did not."""
         path = self._folder / "probe"

@@ -6,6 +6,7 @@ from __future__ import annotations
 import secrets
 import sys
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -17,10 +18,11 @@ from farmd.base.places import DEFAULT_STATE_DIR
 from farmd.cli.errors import Unhealthy
 from farmd.cli.mirror.directories import directories_of
 from farmd.cli.mirror.render import bar, findings, link_warnings, next_steps, step_after_verify, summary, warnings_of
+from farmd.cli.mirror.state_option import with_state
 from farmd.cli.options import AcceptOption, EmptyOption, YesOption, ask_before_first, family, promotion
 from farmd.cli.output import note, say, say_json, warn
 from farmd.cli.session import Session, verb, wait_until
-from farmd.config.mirror.reader import MirrorConfig, as_text, check, size
+from farmd.config.mirror.reader import MirrorConfig, as_text, check, load, mirror_names, size
 
 if TYPE_CHECKING:
     from farmd.client import Client
@@ -157,6 +159,9 @@ def cover(
     """
     from farmd.mirror.datapath.directories import cover_all, flag_uncovered_copies
 
+    for name in mirror_names(state):
+        with suppress(FarmError):  # `cover_all` reports it.
+            load(state / name)  # This migrates the settings of the first release, if farmd has not yet.
     flag_uncovered_copies(state.resolve(), at_boot=at_boot)
     found = list(cover_all(state.resolve()))
     covered = [path for path, error in found if error is None]
@@ -411,5 +416,6 @@ def _clear_progress(session: Session) -> None:
 
 mirror = family(
     "Directories replicated between two nodes. Needs root.",
-    *(keygen, create, start, cover, stop, remove, status, promote, demote, swap, resync, verify, diff),
+    *(keygen, with_state(create), with_state(start), cover, with_state(stop), with_state(remove)),
+    *map(with_state, (status, promote, demote, swap, resync, verify, diff)),
 )

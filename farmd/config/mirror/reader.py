@@ -19,7 +19,7 @@ from dataclasses import asdict, dataclass, fields, replace
 from pathlib import Path, PurePosixPath
 from typing import Any
 
-from farmd.base.errors import BadRequest, ConfigError, FarmError, NotFound, Refused
+from farmd.base.errors import BadRequest, ConfigError, FarmError, NotFound, Refused, reason
 from farmd.base.files.durable import replace_file
 from farmd.config.mirror import exclusions
 from farmd.config.module.values import host_port
@@ -34,6 +34,8 @@ STARTED_WITH = "started-with"
 WANTED = "wanted"
 """A file of this name exists as long as farmd must keep the mirror's agent running, also after a reboot."""
 SOCKET = "node.sock"
+FIRST_FILE, FIRST_SOCKET = "mirror.json", "api.sock"
+"""The first release's names for FILE and SOCKET."""
 MODULE_KEYS = "mirror-keys"
 """The folder with the keys of modules' mirrors, beside the folder of all mirrors."""
 IMAGE_FILE = "farmd.image"
@@ -304,6 +306,8 @@ def load(folder: Path) -> MirrorConfig:
     A changed `path` is a mistake, too: farmd would hide the wrong directory, and leave the copy open to programs.
     """
     path, last = folder / FILE, _recalled(folder)
+    if last is None and (folder / FIRST_FILE).exists() and not path.exists():
+        _migrate(folder / FIRST_FILE)
     if not path.exists():
         if last is not None:
             step = f"Put it back, or copy {folder / STARTED_WITH} there and check its `arbiter`."
@@ -315,6 +319,27 @@ def load(folder: Path) -> MirrorConfig:
         step = f"Write {', '.join(map(str, last.paths))} again. For other directories, remove and create the mirror."
         raise ConfigError.of_file(path, "the `path` of a mirror that has run cannot change", step)
     return config
+
+
+def _migrate(old: Path) -> None:
+    """Write the first release's settings as FILE, and keep them under another name. Raises ConfigError.
+
+    FILE is durable before the old name goes, so a crash leaves one of them. `parse` then judges the values.
+    """
+    try:
+        values = json.loads(old.read_bytes())
+        directories = (Directory(**it | {"exclude": tuple(it.get("exclude", ()))}) for it in values["directories"])
+        config = MirrorConfig(**values | {"directories": named(tuple(directories))})
+        text = as_text(replace(config, peer_timeout_s=max(config.peer_timeout_s, 1.0)))  # That release allowed less.
+        replace_file(old.with_name(FILE), text.encode())
+        old.rename(old.with_name(f"{old.name}.migrated"))
+    except (OSError, ValueError, LookupError, TypeError, AttributeError) as error:
+        if not old.with_name(FILE).exists():  # Else another process was faster, or only the renaming has failed.
+            cause = f"it cannot be converted to {FILE}: {reason(error)}"
+            step = (
+                "Make room on its disk." if isinstance(error, OSError) else "Correct it, or restore it from a backup."
+            )
+            raise ConfigError.of_file(old, cause, step) from error
 
 
 def _recalled(folder: Path) -> MirrorConfig | None:
@@ -335,7 +360,7 @@ def load_or_recall(folder: Path) -> MirrorConfig:
 
 def mirror_names(state: Path) -> list[str]:
     """The mirrors that have a folder in `state`, even if somebody has moved their mirror.toml away."""
-    return sorted({path.parent.name for file in (FILE, STARTED_WITH) for path in state.glob(f"*/{file}")})
+    return sorted({path.parent.name for file in (FILE, STARTED_WITH, FIRST_FILE) for path in state.glob(f"*/{file}")})
 
 
 def remember(folder: Path, config: MirrorConfig) -> None:

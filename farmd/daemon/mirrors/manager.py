@@ -28,6 +28,7 @@ from farmd.base.waiting import to_next
 from farmd.config.mirror import reader
 from farmd.config.mirror.reader import FILE, IMAGE_FILE, SOCKET, WANTED, MirrorConfig, as_data, clash, load, parse, save
 from farmd.daemon.mirrors import problems as mirrorproblems
+from farmd.daemon.mirrors.first_release import FirstAgent
 from farmd.daemon.mirrors.names import ServerNames
 from farmd.daemon.mirrors.problems import awaits_peer, disk_advice, is_serving, mirror_problems, path_problems, worded
 from farmd.daemon.mirrors.stopped import stopped_status
@@ -86,7 +87,8 @@ class Mirrors(Part):
             ApiPath("/v1/mirrors/{name}", "MirrorStatus", self._get_status),
             ApiPath("/v1/mirrors/{name}/{verb}", "Operation", self._post_order, "POST"),
         )
-        self._folder, self._launcher, self._tell = folder, launcher, tell
+        self._folder = folder.resolve() if folder.is_symlink() else folder  # Agents may outlive the link.
+        self._launcher, self._tell = launcher, tell
         self._outside = OutsideData()
         self._processes: dict[str, KeptProcess] = {}
         self._advice: dict[str, Callable[[], None]] = {}
@@ -250,6 +252,8 @@ class Mirrors(Part):
 
     async def _stop(self, name: str, body: Message) -> Mapping[str, Any]:
         """Stop the agent, and do not start it again. If the agent refuses, the mirror stays wanted."""
+        if (first := FirstAgent(self.folder(name))).runs():
+            return await asyncio.to_thread(first.stop, force=bool(body.get("force")))
         was_wanted = self._is_wanted(name)
         self._want(name, wanted=False)
         await self._process(name).wait_for_launch()  # Else an agent that does not listen yet would run on.
@@ -333,6 +337,8 @@ class Mirrors(Part):
             told = stopped_status(self.folder(name))
             if wanted:
                 told["why"] = process.trouble or "farmd is starting it. If this persists, see `farmctl events`"
+            if (first := FirstAgent(self.folder(name))).runs():
+                told["why"] = first.why
             if advice := disk_advice(told["why"]):
                 told["why"] += f". {advice}"
         except FarmError as error:

@@ -1,0 +1,151 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A mirror that the first release has made and run goes on under this version, with the same commands."""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+import subprocess
+import sys
+import time
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+import pytest
+
+pytestmark = pytest.mark.root
+
+COMMIT = "a8d736c1"
+TODAY = Path(__file__).parents[2]
+REFUSED = 8
+
+
+@pytest.fixture(scope="module")
+def first() -> Path:
+    """That commit's files, with its C built."""
+    tree = TODAY / ".build" / COMMIT
+    if not (tree / "built").exists():
+        tree.mkdir(parents=True, exist_ok=True)
+        files = subprocess.run(["git", "archive", COMMIT], cwd=TODAY, capture_output=True, check=True).stdout
+        subprocess.run(["tar", "-x"], cwd=tree, input=files, check=True)
+        subprocess.run([sys.executable, "cext/build.py"], cwd=tree, check=True)
+        (tree / "built").touch()
+    return tree
+
+
+def python(tree: Path, *words) -> dict:
+    """Arguments for `subprocess`, to run a module of the farmd in `tree`."""
+    environment = os.environ | {"PYTHONPATH": str(tree)}
+    return {"args": [sys.executable, "-m", *map(str, words)], "cwd": tree, "env": environment}
+
+
+def free_address() -> str:
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        return f"127.0.0.1:{taken.getsockname()[1]}"
+
+
+class Node:
+    """One node, which runs the farmd in `tree`."""
+
+    def __init__(self, home: Path, tree: Path) -> None:
+        self.home, self.tree, self.address, self.data = home, tree, free_address(), home / "data"
+        for name in ("data", "wal"):
+            (home / name).mkdir(parents=True)
+
+    def run(self, verb: str, *words) -> subprocess.CompletedProcess:
+        words = ("--json", "mirror", verb, "db", *words, "--state", self.home / "state")
+        return subprocess.run(**python(self.tree, "farmd.cli", *words), capture_output=True, text=True, check=False)
+
+    def do(self, verb: str, *words) -> dict:
+        done = self.run(verb, *words)
+        assert done.returncode == 0, done.stderr
+        return json.loads(done.stdout)["data"]
+
+    def wait(self, is_so) -> dict:
+        end = time.monotonic() + 60
+        while not is_so(status := self.do("status")):
+            assert time.monotonic() < end, status
+        return status
+
+
+def in_sync(status: dict) -> bool:
+    return status["in_sync"]
+
+
+@contextmanager
+def witness(tree: Path, folder: Path, address: str):
+    words = ("--listen", address, "--folder", folder / "witness", "--keys", folder / "keys/witness")
+    with subprocess.Popen(**python(tree, "farmd.mirrord.witness", *words), stderr=subprocess.PIPE) as process:
+        try:
+            assert b"listen" in process.stderr.readline()
+            yield
+        finally:
+            process.terminate()
+
+
+@pytest.fixture
+def nodes(tmp_path_factory, first):
+    folder = tmp_path_factory.mktemp("m")  # A socket's path must be short.
+    both = Node(folder / "1", first), Node(folder / "2", first)
+    yield both
+    for node in both:
+        node.tree = TODAY
+        node.run("stop", "--force")
+        node.run("remove", "--force")
+
+
+def run_the_first_release(one: Node, two: Node, arbiter: str, *, image: bool) -> None:
+    """Afterwards node 1 is primary, and has a file that the stopped node 2 lacks."""
+    keys = one.home.with_name("keys")
+    identity = ()
+    for number, node, peer in ((1, one, two), (2, two, one)):
+        shape = ("--image", "32M") if image else ("--directory", node.home / "wal", "--exclude", "data:*.tmp")
+        places = ("--node", number, "--listen", node.address, "--peer", peer.address, "--keys", keys / f"node-{number}")
+        made = node.do("create", "--directory", node.data, *shape, *places, "--arbiter", arbiter, *identity)
+        identity = ("--id", made["mirror"])
+        node.do("start")
+    one.do("promote", "--accept", "first")
+    (one.data / "both").write_text("on both nodes")
+    one.wait(in_sync)
+    two.do("stop")
+    with (one.data / "alone").open("w") as file:
+        file.write("only on node 1")
+        file.flush()
+        os.fsync(file.fileno())
+
+
+@pytest.mark.parametrize(("kind", "image"), [("witness", False), ("operator", True), ("file", False)])
+def test_two_migrated_nodes_keep_their_data_and_history_and_replicate_again(nodes, first, kind, image):
+    one, two = nodes
+    folder, address = one.home.parent, free_address()
+    arbiter = {"witness": f"witness:{address}", "operator": "operator", "file": f"file:{folder}/register"}[kind]
+    subprocess.run(**python(first, "farmd.cli", "mirror", "keygen", "db", "--out", folder / "keys"), check=True)
+    with ExitStack() as running:
+        if kind == "witness":
+            running.enter_context(witness(first, folder, address))
+        run_the_first_release(one, two, arbiter, image=image)
+        generation = one.do("status")["generation"]
+
+        one.tree = two.tree = TODAY
+        assert "first release still runs it" in one.do("status")["why"]
+        one.do("stop")
+        if kind == "witness":
+            running.close()
+            running.enter_context(witness(TODAY, folder, address))
+        two.do("start")
+        if kind != "operator":
+            assert two.run("promote").returncode == REFUSED, "the register still says that this copy is stale"
+        one.do("start")
+        assert one.do("status")["generation"] == generation
+        assert two.run("promote").returncode == REFUSED
+
+        one.do("promote")
+        (one.data / "new").write_text("after the migration")
+        one.wait(in_sync)
+        one.do("swap")
+        two.wait(in_sync)
+
+        found = {name: (two.data / name).read_text() for name in ("both", "alone", "new")}
+        assert found == {"both": "on both nodes", "alone": "only on node 1", "new": "after the migration"}
+        assert two.do("verify")["differences"] == 0
