@@ -33,9 +33,19 @@ def commands(command=None, name="farmctl") -> Iterator[str]:
     command = command or typer.main.get_command(build())
     yield f"command {name}"
     flags = [flag for each in command.params for flag in (*each.opts, *each.secondary_opts) if flag.startswith("-")]
+    flags += [flag for flag in ("--no-wait",) if _takes(command, flag)]  # It is no parameter of its own.
     yield from (f"flag {name} {flag}" for flag in (*flags, "-h", "--help"))
     for verb, below in getattr(command, "commands", {}).items():
         yield from commands(below, f"{name} {verb}")
+
+
+def _takes(command, flag: str) -> bool:
+    """The unknown flag behind it ends the parsing, so nothing is carried out."""
+    try:
+        command.make_context("farmctl", [flag, "--zzzz"])
+    except Exception as error:  # Typer exports no name for its usage errors.
+        return "--zzzz" in str(error)
+    return False
 
 
 def literals() -> Iterator[str]:

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import math
 import secrets
 import sys
 import time
@@ -293,7 +294,7 @@ def resync(
             "--give-up", help="On a node that is not primary: lose its own changes, and take the other node's copy"
         ),
     ] = False,
-    no_wait: Annotated[bool, typer.Option("--no-wait", help="Return at once")] = False,
+    wait: float = math.inf,
     limit: Annotated[
         float | None,
         typer.Option(
@@ -310,11 +311,11 @@ def resync(
         _order(session, name, "resync", {"rate_bytes_s": round(limit * 1e6)})
         return
     _order(session, name, "resync", {"give_up": give_up})
-    if give_up or no_wait:
+    if give_up or not wait:
         return
     client = _client(session)
     time.sleep(2 * _POLL_S)
-    peer_lost_at_s, told = 0.0, ""
+    peer_lost_at_s, told, end_s = 0.0, "", time.monotonic() + wait
     while not (data := client.mirror(name).data)["in_sync"]:
         if data["role"] != "primary":
             _clear_progress(session)
@@ -335,6 +336,10 @@ def resync(
             _clear_progress(session)
             step = "Start the other node: the resync then begins by itself"
             raise TimedOut(f"resync of {name}", data["trouble"] or data["why"], step)
+        if time.monotonic() > end_s:
+            _clear_progress(session)
+            step = f"It goes on: see `farmctl mirror status {name}`"
+            raise TimedOut(f"resync of {name}", f"it has not ended after {wait:g} s", step)
         _progress(session, data)
         time.sleep(_POLL_S)
     _clear_progress(session)

@@ -1,2 +1,0 @@
-# SPDX-License-Identifier: Apache-2.0
-"""Keeps a command of the first release working: see `witness`."""
