@@ -23,7 +23,12 @@ from farmd.cli.mirror.state_option import with_state
 from farmd.cli.options import AcceptOption, EmptyOption, YesOption, ask_before_first, family, promotion
 from farmd.cli.output import note, say, say_json, warn
 from farmd.cli.session import Session, verb, wait_until
+<<<<<<< ours
 from farmd.config.mirror.reader import MirrorConfig, as_text, check, load, mirror_names, size
+=======
+from farmd.config.mirror.reader import MirrorConfig, as_text, check, size
+from farmd.host.progress import LONGEST_S
+>>>>>>> theirs
 
 if TYPE_CHECKING:
     from farmd.client import Client
@@ -141,7 +146,8 @@ def start(session: Session, name: MirrorArgument) -> None:
     `farmctl mirror promote` here, or `swap` on the other node, or when the primary's disk fails or hangs while both
     are in sync.
     """
-    _order(session, name, "start", {})
+    # farmd waits as long as the start makes progress.
+    _order(session.override(timeout=max(session.timeout_s, LONGEST_S + 2 * _ORDER_S)), name, "start", {})
 
 
 @verb()

@@ -99,6 +99,8 @@ class Mirrors(Part):
         self.nodes: dict[str, tuple[str, ...]] = {}
         """For each mirror of a module, the server names of its nodes 1 and 2."""
         self.servers = ServerNames()
+        self.slack = 1
+        """See `Timing.slack`."""
         self.tells_found = True
         """Whether to publish `mirror.process.found` for an agent that ran already when this farmd started."""
         self.is_unwanted: dict[str, Callable[[], bool]] = {}
@@ -240,7 +242,7 @@ class Mirrors(Part):
 
     async def _ready(self, name: str) -> Mapping[str, Any]:
         """Wait until the agent knows its role, and return its status. A person also waits `_PEER_S` for the peer."""
-        for _ in range(round(_START_S / _LOOK_S)):
+        for _ in range(round(_START_S * self.slack / _LOOK_S)):
             if (status := await self.status(name))["role"] not in ("starting", "silent"):
                 end_s = time.monotonic() + _PEER_S
                 while name not in self.nodes and awaits_peer(status) and time.monotonic() < end_s:
@@ -248,7 +250,11 @@ class Mirrors(Part):
                     status = await self.status(name)
                 return status
             await asyncio.sleep(_LOOK_S)
-        raise TimedOut(f"mirror {name}", f"it is not ready after {_START_S:g} s", f"See `farmctl mirror status {name}`")
+        raise TimedOut(
+            f"mirror {name}",
+            f"it is not ready after {_START_S * self.slack:g} s",
+            f"See `farmctl mirror status {name}`",
+        )
 
     async def _stop(self, name: str, body: Message) -> Mapping[str, Any]:
         """Stop the agent, and do not start it again. If the agent refuses, the mirror stays wanted."""
@@ -309,7 +315,9 @@ class Mirrors(Part):
     async def order(self, name: str, verb: str, body: Message) -> Mapping[str, Any]:
         """Give an order and wait until it is carried out. Raises FarmError with the reason of a refusal."""
         if verb == "promote" and not body.get("by_itself"):  # A module tries again by itself.
-            for _ in range(round(_START_S / _LOOK_S)):  # After a boot or a crash, `run` is about to start the agent.
+            for _ in range(
+                round(_START_S * self.slack / _LOOK_S)
+            ):  # After a boot or a crash, `run` is about to start the agent.
                 role = (await self.status(name))["role"]
                 if role not in ("stopped", "starting") or not self._is_wanted(name) or self._process(name).trouble:
                     break
@@ -422,5 +430,6 @@ class Mirrors(Part):
                 f"Start it with `farmctl mirror start {name}`",
                 lambda: check_keys(self._config(name)),
                 why_slow=why_slow,
+                slack=self.slack,
             )
         return self._processes[name]
