@@ -23,12 +23,8 @@ from farmd.cli.mirror.state_option import with_state
 from farmd.cli.options import AcceptOption, EmptyOption, YesOption, ask_before_first, family, promotion
 from farmd.cli.output import note, say, say_json, warn
 from farmd.cli.session import Session, verb, wait_until
-<<<<<<< ours
 from farmd.config.mirror.reader import MirrorConfig, as_text, check, load, mirror_names, size
-=======
-from farmd.config.mirror.reader import MirrorConfig, as_text, check, size
 from farmd.host.progress import LONGEST_S
->>>>>>> theirs
 
 if TYPE_CHECKING:
     from farmd.client import Client
@@ -428,5 +424,5 @@ def _clear_progress(session: Session) -> None:
 mirror = family(
     "Directories replicated between two nodes. Needs root.",
     *(keygen, with_state(create), with_state(start), cover, with_state(stop), with_state(remove)),
-    *map(with_state, (status, promote, demote, swap, resync, verify, diff)),
+    *map(with_state, [status, promote, demote, swap, resync, verify, diff]),
 )

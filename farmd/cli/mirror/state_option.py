@@ -27,15 +27,16 @@ _START_S = 60.0
 _OPTION = Annotated[Path | None, typer.Option("--state", envvar="FARMCTL_MIRRORS", hidden=True)]
 
 
-def with_state(verb: Callable[..., None]) -> Callable[..., None]:
+def with_state(verb: Any) -> Callable[..., None]:
     """The same verb with the hidden option `--state`."""
 
     @wraps(verb)
     def run(session: Session, state: Path | None, **arguments: Any) -> None:
         if state is None or _has_farmd(state.resolve()):
-            return verb(session, **arguments)
+            verb(session, **arguments)
+            return
         with _farmd_for(state.resolve()) as socket:
-            return verb(session.override(socket), **arguments)
+            verb(session.override(socket), **arguments)
 
     own = inspect.signature(verb, eval_str=True).parameters.values()
     option = inspect.Parameter("state", inspect.Parameter.KEYWORD_ONLY, default=None, annotation=_OPTION)
