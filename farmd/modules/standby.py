@@ -13,13 +13,14 @@ from dataclasses import replace
 
 from farmd.base.clock import boot_id
 from farmd.base.errors import FarmError, reason
+from farmd.config.module.scripts import STANDBY
 from farmd.config.module.values import ModuleConfig, ModuleMode
 from farmd.modules.machine import ModuleState
 from farmd.modules.memory import MemoryFile
 from farmd.modules.outside import TellWhy
 from farmd.modules.scripts import ScriptRunner
 
-START, STOP = "start_second", "stop_second"
+START, STOP = STANDBY
 _KILLS, _KILL_S = 20, 0.1
 """A script that was just started may enter its control group only after a kill."""
 
@@ -30,7 +31,7 @@ class StandbyScripts:
     def __init__(self, config: ModuleConfig, scripts: ScriptRunner, file: MemoryFile, tell: TellWhy) -> None:
         """`scripts` has a control group that nothing else uses."""
         self._config, self._scripts, self._file, self._tell = config, scripts, file, tell
-        self._is_used = config.mode is ModuleMode.MIRROR and any(map(scripts.has, (START, STOP)))
+        self._is_used = config.mode is ModuleMode.MIRROR and any(map(scripts.has, STANDBY))
         self._starting: asyncio.Task[None] | None = None
         self._ending = asyncio.Lock()
 

@@ -89,12 +89,13 @@ def check(
 ) -> None:
     """Check whether a module will run, and show each mistake with its place. Needs no farmd.
 
-    It names each file in bin that will never run. For a package of SafeKit it says, line by line, what farmd will do.
-    On a server of a farm it also warns if the module does not fit into that farm.
+    It names the scripts that farmd calls, and each file in bin that will never run. For a package of SafeKit it says,
+    line by line, what farmd will do. On a server of a farm it warns if the module does not fit into that farm.
     """
     from farmd.config.module import store
     from farmd.config.module.folder import name_problem
     from farmd.config.module.review import review
+    from farmd.config.module.scripts import STANDBY, called_scripts
     from farmd.config.safekit.explain import explain
     from farmd.config.safekit.package import is_package, parse_settings
     from farmd.findings.catalogue.files import BAD_NAME, DOES_NOT_FIT
@@ -112,6 +113,7 @@ def check(
             rows = [(str(one.line), printable(one.word), str(one.effect), one.says) for one in lines]
             note(table(("LINE", "WORD", "HERE", "WHAT IT DOES"), rows, right=("LINE",)) + "\n")
         module = review(staged, warn)
+        scripts = [path.name for path in called_scripts(module)]
         if wrong := name_problem(module.name):
             warn(BAD_NAME(cause=wrong[0]))
         elif os.access(config, os.R_OK):
@@ -121,10 +123,14 @@ def check(
             except FarmError as error:
                 warn(DOES_NOT_FIT(cause=f"{error.subject}: {error.cause}", step=error.next_step.rstrip(".")))
     explained = [{"line": one.line, "word": one.word, "effect": str(one.effect), "text": one.says} for one in lines]
-    report = {"valid": True, "name": module.name, "words": explained}
+    report = {"valid": True, "name": module.name, "words": explained, "scripts": scripts}
     report["warnings"] = [one.as_problem() for one in warnings]
     verdict = f"valid, with {counted(len(warnings), 'warning')}" if warnings else "valid"
-    session.tell("ModuleReport", report, f"{source}: {verdict}. {module.summary}")
+    text = f"{source}: {verdict}. {module.summary}"
+    if scripts:
+        placed = [f"{name} (on the standby)" if name in STANDBY else name for name in scripts]
+        text += printable(f"\nfarmd calls {listed(placed)}.")
+    session.tell("ModuleReport", report, text)
 
 
 def warn_of(finding: Finding) -> None:

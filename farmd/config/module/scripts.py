@@ -17,10 +17,11 @@ from farmd.findings.catalogue import files as found
 from farmd.findings.finding import Finding
 
 _ALWAYS = ("start_both", "stop_both", "prestart", "poststop", "transition", "config", "postconfig")
+STANDBY = ("start_second", "stop_second")
 CALLED = {
     ModuleMode.FARM: _ALWAYS,
     ModuleMode.LIGHT: ("start_prim", "stop_prim", "start_sec", "stop_sec", *_ALWAYS),
-    ModuleMode.MIRROR: ("start_prim", "stop_prim", "start_second", "stop_second", *_ALWAYS, "trial"),
+    ModuleMode.MIRROR: ("start_prim", "stop_prim", *STANDBY, *_ALWAYS, "trial"),
 }
 """The scripts that farmd calls by their names."""
 _ANY_MODE = sorted({name for names in CALLED.values() for name in names})

@@ -259,3 +259,10 @@ def test_check_warns_of_what_this_servers_farm_would_refuse(tmp_path, capsys):
 
     (warning,) = json.loads(capsys.readouterr().out)["data"]["warnings"]
     assert "web belongs to module first" in warning["text"]
+
+
+def test_check_says_where_the_standbys_script_runs(tmp_path, capsys):
+    files = {XML: GENERIC.format("mirror", ""), "bin/start_prim": SCRIPT, "bin/start_second": SCRIPT}
+    check(Session(Path("none")), folder_with(tmp_path / "db", files), ["DIRECTORY=/srv/db"], tmp_path / "none")
+
+    assert capsys.readouterr().out.endswith("farmd calls start_prim and start_second (on the standby).\n")
