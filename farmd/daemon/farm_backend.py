@@ -6,7 +6,7 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -18,9 +18,9 @@ from farmd.base.errors import ConfigError, FarmError, NotFound, PeerError, Refus
 from farmd.base.phrases import listed
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig, Member
-from farmd.daemon.api.backend import ServerBackend
+from farmd.daemon.api.backend import ServerBackend, with_parts
 from farmd.daemon.changes.files import after_undo
-from farmd.daemon.changes.former_ports import with_two_writers
+from farmd.daemon.changes.former_ports import two_databases
 from farmd.daemon.membership.leave import Departure
 from farmd.daemon.policy.explain import explain
 from farmd.daemon.policy.health import shared_groups
@@ -33,6 +33,8 @@ from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.requesting import carry_out
 from farmd.filter.control import Filter, Probe
 from farmd.filter.reasons import verdict_of
+from farmd.findings.catalogue.network import STATE_DISK_FULL, STATE_DISK_READ_ONLY
+from farmd.findings.finding import Finding
 from farmd.host.net.link_ioctl import mac_of
 from farmd.model.answers import (
     CounterData,
@@ -40,7 +42,6 @@ from farmd.model.answers import (
     FarmStatus,
     FilterData,
     Operation,
-    ProblemData,
 )
 from farmd.model.explanation import Explanation
 from farmd.model.nodes import LEAVE_WITHIN_S, MemberState, Role
@@ -62,7 +63,7 @@ class DaemonBackend(ServerBackend):
         config: FarmConfig,
         engine: EngineSupervisor,
         filter_: Filter | None,
-        problems: list[ProblemData],
+        findings: list[Finding],
         departure: Departure,
         nodes: ClusterNodes,
     ) -> None:
@@ -72,7 +73,7 @@ class DaemonBackend(ServerBackend):
         self._hash_key = configs.current.ring.hash_key
         self._engine = engine
         self._filter = filter_
-        self._problems = problems
+        self._findings = findings
         self._movable = departure.movable
         self._nodes = nodes
         self.departure = departure
@@ -80,9 +81,10 @@ class DaemonBackend(ServerBackend):
     async def status(self) -> FarmStatus:
         """The farm as this node sees it."""
         report = await self._engine.report()
-        status = await self._with_parts(farm_status(self._config, report, boot_ns(), self._facts()))
-        status["problems"] = await asyncio.to_thread(with_two_writers, self._config, status["problems"])
-        return status
+        now_ns, shown = boot_ns(), await self._show_parts()
+        findings = await asyncio.to_thread(lambda: list(two_databases(self._config)))
+        findings += [one for part in shown.values() for one in part.findings]
+        return with_parts(farm_status(self._config, report, now_ns, self._facts(findings)), shown)
 
     async def counters(self) -> Counters:
         """Packets by rule and reason; none on a witness."""
@@ -175,7 +177,7 @@ class DaemonBackend(ServerBackend):
                 "It is dropped if other nodes serve without this server"
             )
             text = f"ordered, but not carried out yet: {text}. {step}"
-        if any(disk_problems(self._config.state_dir)):
+        if any(disk_findings(self._config.state_dir)):
             text += (
                 f". The disk of {self._config.state_dir} on {self._config.me.name} is nearly full, or read-only. "
                 "Until that is fixed, a restart of all servers may undo this order"
@@ -269,12 +271,12 @@ class DaemonBackend(ServerBackend):
             still = f". Warning: its connections are cut after {deadline_s:g} s, by drain_deadline_s in farm.toml"
         return Operation(accepted=True, text=f"{self.name} {doing} {when}{still}")
 
-    def _facts(self) -> LocalFacts:
+    def _facts(self, first: Sequence[Finding]) -> LocalFacts:
         current, newest = self._configs.current, self._configs.newest
         new_port = 0 if newest.config.port == current.config.port else newest.config.port
-        problems = (*disk_problems(self._config.state_dir), *self._problems, *self.departure.problems())
+        findings = (*first, *disk_findings(self._config.state_dir), *self._findings, *self.departure.findings())
         is_applied, is_undo_stuck = self._daemon.is_applied, self._configs.is_undo_stuck(boot_ns())
-        return LocalFacts(self._filters(), problems, current.id, newest.id, is_applied, is_undo_stuck, new_port)
+        return LocalFacts(self._filters(), findings, current.id, newest.id, is_applied, is_undo_stuck, new_port)
 
     def _filters(self) -> tuple[FilterData, ...]:
         if self._filter is None:
@@ -301,14 +303,11 @@ class DaemonBackend(ServerBackend):
         raise NotFound(f"group {name}", "the farm has no such group", f"It has {names}")
 
 
-def disk_problems(folder: Path) -> Iterator[ProblemData]:
+def disk_findings(folder: Path) -> Iterator[Finding]:
     """Warn of a disk that is read-only or full. The server goes on serving, so nobody would notice it otherwise."""
     with suppress(OSError):
         disk = os.statvfs(folder)
         if disk.f_flag & os.ST_RDONLY:
-            text = f"{folder} is read-only: events and changes may get lost"
-            step = "See `findmnt` and `dmesg`: the kernel makes a file system read-only after errors of its disk"
-            yield ProblemData(severity="warning", text=text, next_step=step)
+            yield STATE_DISK_READ_ONLY(folder=folder)
         elif (left := disk.f_bavail * disk.f_frsize) < _LEAST_BYTES:
-            text = f"the disk of {folder} is full ({left >> 20} MB left): events and changes may get lost"
-            yield ProblemData(severity="warning", text=text, next_step="Make room: `df` and `du` say where it went")
+            yield STATE_DISK_FULL(folder=folder, left_mb=left >> 20)

@@ -56,9 +56,14 @@ from farmd.daemon.runtime.events import dated
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.filter.control import Filter
 from farmd.filter.lone_fence import LoneFence
+from farmd.findings.catalogue.network import (
+    HEALTH_URLS_UNAVAILABLE,
+    HEALTH_URLS_UNAVAILABLE_TO_BALANCER,
+    METRICS_UNAVAILABLE,
+)
+from farmd.findings.finding import Finding, parts_of
 from farmd.host.frames import reach
 from farmd.host.net import listeners
-from farmd.model.answers import ProblemData
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import SILENT, NodeId, Role
 from farmd.model.view import ConfigId, View
@@ -91,7 +96,7 @@ class LocalFarm:
         self._filter = filter_
         self._interfaces: Callable[[], Sequence[InterfaceFacts]] = lambda: facts
         """The interfaces as they are now: one may get another MAC address, or be made again."""
-        self._problems: list[ProblemData] = []
+        self._findings: list[Finding] = []
         self._on_in_force: Callable[[], None] = lambda: None
         self._events, self._tell, self._staging = daemon.events, daemon.tell, asyncio.Lock()
         fence = filter_ or self._lone_fence()
@@ -130,7 +135,7 @@ class LocalFarm:
             self._votes = VoteKeeper(config, self._engine, lockout, change, self._modules.belong_elsewhere)
             daemon.add(self._votes)
         departure = self._departure(nodes, gateway)
-        self.backend = DaemonBackend(daemon, configs, config, self._engine, filter_, self._problems, departure, nodes)
+        self.backend = DaemonBackend(daemon, configs, config, self._engine, filter_, self._findings, departure, nodes)
         self._health: HealthServer | None = None
         self._metrics: MetricsServer | None = None
         self._tell_start()
@@ -312,22 +317,20 @@ class LocalFarm:
 
     async def _open_ports(self) -> None:
         """Serve health URLs and metrics if farm.toml asks for them. If that fails, the node still serves clients."""
-        problems = []
-        for event, serve, is_vital in (
-            ("health.failed", self._serve_health, self._config.delivery is Delivery.EXTERNAL),
-            ("metrics.failed", self._serve_metrics, False),
-        ):
+        is_vital = self._config.delivery is Delivery.EXTERNAL
+        health = HEALTH_URLS_UNAVAILABLE_TO_BALANCER if is_vital else HEALTH_URLS_UNAVAILABLE
+        findings = []
+        for kind, serve in ((health, self._serve_health), (METRICS_UNAVAILABLE, self._serve_metrics)):
             try:
                 await serve()
             except FarmError as error:
-                severity = "error" if is_vital else "warning"
-                problems.append(ProblemData(severity=severity, text=str(error), next_step=error.next_step))
-                if problems[-1] not in self._problems:
-                    self._tell(event, str(error))
-        self._problems[:] = problems  # The backend shows this very list.
+                findings.append(kind(**parts_of(error)))
+                if findings[-1] not in self._findings:
+                    self._tell(kind.events[0], str(error))
+        self._findings[:] = findings  # The backend shows this very list.
 
     async def _retry_ports(self) -> None:
-        while self._problems:
+        while self._findings:
             await asyncio.sleep(_RETRY_S)
             await self._open_ports()
 

@@ -30,6 +30,7 @@ from farmd.daemon.local_farm import LocalFarm
 from farmd.daemon.runtime.context import Ending
 from farmd.daemon.runtime.controller import Part
 from farmd.daemon.runtime.events import EventLog
+from farmd.findings.finding import event_of
 from farmd.host.launch import Launcher, SystemdUnits
 from farmd.model.nodes import NodeId
 from farmd.model.view import View
@@ -104,7 +105,7 @@ class Daemon:
                 view = await self.view()
                 warned = await asyncio.to_thread(self.farm.warnings, edited, view)
         if faults:
-            self.tell("config.rejected", str(faults[0]))
+            self.tell("config.rejected", str(faults[0]), event_of(faults[0]))
             raise faults[0]
         self.reload(None if self.farm is None else await self.farm.peers(), view)
         self.is_applied = False
@@ -122,7 +123,7 @@ class Daemon:
         if self._is_read_only():
             self._held_up = asyncio.create_task(self._reload_when_writable(self._files()), name="held-up reload")
             refusal = self._read_only("Make it writable: farmd then goes on with the new revision by itself")
-            self.tell("config.rejected", str(refusal))
+            self.tell("config.rejected", str(refusal), event_of(refusal))
             raise refusal
         self.reload()
 
@@ -173,7 +174,7 @@ class Daemon:
             if self._is_read_only():
                 raise self._read_only("Make it writable, then reload again")
         except FarmError as error:
-            self.tell("config.rejected", str(error))
+            self.tell("config.rejected", str(error), event_of(error))
             raise
         self.checked = files
         self.tell("config.accepted", "farm.toml is valid. Shared settings come into force when every node has them")

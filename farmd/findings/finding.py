@@ -7,7 +7,7 @@
     raise NO_SUCH_NODE.error(name=name)   a FarmError that carries the code and the values
 
 Some values also name the subject: `node` is the member that the finding is about, and `module`, `mirror` or `group`
-is the service. A server that a sentence only mentions has another name, such as `me` or `peer`.
+is the service. `peer` is a subject only for `caused_by`. A server that is merely mentioned has another name, like `me`.
 """
 
 from __future__ import annotations
@@ -51,6 +51,8 @@ class FindingKind:
     """It is hidden while one of these is open for the same subject."""
     explains_all: bool = False
     """It hides every other finding."""
+    events: tuple[str, ...] = ()
+    """The types of events that tell of it. They get its code."""
     about: str = ""
     """The subject of its error, which stands before the text."""
     raises: type[FarmError] = Refused
@@ -98,6 +100,12 @@ class Finding:
     kind: FindingKind
     values: Mapping[str, Any]
 
+    def __hash__(self) -> int:
+        return hash(self.kind.code)
+
+    def __str__(self) -> str:
+        return f"{self.text}. {self.remedy}" if self.kind.remedy else self.text
+
     @property
     def text(self) -> str:
         """What is wrong."""
@@ -117,6 +125,10 @@ class Finding:
     def service(self) -> str:
         """The module, mirror or group that it is about; "" if it names none."""
         return next((str(self.values[key]) for key in ("module", "mirror", "group") if key in self.values), "")
+
+    def variant(self, **changes: Any) -> Finding:
+        """The same finding, as a variant of its kind."""
+        return Finding(self.kind.variant(**changes), self.values)
 
     def as_problem(self) -> ProblemData:
         """For a status. A refusal that lasts shows as an error."""
@@ -155,7 +167,8 @@ class Finding:
     def follows_from(self, cause: Finding) -> bool:
         """Whether `cause` explains this finding. A warning explains no error: that would look healthy."""
         is_graver = self.kind.severity is Severity.ERROR and cause.kind.severity is Severity.WARNING
-        subjects = ((self.node, cause.node), (self.service, cause.service))
+        servers = (self.node or self.values.get("peer"), cause.node or cause.values.get("peer"))
+        subjects = (servers, (self.service, cause.service))
         is_same_subject = all(own == other for own, other in subjects if own and other)
         return not is_graver and is_same_subject and any(kind.matches(cause) for kind in self.kind.caused_by)
 
@@ -166,6 +179,16 @@ def without_consequences(findings: Iterable[Finding]) -> list[Finding]:
     if causes := [one for one in found if one.kind.explains_all]:
         return causes
     return [one for one in found if not (one.kind.caused_by and any(map(one.follows_from, found)))]
+
+
+def parts_of(failure: FarmError) -> dict[str, str]:
+    """The values `subject`, `cause` and `remedy`, for a finding that repeats an error."""
+    return {"subject": failure.subject, "cause": failure.cause, "remedy": failure.next_step}
+
+
+def event_of(failure: FarmError) -> dict[str, Any]:
+    """The `data` of an event that tells of an error."""
+    return {"code": failure.finding, "values": dict(failure.values)} if failure.finding else {}
 
 
 def _plain(value: object) -> Any:

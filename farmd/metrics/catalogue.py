@@ -58,6 +58,12 @@ _SPECS = (
         "What is left of this node's kernel lease; 0 = it accepts nothing.",
     ),
     Spec("farm_problems", MetricType.GAUGE, ("severity",), "Problems that `farmctl status` shows on this node."),
+    Spec(
+        "farm_problem",
+        MetricType.GAUGE,
+        ("code", "severity"),
+        "The problems of this node with each code. `farmctl help CODE` explains one.",
+    ),
     # The filter.
     Spec(
         "farm_filter_attached",

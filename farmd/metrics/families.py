@@ -7,6 +7,7 @@ A metric is there when it is known and left out when it is not: without an answe
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import datetime
@@ -135,6 +136,7 @@ def _node(status: FarmStatus, role: Role) -> Iterator[tuple[str, Rows]]:
     if role is Role.NODE:
         yield "farm_lease_left_seconds", [((), status["lease"]["left_seconds"])]
     yield "farm_problems", _problems(status["problems"])
+    yield "farm_problem", Counter((one["code"], one["severity"]) for one in status["problems"] if "code" in one).items()
     yield "farm_filter_attached", _attached(status["filter"])
 
 

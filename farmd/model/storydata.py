@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 
 
 class StoryCell(TypedDict):
@@ -54,6 +54,8 @@ class StoryData(TypedDict):
     rows: list[StoryRow]
     silent: list[str]
     """Nodes that could not tell yet what they did."""
+    codes: NotRequired[list[str]]
+    """The codes of the findings that its events tell of. `farmctl help CODE` explains one."""
 
 
 class StoryList(TypedDict):

@@ -46,6 +46,7 @@ def _mail(notify: Notify, farm: str, story: StoryData) -> None:
     message["Date"], message["Message-ID"] = formatdate(), make_msgid(domain="farmd.invalid")
     message["Auto-Submitted"] = "auto-generated"
     more = f"The whole story: farmctl story {story['id']}\n" if story["id"] else ""  # A test has no story.
+    more += "".join(f"What to do: farmctl help {code}\n" for code in story.get("codes", ()))
     message.set_content(f"{story['text']}\n\n{story['at']}\n{more}")
     host, port = notify.smtp
     # Without a password, act as mail servers do among themselves: an unchecked certificate is better than no TLS.

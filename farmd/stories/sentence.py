@@ -41,6 +41,12 @@ def tell(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     return _host(draft, moments)
 
 
+def codes_of(draft: Draft, moments: Sequence[Moment]) -> list[str]:
+    """The codes of the findings that the story's events tell of, in order of time."""
+    own = (one for one in moments if one.at_ms >= draft.began_ms and (one.module or one.mirror) in ("", draft.module))
+    return list(dict.fromkeys(str(one.data["code"]) for one in own if "code" in one.data))
+
+
 def news(draft: Draft, text: str) -> str:
     """What `text` says that people have not read yet; "" if they know it all."""
     first, *more = text.removesuffix(".").split(". ")

@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING
 
 from farmd.base.errors import FarmError
 from farmd.base.phrases import with_node_name
-from farmd.model.mirror_warnings import module_split_advice
+from farmd.findings.catalogue.mirrors import SPLIT_BRAIN
+from farmd.findings.verdict import is_explained
 from farmd.model.nodes import SILENT, MemberState
 
 if TYPE_CHECKING:
@@ -62,7 +63,7 @@ def modules_of(status: FarmStatus, said: Said) -> Iterator[tuple[str, str, Modul
 
 def with_their_problems(me: str, status: FarmStatus, said: Said) -> FarmStatus:
     """`status` plus the problems that other nodes report about their mirror modules, without duplicates."""
-    if any(one.get("explains_all") for one in status["problems"]):
+    if is_explained(status):
         return status
     theirs = [
         (node, problem)
@@ -76,7 +77,8 @@ def with_their_problems(me: str, status: FarmStatus, said: Said) -> FarmStatus:
     for node, problem in sorted(theirs, key=lambda one: one[1]["severity"] != "error"):
         if (text := with_node_name(node, problem["text"])) not in known:
             known.add(text)
-            if (step := problem["next_step"]) != module_split_advice(problem["module"]):  # It is for both servers.
+            step = problem["next_step"]
+            if not SPLIT_BRAIN.matches(problem):  # That remedy is for both servers.
                 step = f"On {node}: {step}"
             more.append(problem | {"text": f"{node} says: {text}", "next_step": step})
     return {**status, "problems": [*status["problems"], *more]}

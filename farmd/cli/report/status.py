@@ -17,8 +17,8 @@ from farmd.cli.module_text import MODULE_HEADS, READINESS_COLOURS, module_cells,
 from farmd.cli.output import Style, age, duration, note, say, table
 from farmd.cli.report.elsewhere import ask_pairs, modules_of, with_their_problems
 from farmd.cli.session import Session, verb
-from farmd.model.hindrance import MEANINGS
-from farmd.model.nodes import MemberState, Role
+from farmd.findings.verdict import Verdict, is_explained, verdict
+from farmd.model.nodes import Role
 
 if TYPE_CHECKING:
     import typer
@@ -42,7 +42,6 @@ STATE_COLOURS = {
     "FAILED": "red",
     "UNSEEN": "red",
 }
-_GOOD_STATES = (MemberState.UP, MemberState.DRAINING, MemberState.DRAINED)
 _SHARE_HEADS = ("WEIGHT", "SHARE")
 _MARKS = {"error": ("!!", "red"), "warning": ("!", "yellow")}
 
@@ -66,19 +65,21 @@ def status(
         typer.Option("--watch", metavar="[SECONDS]", min=0.1, help="Show it again every SECONDS, by default 2"),
     ] = None,
     wait: Annotated[
-        bool, typer.Option("--wait", help="Wait until the farm is healthy; exit 3 if it is not in time")
+        bool, typer.Option("--wait", help="Wait until the cluster is healthy; exit 3 if it is not in time")
     ] = False,
     wait_duration: Annotated[
         float, typer.Option("--wait-duration", metavar="SECONDS", min=0, help="How long --wait waits")
     ] = 300,
-    check: Annotated[bool, typer.Option("--check", help="Exit 3 if the farm is not healthy")] = False,
+    check: Annotated[bool, typer.Option("--check", help="Exit 3 if the cluster is not healthy")] = False,
 ) -> None:
-    """Show the farm as this node sees it, problems first.
+    """Show the cluster's health, problems first.
 
-    The farm is healthy when all of this is true. Every node that should serve is up, or somebody has drained it. This
+    The cluster is healthy when all of this is true. Every node that should serve is up, or somebody has drained it. This
     node has a valid lease, so it may serve. Each rule has a program that listens for its clients here. Some node serves
     each module, unless somebody stopped the module. Each started mirror can be used, and its copies are in sync. No
     problem is marked `!!`, as for example a full disk is, or a database without a standby. No node waits to leave.
+
+    Each problem ends with its code in brackets. `farmctl help CODE` explains it.
 
     SHARE is the part of new clients that a node gets now. It follows WEIGHT, but is 0 if the node is drained, unhealthy
     or a standby. SINCE is how long the answering node has seen a node in that state. HEARD is the time since a node's
@@ -94,12 +95,11 @@ def status(
         _print_what_runs(session)
         raise
     _print(session, answer, said)
-    reasons = unhealthy(answer.data, said)
-    if reasons and (wait or check):
+    health = _verdict(answer.data, said)
+    if not health.is_healthy and (wait or check):
         waited = f" after {duration(wait_duration)}" if wait else ""
-        step = _next_step(answer.data, reasons[0])
         subject = f"farm {answer.data['farm']}" if answer.data["farm"] else answer.node
-        raise Unhealthy(subject, f"not healthy{waited}: {'; '.join(reasons)}", step)
+        raise Unhealthy(subject, f"not healthy{waited}: {health.text}", health.remedy)
 
 
 @verb(any_node=True, name="list")
@@ -112,70 +112,12 @@ def list_modules(session: Session) -> None:
 
 
 def unhealthy(status: FarmStatus, said: Said | None = None) -> list[str]:
-    """Why the farm is not healthy, seen from the node that answered; empty if it is."""
-    errors = [one["text"] for one in status["problems"] if one["severity"] == "error" or one.get("is_departure")]
-    return errors if _is_explained(status) else _failures(status) or errors or _single_copies(status, said or {})
+    """Why the cluster is not healthy, seen from the node that answered; empty if it is."""
+    return [one["text"] for one in _verdict(status, said).reasons]
 
 
-def _single_copies(status: FarmStatus, said: Said) -> list[str]:
-    """A reason for each mirror that a reboot of its primary would take down, also on the nodes that were asked."""
-    theirs = (each for there in said.values() if not isinstance(there, str) for each in there.get("mirrors", ()))
-    mirrors = (*status.get("mirrors", ()), *(each for each in theirs if each["name"] in status["pairs"]))
-    names = {each["name"] for each in mirrors if each["wanted"] and not each["in_sync"]}
-    return [f"mirror {name} is not in sync" for name in sorted(names)]
-
-
-def _is_explained(status: FarmStatus) -> bool:
-    """Whether one problem causes all the rest. A removed server hears nobody, but the others have not failed."""
-    return any(one.get("explains_all") for one in status["problems"])
-
-
-def _failures(status: FarmStatus) -> list[str]:
-    """The reasons why a mirror, a service, a module or a node does not serve."""
-    dark = [each for each in status.get("mirrors", ()) if each["wanted"] and not each["serving"]]
-    reasons = [f"mirror {each['name']}: {each['why']}" for each in dark]
-    split = (each["name"] for each in status.get("mirrors", ()) if each["wanted"] and each.get("split"))
-    reasons += [f"mirror {name}: split brain, both copies may have changes" for name in split]
-    services = (*status.get("services", ()), *status.get("ports", ()))
-    reasons += dict.fromkeys(each["why"] for each in services if not each["served"])
-    if not status["farm"]:
-        return reasons + ["this server takes no clients until it is back in the farm"] * (status["phase"] == "left")
-    reasons += [f"nobody serves {name}" for name in _unserved(status)]
-    if status["view"] is None or not status["view"]["started"]:
-        others = any(each["state"] == MemberState.UP and each["role"] == Role.NODE for each in status["members"])
-        reasons.append(
-            "the other nodes have not let this node in yet" if others else "the nodes have not agreed on who serves"
-        )
-    me = next((member for member in status["members"] if member["self"]), None)
-    if not status["lease"]["valid"] and (me is None or me["role"] == Role.NODE):
-        reasons.append("this node has no lease")
-    for member in status["members"]:
-        if member["role"] == Role.NODE and member["state"] not in _GOOD_STATES:
-            state_text = "has left the farm" if member["state"] == MemberState.LEFT else f"is {member['state']}"
-            reasons.append(f"{member['name']} {state_text}")
-        else:
-            reasons += _hindered(member)
-    return list(dict.fromkeys(reasons))
-
-
-def _unserved(status: FarmStatus) -> Iterator[str]:
-    """Modules that have clients on no node, though nobody stopped them here."""
-    for module in status.get("modules", ()):
-        shares = [each for one in status["members"] for each in one["groups"] if each["group"] == module["name"]]
-        if (module["wanted"] or module["trouble"]) and shares and not any(each["buckets"] for each in shares):
-            yield module["name"]
-
-
-def _hindered(member: MemberData) -> Iterator[str]:
-    """A sentence for each group in which `member` is hindered, unless it is recovering and gets clients again."""
-    for share in member["groups"]:
-        why = share.get("hindrance")
-        if why and not share["effective_weight"]:
-            yield f"{member['name']} gets no new clients of group {share['group']} ({MEANINGS.get(why, why)})"
-        elif why == "unattended":
-            yield f"farmd does not run on {member['name']}, which keeps the clients of group {share['group']}"
-        elif why and why != "recovering":
-            yield f"no server can serve all of group {share['group']} ({MEANINGS.get(why, why)})"
+def _verdict(status: FarmStatus, said: Said | None) -> Verdict:
+    return verdict(status, (there for there in (said or {}).values() if not isinstance(there, str)))
 
 
 def _modules(answer: Answer[FarmStatus], said: Said, style: Style) -> str:
@@ -192,7 +134,7 @@ def render(answer: Answer[FarmStatus], style: Style, said: Said | None = None) -
     """The status as text."""
     status, now = answer.data, answer.generated_at
     blocks = [_headline(answer, style, said), _problems(status, style), _modules(answer, said or {}, style)]
-    if status["farm"] and not _is_explained(status):
+    if status["farm"] and not is_explained(status):
         blocks += [_facts(status, now), _members(status, now, style), _groups(status), _moved_away(status)]
     if status["rules"]:
         head = ("RULE", "VIP", "PORT", "AFFINITY", "GROUP")
@@ -220,24 +162,30 @@ def _mirrors(mirrors: Sequence[MirrorData]) -> str:
 
 def _headline(answer: Answer[FarmStatus], style: Style, said: Said | None) -> str:
     status = answer.data
-    reasons = unhealthy(status, said)
-    verdict = style("healthy", "green") if not reasons else style("NOT HEALTHY", "red") + f": {'; '.join(reasons)}"
+    health = _verdict(status, said)
+    words = style("healthy", "green") if health.is_healthy else f"{style('NOT HEALTHY', 'red')}: {health.summary}"
     if status["phase"] == "left":
-        return f"{style(answer.node, 'bold')} has left the farm: {verdict}"
+        return f"{style(answer.node, 'bold')} has left the farm: {words}"
     if not status["farm"]:
         step = "`farmctl init` makes it the first server of a cluster; `farmctl join` lets it into one"
         hint = "" if status.get("mirrors") else f"\n   -> {step}"  # A mirror needs no farm.
-        return f"{style(answer.node, 'bold')}, in no farm: {verdict}{hint}"
-    return f"farm {style(status['farm'], 'bold')} as {answer.node} sees it ({status['phase']}): {verdict}"
+        return f"{style(answer.node, 'bold')}, in no farm: {words}{hint}"
+    return f"farm {style(status['farm'], 'bold')} as {answer.node} sees it ({status['phase']}): {words}"
 
 
 def _problems(status: FarmStatus, style: Style) -> str:
     """Errors first. Problems with the same next step stand together, above that step."""
     by_step: dict[tuple[str, str], list[str]] = {}
-    for problem in sorted(status["problems"], key=lambda problem: problem["severity"] != "error"):
+    problems = sorted(status["problems"], key=lambda problem: problem["severity"] != "error")
+    for problem in problems:
         mark, colour = _MARKS.get(problem["severity"], ("!", "yellow"))
-        by_step.setdefault((mark, problem["next_step"]), []).append(f"{style(f'{mark:<2}', colour)} {problem['text']}")
-    return "\n".join(line for (_, step), texts in by_step.items() for line in (*texts, f"   -> {step}"))
+        code = f" [{problem['code']}]" if "code" in problem else ""
+        line = f"{style(f'{mark:<2}', colour)} {problem['text']}{code}"
+        by_step.setdefault((mark, problem["next_step"]), []).append(line)
+    lines = [line for (_, step), texts in by_step.items() for line in (*texts, f"   -> {step}")]
+    if code := next((one["code"] for one in problems if one.get("runbook")), ""):
+        lines.append(f"   More: farmctl help {code}")
+    return "\n".join(lines)
 
 
 def _facts(status: FarmStatus, now: str) -> str:
@@ -390,7 +338,7 @@ def _wait_until_healthy(session: Session, wait_s: float) -> tuple[Answer[FarmSta
         failure: FarmError | None = None
         try:
             answer, said = _look(session)
-            text = "; ".join(unhealthy(answer.data, said))
+            text = _verdict(answer.data, said).summary
         except (DaemonUnreachable, TimedOut) as error:
             failure, text = error, f"farmd does not answer yet ({error.cause})"
         if not text:
@@ -403,9 +351,3 @@ def _wait_until_healthy(session: Session, wait_s: float) -> tuple[Answer[FarmSta
             note(f"waiting: {text}")
             told = text
         time.sleep(_POLL_S)
-
-
-def _next_step(status: FarmStatus, reason: str) -> str:
-    """The step of the problem that says `reason`. Without such a problem, errors come before warnings."""
-    problems = sorted(status["problems"], key=lambda one: (reason not in one["text"], one["severity"] != "error"))
-    return problems[0]["next_step"] if problems else "See `farmctl events` for what happened"

@@ -16,25 +16,15 @@ from farmd.base.errors import BadRequest, writing
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.controller import ApiPath, Part, PartStatus, TellEvent
 from farmd.daemon.runtime.routes import Body
+from farmd.findings.catalogue.configuration import AUTHORITY_EXPIRES, CONSOLE_CERTIFICATE_EXPIRES
 from farmd.joining import certificates, founding
-from farmd.model.answers import Operation, ProblemData
+from farmd.model.answers import Operation
 from farmd.revisions.files import AUTHORITY, AUTHORITY_KEY
 
 _LOOK_S = 3600.0
 _WARNED_DAYS = 30
-_ENDING = (
-    (
-        AUTHORITY,
-        "the certificate of the cluster's authority ends {days}; then servers refuse each other's orders",
-        "Run `farmctl rekey`",
-    ),
-    (
-        founding.NAMED,
-        "the certificate that this server's console shows to browsers that use a host name ends {days}",
-        "Give it another one with `farmctl certificate`",
-    ),
-)
-"""Certificates that no server can renew by itself: the file, the warning, and the next step."""
+_ENDING = {AUTHORITY: AUTHORITY_EXPIRES, founding.NAMED: CONSOLE_CERTIFICATE_EXPIRES}
+"""The files of certificates that no server can renew by itself."""
 
 
 class ServerCertificate(Part):
@@ -55,14 +45,13 @@ class ServerCertificate(Part):
 
     async def show(self) -> PartStatus:
         """Warn of certificates that expire soon and that only a person can renew."""
-        problems = []
-        for file, what, step in _ENDING:
+        findings = []
+        for file, kind in _ENDING.items():
             with suppress(OSError, ValueError):
                 left = certificates.days_left((self._folder / file).read_text())
                 if left <= _WARNED_DAYS:
-                    text = what.format(days=f"in {left:.0f} days" if left > 0 else "now, or has ended")
-                    problems.append(ProblemData(severity="warning", text=text, next_step=step))
-        return PartStatus(problems=problems)
+                    findings.append(kind(days=max(round(left), 1) if left > 0 else 0, has_ended=left <= 0))
+        return PartStatus(findings=findings)
 
     async def _take_named(self, request: Request) -> Operation:
         """Store the certificate that the console shows to browsers that ask for a host name."""

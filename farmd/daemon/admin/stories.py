@@ -25,13 +25,14 @@ from farmd.daemon.runtime.context import DaemonContext
 from farmd.daemon.runtime.controller import ApiPath, Part, PartStatus
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import Body, Query
+from farmd.findings.catalogue.admin import NOTIFICATION_FAILED
 from farmd.host.processes import up_since_ms
-from farmd.model.answers import EventData, Operation, ProblemData, TestimonyData
+from farmd.model.answers import EventData, Operation, TestimonyData
 from farmd.model.storydata import BudgetPart, StoryData, StoryList
 from farmd.stories.book import BEFORE_MS, LEAVES, LONGEST_MS, QUIET_MS, STANDBY, Draft, StoryBook, has_gone_again
 from farmd.stories.moments import FarmNames, Moment, moments_of, utc_ms, utc_of_ms
 from farmd.stories.notice import send
-from farmd.stories.sentence import LEFT, after_start, news, tell
+from farmd.stories.sentence import LEFT, after_start, codes_of, news, tell
 from farmd.stories.timeline import silence, timeline
 
 _LOOK_S = 0.5
@@ -119,16 +120,9 @@ class StoryDesk(Part):
 
     async def show(self) -> PartStatus:
         """This node's newest stories, without the ordered ones: many planned moves must not hide a failure."""
-        problems = []
-        if self._unsent:
-            step = "Fix that, then run `farmctl story test`"
-            problems.append(
-                ProblemData(
-                    severity="warning", text=f"a message of [notify] was not sent: {self._unsent}", next_step=step
-                )
-            )
+        findings = [NOTIFICATION_FAILED(cause=self._unsent)] if self._unsent else []
         unwanted = [story for story in self._kept() if not story["ordered"]]
-        return PartStatus([_brief(story) for story in unwanted[-_SHOWN:]], tuple(problems))
+        return PartStatus([_brief(story) for story in unwanted[-_SHOWN:]], findings=findings)
 
     # -- telling ----------------------------------------------------------------------------------------------------
 
@@ -201,6 +195,7 @@ class StoryDesk(Part):
             columns=columns,
             rows=timeline(draft, moments, columns, has_one_owner=has_one_owner),
             silent=[name for name in columns if name not in heard],
+            codes=codes_of(draft, moments),
         )
 
     async def _hear_late(self, node: str = "", mirror: str = "") -> None:

@@ -4,13 +4,15 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
-from typing import Any
+from collections.abc import Mapping, Sequence
+from typing import cast
 
 from farmd.base.errors import Refused
 from farmd.daemon.runtime.context import DaemonLifetime
-from farmd.findings.finding import without_consequences
-from farmd.model.answers import Counters, EventList, FarmStatus, LeaseData, Operation, ProblemData
+from farmd.daemon.runtime.controller import PartStatus
+from farmd.findings.catalogue.members import SELF_LEFT
+from farmd.findings.verdict import is_explained
+from farmd.model.answers import Counters, EventList, FarmStatus, LeaseData, Operation
 from farmd.model.explanation import Explanation
 from farmd.model.question import Question
 from farmd.revisions.folder import saved_edit_advice
@@ -65,12 +67,16 @@ class ServerBackend:
 
     async def status(self) -> FarmStatus:
         """The status of a server without a farm: only its parts."""
+        shown = await self._show_parts()
+        problems = [problem for part in shown.values() for problem in part.problems]
+        if self._daemon.left:
+            problems.append(SELF_LEFT(me=self.name).as_problem())
         nothing = FarmStatus(
             farm="",
             profile="",
             exclusive=True,
             delivery="",
-            phase="no farm",
+            phase="left" if self._daemon.left else "no farm",
             view=None,
             lease=LeaseData(left_seconds=0.0, valid=False),
             filter=[],
@@ -78,24 +84,14 @@ class ServerBackend:
             members=[],
             groups=[],
             rules=[],
-            problems=[],
+            problems=problems,
         )
-        if self._daemon.left:
-            left = self.outside()
-            nothing["phase"] = "left"
-            nothing["problems"] = [ProblemData(severity="warning", text=left.cause, next_step=left.next_step)]
-        return await self._with_parts(nothing)
+        return with_parts(nothing, shown)
 
-    async def _with_parts(self, status: FarmStatus) -> FarmStatus:
-        shown = await asyncio.gather(*(part.show() for part in self._daemon.parts))
-        more: dict[str, Any] = {
-            part.name: list(each.data) for part, each in zip(self._daemon.parts, shown, strict=True)
-        }
-        found = without_consequences(one for each in shown for one in each.findings)
-        problems = [problem for each in shown for problem in each.problems]
-        problems += [*(one.as_problem() for one in found), *status["problems"]]
-        causes = [problem for problem in problems if problem.get("explains_all")]
-        return status | more | {"problems": causes or problems}  # type: ignore[return-value]
+    async def _show_parts(self) -> dict[str, PartStatus]:
+        parts = tuple(self._daemon.parts)
+        shown = await asyncio.gather(*(part.show() for part in parts))
+        return {part.name: each for part, each in zip(parts, shown, strict=True)}
 
     async def counters(self) -> Counters:
         """There is no filter."""
@@ -131,3 +127,10 @@ class ServerBackend:
             return Refused(self.name, "this server has left the farm", f"`farmctl ready {self.name}` brings it back")
         step = "Run this on a member; there `farmctl invite` prints the line that lets this server in"
         return Refused(self.name, "this server is not in a cluster", f"{step}. `farmctl init` begins a new cluster")
+
+
+def with_parts(status: FarmStatus, shown: Mapping[str, PartStatus]) -> FarmStatus:
+    """`status` with the data of each part, under the part's name."""
+    worded = [] if is_explained(status) else [problem for part in shown.values() for problem in part.worded]
+    more = {name: list(part.data) for name, part in shown.items()}
+    return cast(FarmStatus, {**status, **more, "problems": [*worded, *status["problems"]]})

@@ -13,6 +13,7 @@ import logging
 import pwd
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import asdict
 from functools import cache
 from typing import Any
 
@@ -218,6 +219,7 @@ class _Api:
         data: dict[str, Any] = dict(error_data(error))
         if isinstance(error, ConfigError):
             data["problems"] = [str(problem) for problem in error.problems]
+            data["places"] = [asdict(problem) for problem in error.problems]
         return self._envelope("Error", data, HTTP_STATUS.get(error.code, 500))
 
     async def on_http_error(self, request: Request, error: HTTPException) -> Response:

@@ -12,11 +12,10 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from farmd.base.errors import Refused
 from farmd.base.files.durable import replace_file
 from farmd.config.farm.values import FarmConfig
-from farmd.daemon.policy.traffic import START, START_ELSEWHERE
-from farmd.model.answers import ProblemData
+from farmd.findings.catalogue.traffic import TWO_DATABASES
+from farmd.findings.finding import Finding
 from farmd.model.rules import Rule
 
 _FOLDER = "mirrored-ports"
@@ -34,8 +33,8 @@ def note_ports(config: FarmConfig) -> None:
                 replace_file(file, data)
 
 
-def two_writers(config: FarmConfig) -> Iterator[Refused]:
-    """An error for each rule that gives a former mirror module's port to several nodes. Another module may do that."""
+def two_databases(config: FarmConfig) -> Iterator[Finding]:
+    """Each rule that gives a former mirror module's port to several nodes. Another module may do that."""
     modules, mirrored = {one.name for one in config.modules}, {one.name for one in config.modules if one.pair}
     files: list[Path] = []
     with suppress(OSError):
@@ -44,24 +43,7 @@ def two_writers(config: FarmConfig) -> Iterator[Refused]:
         for rule in _on_ports(config.rules, file):
             is_shared = sum(weight > 0 for weight in config.weights[rule.group].values()) > 1
             if is_shared and config.groups[rule.group].name not in modules - {file.name}:
-                cause = f"without the mirror of module {file.name}, it can send clients to two databases"
-                step = (
-                    f"Take that rule out: `farmctl module remove {file.name}` does so while the module is there. "
-                    f"Only if several servers may serve that port at once, delete {file} on each server"
-                )
-                yield Refused(f"rule {rule.place}", cause, step)
-
-
-def with_two_writers(config: FarmConfig, problems: Sequence[ProblemData]) -> list[ProblemData]:
-    """`problems`, after those of `two_writers`. While there are such, no problem advises to start a service."""
-    faults = list(two_writers(config))
-    shown = [ProblemData(severity="error", text=f"{f.subject}: {f.cause}", next_step=f.next_step) for f in faults]
-    for problem in problems:
-        if faults and problem["next_step"].startswith((START, START_ELSEWHERE)):
-            shown.append({**problem, "next_step": f"Do not start a second database: first fix {faults[0].subject}"})
-        else:
-            shown.append(problem)
-    return shown
+                yield TWO_DATABASES(rule=rule.place, former=file.name, file=file)
 
 
 def _on_ports(rules: Sequence[Rule], file: Path) -> list[Rule]:

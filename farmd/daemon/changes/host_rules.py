@@ -17,7 +17,7 @@ from farmd.config.farm.values import Delivery, FarmConfig, Profile
 from farmd.config.mirror import reader
 from farmd.config.positions import Mistake
 from farmd.config.toml_text import config_error, read_text
-from farmd.daemon.changes.former_ports import two_writers
+from farmd.daemon.changes.former_ports import two_databases
 from farmd.filter.routes import peer_macs
 from farmd.host import systemd
 from farmd.host.frames import claims
@@ -43,7 +43,7 @@ def host_faults(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
     """What `apply` and `reload` test on each server for a change from `now`. Call it in a thread."""
     yield from setup.obstacles(config).values()
     yield from mirrored_by_hand(config)
-    yield from two_writers(config)
+    yield from (one.as_error() for one in two_databases(config))
     yield from unknown_services(config, now)
     yield from address_faults(config)
     yield from taken_port(config, now)

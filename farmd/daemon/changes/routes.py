@@ -31,8 +31,19 @@ from farmd.daemon.policy.preflight import refuse_dark_weights
 from farmd.daemon.runtime.controller import ApiPath, Part, PartStatus
 from farmd.daemon.runtime.routes import Body
 from farmd.daemon.runtime.store_check import make_store_folder
+from farmd.findings.catalogue.configuration import (
+    CERTIFICATE_MISMATCH,
+    CHANGE_UNCONFIRMED,
+    CHANGE_UNCONFIRMED_STAYS,
+    EDIT_PUT_ASIDE,
+    KEYS_DIFFER,
+    KEYS_EXPOSED,
+    REVISION_NOT_TAKEN,
+    UNDO_STUCK_HERE,
+)
+from farmd.findings.finding import Finding
 from farmd.joining import certificates, farm_text
-from farmd.model.answers import Operation, ProblemData
+from farmd.model.answers import Operation
 from farmd.model.callers import AccessRole
 from farmd.model.view import View
 from farmd.revisions import folder, rekeying
@@ -99,38 +110,18 @@ class ConfigurationApi(Part):
 
     async def show(self) -> PartStatus:
         """Problems with other servers, former members, edits that were put aside, and unconfirmed changes."""
-        problems = []
-        if self._keeper.exclusion:
-            text = f"this server or another one is out of the cluster: {self._keeper.exclusion}"
-            step = (
-                "If the others work together without this server, run `farmctl leave` here and move farm.toml away. "
-                "Then run here the line that `farmctl invite` prints on a member. "
-                "If only the other server was away while the keys changed, run `farmctl replace` with its name"
-            )
-            problems.append(ProblemData(severity="error", text=text, next_step=step))
-        for name in sorted(name for name, times in self._keeper.misnamed.items() if times > 1):
-            text = f"the server at {name}'s address has a certificate for another address"
-            step = (
-                f"If {name}'s address has changed, compare `farmctl history` here and there: one server lacks that "
-                f'change. Otherwise write name = "{name}" below [node] in its farm.toml, and restart farmd there'
-            )
-            problems.append(ProblemData(severity="error", text=text, next_step=step))
-        behind = {self._config.me: await asyncio.to_thread(self._why_unfit)} | self._keeper.behind
-        for member, why in behind.items():
-            if why:
-                text = f"{member.name} cannot take the newest revision of the configuration: {why}"
-                step = f"Fix that on {member.name}: it then takes the revision by itself"
-                step += ". If the mistake is in the revision, correct it on another server and run `farmctl apply`"
-                problems.append(ProblemData(severity="warning", text=text, next_step=step))
+        keeper = self._keeper
+        findings = [KEYS_DIFFER(cause=keeper.exclusion)] if keeper.exclusion else []
+        findings += [CERTIFICATE_MISMATCH(peer=name) for name, times in sorted(keeper.misnamed.items()) if times > 1]
+        behind = {self._config.me: await asyncio.to_thread(self._why_unfit)} | keeper.behind
+        findings += [REVISION_NOT_TAKEN(peer=member.name, cause=why) for member, why in behind.items() if why]
         if self._former:
-            text = f"farm.toml no longer has {listed(self._former)}, which may still know the cluster's keys"
-            problems.append(ProblemData(severity="warning", text=text, next_step="Run `farmctl rekey`"))
-        for kept in await asyncio.to_thread(folder.edits_aside, self._keeper.farm_toml):
-            text = f"an edit is not in force: farmd has put it aside as {kept}, and `farmctl events` says why"
-            problems.append(ProblemData(severity="warning", text=text, next_step=folder.saved_edit_advice("apply")))
-        if (left_s := await asyncio.to_thread(self._keeper.confirm_left_s)) is not None:
-            problems.append(_unconfirmed(left_s, await asyncio.to_thread(self._keeper.is_undo_empty)))
-        return PartStatus(problems=problems)
+            findings.append(KEYS_EXPOSED(former=self._former))
+        for kept in await asyncio.to_thread(folder.edits_aside, keeper.farm_toml):
+            findings.append(EDIT_PUT_ASIDE(file=kept, verb="apply"))
+        if (left_s := await asyncio.to_thread(keeper.confirm_left_s)) is not None:
+            findings.append(_unconfirmed(left_s, await asyncio.to_thread(keeper.is_undo_empty)))
+        return PartStatus(findings=findings)
 
     def _find_former(self) -> list[str]:
         with suppress(FarmError, LookupError, ValueError):  # No revision, or one of another version.
@@ -382,18 +373,11 @@ def _asked(body: Body) -> list[str]:
     return [name for name in _CHANGES if (value := body.values.get(name)) is not None and value is not False]
 
 
-def _unconfirmed(left_s: float, is_undo_empty: bool) -> ProblemData:
+def _unconfirmed(left_s: float, is_undo_empty: bool) -> Finding:
     """The problem that a change waits `left_s` more seconds for its confirmation. Below 0, its undo is due."""
     if left_s < -_UNDO_S:
-        text = f"this server should have undone the unconfirmed change {round(-left_s)} s ago, and has not"
-        step = "See `farmctl events` for the cause, such as a full disk. Fix that: the undo then goes on by itself"
-        return ProblemData(severity="error", text=text, next_step=step)
-    text = f"farmd undoes the last change of the configuration in {max(0, round(left_s))} s"
-    step = "Keep it with `farmctl confirm`, or take it back now with `farmctl rollback`"
-    if is_undo_empty:
-        text = f"the last change of the configuration waits {max(0, round(left_s))} s more for its confirmation"
-        step = "Run `farmctl confirm`: new names, addresses and keys stay in any case"
-    return ProblemData(severity="warning", text=text, next_step=step, order="confirm")
+        return UNDO_STUCK_HERE(late_s=round(-left_s))
+    return (CHANGE_UNCONFIRMED_STAYS if is_undo_empty else CHANGE_UNCONFIRMED)(left_s=max(0, round(left_s)))
 
 
 def _said(revision: Revision, text: str, changes: str) -> dict[str, Any]:

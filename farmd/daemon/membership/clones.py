@@ -19,7 +19,8 @@ from farmd.cluster.engine.net.wire import Channel, Dropped, DropReason, sender_o
 from farmd.daemon.runtime.configs import LocalConfigs
 from farmd.daemon.runtime.controller import Part, PartStatus, TellEvent
 from farmd.daemon.runtime.offenders import Offenders
-from farmd.model.answers import ProblemData
+from farmd.findings.catalogue.members import NODE_CLONED
+from farmd.findings.finding import Finding
 from farmd.model.nodes import BootId
 
 _LOOK_S = 1.0
@@ -29,11 +30,6 @@ _SHOWN_S = 10.0
 _AT_ONCE = 64
 _PACKET_BYTES = 2048
 _UDP_BYTES = 8
-_MAYBE = "It may be a clone or a replay of heartbeats, or that address in farm.toml is wrong"
-_STEP = (
-    "If it is the real server, correct its address in this server's farm.toml and run `farmctl apply` here. "
-    "If it is a clone, switch it off, or run `systemctl disable --now farmd farm-engine` there"
-)
 
 
 class CloneWatch(Part):
@@ -47,24 +43,23 @@ class CloneWatch(Part):
         self._members = {member.id: member for member in config.members}
         boot = BootId(secrets.randbits(64))
         self._channel = Channel(configs.current.ring, config.farm, config.me.id, boot, frozenset(self._members))
-        self._clones = Offenders[str](_SHOWN_S)
+        self._clones = Offenders[Finding](_SHOWN_S)
 
     async def run(self) -> None:
         """Listen until cancelled."""
         with ExitStack() as stack:
             ears = [stack.enter_context(ear) for ear in self._open()]
-            looks: dict[str, int] = {}
+            looks: dict[Finding, int] = {}
             while True:
                 await asyncio.sleep(_LOOK_S)
-                looks = {text: looks.get(text, 0) + 1 for ear in ears for text in self._heard(ear)}
-                for text, count in looks.items():
-                    if count >= _LOOKS and self._clones.see(text):
-                        self._tell("member.cloned", text)
+                looks = {clone: looks.get(clone, 0) + 1 for ear in ears for clone in self._heard(ear)}
+                for clone, count in looks.items():
+                    if count >= _LOOKS and self._clones.see(clone):
+                        self._tell("member.cloned", clone.text)
 
     async def show(self) -> PartStatus:
         """A warning for each clone."""
-        found = self._clones.now()
-        return PartStatus(problems=[ProblemData(severity="warning", text=text, next_step=_STEP) for text in found])
+        return PartStatus(findings=self._clones.now())
 
     def _open(self) -> Iterator[socket.socket]:
         members = [str(address) for member in self._config.members for address in member.addresses]
@@ -78,8 +73,8 @@ class CloneWatch(Part):
                 undo.pop_all()
                 yield ear
 
-    def _heard(self, ear: socket.socket) -> set[str]:
-        """A sentence for each foreign address that sends a member's heartbeats. These may be mere replays."""
+    def _heard(self, ear: socket.socket) -> set[Finding]:
+        """A finding for each foreign address that sends a member's heartbeats. These may be mere replays."""
         found = set()
         known = {str(address) for member in self._configs.newest.config.members for address in member.addresses}
         with suppress(OSError):  # The socket has no more packets.
@@ -90,6 +85,5 @@ class CloneWatch(Part):
                 opened = self._channel.open(datagram, boot_ns(), frozenset())
                 if source not in known and opened == Dropped(DropReason.MISNUMBERED):
                     member = self._members[sender_of(datagram)]
-                    own = " and ".join(map(str, member.addresses))
-                    found.add(f"{source} sends as {member.name}, which has {own} in farm.toml: it is ignored. {_MAYBE}")
+                    found.add(NODE_CLONED(address=source, peer=member.name, addresses=member.addresses))
         return found

@@ -13,8 +13,8 @@ from farmd.config.farm.values import FarmConfig
 from farmd.daemon.membership.lockout import Lockout
 from farmd.daemon.runtime.controller import Part, PartStatus
 from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.findings.catalogue.members import GATEWAY_UNREACHABLE, GATEWAY_UNREACHABLE_ALONE
 from farmd.host.frames.gateway import reachable
-from farmd.model.answers import ProblemData
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import SILENT
 from farmd.model.rules import Address
@@ -51,13 +51,8 @@ class GatewayWatch(Part):
         """A gateway that does not answer: a warning, or an error if this node serves nobody because of that."""
         if not self.unreachable():
             return PartStatus()
-        me, silent = self._me.name, f"the gateway {self._gateway} does not answer on {self._interface}"
-        step = f"Check `gateway` in farm.toml against `ip route`, then the router and the cable of {me}"
-        if await self._is_dark():
-            text = f"{me} does not go on without the other server, because {silent}"
-            return PartStatus(problems=[ProblemData(severity="error", text=text, next_step=step)])
-        text = f"{silent}: if the other server fails, {me} stops serving, too"
-        return PartStatus(problems=[ProblemData(severity="warning", text=text, next_step=step)])
+        kind = GATEWAY_UNREACHABLE_ALONE if await self._is_dark() else GATEWAY_UNREACHABLE
+        return PartStatus(findings=[kind(me=self._me.name, gateway=self._gateway, interface=self._interface)])
 
     async def _is_dark(self) -> bool:
         """Whether this node has neither a lease nor its peer, in a farm that has served."""

@@ -22,7 +22,9 @@ from farmd.daemon.runtime.controller import TellEvent
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.requesting import carry_out
-from farmd.model.answers import ProblemData
+from farmd.findings.catalogue.members import GATEWAY_UNREACHABLE, SELF_LEAVING
+from farmd.findings.finding import Finding
+from farmd.findings.legacy import is_unreachable_gateway
 from farmd.model.nodes import MemberState
 from farmd.model.view import View
 
@@ -60,9 +62,8 @@ async def missed_by_peer(config: FarmConfig, nodes: ClusterNodes) -> str | None:
             status = (await nodes.call(peer.name, "GET", "/v1/status", within_s=_PATIENCE_S)).data
             if not all(vote["answers"] for vote in status.get("third_vote", ())):
                 return f"for {peer.name}, the store of the third vote"
-            gateway = f"the gateway {config.gateway}"  # A status tells of the gateway only in words.
-            if any(f"{gateway} does not answer" in problem["text"] for problem in status["problems"]):
-                return f"for {peer.name}, {gateway}"
+            if any(GATEWAY_UNREACHABLE.matches(one) or is_unreachable_gateway(one) for one in status["problems"]):
+                return f"for {peer.name}, the gateway {config.gateway}"
             return ""
     return None
 
@@ -160,19 +161,15 @@ class Departure:
             self._task = None
             self._stay(_WHY_READY)
 
-    def problems(self) -> Iterator[ProblemData]:
+    def findings(self) -> Iterator[Finding]:
         """For `status`: what a departure still waits for."""
-        if not self.is_wanted:
-            return
-        name, left_ns = self._config.me.name, max(self._left_ns(), 0)
-        when = "its modules have moved" if self.movable() else "its last connection ends"
-        yield ProblemData(
-            severity="warning",
-            text=f"{name} leaves the farm when {when}, in {math.ceil(left_ns / 1e9)} s at the latest",
-            next_step=f"Wait. Unless it shuts down, `farmctl ready {name}` keeps it in the farm",
-            order="ready",
-            is_departure=True,
-        )
+        if self.is_wanted:
+            name, modules, within_s = (
+                self._config.me.name,
+                sorted(self.movable()),
+                math.ceil(max(self._left_ns(), 0) / 1e9),
+            )
+            yield SELF_LEAVING(me=name, modules=modules, connections=not modules, within_s=within_s, is_departure=True)
 
     def _left_ns(self) -> int:
         return (self._handed_over_ns if self.movable() else self._until_ns) - boot_ns()

@@ -17,9 +17,9 @@ from farmd.base.waiting import to_next
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.daemon.runtime.controller import Part, PartStatus, TellEvent
 from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.findings.catalogue.members import NODE_REMOVED
 from farmd.joining import caller
 from farmd.joining.certificates import is_later_authority
-from farmd.model.answers import ProblemData
 from farmd.model.nodes import SILENT
 from farmd.revisions.files import AUTHORITY
 
@@ -27,7 +27,6 @@ _LOOK_S = 1.0
 _CALM_S = 5.0
 _ANSWER_S = 1.5
 _ASKED = 2
-_OUT = "this server is out of the cluster, which has newer keys: it serves nobody"
 
 
 class Lockout(Part):
@@ -46,13 +45,7 @@ class Lockout(Part):
 
     async def show(self) -> PartStatus:
         """What a person has to know on a server that is out."""
-        if not self._is_out:
-            return PartStatus()
-        step = (
-            "To join again, run `farmctl leave` here, wait a minute, and move farm.toml away. Then run the line that "
-            "`farmctl invite` or `farmctl replace` prints on a member. To stay out, run `apt-get purge farmd`"
-        )
-        return PartStatus(problems=[ProblemData(severity="error", text=_OUT, next_step=step, explains_all=True)])
+        return PartStatus(findings=[NODE_REMOVED()] if self._is_out else [])
 
     async def run(self) -> None:
         """Check until cancelled. With three or more members no server goes on alone, so checks are less frequent."""
@@ -75,7 +68,7 @@ class Lockout(Part):
         said = await asyncio.gather(*(asyncio.to_thread(self._is_out_for, member) for member in others))
         is_out = self._is_out if set(said) == {None} else True in said
         if is_out and not self._is_out:
-            self._tell("cluster.locked-out", _OUT)
+            self._tell("cluster.locked-out", NODE_REMOVED().text)
         self._is_out = is_out
 
     def _is_out_for(self, member: Member) -> bool | None:

@@ -14,7 +14,8 @@ from farmd.base.waiting import in_loose_thread
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.protocol.third_vote import StoreAgreement
 from farmd.daemon.runtime.configs import LocalConfigs
-from farmd.model.answers import ProblemData
+from farmd.findings.catalogue.members import TIEBREAKER_MOVING, TIEBREAKER_MOVING_ALONE, TIEBREAKER_MOVING_UNCONFIRMED
+from farmd.findings.finding import Finding
 from farmd.model.nodes import SILENT
 from farmd.model.view import NO_CONFIG
 
@@ -63,25 +64,14 @@ class StoreChange:
             replace_file(self._path, text.encode())
             self._written = text
 
-    def _waiting(self) -> ProblemData:
-        text = f"the third vote is still the old store {self._store}"
-        step = "Keep that store running. The change comes into force when both servers are in the farm, and have it"
-        return ProblemData(severity="warning", text=text, next_step=step)
-
-    async def problem(self) -> ProblemData | None:
+    async def finding(self) -> Finding | None:
         """For `status`: why this server may not ask its store, or still needs the old one. None: nothing changes."""
         try:
             if await self.may_ask():
-                return self._waiting() if self._is_moving else None
+                return TIEBREAKER_MOVING(store=self._store) if self._is_moving else None
             report = await self._report()
         except FarmError:
             return None
-        me = self._me.name
-        why = "the third vote is moving to another store, and the other server has not confirmed that"
         is_alone = all(peer.state in SILENT for peer in report.peers if peer.id != self._me.id)
-        if is_alone and report.deadline_ns <= report.at_ns:
-            step = f"Bring the other server back. If you are sure that it is off, run `farmctl ready {me} --alone`"
-            text = f"{me} does not go on alone: {why}"
-            return ProblemData(severity="error", text=text, next_step=step, order="alone")
-        step = "This ends when both servers run with the same farm.toml. If it lasts, run `farmctl diff` on both"
-        return ProblemData(severity="warning", text=f"{why}. Until then the store gives {me} no vote", next_step=step)
+        is_stuck = is_alone and report.deadline_ns <= report.at_ns
+        return (TIEBREAKER_MOVING_ALONE if is_stuck else TIEBREAKER_MOVING_UNCONFIRMED)(me=self._me.name)

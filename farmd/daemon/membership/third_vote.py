@@ -24,7 +24,8 @@ from farmd.daemon.membership.lockout import Lockout
 from farmd.daemon.membership.store_change import StoreChange
 from farmd.daemon.runtime.controller import Part, PartStatus
 from farmd.daemon.runtime.engine import EngineSupervisor
-from farmd.model.answers import ProblemData, ThirdVoteData
+from farmd.findings.catalogue.members import TIEBREAKER_DOWN, TIEBREAKER_DOWN_ALONE
+from farmd.model.answers import ThirdVoteData
 from farmd.model.nodes import MemberState, NodeId
 from farmd.registers.opening import open_store
 from farmd.registers.store import (
@@ -88,14 +89,10 @@ class VoteKeeper(Part):
     async def show(self) -> PartStatus:
         """Whether the store answers. People must know that before a failover needs it."""
         trouble = self._trouble or self._write_trouble
-        problems = [problem] if (problem := await self._change.problem()) else []
+        findings = [moving] if (moving := await self._change.finding()) else []
         if trouble:
-            text = f"no third vote: if the other server fails now, this one stops serving, too. {trouble}"
-            step = "Fix that. While both servers run, you can also choose another store with `farmctl third-vote`"
-            if self._is_needed:
-                text = f"no third vote: alone, this server serves only while it writes to the store. {trouble}"
-            problems.append(ProblemData(severity="error", text=text, next_step=step, order="third-vote"))
-        return PartStatus((ThirdVoteData(store=self._config.third_vote, answers=not trouble),), problems)
+            findings.append((TIEBREAKER_DOWN_ALONE if self._is_needed else TIEBREAKER_DOWN)(cause=trouble))
+        return PartStatus((ThirdVoteData(store=self._config.third_vote, answers=not trouble),), findings=findings)
 
     async def run(self) -> None:
         """Keep the vote until cancelled. Raises BadRequest or OSError if the credentials' file is not in order."""

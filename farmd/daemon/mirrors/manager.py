@@ -17,7 +17,7 @@ from dataclasses import replace
 from functools import partial
 from itertools import count
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 from starlette.requests import Request
 
@@ -30,7 +30,7 @@ from farmd.config.mirror.reader import FILE, IMAGE_FILE, SOCKET, WANTED, MirrorC
 from farmd.daemon.mirrors import problems as mirrorproblems
 from farmd.daemon.mirrors.first_release import FirstAgent
 from farmd.daemon.mirrors.names import ServerNames
-from farmd.daemon.mirrors.problems import awaits_peer, disk_advice, is_serving, mirror_problems, path_problems, worded
+from farmd.daemon.mirrors.problems import awaits_peer, disk_advice, is_serving, mirror_finding, path_findings, worded
 from farmd.daemon.mirrors.stopped import stopped_status
 from farmd.daemon.mirrors.symlinks import OutsideData, with_real_paths
 from farmd.daemon.runtime.controller import ApiPath, Part, PartStatus, TellEvent
@@ -38,6 +38,7 @@ from farmd.daemon.runtime.events import dated
 from farmd.daemon.runtime.process import MISSED, KeptProcess
 from farmd.daemon.runtime.routes import Body
 from farmd.daemon.runtime.store_check import try_arbiter
+from farmd.findings.finding import Finding, Severity
 from farmd.host.launch import LastingProcess, Launcher
 from farmd.mirror.connection.keys import check_keys
 from farmd.mirror.datapath.copy_state import check_removal
@@ -45,7 +46,6 @@ from farmd.mirror.datapath.covers import refuse_if_cover_moved
 from farmd.mirror.datapath.directories import lock
 from farmd.mirror.datapath.in_use import why_slow
 from farmd.mirror.datapath.removal import KEEPS_IMAGE, delete
-from farmd.model.answers import ProblemData
 from farmd.stories.book import UNWATCHED
 
 _REGISTER_S = 2.5
@@ -137,11 +137,10 @@ class Mirrors(Part):
         found = await asyncio.gather(*(self._outside.added_to(each, self.nodes) for each in found))
         found = [mirrorproblems.with_stopped_module(each, self.is_unwanted.get(each["name"])) for each in found]
         skipped = {name for name, is_so in self.is_explained.items() if is_so()}
-        problems = [(each, one) for each in found for one in path_problems(each)]
-        problems += ((it, one) for it in found if it["name"] not in skipped for one in mirror_problems(it, self.nodes))
-        told = [{**one, "module": each["name"], **self._about(each, one)} for each, one in problems]
+        findings = [one for each in found for one in path_findings(each)]
+        findings += [one for each in found if each["name"] not in skipped and (one := self._finding(each))]
         brief = [{**each, "why": "it does not start"} if each["name"] in skipped else each for each in found]
-        return PartStatus(brief, cast(list[ProblemData], told))
+        return PartStatus(brief, findings=findings)
 
     # ---- for modules ----
 
@@ -408,13 +407,14 @@ class Mirrors(Part):
                 text = _NODE.sub(lambda found: nodes[int(found[1]) - 1], text)
         return text
 
-    def _about(self, status: Mapping[str, Any], problem: ProblemData) -> dict[str, str]:
-        """The problem's field `node`: the other server, if the only trouble is that it is gone. Otherwise {}."""
-        peer = status.get("peer", {"connected": True})
-        is_ours = status.get("trouble") and status["trouble"] != self._named(status["name"], peer.get("trouble", ""))
-        if problem["severity"] == "error" or peer["connected"] or is_ours or status["name"] not in self.nodes:
-            return {}
-        return {"node": self.nodes[status["name"]][2 - status["node"]]}
+    def _finding(self, status: Mapping[str, Any]) -> Finding | None:
+        """What is wrong with a mirror. It is about the other server if the only trouble is that it is gone."""
+        name, peer = status["name"], status.get("peer", {"connected": True})
+        found = mirror_finding(status, has_module=name in self.nodes)
+        is_ours = status.get("trouble") and status["trouble"] != self._named(name, peer.get("trouble", ""))
+        if not found or found.kind.severity is Severity.ERROR or peer["connected"] or is_ours or name not in self.nodes:
+            return found
+        return found.kind(**found.values, node=self.nodes[name][2 - status["node"]])
 
     def _process(self, name: str) -> KeptProcess:
         if name not in self._processes:

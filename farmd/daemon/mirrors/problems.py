@@ -4,14 +4,31 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Container, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
-from farmd.model import mirror_warnings
-from farmd.model.answers import ProblemData
+from farmd.findings.catalogue.mirrors import (
+    LINK_LEAVES_MIRROR,
+    MIRROR_DISK_FULL,
+    MIRROR_DOWN,
+    MIRROR_IMAGE_FULL,
+    MIRROR_SILENT,
+    MIRROR_STOPPED,
+    MIRROR_TROUBLE,
+    MIRROR_TROUBLE_ONE_REPLICA,
+    MIRROR_TROUBLE_SUSPENDED,
+    MODULE_SPLIT_BRAIN,
+    NO_PRIMARY,
+    NO_PRIMARY_MODULE_STOPPED,
+    NOT_IN_SYNC,
+    NOT_IN_SYNC_FOR_GOOD,
+    SPLIT_BRAIN,
+    STOPPED_ON_BOTH,
+    UNGUARDED_DIRECTORY,
+)
+from farmd.findings.finding import Finding, Severity
+from farmd.findings.legacy import advises_promotion
 
-_ONE_COPY = "has only one current copy, so no failover is possible"
-_STOPPED = "nobody serves its module, which is stopped on both servers"
 _FOR_MODULES = (
     (r"; choose which to give up, .*? there", "; `farmctl status` names the steps for its module"),
     (r"Choose the side to give up\. .*? are lost", "`farmctl status` names the steps for its module"),
@@ -34,8 +51,9 @@ def worded(name: str, text: str, *, has_module: bool) -> str:
 
 def with_stopped_module(status: Mapping[str, Any], is_stopped: Callable[[], bool] | None) -> dict[str, Any]:
     """`status` without its advice to promote, if its module `is_stopped` on both servers: nothing would start."""
-    is_advice = status["why"].startswith(("nobody is primary; promote", "nobody is primary; do what"))
-    return {**status, "why": _STOPPED if is_advice and is_stopped and is_stopped() else status["why"]}
+    if is_stopped and advises_promotion(status["why"]) and is_stopped():
+        return {**status, "why": STOPPED_ON_BOTH, "is_module_stopped": True}
+    return dict(status)
 
 
 def will_restart_text(name: str, server: str) -> str:
@@ -53,64 +71,53 @@ def disk_advice(why: str) -> str:
     return "See `dmesg` and repair that disk. Until then only the other server can be primary" if is_disk else ""
 
 
-def path_problems(status: Mapping[str, Any]) -> Iterator[ProblemData]:
+def path_findings(status: Mapping[str, Any]) -> Iterator[Finding]:
     """Places where programs write past the mirror. They are problems even if the mirror is not meant to run."""
     if folders := status.get("outside"):
-        yield mirror_warnings.outside(status["name"], folders)
+        yield LINK_LEAVES_MIRROR(mirror=status["name"], folders=folders)
     if trouble := status.get("cover_trouble"):
-        step = "Stop the programs that use it, then run `farmctl mirror cover`"
-        yield ProblemData(severity="error", text=f"mirror {status['name']}: {trouble}", next_step=step)
+        yield UNGUARDED_DIRECTORY(mirror=status["name"], cause=trouble)
 
 
-def mirror_problems(status: Mapping[str, Any], modules: Container[str] = ()) -> Iterator[ProblemData]:
-    """What a person should look at, beside `path_problems`.
-
-    `modules`: the names of the mirrors that belong to a module.
-    """
+def mirror_finding(status: Mapping[str, Any], *, has_module: bool = False) -> Finding | None:
+    """The gravest thing that is wrong with a mirror, beside `path_findings`."""
+    mirror, why = status["name"], status["why"]
     if not status["wanted"]:
-        if status["role"] == "stopped" and status["name"] not in modules:
-            yield mirror_warnings.stopped(status["name"])
-        return
-    name = f"mirror {status['name']}"
-    look = f"See `farmctl mirror status {status['name']}`"
-    is_secondary_full = status["role"] == "primary" and status.get("peer", {}).get("full")
+        return MIRROR_STOPPED(mirror=mirror) if status["role"] == "stopped" and not has_module else None
     if status["role"] in ("stopped", "silent"):
-        state = "does not run" if status["role"] == "stopped" else "is silent, but may still run"
-        yield ProblemData(severity="error", text=f"{name} {state}: {status['why']}", next_step=look, order="look")
-    elif status.get("split"):
-        demote = f"Only if that side is primary, run `farmctl mirror demote {status['name']}` there"
-        give_up = f"run `farmctl mirror resync {status['name']} --give-up` there"
-        step = f"Choose the side to give up. {demote}. Then {give_up}"
-        if status["name"] in modules:
-            step = mirror_warnings.module_split_advice(status["name"])
-        yield ProblemData(severity="error", text=f"{name}: split brain, both copies may have changes", next_step=step)
-    elif status.get("full"):
-        yield ProblemData(severity="error", text=f"{name}: its disk has no room left", next_step="Make room on it")
-    elif status.get("image_full"):
-        again = "For a larger image, remove the module or the mirror, and add it again: its files stay"
-        step = f"Delete what is not needed in {status['directory']}. {again}"
-        yield ProblemData(severity="error", text=f"{name}: its image is full", next_step=step)
-    elif status.get("trouble") and status["role"] == "primary" and not status["serving"]:
-        text = f"{name}: {status['why']}. Also, {status['trouble']}"
-        yield ProblemData(severity="error", text=text, next_step=look, order="look")
-    elif status.get("trouble"):
-        is_down = status.get("disk_hangs") or (status.get("has_failover_trouble") and not status["serving"])
-        severity = "error" if is_down or is_secondary_full else "warning"
-        text = f"{name}: {status['trouble']}"
-        if status.get("resync_halted"):
-            text += f". It is not in sync: {status['why']}"
-        elif status["role"] == "primary" and not status["in_sync"]:
-            text = f"{name} {_ONE_COPY}: {status['trouble']}"
-        yield ProblemData(severity=severity, text=text, next_step=look, order="look")
-    elif status.get("why") == _STOPPED:
-        step = f"Run `farmctl module start {status['name']}` on both servers"
-        yield ProblemData(severity="error", text=f"{name}: {_STOPPED}", next_step=step, order="look")
-    elif not status["in_sync"]:
-        severity = "warning" if status["serving"] and not is_secondary_full else "error"
-        text = f"{name} is not in sync: {status['why']}"
-        if not status["serving"] and "promote" in status["why"].lower() and status["name"] not in modules:
-            look = f"To promote a node, run `farmctl mirror promote {status['name']}` on it. {look}"
-        yield ProblemData(severity=severity, text=text, next_step=look, order="look")
+        return (MIRROR_DOWN if status["role"] == "stopped" else MIRROR_SILENT)(mirror=mirror, why=why)
+    if status.get("split"):
+        return (MODULE_SPLIT_BRAIN if has_module else SPLIT_BRAIN)(mirror=mirror)
+    if status.get("full"):
+        return MIRROR_DISK_FULL(mirror=mirror)
+    if status.get("image_full"):
+        return MIRROR_IMAGE_FULL(mirror=mirror, directory=status["directory"])
+    if status.get("trouble"):
+        return _trouble(status)
+    if status.get("is_module_stopped"):
+        return NO_PRIMARY_MODULE_STOPPED(mirror=mirror)
+    if status["in_sync"]:
+        return None
+    if not status["serving"]:
+        return NO_PRIMARY(mirror=mirror, why=why, may_promote=not has_module and "promote" in why.lower())
+    return (NOT_IN_SYNC_FOR_GOOD if _is_secondary_full(status) else NOT_IN_SYNC)(mirror=mirror, why=why)
+
+
+def _trouble(status: Mapping[str, Any]) -> Finding:
+    """What the agent itself has found."""
+    mirror, trouble, is_primary = status["name"], status["trouble"], status["role"] == "primary"
+    if is_primary and not status["serving"]:
+        return MIRROR_TROUBLE_SUSPENDED(mirror=mirror, trouble=trouble, why=status["why"])
+    halted = status["why"] if status.get("resync_halted") else ""
+    kind = MIRROR_TROUBLE_ONE_REPLICA if is_primary and not (status["in_sync"] or halted) else MIRROR_TROUBLE
+    is_down = status.get("disk_hangs") or (status.get("has_failover_trouble") and not status["serving"])
+    if is_down or _is_secondary_full(status):
+        kind = kind.variant(severity=Severity.ERROR)
+    return kind(mirror=mirror, trouble=trouble, halted=halted)
+
+
+def _is_secondary_full(status: Mapping[str, Any]) -> bool:
+    return bool(status["role"] == "primary" and status.get("peer", {}).get("full"))
 
 
 def awaits_peer(status: Mapping[str, Any]) -> bool:

@@ -18,8 +18,9 @@ from farmd.config.farm.values import FarmConfig, Member
 from farmd.config.module.pair import REGISTER_PORT
 from farmd.daemon.mirrors.registers import UNIT
 from farmd.daemon.runtime.controller import Part, PartStatus, TellEvent
+from farmd.findings.catalogue.mirrors import VOTER_UNREACHABLE, VOTER_UNUSABLE
+from farmd.findings.finding import Finding
 from farmd.mirror.connection.keys import WITNESS, Keys
-from farmd.model.answers import ProblemData
 from farmd.registers.voters import VoterConnections
 
 _LOOK_S = 5.0
@@ -46,7 +47,7 @@ class RegisterWatch(Part):
         places = {one.id: (str(one.addresses[0]), REGISTER_PORT) for one in self._voters}
         self._lines = VoterConnections(places, Keys(keys / "witness").client, WITNESS)
         self._failing_since_s: dict[Member, float] = {}
-        self._problems: list[ProblemData] = []
+        self._findings: list[Finding] = []
 
     async def run(self) -> None:
         """Look until cancelled."""
@@ -60,7 +61,7 @@ class RegisterWatch(Part):
 
     async def show(self) -> PartStatus:
         """An error for each mirror module, and each voter that could not vote on it."""
-        return PartStatus(problems=self._problems)
+        return PartStatus(findings=self._findings)
 
     async def _look(self) -> None:
         heard = (await self._report()).heard
@@ -69,27 +70,21 @@ class RegisterWatch(Part):
         failing = {voter: trouble for voter, trouble in zip(voters, found, strict=True) if trouble}
         now_s = asyncio.get_running_loop().time()
         self._failing_since_s = {voter: self._failing_since_s.get(voter, now_s) for voter in failing}
-        problems = [
-            ProblemData(
-                severity="error", text=f"module {name} may stop if a server fails: {cause}", next_step=step, module=name
-            )
-            for voter, (cause, step) in failing.items()
+        findings = [
+            trouble.kind(**trouble.values, module=name)
+            for voter, trouble in failing.items()
             if now_s - self._failing_since_s[voter] >= _PATIENCE_S
             for name in self._modules
         ]
-        for problem in problems:
-            if problem not in self._problems:
-                self._tell("registers.failed", problem["text"])
-        self._problems = problems
+        for finding in findings:
+            if finding not in self._findings:
+                self._tell("registers.failed", finding.text, finding.as_event())
+        self._findings = findings
 
-    async def _trouble(self, voter: Member) -> tuple[str, str] | None:
-        """Why `voter` could not vote now, and the next step."""
-        me, name = self._me, voter.name
-        log = f"`journalctl -u {UNIT}` on {name}"
-        if name != me and await refusal(voter.addresses[0], REGISTER_PORT, _ANSWER_S) is not None:
-            cause = f"{me} does not reach TCP port {REGISTER_PORT} of {name}, where {name} votes on whose copy counts"
-            return cause, f"Open that port in the firewalls between {me} and {name}. If it is open, see {log}"
+    async def _trouble(self, voter: Member) -> Finding | None:
+        """Why `voter` could not vote now. The finding names no module yet."""
+        if voter.name != self._me and await refusal(voter.addresses[0], REGISTER_PORT, _ANSWER_S) is not None:
+            return VOTER_UNREACHABLE(me=self._me, peer=voter.name, port=REGISTER_PORT, unit=UNIT)
         if cause := await self._lines.trouble_of(voter.id, _ANSWER_S):
-            step = f"Check the disk of {name}, and see {log}. Switch no other server off until then"
-            return f"{name} cannot vote on whose copy counts: {cause}", step
+            return VOTER_UNUSABLE(peer=voter.name, cause=cause, unit=UNIT)
         return None

@@ -21,9 +21,10 @@ from farmd.config.farm.values import FarmConfig
 from farmd.config.mirror.reader import MODULE_KEYS, address
 from farmd.config.module.pair import REGISTER_PORT, place_of, register_places
 from farmd.daemon.runtime.controller import Part, PartStatus, TellEvent
+from farmd.findings.catalogue.mirrors import REGISTERS_DOWN, REGISTERS_NOT_COPIED, VOTER_IS_NEW
+from farmd.findings.finding import Finding, FindingKind
 from farmd.host.launch import LastingProcess, Launcher
 from farmd.mirror.connection.keys import WITNESS, Keys, make_from_farm
-from farmd.model.answers import ProblemData
 from farmd.model.nodes import NodeId
 from farmd.model.view import NO_BALLOT, Voters
 from farmd.registers.copying import CopyRegisters
@@ -33,10 +34,6 @@ from farmd.registers.voters import VoterConnections, random_bits
 UNIT = "farm-registers.service"
 PLACE = "place"
 """The file with `LISTEN=HOST:PORT` for the unit."""
-_NEXT_STEPS = {
-    "start": f"See `journalctl -u {UNIT}`",
-    "copy": "Start the servers that are off, and make sure that they all reach each other on TCP port 4808",
-}
 _LOOK_S = 5.0
 _COPY_S = 5.0
 _NEW_DISK_S = 10.0
@@ -60,7 +57,7 @@ class Registers(Part):
         self._disk = VoterDisk(folder)
         self._uncopied = folder / "uncopied"
         """This file exists from a change of voters without a copy until a copy has succeeded."""
-        self._trouble = {"start": "", "copy": ""}
+        self._open: dict[FindingKind, Finding] = {}
 
     @staticmethod
     def are_here(config: FarmConfig) -> bool:
@@ -80,23 +77,20 @@ class Registers(Part):
                 if await refusal(self._address, REGISTER_PORT, _LOOK_S) is not None:
                     try:
                         await self._launcher.start(self._program)
-                        self._say("start", "")
+                        self._open.pop(REGISTERS_DOWN, None)
                     except FarmError as error:
-                        self._say("start", f"mirrors cannot ask this server who may serve: {error}")
+                        self._note(REGISTERS_DOWN(cause=error, unit=UNIT))
                 await asyncio.sleep(_LOOK_S)
         finally:
             filling.cancel()
 
     async def show(self) -> PartStatus:
         """What does not work. The farm serves meanwhile, but may not survive the loss of another server."""
-        found = [(text, _NEXT_STEPS[what]) for what, text in self._trouble.items() if text]
-        problems = [ProblemData(severity="warning", text=text, next_step=step) for text, step in found]
+        findings = list(self._open.values())
         with suppress(OSError, ValueError):
             if await asyncio.to_thread(self._disk.forgot):
-                text = "this server is new: it cannot vote on a mirror's primary until it has copied the earlier votes"
-                step = f"Leave the other servers on until this message is gone; that takes about {_NEW_DISK_S:g} s"
-                problems.append(ProblemData(severity="warning", text=text, next_step=step))
-        return PartStatus(problems=problems)
+                findings.append(VOTER_IS_NEW(wait_s=_NEW_DISK_S))
+        return PartStatus(findings=findings)
 
     async def before_roll(self, old: str | None, new: str) -> bool:
         """Prepare to replace the roll (list of voters) `old` by `new`. False: not yet, the registers are not copied."""
@@ -147,17 +141,16 @@ class Registers(Part):
             finally:
                 await voters.close()
         except (FarmError, OSError) as error:
-            text = "the registers, which say who may serve each mirror, cannot be copied to a new voter or a new disk"
-            self._say("copy", f"{text}: {reason_and_file(error)}")
+            self._note(REGISTERS_NOT_COPIED(cause=reason_and_file(error), port=REGISTER_PORT))
             return False
-        self._say("copy", "")
+        self._open.pop(REGISTERS_NOT_COPIED, None)
         return True
 
-    def _say(self, what: str, trouble: str) -> None:
-        """Note the trouble with `what`. It is logged only when it changes."""
-        if trouble and trouble != self._trouble[what]:
-            self._tell("registers.failed", trouble)
-        self._trouble[what] = trouble
+    def _note(self, finding: Finding) -> None:
+        """Show `finding` from now on. It is logged only when it changes."""
+        if finding != self._open.get(finding.kind):
+            self._tell("registers.failed", finding.text, finding.as_event())
+        self._open[finding.kind] = finding
 
     def _write_places(self) -> bool:
         """Write the addresses of all voters, former ones included. Returns whether the process must be restarted."""

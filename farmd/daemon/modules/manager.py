@@ -21,7 +21,7 @@ from farmd.daemon.modules.decision_log import DecisionLog
 from farmd.daemon.modules.light import WILLS, LightModule
 from farmd.daemon.modules.pair import MirrorModule
 from farmd.daemon.modules.pair_clients import clients_here
-from farmd.daemon.modules.problems import NOT_IN_FORCE, module_problems
+from farmd.daemon.modules.problems import module_findings
 from farmd.daemon.modules.remote_resources import FarResources, far_names
 from farmd.daemon.modules.removed import FormerMirrors
 from farmd.daemon.modules.shares import ModuleShares
@@ -34,6 +34,7 @@ from farmd.daemon.runtime.controller import Part, PartStatus
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.filter.control import Filter
+from farmd.findings.catalogue.modules import NOT_IN_FORCE
 from farmd.model.answers import (
     CatalogueData,
     DirectoriesData,
@@ -238,9 +239,11 @@ class ModuleHost(Part):
                 keeper.obstacle = ""
                 return
             except Exception as error:
-                text = str(error) if isinstance(error, FarmError) else f"{type(error).__name__}: {error}"
+                text = brief = f"{type(error).__name__}: {error}"
+                if isinstance(error, FarmError):
+                    text, brief = str(error), f"{error.subject}: {error.cause}"
             if text != told:
-                cause = f"farmd cannot manage it: {text.partition('. ')[0]}"
+                cause = f"farmd cannot manage it: {brief}"
                 self._tell(keeper.config.name, "module.failed", f"cannot be managed by farmd: {text}", cause=cause)
             keeper.obstacle = told = text
             await asyncio.sleep(_AGAIN_S)
@@ -269,9 +272,12 @@ class ModuleHost(Part):
         """All modules on this node, and what is wrong with them."""
         await self._roles_known()
         modules = self.every()
-        unfit = (problem for pair in self._pairs.values() for problem in pair.problems())
-        problems = (*module_problems(modules), *unfit)  # A missing lease is not reported here.
-        return PartStatus(await self._under_lease(modules), problems)
+        # Before `_under_lease`: a missing lease is not reported here.
+        findings = [
+            one for each in modules for one in module_findings(each, is_in_force=each["name"] not in self._early)
+        ]
+        findings += [one for pair in self._pairs.values() for one in pair.findings()]
+        return PartStatus(await self._under_lease(modules), findings=findings)
 
     async def modules(self) -> ModuleList:
         """All modules on this node."""

@@ -38,7 +38,7 @@ class MirrorStarter:
         self._mirror, self._mirrors, self._keeper = mirror, mirrors, keeper
         self._checkpoint, self._tell = checkpoint, tell
         self._due_s = 0.0
-        mirrors.is_explained[mirror.name] = lambda: keeper.waits_for.why == _FAILS
+        mirrors.is_explained[mirror.name] = lambda: self.obstacle is not _STARTS and keeper.waits_for == self.obstacle
 
     async def start(self) -> None:
         """Make an attempt, if one is due."""

@@ -39,7 +39,7 @@ from farmd.daemon.policy.traffic import hindrance_of
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.filter.control import Filter
-from farmd.model.answers import ProblemData
+from farmd.findings.finding import Finding
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
 from farmd.modules.keeper import ModuleKeeper
@@ -145,15 +145,15 @@ class MirrorModule:
         pair = self._keeper.config.pair
         return self.is_primary and can_hand_over(self._seen) and pair is not None and pair.by_itself
 
-    def problems(self) -> Iterator[ProblemData]:
+    def findings(self) -> Iterator[Finding]:
         """What would keep the other node from taking the module over, even if everything is fine here."""
-        if self.fitness.problem is not None:
-            yield self.fitness.problem
+        if self.fitness.finding is not None:
+            yield self.fitness.finding
         if self._seen.copy.role is CopyRole.PRIMARY and not self._seen.peer_wanted:
             yield self.fitness.unwilling_peer(self._peer_said, is_paused=self._keeper.is_paused)
         name, pair = self._keeper.config.name, self._keeper.config.pair
-        if pair is not None and pair.by_itself and (problem := undecided(self._config, name, pair.nodes)):
-            yield problem
+        if pair is not None and pair.by_itself and (manual := undecided(self._config, name, pair.nodes)):
+            yield manual
 
     @property
     def is_primary(self) -> bool:

@@ -15,15 +15,17 @@ from pathlib import Path
 
 from farmd.base.errors import BadRequest, FarmError, Refused
 from farmd.base.net.tcp_probe import refusal
-from farmd.base.phrases import in_bytes, listed
+from farmd.base.phrases import in_bytes
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.config.mirror.reader import size
 from farmd.config.module import store
 from farmd.config.module.pair import REGISTER_PORT, register_places
 from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.findings.catalogue.modules import NO_AUTOMATIC_FAILOVER, NO_AUTOMATIC_FAILOVER_FROM
+from farmd.findings.finding import Finding
 from farmd.host import datafolders
 from farmd.joining.caller import PORT
-from farmd.model.answers import DirectoriesData, PlanData, ProblemData
+from farmd.model.answers import DirectoriesData, PlanData
 from farmd.model.wishes import ReadyWishes
 from farmd.modules import catalogue
 from farmd.revisions.change_lock import has_majority
@@ -65,28 +67,19 @@ async def plan(name: str, wanted: ReadyWishes, config: FarmConfig, nodes: Cluste
         await refuse_closed_ports(config, wanted.other, found.mirror_port)
         there = await look_there(nodes, wanted.other, found.directories, config.path)
         data["notes"].append(there.note)
-        if problem := undecided(config, name, (config.me.name, wanted.other)):
-            data["notes"].append(f"{problem['text']}. {problem['next_step']}")
+        if manual := undecided(config, name, (config.me.name, wanted.other)):
+            data["notes"].append(str(manual))
         data["loses"] = there.loses
     return data
 
 
-def undecided(config: FarmConfig, module: str, pair: Sequence[str]) -> ProblemData | None:
+def undecided(config: FarmConfig, module: str, pair: Sequence[str]) -> Finding | None:
     """A warning if one server of `pair` may fail and leave nobody who can decide that the other server goes on."""
     if register_places(config):
         voters, both = config.voters, (one for one in config.members if one.name in pair)
         needed = [one.name for one in both if not has_majority(voters, voters - {one.id})]
-        if not needed:
-            return None
-        why = f" from {listed(needed)}, as the remaining voters are not a majority"
-        step, order = "Name at least three servers in `voters` in farm.toml, and run `farmctl apply`", "voters"
-    elif config.third_vote:
-        return None
-    else:
-        why = ", as the two servers have no third vote"
-        step, order = "Choose a store for that with `farmctl third-vote`, or let a third server join", "third-vote"
-    text = f"module {module} does not fail over by itself{why}"
-    return ProblemData(severity="warning", text=text, next_step=step, module=module, order=order)
+        return NO_AUTOMATIC_FAILOVER_FROM(module=module, needed=needed) if needed else None
+    return None if config.third_vote else NO_AUTOMATIC_FAILOVER(module=module)
 
 
 async def refuse_unfit_image(image: str, directory: str) -> None:

@@ -25,8 +25,25 @@ from farmd.config.module.values import ModuleConfig
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.modules.checkpoint import ApplicationCheckpoint
 from farmd.daemon.network.firewall import is_silence
-from farmd.daemon.policy.traffic import START_FARMD
 from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.findings.catalogue.modules import (
+    DATA_NOT_MIRRORED,
+    LINK_NOT_MIRRORED,
+    LINKED_DATA_MISSING,
+    OLD_APPLICATION_RUNS,
+    PEER_STOPPED,
+    PEER_STOPPED_FOR_RESTORE,
+    PEER_WITHOUT_FARMD,
+    RESTART_AFTER_UPDATE,
+    SETTINGS_INVALID,
+    STANDBY_LACKS_OWNER,
+    STANDBY_LACKS_SERVICE,
+    STANDBY_LACKS_USER,
+    STANDBY_PORT_TAKEN,
+    STANDBY_SETTINGS_DIFFER,
+    STANDBY_USER_DIFFERS,
+)
+from farmd.findings.finding import Finding
 from farmd.host import command, datafolders, systemd
 from farmd.host.net import listeners
 from farmd.model.answers import ProblemData
@@ -49,23 +66,16 @@ _AGAIN_S, _MENDED_S = 300.0, 60.0
 """Seconds between checks; shorter while a problem is open."""
 _REPLACED = " (deleted)"
 """The kernel appends this to the path of a running program whose file was replaced."""
-_FIX_SETTINGS = (
-    "Fix that file on the primary, before the application restarts or moves. "
-    "If the mistake is in `[settings]` of module.toml, fix it there and run `farmctl apply`"
-)
-_SAME_USERS = (
-    "Give the user the same uid on both servers: see `Both servers alike` in docs/modules.md of farmd's source"
-)
 
 
 class PairFitness:
     """Checks one module on this server, which is one of the module's two servers."""
 
     def __init__(self, config: ModuleConfig, mirrors: Mirrors, nodes: ClusterNodes, peer: str, tell: TellWhy) -> None:
-        self.problem: ProblemData | None = None
+        self.finding: Finding | None = None
         self._held: list[str] = []
         """The folders outside of the mirror in which this server had data at the last look."""
-        self._mistake = ""
+        self._mistake: Finding | None = None
         """What was wrong with the application's settings at the last look."""
         self._needs_links = bool(config.pair and config.pair.works_in) or any(one.speaks for one in config.checks)
         """A database needs what its links lead to. In a file share or a volume, any user may make a link."""
@@ -76,38 +86,30 @@ class PairFitness:
         seen, looked_s = CopyRole.AWAY, 0.0
         while True:
             now_s = time.monotonic()
-            is_due = now_s >= looked_s + (_AGAIN_S if self.problem is None else _MENDED_S)
+            is_due = now_s >= looked_s + (_AGAIN_S if self.finding is None else _MENDED_S)
             if role() in (CopyRole.PRIMARY, CopyRole.SECONDARY) and (role() is not seen or is_due):
                 seen, looked_s = role(), now_s
                 with suppress(FarmError, OSError):  # The next look is soon enough.
                     await self._look(seen)
             await asyncio.sleep(to_next(_LOOK_S))
 
-    def unwilling_peer(self, said: Hindrance, *, is_paused: bool = False) -> ProblemData:
+    def unwilling_peer(self, said: Hindrance, *, is_paused: bool = False) -> Finding:
         """The problem that the primary shows while the peer would not run the module. Its heartbeats `said` why."""
-        name, peer = self._config.name, self._peer
+        kind = PEER_WITHOUT_FARMD if said is Hindrance.UNATTENDED else OLD_APPLICATION_RUNS
         if said is Hindrance.NOT_WELL:
-            text = f"module {name} is stopped on {peer}, so it would not take over"
-            step = f"Run `farmctl --node {peer} module start {name}`; if farmd does not run there, start that first"
-            if not is_paused:
-                step += f". If failures have stopped it, {peer} tries it again only if the primary is lost"
-            else:
-                step = f"If you restore its files, leave it so until you have run `farmctl module resume`. Then: {step}"
-        elif said is Hindrance.UNATTENDED:
-            text = f"farmd does not run on {peer}, so {peer} would not take module {name} over"
-            step = START_FARMD.format(peer)
-        else:
-            text = f"{peer} would not take module {name} over: farmd there has not ended the old application yet"
-            step = f"If this lasts, see whether farmd runs on {peer}: `systemctl status farmd`"
-        return ProblemData(severity="error", text=text, next_step=step, module=name)
+            kind = PEER_STOPPED_FOR_RESTORE if is_paused else PEER_STOPPED
+        return kind(module=self._config.name, peer=self._peer)
 
     async def missing(self) -> str:
         """Which of the application's services systemd would not even try to start on this server, and why; or ""."""
+        return found.text if (found := await self._missing_service()) else ""
+
+    async def _missing_service(self) -> Finding | None:
         for unit in self._config.units:
             state = await systemd.show(unit)
             if state.load in ("not-found", "masked"):
-                return f"{unit} {state.trouble}"
-        return ""
+                return STANDBY_LACKS_SERVICE(unit=unit, state=state.trouble, primary=self._peer)
+        return None
 
     async def is_replaced(self) -> bool:
         """Whether the other server has taken over, as the register says. Raises FarmError if nobody knows.
@@ -187,10 +189,10 @@ class PairFitness:
             async with asyncio.timeout(_MISTAKES_S):
                 await self._look(CopyRole.PRIMARY)
         if self._held and self._needs_links:
-            wrong, step = self._not_copied()
-            raise Refused(f"module {name}", f"it {wrong}", step)
+            raise self._not_copied().variant(about="module {module}", text=f"it {DATA_NOT_MIRRORED.text}").as_error()
         if self._mistake:
-            raise Refused(f"module {name}", f"it {self._mistake}", f"The module stays here. {_FIX_SETTINGS}")
+            text, remedy = f"it {SETTINGS_INVALID.text}", f"The module stays here. {SETTINGS_INVALID.remedy}"
+            raise self._mistake.variant(about="module {module}", text=text, remedy=remedy).as_error()
         with suppress(BadRequest):  # An agent of an earlier release does not know this order.
             await self._mirrors.order(name, "check-swap", {})
         try:
@@ -210,12 +212,11 @@ class PairFitness:
 
     async def _look_as_secondary(self) -> str:
         """Returns why the application could not start on this server, or ""."""
-        cause, step = await self._unfit()
-        verb = "could"
-        if not cause:
-            cause, step, verb = await self._other_settings(), "Give both servers the same settings", "might"
-        self._show(cause and f"{verb} not start on this server: {cause}", step, is_error=True)
-        return cause
+        if found := await self._unfit():
+            self._show(found, "could not start on this server: ")
+        else:
+            self._show(found := await self._other_settings(), "might not start on this server: ")
+        return found.text if found else ""
 
     async def _look_as_primary(self) -> None:
         before = self._held
@@ -223,60 +224,52 @@ class PairFitness:
         if before and not self._held:
             # Until a checkpoint, a recovery makes a dropped tablespace again, and fails without its folder.
             await ApplicationCheckpoint(self._config.services, lambda: None).write()
-        wrong, step = self._not_copied() if self._held else self._not_here(lacking)
-        self._mistake = "" if wrong else await self._wrong_settings()
-        if wrong:
-            self._show(wrong, step, is_error=self._needs_links)
-        elif self._mistake:
-            self._show(self._mistake, _FIX_SETTINGS, is_error=True)
-        else:
-            self._show(*await self._outdated(), is_error=False)
+        outside = self._not_copied() if self._held else self._not_here(lacking)
+        self._mistake = None if outside else await self._wrong_settings()
+        self._show(outside or self._mistake or await self._outdated())
 
-    def _show(self, wrong: str, step: str, *, is_error: bool) -> None:
-        """Put what is `wrong` into `status`, and into an event if it is new. "" ends the problem."""
-        name, severity = self._config.name, "error" if is_error else "warning"
-        text = f"module {name} {wrong}"
-        if wrong and (self.problem is None or self.problem["text"] != text):
-            self._tell("module.unfit", wrong, f"it {wrong}")
-        self.problem = ProblemData(severity=severity, text=text, next_step=step, module=name) if wrong else None
+    def _show(self, found: Finding | None, lead: str = "") -> None:
+        """Put `found` into `status`, after the words `lead`, and into an event if it is new. None ends the problem."""
+        before, self.finding = self.finding, None
+        if found is not None:
+            kind = found.kind.variant(text=f"module {{module}} {lead}{found.kind.text}")
+            self.finding = Finding(kind, {**found.values, "module": self._config.name})
+            if self.finding != before:
+                self._tell("module.unfit", lead + found.text, f"it {lead}{found.text}", found.as_event())
 
-    def _not_here(self, lacking: list[str]) -> tuple[str, str]:
-        """What is wrong if links lead to data that this server did not get, and the steps that fix it."""
-        wrong = f"has a link to {', '.join(lacking)}, which is not mirrored, and is missing or empty on this server"
-        step = (
-            f"If {self._peer} has those data, run `farmctl module swap {self._config.name}`, and do what `status` says "
-            "there. If neither server has any, delete the link, or mirror that directory, too"
-        )
-        return wrong if lacking and self._needs_links else "", step
+    def _not_here(self, lacking: list[str]) -> Finding | None:
+        """Whether links lead to data that this server did not get."""
+        if lacking and self._needs_links:
+            return LINKED_DATA_MISSING(module=self._config.name, folders=lacking, standby=self._peer)
+        return None
 
     def _directories(self) -> tuple[str, ...]:
         return self._config.pair.directories if self._config.pair else ()
 
-    def _not_copied(self) -> tuple[str, str]:
-        """What is wrong while this server has data outside of the mirror, and the steps that fix it."""
-        name, units = self._config.name, self._config.services
-        start = f", then `{shlex.join(['systemctl', 'start', *units])}`" if units else ""
-        options = " ".join(f"--directory {shlex.quote(one)}" for one in (*self._directories(), *self._held))
-        step = (
-            f"On the primary run `farmctl module remove {name}` (the application stops, its data stay){start}, "
-            f"then your `farmctl module add` again with `{options}`. "
-            "If you wrote its module.toml, name these in `directories` instead"
+    def _not_copied(self) -> Finding:
+        """This server has data outside of the mirror."""
+        units = self._config.services
+        return (DATA_NOT_MIRRORED if self._needs_links else LINK_NOT_MIRRORED)(
+            module=self._config.name,
+            folders=self._held,
+            standby=self._peer,
+            start=shlex.join(["systemctl", "start", *units]) if units else "",
+            options=" ".join(f"--directory {shlex.quote(one)}" for one in (*self._directories(), *self._held)),
         )
-        return f"has data in {', '.join(self._held)}, and {self._peer} gets no copy of that data", step
 
-    async def _wrong_settings(self) -> str:
-        """What is wrong if the application's settings would fail its next start. "" also if it does not answer."""
+    async def _wrong_settings(self) -> Finding | None:
+        """What is wrong if the application's settings would fail its next start. None also if it does not answer."""
         script = catalogue.mistakes_script(self._config.services)
         if not script or not systemd.present():
-            return ""
+            return None
         words = ["sh", "-c", script, "sh", *catalogue.changed_options(self._config.unit_settings)]
         # Without `true` the journal shows a failed unit.
         script = f"timeout {_MISTAKES_S} {shlex.join(words)} || true"
         argv = systemd.unconfined(["sh", "-c", script], "farmd checks a database's settings", Path("/"), ())
         said = (await command.run(argv, "See `journalctl`", _MISTAKES_S + _ASK_S)).output.strip()
-        return said and f"would not start again: {'; '.join(said.splitlines())}"
+        return SETTINGS_INVALID(module=self._config.name, mistakes="; ".join(said.splitlines())) if said else None
 
-    async def _outdated(self) -> tuple[str, str]:
+    async def _outdated(self) -> Finding | None:
         """Find a service whose program file was replaced. farmd may restart a service in the middle of an update."""
         for unit in self._config.services:
             pid = (await systemd.show(unit)).main_pid
@@ -285,54 +278,50 @@ class PairFitness:
             )
             program = (await command.run(argv, f"Check that `{argv[0]}` is installed")).output.strip() if pid else ""
             if program.endswith(_REPLACED):
-                wrong = f"still runs {program.removesuffix(_REPLACED)} as it was before an update"
-                return wrong, f"Run `farmctl module restart {self._config.name}`: its clients wait for some seconds"
-        return "", ""
+                return RESTART_AFTER_UPDATE(module=self._config.name, program=program.removesuffix(_REPLACED))
+        return None
 
-    async def _unfit(self) -> tuple[str, str]:
+    async def _unfit(self) -> Finding | None:
         """Why the application could not start on this server."""
-        if missing := await self.missing():
-            return missing, f"Install it as on {self._peer}"
+        if missing := await self._missing_service():
+            return missing
         for rule in self._config.rules:
             # Skip ranges: the application need not listen on every port of a range.
             if len(rule.ports) == 1 and listeners.is_served(rule.protocol, rule.vip, rule.ports):
-                port = f"{rule.ports.start}/{rule.protocol}"
-                step = "End that program: `ss -lnp` names it. farmd looks again every minute"
-                return f"another program listens on port {port}", step
+                return STANDBY_PORT_TAKEN(port=f"{rule.ports.start}/{rule.protocol}")
         if not (copies := (await self._mirrors.status(self._config.name)).get("copies")):
             raise Refused(f"module {self._config.name}", "its mirror does not answer", "Wait for the next check")
         copy = next(iter(copies.values()))
         argv = systemd.unconfined(["stat", "--format=%u", copy], "farmd reads the owner of a copy", Path("/"), ())
         owner = int((await command.run(argv, f"Check that `{argv[0]}` is installed")).output.strip() or 0)
         user = (await systemd.show(self._config.services[0])).user if self._config.services else ""
-        wrong = whose(owner, user, works_in=bool(self._config.pair and self._config.pair.works_in))
-        return wrong.format(self._peer), _SAME_USERS
+        return whose(owner, user, self._peer, works_in=bool(self._config.pair and self._config.pair.works_in))
 
-    async def _other_settings(self) -> str:
-        """Which of the application's configuration files differ from the peer's, or ""."""
+    async def _other_settings(self) -> Finding | None:
+        """Which of the application's configuration files differ from the peer's."""
         if not (mine := await asyncio.to_thread(catalogue.settings_of, self._config.services)):
-            return ""
+            return None
         theirs = (await self._nodes.call(self._peer, "GET", module_path(self._config.name))).data.get("settings", mine)
         differ = sorted(path for path in mine.keys() | theirs.keys() if mine.get(path) != theirs.get(path))
-        return f"{', '.join(differ)} is not as on {self._peer}" if differ else ""
+        return STANDBY_SETTINGS_DIFFER(files=differ, primary=self._peer) if differ else None
 
 
-def whose(owner: int, user: str, *, works_in: bool) -> str:
-    """Why `user`, who runs a service, cannot open files of user number `owner`; "" if nothing speaks against it.
+def whose(owner: int, user: str, primary: str, *, works_in: bool) -> Finding | None:
+    """Why `user`, who runs a service, cannot open files of user number `owner`; None if nothing speaks against it.
 
     Mirrored files keep their owner's number, but each server numbers its users in the order in which packages were
     installed. `works_in`: the service works with these files, so it must own them.
     """
     if not owner:
-        return ""
+        return None
     try:
         pwd.getpwuid(owner)
     except KeyError:
-        return f"its files belong to user {owner} of {{0}}, and this server has no such user"
+        return STANDBY_LACKS_OWNER(owner=owner, primary=primary)
     if not user or not works_in:
-        return ""
+        return None
     try:
         number = int(user) if user.isdecimal() else pwd.getpwnam(user).pw_uid
     except KeyError:
-        return f"there is no user {user} here"
-    return "" if number == owner else f"{user} has the uid {number} here, but its files from {{0}} have the uid {owner}"
+        return STANDBY_LACKS_USER(user=user)
+    return None if number == owner else STANDBY_USER_DIFFERS(user=user, uid=number, owner=owner, primary=primary)

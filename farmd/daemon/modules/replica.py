@@ -9,7 +9,7 @@ from typing import Any
 
 from farmd.base.errors import FarmError, option_to
 from farmd.config.mirror.reader import MirrorConfig
-from farmd.model.mirror_warnings import module_split_advice
+from farmd.findings.catalogue.mirrors import MODULE_SPLIT_BRAIN
 from farmd.modules.machine import Obstacle
 from farmd.modules.takeover import CopyRole, CopySeen
 
@@ -103,7 +103,7 @@ def seen_of(status: Mapping[str, Any], why: str) -> CopySeen:
 def _way_out(status: Mapping[str, Any]) -> str:
     """What a person can order if nothing else makes this copy serve again."""
     if status["split"]:
-        return module_split_advice(status["name"])
+        return MODULE_SPLIT_BRAIN(mirror=status["name"]).remedy
     if status.get("barred"):
         return "Fix that on this server. Then the other one brings this copy up to date"
     if not status["half_synced"] or (status["peer"]["connected"] and status["peer"]["primary"]):

@@ -18,6 +18,8 @@ from farmd.daemon.runtime.controller import TellEvent
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.offenders import Offenders
 from farmd.filter.routes import peer_macs
+from farmd.findings.catalogue.network import ADDRESS_CLAIMED, VIP_CLAIMED, VIP_CLAIMED_AT_SPARE_MAC
+from farmd.findings.finding import Finding
 from farmd.host.frames import claims
 from farmd.host.net.addresses import interface_of
 from farmd.host.vips import other_interfaces
@@ -129,7 +131,7 @@ class Rivals:
         """Announce this server's own address again: another host claims it and gets its packets, heartbeats too."""
         for claim in sorted(stolen, key=str):
             if self.seen.see(claim):
-                self._tell("address.claimed", self.sentence(claim))
+                self._tell("address.claimed", self.finding(claim).text)
             address, _ = claim
             with suppress(OSError, KernelError), open_wire() as wire:
                 for name, frame in announcements(Whereabouts((address,), (interface_of(address),), None)):
@@ -156,22 +158,13 @@ class Rivals:
                 for claim in sorted(found, key=str):
                     # The VIPs may have moved to the claim's MAC while this node waited for the engine.
                     if claim[1] != self.config.virtual_mac and self.seen.see(claim):
-                        self._tell("vip.claimed", self.sentence(claim))
+                        self._tell("vip.claimed", self.finding(claim).text)
 
-    def sentence(self, claim: claims.AddressClaim) -> str:
-        """The sentence that tells people about `claim`."""
+    def finding(self, claim: claims.AddressClaim) -> Finding:
+        """What people are told about `claim`."""
         address, mac = claim
-        if self._is_for_unused_mac(claim):
-            return f"{address} was announced at {mac.hex(':')}, the farm's virtual MAC that this node does not use now"
-        if address in self.config.vips:
-            return f"another host has {address}, too, and takes clients: {mac.hex(':')}"
-        return f"another host has this server's own address {address}: {mac.hex(':')}"
-
-    def next_step(self, claim: claims.AddressClaim) -> str:
-        """What people can do about `claim`."""
-        if self._is_for_unused_mac(claim):
-            return "Check that farmd runs on every node. If it does, look for a host that forges such announcements"
-        return "Find that host by its MAC address in the switch's table"
+        kind = VIP_CLAIMED if address in self.config.vips else ADDRESS_CLAIMED
+        return (VIP_CLAIMED_AT_SPARE_MAC if self._is_for_unused_mac(claim) else kind)(address=address, mac=mac.hex(":"))
 
     def _is_for_unused_mac(self, claim: claims.AddressClaim) -> bool:
         """Such a claim may be a node's: while its farmd is away, its engine does not learn that the VIPs have moved."""

@@ -14,11 +14,11 @@ from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.controller import Part, PartStatus
 from farmd.filter.control import purge
 from farmd.filter.lone_fence import LoneFence
-from farmd.model.answers import ProblemData
+from farmd.findings.catalogue.network import NO_KERNEL_FENCE
+from farmd.findings.finding import Finding
 
 _LOOK_S = 2.0
 """Seconds between checks whether an interface was made again."""
-_STEP = "Have the balancer end its connections to a server that is down: see docs/delivery/external.md"
 
 
 class BalancerFence(Part):
@@ -29,7 +29,7 @@ class BalancerFence(Part):
         self.name = "balancer fence"
         self._config = config
         self._ifindexes = self._present()
-        self._problems: list[ProblemData] = []
+        self._findings: list[Finding] = []
         self.fence: LoneFence | None = None
         if not config.has_database:
             purge(config.pin_dir)
@@ -39,8 +39,7 @@ class BalancerFence(Part):
             self.fence = LoneFence(config.pin_dir, self._ifindexes)
         except (FarmError, OSError) as error:
             why = f"{error.subject}: {error.cause}" if isinstance(error, FarmError) else str(error)
-            text = f"no fence in the kernel: if this server hangs, its database may go on answering ({why})"
-            self._problems.append(ProblemData(severity="warning", text=text, next_step=_STEP))
+            self._findings.append(NO_KERNEL_FENCE(cause=why))
             with suppress(FarmError, OSError):
                 purge(config.pin_dir)
 
@@ -55,7 +54,7 @@ class BalancerFence(Part):
 
     async def show(self) -> PartStatus:
         """A warning if the fence could not be loaded."""
-        return PartStatus(problems=self._problems)
+        return PartStatus(findings=self._findings)
 
     def _present(self) -> set[int]:
         return {index for index, name in socket.if_nameindex() if name in self._config.interfaces}

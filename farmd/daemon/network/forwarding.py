@@ -15,10 +15,11 @@ from contextlib import closing, suppress
 from time import monotonic
 
 from farmd.base.errors import KernelError
-from farmd.base.phrases import listed
 from farmd.config.farm.values import FarmConfig
 from farmd.filter.routes import KernelRoutes
 from farmd.filter.tables import marker
+from farmd.findings.catalogue.network import FORWARDED_FRAMES_DROPPED
+from farmd.findings.finding import Finding
 from farmd.host.frames.neighbour import ETH_P_FARM
 from farmd.host.frames.packet_filter import LOAD_HALF, LOAD_WORD, accept_if, hear
 from farmd.host.frames.reach import FRAME_BYTES, Seals
@@ -92,16 +93,11 @@ class MarkProbes:
                 for mac in macs:
                     self._send(wire, mac, link.mac)
 
-    def problems(self) -> list[tuple[str, str]]:
-        """For `status`: what is wrong, and the next step."""
+    def findings(self) -> list[Finding]:
+        """The interfaces on which marked frames do not arrive."""
+        me, prefix = self._config.me.name, self._marker.hex(":")
         return [
-            (
-                f"frames sent on by {listed(names)} do not reach {self._config.me.name} on {interface}, so some "
-                "clients get no answer: a switch or hypervisor drops them for their source MAC address",
-                f"Allow source MAC addresses that begin with {self._marker.hex(':')} at every node's port. VMware: "
-                "accept forged transmits. Hyper-V: enable MAC address spoofing. Elsewhere: see port security and "
-                "MAC filters",
-            )
+            FORWARDED_FRAMES_DROPPED(peers=names, me=me, interface=interface, prefix=prefix)
             for interface, names in self._dropped.items()
         ]
 

@@ -9,7 +9,7 @@ While a repair fails, or the kernel surely cannot answer clients, this node hand
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -17,19 +17,29 @@ from time import monotonic
 from typing import TYPE_CHECKING
 
 from farmd.base.errors import FarmError, KernelError
-from farmd.base.phrases import listed
 from farmd.base.waiting import readable, to_next
 from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.daemon.network.address_conflicts import Rivals
 from farmd.daemon.network.forwarding import MarkProbes
 from farmd.daemon.network.listeners import UnservedRules
 from farmd.daemon.policy.health import named
-from farmd.daemon.policy.traffic import START
 from farmd.daemon.runtime.controller import Part, PartStatus, TellEvent
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.offenders import Offenders
 from farmd.filter.control import Filter
 from farmd.filter.routes import duplicate_macs
+from farmd.findings.catalogue.network import (
+    DUPLICATE_MAC,
+    HOST_CANNOT_ANSWER,
+    HOST_ISOLATED,
+    HOST_SETUP_FAILED,
+    INTERFACE_IN_BRIDGE,
+    VIRTUAL_MAC_MOVED,
+    VIRTUAL_MAC_TAKEN,
+    VIRTUAL_MAC_UNHEARD,
+)
+from farmd.findings.catalogue.traffic import NO_LISTENER_YET
+from farmd.findings.finding import Finding, parts_of
 from farmd.host.frames import impostor, reach, solicited
 from farmd.host.frames.reach import Reach
 from farmd.host.net import interfaces
@@ -37,7 +47,7 @@ from farmd.host.net.listeners import Listener
 from farmd.host.vips import setup, watch
 from farmd.host.vips.answering import AnswerWatch
 from farmd.host.vips.watch import HostPicture
-from farmd.model.answers import ProblemData, ServiceData
+from farmd.model.answers import ServiceData
 from farmd.model.hindrance import Hindrance
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import SILENT
@@ -49,15 +59,6 @@ if TYPE_CHECKING:
 _LOOK_S = 1.0
 _TRIES = 3
 """Repairs in one check: a program that removes one VIP removes the next VIP a moment later."""
-_DEAF = (
-    "frames for the virtual MAC do not reach this node. Possible causes: "
-    "farmd is stopped on all other nodes; another host has sent from that address; the switch does not flood"
-)
-_HEAR_AGAIN = (
-    "First run `systemctl status farmd` on the other nodes: their farmd sends these frames. Go on only if it runs. "
-    'If a change of farm.toml began this, run `farmctl rollback`. Otherwise write virtual_mac = "{}" below [farm], or '
-    'delivery = "directed" if the switch does not flood, then run `farmctl apply`'
-)
 _SHOWN_S = 300.0
 """Seconds for which a host that sent from the virtual MAC stays a problem. An idle host sends only this rarely."""
 
@@ -137,33 +138,34 @@ class HostKeeper(Part):
 
     async def show(self) -> PartStatus:
         """Every rule and whether its clients are served here; all that is wrong with this host."""
-        thieves, rivals, services = self._impostor_texts(), self._rivals.seen.now(), []
-        theft = _DEAF if self._is_deaf else "" if self._has_moved else "".join(thieves[:1])
-        silent, untold = self._unserved.silent, self._unserved.untold
-        for rule in self._config.rules:
-            rival = next((self._rivals.sentence(one) for one in rivals if one[0] == rule.vip), "")
-            why = self._nothing_on(silent) if rule in silent else theft or rival
-            services.append(ServiceData(rule=rule.name, served=not why, why=why))
-        found = [(self._isolation, self._remedy)] if self._isolation else []
+        return PartStatus([self._service(rule) for rule in self._config.rules], findings=list(self._findings()))
+
+    def _service(self, rule: Rule) -> ServiceData:
+        if rule in self._unserved.silent:
+            found = [self._nothing_on(self._unserved.silent)]
+        elif self._is_deaf:
+            found = [self._deafness()]
+        else:
+            found = [] if self._has_moved else self._thefts()
+            found += [self._rivals.finding(one) for one in self._rivals.seen.now() if one[0] == rule.vip]
+        return ServiceData(rule=rule.name, served=not found, why=found[0].text if found else "")
+
+    def _findings(self) -> Iterator[Finding]:
+        if self._isolation:
+            yield HOST_ISOLATED(cause=self._isolation, remedy=self._remedy)
         for mac, nodes in duplicate_macs(self._config, {name: one.mac for name, one in self._facts.items()}).items():
-            text = f"{listed(nodes)} have the same MAC address {mac.hex(':')}, so some clients get no answer"
-            found.append((text, "Give each of them a MAC address of its own: a cloned machine may keep the original's"))
-        found += [(fault.text, fault.remedy) for fault in self._answers.faults]
-        found += [(self._rivals.sentence(rival), self._rivals.next_step(rival)) for rival in rivals]
-        found += [(self._nothing_on(untold), START)] if untold else []
+            yield DUPLICATE_MAC(nodes=nodes, mac=mac.hex(":"))
+        yield from (HOST_CANNOT_ANSWER(cause=fault.text, remedy=fault.remedy) for fault in self._answers.faults)
+        yield from map(self._rivals.finding, self._rivals.seen.now())
+        if self._unserved.untold:
+            yield self._nothing_on(self._unserved.untold)
         if self._trouble is not None:
-            found.append((f"{self._trouble.subject}: {self._trouble.cause}", self._trouble.next_step))
-        change = (
-            f"Find its port in the switch's table by {self._usual_mac.hex(':')}, and give it a MAC address of its own"
-        )
-        found += [(thief, change) for thief in thieves]
+            yield HOST_SETUP_FAILED(**parts_of(self._trouble))
+        yield from self._thefts()
         if self._is_deaf:
-            *head, last = self._usual_mac
-            another = bytes((*head, last ^ 2)).hex(":")
-            found.append((_DEAF, _HEAR_AGAIN.format(another)))
-        found += self._probes.problems()
-        problems = [ProblemData(severity="error", text=text, next_step=step) for text, step in found]
-        return PartStatus(services, problems + [_in_bridge(*one) for one in self._bridges])
+            yield self._deafness()
+        yield from self._probes.findings()
+        yield from (INTERFACE_IN_BRIDGE(interface=name, bridge=bridge) for name, bridge in self._bridges)
 
     def interfaces(self) -> Sequence[InterfaceFacts]:
         """The interfaces for clients, as the last check has found them."""
@@ -174,8 +176,12 @@ class HostKeeper(Part):
         led = () if self._config.delivery is Delivery.EXTERNAL else self._unserved.led
         return [Listener(rule.protocol, rule.vip, rule.port) for rule in led]
 
-    def _nothing_on(self, rules: Sequence[Rule]) -> str:
-        return f"nothing on {self._config.me.name} listens on {named(rules)}"
+    def _nothing_on(self, rules: Sequence[Rule]) -> Finding:
+        return NO_LISTENER_YET(me=self._config.me.name, rules=named(rules))
+
+    def _deafness(self) -> Finding:
+        *head, last = self._usual_mac
+        return VIRTUAL_MAC_UNHEARD(other_mac=bytes((*head, last ^ 2)).hex(":"))
 
     async def _stay_reachable(self) -> None:
         """Move the VIPs to the spare virtual MAC while a switch sends the usual MAC to one port only; then back."""
@@ -188,8 +194,8 @@ class HostKeeper(Part):
         if (self._reach.is_quiet or self._reach.is_lost) and (is_cut_off or not await self._others_live()):
             self._reach.begin_anew()  # No peer could be heard anyway, so the silence proves nothing.
         self._is_deaf = self._reach.is_lost
-        if self._is_deaf and self._moves.see(_DEAF):
-            self._tell("virtual-mac.lost", _DEAF)
+        if self._is_deaf and self._moves.see(VIRTUAL_MAC_UNHEARD.code):
+            self._tell("virtual-mac.lost", self._deafness().text)
         if mac == self._config.virtual_mac:
             return
         config = replace(self._config, virtual_mac=mac)
@@ -201,7 +207,7 @@ class HostKeeper(Part):
         if not self._has_moved:  # The switches flood again, so they have forgotten those hosts.
             self._impostors = Offenders[str](_SHOWN_S)
         reach.note(config)
-        text = next(iter(self._impostor_texts()), "VIPs are at the usual virtual MAC again")
+        text = next((one.text for one in self._thefts()), "VIPs are at the usual virtual MAC again")
         if self._moves.see(text):  # Log each text once: a forger can make the farm move every few seconds.
             self._tell("virtual-mac.moved", text)
 
@@ -222,16 +228,14 @@ class HostKeeper(Part):
     def _has_moved(self) -> bool:
         return self._config.virtual_mac != self._usual_mac
 
-    def _impostor_texts(self) -> list[str]:
-        """For `status` and events: which hosts send from the virtual MAC, and what that does to clients."""
-        effect = "switches bring clients' packets there, not to the nodes"
-        if self._has_moved:
-            spare = self._config.virtual_mac.hex(":")
-            effect = f"VIPs are at {spare} for now, and move back when the switches have forgotten that host"
-        who = list(self._impostors.now())
-        if self._has_moved and not who:  # The move proves that there is such a host, though this node has not seen it.
-            who = ["a host"]
-        return [f"{one} sends from the farm's virtual MAC: {effect}" for one in who]
+    def _thefts(self) -> list[Finding]:
+        """The hosts that send from the virtual MAC."""
+        hosts, mac = self._impostors.now(), self._usual_mac.hex(":")
+        if not self._has_moved:
+            return [VIRTUAL_MAC_TAKEN(host=host, mac=mac) for host in hosts]
+        # The move proves that there is such a host, even if this node has not seen it.
+        spare = self._config.virtual_mac.hex(":")
+        return [VIRTUAL_MAC_MOVED(host=host, mac=mac, spare=spare) for host in hosts or ["a host"]]
 
     async def _look(self) -> None:
         await self._stay_reachable()
@@ -257,7 +261,7 @@ class HostKeeper(Part):
             self._tell("host.mended", f"something else had changed this host: {'; '.join(changes)}")
         for fault in self._answers.faults:
             if fault not in before:
-                self._tell("host.trouble", fault.text)
+                self._tell("host.trouble", fault.text, {"code": HOST_CANNOT_ANSWER.code})
         if before and not self._answers.faults:
             self._tell("host.mended", "this host can answer its clients again")
 
@@ -276,7 +280,7 @@ class HostKeeper(Part):
             changes = await asyncio.to_thread(self._set_up, picture)
         except FarmError as error:
             if str(error) != str(self._trouble):
-                self._tell("host.trouble", str(error))
+                self._tell("host.trouble", str(error), {"code": HOST_SETUP_FAILED.code})
             if self.follow is not None and await asyncio.to_thread(self._is_elsewhere):
                 self.follow()
             self._good, self._trouble = None, error
@@ -371,12 +375,6 @@ class HostKeeper(Part):
         self._probes.close()
         if self._reach is not None:
             self._reach.close()
-
-
-def _in_bridge(name: str, bridge: str) -> ProblemData:
-    text = f"{name} is a port of the bridge {bridge}, so farmd cannot watch the network there"
-    step = f'Write "{bridge}" instead of "{name}" in `interfaces` below [node] in farm.toml here; run `farmctl reload`'
-    return ProblemData(severity="warning", text=text, next_step=step)
 
 
 def _as_wanted(facts: Iterable[InterfaceFacts]) -> HostPicture:

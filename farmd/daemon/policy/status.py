@@ -7,11 +7,22 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from farmd.base.clock import utc_of_boot_ns
-from farmd.base.phrases import listed
 from farmd.cluster.engine.report import EngineReport, PeerReport
 from farmd.config.farm.values import FarmConfig, Listen, Member, Profile
-from farmd.daemon.policy.traffic import START_FARMD, hindered_problems, hindrance_of, is_standby
+from farmd.daemon.policy.traffic import hindrance_of, is_standby, traffic_findings
 from farmd.daemon.policy.voters import is_overdue, no_vote_to_spare, roll_in_force, too_few_votes, voter_change
+from farmd.findings.catalogue.configuration import (
+    CONFIG_DIFFERS,
+    CONFIG_DIFFERS_IN_PORT,
+    CONFIG_PENDING,
+    CONFIG_PENDING_APPLIED,
+    CONFIG_PENDING_NO_FARMD,
+    CONFIG_PENDING_PORT,
+    CONFIG_PENDING_PORT_ELSEWHERE,
+    PEER_CONFIG_DIFFERS,
+    UNDO_STUCK,
+    UNDO_STUCK_NO_FARMD,
+)
 from farmd.findings.catalogue.members import (
     FARM_NOT_STARTED,
     NO_LEASE,
@@ -32,7 +43,16 @@ from farmd.findings.catalogue.members import (
     SERVES_ALONE,
     SERVES_ALONE_PEER_JOINS,
 )
+from farmd.findings.catalogue.traffic import (
+    DRAINED_NODE_SERVES,
+    FIRST_GROUP_UNSERVED,
+    GROUP_UNSERVED,
+    NO_LISTENER,
+    NO_SECOND_DATABASE,
+    TWO_DATABASES,
+)
 from farmd.findings.finding import Finding, without_consequences
+from farmd.findings.legacy import engine_warning
 from farmd.model.answers import (
     EngineData,
     FarmStatus,
@@ -40,7 +60,6 @@ from farmd.model.answers import (
     GroupShare,
     LeaseData,
     MemberData,
-    ProblemData,
     RuleData,
     ViewData,
 )
@@ -61,7 +80,8 @@ class LocalFacts:
     """What the daemon knows beside the engine's report."""
 
     filters: tuple[FilterData, ...]
-    problems: tuple[ProblemData, ...] = ()
+    findings: tuple[Finding, ...] = ()
+    """Those of the daemon's parts."""
     config_id: ConfigId = NO_CONFIG
     """The configuration that the daemon uses."""
     newest: ConfigId = NO_CONFIG
@@ -79,6 +99,16 @@ def farm_status(config: FarmConfig, report: EngineReport, now_ns: int, local: Lo
     peers = {peer.id: peer for peer in report.peers}
     members = [_member(config, report, member, peers.get(member.id), now_ns) for member in config.members]
     lease = _lease(report, now_ns)
+    change = voter_change(config, report)
+    findings = [
+        *local.findings,
+        *_configuration(config, report, local),
+        *(_unserved_groups(config, report) if lease["valid"] else ()),
+        *_membership(config, report, members, lease),
+        *traffic_findings(config, report),
+        *map(engine_warning, report.warnings),
+        *([change] if change and is_overdue(report, now_ns) else ()),
+    ]
     status = FarmStatus(
         farm=config.farm,
         profile=config.profile,
@@ -103,18 +133,12 @@ def farm_status(config: FarmConfig, report: EngineReport, now_ns: int, local: Lo
             )
             for rule in config.rules
         ],
-        problems=[
-            *local.problems,
-            *_configuration_problems(config, report, local),
-            *_problems(config, report, members, lease),
-        ],
+        problems=[one.as_problem() for one in without_consequences(_without_second_database(findings))],
         engine=_engine(report),
         config_hash=f"{local.config_id:016x}",
     )
-    if (change := voter_change(config, report)) is not None:
+    if change is not None:
         status["voter_change"] = change.as_problem()
-        if is_overdue(report, now_ns):
-            status["problems"].append(change.as_problem())
     if pairs := {module.name: list(module.pair.nodes) for module in config.modules if module.pair is not None}:
         status["pairs"] = pairs
     if config.health is not None:
@@ -198,7 +222,7 @@ def _offered(config: FarmConfig, report: EngineReport) -> tuple[ConfigId, ...]:
     return next((peer.config_ids for peer in report.peers if peer.id == config.me.id), ())
 
 
-def _configuration_problems(config: FarmConfig, report: EngineReport, local: LocalFacts) -> Iterator[ProblemData]:
+def _configuration(config: FarmConfig, report: EngineReport, local: LocalFacts) -> Iterator[Finding]:
     """Problems: the farm has never started, this node lacks the configuration in force, or a new one is waiting."""
     files = {peer.id: peer.config_ids for peer in report.peers}
     names = {member.id: member.name for member in config.members}
@@ -206,18 +230,12 @@ def _configuration_problems(config: FarmConfig, report: EngineReport, local: Loc
     if view is None:
         if not report.founded and not any(peer.leased for peer in report.peers):
             unheard = [names[peer.id] for peer in report.peers if not peer.config_ids and peer.id in names]
-            yield FARM_NOT_STARTED(me=me.name, unheard=unheard or ["none"]).as_problem()
+            yield FARM_NOT_STARTED(me=me.name, unheard=unheard or ["none"])
         return
     if view.config_id not in _offered(config, report):
-        havers = ", ".join(names[node] for node, known in files.items() if view.config_id in known and node in names)
-        yield ProblemData(
-            severity="error",
-            text=f"{me.name} has a different configuration than the one in force: it takes no new clients",
-            next_step=_port_first(config, report, local)
-            or "After `farmctl apply` the servers exchange the files by themselves, so first wait a minute. "
-            f"Unless this server was removed, copy farm.toml and the key from {havers or 'a node that serves'}, "
-            "but keep this server's own [node] table. Then run `farmctl reload`",
-        )
+        sources = [names[node] for node, known in files.items() if view.config_id in known and node in names]
+        kind = CONFIG_DIFFERS_IN_PORT if _awaits_port(config, report, local) else CONFIG_DIFFERS
+        yield kind(me=me.name, sources=sources or ["a node that serves"])
         return
     away = {peer.id for peer in report.peers if peer.state in (MemberState.FAILED, MemberState.LEFT)}
     # Absent nodes fetch it when they are back.
@@ -225,11 +243,7 @@ def _configuration_problems(config: FarmConfig, report: EngineReport, local: Loc
     # A node that waits for its new files still offers those in force. A node without them has missed a change.
     behind = [node for node, known in files.items() if known and view.config_id not in known and node in names]
     for name in map(names.pop, behind):
-        yield ProblemData(
-            severity="warning",
-            text=f"{name} lacks the configuration that is in force: it takes no new clients",
-            next_step=f"If this lasts, see `farmctl status` on {name}",
-        )
+        yield PEER_CONFIG_DIFFERS(peer=name)
     newer = [names[node] for node, known in files.items() if known and known[0] != view.config_id and node in names]
     if newer:
         older = [names[node] for node in sorted(view.members) if names.get(node) not in (None, *newer)]
@@ -242,23 +256,15 @@ def _configuration_problems(config: FarmConfig, report: EngineReport, local: Loc
         yield _not_in_force(config, report, local, newer, older)
 
 
-def _port_first(config: FarmConfig, report: EngineReport, local: LocalFacts) -> str:
-    """The next step while this node's engine tries a new heartbeat port, or cannot open it; "" otherwise."""
-    waits = local.new_port and local.newest not in _offered(config, report)
-    return "First finish the change of `port`, or give it up: see the warning about that port" if waits else ""
+def _awaits_port(config: FarmConfig, report: EngineReport, local: LocalFacts) -> bool:
+    """Whether this node's engine tries a new heartbeat port, or cannot open it."""
+    return bool(local.new_port) and local.newest not in _offered(config, report)
 
 
-def _stuck_undo(config: FarmConfig, report: EngineReport, late: Sequence[str]) -> ProblemData:
+def _stuck_undo(config: FarmConfig, report: EngineReport, late: Sequence[str]) -> Finding:
     """The problem that the nodes `late` have not taken an undo, and have not stepped aside (`lateundo`)."""
-    where = listed(late) or "another server"
-    step = f"See `farmctl status` on {where}: make room on a full disk there, and start farmd if it does not answer"
-    if stopped := _without_farmd(config, report, late):
-        step = START_FARMD.format(listed(stopped))
-    return ProblemData(
-        severity="error",
-        text=f"the undo of the unconfirmed change is stuck on {where}, so that change is still in force on all nodes",
-        next_step=f"{step}. The undo then goes on by itself",
-    )
+    stopped = _without_farmd(config, report, late)
+    return (UNDO_STUCK_NO_FARMD if stopped else UNDO_STUCK)(late=late or ["another server"], stopped=stopped)
 
 
 def _without_farmd(config: FarmConfig, report: EngineReport, names: Sequence[str]) -> list[str]:
@@ -269,39 +275,30 @@ def _without_farmd(config: FarmConfig, report: EngineReport, names: Sequence[str
 
 def _not_in_force(
     config: FarmConfig, report: EngineReport, local: LocalFacts, newer: Sequence[str], older: Sequence[str]
-) -> ProblemData:
+) -> Finding:
     """The problem that the nodes `newer` offer a new configuration, and the nodes `older` do not."""
-    why, step = "other nodes have a different one", _port_first(config, report, local)
     if stopped := _without_farmd(config, report, older):
-        step = f"{START_FARMD.format(listed(stopped))}: it fetches what `farmctl apply` has changed"
-    elif step or (local.new_port and older):  # A node that has answered on the new port has a file with that port.
-        why = f"not all servers answer each other on UDP port {local.new_port}"
-        passed = f"All servers have answered {config.me.name} on that port"
-        step = step or f"{passed}. See `farmctl status` on {listed(older)}: it says what is missing"
-    elif local.is_applied:
-        step = f"The change is applied. If this lasts, see `farmctl status` on {listed(older) or 'the other nodes'}"
-    else:
-        step = (
-            f"Run `farmctl apply` on {newer[0]}; it copies farm.toml and the key to {', '.join(older) or 'all nodes'}. "
-            "If you have done that, see `farmctl status` on those. "
-            "To take the edit back instead, correct the file and run `farmctl reload` on each server that has read it"
-        )
-    text = f"farm.toml or the hash key of {', '.join(newer)} is not in force: {why}"
-    return ProblemData(severity="warning", text=text, next_step=step)
+        return CONFIG_PENDING_NO_FARMD(newer=newer, stopped=stopped)
+    if _awaits_port(config, report, local):
+        return CONFIG_PENDING_PORT(newer=newer, port=local.new_port)
+    if local.new_port and older:  # A node that has answered on the new port has a file with that port.
+        return CONFIG_PENDING_PORT_ELSEWHERE(newer=newer, older=older, port=local.new_port, me=config.me.name)
+    if local.is_applied:
+        return CONFIG_PENDING_APPLIED(newer=newer, older=older or ["the other nodes"])
+    return CONFIG_PENDING(newer=newer, first=newer[0], older=older or ["all nodes"])
 
 
-def _problems(
-    config: FarmConfig, report: EngineReport, members: Sequence[MemberData], lease: LeaseData
-) -> Iterator[ProblemData]:
-    yield from _dark_groups(config, report) if lease["valid"] else ()
-    yield from (one.as_problem() for one in without_consequences(_membership(config, report, members, lease)))
-    yield from hindered_problems(config, report)
-    for warning in report.warnings:
-        text, _, step = warning.partition(". ")
-        yield ProblemData(severity="warning", text=text, next_step=step)
+def _without_second_database(findings: Sequence[Finding]) -> Iterator[Finding]:
+    """While a rule could send clients to two databases, no remedy advises to start a service."""
+    rule = next((one.values["rule"] for one in findings if TWO_DATABASES.matches(one)), None)
+    for one in findings:
+        if rule and (NO_LISTENER.matches(one) or DRAINED_NODE_SERVES.matches(one)):
+            yield one.kind.variant(remedy=NO_SECOND_DATABASE)(**one.values, rule=rule)
+        else:
+            yield one
 
 
-def _dark_groups(config: FarmConfig, report: EngineReport) -> Iterator[ProblemData]:
+def _unserved_groups(config: FarmConfig, report: EngineReport) -> Iterator[Finding]:
     """Groups that people's orders have left without a node. Groups of modules are skipped: a module reports itself."""
     view, modules = report.view, {module.name for module in config.modules}
     if view is None or not report.started:
@@ -310,12 +307,8 @@ def _dark_groups(config: FarmConfig, report: EngineReport) -> Iterator[ProblemDa
         weights = view.weights[group.index]
         is_ordered = all(node in view.drained or not weights[node] for node in view.members)
         if is_ordered and group.name not in modules and not any(view.weight(group.index, one) for one in view.members):
-            text = f"no node takes new clients of group {group.name}: each is away, drained or has weight 0"
-            step = "Run `farmctl ready NODE` or `farmctl weight NODE 100`"
-            if group.index == 0 and config.filters:  # Only the owners of its buckets answer (ebpf/neighbour.h).
-                text += ". So nobody answers ARP or neighbour discovery for any VIP, and all groups lose their clients"
-                step = f"Run `farmctl ready NODE` or `farmctl weight NODE 100 --group {group.name}`"
-            yield ProblemData(severity="error", text=text, next_step=step)
+            answers_arp = group.index == 0 and config.filters  # Only the owners of its buckets do (ebpf/neighbour.h).
+            yield (FIRST_GROUP_UNSERVED if answers_arp else GROUP_UNSERVED)(group=group.name)
 
 
 def _membership(

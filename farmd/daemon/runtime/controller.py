@@ -54,8 +54,14 @@ class PartStatus:
     """What `status` has of a part."""
 
     data: Sequence[Mapping[str, Any]] = ()
-    problems: Sequence[ProblemData] = ()
+    worded: Sequence[ProblemData] = ()
+    """Problems without a code. Only the check of firewalls has such."""
     findings: Sequence[Finding] = ()
+
+    @property
+    def problems(self) -> list[ProblemData]:
+        """The findings in words."""
+        return [*self.worded, *(one.as_problem() for one in self.findings)]
 
 
 class Part:

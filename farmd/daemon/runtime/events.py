@@ -26,6 +26,7 @@ from farmd.base.files.writer import PatientWriter
 from farmd.base.log import log
 from farmd.base.places import EVENTS_FILE
 from farmd.daemon.runtime.attribution import told_by
+from farmd.findings.catalogue import codes_by_event
 from farmd.model.answers import EventData
 
 KEEP = 4096
@@ -84,13 +85,16 @@ class EventLog:
     def append(self, kind: str, text: str, data: Mapping[str, Any] | None = None) -> EventData:
         """Log an event of type `kind` and wake all callers that wait for one. `data` holds plain JSON values.
 
-        An event that an order causes directly gets the name of the order's caller in `data`, as `by`.
+        An event that an order causes directly gets the name of the order's caller in `data`, as `by`. One that
+        tells of a finding gets its `code`.
         """
         if self._stored_id is None:
             self._store()  # The disk may know higher ids.
         at = utc_text(self._now())
         by = told_by()
         values = dict(data or {}) if by is None else {"by": by, **(data or {})}
+        if code := codes_by_event().get(kind):
+            values.setdefault("code", code)
         event = EventData(id=self.last_id + 1, at=at, type=kind, text=text, data=values)
         self._ring.append(event)
         self._store()

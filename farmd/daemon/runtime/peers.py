@@ -27,8 +27,8 @@ from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.daemon.runtime.controller import ApiPath, Part, PartStatus
 from farmd.daemon.runtime.routes import NO_SUCH_FIELD
+from farmd.findings.catalogue.configuration import KEY_FILE_MISSING, REKEY_UNFINISHED
 from farmd.joining.caller import PORT, unreachable
-from farmd.model.answers import ProblemData
 from farmd.model.callers import AccessRole, Caller
 from farmd.revisions.files import AUTHORITY
 
@@ -80,16 +80,10 @@ class ClusterNodes(Part):
 
     async def show(self) -> PartStatus:
         """Warnings: a change of keys is unfinished; the key file is lost, so farmd uses the keys that it has read."""
-        problems = []
-        if len(self._ring.keys) > 1:
-            text = "a change of the cluster's keys is unfinished: the old keys still work"
-            step = "If `farmctl remove`, `replace` or `rekey` still runs, wait. Otherwise run `farmctl rekey`"
-            problems.append(ProblemData(severity="warning", text=text, next_step=step))
+        findings = [REKEY_UNFINISHED()] if len(self._ring.keys) > 1 else []
         if not await asyncio.to_thread(os.path.exists, self._config.key_file):
-            text = f"{self._config.key_file} is missing: `farmctl apply` and `reload` fail on {self._config.me.name}"
-            step = "Copy it from another server. Or run `systemctl restart farmd`: farmd restores the files that it had"
-            problems.append(ProblemData(severity="warning", text=text, next_step=step))
-        return PartStatus(problems=problems)
+            findings.append(KEY_FILE_MISSING(file=self._config.key_file, me=self._config.me.name))
+        return PartStatus(findings=findings)
 
     async def call(
         self,

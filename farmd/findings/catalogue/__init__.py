@@ -20,3 +20,9 @@ def kinds_by_code() -> dict[str, list[FindingKind]]:
             if isinstance(kind, FindingKind) and kind not in found.setdefault(kind.code, []):
                 found[kind.code].append(kind)
     return dict(sorted(found.items()))
+
+
+@cache
+def codes_by_event() -> dict[str, str]:
+    """The code that each type of event gets, if it tells of a finding."""
+    return {event: code for code, kinds in kinds_by_code().items() for event in kinds[0].events}

@@ -21,6 +21,8 @@ NO_LEASE = error(
     "{me} serves nobody, as it has no lease: {filters:?its filter accepts nothing}{balanced:?its health URLs say 503}",
     _MAJORITY,
     runbook="no-quorum",
+    caused_by=(FARM_NOT_STARTED,),
+    events=("lease.lost",),
 )
 NO_LEASE_VOTERS_AWAY = NO_LEASE.variant(
     remedy="Start {away}, or fix the network. Only if they are off for good, run `farmctl ready {me} --alone`: "
@@ -62,6 +64,7 @@ NODE_FAILED = error(
     "Check that {node} is on and that farmd runs there, that its farm.toml has this server's address and farm name, "
     "and that no firewall blocks UDP port {port} between the nodes",
     runbook="node-lost",
+    events=("member.failed",),
 )
 NODE_UNSEEN = warning("node-unseen", "{node} is unseen", NODE_FAILED.remedy, runbook="node-lost")
 NODE_JOINING = warning(
@@ -88,6 +91,12 @@ NODE_LEAVING = warning(
     "Wait. Unless it shuts down, `farmctl ready {node}` keeps it in the farm",
     action="ready",
 )
+SELF_LEAVING = NODE_LEAVING.variant(
+    text="{me} leaves the farm when {modules:?its modules have moved}{connections:?its last connection ends}, "
+    "in {within_s} s at the latest",
+    remedy="Wait. Unless it shuts down, `farmctl ready {me}` keeps it in the farm",
+)
+SELF_LEFT = NODE_LEFT.variant(text="this server has left the farm", remedy="`farmctl ready {me}` brings it back")
 NODE_DRAINED = warning(
     "node-drained",
     "{node} is drained, so it takes no new clients",
@@ -99,6 +108,25 @@ NODE_UNREACHABLE = error(
     "clients cannot reach {node}, so it has handed them over",
     "Look at its cable and switch port; `farmctl status` there says what else is wrong",
     runbook="node-unhealthy",
+)
+
+NODE_CLONED = warning(
+    "node-cloned",
+    "{address} sends as {peer}, which has {addresses} in farm.toml: it is ignored. "
+    "It may be a clone or a replay of heartbeats, or that address in farm.toml is wrong",
+    "If it is the real server, correct its address in this server's farm.toml and run `farmctl apply` here. "
+    "If it is a clone, switch it off, or run `systemctl disable --now farmd farm-engine` there",
+    runbook="old-node-returns",
+    events=("member.cloned",),
+)
+NODE_REMOVED = error(
+    "node-removed",
+    "this server is out of the cluster, which has newer keys: it serves nobody",
+    "To join again, run `farmctl leave` here, wait a minute, and move farm.toml away. Then run the line that "
+    "`farmctl invite` or `farmctl replace` prints on a member. To stay out, run `apt-get purge farmd`",
+    runbook="old-node-returns",
+    explains_all=True,
+    events=("cluster.locked-out",),
 )
 
 # ---- voters ----
@@ -146,4 +174,47 @@ NO_TIEBREAKER = warning(
     '`profile = "available"` in farm.toml, at the risk that both serve when they lose contact',
     runbook="no-quorum",
     action="third-vote",
+)
+
+# ---- the tiebreaker of two servers: a store, or the gateway ----
+
+TIEBREAKER_DOWN = error(
+    "tiebreaker-down",
+    "no third vote: if the other server fails now, this one stops serving, too. {cause}",
+    "Fix that. While both servers run, you can also choose another store with `farmctl third-vote`",
+    runbook="tiebreaker-down",
+    action="third-vote",
+)
+TIEBREAKER_DOWN_ALONE = TIEBREAKER_DOWN.variant(
+    text="no third vote: alone, this server serves only while it writes to the store. {cause}"
+)
+
+TIEBREAKER_MOVING = warning(
+    "tiebreaker-moving",
+    "the third vote is still the old store {store}",
+    "Keep that store running. The change comes into force when both servers are in the farm, and have it",
+    runbook="tiebreaker-down",
+)
+_UNCONFIRMED = "the third vote is moving to another store, and the other server has not confirmed that"
+TIEBREAKER_MOVING_UNCONFIRMED = TIEBREAKER_MOVING.variant(
+    text=_UNCONFIRMED + ". Until then the store gives {me} no vote",
+    remedy="This ends when both servers run with the same farm.toml. If it lasts, run `farmctl diff` on both",
+)
+TIEBREAKER_MOVING_ALONE = TIEBREAKER_MOVING.variant(
+    severity=Severity.ERROR,
+    text="{me} does not go on alone: " + _UNCONFIRMED,
+    remedy="Bring the other server back. If you are sure that it is off, run `farmctl ready {me} --alone`",
+    action="alone",
+)
+
+_SILENT_GATEWAY = "the gateway {gateway} does not answer on {interface}"
+"""Peers of the first release look for these words."""
+GATEWAY_UNREACHABLE = warning(
+    "gateway-unreachable",
+    _SILENT_GATEWAY + ": if the other server fails, {me} stops serving, too",
+    "Check `gateway` in farm.toml against `ip route`, then the router and the cable of {me}",
+    runbook="tiebreaker-down",
+)
+GATEWAY_UNREACHABLE_ALONE = GATEWAY_UNREACHABLE.variant(
+    severity=Severity.ERROR, text="{me} does not go on without the other server, because " + _SILENT_GATEWAY
 )

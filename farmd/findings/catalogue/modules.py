@@ -1,0 +1,169 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Findings about modules: applications that do not serve, and what would prevent a failover."""
+
+from farmd.findings.catalogue.members import ONE_VOTER
+from farmd.findings.catalogue.traffic import FARMD_STOPPED
+from farmd.findings.finding import Severity, error, warning
+
+_SHOW = "See `farmctl module show {module}`"
+
+# ---- on this node ----
+
+MODULE_FAILED = error(
+    "module-failed",
+    "module {module} {cause}",
+    "Fix that, then run `farmctl module start {module}`; see `farmctl module why {module}`",
+    runbook="module-restarts",
+    action="start",
+    events=("module.gave_up", "module.failed", "module.left_ill"),
+)
+MODULE_FAILED_WITH_REMEDY = MODULE_FAILED.variant(remedy="{remedy}")
+MODULE_WAITS = error(
+    "module-waits", "module {module} waits: {cause}", "It starts by itself when that is over", events=("module.wait",)
+)
+MODULE_WAITS_WITH_REMEDY = MODULE_WAITS.variant(remedy="{remedy}")
+MODULE_WAITS_TO_RETRY = MODULE_WAITS.variant(
+    remedy="Fix that here, then it starts by itself; see `farmctl module output {module}`", runbook="module-restarts"
+)
+NOT_IN_FORCE = "other nodes have a different version of it"
+MODULE_NOT_IN_FORCE = warning(
+    "module-not-in-force",
+    "module {module} is not in force: " + NOT_IN_FORCE,
+    "Run `farmctl apply` on this server, or change it in the same way on the others",
+    runbook="config-stuck",
+)
+MODULE_NOT_SERVING = warning(
+    "module-not-serving",
+    "module {module} has no clients on this node: {cause}",
+    _SHOW,
+    runbook="module-restarts",
+    action="look",
+)
+PRIMARY_NOT_SERVING = MODULE_NOT_SERVING.variant(severity=Severity.ERROR)
+MODULE_STARTING = MODULE_NOT_SERVING.variant(
+    remedy="Wait while it starts: `journalctl -fu {unit}` shows what it does, and a restart would start that over"
+)
+CHECK_FAILS = warning("check-fails", "module {module} has clients, but {cause}", _SHOW, action="look")
+CHECK_NEVER_PASSED = error(
+    "check-never-passed",
+    "module {module} has a new check {check} that has never passed: {cause}",
+    "Correct the check and run `farmctl apply`, or fix the cause. "
+    "farmd does not act on the failures of this check until it has passed once",
+    action="look",
+)
+CHECKS_PAUSED = warning(
+    "checks-paused",
+    "module {module} has its checks paused, so farmd does not restart it if it fails",
+    "Run `farmctl module resume {module}`",
+    action="resume",
+)
+MODULE_WITHOUT_FARM = error(
+    "module-without-farm",
+    "this server has data of module {module}, but no farm in farm.toml: farmd does not run that module",
+    "Put /etc/farmd back, and restart farmd. If it is lost, run `farmctl replace` with this server's name on another "
+    "member, and run here the line that it prints",
+    runbook="node-lost",
+)
+
+# ---- what would prevent a failover ----
+
+STANDBY_STOPPED = warning(
+    "standby-stopped",
+    "module {module} is stopped on this node, so it would not take over",
+    "Run `farmctl module start {module}`",
+    action="start",
+)
+_START_THERE = "Run `farmctl --node {peer} module start {module}`; if farmd does not run there, start that first"
+PEER_STOPPED = STANDBY_STOPPED.variant(
+    severity=Severity.ERROR,
+    text="module {module} is stopped on {peer}, so it would not take over",
+    remedy=_START_THERE + ". If failures have stopped it, {peer} tries it again only if the primary is lost",
+    action="",
+)
+PEER_STOPPED_FOR_RESTORE = PEER_STOPPED.variant(
+    remedy="If you restore its files, leave it so until you have run `farmctl module resume`. Then: " + _START_THERE
+)
+PEER_WITHOUT_FARMD = FARMD_STOPPED.variant(
+    text="farmd does not run on {peer}, so {peer} would not take module {module} over"
+)
+OLD_APPLICATION_RUNS = error(
+    "old-application-runs",
+    "{peer} would not take module {module} over: farmd there has not ended the old application yet",
+    "If this lasts, see whether farmd runs on {peer}: `systemctl status farmd`",
+    runbook="switchover-refused",
+)
+STANDBY_TEST_FAILED = warning(
+    "standby-test-failed",
+    "module {result}",
+    "Fix that, then run `farmctl drill {module} --standby`",
+    events=("module.trial_failed",),
+)
+NO_AUTOMATIC_FAILOVER = warning(
+    "no-automatic-failover",
+    "module {module} does not fail over by itself, as the two servers have no third vote",
+    "Choose a store for that with `farmctl third-vote`, or let a third server join",
+    runbook="no-quorum",
+    action="third-vote",
+)
+NO_AUTOMATIC_FAILOVER_FROM = NO_AUTOMATIC_FAILOVER.variant(
+    text="module {module} does not fail over by itself from {needed}, as the remaining voters are not a majority",
+    remedy=ONE_VOTER.remedy,
+    action="voters",
+)
+
+# These texts say only what is wrong: a problem puts "module NAME" before one, and a refusal "it".
+
+STANDBY_LACKS_SERVICE = error(
+    "standby-lacks-service", "{unit} {state}", "Install it as on {primary}", runbook="switchover-refused"
+)
+STANDBY_PORT_TAKEN = error(
+    "standby-port-taken",
+    "another program listens on port {port}",
+    "End that program: `ss -lnp` names it. farmd looks again every minute",
+    runbook="switchover-refused",
+)
+STANDBY_USER_DIFFERS = error(
+    "standby-user-differs",
+    "{user} has the uid {uid} here, but its files from {primary} have the uid {owner}",
+    "Give the user the same uid on both servers: see `farmctl help switchover-refused`",
+    runbook="switchover-refused",
+)
+STANDBY_LACKS_OWNER = STANDBY_USER_DIFFERS.variant(
+    text="its files belong to user {owner} of {primary}, and this server has no such user"
+)
+STANDBY_LACKS_USER = STANDBY_USER_DIFFERS.variant(text="there is no user {user} here")
+STANDBY_SETTINGS_DIFFER = error(
+    "standby-settings-differ",
+    "{files:,} is not as on {primary}",
+    "Give both servers the same settings",
+    runbook="switchover-refused",
+)
+
+DATA_NOT_MIRRORED = error(
+    "data-not-mirrored",
+    "has data in {folders:,}, and {standby} gets no copy of that data",
+    "On the primary run `farmctl module remove {module}` (the application stops, its data stay)"
+    "{start:?, then `{start}`}, then your `farmctl module add` again with `{options}`. "
+    "If you wrote its module.toml, name these in `directories` instead",
+    runbook="switchover-refused",
+)
+LINK_NOT_MIRRORED = DATA_NOT_MIRRORED.variant(severity=Severity.WARNING)
+LINKED_DATA_MISSING = error(
+    "linked-data-missing",
+    "has a link to {folders:,}, which is not mirrored, and is missing or empty on this server",
+    "If {standby} has those data, run `farmctl module swap {module}`, and do what `status` says there. "
+    "If neither server has any, delete the link, or mirror that directory, too",
+    runbook="switchover-refused",
+)
+SETTINGS_INVALID = error(
+    "settings-invalid",
+    "would not start again: {mistakes}",
+    "Fix that file on the primary, before the application restarts or moves. "
+    "If the mistake is in `[settings]` of module.toml, fix it there and run `farmctl apply`",
+    runbook="switchover-refused",
+)
+RESTART_AFTER_UPDATE = warning(
+    "restart-after-update",
+    "still runs {program} as it was before an update",
+    "Run `farmctl module restart {module}`: its clients wait for some seconds",
+)
