@@ -14,8 +14,7 @@ from typing import Any, cast
 from urllib.parse import quote
 
 from farmd.base.clock import boot_ns
-from farmd.base.errors import ConfigError, FarmError, NotFound, PeerError, Refused, error_of
-from farmd.base.phrases import listed
+from farmd.base.errors import ConfigError, FarmError, Refused
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.daemon.api.backend import ServerBackend, with_parts
@@ -33,8 +32,16 @@ from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.requesting import carry_out
 from farmd.filter.control import Filter, Probe
 from farmd.filter.reasons import verdict_of
+from farmd.findings.catalogue.api import NO_SUCH_FARM_MEMBER, NO_SUCH_GROUP
+from farmd.findings.catalogue.member_commands import (
+    ALONE_ONLY_LOCALLY,
+    CANNOT_CALL_BACK,
+    COMMAND_TAKEN_BACK,
+    NODE_IS_WITNESS,
+    WEIGHT_HAS_NO_EFFECT,
+)
 from farmd.findings.catalogue.network import STATE_DISK_FULL, STATE_DISK_READ_ONLY
-from farmd.findings.finding import Finding
+from farmd.findings.finding import Finding, reworded
 from farmd.host.net.link_ioctl import mac_of
 from farmd.model.answers import (
     CounterData,
@@ -141,10 +148,8 @@ class DaemonBackend(ServerBackend):
             return await self._pass_on(target, "ready", {})
         except FarmError as error:
             if error.code == ConfigError.code:
-                raise error_of(error.code, f"{member}: {error.subject}", error.cause, error.next_step) from error
-            cause = f"it has left the farm, and cannot be called back: {error.cause}"
-            step = f"Unless it boots now, switch {member} on, or restart farmd there. It then takes clients again"
-            raise PeerError(f"node {member}", cause, step) from error
+                raise reworded(error, subject=f"{member}: {error.subject}") from error
+            raise CANNOT_CALL_BACK.error(node=member, cause=error.cause) from error
 
     async def _pass_on(self, target: Member, order: str, body: dict[str, Any]) -> Operation:
         """Give an order about `target` to its own farmd. Raises FarmError."""
@@ -196,14 +201,13 @@ class DaemonBackend(ServerBackend):
             for order in undo:
                 with suppress(Refused):  # Another order has replaced it.
                     await carry_out(self._engine, **order, lasting=True)
-            cause = "other nodes have stopped serving at the same moment, so farmd has taken this order back"
-            self._events.append("order.undone", f"{error.subject}: {cause}", {})
-            raise Refused(error.subject, cause, "See `farmctl status`, then give one order after the other") from None
+            undone = COMMAND_TAKEN_BACK(subject=error.subject)
+            self._events.append("order.undone", undone.text, undone.as_event())
+            raise undone.as_error() from None
 
     async def _go_on_alone(self, target: Member) -> Operation:
         if target.id != self._config.me.id:
-            step = f"Run it on {target.name}, or run `farmctl --node {target.name} ready {target.name} --alone`"
-            raise Refused(f"{target.name} alone", "only that server itself takes this order", step)
+            raise ALONE_ONLY_LOCALLY.error(node=target.name)
         await self._engine.go_on_alone()
         text = f"{self.name} goes on without the voters that are lost"
         self._events.append("alone.requested", text, {"member": self.name})
@@ -240,8 +244,7 @@ class DaemonBackend(ServerBackend):
         named = self._config.groups if group is None else [self._config.groups[self._group(group)]]
         if shared := [index for index in shared_groups(self._config) if self._config.groups[index] in named]:
             return shared
-        cause = f"all clients of {listed([one.name for one in named])} go to one node, whatever the weights"
-        raise Refused("weight", cause, "To move them, run `farmctl drain NODE` or `farmctl module swap MODULE`")
+        raise WEIGHT_HAS_NO_EFFECT.error(groups=[one.name for one in named])
 
     async def explain(self, question: Question) -> Explanation:
         """Which node serves this client, checked against the verdict of the loaded filter."""
@@ -290,9 +293,9 @@ class DaemonBackend(ServerBackend):
         member = self._config.member(name)
         if member is None:
             names = ", ".join(one.name for one in self._config.nodes)
-            raise NotFound(f"node {name}", "the farm has no such member", f"It has {names}")
+            raise NO_SUCH_FARM_MEMBER.error(name=name, names=names)
         if member.role is not Role.NODE:
-            raise Refused(f"node {name}", "it is a witness and serves nothing", "Name a serving node")
+            raise NODE_IS_WITNESS.error(node=name)
         return member
 
     def _group(self, name: str) -> int:
@@ -300,7 +303,7 @@ class DaemonBackend(ServerBackend):
             if group.name == name:
                 return group.index
         names = ", ".join(group.name for group in self._config.groups)
-        raise NotFound(f"group {name}", "the farm has no such group", f"It has {names}")
+        raise NO_SUCH_GROUP.error(name=name, names=names)
 
 
 def disk_findings(folder: Path) -> Iterator[Finding]:

@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from farmd.base.clock import boot_ns
-from farmd.base.errors import FarmError, Refused
+from farmd.base.errors import FarmError
 from farmd.cluster.engine.config_store import KeyedConfig
 from farmd.cluster.engine.settings.engine_config import UNWRITTEN, VOTE_WANTED
 from farmd.cluster.engine.settings.fingerprint import check_change, fingerprint
@@ -20,7 +20,7 @@ from farmd.daemon.admin.history import ConnectionHistory
 from farmd.daemon.admin.stories import StoryDesk
 from farmd.daemon.admin.timed_switchover import TimedSwaps
 from farmd.daemon.api.health_server import HealthChecks, HealthServer, drop_inherited
-from farmd.daemon.changes.cluster_rules import KEY_BACK, check_numbers
+from farmd.daemon.changes.cluster_rules import check_numbers
 from farmd.daemon.changes.host_rules import check_node_table, host_faults, new_faults, taken_vips
 from farmd.daemon.changes.rules import check_reload
 from farmd.daemon.changes.warnings import warnings, weights_warning
@@ -56,6 +56,7 @@ from farmd.daemon.runtime.events import dated
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.filter.control import Filter
 from farmd.filter.lone_fence import LoneFence
+from farmd.findings.catalogue.changes import CHANGE_RESETS_CONNECTIONS, KEY_NOT_SHARED, MEMBER_DROPPED
 from farmd.findings.catalogue.network import (
     HEALTH_URLS_UNAVAILABLE,
     HEALTH_URLS_UNAVAILABLE_TO_BALANCER,
@@ -262,22 +263,16 @@ class LocalFarm:
             refuse_busy_witness(self._config, newest.config, there, view)
             check_reload(self._config, self._configs.newest.config, newest.config, is_alone=len(there) == 1)
         if len(there) > 1 and not newest.ring.speaks_with(self._configs.newest.ring):
-            cause = "the other nodes still use the old key, so this node would drop out and reset its connections"
-            raise Refused(str(newest.config.key_file), cause, KEY_BACK)
+            raise KEY_NOT_SHARED.error(key_file=newest.config.key_file)
         if needs_engine := fingerprint(newest.config) != fingerprint(self._config):
             refuse_dark_restart(self._config, [self._config.me.name], there)
         if needs_engine and there.get(self._config.me.id):
-            cause = "this node would leave the farm and join again, which resets its connections"
-            step = (
-                "Run `farmctl drain NODE` first. To change all servers at once, see `farmctl diff` and `farmctl apply`"
-            )
-            raise Refused(str(newest.config.path), cause, step)
+            raise CHANGE_RESETS_CONNECTIONS.error(path=newest.config.path)
         stay = {member.id for member in newest.config.members}
         gone = [member.name for member in self._config.members if member.id in there and member.id not in stay]
         if gone and newest.id != self._configs.newest.id:
             refuse_renumbered(gone, newest.config, "that ends its connections", "use `farmctl apply`")
-            cause = f"it does not name {' and '.join(gone)}, which would be out of the farm at once"
-            raise Refused(str(newest.config.path), cause, "Name all members; `farmctl remove NODE` takes one out")
+            raise MEMBER_DROPPED.error(path=newest.config.path, gone=gone)
 
     async def stage(self, newest: KeyedConfig) -> bool:
         """Have a changed farm.toml ready for the view that puts it in force; farmd starts again only then.

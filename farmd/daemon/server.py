@@ -14,7 +14,7 @@ from typing import Any
 from starlette.types import ASGIApp
 
 from farmd.access.authenticator import Authenticator
-from farmd.base.errors import FarmError, Refused
+from farmd.base.errors import FarmError
 from farmd.base.log import log
 from farmd.base.net import httpd
 from farmd.base.service_manager import show_life
@@ -30,6 +30,7 @@ from farmd.daemon.local_farm import LocalFarm
 from farmd.daemon.runtime.context import Ending
 from farmd.daemon.runtime.controller import Part
 from farmd.daemon.runtime.events import EventLog
+from farmd.findings.catalogue.changes import FARM_REMOVED_FROM_FILE, RUN_DIRECTORY_READ_ONLY
 from farmd.findings.finding import event_of
 from farmd.host.launch import Launcher, SystemdUnits
 from farmd.model.nodes import NodeId
@@ -146,9 +147,8 @@ class Daemon:
         folder = self.server.api_socket.parent
         return folder.exists() and not os.access(folder, os.W_OK)
 
-    def _read_only(self, step: str) -> Refused:
-        cause = "it is read-only, so farmd could not make its sockets when it starts again"
-        return Refused(str(self.server.api_socket.parent), cause, step)
+    def _read_only(self, step: str) -> FarmError:
+        return RUN_DIRECTORY_READ_ONLY.error(folder=self.server.api_socket.parent, remedy=step)
 
     async def view(self) -> View | None:
         """`LocalFarm.view`; None on a server that is in no farm."""
@@ -167,9 +167,7 @@ class Daemon:
             newest, files = (None, None) if reader.without_farm(self._config_path) else load_files(self._config_path)
             if self.farm is not None:
                 if newest is None:
-                    cause = "it names no farm any more, and this server is in one"
-                    step = "To take this server out of the farm, run `farmctl leave`, then move the file away"
-                    raise Refused(str(self._config_path), cause, step)
+                    raise FARM_REMOVED_FROM_FILE.error(path=self._config_path)
                 self.farm.check(newest, there or {}, view)
             if self._is_read_only():
                 raise self._read_only("Make it writable, then reload again")

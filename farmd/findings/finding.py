@@ -17,7 +17,8 @@ from dataclasses import dataclass, replace
 from enum import Enum, StrEnum
 from typing import TYPE_CHECKING, Any
 
-from farmd.base.errors import FarmError, Refused, option_to
+from farmd.base.envelope import error_data
+from farmd.base.errors import FarmError, Refused, error_from, option_to
 from farmd.findings.template import fill
 
 if TYPE_CHECKING:
@@ -179,6 +180,11 @@ def without_consequences(findings: Iterable[Finding]) -> list[Finding]:
     if causes := [one for one in found if one.kind.explains_all]:
         return causes
     return [one for one in found if not (one.kind.caused_by and any(map(one.follows_from, found)))]
+
+
+def reworded(failure: FarmError, **parts: str) -> FarmError:
+    """The same error and finding with another `subject`, `cause` or `next_step`."""
+    return error_from({**error_data(failure), **parts})
 
 
 def parts_of(failure: FarmError) -> dict[str, str]:

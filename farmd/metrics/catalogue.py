@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Every metric of farmd, by name: the one list that code, README, dashboard and alerts are checked against."""
+"""Every metric of farmd, by name: the one list that code, manual, dashboard and alerts are checked against."""
 
 from __future__ import annotations
 

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from farmd.daemon.mirrors.problems import mirror_problems
 from tests.mirror.nodes import TwoNodes, begin, equal, mutated
 from tests.mirror.test_disks import write
+from tests.unit.findings.worded import mirror_problems
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 

@@ -15,13 +15,13 @@ from pathlib import Path
 
 import pytest
 
-from farmd.daemon.mirrors.problems import mirror_problems
 from farmd.mirror.datapath.image import Image
 from farmd.mirror.datapath.kernel_mounts import layers, top
 from farmd.mirror.datapath.packing import pack
 from tests.mirror.nodes import MirrorNode, TwoNodes, begin
 from tests.mirror.trees import differences
 from tests.mirror.writing import until
+from tests.unit.findings.worded import mirror_problems
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 

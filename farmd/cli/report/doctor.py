@@ -34,7 +34,7 @@ def doctor(
         float, typer.Option("--for", metavar="SECONDS", min=1, max=600, help="How long the flooding test takes")
     ] = 10,
 ) -> None:
-    """Check whether this server is fit for the farm.
+    """Check whether this node is set up correctly.
 
     It looks at the kernel, the network, the other nodes, farmd and the mirrors. Each finding is ok, warn or fail, and
     says what to do. Needs root and changes nothing. Only the mirrors' check needs farmd. Exit 3 if a finding is fail.

@@ -74,8 +74,8 @@ def status(
 ) -> None:
     """Show the cluster's health, problems first.
 
-    The cluster is healthy when all of this is true. Every node that should serve is up, or somebody has drained it. This
-    node has a valid lease, so it may serve. Each rule has a program that listens for its clients here. Some node serves
+    The cluster is healthy when all of this is true. Every node that should serve is up, or somebody has drained it.
+    This node has a valid lease, so it may serve. Each rule has a program that listens for its clients. Some node serves
     each module, unless somebody stopped the module. Each started mirror can be used, and its copies are in sync. No
     problem is marked `!!`, as for example a full disk is, or a database without a standby. No node waits to leave.
 

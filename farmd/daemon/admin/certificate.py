@@ -12,10 +12,11 @@ from contextlib import suppress
 
 from starlette.requests import Request
 
-from farmd.base.errors import BadRequest, writing
+from farmd.base.errors import writing
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.controller import ApiPath, Part, PartStatus, TellEvent
 from farmd.daemon.runtime.routes import Body
+from farmd.findings.catalogue.admin import CERTIFICATE_INVALID, CERTIFICATE_KEY_DIFFERS
 from farmd.findings.catalogue.configuration import AUTHORITY_EXPIRES, CONSOLE_CERTIFICATE_EXPIRES
 from farmd.joining import certificates, founding
 from farmd.model.answers import Operation
@@ -60,11 +61,9 @@ class ServerCertificate(Part):
         try:
             fits = certificates.belong_together(chain, key)
         except ValueError as error:
-            raise BadRequest(
-                "the certificate", f"it cannot be read: {error}", "Give PEM files without a password"
-            ) from error
+            raise CERTIFICATE_INVALID.error(cause=error) from error
         if not fits:
-            raise BadRequest("the key", "it belongs to another certificate", "Give the first certificate's key")
+            raise CERTIFICATE_KEY_DIFFERS.error()
         with writing(self._folder, "Make room there"):
             await asyncio.to_thread(founding.show, self._folder, {founding.NAMED_KEY: key, founding.NAMED: chain})
         return Operation(accepted=True, text="the console shows this certificate to browsers that use a host name")

@@ -18,7 +18,7 @@ from urllib.parse import quote
 from starlette.requests import Request
 
 from farmd.base.clock import utc_text
-from farmd.base.errors import FarmError, Refused, TimedOut
+from farmd.base.errors import FarmError
 from farmd.base.files.durable import replace_file
 from farmd.base.files.writer import PatientWriter
 from farmd.base.phrases import listed
@@ -27,6 +27,17 @@ from farmd.daemon.modules.trial import FAILED, PASSED
 from farmd.daemon.runtime.controller import ApiPath, Part, PartStatus, TellEvent
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import Body
+from farmd.findings.catalogue.admin import (
+    DRILL_FAILED,
+    DRILL_FIREWALL,
+    DRILL_MODULE_FAILED,
+    DRILL_NO_ANSWER,
+    DRILL_NO_STANDBY,
+    DRILL_NOT_SERVING,
+    DRILL_RUNNING,
+    DRILL_TIMED_OUT,
+    STANDBY_HAS_ERROR,
+)
 from farmd.model.answers import DrillData, ModuleData, Operation, TimedSwapData, TrialData
 from farmd.model.callers import AccessRole, Caller
 
@@ -78,8 +89,7 @@ class DrillDesk(Part):
     async def _begin(self, request: Request) -> Operation:
         module = str(request.path_params["module"])
         if self._running or self._asked.full():
-            step = "Wait for its end: see `farmctl events`"
-            raise Refused(f"module {module}", f"a drill of {self._running or 'a module'} is under way", step)
+            raise DRILL_RUNNING.error(module=module, running=self._running or "a module")
         only_standby = (await Body.read(request, {"standby"})).value("standby", bool, default=False)
         first, second = await self._pair(module)
         if only_standby:
@@ -94,8 +104,7 @@ class DrillDesk(Part):
         """Raises Refused if the standby has an error of the module. A trial has no network, so it might pass."""
         for problem in (await self._nodes.call(standby, "GET", "/v1/status")).data["problems"]:
             if problem.get("module") == module and problem["severity"] == "error":
-                step = f"On {standby}: {problem['next_step']}. Drill again when `farmctl status` no longer shows this"
-                raise Refused(f"standby {standby}", problem["text"], step)
+                raise STANDBY_HAS_ERROR.error(standby=standby, cause=problem["text"], remedy=problem["next_step"])
 
     async def _drill(self, module: str, first: str, second: str, by: Caller) -> None:
         await self._swap(module, first, second, by)
@@ -107,7 +116,7 @@ class DrillDesk(Part):
                 await self._swap(module, second, first, by)
             except FarmError as hindrance:
                 back = f"The drill could not move it back: {hindrance.cause}"
-            raise FarmError(f"module {module}", f"{error.cause}. {back}", "See `farmctl status`") from error
+            raise DRILL_FAILED.error(module=module, cause=error.cause, back=back) from error
         await self._swap(module, second, first, by)
         ways = (there, await self._timed(module, second, first))
         pauses_ms = [way["pause_ms"] for way in ways]
@@ -142,12 +151,10 @@ class DrillDesk(Part):
             if not (await self._nodes.call(primary, "GET", module_path(module))).data["serving"]:
                 unwell_s = time.monotonic()
             elif time.monotonic() - unwell_s > _REACH_S:
-                cause = f"it is healthy on {primary}, but does not answer {node}: {way['trouble']}"
-                raise FarmError("its new primary", f"{cause}. See the firewall of {primary}", "Open the port")
+                raise DRILL_FIREWALL.error(primary=primary, node=node, trouble=way["trouble"])
             await asyncio.sleep(_POLL_S)
         if way["trouble"] or way["running"]:
-            cause = f"it does not answer {node}: {way['trouble'] or f'no answer came within {_ANSWER_S:g} s'}"
-            raise FarmError("its new primary", cause, "See `farmctl status`")
+            raise DRILL_NO_ANSWER.error(node=node, trouble=way["trouble"] or f"no answer came within {_ANSWER_S:g} s")
         return way
 
     async def _try(self, module: str, node: str, by: Caller) -> None:
@@ -167,11 +174,9 @@ class DrillDesk(Part):
         found = {state: name for name, state in states.items()}
         if found.keys() >= {_SERVES, _FOLLOWS}:
             if not modules[found[_SERVES]]["serving"]:
-                step = f"A drill needs a module that serves: see `farmctl --node {found[_SERVES]} module show {module}`"
-                raise Refused(f"module {module}", f"it serves no clients on {found[_SERVES]}", step)
+                raise DRILL_NOT_SERVING.error(module=module, primary=found[_SERVES])
             return found[_SERVES], found[_FOLLOWS]
-        step = "A drill needs PRIM and SECOND, both Ready: see `farmctl module list`"
-        raise Refused(f"module {module}", f"it is not protected now: {_said(states)}", step)
+        raise DRILL_NO_STANDBY.error(module=module, states=_said(states))
 
     async def _states(self, module: str) -> dict[str, tuple[str, str]]:
         """The module's state and readiness on each node that has the module and answers."""
@@ -191,11 +196,10 @@ class DrillDesk(Part):
                         return
                     for node, data in found.items():
                         if data["trouble"]:
-                            raise FarmError(f"module {module}", f"on {node} it {data['trouble']}", "Fix that")
+                            raise DRILL_MODULE_FAILED.error(module=module, node=node, trouble=data["trouble"])
                     await asyncio.sleep(_POLL_S)
         except TimeoutError as error:
-            step = f"See `farmctl module log {module}`"
-            raise TimedOut(f"module {module}", f"after {_LONGEST_S:g} s {_said(states)}", step) from error
+            raise DRILL_TIMED_OUT.error(module=module, within_s=_LONGEST_S, states=_said(states)) from error
 
 
 def _swap_path(module: str) -> str:

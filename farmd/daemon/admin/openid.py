@@ -15,9 +15,10 @@ from farmd.access import openid
 from farmd.access.authenticator import Authenticator
 from farmd.access.openid import OpenIdProvider
 from farmd.access.tries import LoginTries
-from farmd.base.errors import FarmError, NotFound, NotPermitted
+from farmd.base.errors import FarmError
 from farmd.daemon.runtime.controller import ApiPath, Part, TellEvent
 from farmd.daemon.runtime.routes import Body
+from farmd.findings.catalogue.admin import LOGIN_FROM_ELSEWHERE, NO_OPENID_PROVIDER
 from farmd.model.callers import AccessRole
 
 
@@ -57,7 +58,7 @@ class OpenIdDesk(Part):
         self._tries.check(address, time.monotonic())
         try:
             if not hmac.compare_digest(body.value("state", str).encode(), openid.challenge(verifier).encode()):
-                raise NotPermitted("login", "it did not begin in this browser", "Sign in again")
+                raise LOGIN_FROM_ELSEWHERE.error()
             name = await openid.person(self._provider(), code, verifier, redirect)
             account, session = self._guard.let_in(name)
         except FarmError:
@@ -69,5 +70,5 @@ class OpenIdDesk(Part):
     def _provider(self) -> OpenIdProvider:
         provider = openid.read_provider(self._folder)
         if provider is None:
-            raise NotFound(openid.FILE, "this server has none", "Sign in with a password")
+            raise NO_OPENID_PROVIDER.error(file=openid.FILE)
         return provider

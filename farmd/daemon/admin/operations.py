@@ -10,10 +10,11 @@ from typing import Any
 
 from starlette.requests import Request
 
-from farmd.base.errors import NotFound, Refused
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.controller import ApiPath, Part
 from farmd.daemon.runtime.routes import Body
+from farmd.findings.catalogue.admin import CANNOT_REMOVE_ITSELF, NO_SUCH_OPERATION
+from farmd.findings.catalogue.api import NO_SUCH_MEMBER
 from farmd.host.launch import Launcher
 from farmd.model.answers import Operation
 from farmd.model.callers import AccessRole
@@ -38,7 +39,7 @@ class Errands(Part):
         """The output so far of the last errand of this kind on this server."""
         name = str(request.path_params["errand"])
         if name not in (_REMOVAL, _CHECKUP):
-            raise NotFound(name, "there is no such errand", f"Ask for {_REMOVAL} or {_CHECKUP}")
+            raise NO_SUCH_OPERATION.error(name=name, removal=_REMOVAL, checkup=_CHECKUP)
         says = self._says(name)
         return {"text": says.read_text(errors="replace") if says.exists() else ""}
 
@@ -50,9 +51,9 @@ class Errands(Part):
     async def _remove(self, request: Request) -> Operation:
         body, name = await Body.read(request, {"force", "alone"}), str(request.path_params["member"])
         if not re.fullmatch(r"\w[\w.-]{0,63}", name):  # The name goes into a command line.
-            raise NotFound(f"node {name}", "the cluster has no such member", "See `farmctl status`")
+            raise NO_SUCH_MEMBER.error(name=name)
         if name == self._config.me.name:
-            raise Refused(f"node {name}", "a server cannot remove itself", "Open the console of another server")
+            raise CANNOT_REMOVE_ITSELF.error(node=name)
         options = [f"--{option}" for option in ("force", "alone") if body.value(option, bool, default=False)]
         await self._begin(_REMOVAL, "remove", *options, "--socket", str(self._config.api_socket), "--", name)
         return Operation(accepted=True, text=f"{name} is being removed")

@@ -18,12 +18,14 @@ from starlette.requests import Request
 
 from farmd.access.accounts import Accounts
 from farmd.base.clock import seconds_until, utc_of_s
-from farmd.base.errors import BadRequest, FarmError, NotFound
+from farmd.base.errors import FarmError
 from farmd.base.files.durable import replace_file
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.controller import ApiPath, Part, PartStatus, TellEvent
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import Body
+from farmd.findings.catalogue.admin import NOT_PLANNED, TOO_MANY_PLANNED
+from farmd.findings.catalogue.api import NOT_A_CALL, NOT_A_TIME
 from farmd.model.answers import Operation, PlannedData
 from farmd.model.callers import AccessRole, Caller
 
@@ -113,11 +115,11 @@ class PlannedOrders(Part):
         body = await Body.read(request, {"at", "what", "calls"})
         at, what, calls = body.value("at", str), body.value("what", str)[:200], body.value("calls", list)
         if not _CLOCK.fullmatch(at):
-            raise BadRequest("at", f"{at[:20]!r} is not a time of day", "Give one such as 02:00")
+            raise NOT_A_TIME.error(at=repr(at[:20]))
         if len(self._orders) >= _MOST:
-            raise BadRequest("your order", f"{_MOST} are planned already", "Cancel a planned order first")
+            raise TOO_MANY_PLANNED.error(most=_MOST)
         if not all(map(_is_call, calls)):
-            raise BadRequest("calls", "one of them is not an API request", "Give method, path and body of each")
+            raise NOT_A_CALL.error()
         caller, now = request.state.caller, datetime.now().astimezone()
         at_s = round(now.timestamp() + seconds_until(at, now))
         order = PlannedOrder(secrets.token_hex(8), at_s, what, caller.name, str(caller.role), calls)
@@ -127,7 +129,7 @@ class PlannedOrders(Part):
     async def _forget(self, request: Request) -> Operation:
         order = next((one for one in self._orders if one.id == request.path_params["order"]), None)
         if order is None or not await self._keep(done=order):
-            raise NotFound("this order", "it is not planned any more", "See the overview")
+            raise NOT_PLANNED.error()
         return Operation(accepted=True, text=f"not planned any more: {order.what}")
 
     def _read(self) -> list[PlannedOrder]:

@@ -17,7 +17,6 @@ from urllib.parse import quote
 from starlette.requests import Request
 
 from farmd.base.clock import utc_text
-from farmd.base.errors import NotFound, Refused
 from farmd.base.files.durable import replace_file
 from farmd.client import Answer
 from farmd.config.farm.values import FarmConfig
@@ -25,7 +24,12 @@ from farmd.daemon.runtime.context import DaemonContext
 from farmd.daemon.runtime.controller import ApiPath, Part, PartStatus
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import Body, Query
-from farmd.findings.catalogue.admin import NOTIFICATION_FAILED
+from farmd.findings.catalogue.admin import (
+    NO_SUCH_STORY,
+    NOTIFICATION_FAILED,
+    NOTIFICATION_TEST_FAILED,
+    NOTIFY_NOT_CONFIGURED,
+)
 from farmd.host.processes import up_since_ms
 from farmd.model.answers import EventData, Operation, TestimonyData
 from farmd.model.storydata import BudgetPart, StoryData, StoryList
@@ -284,7 +288,7 @@ class StoryDesk(Part):
         teller = wanted.rpartition("-")[0]
         if teller in self._nodes.others:
             return cast(StoryData, (await self._nodes.call(teller, "GET", f"/v1/stories/{quote(wanted)}")).data)
-        raise NotFound(f"story {wanted}", "there is no such story", "See `farmctl story`")
+        raise NO_SUCH_STORY.error(story=wanted)
 
     async def _testify(self, request: Request) -> TestimonyData:
         query = Query(request, {"since", "until"})
@@ -295,15 +299,14 @@ class StoryDesk(Part):
     async def _test(self, request: Request) -> Operation:
         await Body.read(request, set())
         if self._config.notify is None:
-            step = 'Write a table [notify] with mail = ["you@example.com"] into farm.toml, then run `farmctl apply`'
-            raise Refused("messages about failovers", "farm.toml does not say where they go", step)
+            raise NOTIFY_NOT_CONFIGURED.error()
         me = self._config.me.name
         now_ms = _now_ms()
         draft = Draft("", "", (me,), now_ms, now_ms, ordered=True, is_over=True)
         text = f"This is a test: {me} can tell you when something fails over."
         await self._send({**await self._compose(draft, ask=False), "text": text})
         if self._unsent:
-            raise Refused("the test message", self._unsent, "Look at the table [notify] in farm.toml")
+            raise NOTIFICATION_TEST_FAILED.error(cause=self._unsent)
         return Operation(accepted=True, text="the test message was sent; see whether it arrives")
 
     def _during(self, since_ms: int, until_ms: int) -> list[EventData]:

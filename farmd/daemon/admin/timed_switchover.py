@@ -15,13 +15,14 @@ from typing import Protocol
 
 from starlette.requests import Request
 
-from farmd.base.errors import FarmError, NotFound
+from farmd.base.errors import FarmError
 from farmd.base.tasks import Tasks
 from farmd.client import module_path
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.values import ModuleCheck, ModuleConfig
 from farmd.daemon.runtime.controller import ApiPath, Part
 from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.findings.catalogue.admin import DRILL_NOT_TIMED
 from farmd.model.answers import Operation, TimedSwapData
 from farmd.model.callers import AccessRole
 from farmd.modules.as_client import clients_check, why_unanswered
@@ -82,7 +83,7 @@ class TimedSwaps(Part):
     async def _result(self, request: Request) -> TimedSwapData:
         name = str(request.path_params["module"])
         if name not in self._last:
-            raise NotFound(f"module {name}", "farmd has timed no swap of it since it started", "Run the drill again")
+            raise DRILL_NOT_TIMED.error(module=name)
         return self._last[name]
 
     async def _ask(self, module: ModuleConfig, check: ModuleCheck | None, *, is_here: bool) -> str:

@@ -17,9 +17,17 @@ from starlette.requests import Request
 
 from farmd import __version__
 from farmd.base.clock import utc_of_s
-from farmd.base.errors import BadRequest, KernelError, Refused, writing
+from farmd.base.errors import writing
 from farmd.daemon.runtime.controller import ApiPath, Part, TellEvent
 from farmd.daemon.runtime.routes import Body
+from farmd.findings.catalogue.admin import (
+    NOT_INSTALLED_FROM_PACKAGE,
+    PACKAGE_DAMAGED,
+    PACKAGE_DOES_NOT_FIT,
+    UPGRADE_FAILED,
+    UPGRADE_RUNNING,
+)
+from farmd.findings.catalogue.api import DATA_NOT_BASE64, OFFSET_OUT_OF_RANGE
 from farmd.host import command, systemd
 from farmd.host.launch import Launcher
 from farmd.install import layout, package
@@ -102,9 +110,9 @@ class PackageUpgrade(Part):
         try:
             data = base64.b64decode(body.value("data", str), validate=True)
         except binascii.Error as error:
-            raise BadRequest("data", "it is not base64", "Send the file's bytes in base64") from error
+            raise DATA_NOT_BASE64.error() from error
         if not 0 <= offset <= _MOST_BYTES:
-            raise BadRequest("offset", f"{offset} is out of range", "Send a package of farmd")
+            raise OFFSET_OUT_OF_RANGE.error(offset=offset)
         with writing(self._folder / _COMING, "See `df`, then try it again"):
             self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
             with (self._folder / _COMING).open("r+b" if offset else "wb") as file:
@@ -117,7 +125,7 @@ class PackageUpgrade(Part):
         body = await Body.read(request, {"sha256", "everywhere"})
         digest, everywhere = body.value("sha256", str), body.value("everywhere", bool, default=False)
         if systemd.present() and (await systemd.show(UNIT_OF_ALL if everywhere else UNIT)).runs:
-            raise Refused("the package", "another package is being installed", "See `farmctl status` in a minute")
+            raise UPGRADE_RUNNING.error()
         await asyncio.to_thread(self._check)
         words = await asyncio.to_thread(self._prepare_all if everywhere else self._prepare, digest)
         if everywhere:
@@ -145,7 +153,7 @@ class PackageUpgrade(Part):
         """The uploaded package; Refused if its checksum is wrong. Move it away at once: another upload may begin."""
         file = self._folder / _COMING
         if not file.exists() or hashlib.sha256(file.read_bytes()).hexdigest() != sha256:
-            raise Refused("the package", "it arrived incomplete or damaged", "Send it again")
+            raise PACKAGE_DAMAGED.error()
         return file
 
     def _check(self) -> None:
@@ -154,10 +162,14 @@ class PackageUpgrade(Part):
         new = package.read(file.read_bytes() if file.exists() else b"", "the file")
         if not systemd.present() or kind not in (Kind.DEB, Kind.RPM):
             step = package.WITH_PIPX if kind is Kind.WHEEL else "Upgrade it by hand"
-            raise Refused("this server", "farmd was not installed from its package here", step)
+            raise NOT_INSTALLED_FROM_PACKAGE.error(remedy=step)
         if (new.kind, new.architecture) != (kind, architecture):
-            cause = f"it is a .{new.kind} for {new.architecture or 'another architecture'}"
-            raise Refused("the package", cause, f"Name the .{kind} for {architecture}")
+            raise PACKAGE_DOES_NOT_FIT.error(
+                given=new.kind,
+                built_for=new.architecture or "another architecture",
+                needed=kind,
+                architecture=architecture,
+            )
 
 
 async def _installed() -> tuple[str, str]:
@@ -180,5 +192,5 @@ async def _installed() -> tuple[str, str]:
 async def _run(*argv: str) -> str:
     end = await command.run([*argv], "Upgrade this server by hand")
     if end.trouble:
-        raise KernelError(argv[0], end.trouble, "See `journalctl -xe`")
+        raise UPGRADE_FAILED.error(program=argv[0], cause=end.trouble)
     return end.output

@@ -17,11 +17,13 @@ from farmd.access import accounts, secrets
 from farmd.access.accounts import Accounts
 from farmd.access.authenticator import Authenticator, token_text
 from farmd.access.tries import LoginTries
-from farmd.base.errors import BadRequest, FarmError, NotPermitted, reason, writing
+from farmd.base.errors import BadRequest, FarmError, reason, writing
 from farmd.base.files.durable import replace_file
 from farmd.daemon.runtime.controller import ApiPath, Part, TellEvent
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import Body
+from farmd.findings.catalogue.admin import NO_SESSION, WRONG_PASSWORD
+from farmd.findings.catalogue.api import NOT_A_ROLE
 from farmd.model.answers import Operation
 from farmd.model.callers import AccessRole
 
@@ -91,7 +93,7 @@ class People(Part):
                 self._tries.wrong(address, time.monotonic())
         if session is None:
             await asyncio.sleep(_WRONG_S)  # Outside of the lock, so that other logins do not wait.
-            raise NotPermitted("login", "name or password is wrong", "Try again, or see `farmctl user password`")
+            raise WRONG_PASSWORD.error()
         account = self._guard.accounts[name]
         self._tell("user.logged_in", f"{name} has logged in", {"by": name, "from": address})
         return {"name": name, "role": account.role, "session": session}
@@ -107,7 +109,7 @@ class People(Part):
         """A ticket with which a console page can continue its session at another server."""
         shown = request.headers.get("authorization", "").partition(" ")[2]
         if not shown.startswith("session."):
-            raise NotPermitted("a ticket", "you have no session", "Log in")
+            raise NO_SESSION.error()
         return {"ticket": self._guard.ticket(shown, request.headers.get("farmd-client", ""))}
 
     async def _list(self, _: Request) -> Mapping[str, Any]:
@@ -121,9 +123,7 @@ class People(Part):
         role = None
         if (word := body.optional("role", str)) is not None:
             if word not in tuple(AccessRole)[1:]:
-                raise BadRequest(
-                    "role", f"there is no role {word!r}", f"Give one of {', '.join(tuple(AccessRole)[1:])}"
-                )
+                raise NOT_A_ROLE.error(word=repr(word), known=tuple(AccessRole)[1:])
             role = AccessRole(word)
         token, secret = "", None
         if (password := body.optional("password", str)) is not None:

@@ -7,9 +7,10 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from typing import cast
 
-from farmd.base.errors import Refused
+from farmd.base.errors import FarmError
 from farmd.daemon.runtime.context import DaemonLifetime
 from farmd.daemon.runtime.controller import PartStatus
+from farmd.findings.catalogue.member_commands import HAS_LEFT, NOT_IN_A_CLUSTER
 from farmd.findings.catalogue.members import SELF_LEFT
 from farmd.findings.verdict import is_explained
 from farmd.model.answers import Counters, EventList, FarmStatus, LeaseData, Operation
@@ -121,12 +122,11 @@ class ServerBackend:
         """Refused."""
         raise self.outside()
 
-    def outside(self) -> Refused:
+    def outside(self) -> FarmError:
         """Why this server cannot do what a member of a cluster can."""
         if self._daemon.left:
-            return Refused(self.name, "this server has left the farm", f"`farmctl ready {self.name}` brings it back")
-        step = "Run this on a member; there `farmctl invite` prints the line that lets this server in"
-        return Refused(self.name, "this server is not in a cluster", f"{step}. `farmctl init` begins a new cluster")
+            return HAS_LEFT.error(me=self.name)
+        return NOT_IN_A_CLUSTER.error(me=self.name)
 
 
 def with_parts(status: FarmStatus, shown: Mapping[str, PartStatus]) -> FarmStatus:

@@ -27,12 +27,23 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from farmd.access import passes
 from farmd.access.authenticator import Authenticator
 from farmd.base.envelope import envelope, error_data
-from farmd.base.errors import BadRequest, ConfigError, FarmError, NotPermitted
+from farmd.base.errors import ConfigError, FarmError
 from farmd.daemon.api.backend import ServerBackend
 from farmd.daemon.api.openapi import describe
 from farmd.daemon.runtime.attribution import given
 from farmd.daemon.runtime.controller import ApiPath, TellEvent
 from farmd.daemon.runtime.routes import Body, Query
+from farmd.findings.catalogue.api import (
+    ALONE_NEEDS_ADMIN,
+    BODY_WITHOUT_LENGTH,
+    CLIENT_MISSING,
+    IP_VERSIONS_DIFFER,
+    PASS_FOR_ANOTHER_REQUEST,
+    ROLE_TOO_LOW,
+    VIP_OR_PORT_MISSING,
+    WEIGHT_OUT_OF_RANGE,
+    WITHIN_OUT_OF_RANGE,
+)
 from farmd.model.answers import ErrorData, EventList, Operation
 from farmd.model.callers import AccessRole, Caller
 from farmd.model.explanation import Explanation
@@ -148,9 +159,9 @@ class _Api:
                         "Run `farmctl doctor` there. If the file is good, wait, or run `farmctl rekey` on a server"
                     )
             if only and only != await _digest(request):  # The body is read only if the caller has a pass.
-                raise NotPermitted("your access pass", "it is for another request", "Ask again")
+                raise PASS_FOR_ANOTHER_REQUEST.error()
             if not caller.role.may(path.role):
-                raise NotPermitted(f"{request.method} {request.url.path}", f"{caller.name} may not do that", step)
+                raise ROLE_TOO_LOW.error(method=request.method, path=request.url.path, caller=caller.name, remedy=step)
             request.state.caller = caller
             if path.method == "GET" or not path.is_order:
                 data = await path.answer(request)
@@ -175,12 +186,12 @@ class _Api:
         client, vip = query.address("client"), query.address("vip")
         vport = query.optional_port("vport")
         if client is None:
-            raise BadRequest("client", "it is missing", "Add ?client=IP, the address to explain")
+            raise CLIENT_MISSING.error()
         packet = query.packet()
         if (vip is None) != (vport is None) and not (packet is PacketKind.ECHO and vport is None):
-            raise BadRequest("vip and vport", "one of them is missing", "Give both, or neither")
+            raise VIP_OR_PORT_MISSING.error()
         if vip is not None and vip.version != client.version:
-            raise BadRequest("vip", f"it is IPv{vip.version}, the client is IPv{client.version}", "Use one IP version")
+            raise IP_VERSIONS_DIFFER.error(vip_version=vip.version, client_version=client.version)
         ident = query.number("id", int, 0, low=0, high=(1 << 32) - 1) if "id" in request.query_params else None
         port = query.optional_port("port")
         return await self._backend.explain(Question(client, port, vip, vport, query.transport(), packet, ident))
@@ -193,15 +204,14 @@ class _Api:
     async def ready(self, request: Request) -> Operation:
         alone = (await Body.read(request, {"alone"})).value("alone", bool, default=False)
         if alone and not request.state.caller.role.may(AccessRole.ADMIN):
-            step = f"Log in as somebody with the role {AccessRole.ADMIN}"
-            raise NotPermitted("--alone", "it can lose data, so only an administrator may use it", step)
+            raise ALONE_NEEDS_ADMIN.error(role=AccessRole.ADMIN)
         return await self._backend.ready(_member(request), alone=alone)
 
     async def set_weight(self, request: Request) -> Operation:
         body = await Body.read(request, {"weight", "group"})
         weight = body.value("weight", int)
         if not 0 <= weight <= MAX_WEIGHT:
-            raise BadRequest("weight", f"{weight} is out of range", f"Give a whole number from 0 to {MAX_WEIGHT}")
+            raise WEIGHT_OUT_OF_RANGE.error(weight=weight, most=MAX_WEIGHT)
         return await self._backend.set_weight(_member(request), weight, body.optional("group", str))
 
     async def reload(self, request: Request) -> Operation:
@@ -212,7 +222,7 @@ class _Api:
         body = await Body.read(request, {"force", "within_seconds"})
         within_s = body.value("within_seconds", int, default=LEAVE_WITHIN_S)
         if within_s < 0:
-            raise BadRequest("within_seconds", f"{within_s} is out of range", "Give a whole number from 0")
+            raise WITHIN_OUT_OF_RANGE.error(within_s=within_s)
         return await self._backend.leave(body.value("force", bool, default=False), within_s)
 
     async def on_farm_error(self, _: Request, error: FarmError) -> Response:
@@ -259,7 +269,7 @@ async def _digest(request: Request) -> str:
     """The digest of a request, computed in the same way as by the node that passed the request on."""
     length = request.headers.get("content-length", "")
     if not length.isdecimal() or int(length[:9]) > _MOST_BYTES:
-        raise BadRequest("request body", "it has no length, or is too long", f"Send {_MOST_BYTES} bytes at most")
+        raise BODY_WITHOUT_LENGTH.error(most_bytes=_MOST_BYTES)
     query = request.scope["query_string"].decode("latin-1")
     target = request.scope["raw_path"].decode("latin-1") + (f"?{query}" if query else "")
     return passes.digest(request.method, target, await request.body())

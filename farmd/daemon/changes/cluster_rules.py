@@ -5,7 +5,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 
-from farmd.base.errors import Refused
 from farmd.base.phrases import listed
 from farmd.cluster.engine.config_store import ConfigStore
 from farmd.cluster.engine.settings.fingerprint import needing_new_engine
@@ -13,13 +12,24 @@ from farmd.cluster.protocol.values.binary import read_roll
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.daemon.policy.preflight import refuse_dark_restart, refuse_renumbered
+from farmd.findings.catalogue.changes import (
+    AGREEING_VOTERS_AWAY,
+    EDIT_DROPS_MEMBER,
+    EDIT_MAKES_WITNESS,
+    ENGINE_WITHOUT_FARMD,
+    KEY_NOT_IN_USE,
+    NEW_VOTERS_AWAY,
+    NUMBER_TAKEN,
+    SEVERAL_ROLE_CHANGES,
+    TOO_FEW_VOTERS_LEFT,
+    TOO_MANY_NEW_VOTERS,
+    VOTER_CHANGE_UNFINISHED,
+)
 from farmd.joining.caller import only_heard
 from farmd.model.nodes import NodeId
 from farmd.model.view import NO_BALLOT, ConfigId
 from farmd.revisions.change_lock import check_majority, has_majority
 from farmd.revisions.files import FARM_KEY, ClusterFiles
-
-KEY_BACK = "Copy the farm.key that is in use from another server to this one. For new keys, run `farmctl rekey`"
 
 
 def check_members(before: FarmConfig, after: FarmConfig) -> None:
@@ -28,12 +38,7 @@ def check_members(before: FarmConfig, after: FarmConfig) -> None:
     gone = [member.name for member in before.members if member.id in before.voters - stay]
     if gone and not has_majority(before.voters, stay):
         refuse_renumbered(gone, after, "the others are not a majority", "change fewer than half of the voters")
-        cause = f"without {listed(gone)} too few voters are left: a majority of them must agree to the change"
-        step = (
-            "Remove running servers one at a time, with `farmctl remove`. "
-            "For servers that are gone for good or never existed, add --alone to `farmctl apply` or `remove`"
-        )
-        raise Refused("this change", cause, step)
+        raise TOO_FEW_VOTERS_LEFT.error(gone=gone)
 
 
 def check_nobody_dropped(before: FarmConfig, edited: FarmConfig) -> None:
@@ -43,12 +48,10 @@ def check_nobody_dropped(before: FarmConfig, edited: FarmConfig) -> None:
     """
     stay = {member.id for member in edited.members}
     if gone := [member.name for member in before.members if member.id not in stay]:
-        cause = f"it has an edit that nobody has applied. That edit would put {listed(gone)} out of the farm"
-        raise Refused(str(edited.path), cause, "`farmctl remove NODE` takes a member out")
+        raise EDIT_DROPS_MEMBER.error(path=edited.path, gone=gone)
     serve = {node.id for node in edited.nodes}
     if idle := [node.name for node in before.nodes if node.id not in serve]:
-        cause = f"it has an edit that nobody has applied. That edit would make a witness of {listed(idle)}"
-        raise Refused(str(edited.path), cause, "Drain that node, then run `farmctl apply`")
+        raise EDIT_MAKES_WITNESS.error(path=edited.path, idle=idle)
 
 
 def check_roll(before: FarmConfig, after: FarmConfig, store: ConfigStore) -> None:
@@ -58,8 +61,7 @@ def check_roll(before: FarmConfig, after: FarmConfig, store: ConfigStore) -> Non
         gone = [member.name for member in before.members if member.id in roll.voters - stay]
         # A removed server never gets the new files. If it alone could change the view, they would never be in force.
         if gone and not roll.quorum(stay):
-            cause = f"an earlier change of the voters has not ended, so the farm still needs {listed(gone)}"
-            raise Refused("this change", cause, "Try again when `farmctl status` shows the voters of farm.toml")
+            raise VOTER_CHANGE_UNFINISHED.error(gone=gone)
 
 
 def check_roles(before: FarmConfig, after: FarmConfig) -> None:
@@ -67,9 +69,7 @@ def check_roles(before: FarmConfig, after: FarmConfig) -> None:
     roles = {member.name: member.role for member in before.members}
     changed = [member.name for member in after.members if roles.get(member.name, member.role) is not member.role]
     if len(changed) > 1:
-        cause = f"{listed(changed)} would leave the farm at the same moment, to come back in another role"
-        step = "Change one role at a time, each with its own `farmctl apply`. Begin with a witness that becomes a node"
-        raise Refused("this change", cause, step)
+        raise SEVERAL_ROLE_CHANGES.error(changed=changed)
 
 
 def check_numbers(before: FarmConfig, after: FarmConfig) -> None:
@@ -77,16 +77,14 @@ def check_numbers(before: FarmConfig, after: FarmConfig) -> None:
     names = {member.id: member.name for member in before.members}
     for member in after.members:
         if member.name in names.values() and (owner := names.get(member.id, member.name)) != member.name:
-            cause = f"{member.name} would get the number {member.id}, which {owner} has now"
-            raise Refused("this change", cause, "Write the old numbers again: they need not match the names")
+            raise NUMBER_TAKEN.error(node=member.name, number=member.id, owner=owner)
 
 
 def check_key(config: FarmConfig, new: ClusterFiles, known: Iterable[ClusterFiles | None]) -> None:
     """Refused if the farm.key of `new` is compatible with none in `known`: servers change keys at different times."""
     ring, *rings = (KeyRing.parse(files.keys[FARM_KEY], config.key_file) for files in (new, *known) if files)
     if len(config.members) > 1 and not any(map(ring.speaks_with, rings)):
-        cause = "the servers use another key now. They would lose contact during the change, and reset connections"
-        raise Refused(str(config.key_file), cause, KEY_BACK)
+        raise KEY_NOT_IN_USE.error(key_file=config.key_file)
 
 
 async def check_agreed(before: FarmConfig, after: FarmConfig, agreed: Collection[NodeId], heard: HeardNodes) -> None:
@@ -99,8 +97,7 @@ async def check_agreed(before: FarmConfig, after: FarmConfig, agreed: Collection
     # An old engine without its farmd would keep the old configuration in force, and the new engines out of the farm.
     mute = there - set(agreed)
     if names := [member.name for member in after.members if member.id in mute]:
-        cause = f"it needs new engines, but on {listed(names)} the engine runs and farmd does not answer"
-        raise Refused("this change", cause, "Start farmd there, or switch that server off. Then apply the change again")
+        raise ENGINE_WITHOUT_FARMD.error(names=names)
 
 
 def _check_voters(before: FarmConfig, after: FarmConfig, agreed: Collection[NodeId], heard: Collection[NodeId]) -> None:
@@ -109,17 +106,11 @@ def _check_voters(before: FarmConfig, after: FarmConfig, agreed: Collection[Node
         return
     known = {member.id for member in before.members}
     if new := [member.name for member in after.members if member.id in after.voters - known]:
-        cause = f"with {listed(new)}, the servers that answer now are not a majority of the {len(after.voters)} voters"
-        step = (
-            "Take the new [[member]] tables out of farm.toml, and add each server with `farmctl invite`. "
-            "If you set the new servers up by hand, add --alone"
-        )
-        raise Refused("this change", cause, step)
+        raise TOO_MANY_NEW_VOTERS.error(new=new, voters=len(after.voters))
     there = {*agreed, *heard}  # A farmd may be restarting after the last change.
     if not has_majority(after.voters, there):
         away = listed([member.name for member in after.members if member.id in after.voters - there])
-        cause = f"without {away}, the servers that answer now are not a majority of the new voters"
-        raise Refused("this change", cause, f"Bring {away} back first, or name other `voters` in farm.toml")
+        raise NEW_VOTERS_AWAY.error(away=away)
 
 
 HeardNodes = Callable[[], Awaitable[Mapping[NodeId, ConfigId | None]]]
@@ -139,9 +130,5 @@ async def check_reached(
     if has_majority(config.voters, there):
         unasked = listed([one.name for one in config.members if one.id in config.voters and one not in asked])
         away = listed([one.name for one in asked if one.id in config.voters - there])
-        cause = (
-            f"without {away}, no majority of the voters can agree: "
-            f"a server that is removed or gets another number ({unasked}) has no vote in that"
-        )
-        raise Refused("this change", cause, f"Bring {away} back first. `farmctl replace NODE` replaces a lost server")
+        raise AGREEING_VOTERS_AWAY.error(away=away, unasked=unasked)
     check_majority(config.voters, agreed)

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from farmd.base.clock import boot_ns, utc_text
-from farmd.base.errors import FarmError, Refused, writing
+from farmd.base.errors import FarmError, writing
 from farmd.base.files.durable import replace_file
 from farmd.cluster.engine.config_store import ConfigStore
 from farmd.cluster.engine.settings.fingerprint import check_change
@@ -34,6 +34,7 @@ from farmd.daemon.changes.initial_data import NO_CONTENT, MirrorContent, check_c
 from farmd.daemon.changes.round import NEWEST, AskServer, ChangeRound
 from farmd.daemon.runtime.controller import TellEvent
 from farmd.daemon.runtime.store_check import try_store
+from farmd.findings.catalogue.changes import CONFIRMED_TOO_LATE
 from farmd.joining import farm_text
 from farmd.model.nodes import NodeId
 from farmd.model.view import ConfigId
@@ -352,8 +353,7 @@ class ConfigurationKeeper:
     def _check_in_time(self, old: Revision, why: str) -> None:
         """Refused if the change `why` confirms `old` too late. Other servers may have undone `old` already."""
         if why == confirmation_of(old.number) and (self.confirm_left_s() or 0) < 0:
-            cause = f"the {old.confirm_s} s for confirming revision {old.number} are over, so farmd undoes it"
-            raise Refused("the change", cause, f"To have it again, run `farmctl rollback {old.number}`")
+            raise CONFIRMED_TOO_LATE.error(confirm_s=old.confirm_s, number=old.number)
 
     def _check(self, files: ClusterFiles, *, is_agreed: bool = False) -> FarmConfig:
         """Raises a FarmError if this server could not use `files`.

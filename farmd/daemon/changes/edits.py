@@ -6,9 +6,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 
-from farmd.base.errors import Refused
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.folder import check_name, without_replaced_rules
+from farmd.findings.catalogue.changes import ONLY_KEYS_DIFFER, ONLY_MEMBERS_DIFFER
 from farmd.joining import farm_text
 from farmd.revisions.files import ClusterFiles, StoredFile, same_members
 
@@ -30,15 +30,9 @@ def back_to(
     back = files.undone_to(back)
     back = replace(back, farm_toml=farm_text.with_servers_of(back.farm_toml, files.farm_toml))
     if back == files and back != earlier:
-        cause = "it differs only in servers, their names or their addresses, and a rollback leaves those as they are"
-        step = (
-            "If the change waits for `farmctl confirm`, run that first. Correct a name or an address in farm.toml, "
-            "and run `farmctl apply`. `farmctl remove NODE` takes a server out"
-        )
-        raise Refused(f"revision {number}", cause, step)
+        raise ONLY_MEMBERS_DIFFER.error(number=number)
     if back == files and back != old:
-        cause = "it differs only in its keys, and a rollback leaves those as they are"
-        raise Refused(f"revision {number}", cause, "To undo an earlier change, name a revision of `farmctl history`")
+        raise ONLY_KEYS_DIFFER.error(number=number)
     kept = ["the keys"] * (earlier != old) + ["the servers and their addresses"] * (back != earlier)
     return back, f"back to revision {number}" + (f", except for {', '.join(kept)}" if kept else "")
 

@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
-from farmd.base.errors import FarmError, KernelError, Refused
+from farmd.base.errors import FarmError, KernelError
 from farmd.cluster.engine.config_store import ConfigStore
 from farmd.cluster.engine.net.transport import is_taken
 from farmd.config.farm.values import Delivery, FarmConfig, Profile
@@ -19,6 +19,19 @@ from farmd.config.positions import Mistake
 from farmd.config.toml_text import config_error, read_text
 from farmd.daemon.changes.former_ports import two_databases
 from farmd.filter.routes import peer_macs
+from farmd.findings.catalogue.changes import (
+    ADDRESS_MISSING,
+    ALREADY_MIRRORED,
+    FORMER_MIRROR_EXISTS,
+    GATEWAY_DOES_NOT_ANSWER,
+    INTERFACE_UNUSABLE,
+    NO_SUCH_SERVICE,
+    PORT_TAKEN,
+    SWITCH_DOES_NOT_FLOOD,
+    VIP_INVALID,
+    VIP_TAKEN,
+    VIRTUAL_MAC_IN_USE,
+)
 from farmd.host import systemd
 from farmd.host.frames import claims
 from farmd.host.frames.gateway import reachable
@@ -51,7 +64,7 @@ def host_faults(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
     yield from silent_gateway(config, now)
 
 
-def silent_gateway(config: FarmConfig, now: FarmConfig) -> Iterator[Refused]:
+def silent_gateway(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
     """An error if profile `available` gets a new gateway that does not answer. Call it in a thread.
 
     A server that is alone would lose its lease by that change, and without a lease no undo comes into force.
@@ -61,19 +74,17 @@ def silent_gateway(config: FarmConfig, now: FarmConfig) -> Iterator[Refused]:
     link, me = interfaces.facts(interfaces.for_clients(config))[0], config.me
     with suppress(OSError):  # This server lacks the means to ask, which says nothing about the gateway.
         if not asyncio.run(reachable(config.gateway, link, _GATEWAY_S, me.addresses[0], config.shared_mac)):
-            cause = f"it does not answer on {link.name}, so {me.name} would not serve without the other server"
-            yield Refused(f"gateway {config.gateway}", cause, "Check `gateway` in farm.toml against `ip route`")
+            yield GATEWAY_DOES_NOT_ANSWER.error(gateway=config.gateway, interface=link.name, me=me.name)
 
 
-def taken_port(config: FarmConfig, now: FarmConfig) -> Iterator[Refused]:
+def taken_port(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
     """An error if another program has the new heartbeat port. A port that our engine may have is not tested."""
     is_new = config.port != now.port and config.port not in ConfigStore(now.state_dir).ports(now)
     if is_new and is_taken(config.me.addresses, config.port):
-        step = "Choose another `port` in farm.toml, or stop that program: `ss -ulnp` names it"
-        yield Refused(f"UDP port {config.port}", f"another program on {config.me.name} uses it", step)
+        yield PORT_TAKEN.error(port=config.port, me=config.me.name)
 
 
-def taken_vips(config: FarmConfig, now: FarmConfig) -> Iterator[Refused]:
+def taken_vips(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
     """An error for each VIP that `now` lacks, and for which a host outside of the farm answers. Takes seconds."""
     new = tuple(vip for vip in config.vips if vip not in now.vips)
     if not (new and config.filters):
@@ -82,11 +93,10 @@ def taken_vips(config: FarmConfig, now: FarmConfig) -> Iterator[Refused]:
         links = interfaces.facts(interfaces.for_clients(config))
         for vip, macs in claims.rivals(replace(config, vips=new), links).items():
             if others := macs - peer_macs(now):  # Nodes that have reloaded earlier may serve the VIP already.
-                cause = f"another host has it: {', '.join(mac.hex(':') for mac in sorted(others))}"
-                yield Refused(f"VIP {vip}", cause, "Give an address that no host has, or first take it off that host")
+                yield VIP_TAKEN.error(vip=vip, macs=", ".join(mac.hex(":") for mac in sorted(others)))
 
 
-def address_faults(config: FarmConfig) -> Iterator[KernelError]:
+def address_faults(config: FarmConfig) -> Iterator[FarmError]:
     """An error for each address that does not fit this server.
 
     These are: a member address that it lacks; a reserved VIP; a VIP whose network is only on cards without the filter;
@@ -94,24 +104,16 @@ def address_faults(config: FarmConfig) -> Iterator[KernelError]:
     """
     there = addresses.places()
     for address in (one for one in config.me.addresses if one not in there):
-        cause = f"{config.me.name} does not have it, so no node could reach it there"
-        step = "Correct its [[member]] in farm.toml, or first add the address to the server, beside the old one"
-        yield KernelError(f"address {address}", cause, step)
+        yield ADDRESS_MISSING.error(address=address, me=config.me.name)
     for vip in config.vips if config.filters else ():
         if cause := founding.why_reserved(vip):
-            yield KernelError(f"VIP {vip}", cause, "Give an address that a server could have")
+            yield VIP_INVALID.error(vip=vip, cause=cause)
     yield from unfiltered.unfiltered(config).values()
     for link in interfaces.every() if config.delivery is Delivery.FLOOD else ():
         if link.mac in (config.virtual_mac, config.spare_mac):
-            cause = (
-                f"{link.name} of {config.me.name} has the address {link.mac.hex(':')}, "
-                "so switches would bring all clients there"
+            yield VIRTUAL_MAC_IN_USE.error(
+                mac=config.virtual_mac.hex(":"), interface=link.name, me=config.me.name, own_mac=link.mac.hex(":")
             )
-            step = (
-                "Remove virtual_mac from farm.toml, or choose one that no host has. "
-                "farmd also uses that address with its last bit flipped, so no host may have that one either"
-            )
-            yield KernelError(f"virtual_mac {config.virtual_mac.hex(':')}", cause, step)
 
 
 def refuse_wrong_card(edited: FarmConfig, now: FarmConfig) -> None:
@@ -123,10 +125,10 @@ def refuse_wrong_card(edited: FarmConfig, now: FarmConfig) -> None:
         known = unfiltered.unfiltered(replace(edited, interfaces=now.interfaces))
         for vip, fault in unfiltered.unfiltered(edited).items():
             if vip not in known:
-                raise Refused(fault.subject, f"with this edit of [node], {fault.cause}", fault.next_step)
+                raise INTERFACE_UNUSABLE.error(subject=fault.subject, cause=fault.cause, remedy=fault.next_step)
 
 
-def mirrored_by_hand(config: FarmConfig) -> Iterator[Refused]:
+def mirrored_by_hand(config: FarmConfig) -> Iterator[FarmError]:
     """An error for each directory of a module that overlaps one of a mirror that a person has made on this server."""
     pairs = [one.pair for one in config.modules if one.pair and config.me.name in one.pair.nodes]
     state = config.state_dir / "mirrors"
@@ -137,32 +139,23 @@ def mirrored_by_hand(config: FarmConfig) -> Iterator[Refused]:
             continue  # A file that cannot be read names no directory.
         if mirror.has_module(state / name):
             continue
-        step = (
-            f"Stop the application. Run `farmctl mirror stop {mirror.name}` and `farmctl mirror remove {mirror.name}` "
-            "on both servers: the files stay. Then start the application where the mirror was primary, "
-            "and add the module there"
-        )
         for path in (path for pair in pairs for path in pair.directories):
             for theirs in mirror.directories:
                 if how := reader.overlap(theirs.path, os.path.realpath(path)):
                     cause = f"mirror {mirror.name} replicates it on {config.me.name} already"
                     if path != theirs.path:
                         cause = f"it {how} {theirs.path}, which mirror {mirror.name} replicates on {config.me.name}"
-                    yield Refused(path, cause, step)
+                    yield ALREADY_MIRRORED.error(path=path, cause=cause, mirror=mirror.name)
 
 
 def refuse_former_mirrors(state_dir: Path, server: str, new: Iterable[str]) -> None:
     """Refused if this `server` still has a mirror with the name of a `new` one: its old copy would count as newer."""
     for name in new:
         if has_generation(state_dir / "mirrors" / name):
-            step = (
-                f"Try again when `farmctl mirror status` on {server} no longer lists it. "
-                "farmd removes the mirror of a removed module by itself; if this persists, see `farmctl events` there"
-            )
-            raise Refused(f"module {name}", f"{server} still has an earlier mirror of this name", step)
+            raise FORMER_MIRROR_EXISTS.error(module=name, server=server)
 
 
-def lacking_flood(config: FarmConfig, now: FarmConfig) -> Iterator[KernelError]:
+def lacking_flood(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
     """An error if `config` has a virtual MAC that `now` does not use, and the switch does not bring its frames here.
 
     This is the test of `farmctl init`. It takes up to 2 s, and finds nothing if no neighbour answers over IPv4.
@@ -176,13 +169,11 @@ def lacking_flood(config: FarmConfig, now: FarmConfig) -> Iterator[KernelError]:
     neighbour = next((one for one in known if one is not None and one.version == 4), None)
     link = interfaces.facts(interfaces.for_clients(config))[0]
     if not frames.floods_to(link, neighbour, config.virtual_mac):
-        cause = f"frames for the virtual MAC do not reach {config.me.name}, so its clients would get no answer"
         what = "unknown unicast" if floods else f"frames for {config.virtual_mac.hex(':')}"
-        step = f'Let the switch flood {what} to the ports of all nodes, or use delivery = "directed"'
-        yield KernelError(f'delivery "{config.delivery}"', cause, step)
+        yield SWITCH_DOES_NOT_FLOOD.error(delivery=config.delivery, me=config.me.name, frames=what)
 
 
-def unknown_services(config: FarmConfig, now: FarmConfig) -> Iterator[Refused]:
+def unknown_services(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
     """An error for each service that `config` adds to a module of `now`, if this server needs the unit and lacks it.
 
     It finds nothing if systemd does not answer. Call it in a thread.
@@ -196,8 +187,7 @@ def unknown_services(config: FarmConfig, now: FarmConfig) -> Iterator[Refused]:
         for module in mine:
             for unit in (one for one in module.services if one not in had[module.name]):
                 if asyncio.run(asyncio.wait_for(systemd.show(unit), _SYSTEMD_S)).load == "not-found":
-                    step = f"Correct the name in {module.source}, or first install the service there"
-                    yield Refused(f"module {module.name}", f'systemd on {me} knows no service "{unit}"', step)
+                    yield NO_SUCH_SERVICE.error(module=module.name, me=me, unit=unit, source=module.source)
 
 
 def check_node_table(edited: FarmConfig, now: FarmConfig) -> None:

@@ -6,8 +6,8 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import NamedTuple
 
-from farmd.base.errors import BadRequest, Refused
 from farmd.config.farm.values import FarmConfig, Member
+from farmd.findings.catalogue.changes import DATA_NODE_AWAY, NOT_A_REPLICA_NODE, REPLICA_NODE_AWAY
 from farmd.model.nodes import NodeId
 
 
@@ -33,10 +33,9 @@ def check_content(after: FarmConfig, agreed: Collection[NodeId], content: Mirror
     module, node = content
     pair = next((one.pair for one in after.modules if one.name == module), None)
     if module and (pair is None or node not in pair.nodes):
-        raise BadRequest("first", f"module {module} keeps no data on {node}", "Name one of its two servers")
+        raise NOT_A_REPLICA_NODE.error(module=module, node=node)
     if module and not any(member.name == node and member.id in agreed for member in after.members):
-        cause = f"{node} has the module's data, but does not answer"
-        raise Refused(f"module {module}", cause, "Try again when it does")
+        raise DATA_NODE_AWAY.error(module=module, node=node)
 
 
 def check_new_pairs(before: FarmConfig, after: FarmConfig, agreed: Collection[NodeId]) -> None:
@@ -45,8 +44,7 @@ def check_new_pairs(before: FarmConfig, after: FarmConfig, agreed: Collection[No
     A server that is away may still have the mirror of a removed module. Its old copy would then count as the newer one.
     """
     for module, node in absent_from_new_pairs(before, after, agreed):
-        cause = f"a new mirror needs both of its servers, and {node} does not answer"
-        raise Refused(f"module {module}", cause, f"Bring {node} back, then try again; nothing was changed")
+        raise REPLICA_NODE_AWAY.error(module=module, node=node)
 
 
 def absent_from_new_pairs(before: FarmConfig, after: FarmConfig, agreed: Collection[NodeId]) -> list[tuple[str, str]]:

@@ -12,12 +12,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from farmd.base.errors import BadRequest, FarmError
+from farmd.base.errors import FarmError
 from farmd.config.module import store
 from farmd.config.module.folder import load_any
 from farmd.config.safekit.explain import Explained, explain
 from farmd.config.safekit.package import is_package, unpack
 from farmd.daemon.runtime.routes import Body
+from farmd.findings.catalogue.api import MACROS_NOT_AN_OBJECT, PACKAGE_NOT_BASE64
 from farmd.model.answers import ErrorData
 from farmd.revisions import folder
 from farmd.revisions.files import StoredFile
@@ -66,11 +67,11 @@ def files_of(body: Body, farm_toml: Path) -> Mapping[str, StoredFile]:
 def _opened(body: Body) -> Iterator[SentPackage]:
     macros = body.values.get("macros", {})
     if not isinstance(macros, dict):
-        raise BadRequest("macros", "the value is not a JSON object", "Send their names and values")
+        raise MACROS_NOT_AN_OBJECT.error()
     try:
         data = base64.b64decode(body.value("package", str), validate=True)
     except binascii.Error as error:
-        raise BadRequest("package", "it is not base64", "Send the file's bytes in base64") from error
+        raise PACKAGE_NOT_BASE64.error() from error
     with tempfile.TemporaryDirectory() as name:
         file, unpacked = Path(name) / f"package{store.PACKAGE_SUFFIX}", Path(name) / "module"
         file.write_bytes(data)

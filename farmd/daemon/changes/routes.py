@@ -11,7 +11,7 @@ from typing import Any
 
 from starlette.requests import Request
 
-from farmd.base.errors import BadRequest, FarmError, Refused
+from farmd.base.errors import FarmError
 from farmd.base.phrases import listed
 from farmd.cluster.engine.config_store import ConfigStore
 from farmd.cluster.engine.settings.fingerprint import check_change
@@ -31,6 +31,8 @@ from farmd.daemon.policy.preflight import refuse_dark_weights
 from farmd.daemon.runtime.controller import ApiPath, Part, PartStatus
 from farmd.daemon.runtime.routes import Body
 from farmd.daemon.runtime.store_check import make_store_folder
+from farmd.findings.catalogue.api import CONFIRM_OUT_OF_RANGE, NOT_A_REVISION, REVISION_UNREADABLE, SEVERAL_CHANGES
+from farmd.findings.catalogue.changes import CHANGE_UNDONE, NODE_HAS_REPLICA
 from farmd.findings.catalogue.configuration import (
     CERTIFICATE_MISMATCH,
     CHANGE_UNCONFIRMED,
@@ -197,7 +199,7 @@ class ConfigurationApi(Part):
         )
         confirm_s = body.value("confirm_s", int, default=0)
         if not 0 <= confirm_s <= _LONGEST_CONFIRM_S:
-            raise BadRequest("confirm_s", f"{confirm_s} is out of range", "Give seconds, one day at most")
+            raise CONFIRM_OUT_OF_RANGE.error(confirm_s=confirm_s)
         caller = request.state.caller.name
         by = caller if " on " in caller else f"{caller} on {self._config.me.name}"
         alone = body.value("alone", bool, default=False)
@@ -307,16 +309,14 @@ class ConfigurationApi(Part):
                 since = [one.revision.files for one in self._keeper.archive.all() if one.revision.number > number]
                 return back_to(number, self._keeper.archive.find(number).files, files, since)
             case ["confirm"] if newest.is_undo:
-                step = f"To have it again, run `farmctl rollback {newest.number - 1}`"
-                raise Refused("the change", f"{newest.why}, so farmd has undone it, except for new keys", step)
+                raise CHANGE_UNDONE.error(cause=newest.why, number=newest.number - 1)
             case ["confirm"]:
                 return files, confirmation_of(newest.number) if newest.confirm_s else "the files in force are kept"
             case ["remove"]:
                 member = body.value("remove", str)
                 for module in parse_here(files, self._keeper.farm_toml).modules:
                     if module.pair is not None and member in module.pair.nodes:
-                        step = f"Remove that module first. Or, if {member} is lost, run `farmctl replace {member}`"
-                        raise Refused(f"node {member}", f"module {module.name} has a copy of its data there", step)
+                        raise NODE_HAS_REPLICA.error(node=member, module=module.name)
                 return without_member(files, member), f"{member} is removed"
             case ["third_vote"]:
                 place = body.value("third_vote", str)
@@ -335,7 +335,7 @@ class ConfigurationApi(Part):
                 config = parse_here(files, self._keeper.farm_toml)
                 return with_module(files, config, name, body.optional("module_toml", str), packed)
             case several:
-                raise BadRequest(listed(several), "these are several changes", "Send one change at a time")
+                raise SEVERAL_CHANGES.error(changes=several)
 
     def _make_authority(self, former: str, its_key: str) -> tuple[str, str]:
         return certificates.make_authority(self._config.farm, (former, its_key))
@@ -388,8 +388,7 @@ def _revision(body: Body) -> Revision:
     try:
         return Revision.unpack(body.value("revision", str))
     except (LookupError, TypeError, ValueError) as error:
-        step = "Install the same farmd on all servers"
-        raise BadRequest("revision", f"it cannot be read: {error}", step) from error
+        raise REVISION_UNREADABLE.error(cause=error) from error
 
 
 def _rank(values: list[Any]) -> RevisionRank:
@@ -397,6 +396,4 @@ def _rank(values: list[Any]) -> RevisionRank:
         made_at, is_undo, digest = values
         return RevisionRank(str(made_at), bool(is_undo), str(digest))
     except (TypeError, ValueError) as error:
-        raise BadRequest(
-            "place", "its value does not identify a revision", "Install the same farmd on all servers"
-        ) from error
+        raise NOT_A_REVISION.error() from error

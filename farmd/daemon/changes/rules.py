@@ -8,8 +8,7 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
-from farmd.base.errors import ConfigError, FarmError, NotFound, Refused
-from farmd.base.phrases import listed
+from farmd.base.errors import ConfigError, FarmError, NotFound
 from farmd.cluster.engine.config_store import ConfigStore
 from farmd.cluster.engine.settings.fingerprint import needing_new_engine
 from farmd.config.farm.values import FarmConfig
@@ -21,11 +20,24 @@ from farmd.config.toml_text import tables
 from farmd.daemon.changes.coordinator import ConfigurationKeeper
 from farmd.daemon.changes.files import parse_here
 from farmd.daemon.runtime.routes import Body
+from farmd.findings.catalogue.changes import (
+    CHANGE_ENDS_MIRROR,
+    EDIT_ENDS_MIRROR,
+    EDIT_NOT_APPLIED,
+    MEMBER_WAS_REMOVED,
+    PORT_CHANGE_WAITS,
+    PORT_UNTESTED,
+    ROLLBACK_ENDS_MIRROR,
+    ROLLBACK_REVIVES_MIRROR,
+    UNDO_ENDS_MIRROR,
+    UNDO_INVALID,
+    UNDO_OF_NAMES,
+)
 from farmd.model.nodes import NodeId
 from farmd.revisions.archive import RevisionArchive
 from farmd.revisions.change_lock import has_majority
 from farmd.revisions.files import AUTHORITY, ClusterFiles, shared
-from farmd.revisions.folder import archive_of, edits_aside, saved_edit_advice
+from farmd.revisions.folder import archive_of, edits_aside
 from farmd.revisions.rekeying import former_members
 from farmd.revisions.revision import Revision
 
@@ -35,16 +47,13 @@ _PORT_APART = "Change `port` with a `farmctl reload` or `farmctl apply` of its o
 def check_edit(order: Body, old: ClusterFiles, new: ClusterFiles, keeper: ConfigurationKeeper) -> None:
     """Refused if this `order` must not apply the files `new`, which a person has written."""
     if new == old and order.optional("farm_toml", str) is None and (aside := edits_aside(keeper.farm_toml)):
-        cause = f"it was NOT applied: farmd had put it aside as {aside[0]}, and `farmctl events` says why"
-        raise Refused(f"the last edit of {aside[0].stem}", cause, saved_edit_advice("apply"))
+        raise EDIT_NOT_APPLIED.error(stem=aside[0].stem, aside=aside[0], verb="apply")
     if lost := _lost_mirrors(old, new, keeper.farm_toml):
-        raise _ends_mirror(lost[0].name)
+        raise CHANGE_ENDS_MIRROR.error(module=lost[0].name)
     if (added := _names(new) - _names(old)) and not order.value("alone", bool, default=False):
         former = former_members((one.revision.files for one in keeper.archive.all()), old)
         if back := sorted(added.intersection(former)):
-            cause = f"it names {listed(back)}, which an earlier change has taken out of the cluster"
-            step = "Take that [[member]] out, and run `farmctl rekey`. To have the server back instead, add --alone"
-            raise Refused("farm.toml", cause, step)
+            raise MEMBER_WAS_REMOVED.error(names=back)
     if new.farm_toml != old.farm_toml:
         before, after = parse_here(old, keeper.farm_toml), parse_here(new, keeper.farm_toml)
         if needing_new_engine(before, after):
@@ -61,7 +70,7 @@ def check_reload(now: FarmConfig, accepted: FarmConfig, edited: FarmConfig, *, i
     """
     for name in sorted((_mirrors(now) & _mirrors(accepted)) - _mirrors(edited)):
         if not _is_removed_by_reload(edited, name):
-            raise _ends_mirror(name)
+            raise CHANGE_ENDS_MIRROR.error(module=name)
     is_accepted = edited.port == accepted.port and not needing_new_engine(accepted, edited)
     if not (is_alone or is_accepted) and needing_new_engine(now, edited):
         _refuse_new_port(now, edited)
@@ -87,9 +96,7 @@ def check_start(archive: RevisionArchive, edited: FarmConfig, files: ClusterFile
     # A revision that takes a mirror away puts its files aside.
     gone = (name for name in _mirrors(before) - _mirrors(edited) if ordered.get(name) or not is_put_aside(path, name))
     if lost := [name for name in gone if not _is_removed_by_reload(edited, name)]:
-        cause = f"it has an edit that nobody has applied. That edit would end the mirror of module {min(lost)}"
-        step = f"If you mean that, run `farmctl module remove {min(lost)}`: it says which server has all data"
-        raise Refused(str(path.with_name(MODULES)), cause, step)
+        raise EDIT_ENDS_MIRROR.error(path=path.with_name(MODULES), module=min(lost))
 
 
 def applied_mirrors(farm_toml: Path) -> set[str]:
@@ -121,22 +128,12 @@ def _mirrors(config: FarmConfig) -> set[str]:
     return {module.name for module in config.modules if module.pair}
 
 
-def _ends_mirror(name: str) -> Refused:
-    cause = f"it would end the mirror of module {name}, and leave two copies that know nothing of each other"
-    step = (
-        f"If modules/{name} is missing or edited here, copy it from another server. "
-        f"To end the mirror, then run `farmctl module remove {name}`: it says which server has all data"
-    )
-    return Refused("this change", cause, step)
-
-
 def _refuse_new_port(
     used: FarmConfig, after: FarmConfig, subject: str = "the new heartbeat port", step: str = _PORT_APART
 ) -> None:
     """Refused if `after`, which needs new engines, has another port than `used`. They cannot try that port first."""
     if after.port != used.port and len(after.members) > 1:
-        cause = f"if a firewall blocks UDP port {after.port} between the servers, nobody would serve any more"
-        raise Refused(subject, cause, step)
+        raise PORT_UNTESTED.error(subject=subject, port=after.port, remedy=step)
 
 
 def _in_force(applied: FarmConfig) -> FarmConfig:
@@ -150,12 +147,7 @@ def _refuse_waiting_port(applied: FarmConfig) -> None:
     """Refused if the port of `applied` is not in force. New engines would use it untested, also after a timed undo."""
     used = _in_force(applied)
     if used.port != applied.port and not needing_new_engine(used, applied):
-        cause = f"it needs new engines, and the change to UDP port {applied.port} still waits"
-        step = (
-            "Take this edit out of farm.toml for now. `farmctl status` says what the port waits for. "
-            f"To give the port up, write `port = {used.port}` into farm.toml and run `farmctl apply`"
-        )
-        raise Refused("this change", cause, step)
+        raise PORT_CHANGE_WAITS.error(port=applied.port, old_port=used.port)
 
 
 def check_rollback(old: Revision, new: ClusterFiles, keeper: ConfigurationKeeper, heard: Collection[NodeId]) -> None:
@@ -164,17 +156,14 @@ def check_rollback(old: Revision, new: ClusterFiles, keeper: ConfigurationKeeper
     Also refused if it gives new engines an untested port. `heard` are the members whose heartbeats come.
     """
     if back := _lost_mirrors(new, old.files, keeper.farm_toml):
-        cause = f"it would bring module {back[0].name} back, and farmd no longer knows which server has the right data"
-        raise Refused("rollback", cause, "Run `farmctl module add` on the server with the data")
+        raise ROLLBACK_REVIVES_MIRROR.error(module=back[0].name)
     last = keeper.archive.before(keeper.newest()) if old.confirm_s else None
     undone = old.files if last is None else old.files.undone_to(last.files)
     if lost := [module.name for module in _lost_mirrors(old.files, new, keeper.farm_toml)]:
         anyway = {module.name for module in _lost_mirrors(old.files, undone, keeper.farm_toml)}
         lost = [name for name in lost if name not in anyway]
     if lost:
-        cause = f"it would take module {lost[0]} away, and leave two copies of its data that know nothing of each other"
-        step = f"If you mean that, run `farmctl module remove {lost[0]}`: it says which server has all data"
-        raise Refused("rollback", cause, step)
+        raise ROLLBACK_ENDS_MIRROR.error(module=lost[0])
     before, after = (parse_here(files, keeper.farm_toml) for files in (old.files, new))
     if not (needing_new_engine(before, after) and has_majority(before.voters, heard)):
         return  # Without a majority the farm may be dark already, and this rollback may be the way out.
@@ -192,18 +181,14 @@ def check_undo(applied: ClusterFiles, new: ClusterFiles, farm_toml: Path) -> Non
     undone = new.undone_to(applied)
     old, now = _names(undone), _names(new)
     if old - now and now - old:
-        cause = f"to undo it, farmd would have to know whether {min(now - old)} is a new name of {min(old - now)}"
-        raise Refused("this change", cause, "Apply the change of members without --confirm")
+        raise UNDO_OF_NAMES.error(new=min(now - old), old=min(old - now))
     if undone.farm_toml != applied.farm_toml:
         try:
             parse_here(undone, farm_toml)
         except ConfigError as error:
-            cause = f"its undo keeps the new addresses and names, and would not be valid: {error.cause}"
-            step = "First apply only the new addresses and names, without --confirm"
-            raise Refused("this change", cause, step) from error
+            raise UNDO_INVALID.error(cause=error.cause) from error
     if name := _module_leaving_rule(new, undone, farm_toml):
-        cause = f"its undo would take module {name} away, and the [[rule]] for its port would then serve two databases"
-        raise Refused("this change", cause, "Add the module without --confirm")
+        raise UNDO_ENDS_MIRROR.error(module=name)
 
 
 def _lost_mirrors(old: ClusterFiles, new: ClusterFiles, farm_toml: Path) -> list[ModuleConfig]:

@@ -6,7 +6,7 @@ from __future__ import annotations
 from contextlib import suppress
 from pathlib import Path
 
-from farmd.base.errors import ConfigError, FarmError, KernelError, Refused
+from farmd.base.errors import ConfigError, FarmError, KernelError
 from farmd.base.log import log
 from farmd.cluster.engine.config_store import ConfigStore, KeyedConfig
 from farmd.cluster.engine.settings.fingerprint import fingerprint
@@ -17,6 +17,7 @@ from farmd.daemon.changes.cluster_rules import check_nobody_dropped
 from farmd.daemon.changes.files import install, load_files
 from farmd.daemon.changes.host_rules import host_faults, refuse_wrong_card
 from farmd.daemon.changes.rules import check_start
+from farmd.findings.catalogue.changes import EDIT_HAS_OTHER_KEY, EDIT_LEAVES_FARM
 from farmd.host.net import interfaces
 from farmd.model.nodes import Role
 from farmd.revisions import folder
@@ -72,8 +73,7 @@ def _check_edit(archive: RevisionArchive, newest: KeyedConfig) -> None:
             return
         before = reader.parse(used.farm_toml, config.path)
         if fingerprint(before) != fingerprint(config):
-            cause = "it has an edit that nobody has applied. That edit would take this server out of its farm"
-            raise Refused(str(config.path), cause, "If you mean it, make the edit again, and see `farmctl diff`")
+            raise EDIT_LEAVES_FARM.error(path=config.path)
         refuse_wrong_card(config, before)
         # A stored text has passed these checks at an earlier reload.
         if (stored := ConfigStore(config.state_dir).find(newest.id, config)) is None:
@@ -82,9 +82,7 @@ def _check_edit(archive: RevisionArchive, newest: KeyedConfig) -> None:
         rings = [KeyRing.parse(files.keys[FARM_KEY], config.key_file) for files in known]
         rings += [stored.ring] if stored else []  # A reload that waits for a view.
         if len(before.members) > 1 and not any(map(newest.ring.speaks_with, rings)):
-            cause = "it has a key that nobody has applied. With that key this server could not talk to the others"
-            step = "If the others have that key, put it back and run `farmctl reload`; otherwise run `farmctl rekey`"
-            raise Refused(str(config.key_file), cause, step)
+            raise EDIT_HAS_OTHER_KEY.error(key_file=config.key_file)
 
 
 def undo_unfit_edit(config: FarmConfig, archive: RevisionArchive) -> str:

@@ -17,13 +17,15 @@ from starlette.requests import Request
 
 from farmd import __version__
 from farmd.base.clock import boot_ns
-from farmd.base.errors import NotFound, NotPermitted, Refused, writing
+from farmd.base.errors import Refused, writing
 from farmd.base.files.durable import replace_file
 from farmd.config.farm import reader
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.daemon.changes.coordinator import ConfigurationKeeper
 from farmd.daemon.runtime.controller import ApiPath, Part, TellEvent
 from farmd.daemon.runtime.routes import Body
+from farmd.findings.catalogue.api import NO_AUTHORITY_KEY, NO_SUCH_MEMBER
+from farmd.findings.catalogue.member_commands import ALREADY_A_MEMBER, CLUSTER_FULL, TOKEN_INVALID, VERSION_DIFFERS
 from farmd.joining import echo, farm_text, frames
 from farmd.joining.caller import PORT
 from farmd.joining.farm_text import NewMember
@@ -71,10 +73,9 @@ class ClusterAdmission(Part):
         replaced, alone = body.value("replaced", str, default=""), body.value("alone", bool, default=False)
         config, files = await asyncio.to_thread(self._keeper.newest_config), self._keeper.newest().files
         if AUTHORITY_KEY not in files.keys:
-            cause = f"{self._path.with_name(AUTHORITY_KEY)} is missing: the cluster was not made by `farmctl init`"
-            raise Refused("this cluster", cause, "Copy farm.toml and farm.key to the new server instead")
+            raise NO_AUTHORITY_KEY.error(file=self._path.with_name(AUTHORITY_KEY))
         if replaced and config.member(replaced) is None:
-            raise NotFound(f"node {replaced}", "the cluster has no such member", "See `farmctl status`")
+            raise NO_SUCH_MEMBER.error(name=replaced)
         token = JoinToken.new(files.keys[AUTHORITY])
         self._write({**self._read(), _hash(token.secret): Invitation(boot_ns() + VALID_S * 10**9, replaced, alone)})
         self._tell("cluster.invited", f"a server may join within {VALID_S // 60} minutes")
@@ -106,8 +107,7 @@ class ClusterAdmission(Part):
         async with self._one_at_a_time:
             invitation = self._invited(body.value("secret", str))
             if body.value("version", str) != __version__:
-                cause = f"it has farmd {body.value('version', str)}, the cluster has {__version__}"
-                raise Refused("the new server", cause, "Install the same version on it")
+                raise VERSION_DIFFERS.error(theirs=body.value("version", str), ours=__version__)
             config = await asyncio.to_thread(self._keeper.newest_config)
             invited = self._read()[self._invited(body.value("secret", str))]  # The token may have expired.
             replaced = config.member(invited.replaced)
@@ -143,8 +143,7 @@ class ClusterAdmission(Part):
         except ValueError:
             wanted = ""
         if wanted not in self._read():
-            step = "Get another one with `farmctl invite` on a member"
-            raise NotPermitted("the token", "it was used already, is mistyped, or is older than ten minutes", step)
+            raise TOKEN_INVALID.error()
         return wanted
 
     def _read(self) -> dict[str, Invitation]:
@@ -170,17 +169,12 @@ def newcomer(config: FarmConfig, asked: NewMember, replaced: Member | None) -> N
         if replaced is None and member.name == name and address in map(str, member.addresses):
             replaced = member
         if member != replaced and (member.name == name or address in map(str, member.addresses)):
-            cause = f"{member.name} with {member.addresses[0]} is a member already"
-            step = (
-                "Give the new server another name (`hostnamectl hostname NAME`) or address; "
-                f"if {member.name} is lost, run `farmctl replace {member.name}` on a member"
-            )
-            raise Refused("the new server", cause, step)
+            raise ALREADY_A_MEMBER.error(node=member.name, address=member.addresses[0])
     if replaced is not None:
         return NewMember(replaced.name, replaced.id, address, replaced.role is Role.WITNESS)
     taken = {member.id for member in config.members}
     if not (free := set(range(MAX_NODES)) - set(taken)):
-        raise Refused(asked.name, f"a cluster has room for {MAX_NODES} servers", "First run `farmctl remove NODE`")
+        raise CLUSTER_FULL.error(name=asked.name, most=MAX_NODES)
     return replace(asked, number=min(free))
 
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from typing import Self
 
 from farmd.base.clock import boot_ns
-from farmd.base.errors import BadRequest, FarmError, PeerError, Refused, reason_and_file
+from farmd.base.errors import BadRequest, FarmError, PeerError, reason_and_file
 from farmd.base.waiting import in_loose_thread, is_set_within
 from farmd.cluster.engine.settings.key_file import read_key_file
 from farmd.cluster.protocol.third_vote import GrantVote, ReadVote, ThirdVote, VoteCommand, VoteRecord, WriteVote
@@ -24,6 +24,7 @@ from farmd.daemon.membership.lockout import Lockout
 from farmd.daemon.membership.store_change import StoreChange
 from farmd.daemon.runtime.controller import Part, PartStatus
 from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.findings.catalogue.member_commands import NO_VOTE_FOR_OLD_KEYS
 from farmd.findings.catalogue.members import TIEBREAKER_DOWN, TIEBREAKER_DOWN_ALONE
 from farmd.model.answers import ThirdVoteData
 from farmd.model.nodes import MemberState, NodeId
@@ -219,8 +220,7 @@ class Marks:
     def check(self, held: StoredValue) -> None:
         """Raises Refused if the record was written with keys that this server never had."""
         if self._of(held) not in {"", self.now, *self.others, *self.former}:
-            step = "Let it join again: see `farmctl replace`. If both servers say so, delete the vote in the store"
-            raise Refused("this server", "the cluster has newer keys, so this server is out and gets no vote", step)
+            raise NO_VOTE_FOR_OLD_KEYS.error()
 
     def is_old(self, held: StoredValue) -> bool:
         """Whether the record was written with former keys, which a removed server still knows."""

@@ -21,7 +21,7 @@ from typing import Any
 
 from starlette.requests import Request
 
-from farmd.base.errors import DaemonUnreachable, FarmError, NotFound, Refused, TimedOut, error_of, writing
+from farmd.base.errors import DaemonUnreachable, FarmError, writing
 from farmd.base.files.durable import sync_folder
 from farmd.base.net.rpc_format import Message
 from farmd.base.waiting import to_next
@@ -38,7 +38,14 @@ from farmd.daemon.runtime.events import dated
 from farmd.daemon.runtime.process import MISSED, KeptProcess
 from farmd.daemon.runtime.routes import Body
 from farmd.daemon.runtime.store_check import try_arbiter
-from farmd.findings.finding import Finding, Severity
+from farmd.findings.catalogue.module_commands import (
+    MIRROR_HAS_MODULE,
+    MIRROR_NOT_READY,
+    MIRROR_NOT_REMOVED,
+    MIRROR_TIMED_OUT,
+    NO_SUCH_MIRROR,
+)
+from farmd.findings.finding import Finding, Severity, reworded
 from farmd.host.launch import LastingProcess, Launcher
 from farmd.mirror.connection.keys import check_keys
 from farmd.mirror.datapath.copy_state import check_removal
@@ -208,11 +215,7 @@ class Mirrors(Part):
         name = self._name_in(request)
         status = await self.status(name, within_s=_SINGLE_STATUS_S)
         if status["role"] == "silent":
-            raise TimedOut(
-                f"mirror {name}",
-                str(status["why"]),
-                f"Try again; if this persists, see `journalctl -u farm-mirror@{name}`",
-            )
+            raise MIRROR_TIMED_OUT.error(mirror=name, cause=status["why"])
         return await self._outside.added_to(status, self.nodes)
 
     async def _post_order(self, request: Request) -> Mapping[str, Any]:
@@ -225,7 +228,7 @@ class Mirrors(Part):
             text = mirrorproblems.will_restart_text(name, self.servers.own)
             return {**answer, "text": text} if name in self.nodes else answer
         if verb == "promote" and name in self.nodes:  # Only the module checks whether the other server still serves.
-            raise Refused(f"mirror {name}", "it belongs to a module", f"Run `farmctl module prim {name}` instead")
+            raise MIRROR_HAS_MODULE.error(mirror=name)
         if verb == "remove":
             return await self._remove(name, force=bool(body.get("force")))
         return await self.order(name, verb, body)
@@ -249,11 +252,7 @@ class Mirrors(Part):
                     status = await self.status(name)
                 return status
             await asyncio.sleep(_LOOK_S)
-        raise TimedOut(
-            f"mirror {name}",
-            f"it is not ready after {_START_S * self.slack:g} s",
-            f"See `farmctl mirror status {name}`",
-        )
+        raise MIRROR_NOT_READY.error(mirror=name, within_s=_START_S * self.slack)
 
     async def _stop(self, name: str, body: Message) -> Mapping[str, Any]:
         """Stop the agent, and do not start it again. If the agent refuses, the mirror stays wanted."""
@@ -297,10 +296,9 @@ class Mirrors(Part):
             await asyncio.sleep(_LOOK_S)
         log.unlink(missing_ok=True)
         if (folder / FILE).exists():
-            see_log = f"See `journalctl -u {unit}`"
             for each in config.directories:  # If a moved cover was the reason, say so here, not only in systemd's log.
                 refuse_if_cover_moved(folder, each)
-            raise FarmError(f"mirror {name}", f"it was not removed: {said or 'the removal still runs'}", see_log)
+            raise MIRROR_NOT_REMOVED.error(mirror=name, cause=said or "the removal still runs")
         ordinary = "is an ordinary directory" if len(config.paths) == 1 else "are ordinary directories"
         text = f"mirror {name} is forgotten here; {', '.join(map(str, config.paths))} {ordinary} again"
         if keeps_image := KEEPS_IMAGE in (said or ""):
@@ -325,7 +323,7 @@ class Mirrors(Part):
             answer = await self._process(name).ask("order", within_s=_ORDER_S, verb=verb, body=body)
         except FarmError as error:
             cause, step = self._named(name, error.cause), self._named(name, error.next_step)
-            raise error_of(error.code, error.subject, cause, step, error.accept) from error
+            raise reworded(error, cause=cause, next_step=step) from error
         return {"accepted": True, **answer["data"], "text": self._named(name, answer["data"].get("text", ""))}
 
     async def is_replaced(self, name: str, *, by_register: bool = False) -> bool:
@@ -360,7 +358,7 @@ class Mirrors(Part):
         name = str(request.path_params["name"])
         if name not in (names := self._names()):
             has = f"It has {', '.join(names)}" if names else "It has no mirrors: see `farmctl mirror create`"
-            raise NotFound(f"mirror {name}", "this server has no such mirror", has)
+            raise NO_SUCH_MIRROR.error(mirror=name, remedy=has)
         return name
 
     def _config(self, name: str) -> MirrorConfig:

@@ -71,7 +71,7 @@ class RegisterWatch(Part):
         now_s = asyncio.get_running_loop().time()
         self._failing_since_s = {voter: self._failing_since_s.get(voter, now_s) for voter in failing}
         findings = [
-            trouble.kind(**trouble.values, module=name)
+            Finding(trouble.kind, {**trouble.values, "module": name})
             for voter, trouble in failing.items()
             if now_s - self._failing_since_s[voter] >= _PATIENCE_S
             for name in self._modules
@@ -82,9 +82,10 @@ class RegisterWatch(Part):
         self._findings = findings
 
     async def _trouble(self, voter: Member) -> Finding | None:
-        """Why `voter` could not vote now. The finding names no module yet."""
+        """Why `voter` could not vote now. The finding is about the first module."""
+        module = self._modules[0]
         if voter.name != self._me and await refusal(voter.addresses[0], REGISTER_PORT, _ANSWER_S) is not None:
-            return VOTER_UNREACHABLE(me=self._me, peer=voter.name, port=REGISTER_PORT, unit=UNIT)
+            return VOTER_UNREACHABLE(module=module, me=self._me, peer=voter.name, port=REGISTER_PORT, unit=UNIT)
         if cause := await self._lines.trouble_of(voter.id, _ANSWER_S):
-            return VOTER_UNUSABLE(peer=voter.name, cause=cause, unit=UNIT)
+            return VOTER_UNUSABLE(module=module, peer=voter.name, cause=cause, unit=UNIT)
         return None

@@ -10,8 +10,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from farmd.base.errors import FarmError, NotFound, Refused
-from farmd.base.phrases import listed
+from farmd.base.errors import FarmError
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.pair import mirror_of
 from farmd.config.module.values import BootPolicy
@@ -34,6 +33,14 @@ from farmd.daemon.runtime.controller import Part, PartStatus
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.filter.control import Filter
+from farmd.findings.catalogue.module_commands import (
+    MODULE_IS_ELSEWHERE,
+    MODULE_IS_STOPPED,
+    MODULE_NOT_APPLIED,
+    NO_SUCH_MODULE,
+    NO_SUCH_MODULE_COMMAND,
+    NOT_A_MIRROR_MODULE,
+)
 from farmd.findings.catalogue.modules import NOT_IN_FORCE
 from farmd.model.answers import (
     CatalogueData,
@@ -320,10 +327,9 @@ class ModuleHost(Part):
             keeper.set_at_boot(BootPolicy(policy)) if policy else keeper.pause(what == "pause")
             return Operation(accepted=True, text=f"{name} {_SWITCHES[verb]}")
         if verb not in _ORDERS:
-            step = f"Use one of {', '.join((*_ORDERS, *_SWITCHES, *_PAIR_ORDERS))}"
-            raise NotFound(f"order {verb}", "there is no such order for modules", step)
+            raise NO_SUCH_MODULE_COMMAND.error(verb=verb, known=(*_ORDERS, *_SWITCHES, *_PAIR_ORDERS))
         if name in self._early and verb not in ("stop", "forcestop"):
-            raise Refused(f"module {name}", f"it is not in force: {NOT_IN_FORCE}", "Run `farmctl apply` first")
+            raise MODULE_NOT_APPLIED.error(module=name)
         if not cause:
             self._tell(name, f"module.{verb}_requested", f"{_ORDERS[verb]}: somebody ordered it")
         keeper.order(verb, cause)
@@ -334,15 +340,13 @@ class ModuleHost(Part):
     def pair(self, name: str) -> MirrorModule:
         """A module of mode mirror. Raises Refused."""
         if name not in self._pairs:
-            raise Refused(
-                f"module {name}", "it is not of mode mirror, so no other node has its data", "See `farmctl module list`"
-            )
+            raise NOT_A_MIRROR_MODULE.error(module=name)
         return self._pairs[name]
 
     async def _order_pair(self, name: str, verb: str, cause: str, accept: str, *, force: bool) -> Operation:
         pair, keeper = self.pair(name), self._keeper(name)
         if verb == "prim" and keeper.has_begun and not keeper.machine.wanted:
-            raise Refused(f"module {name}", f"it is stopped on {self._me}", f"Run `farmctl module start {name}` there")
+            raise MODULE_IS_STOPPED.error(module=name, me=self._me)
         if verb == "prim" and accept != "first":  # A new mirror has no primary, and its register may still be starting.
             report = await self._engine.report()
             has_lease = report.deadline_ns > report.at_ns
@@ -406,11 +410,10 @@ class ModuleHost(Part):
     def _keeper(self, name: str) -> ModuleKeeper:
         keeper = self._keepers.get(name)
         if keeper is None and (nodes := self._others.get(name)):
-            step = "Run the command on one of them. `farmctl status` shows which one runs it"
-            raise NotFound(f"module {name}", f"it is on {listed(nodes)}, not on {self._me}", step)
+            raise MODULE_IS_ELSEWHERE.error(module=name, nodes=nodes, me=self._me)
         if keeper is None:
             known = ", ".join(self._keepers) or "none yet: see `farmctl module add --help`"
-            raise NotFound(f"module {name}", "there is no such module", f"Modules on this node: {known}")
+            raise NO_SUCH_MODULE.error(module=name, known=known)
         return keeper
 
     def _teller(self, name: str) -> TellWhy:

@@ -39,6 +39,14 @@ from farmd.daemon.policy.traffic import hindrance_of
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.filter.control import Filter
+from farmd.findings.catalogue.module_commands import (
+    MIRROR_UNREACHABLE,
+    SWITCHOVER_NOT_IN_SYNC,
+    SWITCHOVER_NOT_PRIMARY,
+    SWITCHOVER_STANDBY_AWAY,
+    SWITCHOVER_STANDBY_DRAINED,
+    SWITCHOVER_STANDBY_STOPPED,
+)
 from farmd.findings.finding import Finding
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
@@ -207,20 +215,17 @@ class MirrorModule:
     async def swap(self) -> None:
         """Begin to hand the module over to the other node. Raises Refused if that node is not ready for it."""
         copy = self._copy_of(await self._mirrors.status(self._mirror.name))
-        name = f"module {self._keeper.config.name}"
+        module, peer = self._keeper.config.name, self._peer.name
         if copy.role is not CopyRole.PRIMARY:
-            raise Refused(name, f"it is not primary on {self._config.me.name}", f"Run `swap` on {self._peer.name}")
+            raise SWITCHOVER_NOT_PRIMARY.error(module=module, me=self._config.me.name, peer=peer)
         if not copy.connected:
-            step = f"The module stays here. Start {self._peer.name}, or see `farmctl status` there if it runs"
-            raise Refused(name, f"the mirror on {self._peer.name} does not answer", step)
+            raise SWITCHOVER_STANDBY_AWAY.error(module=module, peer=peer)
         if not copy.in_sync:
-            raise Refused(name, f"{self._peer.name} still lacks some data", "Wait until both copies are in sync")
+            raise SWITCHOVER_NOT_IN_SYNC.error(module=module, peer=peer)
         if self._seen.peer_drained:
-            step = f"Run `farmctl ready {self._peer.name}` first"
-            raise Refused(name, f"{self._peer.name} is drained, so the module would come back at once", step)
+            raise SWITCHOVER_STANDBY_DRAINED.error(module=module, peer=peer)
         if not self._seen.peer_wanted:
-            step = f"Run `farmctl --node {self._peer.name} module start {self._keeper.config.name}` first"
-            raise Refused(name, f"it is stopped on {self._peer.name}, or farmd does not run there", step)
+            raise SWITCHOVER_STANDBY_STOPPED.error(module=module, peer=peer)
         if self._seen.in_view and self._seen.peer_in_view:  # Else the peer itself asks, and cannot wait for a check.
             await self.fitness.refuse_unfit_peer(await firewall_problem(self._config, self._keeper.config, self._peer))
         self._shall_leave = True
@@ -245,9 +250,7 @@ class MirrorModule:
             body = {"accept": accept, "force": force} if accept else {}
             await self._mirrors.order(self._mirror.name, MirrorVerb.PROMOTE, body)
         except DaemonUnreachable as error:
-            step = "If it was added just now, run this again in a moment. Otherwise see `farmctl mirror status`"
-            cause = f"its mirror cannot be asked: {error.cause}"
-            raise Refused(f"module {self._keeper.config.name}", cause, step) from error
+            raise MIRROR_UNREACHABLE.error(module=self._keeper.config.name, cause=error.cause) from error
         self.wake()
 
     async def _step(self) -> bool:

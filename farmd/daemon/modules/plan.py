@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from farmd.base.errors import BadRequest, FarmError, Refused
+from farmd.base.errors import FarmError
 from farmd.base.net.tcp_probe import refusal
 from farmd.base.phrases import in_bytes
 from farmd.config.farm.values import FarmConfig, Member
@@ -21,6 +21,13 @@ from farmd.config.mirror.reader import size
 from farmd.config.module import store
 from farmd.config.module.pair import REGISTER_PORT, register_places
 from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.findings.catalogue.module_commands import (
+    IMAGE_TOO_LARGE,
+    IMAGE_TOO_SMALL,
+    INVALID_STANDBY,
+    MIRROR_PORT_CLOSED,
+    NO_ROOM_FOR_IMAGE,
+)
 from farmd.findings.catalogue.modules import NO_AUTOMATIC_FAILOVER, NO_AUTOMATIC_FAILOVER_FROM
 from farmd.findings.finding import Finding
 from farmd.host import datafolders
@@ -57,7 +64,7 @@ async def plan(name: str, wanted: ReadyWishes, config: FarmConfig, nodes: Cluste
         cause = "that is not one of the other servers of this cluster"
         if any(one.name == wanted.other and one not in config.nodes for one in config.members):
             cause = "a witness only votes, and keeps no copy"
-        raise BadRequest(f"--with {wanted.other}", cause, step)
+        raise INVALID_STANDBY.error(other=wanted.other, cause=cause, remedy=step)
     ports = {(*one.services, one.name)[0]: one.pair.port for one in config.modules if one.pair}
     found = await catalogue.plan(name, wanted, config.me.name, ports)
     data = PlanData(text=found.text, notes=list(found.notes), starts_in_seconds=found.start_s)
@@ -88,18 +95,13 @@ async def refuse_unfit_image(image: str, directory: str) -> None:
     Without this check, farmd would stop the application for a mirror that cannot start.
     """
     if why := await datafolders.ask("holds", directory, str(size(image))):
-        cause = f"the file system of {directory} cannot hold such a file ({why})"
-        raise Refused(f"--image {image}", cause, "Choose a smaller size")
+        raise IMAGE_TOO_LARGE.error(image=image, directory=directory, cause=why)
     used_bytes, free_bytes = int(await datafolders.ask("weigh", directory)), await datafolders.ask("room", directory)
     needed = int(used_bytes * _IMAGE_SPARE)
     if size(image) < (least := needed + _IMAGE_ROOM_BYTES):
-        cause = f"the data take {in_bytes(used_bytes)} already, and need at least {(least >> 20) + 1}M to work in"
-        raise Refused(f"--image {image}", cause, "Choose a size that the data will never reach: an image does not grow")
+        raise IMAGE_TOO_SMALL.error(image=image, used=in_bytes(used_bytes), least_mb=(least >> 20) + 1)
     if free_bytes < needed:
-        cause = (
-            f"the data need {in_bytes(needed)} more while they are copied into it, and {in_bytes(free_bytes)} are free"
-        )
-        raise Refused(f"--image {image}", cause, "Make room on their disk")
+        raise NO_ROOM_FOR_IMAGE.error(image=image, needed=in_bytes(needed), free=in_bytes(free_bytes))
 
 
 async def weigh(directories: Sequence[str], farm_toml: Path) -> DirectoriesData:
@@ -143,8 +145,7 @@ async def refuse_closed_ports(config: FarmConfig, other: str, mirror_port: int) 
     wanted += [(member, mirror_port) for member in config.members if member.name == other]
     closed = await asyncio.gather(*(_is_closed(member, port) for member, port in wanted if member != config.me))
     if found := [place for place in closed if place]:
-        step = "Open the port between the farm's servers, there and in this server's firewall; nothing was changed"
-        raise Refused(f"TCP {', '.join(found)}", "this server cannot reach it, and the mirror needs it", step)
+        raise MIRROR_PORT_CLOSED.error(ports=found)
 
 
 async def _is_closed(member: Member, port: int) -> str:

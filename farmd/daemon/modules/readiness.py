@@ -16,7 +16,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from farmd.base.errors import BadRequest, DaemonUnreachable, FarmError, NotFound, Refused
+from farmd.base.errors import BadRequest, DaemonUnreachable, FarmError, NotFound
 from farmd.base.net.tcp_probe import refusal
 from farmd.base.waiting import to_next
 from farmd.client import module_path
@@ -26,6 +26,16 @@ from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.modules.checkpoint import ApplicationCheckpoint
 from farmd.daemon.network.firewall import is_silence
 from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.findings.catalogue.module_commands import (
+    MIRROR_DOES_NOT_ANSWER,
+    PEER_IS_PRIMARY,
+    PROMOTION_BESIDE_SILENT_PEER,
+    PROMOTION_WITHOUT_LEASE,
+    PROMOTION_WITHOUT_TIEBREAKER,
+    SWITCHOVER_CANNOT_START,
+    SWITCHOVER_FIREWALL,
+    SWITCHOVER_MIRROR_PORT,
+)
 from farmd.findings.catalogue.modules import (
     DATA_NOT_MIRRORED,
     LINK_NOT_MIRRORED,
@@ -144,24 +154,17 @@ class PairFitness:
         2. the cable is mended, the claim arrives, and the healthy primary has to step down.
         """
         name, peer = self._config.name, self._peer
-        first = "First do what `farmctl status` says about that"
         if not has_lease:
-            raise Refused(f"module {name}", f"this server has no lease: it serves nobody, and {peer} may serve", first)
+            raise PROMOTION_WITHOUT_LEASE.error(module=name, peer=peer)
         try:
             with suppress(DaemonUnreachable, NotFound):  # The promotion says why its mirror does not run.
                 await self._mirrors.is_replaced(name, by_register=True)
         except FarmError as error:
-            raise Refused(f"module {name}", f"its third vote cannot be asked: {error.cause}", first) from error
+            raise PROMOTION_WITHOUT_TIEBREAKER.error(module=name, cause=error.cause) from error
         if (state := await self._said(module_path(name), "state")) is None and peer_has_clients:
-            cause = f"{peer} does not answer this server, but it is in the farm and has the module's clients"
-            raise Refused(f"module {name}", cause, f"Fix the network between the two servers, or switch {peer} off")
+            raise PROMOTION_BESIDE_SILENT_PEER.error(module=name, peer=peer)
         if state in (ModuleState.PRIM, ModuleState.ALONE):
-            step = (
-                f"To move it here, wait until the copies are in sync, and run `farmctl module swap {name}` there. "
-                "If they do not connect, open the mirror's port in the firewalls. "
-                f"Only to give up the data of {peer}, first run `farmctl --node {peer} module stop {name}`"
-            )
-            raise Refused(f"module {name}", f"it runs on {peer}, and must not run on both servers", step)
+            raise PEER_IS_PRIMARY.error(module=name, peer=peer)
 
     async def as_standby(self) -> str:
         """Look again why the application could not start on this secondary. "" if nothing is found in time."""
@@ -181,10 +184,8 @@ class PairFitness:
         `firewall` is what keeps clients out there. If farmd does not answer there, the application is not checked.
         """
         name, peer = self._config.name, self._peer
-        anyway = f"`farmctl module stop {name}` moves it without this check, but clients may then get no answer"
         if firewall:
-            step = f"The module stays here. {firewall['next_step']}. {anyway}"
-            raise Refused(f"module {name}", firewall["text"], step)
+            raise SWITCHOVER_FIREWALL.error(module=name, cause=firewall["text"], remedy=firewall["next_step"])
         with suppress(FarmError, OSError):  # Then the last look counts: a disk that hangs is a reason to swap.
             async with asyncio.timeout(_MISTAKES_S):
                 await self._look(CopyRole.PRIMARY)
@@ -200,11 +201,9 @@ class PairFitness:
         except FarmError:
             return
         if missing := said.data["missing"]:
-            step = f"The module stays here. Fix that on {peer}, then hand it over again. {anyway}"
-            raise Refused(f"module {name}", f"it could not start on {peer}: {missing}", step)
+            raise SWITCHOVER_CANNOT_START.error(module=name, peer=peer, cause=missing)
         if place := said.data.get("blocked"):
-            cause = f"{peer} does not reach the mirror's port {place}, so only one copy would stay up to date"
-            raise Refused(f"module {name}", cause, "The module stays here. Open that port in both servers' firewalls")
+            raise SWITCHOVER_MIRROR_PORT.error(module=name, peer=peer, place=place)
 
     async def _look(self, role: CopyRole) -> None:
         """Renew what `status` shows and what a swap goes by."""
@@ -290,7 +289,7 @@ class PairFitness:
             if len(rule.ports) == 1 and listeners.is_served(rule.protocol, rule.vip, rule.ports):
                 return STANDBY_PORT_TAKEN(port=f"{rule.ports.start}/{rule.protocol}")
         if not (copies := (await self._mirrors.status(self._config.name)).get("copies")):
-            raise Refused(f"module {self._config.name}", "its mirror does not answer", "Wait for the next check")
+            raise MIRROR_DOES_NOT_ANSWER.error(module=self._config.name)
         copy = next(iter(copies.values()))
         argv = systemd.unconfined(["stat", "--format=%u", copy], "farmd reads the owner of a copy", Path("/"), ())
         owner = int((await command.run(argv, f"Check that `{argv[0]}` is installed")).output.strip() or 0)

@@ -9,10 +9,17 @@ from ipaddress import ip_address
 
 from starlette.requests import Request
 
-from farmd.base.errors import BadRequest, NotPermitted
 from farmd.daemon.modules.manager import ModuleHost
 from farmd.daemon.runtime.controller import ApiPath
 from farmd.daemon.runtime.routes import Body, Query
+from farmd.findings.catalogue.api import (
+    ACCEPT_NEEDS_ADMIN,
+    NOT_A_PORT,
+    NOT_A_RESOURCE,
+    NOT_A_SEVERITY,
+    NOT_A_STATE,
+    NOT_A_VIP,
+)
 from farmd.model.answers import DirectoriesData, ModuleFitnessData, Operation, OutputData, PlanData
 from farmd.model.callers import AccessRole
 from farmd.model.resources import ResourceState
@@ -29,8 +36,7 @@ def paths(host: ModuleHost) -> tuple[ApiPath, ...]:
         body = await Body.read(request, {"cause", "accept", "force"})
         verb, accept = str(request.path_params["verb"]), body.value("accept", str, default="")
         if accept and not request.state.caller.role.may(AccessRole.ADMIN):
-            step = f"Leave --accept out, or log in as somebody with the role {AccessRole.ADMIN}"
-            raise NotPermitted(f"--accept {accept}", "it can lose data, so only an administrator may use it", step)
+            raise ACCEPT_NEEDS_ADMIN.error(accept=accept, role=AccessRole.ADMIN)
         cause, force = body.value("cause", str, default=""), body.value("force", bool, default=False)
         return await host.order(_name(request), verb, cause, accept, force=force)
 
@@ -38,16 +44,16 @@ def paths(host: ModuleHost) -> tuple[ApiPath, ...]:
         body = await Body.read(request, {"resource", "state"})
         resource, state = body.value("resource", str, default=""), body.value("state", str, default="")
         if state not in tuple(ResourceState):
-            raise BadRequest("state", f"there is no state {state!r}", f"Give one of {', '.join(ResourceState)}")
+            raise NOT_A_STATE.error(state=repr(state), known=ResourceState)
         if "." not in resource:
-            raise BadRequest("resource", f"{resource!r} is not a resource name", "Give class.id, such as custom.queue")
+            raise NOT_A_RESOURCE.error(resource=repr(resource))
         return await host.set_resource(_name(request), resource, ResourceState(state))
 
     async def say(request: Request) -> Operation:
         body = await Body.read(request, {"severity", "text"})
         severity = body.value("severity", str, default="info")
         if severity not in _SEVERITIES:
-            raise BadRequest("severity", f"there is no severity {severity!r}", f"Give one of {', '.join(_SEVERITIES)}")
+            raise NOT_A_SEVERITY.error(severity=repr(severity), known=_SEVERITIES)
         return await host.say(_name(request), severity, body.value("text", str, default="")[:2000])
 
     async def plan(request: Request) -> PlanData:
@@ -92,10 +98,10 @@ async def _wishes(request: Request) -> ReadyWishes:
     try:
         ip_address(vip)
     except ValueError:
-        raise BadRequest("vip", f"{vip!r} is not an IP address", "Give the module's virtual IP") from None
+        raise NOT_A_VIP.error(vip=repr(vip)) from None
     ports = tuple(f"{one}/tcp" if one.isdecimal() else one for one in body.value("ports", str, default="").split())
     if wrong := [one for one in ports if not re.fullmatch(r"[1-9][0-9]{0,4}/(tcp|udp)", one)]:
-        raise BadRequest("ports", f"{wrong[0]!r} is not a port", "Give ports such as 80 or 53/udp")
+        raise NOT_A_PORT.error(port=repr(wrong[0]))
     service, other, image = (body.value(name, str, default="") for name in ("service", "with", "image"))
     return ReadyWishes(vip, service, ports, other, body.lines("directories"), image)
 

@@ -14,10 +14,11 @@ from datetime import datetime
 from pathlib import Path
 
 from farmd.base.clock import seconds_until, utc_of_s, utc_text
-from farmd.base.errors import FarmError, NotFound, Refused, reason_and_file
+from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.durable import replace_file
 from farmd.base.net.rpc_format import Message, answer_line, opened, request_line
 from farmd.config.mirror.reader import TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED
+from farmd.findings.catalogue.module_commands import NO_STANDBY_TEST, NOT_A_STANDBY, STANDBY_TEST_RUNNING
 from farmd.host.launch import LastingProcess, Launcher
 from farmd.model.answers import TrialData
 from farmd.modules import catalogue
@@ -52,17 +53,15 @@ class StandbyTrial:
 
     def begin(self) -> None:
         """Start a trial. Raises FarmError if this node is not a ready standby, a trial runs, or there is no script."""
-        name, config = f"module {self._keeper.config.name}", self._keeper.config
+        config = self._keeper.config
         if self._keeper.standing != _STANDBY:
-            cause = f"it is {self._keeper.state} on this node, and only a standby can be tried on a clone"
-            raise Refused(name, cause, "See `farmctl module list`")
+            raise NOT_A_STANDBY.error(module=config.name, state=self._keeper.state)
         if self._running:
-            raise Refused(name, "its standby is being tried now", "Wait for the end: see `farmctl events`")
+            raise STANDBY_TEST_RUNNING.error(module=config.name)
         own = config.scripts / SCRIPT
         script = own.read_text() if self._keeper.scripts.has(SCRIPT) else catalogue.trial_script(config.services)
         if not script:
-            step = f"Write a script {own} on both servers that starts the application and tests it"
-            raise NotFound(name, "farmd does not know how to start it on a clone of its data", step)
+            raise NO_STANDBY_TEST.error(module=config.name, script=own)
         wanted = {"script": script, "within_s": config.guard.script_s, "environment": self._keeper.scripts.environment}
         replace_file(self._folder / TRIAL_WANTED, request_line("trial", 1, wanted))
         self._running = True

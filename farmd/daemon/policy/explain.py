@@ -6,13 +6,19 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from farmd.base.errors import BadRequest, NotFound
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import ClusterConfig, Delivery, FarmConfig
 from farmd.daemon.policy.probe_frames import ProbeFlow, probe_frames
 from farmd.daemon.policy.traffic import hindrance_of, refusal
 from farmd.filter.control import Probe
 from farmd.filter.reasons import Reason, Verdict
+from farmd.findings.catalogue.api import (
+    NO_RULE_OF_VERSION,
+    NO_SUCH_RULE,
+    NO_SUCH_VIP,
+    NO_VIP_OF_VERSION,
+    PACKET_ID_OUT_OF_RANGE,
+)
 from farmd.model.buckets import BUCKETS
 from farmd.model.explanation import Explanation, PlanesData, ProofData
 from farmd.model.nodes import NodeId
@@ -123,7 +129,7 @@ def _case(config: FarmConfig, question: Question) -> _Case:
     chosen = _LOST_ID if kind is PacketKind.LOST_FRAGMENT else _ANY_ID
     identification = question.identification if question.identification is not None else chosen
     if vip.version == 4 and identification >= 1 << 16:
-        raise BadRequest(f"id {identification}", "IPv4 has 16 bits for it", "Give a number up to 65535")
+        raise PACKET_ID_OUT_OF_RANGE.error(identification=identification)
     if kind is PacketKind.LOST_FRAGMENT:
         orphan = RuleBook(config.rules).orphan(vip, protocol)
         return _Case(flow, kind, identification, orphan, lost=orphan is None)
@@ -137,14 +143,12 @@ def _named_rule(config: FarmConfig, question: Question) -> Rule | None:
         rule = next((rule for rule in fit if question.protocol in (None, rule.protocol)), None)
         if rule is not None or question.packet is PacketKind.ECHO:
             return rule
-        raise NotFound(
-            f"client {question.client}",
-            f"no {question.protocol or 'tcp or udp'} rule serves an IPv{question.client.version} VIP",
-            "Name a client of the VIPs' family: `farmctl status` lists them",
+        raise NO_RULE_OF_VERSION.error(
+            client=question.client, protocol=question.protocol or "tcp or udp", version=question.client.version
         )
     if question.vip not in config.vips:
         listed = ", ".join(map(str, config.vips)) or "none"
-        raise NotFound(f"VIP {question.vip}", "the farm has no such VIP", f"It has {listed}")
+        raise NO_SUCH_VIP.error(vip=question.vip, known=listed)
     if question.packet is PacketKind.ECHO:
         return None
     book, port = RuleBook(config.rules), question.vport or 0
@@ -154,18 +158,14 @@ def _named_rule(config: FarmConfig, question: Question) -> Rule | None:
     if not config.drop_without_rule:
         return None
     served = ", ".join(f"{rule.vip}:{rule.ports_text}/{rule.protocol}" for rule in config.rules) or "nothing"
-    raise NotFound(
-        f"{question.vip}:{question.vport}/{question.protocol or 'tcp'}",
-        "no rule serves it, so the filter drops its packets",
-        f"The farm serves {served}",
-    )
+    raise NO_SUCH_RULE.error(vip=question.vip, vport=question.vport, protocol=question.protocol or "tcp", served=served)
 
 
 def _any_vip(config: FarmConfig, client: Address) -> Address:
     for vip in config.vips:
         if vip.version == client.version:
             return vip
-    raise NotFound(f"client {client}", f"there is no IPv{client.version} VIP", "See `farmctl status` for the VIPs")
+    raise NO_VIP_OF_VERSION.error(client=client, version=client.version)
 
 
 def _key_text(case: _Case, question: Question) -> str:

@@ -6,12 +6,28 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 
-from farmd.base.errors import Refused
 from farmd.base.phrases import listed
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.engine.settings.engine_config import has_third_vote
 from farmd.config.farm.values import ClusterConfig, FarmConfig, Member, Profile
 from farmd.daemon.policy.traffic import hindrance_of
+from farmd.findings.catalogue.changes import (
+    CHANGE_UNSERVES_GROUP,
+    MEMBER_RENUMBERED,
+    RESTART_LOSES_QUORUM,
+    WITNESS_HAS_CLIENTS,
+)
+from farmd.findings.catalogue.member_commands import (
+    LAST_NODE,
+    LAST_NODE_AWAY,
+    LAST_NODE_LEAVES,
+    LAST_UNDRAINED_NODE,
+    NO_VIEW_YET,
+    ONLY_DRAINED_WEIGHTS,
+    TIEBREAKER_NEEDED,
+    UNSERVED_AFTER_UNDO,
+    WOULD_LOSE_QUORUM,
+)
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import SILENT, MemberState, NodeId
 from farmd.model.rules import Group, Rule
@@ -41,18 +57,10 @@ def refuse_dark_groups(
     """
     view = report.view
     if view is None:
-        raise Refused(
-            action,
-            "this node is not in the farm yet, so it cannot know who else would serve",
-            "Run `farmctl status --wait`, then try again",
-        )
+        raise NO_VIEW_YET.error(action=action)
     for group in config.groups:
         if group.name not in movable and not _served_without(view, group.index, target):
-            raise Refused(
-                action,
-                f"no other node would serve group {group.name}, so its clients would get no answer",
-                _step(config, report, group, target) + force,
-            )
+            raise LAST_NODE.error(action=action, group=group.name, remedy=_step(config, report, group, target) + force)
 
 
 def refuse_dark_drain(
@@ -66,16 +74,12 @@ def refuse_dark_drain(
     view = report.view and replace(report.view, drained=report.view.drained | {target.id})
     is_away = view is not None and target.id not in view.members
     if is_away and report.view and view and (lost := _darkened(config, report.view, config, view)):
-        cause = f"it is away, so drained nodes serve group {lost} in its place. After this drain nobody would"
-        step = "First end another drain with `farmctl ready NODE`, or use --force"
-        raise Refused(f"drain {target.name}", cause, step)
+        raise LAST_NODE_AWAY.error(node=target.name, group=lost)
     refuse_dark_groups(config, replace(report, view=view), target.id, f"drain {target.name}", movable)
     if report.view is not None and view is not None:
         for group in config.groups:
             if group.name not in movable and view.weight(group.index, target.id):
-                cause = f"only drained nodes could serve group {group.name}, so they would all get new clients again"
-                step = "First end another drain with `farmctl ready NODE`, or fix what `farmctl status` shows"
-                raise Refused(f"drain {target.name}", cause, f"{step}, or use --force")
+                raise LAST_UNDRAINED_NODE.error(node=target.name, group=group.name)
         refuse_dark_undo(config, undone, report.view, view, f"drain {target.name}")
 
 
@@ -97,8 +101,7 @@ def refuse_dark_share(config: FarmConfig, view: View | None, target: Member, gro
     A drained node serves while it alone has a weight. That ends when a second drained node gets one.
     """
     if view and (lost := _darkened(config, view, config, _with_weight(view, target.id, 1, groups))):
-        cause = f"no node would serve group {lost}, as all nodes with a weight would be drained"
-        raise Refused(f"a weight for {target.name}", cause, f"First run `farmctl ready {target.name}`")
+        raise ONLY_DRAINED_WEIGHTS.error(node=target.name, group=lost)
 
 
 def refuse_dark_leave(
@@ -127,15 +130,11 @@ def refuse_dark_leave(
     after = replace(view, members=view.members - {me.id})  # Once this node is gone, drained nodes may serve.
     for group in (group for group in config.groups if group.name not in movable):
         if view.weight(group.index, me.id) and not _served_without(after, group.index, me.id):
-            raise Refused(
-                f"leave of {me.name}",
-                f"no other node would serve group {group.name}, so its clients would get no answer",
-                _step(config, report, group, me.id) + ", or use --force",
-            )
+            raise LAST_NODE_LEAVES.error(me=me.name, group=group.name, remedy=_step(config, report, group, me.id))
     if undone is not None:  # This comes last, because a shutdown overrides this refusal, and no other.
         staying = _recast(config, undone, replace(view, drained=view.drained_by_order))
         if lost := _darkened(undone, staying, undone, _recast(config, undone, after)):
-            raise _unserved_after_undo(f"leave of {me.name}", lost, ", or use --force")
+            raise UNSERVED_AFTER_UNDO.error(action=f"leave of {me.name}", group=lost, may_force=True)
 
 
 def refuse_dark_weights(now: FarmConfig, after: FarmConfig, view: View | None) -> None:
@@ -144,7 +143,7 @@ def refuse_dark_weights(now: FarmConfig, after: FarmConfig, view: View | None) -
     `view` is a view under the configuration `now`. Without one, nothing is refused.
     """
     if view is not None and (lost := _darkened(now, view, after, _recast(now, after, view))):
-        raise Refused("this change", _unserved(lost), "See `farmctl status`, and first let another node serve")
+        raise CHANGE_UNSERVES_GROUP.error(group=lost)
 
 
 def _darkened(old: FarmConfig, before: View, new: FarmConfig, after: View) -> str:
@@ -208,18 +207,7 @@ def refuse_busy_witness(now: FarmConfig, after: FarmConfig, there: Mapping[NodeI
     witnesses = {member.id for member in after.members} - {member.id for member in after.nodes}
     for node in (node for node in now.nodes if node != now.me and node.id in witnesses and node.id in there):
         if there[node.id] or (view is not None and any(view.weight(group.index, node.id) for group in now.groups)):
-            cause = f"it makes {node.name} a witness, which resets the connections there"
-            raise Refused(str(after.path), cause, f"Run `farmctl drain {node.name}` first")
-
-
-def _unserved(group: str) -> str:
-    return f"no node would serve group {group}, as the others are drained, away or have weight 0"
-
-
-def _unserved_after_undo(action: str, group: str, force: str = "") -> Refused:
-    """`farmd/install/scripts/drain-before-shutdown` looks for the words "farmd undoes it"."""
-    cause = f"if nobody confirms the last change of the configuration, farmd undoes it. Then {_unserved(group)}"
-    return Refused(action, cause, f"First run `farmctl confirm`, or `farmctl rollback`{force}")
+            raise WITNESS_HAS_CLIENTS.error(path=after.path, node=node.name)
 
 
 def refuse_dark_undo(now: FarmConfig, undone: FarmConfig | None, before: View, after: View, action: str) -> None:
@@ -231,7 +219,7 @@ def refuse_dark_undo(now: FarmConfig, undone: FarmConfig | None, before: View, a
         return
     then = _recast(now, undone, after)
     if lost := _darkened(now, after, undone, then) or _darkened(undone, _recast(now, undone, before), undone, then):
-        raise _unserved_after_undo(action, lost)
+        raise UNSERVED_AFTER_UNDO.error(action=action, group=lost)
 
 
 def refuse_dark_restart(config: ClusterConfig, names: Sequence[str], heard: Collection[NodeId]) -> None:
@@ -243,9 +231,7 @@ def refuse_dark_restart(config: ClusterConfig, names: Sequence[str], heard: Coll
     others = voters - {member.id for member in config.members if member.name in names}
     if has_majority(voters, heard) and has_majority(voters, others) and not has_majority(voters, others & set(heard)):
         away = listed([member.name for member in config.members if member.id in others - set(heard)])
-        cause = f"{listed(names)} would leave the farm and join again, and without {away} nobody would serve meanwhile"
-        step = f"Bring {away} back first. To accept that pause, use `farmctl apply` or `rollback` with --alone"
-        raise Refused("this change", cause, step)
+        raise RESTART_LOSES_QUORUM.error(names=names, away=away)
 
 
 def _step(config: FarmConfig, report: EngineReport, group: Group, target: NodeId) -> str:
@@ -270,8 +256,7 @@ def _refuse_minority(config: ClusterConfig, report: EngineReport, unreachable: s
     if me.id not in config.voters or len(staying) >= majority:
         return
     if unreachable:
-        cause = f"{unreachable}, so the other server could not go on alone, and nobody would serve"
-        raise Refused(f"leave of {me.name}", cause, "Fix that first (see `farmctl status`), or use --force")
+        raise TIEBREAKER_NEEDED.error(me=me.name, unreachable=unreachable)
     if config.profile is Profile.AVAILABLE or has_third_vote(config):
         return
     silent = [member for member in config.members if member.id in config.voters - heard]
@@ -280,10 +265,8 @@ def _refuse_minority(config: ClusterConfig, report: EngineReport, unreachable: s
     step += "".join(
         f". If {one.name} runs, `farmctl ready {one.name}` brings it back" for one in silent if one.id in left
     )
-    raise Refused(
-        f"leave of {me.name}",
-        f"{len(staying)} of {len(config.voters)} voters would stay, but {majority} must agree, so nobody would serve",
-        step,
+    raise WOULD_LOSE_QUORUM.error(
+        me=me.name, staying=len(staying), voters=len(config.voters), majority=majority, remedy=step
     )
 
 
@@ -295,5 +278,4 @@ def refuse_renumbered(gone: Collection[str], after: FarmConfig, harm: str, other
     """Refused if a member of `gone`, whose numbers `after` lacks, is still in `after` with a different number."""
     for member in after.members:
         if member.name in gone:
-            cause = f"{member.name} would leave the farm to get the number {member.id}, and {harm}"
-            raise Refused("this change", cause, f"Write the old number again, or {other_way}")
+            raise MEMBER_RENUMBERED.error(node=member.name, number=member.id, harm=harm, other_way=other_way)

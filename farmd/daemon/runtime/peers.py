@@ -18,7 +18,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from farmd.access import authenticator, passes
-from farmd.base.errors import BadRequest, FarmError, NotFound, Refused, TimedOut
+from farmd.base.errors import BadRequest, FarmError
 from farmd.base.net import tls
 from farmd.base.net.http_client import HttpAnswer, HttpLine, StreamPair
 from farmd.client import Answer, read_answer
@@ -26,8 +26,17 @@ from farmd.cluster.engine.settings.key_file import read_key_file
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.daemon.runtime.controller import ApiPath, Part, PartStatus
-from farmd.daemon.runtime.routes import NO_SUCH_FIELD
+from farmd.findings.catalogue.api import (
+    BODY_TOO_LONG,
+    NO_AUTHORITY,
+    NO_SUCH_FIELD,
+    NO_SUCH_NODE,
+    PASSED_ON_TWICE,
+    PEER_TIMED_OUT,
+    PEER_TOO_OLD,
+)
 from farmd.findings.catalogue.configuration import KEY_FILE_MISSING, REKEY_UNFINISHED
+from farmd.findings.legacy import is_unknown_field
 from farmd.joining.caller import PORT, unreachable
 from farmd.model.callers import AccessRole, Caller
 from farmd.revisions.files import AUTHORITY
@@ -123,11 +132,9 @@ class ClusterNodes(Part):
         try:
             return read_answer(answer.status, answer.body, f"farmd on {member.name}")
         except BadRequest as error:
-            if error.cause != NO_SUCH_FIELD or member == self._config.me:
+            if not (NO_SUCH_FIELD.matches(error) or is_unknown_field(error)) or member == self._config.me:
                 raise
-            cause = f"farmd is too old to know the field {error.subject}"
-            step = f"Give {member.name} the version of {self._config.me.name} with `farmctl upgrade`, then try again"
-            raise BadRequest(f"the request to {member.name}", cause, step) from error
+            raise PEER_TOO_OLD.error(node=member.name, field=error.subject, me=self._config.me.name) from error
 
     async def call_all(
         self, method: str, path: str, body: Mapping[str, Any] | None = None, *, within_s: float = ANSWER_S
@@ -149,12 +156,12 @@ class ClusterNodes(Part):
         async for chunk in request.stream():
             body += chunk
             if len(body) > _MOST_BYTES:
-                raise Refused("request body", f"it is longer than {_MOST_BYTES} bytes", "Send a shorter one")
+                raise BODY_TOO_LONG.error(most_bytes=_MOST_BYTES)
         member = self._member(str(request.path_params["node"]))
         # Use the raw path, without `/v1/nodes/NODE`: a name in it may contain a slash, written as %2F.
         start, _, rest = request.scope["raw_path"].decode("ascii").removeprefix("/v1/nodes/").partition("/")
         if not start or unquote(rest).startswith("nodes/"):
-            raise Refused(request.url.path, "a request can be passed on only once", "Ask the node itself")
+            raise PASSED_ON_TWICE.error(path=request.url.path)
         asked = request.scope["query_string"].decode("ascii")
         query = f"?{asked}" if asked else ""
         within_s = _seconds(request.headers.get("farmd-within", ""))
@@ -174,8 +181,7 @@ class ClusterNodes(Part):
             async with asyncio.timeout(within_s):
                 return await self._ask(member, method, path, headers, body)
         except TimeoutError as error:
-            step = "See `journalctl -u farmd` there, or wait longer with --timeout"
-            raise TimedOut(f"farmd on {member.name}", f"it did not answer within {within_s:g} s", step) from error
+            raise PEER_TIMED_OUT.error(node=member.name, within_s=within_s) from error
         except OSError as error:
             raise unreachable(member.name, error) from error
 
@@ -233,14 +239,13 @@ class ClusterNodes(Part):
         try:
             return tls.signed_by(authority.read_text())
         except FileNotFoundError as error:
-            cause = f"{authority} is missing: the cluster was not made by `farmctl init`, so nodes take no orders"
-            raise Refused("this cluster", cause, "Give the order on the node itself") from error
+            raise NO_AUTHORITY.error(authority=authority) from error
 
     def _member(self, name: str) -> Member:
         member = self._config.member(name)
         if member is None:
             names = ", ".join(one.name for one in self._config.members)
-            raise NotFound(f"node {name}", "the cluster has no such node", f"It has {names}")
+            raise NO_SUCH_NODE.error(name=name, names=names)
         return member
 
 

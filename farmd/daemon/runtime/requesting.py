@@ -8,10 +8,11 @@ from contextlib import suppress
 from typing import Any
 
 from farmd.base.clock import boot_ns
-from farmd.base.errors import FarmError, Refused
+from farmd.base.errors import FarmError
 from farmd.cluster.engine.orders import request_of
 from farmd.cluster.protocol.values.requests import PROMPT_NS, carried_out
 from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.findings.catalogue.member_commands import COMMAND_OVERTAKEN
 from farmd.model.view import View
 
 _LOOK_S = 0.01
@@ -37,8 +38,4 @@ async def carry_out(engine: EngineSupervisor, **order: Any) -> View | None:
                 return view
     if is_waiting:
         return None
-    raise Refused(
-        f"the order `{order['kind']}`",
-        "it did not take effect: somebody gave another order at the same moment, or the engine has restarted",
-        "See `farmctl status`, then give the order again if you still want it",
-    )
+    raise COMMAND_OVERTAKEN.error(command=order["kind"])

@@ -9,14 +9,22 @@ from typing import Any, TypeVar
 
 from starlette.requests import Request
 
-from farmd.base.errors import BadRequest
 from farmd.base.net.httpd import read_object
+from farmd.findings.catalogue.api import (
+    NO_SUCH_FIELD,
+    NO_SUCH_PARAMETER,
+    NOT_A_NUMBER,
+    NOT_A_PACKET_KIND,
+    NOT_A_PROTOCOL,
+    NOT_AN_ADDRESS,
+    OUT_OF_RANGE,
+    VALUE_MISSING,
+    WRONG_TYPE,
+)
 from farmd.model.question import PacketKind
 from farmd.model.rules import Address, Protocol
 
 MAX_BODY_BYTES = 64 * 1024
-NO_SUCH_FIELD = "there is no such field"
-"""Other servers know an older farmd by these words, so do not change them."""
 
 _T = TypeVar("_T")
 
@@ -28,7 +36,7 @@ class Query:
         self._values = request.query_params
         for name in self._values:
             if name not in known:
-                raise BadRequest(name, "there is no such parameter", _known("parameters", known))
+                raise NO_SUCH_PARAMETER.error(name=name, known=_known("parameters", known))
 
     def number(self, name: str, kind: type[_T], default: _T, *, low: float = -inf, high: float = inf) -> _T:
         """The number `name`, `default` if it is not given."""
@@ -40,10 +48,10 @@ class Query:
         try:
             value = kind(text)  # type: ignore[call-arg]
         except ValueError as error:
-            raise BadRequest(name, f"{text!r} is not a {word}", f"Give a {span}") from error
+            raise NOT_A_NUMBER.error(name=name, text=repr(text), word=word, span=span) from error
         # Written so that NaN is out of range too.
         if not low <= value <= high:  # type: ignore[operator]
-            raise BadRequest(name, f"{text} is out of range", f"Give a {span}")
+            raise OUT_OF_RANGE.error(name=name, text=text, span=span)
         return value
 
     def optional_port(self, name: str) -> int | None:
@@ -58,7 +66,7 @@ class Query:
         try:
             return ip_address(text)
         except ValueError as error:
-            raise BadRequest(name, f"{text!r} is not an IP address", "Give an IPv4 or IPv6 address") from error
+            raise NOT_AN_ADDRESS.error(name=name, text=repr(text)) from error
 
     def transport(self) -> Protocol | None:
         """The transport protocol, if given."""
@@ -68,7 +76,7 @@ class Query:
         try:
             return Protocol(text)
         except ValueError as error:
-            raise BadRequest("protocol", f"{text!r} is not a protocol of a rule", "Give tcp or udp") from error
+            raise NOT_A_PROTOCOL.error(text=repr(text)) from error
 
     def packet(self) -> PacketKind:
         """The kind of packet; one that opens a connection if none is given."""
@@ -76,7 +84,7 @@ class Query:
         try:
             return PacketKind(text)
         except ValueError as error:
-            raise BadRequest("packet", f"there is no kind {text!r}", f"Give one of {', '.join(PacketKind)}") from error
+            raise NOT_A_PACKET_KIND.error(text=repr(text), known=PacketKind) from error
 
 
 class Body:
@@ -91,17 +99,17 @@ class Body:
         values = await read_object(request, most_bytes)
         for name in values:
             if name not in known:
-                raise BadRequest(name, NO_SUCH_FIELD, _known("fields", known))
+                raise NO_SUCH_FIELD.error(name=name, known=_known("fields", known))
         return cls(values)
 
     def value(self, name: str, kind: type[_T], default: _T | None = None) -> _T:
         """The field `name`, which has to be there unless there is a default."""
         value = self.values.get(name, default)
         if value is None:
-            raise BadRequest(name, "it is missing", f"Add it, a {_JSON_WORDS[kind]}")
+            raise VALUE_MISSING.error(name=name, expected=_JSON_WORDS[kind])
         # In Python a bool is an int; in JSON it is not.
         if not isinstance(value, kind) or (kind is int and isinstance(value, bool)):
-            raise BadRequest(name, f"{value!r} is not a {_JSON_WORDS[kind]}", f"Give a {_JSON_WORDS[kind]}")
+            raise WRONG_TYPE.error(name=name, value=repr(value), expected=_JSON_WORDS[kind])
         return value
 
     def lines(self, name: str) -> tuple[str, ...]:

@@ -7,12 +7,13 @@ import asyncio
 from collections.abc import Mapping
 from pathlib import Path
 
-from farmd.base.errors import PeerError, Refused, writing
+from farmd.base.errors import PeerError, writing
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.base.waiting import in_loose_thread
 from farmd.config.farm.values import FarmConfig
 from farmd.config.mirror.reader import MirrorConfig
 from farmd.config.store_url import CREDENTIALS
+from farmd.findings.catalogue.member_commands import TIEBREAKER_UNSAFE, TIEBREAKER_UNUSABLE
 from farmd.registers.opening import open_store
 from farmd.registers.store import (
     honours_conditions,
@@ -57,8 +58,6 @@ async def _refuse_unfit(place: str, credentials: Mapping[str, str], name: str, s
         is_fit = await asyncio.wait_for(in_loose_thread(lambda: honours_conditions(store, name)), _ANSWER_S)
     except (PeerError, TimeoutError) as error:
         cause = error.cause if isinstance(error, PeerError) else f"no answer came within {_ANSWER_S:g} s"
-        step = f"Both servers must reach it: see its address, the firewall, and the credentials in {CREDENTIALS}"
-        raise Refused(f"the store {place}", f"{server} cannot use it: {cause}", step) from error
+        raise TIEBREAKER_UNUSABLE.error(place=place, server=server, cause=cause, credentials=CREDENTIALS) from error
     if not is_fit:
-        cause = "it does not honour conditional writes, so it could give its vote to both servers"
-        raise Refused(f"the store {place}", cause, "Update the store's software, or choose another store")
+        raise TIEBREAKER_UNSAFE.error(place=place)

@@ -27,10 +27,11 @@ from pathlib import Path
 from typing import Any
 
 from farmd.base.clock import boot_ns, utc_text
-from farmd.base.errors import FarmError, Refused, TimedOut, reason_and_file
+from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.durable import sync_folder
 from farmd.base.tasks import Tasks
 from farmd.config.mirror.reader import MirrorConfig
+from farmd.findings.catalogue.agent import AGENT_STOPPED, COMMAND_TIMED_OUT
 from farmd.mirror.connection.peer import MirrorPeer
 from farmd.mirror.datapath import covers
 from farmd.mirror.node.arbitration import arbiters
@@ -150,7 +151,7 @@ class Agent:
             await self._spare.end()
             self.files.record.close()
             covers.close_copies(self.folder)
-        stopped = Refused("the order", "this node was stopped meanwhile", "See `farmctl mirror status` on both nodes")
+        stopped = AGENT_STOPPED.error()
         for order, _ in self._orders.values():
             self._answer_order(do.OrderDone(order) if isinstance(order, Stop) else do.OrderRefused(order, stopped))
 
@@ -380,9 +381,8 @@ class Agent:
         except TimeoutError as error:
             if (silence := self.questions.error_while_claiming()) is not None:
                 raise silence from error
-            cause = f"it is not done after {timeout_s:g} s" + f" ({self.trouble})" * bool(self.trouble)
             name = type(order).__name__.lower().removesuffix("order")
-            raise TimedOut(name, cause, "See `farmctl mirror status`") from error
+            raise COMMAND_TIMED_OUT.error(command=name, timeout_s=timeout_s, trouble=self.trouble) from error
         finally:
             del self._orders[id(order)]
 

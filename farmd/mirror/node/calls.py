@@ -11,10 +11,21 @@ from dataclasses import replace
 from typing import Any
 
 from farmd.base.clock import utc_of_s
-from farmd.base.errors import BadRequest, FarmError, Refused, TimedOut, error_of
+from farmd.base.errors import FarmError, Refused
 from farmd.base.net.rpc_format import Message
 from farmd.base.tasks import Tasks
 from farmd.base.waiting import in_loose_thread
+from farmd.findings.catalogue.agent import (
+    DIRECTORY_IN_USE,
+    PREPARATION_TIMED_OUT,
+    REPLICA_UNREADABLE,
+    STILL_PACKING,
+    UNKNOWN_CALL,
+    WAITS_FOR_DISK,
+)
+from farmd.findings.catalogue.api import NOT_A_LOSS, NOT_A_RATE
+from farmd.findings.catalogue.module_commands import NO_SUCH_MIRROR_COMMAND
+from farmd.findings.finding import reworded
 from farmd.mirror.connection.control import MESSAGE_NAME
 from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.packing import pack
@@ -74,7 +85,7 @@ class AgentCalls:
             return {}
         if what == "written":
             return {"data": await self._agent.secondary.written()}
-        raise FarmError("the mirror's agent", f"it does not know {what!r}", "Restart the mirror on this node")
+        raise UNKNOWN_CALL.error(what=repr(what))
 
     async def _is_replaced(self) -> bool:
         """Whether this node is not primary any more, or the register says that the peer has taken over.
@@ -144,8 +155,7 @@ class AgentCalls:
         if isinstance(order, Demote | Stop):
             await self._refuse_if_nobody_would_serve(verb, body)
             if agent.hanging_disk and agent.primary.data_path_pid and not order.force:
-                step = f"Try again when the disk answers. With --force this node does not wait for it: {_MAY_LACK}"
-                raise Refused(verb, agent.hanging_disk, step)
+                raise WAITS_FOR_DISK.error(verb=verb, cause=agent.hanging_disk)
             if not body.get("force"):
                 await asyncio.to_thread(self._refuse_if_in_use, verb, until_s)
             agent.primary.idle_wait_s = FORCED_IDLE_WAIT_S if body.get("force") else IDLE_WAIT_S
@@ -158,9 +168,9 @@ class AgentCalls:
                 await asyncio.sleep(_LOOK_S)
         was_primary, served = agent.core.phase is MirrorPhase.PRIMARY, bool(agent.primary.data_path_pid)
         if isinstance(order, ResyncOrder) and was_primary and (cause := why_shut_down(agent.config, agent.folder)):
-            raise Refused(verb, f"{cause}, so this copy cannot be read", "`farmctl mirror status` says how to go on")
+            raise REPLICA_UNREADABLE.error(verb=verb, cause=cause)
         if time.monotonic() > until_s:
-            raise TimedOut(verb, f"preparing it took over {ORDER_S:g} s, so it was not begun", "Give the order again")
+            raise PREPARATION_TIMED_OUT.error(verb=verb, within_s=ORDER_S)
         done = _GIVEN_UP + self._warning_of_giving_up() if isinstance(order, GiveUp) else _DONE[verb]
         try:
             await agent.order(order, ORDER_S)
@@ -189,7 +199,7 @@ class AgentCalls:
         if not search.done() or search.exception() or (at_s := search.result()) is None:
             return refusal
         cause = f"{refusal.cause}. The files here were last written at about {utc_of_s(at_s, 'seconds')}"
-        return error_of(refusal.code, refusal.subject, cause, refusal.next_step, refusal.accept)
+        return reworded(refusal, cause=cause)
 
     def _warning_of_giving_up(self) -> str:
         """A line that says how to undo the order, if this copy is the better one; else ""."""
@@ -254,7 +264,7 @@ class AgentCalls:
         packing = self._packing
         await asyncio.wait({packing}, timeout=_PACK_S)
         if not packing.done():
-            raise TimedOut("promote", "the files are still being copied into the image", "Give the order again")
+            raise STILL_PACKING.error()
         self._packing = None
         packing.result()
 
@@ -287,7 +297,7 @@ class AgentCalls:
 
     async def _limit(self, rate_bytes_s: object) -> Message:
         if type(rate_bytes_s) is not int or not 0 <= rate_bytes_s < 1 << 40:
-            raise BadRequest("rate_bytes_s", f"{rate_bytes_s!r} is not a valid rate", "Give 0 or more bytes a second")
+            raise NOT_A_RATE.error(rate_bytes_s=repr(rate_bytes_s))
         await self._agent.resync.limit(rate_bytes_s)
         limit = f"sends at most {rate_bytes_s / 1e6:,.1f} MB/s" if rate_bytes_s else "has no limit"
         return {"text": f"from now on a resync from this node {limit}"}
@@ -298,7 +308,7 @@ class AgentCalls:
                 word = str(body.get("accept", "nothing")).upper()
                 if word not in Accept.__members__:
                     known = ", ".join(each.word for each in Accept)
-                    raise BadRequest("accept", f"there is no {word.lower()!r}", f"Give one of {known}")
+                    raise NOT_A_LOSS.error(word=repr(word.lower()), known=known)
                 return Promote(Accept[word], by_person=not body.get("by_itself"))
             case "demote" | "swap" | "stop":
                 # `force` means two things: go on although programs use the files, and go on although the disk hangs.
@@ -308,13 +318,13 @@ class AgentCalls:
                 return Stop(force) if verb == "stop" else Demote(verb == "swap", force)
             case "resync":
                 return GiveUp() if body.get("give_up") else ResyncOrder()
-        raise BadRequest(verb, "there is no such order", f"The orders are {', '.join(_DONE)}")
+        raise NO_SUCH_MIRROR_COMMAND.error(verb=verb, known=_DONE)
 
     def _refuse_if_in_use(self, verb: str, until_s: float) -> None:
         """Raise Refused if programs or loop devices use the directory, which is about to be unmounted."""
         agent, folder = self._agent, self._agent.folder.resolve()
         if agent.primary.is_mounted and (cause := who_uses(agent.config, folder, agent.files.image, until_s)):
-            raise Refused(verb, cause, "Stop or detach them first; with --force they get errors on their open files")
+            raise DIRECTORY_IN_USE.error(verb=verb, cause=cause)
 
 
 _HANDOVER_REQUESTS = {"ask": "asks", "ask-if-idle": "asks-if-idle"}

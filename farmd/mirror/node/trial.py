@@ -26,13 +26,20 @@ from contextlib import ExitStack
 from dataclasses import asdict
 from pathlib import Path
 
-from farmd.base.errors import DaemonUnreachable, FarmError, KernelError, Refused, reason_and_file
+from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.durable import replace_file
 from farmd.base.files.handles import scoped, through
 from farmd.base.files.links import private_folder
 from farmd.base.net.rpc import Line
 from farmd.base.net.rpc_format import Message, answer_line, opened, request_line
 from farmd.config.mirror.reader import IMAGE_FILE, SOCKET, TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED, MirrorConfig, load
+from farmd.findings.catalogue.agent import (
+    AGENT_DOES_NOT_RUN,
+    CLONE_CHANGED,
+    CLONE_TOO_BUSY,
+    STANDBY_TEST_ABORTED,
+    STANDBY_TEST_INTERRUPTED,
+)
 from farmd.mirror.datapath.beneath import remove_private
 from farmd.mirror.datapath.copy_state import beside
 from farmd.mirror.datapath.covers import backing
@@ -50,7 +57,6 @@ _EARLY_NICE, _LAST_NICE = 10, -15
 """Nice values for the early rounds, and for the last round, for which the primary's applications wait."""
 _PAUSE_S, _MOST_PAUSES = 0.8, 3
 """How many seconds the last round may pause the primary's applications, and how often it is tried."""
-_AGAIN = "Try again"
 _START_SANDBOX = (
     *("setpriv", "--pdeathsig", "KILL"),
     *("unshare", "--mount", "--net", "--ipc", "--pid", "--fork", "--kill-child", "--mount-proc"),
@@ -70,7 +76,7 @@ def main() -> None:
     fcntl.flock(lock, fcntl.LOCK_EX)  # The lock is held until this process ends.
     wanted, running = folder / TRIAL_WANTED, folder / TRIAL_RUNNING
     _remove_clones(config)
-    result: Message | FarmError = FarmError("the trial", "it was interrupted", _AGAIN)
+    result: Message | FarmError = STANDBY_TEST_INTERRUPTED.error()
     if wanted.exists():
         wanted.rename(running)
         try:
@@ -78,7 +84,7 @@ def main() -> None:
         except FarmError as error:
             result = error
         except OSError as error:
-            result = KernelError("the trial", reason_and_file(error), _AGAIN)
+            result = STANDBY_TEST_ABORTED.error(cause=reason_and_file(error))
         _remove_clones(config)
     if running.exists():
         replace_file(folder / TRIAL_RESULT, answer_line(1, result))
@@ -132,7 +138,7 @@ class _WrittenPieces:
         while isinstance(self._clone, ImageClone) and not self._clone.shares:
             told = (await self._line.ask("written"))["data"]
             if self._writers_begun not in (None, told["turn"]):
-                raise Refused("this copy", "a resync has changed it while it was cloned", "Try again")
+                raise CLONE_CHANGED.error()
             self._writers_begun = told["turn"]
             self._clone.written.update(told["pieces"])
             if len(told["pieces"]) < MOST_PIECES:
@@ -146,7 +152,7 @@ async def _clone_one_moment(folder: Path, clones: list[DirectoryClone]) -> int:
     """
     line = await Line.connect(folder / SOCKET, "the mirror's agent")
     if line is None:
-        raise DaemonUnreachable("the mirror's agent", "it does not run", "See `farmctl mirror status`")
+        raise AGENT_DOES_NOT_RUN.error()
     listening = asyncio.create_task(line.listen(lambda _: None))
     pieces = _WrittenPieces(line, clones[0])
     try:
@@ -166,9 +172,7 @@ async def _clone_one_moment(folder: Path, clones: list[DirectoryClone]) -> int:
     finally:
         line.close()
         listening.cancel()
-    cause = f"the primary writes so much that the last changes cannot be cloned within {_PAUSE_S:g} s"
-    step = "Choose a time with fewer writes, or keep the directory and the folder above it on one XFS or Btrfs"
-    raise Refused("this copy", cause, step)
+    raise CLONE_TOO_BUSY.error(pause_s=_PAUSE_S)
 
 
 async def _round(clones: list[DirectoryClone], nice: int) -> float:

@@ -19,10 +19,10 @@ from farmd.cli.report.status import status
 from farmd.cli.session import Session
 from farmd.client import Answer
 from farmd.config.module.values import ModuleConfig, PairConfig
-from farmd.daemon.modules.problems import module_problems
 from farmd.daemon.policy.status import LocalFacts, farm_status
-from farmd.model.mirror_warnings import module_split_advice
+from farmd.findings.catalogue.mirrors import MODULE_SPLIT_BRAIN
 from tests.unit import fake_farmd, farms
+from tests.unit.findings.worded import module_problems
 
 SESSION, NOW = Session(Path()), "2026-08-01T12:00:05.000Z"
 PRIM: dict[str, Any] = {"name": "db", "mode": "mirror", "state": "PRIM", "readiness": "Ready", "serving": True}
@@ -102,7 +102,7 @@ def test_a_swap_on_a_third_server_names_the_primary(nodes: dict[str | None, Magi
 def test_the_steps_of_a_split_brain_are_printed_once(
     nodes: dict[str | None, MagicMock], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    step = module_split_advice("db")
+    step = MODULE_SPLIT_BRAIN(mirror="db").remedy
     for node in ("node2", "node3"):
         says(nodes[node], PRIM, {"severity": "error", "text": f"{node} is split", "next_step": step, "module": "db"})
     status(SESSION)

@@ -11,7 +11,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from farmd.daemon.farm_backend import disk_problems
+from farmd.daemon.farm_backend import disk_findings
 from tests.unit import farms
 from tests.unit.daemon.membership.test_commands import backend_of
 
@@ -24,7 +24,7 @@ def test_a_read_only_folder_is_not_called_full(
     monkeypatch: pytest.MonkeyPatch, flags: int, free_blocks: int, words: list[str]
 ) -> None:
     monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_flag=flags, f_bavail=free_blocks, f_frsize=4096))
-    texts = [one["text"] for one in disk_problems(Path("/state"))]
+    texts = [one.text for one in disk_findings(Path("/state"))]
     assert [word for text in texts for word in ("full", "read-only") if word in text] == words
 
 

@@ -23,7 +23,6 @@ from farmd.console.views.overview import way_out
 from farmd.daemon.admin.history import ConnectionHistory
 from farmd.daemon.modules.decision_log import DecisionLog, decisions
 from farmd.daemon.modules.plan import undecided
-from farmd.daemon.modules.problems import module_problems
 from farmd.daemon.network.connections import take_census
 from farmd.daemon.policy.explain import explain
 from farmd.daemon.policy.probe_frames import ProbeFlow, probe_frames
@@ -42,6 +41,7 @@ from farmd.model.rules import Address, Affinity, Protocol, Rule
 from farmd.model.view import ConfigId
 from tests.native.buckets import bucket_of
 from tests.unit import farms
+from tests.unit.findings.worded import module_problems
 from tests.unit.metrics.test_families import module
 
 NOW_NS = 10**12 - 4 * 10**8

@@ -26,7 +26,6 @@ from farmd.daemon.modules import manager
 from farmd.daemon.modules.decision_log import decisions
 from farmd.daemon.modules.fence import ApplicationFence
 from farmd.daemon.modules.manager import ModuleHost
-from farmd.daemon.modules.problems import module_problems
 from farmd.daemon.modules.remote_resources import FarResources
 from farmd.daemon.modules.status import data_of
 from farmd.daemon.runtime.engine import EngineSupervisor
@@ -45,6 +44,7 @@ from farmd.modules.outside import DaemonCalls
 from farmd.modules.scripts import ScriptEnd, ScriptRunner
 from tests.unit import farms
 from tests.unit.cluster.engine.test_process import until
+from tests.unit.findings.worded import module_problems
 
 
 class Units:

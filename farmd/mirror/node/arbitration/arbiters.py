@@ -16,6 +16,7 @@ from farmd.base.files.slots import read_slots, write_slots
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.config.mirror.reader import MirrorConfig, address, voter_places
 from farmd.config.store_url import CREDENTIALS
+from farmd.findings.catalogue.agent import REGISTER_FILE_UNREADABLE, REGISTER_FILE_UNWRITABLE, REGISTER_UNREADABLE
 from farmd.mirror.connection.keys import WITNESS, Keys
 from farmd.mirror.node.local.disk import says_no_room
 from farmd.mirror.protocol.arbiter import (
@@ -92,8 +93,7 @@ class OperatorArbiter:
         try:
             return decode_register(self._mirror, read_slots(self._path)) if self._path.exists() else Register()
         except ValueError as error:
-            step = "Delete it, and start the mirror again: this node rewrites it"
-            raise FarmError("the arbiter", f"its file {self._path} cannot be read: {error}", step) from error
+            raise REGISTER_FILE_UNREADABLE.error(path=self._path, cause=error) from error
 
     def _write(self, register: Register) -> None:
         before = self._read()
@@ -102,8 +102,7 @@ class OperatorArbiter:
         except OSError as error:
             self._unwritten = before
             step = "Make room on its file system" if says_no_room(reason(error)) else "See `dmesg`, and repair its disk"
-            cause = f"its file {self._path} cannot be written: {reason(error)}"
-            raise FarmError("the arbiter", cause, step) from error
+            raise REGISTER_FILE_UNWRITABLE.error(path=self._path, cause=reason(error), remedy=step) from error
         self._unwritten = None
 
 
@@ -158,7 +157,7 @@ class StoreArbiter:
                     "Give this mirror an `arbiter` of its own in mirror.toml on both nodes, and restart the mirror. "
                     "Delete the register only if that other mirror was removed"
                 )
-            raise FarmError(f"register {self._name}", f"it cannot be read: {error}", step) from error
+            raise REGISTER_UNREADABLE.error(name=self._name, cause=error, remedy=step) from error
 
 
 def make(config: MirrorConfig, folder: Path, keys: Keys | None) -> Arbiter:

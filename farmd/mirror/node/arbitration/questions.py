@@ -6,8 +6,9 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from farmd.base.errors import FarmError, TimedOut, reason, reason_and_file
+from farmd.base.errors import FarmError, reason, reason_and_file
 from farmd.base.net.rpc_format import Message
+from farmd.findings.catalogue.agent import ARBITER_UNREACHABLE, PROMOTION_AWAITS_ARBITER
 from farmd.mirror.node.arbitration.arbiters import Arbiter
 from farmd.mirror.protocol.arbiter import ClaimReason
 from farmd.mirror.protocol.commands import ClaimRegister, ReadRegister
@@ -49,7 +50,7 @@ class ArbiterQuestions:
         try:
             answer = await self._answer_to(question, arbiter)
         except OSError as error:
-            answer = FarmError("the arbiter", reason(error), "Make sure that this server reaches it")
+            answer = ARBITER_UNREACHABLE.error(cause=reason(error))
         except FarmError as error:
             answer = error
         finally:
@@ -68,9 +69,7 @@ class ArbiterQuestions:
         """The error to show while a promotion waits for an arbiter that does not answer; otherwise None."""
         if self._error is None or self._agent.core.phase is not MirrorPhase.CLAIMING:
             return None
-        cause = f"nobody knows whose data are newest until the arbiter answers: {self._error.cause}"
-        then = "When the arbiter answers, this node becomes primary, unless the arbiter denies that"
-        return TimedOut("promote", cause, f"{self._error.next_step}. {then}")
+        return PROMOTION_AWAITS_ARBITER.error(cause=self._error.cause, remedy=self._error.next_step)
 
     def end_delay(self) -> None:
         """End the delay that `_delay_claim` has begun: this node may claim to go on alone."""

@@ -21,9 +21,18 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from farmd.base.errors import FarmError, Refused, reason_and_file
+from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.net.rpc_format import Message
 from farmd.base.tasks import Tasks
+from farmd.findings.catalogue.agent import (
+    PEER_DOES_NOT_SAY,
+    PEER_LACKS_ARBITER,
+    PEER_TAKES_NO_CHANGES,
+    PRIMARY_NEEDS_THIS_NODE,
+    PROMOTION_WITHOUT_ARBITER,
+    REPLICA_IS_EMPTY,
+    REPLICA_MAY_BE_STALE,
+)
 from farmd.mirror.connection.control import MESSAGE_NAME
 from farmd.mirror.node.arbitration.arbiters import Arbiter, OperatorArbiter
 from farmd.mirror.node.arbitration.first_content import has_files
@@ -226,20 +235,18 @@ class FailoverCheck:
     async def refuse_swap(self) -> None:
         """Raise Refused if a promotion of the peer would fail. Whether this node reaches the arbiter is ignored."""
         if not await self._ask():
-            raise Refused("swap", f"{self._peer} does not say whether it could take over", "Try again")
+            raise PEER_DOES_NOT_SAY.error(peer=self._peer)
         if self.is_peer_copy_unwritable:
-            cause = f"the file system of {self._peer} takes no changes, so programs could not write there"
-            raise Refused("swap", cause, f"This node stays primary. `status` on {self._peer} says what to do")
+            raise PEER_TAKES_NO_CHANGES.error(peer=self._peer)
         if self.peer_fault:
-            raise Refused("swap", f"nobody would be primary: {self.peer_fault}", "This node stays primary")
+            raise PEER_LACKS_ARBITER.error(cause=self.peer_fault)
 
     async def refuse_stop(self) -> None:
         """Raise Refused if the primary could not go on without this node."""
         if self.peer_arbiter != _OPERATOR:
             await self._ask()
         if self.peer_fault:
-            cause = f"the primary would be unable to go on alone, and would step down: {self.peer_fault}"
-            raise Refused("stop", cause, "Fix that first, or stop the primary first. --force stops this node anyway")
+            raise PRIMARY_NEEDS_THIS_NODE.error(cause=self.peer_fault)
 
     async def refuse_if_arbiter_is_silent(self) -> None:
         """Raise Refused if the register cannot be read. A promotion that accepts a loss must not wait for it.
@@ -248,8 +255,7 @@ class FailoverCheck:
         the forced claim arrives, and the healthy primary has to step down.
         """
         if await self.read() is None and self._fault:
-            step = "Fix that, and see `farmctl mirror status` on both nodes before you try again. Nothing was changed"
-            raise Refused("promote", f"this node {self._fault}", step)
+            raise PROMOTION_WITHOUT_ARBITER.error(fault=self._fault)
 
     async def refuse_empty_content(self) -> None:
         """Raise Refused if this copy is empty, and the peer's blank copy has files, or the peer cannot be asked."""
@@ -265,16 +271,14 @@ class FailoverCheck:
             found, step = "has files", "Promote that node instead"
         else:
             return
-        cause = f"this copy has no files, and {self._peer} {found}, which this promotion would delete"
-        raise Refused("promote", cause, f"{step}. To begin with an empty mirror anyway, add --force")
+        raise REPLICA_IS_EMPTY.error(peer=self._peer, found=found, remedy=step)
 
     def refuse_promotion(self) -> None:
         """Raise Refused if this copy may lack writes of the peer, and this node's arbiter cannot know that."""
         config, record = self._agent.config, self._agent.core.record
         peer_served_last = any(entry.node == config.other for entry in record.history[-1:])
         if cause := (peer_served_last and self._doubt_by_settings()) or self._doubt_by_arbiters(peer_served_last):
-            step = f"Promote {self._peer}. Only if it is down and stays down, promote this node"
-            raise Refused("promote", cause, step, Accept.STALE.word)
+            raise REPLICA_MAY_BE_STALE.error(cause=cause, peer=self._peer, accept=Accept.STALE.word)
 
     def _doubt_by_settings(self) -> str:
         """The peer had a weaker `ack`, or only this node has the arbiter `operator`; else "".

@@ -10,8 +10,9 @@ from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass, field
 from typing import Any
 
-from farmd.base.errors import FarmError, PeerError, Refused, TimedOut, reason_and_file
+from farmd.base.errors import FarmError, TimedOut, reason_and_file
 from farmd.base.tasks import Tasks
+from farmd.findings.catalogue.agent import COMPARISON_RUNNING, PEER_NOT_CONNECTED, VERIFY_INCONCLUSIVE
 from farmd.mirror.node.replication.primary import PrimarySide
 from farmd.mirror.node.replication.resync import (
     NOT_COMPARED,
@@ -73,11 +74,11 @@ class Comparisons:
         Raises PeerError without a peer, and Refused if a comparison or resync runs, or this node may not verify.
         """
         if not connected:
-            raise PeerError(what.name.lower(), "the peer is not connected", "See `farmctl mirror status`")
+            raise PEER_NOT_CONNECTED.error(command=what.name.lower())
         before = self.job
         running = self._resync.running or (before if before is not None and before.state == "running" else None)
         if running is not None:
-            raise Refused(what.name.lower(), f"a {running.what} is running", "Wait until it ends")
+            raise COMPARISON_RUNNING.error(command=what.name.lower(), running=running.what)
         job = self.job = Job(what.name.lower(), (before.number if before else 0) + 1)
         if what is PassMode.DIFF:
             self._tasks.start(self._compare(job, self._diff()))
@@ -221,12 +222,7 @@ class Comparisons:
                 self._repair_is_open = False
                 return again, found
         except TimeoutError as error:
-            cause = (
-                f"some names differed or could not be compared, and comparing them again took over the {freeze_s:g} s "
-                "for which changes may be frozen. They may only have been in use, or the copies may really differ"
-            )
-            step = f"Until a verify succeeds, assume that the copies may differ. For the next try, {WRITE_LESS}"
-            raise TimedOut("verify", cause, step) from error
+            raise VERIFY_INCONCLUSIVE.error(freeze_s=freeze_s, write_less=WRITE_LESS) from error
         finally:
             resync.running = None
 

@@ -18,6 +18,7 @@ from farmd.base.errors import FarmError, KernelError, Refused, reason_and_file
 from farmd.base.files.handles import through
 from farmd.base.net.rpc_format import Message
 from farmd.config.mirror.reader import MirrorConfig
+from farmd.findings.catalogue.agent import NOT_MOUNTED, UNMOUNTED
 from farmd.mirror.connection.peer import MirrorPeer
 from farmd.mirror.datapath import covers, directories
 from farmd.mirror.datapath.image import Image
@@ -253,7 +254,7 @@ class PrimarySide:
             return []
         gone = [each for each in self._config.directories if not each.image_bytes and not is_ours(Path(each.path))]
         if gone and not is_ours(self._folder / directories.POINT):
-            raise KernelError("the mirror's file system", "somebody unmounted it", "Promote this node again")
+            raise UNMOUNTED.error()
         for each in gone:
             bind(self._folder / directories.POINT / each.name, Path(each.path))
         if self._image is not None and await asyncio.to_thread(self._image.mount):
@@ -377,7 +378,7 @@ class PrimarySide:
     def _data_path(self) -> ChildProcess:
         """The child that serves the directory. Raises KernelError if nothing is mounted."""
         if self._child is None or not self._mounted:
-            raise KernelError("the mirror's directory", "it is not mounted", "See `farmctl mirror status`")
+            raise NOT_MOUNTED.error()
         return self._child
 
     async def _end(self) -> None:

@@ -21,11 +21,12 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from farmd.base.errors import FarmError, PeerError, TimedOut
+from farmd.base.errors import FarmError, PeerError
 from farmd.base.files.handles import through
 from farmd.base.net.rpc_format import Message
 from farmd.base.phrases import counted
 from farmd.config.mirror.reader import MirrorConfig
+from farmd.findings.catalogue.agent import PEER_FAILED, RESYNC_INCOMPLETE, RESYNC_TIMED_OUT
 from farmd.mirror.connection.control import MESSAGE_NAME
 from farmd.mirror.connection.keys import Keys, node_name
 from farmd.mirror.connection.peer import ConnectionKind, MirrorPeer
@@ -259,13 +260,12 @@ class Resync:
             async with asyncio.timeout(self._last_pass_s):
                 counters, found = await self._copying_pass(work, 0)
         except TimeoutError as error:
-            cause = f"its last pass took longer than {self._last_pass_s:g} s, the limit for freezing changes"
+            within_s = self._last_pass_s
             self._last_pass_s = min(2 * self._last_pass_s, _MOST_FREEZE_FACTOR * self.config.freeze_s)
             self._next_try_s = time.monotonic() + self._last_pass_s
-            again = f"It is tried again after a pause, and may then freeze changes for {self._last_pass_s:g} s"
-            again += f". If it never ends, {WRITE_LESS}"
-            room = f"Make sure that {self._receiver_folder} has room on both nodes: if not, each pass reads every file"
-            raise TimedOut("resync", cause, f"{again}. {room}") from error
+            raise RESYNC_TIMED_OUT.error(
+                within_s=within_s, next_s=self._last_pass_s, write_less=WRITE_LESS, folder=self._receiver_folder
+            ) from error
         if bad := disk_errors(found):
             first = os.fsdecode(self.config.shown_path(bad[0]))[:_PATH_SHOWN]
             why = os.strerror(next(one.error for one in found if one.path == bad[0] and one.error in DISK_ERRORS))
@@ -289,7 +289,7 @@ class Resync:
                 if one.error == errno.E2BIG:
                     step = "It has too many extended attributes: copy it to another name without them, and remove it"
             step += ". The resync is tried again. What you remove on the primary is removed from both copies"
-            raise FarmError("resync", cause, step)
+            raise RESYNC_INCOMPLETE.error(cause=cause, remedy=step)
         await self.attach_stream(primary, epoch)
 
     async def attach_stream(self, primary: PrimarySide, epoch: int, *, anew: bool = False) -> None:
@@ -375,8 +375,8 @@ def disk_errors(found: list[Difference]) -> list[bytes]:
     return sorted({one.path for one in found if one.kind is DifferenceKind.UNREADABLE and one.error in DISK_ERRORS})
 
 
-def _peer_error(cause: str) -> PeerError:
-    return PeerError("the peer", cause.removeprefix("the peer: "), "See `farmctl mirror status` there")
+def _peer_error(cause: str) -> FarmError:
+    return PEER_FAILED.error(cause=cause.removeprefix("the peer: "))
 
 
 @asynccontextmanager

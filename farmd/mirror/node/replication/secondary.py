@@ -33,11 +33,12 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any
 
-from farmd.base.errors import FarmError, Refused, reason_and_file
+from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.handles import path_of, scoped, through
 from farmd.base.net.rpc_format import Message
 from farmd.base.tasks import Tasks
 from farmd.config.mirror.reader import MirrorConfig
+from farmd.findings.catalogue.agent import CLONE_NOT_IN_SYNC, NOT_RECEIVING
 from farmd.mirror.connection.control import MESSAGE_NAME
 from farmd.mirror.connection.keys import node_name
 from farmd.mirror.connection.peer import ConnectionKind, MirrorPeer
@@ -171,9 +172,7 @@ class SecondarySide:
     def _stream_child(self) -> ChildProcess:
         """The child that applies the stream. Raises Refused without a stream, or during a pass or resync."""
         if self._child is None or self._child is not self._with_stream or self._outcomes:
-            raise Refused(
-                "this copy", "it is not in sync with a primary, or is being compared", "Wait until both are in sync"
-            )
+            raise CLONE_NOT_IN_SYNC.error()
         return self._child
 
     def begin_stopping(self) -> None:
@@ -251,7 +250,7 @@ class SecondarySide:
             if changes and not self.receiving:  # `stop` ran meanwhile: nothing may be written any more
                 child, self._child = self._child, None
                 await child.end()
-                raise FarmError("the stream", "this node does not receive any more", "See `farmctl mirror status`")
+                raise NOT_RECEIVING.error()
             return self._child
 
     async def _run_pass(self, sock: socket.socket, message: Message) -> None:

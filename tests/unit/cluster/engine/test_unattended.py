@@ -27,8 +27,9 @@ from farmd.cluster.engine.process import Engine
 from farmd.cluster.protocol.values.commands import NodeStatus
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
-from farmd.daemon.policy.traffic import hindered_problems
+from farmd.daemon.policy.traffic import traffic_findings
 from farmd.filter import waiting
+from farmd.findings.catalogue.traffic import FILTER_LOST
 from farmd.host.net.routes import KernelWay
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import MemberState, NodeId
@@ -187,7 +188,7 @@ def test_only_the_heir_takes_clients_if_the_filter_was_lost(
             engine._unattended._begin()
         engine._do("pulse", {})
         assert gives_away(engine) is is_lost
-        assert ("filter was lost" in str([*hindered_problems(config, engine._report(boot_ns()))])) is is_lost
+        assert any(map(FILTER_LOST.matches, traffic_findings(config, engine._report(boot_ns())))) is is_lost
         handover = engine._node.bequeath()
         assert handover is not None
         assert handover["hindrances"] == [], "the heir would never lift them"

@@ -30,7 +30,7 @@ from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.daemon.changes.coordinator import ConfigurationKeeper
 from farmd.daemon.changes.edits import back_to
-from farmd.daemon.changes.former_ports import two_writers
+from farmd.daemon.changes.former_ports import two_databases
 from farmd.daemon.changes.initial_data import MirrorContent
 from farmd.daemon.changes.round import LOCK, NEWEST, TAKE, AskServer
 from farmd.daemon.changes.routes import ConfigurationApi
@@ -108,7 +108,11 @@ class Cluster:
             lacks = [f"VIP {vip}" for vip in config.vips if vip in self.impossible and not is_agreed]
             if config.me.addresses[0] != ip_address(f"192.0.2.{config.me.id + 11}"):
                 lacks.append(f"address {config.me.addresses[0]}")
-            rules = () if is_agreed else two_writers(replace(config, state_dir=home / "state"))
+            rules = (
+                ()
+                if is_agreed
+                else [one.as_error() for one in two_databases(replace(config, state_dir=home / "state"))]
+            )
             return [*rules, *(KernelError(what, "no interface has it", "Correct farm.toml") for what in lacks)]
 
         return ConfigurationKeeper(farm_toml, home / "state", tell, lambda: None, ask, examine)

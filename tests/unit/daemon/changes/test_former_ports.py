@@ -14,9 +14,9 @@ import pytest
 from farmd.base.errors import Refused
 from farmd.config.farm import reader
 from farmd.config.farm.values import FarmConfig
-from farmd.daemon.changes.former_ports import note_ports, two_writers
+from farmd.daemon.changes.former_ports import note_ports, two_databases
 from farmd.daemon.local_farm import LocalFarm
-from farmd.daemon.policy.traffic import START, START_ELSEWHERE
+from farmd.findings.catalogue.traffic import DRAINED_NODE_SERVES, NO_LISTENER, NODE_RECOVERING
 from tests.unit import farms
 from tests.unit.daemon.changes.test_coordinator import Cluster
 from tests.unit.daemon.changes.test_rollback import before_a_database, order
@@ -68,32 +68,33 @@ def test_only_a_rule_that_gives_the_port_to_several_nodes_is_a_fault(tmp_path: P
     shutil.rmtree(tmp_path / "node0/modules/db")
     file = tmp_path / "node0/farm.toml"
     file.write_text(file.read_text().replace("5432", port))
-    assert len(list(two_writers(config_in(tmp_path)))) == faults
+    assert len(list(two_databases(config_in(tmp_path)))) == faults
 
 
 @pytest.mark.usefixtures("cluster")
 def test_another_module_may_serve_the_port_from_all_nodes(tmp_path: Path) -> None:
     module = tmp_path / "node0/modules/db"
     (module / "module.toml").write_text('services = ["db"]\n[[vip]]\naddress = "192.0.2.100"\n[[rule]]\nport = 5432\n')
-    assert len(list(two_writers(config_in(tmp_path)))) == 1
+    assert len(list(two_databases(config_in(tmp_path)))) == 1
     module.rename(module.with_name("pool"))
-    assert list(two_writers(config_in(tmp_path))) == []
+    assert list(two_databases(config_in(tmp_path))) == []
 
 
 @pytest.mark.usefixtures("cluster")
 def test_status_shows_the_rule_and_advises_no_start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    usual = [START, START_ELSEWHERE, "Wait"]
-    status = {"problems": [{"next_step": step} for step in usual]}
-    monkeypatch.setattr("farmd.daemon.farm_backend.farm_status", lambda *_: status)
+    found = [NO_LISTENER(), DRAINED_NODE_SERVES(), NODE_RECOVERING()]
+    codes = {"two-databases", *(one.kind.code for one in found)}
+    usual = [one.remedy for one in found]
+    monkeypatch.setattr("farmd.daemon.policy.status.traffic_findings", lambda *_: found)
 
     def steps() -> list[str]:
         backend, _ = backend_of(farms.report(farms.view()), AsyncMock(), config_in(tmp_path))
-        return [one["next_step"] for one in asyncio.run(backend.status())["problems"]]
+        return [one["next_step"] for one in asyncio.run(backend.status())["problems"] if one["code"] in codes]
 
     assert steps() == usual
     shutil.rmtree(tmp_path / "node0/modules/db")
     assert [one.split(":")[0] for one in steps()] == [
         "Take that rule out",
         *["Do not start a second database"] * 2,
-        "Wait",
+        usual[2],
     ]

@@ -12,7 +12,7 @@ import pytest
 
 from farmd.base.errors import PeerError
 from farmd.daemon.api.backend import ServerBackend
-from farmd.daemon.membership.lockout import _OUT, Lockout
+from farmd.daemon.membership.lockout import Lockout
 from farmd.daemon.runtime.controller import Part, PartStatus
 from farmd.joining import caller
 from farmd.joining.certificates import make_authority
@@ -65,7 +65,7 @@ def test_who_was_locked_out_does_not_go_on_alone(tmp_path: Path, monkeypatch: py
     assert told == ["cluster.locked-out"]
     shown_to_people = asyncio.run(lockout.show())
     assert shown_to_people.problems[0]["explains_all"]
-    assert [one["text"] for one in shown_to_people.problems] == [_OUT]
+    assert [one["code"] for one in shown_to_people.problems] == ["node-removed"]
     peer.state = MemberState.UP
     assert may_be_alone()
 

@@ -137,7 +137,7 @@ def test_ready_ends_a_leave_that_still_waits_for_connections(tmp_path: Path) -> 
         engine.elsewhere(kind="ready")
         assert departure._task is not None
         await departure._task
-        assert list(departure.problems()) == []
+        assert list(departure.findings()) == []
 
     asyncio.run(scene())
     assert engine.asked == ["depart"]
@@ -156,13 +156,11 @@ def test_a_leave_asks_the_engine_once_in_each_look_and_says_what_it_waits_for(tm
         while not engine.asked:  # noqa: ASYNC110
             await asyncio.sleep(0)
         assert engine.reports == 1
-        (connections,) = departure.problems()
-        assert re.fullmatch(
-            r"node1 leaves .* its last connection ends, in (10|\d) s at the latest", connections["text"]
-        )
+        (connections,) = departure.findings()
+        assert re.fullmatch(r"node1 leaves .* its last connection ends, in (10|\d) s at the latest", connections.text)
         modules.append("job")
-        (moving,) = departure.problems()
-        assert re.fullmatch(r"node1 leaves .* its modules have moved, in (20|1\d) s at the latest", moving["text"])
+        (moving,) = departure.findings()
+        assert re.fullmatch(r"node1 leaves .* its modules have moved, in (20|1\d) s at the latest", moving.text)
 
     asyncio.run(scene())
 

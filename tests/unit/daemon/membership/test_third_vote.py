@@ -194,9 +194,9 @@ def test_a_new_store_is_asked_only_after_the_peer_was_heard_to_use_it(tmp_path: 
         peer = replace(now.peers[1], state=MemberState.FAILED, config_ids=tuple(map(ConfigId, peer_offers)))
         ask = AsyncMock(return_value=replace(now, peers=(now.peers[0], peer), deadline_ns=0))
         change = StoreChange(MagicMock(current=current, newest=current), ask)
-        problem = await change.problem()
+        problem = await change.finding()
         await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
-        return "" if problem is None else problem["next_step"]
+        return "" if problem is None else problem.remedy
 
     assert asyncio.run(start("file:/first")) == ""
     assert "farmctl ready node1 --alone" in asyncio.run(start("file:/second", 2, 1))
@@ -245,7 +245,7 @@ def test_a_change_of_the_store_that_waits_says_that_the_old_store_is_still_neede
     old, new = (MagicMock(id=view().config_id, config=replace(two, third_vote=f"file:/{one}")) for one in "ab")
     change = StoreChange(MagicMock(current=old, newest=new), AsyncMock(return_value=report(view())))
 
-    assert "still the old store file:/a" in str(asyncio.run(change.problem()))
+    assert "still the old store file:/a" in str(asyncio.run(change.finding()))
     assert "Keep the old store running" in warnings(old.config, new.config)
 
 

@@ -20,13 +20,13 @@ from farmd.daemon import main
 from farmd.daemon.mirrors import symlinks
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.mirrors.names import ServerNames
-from farmd.daemon.mirrors.problems import mirror_problems
 from farmd.host import datafolders
 from farmd.mirror.protocol import refusals
 from farmd.mirror.protocol.orders import Promote
 from farmd.mirror.protocol.source import why_no_resync
 from farmd.mirror.protocol.status import _whom_to_promote, _why
 from farmd.model.nodes import NodeId, Role
+from tests.unit.findings.worded import mirror_problems
 
 FALSE = {"full": False, "split": False, "in_sync": False, "trouble": ""}
 

@@ -25,11 +25,11 @@ from farmd.daemon.modules.manager import ModuleHost
 from farmd.daemon.modules.mirror_start import MirrorStarter
 from farmd.daemon.modules.pair import MirrorModule
 from farmd.daemon.modules.pair_clients import PairClients, clients_here
-from farmd.daemon.modules.problems import module_problems
 from farmd.daemon.modules.replica import beside_serving_peer, refusal_seen, seen_of
 from farmd.daemon.modules.shares import owner_weights
 from farmd.daemon.network import firewall
 from farmd.daemon.runtime.controller import PartStatus
+from farmd.findings.catalogue.modules import PEER_STOPPED
 from farmd.host.net.sockets import Connection, SocketState
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
@@ -40,6 +40,7 @@ from farmd.modules.pair_state import PairState
 from farmd.modules.takeover import CopyRole
 from tests.unit import fake_farmd, farms
 from tests.unit.cli.test_elsewhere import NOW, SECOND
+from tests.unit.findings.worded import module_problems
 
 ME, OTHER, THIRD = farms.NODES
 GROUP = 1
@@ -142,9 +143,9 @@ def test_the_two_nodes_know_of_each_other_where_the_module_is_stopped(here: Hind
 
     engine.ask.assert_called_once_with("hinder", group=GROUP, there=not keeper.machine.wanted, ordered=True)
     assert module._seen.peer_wanted is (there is Hindrance.NONE)
-    module.fitness.problem = None
-    told = [(one["severity"], one["text"]) for one in module.problems()]
-    assert told == [("error", "module heavy is stopped on node2, so it would not take over")] * bool(there)
+    module.fitness.finding = None
+    told = [(one.kind, one.values["peer"]) for one in module.findings()]
+    assert told == [(PEER_STOPPED, "node2")] * bool(there)
     if there:
         with pytest.raises(Refused, match="stopped on node2"):
             asyncio.run(module.swap())
@@ -220,12 +221,12 @@ def test_the_last_server_tries_a_database_that_it_once_gave_up(monkeypatch: pyte
 
 def test_two_servers_without_a_third_vote_are_told_that_a_person_has_to_decide() -> None:
     module = module_with(AsyncMock(on_news={}), MagicMock(), AsyncMock())
-    module.fitness.problem = None
-    assert list(module.problems()) == []
+    module.fitness.finding = None
+    assert list(module.findings()) == []
     two = replace(farms.config(), members=farms.config().members[:2], voters=frozenset((ME, OTHER)))
     for config, problems in ((two, 1), (replace(two, third_vote="file:/srv/votes"), 0)):
         module._config = config
-        assert len(list(module.problems())) == problems
+        assert len(list(module.findings())) == problems
 
 
 def test_an_application_whose_mirror_has_died_ends_before_the_mirror_is_started_again() -> None:
@@ -499,7 +500,7 @@ def test_a_module_is_not_called_stopped_where_only_farmd_is(there: Hindrance, te
 
     asyncio.run(module._look())
 
-    assert [one["text"] for one in module.problems()] == [text]
+    assert [one.text for one in module.findings()] == [text]
 
 
 @pytest.mark.parametrize(("role", "shown"), [("primary", "PRIM"), ("secondary", "WAIT"), ("stopped", "WAIT")])
@@ -597,7 +598,7 @@ def test_a_swap_is_refused_only_while_the_standby_could_not_serve(monkeypatch: p
         asyncio.run(module.swap())
     knock.return_value = None
     asyncio.run(module.swap())
-    assert (module._shall_leave, standby.fitness.problem) == (True, None)
+    assert (module._shall_leave, standby.fitness.finding) == (True, None)
 
 
 def test_prim_is_refused_while_the_module_is_stopped() -> None:

@@ -21,6 +21,7 @@ import pytest
 from farmd.base.errors import Refused
 from farmd.config.module.values import ModuleConfig, ModuleMode, ModuleRule, PairConfig
 from farmd.daemon.modules.readiness import PairFitness, whose
+from farmd.findings.catalogue.modules import STANDBY_LACKS_OWNER, STANDBY_LACKS_USER, STANDBY_USER_DIFFERS
 from farmd.host import datafolders, systemd
 from farmd.model.rules import Protocol
 from farmd.modules import catalogue
@@ -32,19 +33,18 @@ MARIADB = next(entry for entry in catalogue.entries() if entry.name == "mariadb"
 @pytest.mark.parametrize(
     ("owner", "user", "works_in", "wrong"),
     [
-        (1, "daemon", True, ""),
-        (1, "1", True, ""),
-        (0, "daemon", True, ""),
-        (1, "bin", True, "bin has the uid 2 here, but its files from {0} have the uid 1"),
-        (1, "bin", False, ""),
-        (54321, "", False, "its files belong to user 54321 of {0}"),
-        (1, "no-such-user", True, "there is no user no-such-user here"),
+        (1, "daemon", True, None),
+        (1, "1", True, None),
+        (0, "daemon", True, None),
+        (1, "bin", True, STANDBY_USER_DIFFERS),
+        (1, "bin", False, None),
+        (54321, "", False, STANDBY_LACKS_OWNER),
+        (1, "no-such-user", True, STANDBY_LACKS_USER),
     ],
 )
-def test_files_keep_the_number_of_their_owner(owner: int, user: str, works_in: bool, wrong: str) -> None:
-    said = whose(owner, user, works_in=works_in)
-    assert said.startswith(wrong)
-    assert bool(said) == bool(wrong)
+def test_files_keep_the_number_of_their_owner(owner, user, works_in, wrong) -> None:
+    found = whose(owner, user, "node2", works_in=works_in)
+    assert (found and found.kind) == wrong
 
 
 def test_each_server_looks_at_its_own_part(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -74,7 +74,7 @@ def test_each_server_looks_at_its_own_part(tmp_path: Path, monkeypatch: pytest.M
 
     def look(role: CopyRole) -> str:
         asyncio.run(fitness._look(role))
-        return fitness.problem["text"] if fitness.problem else ""
+        return fitness.finding.text if fitness.finding else ""
 
     assert look(CopyRole.PRIMARY) == ""
     (tmp_path / "data/link").symlink_to("../space")
@@ -150,28 +150,28 @@ def test_data_outside_of_the_mirror_are_an_error_and_keep_the_module_where_they_
     with pytest.raises(Refused, match="node2 gets no copy") if has_data else nullcontext():
         asyncio.run(fitness.refuse_unfit_peer())
 
-    assert fitness.problem is not None
-    assert fitness.problem["severity"] == "error"
-    assert "harmless" not in fitness.problem["text"]
+    assert fitness.finding is not None
+    assert fitness.finding.kind.severity == "error"
+    assert "harmless" not in fitness.finding.text
     step = f"`--directory {tmp_path}/data --directory {tmp_path}/ts`" if has_data else "`farmctl module swap db`"
-    assert step in fitness.problem["next_step"]
+    assert step in fitness.finding.remedy
 
     share = PairFitness(replace(config, pair=replace(pair, works_in="")), AsyncMock(), nodes, "node2", Mock())
-    monkeypatch.setattr(share, "_outdated", AsyncMock(return_value=("", "")))
+    monkeypatch.setattr(share, "_outdated", AsyncMock(return_value=None))
     asyncio.run(share.refuse_unfit_peer())
-    assert (share.problem and share.problem["severity"]) == ("warning" if has_data else None)
+    assert (share.finding and share.finding.kind.severity) == ("warning" if has_data else None)
 
 
 def test_the_error_about_a_dropped_tablespace_stays_until_a_checkpoint(monkeypatch: pytest.MonkeyPatch) -> None:
     config = ModuleConfig("db", Path("db"), ModuleMode.MIRROR)
     fitness = PairFitness(config, AsyncMock(), AsyncMock(), "node2", Mock())
     shown_at_checkpoints: list[bool] = []
-    write = AsyncMock(side_effect=lambda: shown_at_checkpoints.append(fitness.problem is not None))
+    write = AsyncMock(side_effect=lambda: shown_at_checkpoints.append(fitness.finding is not None))
     monkeypatch.setattr("farmd.daemon.modules.checkpoint.ApplicationCheckpoint.write", write)
     for held in ([], ["/srv/ts"], ["/srv/ts"], [], []):
         monkeypatch.setattr(datafolders, "ask", AsyncMock(return_value=[held, []]))
         asyncio.run(fitness._look(CopyRole.PRIMARY))
-    assert (shown_at_checkpoints, fitness.problem) == ([True], None)
+    assert (shown_at_checkpoints, fitness.finding) == ([True], None)
 
 
 def test_a_mistake_in_the_settings_is_an_error_and_refuses_a_swap(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -186,10 +186,10 @@ def test_a_mistake_in_the_settings_is_an_error_and_refuses_a_swap(monkeypatch: p
 
     with pytest.raises(Refused, match="would not start again: line 9"):
         asyncio.run(fitness.refuse_unfit_peer())
-    assert (fitness.problem and fitness.problem["severity"]) == "error"
+    assert (fitness.finding and fitness.finding.kind.severity) == "error"
 
     asyncio.run(fitness.refuse_unfit_peer())
-    assert fitness.problem is None, "a database that does not answer may move"
+    assert fitness.finding is None, "a database that does not answer may move"
 
 
 @pytest.mark.parametrize(

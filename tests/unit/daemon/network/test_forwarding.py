@@ -46,7 +46,7 @@ class Rig:
             self.now_s += step_s
             self.wire.recv.side_effect = [*(self._frames[kind]() for kind in kinds), BlockingIOError()]
             self.probes.look()
-        return bool(self.probes.problems())
+        return bool(self.probes.findings())
 
 
 @pytest.fixture

@@ -147,9 +147,9 @@ def test_the_farms_own_virtual_mac_is_not_called_another_host() -> None:
     assert config.spare_mac is not None
     found = Rivals(config, (), MagicMock(), lambda *_: None)
     found.config = replace(config, virtual_mac=config.spare_mac)
-    assert "another host" not in found.sentence((farms.VIP4, config.virtual_mac))
+    assert "another host" not in found.finding((farms.VIP4, config.virtual_mac)).text
     assert "farmd runs on every node" in found.next_step((farms.VIP4, config.virtual_mac))
-    assert "another host" in found.sentence((farms.VIP4, b"foreign"))
+    assert "another host" in found.finding((farms.VIP4, b"foreign")).text
 
 
 def test_the_switch_is_not_blamed_for_frames_that_nobody_sent(monkeypatch: pytest.MonkeyPatch) -> None:

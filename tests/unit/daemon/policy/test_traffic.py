@@ -91,7 +91,9 @@ def test_an_application_that_is_dead_everywhere_is_one_problem() -> None:
     assert problem["text"] == (
         f"nothing listens on web and web6 on node1, node2 and node3 since {since} UTC: new clients are refused"
     )
-    assert unhealthy(shown)[1:] == ["no server can serve all of group default (nothing listens there)"]
+    assert [one for one in unhealthy(shown) if "default" in one] == [
+        "no server can serve all of group default (nothing listens there)"
+    ]
     for owner in farms.NODES:
         assert refusal(farms.config(), told, farms.config().rules[0], owner).endswith("so the client is refused; ")
 

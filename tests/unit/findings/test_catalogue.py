@@ -1,0 +1,146 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The catalogue is sound, every use of it gives the values that its sentences need, and no code reads a sentence."""
+
+import ast
+import json
+import re
+from importlib import import_module
+from pathlib import Path
+from string import Formatter
+
+import pytest
+
+from farmd.base.envelope import error_data
+from farmd.base.errors import NotFound, error_from
+from farmd.base.net.rpc_format import answer_line, opened
+from farmd.findings.catalogue import codes_by_event, kinds_by_code
+from farmd.findings.catalogue.members import NODE_REMOVED
+from farmd.findings.finding import error, refusal, warning, without_consequences
+from farmd.findings.template import fill, outline
+from farmd.findings.verdict import SUMMARY_CHARACTERS, Verdict
+
+ROOT = Path(__file__).parents[3]
+TREES = {str(path.relative_to(ROOT)): ast.parse(path.read_text()) for path in (ROOT / "farmd").rglob("*.py")}
+KINDS = [kind for variants in kinds_by_code().values() for kind in variants]
+
+SENTENCES = {"text", "why", "cause", "next_step", "remedy", "trouble", "waits_for"}
+"""The keys and attributes that hold sentences."""
+READING = {"startswith", "endswith", "partition", "rpartition", "split", "removeprefix", "removesuffix", "find"}
+STILL_READ = set()
+"""Files that still read a sentence. This list only shrinks."""
+
+
+def needed(template):
+    """The values without which a sentence has a hole."""
+    return {name for _, name, spec, _ in Formatter().parse(template) if name and not spec.startswith("?")}
+
+
+def test_codes_are_words_and_each_is_made_once() -> None:
+    made = [
+        node.args[0].value
+        for file, tree in TREES.items()
+        if file.startswith("farmd/findings/catalogue/")
+        for node in ast.walk(tree)
+        if isinstance(node, ast.Call) and getattr(node.func, "id", "") in ("error", "warning", "refusal")
+    ]
+
+    assert [code for code in made if made.count(code) > 1 or not re.fullmatch(r"[a-z0-9]+(-[a-z0-9]+)*", code)] == []
+
+
+def test_an_event_has_one_code() -> None:
+    assert all(codes_by_event()[event] == kind.code for kind in KINDS for event in kind.events)
+
+
+def test_every_call_gives_the_values_that_its_sentences_need() -> None:
+    """A missing value would show only when that very thing goes wrong."""
+    holes, calls = [], 0
+    for file, tree in TREES.items():
+        imports = (node for node in ast.walk(tree) if isinstance(node, ast.ImportFrom))
+        known = {
+            name.name: getattr(import_module(node.module), name.name)
+            for node in imports
+            if str(node.module).startswith("farmd.findings.catalogue.")
+            for name in node.names
+        }
+        for call in (node for node in ast.walk(tree) if isinstance(node, ast.Call)) if known else ():
+            called = call.func.value if getattr(call.func, "attr", "") == "error" else call.func
+            given = {keyword.arg for keyword in call.keywords}
+            for branch in (called.body, called.orelse) if isinstance(called, ast.IfExp) else (called,):
+                if (kind := known.get(getattr(branch, "id", ""))) and None not in given:
+                    calls += 1
+                    missing = needed(kind.about + kind.text + kind.remedy) - given
+                    holes += [f"{file}:{call.lineno} {name}" for name in missing]
+
+    assert calls > 200
+    assert holes == []
+
+
+def is_sentence(node):
+    if isinstance(node, ast.Call) and getattr(node.func, "attr", "") == "lower":
+        return is_sentence(node.func.value)
+    if isinstance(node, ast.Subscript):
+        return getattr(node.slice, "value", None) in SENTENCES
+    return isinstance(node, ast.Attribute) and node.attr in SENTENCES
+
+
+def reads_a_sentence(node):
+    if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute):
+        return node.func.attr in READING and is_sentence(node.func.value)
+    if isinstance(node, ast.Compare):
+        is_search = isinstance(node.ops[0], ast.In | ast.NotIn) and is_sentence(node.comparators[0])
+        is_words = isinstance(other := node.comparators[0], ast.JoinedStr) or (
+            isinstance(other, ast.Constant) and " " in str(other.value)
+        )
+        return is_search or (is_words and is_sentence(node.left))
+    return False
+
+
+def test_no_code_reads_a_sentence() -> None:
+    """It finds searches and cuts in a field that holds a sentence. It cannot follow a sentence into a variable."""
+    readers = {file for file, tree in TREES.items() if any(map(reads_a_sentence, ast.walk(tree)))}
+
+    assert readers - {"farmd/findings/legacy.py"} - STILL_READ == set()
+
+
+@pytest.mark.parametrize(
+    ("template", "values", "sentence", "reference"),
+    [
+        ("{nodes} vote", {"nodes": ["a", "b", "c"]}, "a, b and c vote", "NODES vote"),
+        ("{nodes:,}", {"nodes": ["a", "b"]}, "a, b", "NODES"),
+        ("wait{away:? for {away}}", {"away": ["a"]}, "wait for a", "wait[ for AWAY]"),
+        ("wait{away:? for {away}}", {"away": []}, "wait", "wait[ for AWAY]"),
+        ("{left_s:g} s", {"left_s": 2.0}, "2 s", "LEFT_S s"),
+        ("{left_s:g} s", {}, "LEFT_S s", "LEFT_S s"),
+        ("{name}", {"name": "{a} {0.__class__}"}, "{a} {0.__class__}", "NAME"),
+    ],
+)
+def test_templates(template, values, sentence, reference) -> None:
+    assert (fill(template, values), outline(template)) == (sentence, reference)
+
+
+def test_an_error_keeps_its_finding_between_processes() -> None:
+    kind = refusal("stale", "{folder}", "it is stale", "Promote it", raises=NotFound)
+    raised = kind.error(folder=Path("/srv"), accept="stale")
+
+    for arrived in (error_from(json.loads(json.dumps(error_data(raised)))), opened(json.loads(answer_line(1, raised)))):
+        assert (type(arrived), str(arrived)) == (NotFound, "/srv: it is stale. Promote it: --accept stale")
+        assert kind.matches(arrived)
+        assert (arrived.values, arrived.accept) == ({"folder": "/srv", "accept": "stale"}, "stale")
+
+
+def test_a_cause_hides_what_follows_for_the_same_subject_but_a_warning_hides_no_error() -> None:
+    down, slow = error("down", "", ""), warning("slow", "", "")
+    silent = error("silent", "", "", caused_by=(down, slow))
+    found = [down(node="a"), slow(node="b"), silent(peer="a"), silent(peer="b"), silent(peer="c")]
+
+    assert without_consequences(found) == [*found[:2], *found[3:]]
+    assert without_consequences([*found, NODE_REMOVED()]) == [NODE_REMOVED()]
+
+
+@pytest.mark.parametrize(("count", "words"), [(1, 3), (1, 200), (3, 2), (60, 3), (60, 200)])
+def test_the_summary_is_short_however_much_is_broken(count, words) -> None:
+    health = Verdict([{"text": " ".join([f"node{number}"] * words)} for number in range(count)])
+
+    assert health.summary.startswith("node0")
+    assert len(health.summary) <= SUMMARY_CHARACTERS
+    assert (health.summary == health.text) is (len(health.text) <= SUMMARY_CHARACTERS)
