@@ -208,7 +208,7 @@ class Daemon:
         served = asyncio.create_task(self._serve(app), name="api")
         tasks = [asyncio.create_task(self._keep(part), name=part.name) for part in self.parts]
         ends = [served, asyncio.create_task(self._stop.wait(), name="stop")]
-        tasks.append(asyncio.create_task(show_life(), name="watchdog"))
+        tasks.append(asyncio.create_task(show_life(self.server.slack), name="watchdog"))
         if self.farm is not None:
             ends.append(asyncio.create_task(self.farm.run(), name="farm"))
         await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)

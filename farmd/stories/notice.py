@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 from farmd.base.errors import FarmError, PeerError, reason
 from farmd.base.net import tls
 from farmd.config.farm.values import Notify
+from farmd.config.text_file import decode_anyhow
 from farmd.model.storydata import StoryData
 
 _PATIENCE_S = 10.0
@@ -61,7 +62,7 @@ def _mail(notify: Notify, farm: str, story: StoryData) -> None:
         if port != _TLS_FROM_THE_START and (notify.user or server.has_extn("starttls")):
             server.starttls(context=secure)
         if notify.user and notify.password_file is not None:
-            server.login(notify.user, notify.password_file.read_text().strip())
+            server.login(notify.user, decode_anyhow(notify.password_file.read_bytes()).strip())
         server.send_message(message)
 
 

@@ -8,6 +8,7 @@ from dataclasses import replace
 
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.folder import check_name, without_replaced_rules
+from farmd.config.module.reader import plain_module
 from farmd.findings.catalogue.changes import ONLY_KEYS_DIFFER, ONLY_MEMBERS_DIFFER
 from farmd.joining import farm_text
 from farmd.revisions.files import ClusterFiles, StoredFile, same_members
@@ -51,7 +52,7 @@ def with_module(
         return replace(files, farm_toml=farm_toml, modules=others), f"module {module} is removed"
     path = f"{module}{MODULE_TOML}"
     what = "changed" if path in files.modules else "added"
-    changed = {**files.modules, path: StoredFile(text.encode())}
+    changed = {**files.modules, path: StoredFile(plain_module(text.encode()))}
     return replace(files, modules=changed), f"module {module} is {what}"
 
 

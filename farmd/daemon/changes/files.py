@@ -96,7 +96,7 @@ def _table_to_keep(files: ClusterFiles, farm_toml: Path, archive: RevisionArchiv
     in_farm = archive.used()
     used = in_farm or archive.left()
     with suppress(FarmError, OSError):  # Another release wrote `used`, or the fault is not in the table.
-        text = farm_toml.read_text(errors="replace")
+        text = folder.text_here(farm_toml)
         if used is not None and with_own("", text) != with_own("", used.farm_toml):
             now = reader.parse(used.farm_toml, farm_toml)
             try:

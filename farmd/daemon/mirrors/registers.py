@@ -23,7 +23,7 @@ from farmd.config.module.pair import REGISTER_PORT, place_of, register_places
 from farmd.daemon.runtime.controller import Part, PartStatus, TellEvent
 from farmd.findings.catalogue.mirrors import REGISTERS_DOWN, REGISTERS_NOT_COPIED, VOTER_IS_NEW
 from farmd.findings.finding import Finding, FindingKind
-from farmd.host.launch import LastingProcess, Launcher
+from farmd.host.launch import LastingProcess, Launcher, launch
 from farmd.mirror.connection.keys import WITNESS, Keys, make_from_farm
 from farmd.model.nodes import NodeId
 from farmd.model.view import NO_BALLOT, Voters
@@ -74,15 +74,18 @@ class Registers(Part):
             while True:
                 if filling.done():  # Check again: this server may have become a voter since.
                     filling = asyncio.create_task(self._catch_up(), name="registers of a new disk")
-                if await refusal(self._address, REGISTER_PORT, _LOOK_S) is not None:
+                if not await self._listens():
                     try:
-                        await self._launcher.start(self._program)
+                        await launch(self._launcher, self._program, "the register service", self._listens)
                         self._open.pop(REGISTERS_DOWN, None)
                     except FarmError as error:
                         self._note(REGISTERS_DOWN(cause=error, unit=UNIT))
                 await asyncio.sleep(_LOOK_S)
         finally:
             filling.cancel()
+
+    async def _listens(self) -> bool | None:
+        return await refusal(self._address, REGISTER_PORT, _LOOK_S) is None or None
 
     async def show(self) -> PartStatus:
         """What does not work. The farm serves meanwhile, but may not survive the loss of another server."""

@@ -12,7 +12,7 @@ import pytest
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import NotFound, Refused, TimedOut
-from farmd.cli.cluster.drain import leave, ready
+from farmd.cli.cluster.drain import leave, undrain
 from farmd.cli.errors import Unhealthy
 from farmd.cli.module.commands import swap
 from farmd.cli.report.status import status
@@ -120,7 +120,7 @@ def test_one_ready_brings_back_a_node_that_was_drained_and_has_left(
     back = [{"members": [{"name": "node1", "state": each}]} for each in ("joining", state)]
     nodes[None].status.side_effect = [MagicMock(data=each) for each in (left, {"members": []}, *back)]
     nodes[None].ready.return_value = Answer({"accepted": True, "text": ""}, "node1", NOW, (), {})
-    ready(SESSION, "node1")
+    undrain(SESSION, "node1")
     assert nodes[None].ready.call_count == orders
     assert nodes[None].status.call_count == 4, "it waits until the node is back"
 
@@ -137,7 +137,7 @@ def test_ready_fails_for_a_server_that_shuts_down(nodes: dict[str | None, MagicM
     looks = [{"phase": "serving", "members": [], "problems": each} for each in (leaves, [], leaves)]
     nodes[None].status.side_effect = [MagicMock(data=each) for each in looks]
     with pytest.raises(Refused, match="shuts down"):
-        ready(SESSION, "node2")
+        undrain(SESSION, "node2")
 
 
 def test_a_second_leave_is_no_error(nodes: dict[str | None, MagicMock], capsys: pytest.CaptureFixture[str]) -> None:
