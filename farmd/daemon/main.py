@@ -194,6 +194,7 @@ def _daemon(
     daemon.add(ServerLoad(server.state_dir))
     mirrors = Mirrors(server.state_dir / "mirrors", daemon.launcher, daemon.tell)
     mirrors.servers = ServerNames(server.name, members)
+    mirrors.slack = server.slack
     mirrors.tells_found = not arguments.has_left_the_farm  # After a leave, farmd has only restarted itself.
     daemon.add(mirrors)
     if nodes is None:

@@ -44,6 +44,8 @@ class StandbyTrial:
         name = keeper.config.name
         unit = f"farm-trial@{name}.service"
         self._program = LastingProcess(unit, "farmd.mirror.node.trial", (str(folder),), folder / "trial.errors")
+        self._outcome = ""
+        """The last result's text, without the module's name."""
         self._last, self._running = self._read(), self._goes_on()
 
     @property
@@ -105,7 +107,7 @@ class StandbyTrial:
             await asyncio.sleep(_AGAIN_S)
             return
         self._last, self._running = failed or self._read(), False
-        text = self._last["text"].removeprefix(f"{self._keeper.config.name} ")
+        text = self._outcome
         if self._last["good"]:
             self._tell(PASSED, text)
         else:
@@ -119,14 +121,15 @@ class StandbyTrial:
         with suppress(OSError, ValueError):
             file = self._folder / TRIAL_RESULT
             return self._result(opened(json.loads(file.read_text())), utc_of_s(file.stat().st_mtime))
+        self._outcome = ""
         return TrialData(at="", good=True, text="", running=False)
 
     def _result(self, found: Message | FarmError, at: str) -> TrialData:
         name = self._keeper.config.name
         if isinstance(found, FarmError):
             found = {"good": False, "said": f"{found.subject}: {found.cause}"}
-        text = f"{name} did not start on a clone of its standby's copy: {found['said']}"
+        self._outcome = f"did not start on a clone of its standby's copy: {found['said']}"
         if found["good"]:
             took = f"answered after {found['seconds']:.1f} s"
-            text = f"{name} started on a clone of its standby's copy and {took}: {found['said']}"
-        return TrialData(at=at, good=found["good"], text=text, running=False)
+            self._outcome = f"started on a clone of its standby's copy and {took}: {found['said']}"
+        return TrialData(at=at, good=found["good"], text=f"{name} {self._outcome}", running=False)

@@ -80,7 +80,7 @@ def test_what_a_person_must_decide_is_told_with_its_server(
     nodes[None].status().data["members"][2]["state"] = "failed"
     status(SESSION)
     said = lines(capsys)
-    assert said[2:4] == ["!! node2 says: module db waits: node2's copy is old", "-> On node2: Run this"]
+    assert said[2:4] == ["!! node2 says: module db waits: node2's copy is old [module-waits]", "-> On node2: Run this"]
     assert "db node3 mirror unknown - - - node3 is failed" in said
     nodes["node3"].status.assert_not_called()
 
@@ -104,7 +104,7 @@ def test_the_steps_of_a_split_brain_are_printed_once(
 ) -> None:
     step = MODULE_SPLIT_BRAIN(mirror="db").remedy
     for node in ("node2", "node3"):
-        says(nodes[node], PRIM, {"severity": "error", "text": f"{node} is split", "next_step": step, "module": "db"})
+        says(nodes[node], PRIM, {**MODULE_SPLIT_BRAIN(mirror="db").as_problem(), "text": f"{node} is split"})
     status(SESSION)
     assert [line for line in lines(capsys) if step in line] == [f"-> {step}"]
 

@@ -251,7 +251,7 @@ def test_a_mirror_module_says_why_it_would_not_fail_over(servers: int, voters: t
     config = replace(config, members=config.members[:servers], voters=frozenset(farms.NODES[one] for one in voters))
     found = undecided(config, "db", ("node1", "node2"))
     start = "module db does not fail over by itself"
-    assert (f"{found['order']}: {found['text'].removeprefix(start)}" if found else "") == said
+    assert (f"{found.kind.action}: {found.text.removeprefix(start)}" if found else "") == said
 
 
 def test_a_server_that_its_configuration_keeps_out_is_not_told_to_wait() -> None:

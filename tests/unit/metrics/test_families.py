@@ -7,6 +7,7 @@ import re
 
 import pytest
 
+from farmd.findings.catalogue.members import NODE_FAILED
 from farmd.metrics.catalogue import CATALOGUE, COMMON_LABELS, MetricType
 from farmd.metrics.families import ATTACH_MODES, CHANGES, PHASES, ExporterFacts, Reading, Snapshot, families
 from farmd.metrics.totals import Totals
@@ -104,6 +105,7 @@ def value(snapshot: Snapshot, name: str, facts: ExporterFacts = NODE, **labels: 
 def everything() -> Snapshot:
     shown = status()
     shown["members"][2]["groups"][0]["hindrance"] = "no-listener"
+    shown["problems"] = [NODE_FAILED(node="node3", port=4804).as_problem()]
     return Snapshot(shown, counters(), totals(), (Reading("status", True, 0.002),))
 
 

@@ -115,6 +115,7 @@ def test_every_metric_is_shown_or_watched() -> None:
     assert set(CATALOGUE) - bases == {
         "farm_config_info",
         "farm_phase",
+        "farm_problem",
         "farm_view_started",
         "farm_view_start_timestamp_seconds",
         "farm_views_started_total",

@@ -11,15 +11,16 @@ from typing import Any
 import pytest
 
 from farmd.base.errors import PeerError
-from farmd.daemon.api.backend import ServerBackend
+from farmd.daemon.api.backend import with_parts
 from farmd.daemon.membership.lockout import Lockout
-from farmd.daemon.runtime.controller import Part, PartStatus
+from farmd.daemon.policy.status import LocalFacts, farm_status
+from farmd.daemon.runtime.controller import PartStatus
+from farmd.findings.catalogue.members import NO_LEASE, NODE_REMOVED
 from farmd.joining import caller
 from farmd.joining.certificates import make_authority
-from farmd.model.answers import ProblemData
 from farmd.model.nodes import MemberState
 from farmd.revisions.files import AUTHORITY
-from tests.unit.fake_farmd import farm_status
+from tests.unit import farms
 from tests.unit.farms import config
 
 
@@ -73,15 +74,7 @@ def test_who_was_locked_out_does_not_go_on_alone(tmp_path: Path, monkeypatch: py
 def test_the_cause_of_all_problems_is_shown_alone() -> None:
     """The others' advice would have people make this server serve beside the cluster."""
 
-    class Shown(Part):
-        def __init__(self, text: str, *, explains_all: bool) -> None:
-            self.name, self._text, self._explains_all = text, text, explains_all
-
-        async def show(self) -> PartStatus:
-            problem = ProblemData(severity="error", text=self._text, next_step="", explains_all=self._explains_all)
-            return PartStatus(problems=[problem])
-
-    parts = [Shown("no majority", explains_all=False), Shown("it is out", explains_all=True)]
-    backend = ServerBackend(SimpleNamespace(parts=parts, server=SimpleNamespace(name="node1"), events=None))  # type: ignore[arg-type]
-    status = asyncio.run(backend._with_parts(farm_status()))
-    assert [problem["text"] for problem in status["problems"]] == ["it is out"]
+    cut_off = farms.report(farms.view(), deadline_ns=0)
+    status = farm_status(farms.config(), cut_off, cut_off.at_ns, LocalFacts((), (NODE_REMOVED(),)))
+    status = with_parts(status, {"ports": PartStatus(worded=[NO_LEASE().as_problem()])})
+    assert [problem["code"] for problem in status["problems"]] == ["node-removed"]

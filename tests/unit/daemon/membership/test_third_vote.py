@@ -59,7 +59,7 @@ class Member:
     async def may_ask(self) -> bool:
         return True
 
-    async def problem(self) -> None:
+    async def finding(self) -> None:
         return None
 
     async def may_be_alone(self) -> bool:

@@ -20,6 +20,7 @@ from farmd.client import Answer
 from farmd.config.mirror.reader import WANTED, Directory, MirrorConfig, save
 from farmd.config.module.values import ModuleRule
 from farmd.daemon.mirrors.manager import Mirrors
+from farmd.daemon.mirrors.problems import mirror_finding
 from farmd.daemon.modules import routes
 from farmd.daemon.modules.manager import ModuleHost
 from farmd.daemon.modules.mirror_start import MirrorStarter
@@ -29,7 +30,7 @@ from farmd.daemon.modules.replica import beside_serving_peer, refusal_seen, seen
 from farmd.daemon.modules.shares import owner_weights
 from farmd.daemon.network import firewall
 from farmd.daemon.runtime.controller import PartStatus
-from farmd.findings.catalogue.modules import PEER_STOPPED
+from farmd.findings.catalogue.modules import STANDBY_SETTINGS_DIFFER
 from farmd.host.net.sockets import Connection, SocketState
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
@@ -144,8 +145,8 @@ def test_the_two_nodes_know_of_each_other_where_the_module_is_stopped(here: Hind
     engine.ask.assert_called_once_with("hinder", group=GROUP, there=not keeper.machine.wanted, ordered=True)
     assert module._seen.peer_wanted is (there is Hindrance.NONE)
     module.fitness.finding = None
-    told = [(one.kind, one.values["peer"]) for one in module.findings()]
-    assert told == [(PEER_STOPPED, "node2")] * bool(there)
+    told = [(one.kind.code, one.kind.severity, one.values["peer"]) for one in module.findings()]
+    assert told == [("standby-stopped", "error", "node2")] * bool(there)
     if there:
         with pytest.raises(Refused, match="stopped on node2"):
             asyncio.run(module.swap())
@@ -478,7 +479,7 @@ def test_status_says_once_why_a_mirror_does_not_start(tmp_path: Path, *, is_want
 
     assert text.count(reason) == 1
     step = f"Fix this, then it starts by itself: {reason}. See the log"
-    assert f"!! module db waits: its mirror does not start\n   -> {step}\n" in text
+    assert f"!! module db waits: its mirror does not start [module-waits]\n   -> {step}\n" in text
     assert tell.call_args.args[2] == "its mirror does not start", "a story says it after `because`"
 
 
@@ -581,9 +582,9 @@ def test_a_swap_is_refused_only_while_the_standby_could_not_serve(monkeypatch: p
 
     def set_fault(fault: str) -> None:
         knock = TimeoutError() if "firewall" in fault else ConnectionRefusedError()
-        wrong = f"might not start on this server: {fault}" if "my.cnf" in fault else ""
+        wrong = STANDBY_SETTINGS_DIFFER(files=["my.cnf"], primary="node1") if "my.cnf" in fault else None
         monkeypatch.setattr(firewall, "refusal", AsyncMock(return_value=knock))
-        monkeypatch.setattr(standby.fitness, "_unfit", AsyncMock(return_value=(wrong, "")))
+        monkeypatch.setattr(standby.fitness, "_unfit", AsyncMock(return_value=wrong))
 
     module = module_with(mirrors, keeper, AsyncMock(), AsyncMock(call=call))
     module._seen = replace(module._seen, in_view=True, peer_in_view=True)
@@ -617,7 +618,8 @@ def test_prim_is_refused_while_the_module_is_stopped() -> None:
 @pytest.mark.parametrize("there", [Hindrance.NOT_WELL, Hindrance.NONE])
 @pytest.mark.parametrize("advice", ["promote either node", "the copies differ"])
 def test_a_module_that_is_stopped_on_both_servers_needs_a_start_and_no_promotion(there: Hindrance, advice: str) -> None:
-    mirrors = AsyncMock(on_news={}, nodes={}, is_explained={}, is_unwanted={}, _about=lambda *_: {})
+    mirrors = AsyncMock(on_news={}, nodes={}, is_explained={}, is_unwanted={})
+    mirrors._finding = lambda status: mirror_finding(status, has_module=True)
     module = module_with(mirrors, MagicMock(), AsyncMock())
     module._peer_said, name, why = there, module._mirror.name, f"nobody is primary; {advice}"
     mirrors._names = lambda: [name]

@@ -148,7 +148,7 @@ def test_the_farms_own_virtual_mac_is_not_called_another_host() -> None:
     found = Rivals(config, (), MagicMock(), lambda *_: None)
     found.config = replace(config, virtual_mac=config.spare_mac)
     assert "another host" not in found.finding((farms.VIP4, config.virtual_mac)).text
-    assert "farmd runs on every node" in found.next_step((farms.VIP4, config.virtual_mac))
+    assert "farmd runs on every node" in found.finding((farms.VIP4, config.virtual_mac)).remedy
     assert "another host" in found.finding((farms.VIP4, b"foreign")).text
 
 
@@ -159,6 +159,7 @@ def test_the_switch_is_not_blamed_for_frames_that_nobody_sent(monkeypatch: pytes
     keeper: Any = object.__new__(HostKeeper)
     keeper._config, keeper._engine, keeper._isolation = farms.config(), SilentEngine(farms.view()), ""
     keeper._moves, keeper._tell, keeper._bridges = Offenders(1.0), MagicMock(), ()
+    keeper._usual_mac = keeper._config.virtual_mac
     keeper._reach = reach.Reach(keeper._config.virtual_mac, b"spare!", b"key")
     keeper._reach._wires = wires = [(MagicMock(recv=MagicMock(side_effect=BlockingIOError)), b"node 1")]
     up = keeper._engine.said
