@@ -38,7 +38,7 @@ _SOURCES = (
     "ebpf",
     "docs",
     "packaging",
-    "examples/farm.toml",
+    "examples",
     "pyproject.toml",
     "README.md",
     "CHANGELOG.md",
@@ -56,27 +56,29 @@ def main() -> None:
     parser.add_argument("version", nargs="?", default=__version__, help="another version for the packages")
     parser.add_argument("--rpm", action="store_true", help="this machine's .rpm, too")
     parser.add_argument("--all", action="store_true", help=".deb and .rpm for x86-64 and arm64, in dist/release/")
+    parser.add_argument("--out", type=Path, metavar="FOLDER", help="another folder for the files")
     options = parser.parse_args()
     if not re.fullmatch(r"\d[\w.+~]*", options.version):
         parser.error(f"{options.version!r} is no version for both dpkg and rpm; write it like 1.2.0 or 1.2.0~rc1")
     os.umask(0o022)
     CACHE.mkdir(parents=True, exist_ok=True)
-    stamp = ROOT / ".build" / ("release.stamp" if options.all else "rpm.stamp" if options.rpm else "deb.stamp")
+    dist = (options.out or ROOT / ("dist/release" if options.all else "dist")).resolve()
+    stamp = dist / ".built-from"
     with (CACHE / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        fingerprint = _fingerprint(options.version)
+        fingerprint = _fingerprint(f"{options.version} {options.rpm} {options.all}")
         files = _built(stamp, fingerprint)
         if not files:
             stamp.unlink(missing_ok=True)
-            files = _build(options.version, everything=options.all, rpm=options.rpm or options.all)
+            files = _build(options.version, dist, everything=options.all, rpm=options.rpm or options.all)
             stamp.write_text("\n".join([fingerprint, *(f"{file.stat().st_ino} {file}" for file in files)]))
     for file in files:
         file.touch()  # The tests take the newest.
-        print(file.relative_to(ROOT))
+        print(file.relative_to(ROOT) if file.is_relative_to(ROOT) else file)
 
 
-def _fingerprint(version: str) -> str:
-    digest = hashlib.sha256(f"{version} {ROOT}".encode())
+def _fingerprint(options: str) -> str:
+    digest = hashlib.sha256(f"{options} {ROOT}".encode())
     for source in _SOURCES:
         for file in _files(ROOT / source):
             if file.suffix not in (".pyc", ".so", ".o"):
@@ -92,11 +94,10 @@ def _built(stamp: Path, fingerprint: str) -> list[Path]:
     return list(files) if first == fingerprint and is_there else []
 
 
-def _build(version: str, *, everything: bool, rpm: bool) -> list[Path]:
+def _build(version: str, dist: Path, *, everything: bool, rpm: bool) -> list[Path]:
     print(f"build: version {version}", file=sys.stderr)
     if (ROOT / ".venv/.farmd-unlocked").exists():  # The tools of .venv write a part of the package.
         _run(sys.executable, "-m", "pip", "install", "-qq", "--require-hashes", "-r", HERE / "development.lock")
-    dist = ROOT / ("dist/release" if everything else "dist")
     with tempfile.TemporaryDirectory(dir=CACHE) as name:
         scratch, out = Path(name), Path(name, "out")
         _run(sys.executable, "-m", "hatchling", "build", "--target", "wheel", "--directory", out)
@@ -110,17 +111,15 @@ def _build(version: str, *, everything: bool, rpm: bool) -> list[Path]:
                 sys.exit(f"build: compiled here, farmd needs glibc {words['GLIBC']}. Build a release on Debian 12")
             if rpm:
                 _rpm(tree, architecture, words, out)
-            _deb(tree, architecture, words, out, ["-Zxz", "-z6"] if everything else ["-Zgzip", "-z1"])
-        if everything:
-            shutil.rmtree(dist, ignore_errors=True)
+            _deb(tree, architecture, words, out, ["-Zxz", "-z2"] if everything else ["-Zgzip", "-z1"])
         dist.mkdir(parents=True, exist_ok=True)
         return [Path(shutil.move(file, dist / file.name)) for file in sorted(out.iterdir())]
 
 
 def _write_documents(share: Path) -> None:
-    """Manual pages and the shells' completions, for /usr/share."""
+    """Manual pages, the manual as a site, and the shells' completions, for /usr/share."""
     pages = share.with_name("pages")
-    _run(sys.executable, HERE / "manual.py", pages)
+    _run(sys.executable, HERE / "manual.py", pages, "--site", share / "farmd/manual")
     for page in pages.iterdir():
         _write(share / f"man/man{page.suffix[1:]}/{page.name}.gz", gzip.compress(page.read_bytes(), mtime=0))
     for shell, place in _COMPLETIONS.items():

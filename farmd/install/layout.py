@@ -92,9 +92,3 @@ def write(root: Path, interpreter: Path, pythons: tuple[str, ...] = PYTHONS) -> 
 def scriptlet(kind: Kind, steps: str) -> str:
     """A shell script that runs `steps`, with the functions of `scriptlets.sh`."""
     return f"#!/bin/sh\nset -e\nkind={kind}\n\n{(_HERE / 'scripts/scriptlets.sh').read_text()}\n{steps}"
-
-
-def manual() -> Path:
-    """The folder of the manual's Markdown pages: inside an installed farmd, or `docs` of a clone."""
-    shipped = _HERE.parent / "docs"
-    return shipped if shipped.is_dir() else _HERE.parents[1] / "docs"

@@ -16,7 +16,7 @@ from farmd.base.errors import Refused
 from farmd.install import rpm
 from farmd.install.layout import ARCHITECTURES, Kind
 
-WITH_PIPX = "On each such server in turn, run `pipx upgrade farmd && ~/.local/bin/farmctl install`"
+WITH_PIPX = "On each such server in turn, run `pipx reinstall farmd && ~/.local/bin/farmctl install`"
 """The next step for a server that has no package."""
 _AR = b"!<arch>\n"
 _AR_HEADER = struct.Struct("16s32x10s2x")

@@ -19,6 +19,7 @@ from pathlib import Path
 
 from farmd import __version__
 from farmd.base.errors import FarmError, NotPermitted, Refused, writing
+from farmd.base.manual import manual
 from farmd.install import layout
 from farmd.install.layout import Kind
 
@@ -122,8 +123,8 @@ def _copy_libraries(folder: Path) -> None:
     """Contents only: owners, modes and SELinux labels of a home folder are wrong here."""
     own = [file for file in _FARMD.rglob("*") if file.is_file()]
     files = {file.relative_to(_FARMD.parent): file for file in own}
-    if not layout.manual().is_relative_to(_FARMD):
-        files |= {"farmd/docs" / page.relative_to(layout.manual()): page for page in layout.manual().rglob("*.md")}
+    if not manual().is_relative_to(_FARMD):
+        files |= {"farmd/docs" / page.relative_to(manual()): page for page in manual().rglob("*.md")}
     for library in _needed("farmd", {}).values():
         files |= {Path(file): Path(file.locate()) for file in library.files or () if ".." not in file.parts}
     for name, source in files.items():

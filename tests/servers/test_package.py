@@ -74,6 +74,12 @@ def test_units_are_confined(lab: Lab) -> None:
         assert float(found[0]) < MOST_EXPOSED, said
 
 
+def test_a_mirror_competes_for_the_cpu_with_the_other_services(lab: Lab) -> None:
+    shown = lab.server("node1").run(["systemctl", "show", "--property=Slice,CPUWeight", "farm-mirror@db"]).stdout
+
+    assert set(shown.split()) == {"Slice=system.slice", "CPUWeight=1000"}
+
+
 def test_two_servers_with_a_file_and_a_key_serve_the_vip(lab: Lab) -> None:
     key = KeyRing.new().render()
     for node in NODES:

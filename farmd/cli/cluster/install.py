@@ -16,7 +16,7 @@ def install(session: Session) -> None:
     """After pipx or pip: install what the package would.
 
     Copies this farmd to /usr/lib/farmd, and sets up its systemd units, its group and its folders. `init` and `join` do
-    that by themselves. Run it after `pipx upgrade`, on one server after the other: no client notices.
+    that by themselves. Run it after `pipx reinstall`, on one server after the other: no client notices.
     """
     session.done(wheel.install())
 

@@ -101,7 +101,7 @@ def test_who_ordered_an_upgrade_at_the_console_is_told_how_it_ended(
     [
         ("nginx", "amd64", Kind.DEB, "not a farmd package"),
         ("farmd", "amd64", None, "not installed from its package here"),
-        ("farmd", "amd64", Kind.WHEEL, "pipx upgrade"),
+        ("farmd", "amd64", Kind.WHEEL, "pipx reinstall"),
         ("farmd", "amd64", Kind.RPM, "Name the .rpm for x86_64"),
         ("farmd", "arm64", Kind.DEB, "it is a .deb for aarch64"),
     ],
