@@ -19,6 +19,7 @@ from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import ClusterConfig, FarmConfig, Member
 from farmd.config.mirror import reader
 from farmd.config.mirror.reader import FILE, load
+from farmd.config.text_file import decode_anyhow
 from farmd.doctor.facts import KeyFacts, PeerFacts, PortFacts, PortHolder, VipFacts
 from farmd.doctor.finding import AS_ROOT
 from farmd.filter.routes import peer_macs
@@ -73,7 +74,7 @@ def key_file(path: Path) -> KeyFacts:
     """Mode and usability of the key file. Raises KernelError if it cannot be read: the key may be good then."""
     try:
         mode = stat.S_IMODE(os.stat(path).st_mode)
-        KeyRing.parse(path.read_bytes()[:_LARGEST_KEY].decode("ascii", "replace"), path)
+        KeyRing.parse(decode_anyhow(path.read_bytes()[:_LARGEST_KEY]), path)
     except FileNotFoundError:
         return KeyFacts(str(path), None, "")
     except ConfigError as error:

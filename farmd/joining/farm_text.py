@@ -14,16 +14,16 @@ from farmd.config.farm.values import Delivery
 from farmd.config.toml_text import tables
 from farmd.model.rules import Address
 
-_ADDRESSES = re.compile(r"(?ms)^addresses\s*=\s*\[.*?\]")
-_VOTERS = re.compile(r"(?ms)^voters\s*=\s*\[.*?\]\n")
-_MEMBER = re.compile(r"(?m)^\[\[member\]\][^\n]*\n(?:(?!\[)[^\n]+\n)*")
+_ADDRESSES = re.compile(r"(?ms)^[ \t]*addresses\s*=\s*\[.*?\]")
+_VOTERS = re.compile(r"(?ms)^[ \t]*voters\s*=\s*\[.*?\][^\n]*\n")
+_MEMBER = re.compile(r"(?m)^[ \t]*\[\[[ \t]*member[ \t]*\]\][^\n]*\n(?:[ \t]*[^\s\[][^\n]*\n)*")
 """Up to an empty line or the next table."""
-_FARM = re.compile(r"(?m)^\[farm\][^\n]*\n")
-_THIRD_VOTE = re.compile(r"(?m)^third_vote = .*\n")
-_GATEWAY = re.compile(r"(?m)^gateway = ")
-_DELIVERY = re.compile(r"(?m)^delivery = .*\n")
+_FARM = re.compile(r"(?m)^[ \t]*\[[ \t]*farm[ \t]*\][^\n]*\n")
+_THIRD_VOTE = re.compile(r"(?m)^[ \t]*third_vote\s*=.*\n")
+_GATEWAY = re.compile(r"(?m)^[ \t]*gateway\s*=")
+_DELIVERY = re.compile(r"(?m)^[ \t]*delivery\s*=.*\n")
 _WITNESS = 'role = "witness"'
-_PROFILE = re.compile(r'(?m)^profile = "(?:exclusive|available)"')
+_PROFILE = re.compile(r"""(?m)^[ \t]*profile\s*=\s*["'](?:exclusive|available)["']""")
 
 
 @dataclass(frozen=True, slots=True)
@@ -158,7 +158,7 @@ def _with_profile(text: str) -> str:
     that reaches the gateway goes on alone. Every other cluster gets "exclusive".
     """
     members = _MEMBER.findall(text)
-    are_two = len(members) == 2 and not any(_WITNESS in member for member in members)
+    are_two = len(members) == 2 and not any(tables(member)["member"][0].get("role") == "witness" for member in members)
     alone = are_two and _GATEWAY.search(text) and not _THIRD_VOTE.search(text)
     return _PROFILE.sub(f'profile = "{"available" if alone else "exclusive"}"', text)
 

@@ -6,6 +6,7 @@ from __future__ import annotations
 import base64
 import binascii
 import hashlib
+import re
 import secrets
 from dataclasses import dataclass, field
 
@@ -31,9 +32,9 @@ class JoinToken:
 
     @classmethod
     def parse(cls, text: str) -> JoinToken:
-        """Read what `render` wrote; case and dashes do not matter. Raises BadRequest."""
+        """Read what `render` wrote; case, dashes, spaces and line ends do not matter. Raises BadRequest."""
         try:
-            data = base64.b32decode(text.replace("-", "").upper())
+            data = base64.b32decode(re.sub(r"[\W_]", "", text).upper())
         except (binascii.Error, ValueError):
             data = b""
         if len(data) != _AUTHORITY_BYTES + _SECRET_BYTES:
