@@ -67,6 +67,7 @@ struct mirror_config {
 	int backing;		 // directory fd, opened before the mount; or what mirror_compose gave
 	const char *mount_point; // applications see it through bind mounts, which Python makes
 	const char *excluded;	 // patterns not replicated, one a line (exclude.h)
+	const char *label;	 // SELinux context of all files in the mount, or NULL; used only by mirror_start
 	int workers;
 	int ack_mode;	    // enum mirror_ack_mode
 	int state;	    // enum mirror_state at the start: alone or undecided

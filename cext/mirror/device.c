@@ -74,9 +74,22 @@ int device_unmount(struct mirror *fs, int flags)
 	return 0;
 }
 
+// Without a context SELinux calls every file of a FUSE mount fusefs_t, which confined services may not use.
+static int mount_fuse(const struct mirror *fs, const char *label)
+{
+	AUTO_FREE char *options = NULL;
+
+	// The quotes keep the commas of a label's categories from ending the option.
+	if (asprintf(&options, "fd=%d,rootmode=40000,user_id=0,group_id=0,default_permissions,allow_other%s%s%s",
+		     fs->device, label ? ",context=\"" : "", label ? label : "", label ? "\"" : "") < 0) {
+		options = NULL;
+		return -ENOMEM;
+	}
+	return mount("farmd-mirror", fs->mount_point, "fuse.farmd-mirror", 0, options) ? -errno : 0;
+}
+
 int device_mount(struct mirror *fs, char *error, int error_size)
 {
-	char options[128];
 	AUTO_FREE char *buffer = malloc(REQUEST_BUFFER_BYTES);
 	int code;
 
@@ -86,10 +99,11 @@ int device_mount(struct mirror *fs, char *error, int error_size)
 		snprintf(error, (size_t)error_size, "/dev/fuse cannot be opened: %s", strerror(-code));
 		return code;
 	}
-	snprintf(options, sizeof(options), "fd=%d,rootmode=40000,user_id=0,group_id=0,default_permissions,allow_other",
-		 fs->device);
-	if (mount("farmd-mirror", fs->mount_point, "fuse.farmd-mirror", 0, options)) {
-		code = -errno;
+	code = mount_fuse(fs, fs->config.label);
+	// SELinux is off and the label is a leftover, or its policy refuses the label: `farmctl doctor` warns of that.
+	if (fs->config.label && (code == -EINVAL || code == -EACCES))
+		code = mount_fuse(fs, NULL);
+	if (code) {
 		snprintf(error, (size_t)error_size, "the kernel refused the FUSE mount: %s", strerror(-code));
 		return code;
 	}

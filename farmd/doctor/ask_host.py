@@ -9,6 +9,7 @@ import platform
 from pathlib import Path
 
 from farmd.base.errors import KernelError, reason
+from farmd.base.files import selinux
 from farmd.base.files.mount_table import MountTable
 from farmd.base.net import sysctl
 from farmd.doctor.facts import HostFacts
@@ -26,6 +27,7 @@ def ask(pin_dir: Path) -> HostFacts:
     """Facts about this machine. Raises KernelError."""
     refusal, advice = _try_object()
     realtime, memory = _try_engine_rights()
+    mounts = MountTable()
     return HostFacts(
         release=platform.release(),
         jit=sysctl.read("core/bpf_jit_enable"),
@@ -33,16 +35,24 @@ def ask(pin_dir: Path) -> HostFacts:
         capabilities=capabilities(),
         object_refusal=refusal,
         object_advice=advice,
-        bpffs_at=bpffs_of(pin_dir, MountTable()),
+        bpffs_at=bpffs_of(pin_dir, mounts),
         clock_source=next(iter(_lines(_CLOCK)), None),
         realtime_refusal=realtime,
         memory_lock_refusal=memory,
+        selinux=selinux.mode(),
+        unlabelled_mirrors=unlabelled_mirrors(mounts),
     )
 
 
 def bpffs_of(folder: Path, mounts: MountTable) -> str | None:
     """The mount point of the bpffs that `folder` is on; None if it is on none."""
     return next((str(each.path) for each in mounts.way_to(folder)[-1:] if each.mount.kind == "bpf"), None)
+
+
+def unlabelled_mirrors(mounts: MountTable) -> tuple[str, ...]:
+    """The mounts of mirrors that have no option `context`."""
+    mirrors = (each for each in mounts.entries if each.mount.kind == "fuse.farmd-mirror")
+    return tuple(str(each.path) for each in mirrors if not any(one.startswith("context=") for one in each.options))
 
 
 def _lines(path: Path) -> list[str]:

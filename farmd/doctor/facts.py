@@ -28,6 +28,10 @@ class HostFacts:
     clock_source: str | None
     realtime_refusal: str | None
     memory_lock_refusal: str | None
+    selinux: str = ""
+    """`enforcing` or `permissive`; "": it is off."""
+    unlabelled_mirrors: tuple[str, ...] = ()
+    """Where mirrors are mounted without an SELinux label."""
 
 
 @dataclass(frozen=True, slots=True)

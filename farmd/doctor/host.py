@@ -29,6 +29,8 @@ def judge(facts: HostFacts, pin_dir: Path) -> Iterator[Finding]:
     yield clock(facts)
     yield realtime(facts)
     yield memory_lock(facts)
+    if facts.selinux:
+        yield selinux(facts)
 
 
 def judge_without_filter(facts: HostFacts) -> Iterator[Finding]:
@@ -36,15 +38,22 @@ def judge_without_filter(facts: HostFacts) -> Iterator[Finding]:
     yield clock(facts)
     yield realtime(facts)
     yield memory_lock(facts)
+    if facts.selinux:
+        yield selinux(facts)
 
 
 def kernel(facts: HostFacts) -> Finding:
-    """The filter uses functions of the kernel that came with 6.1."""
+    """What counts is whether it takes the filter: vendors backport. The number only explains a refusal."""
     match = re.match(r"(\d+)\.(\d+)", facts.release)
     version = (int(match[1]), int(match[2])) if match else (0, 0)
     oldest = ".".join(map(str, OLDEST_KERNEL))
-    if version < OLDEST_KERNEL:
-        return fail("kernel", f"Linux {facts.release} is older than {oldest}", f"Boot Linux {oldest} or newer")
+    may_load = all(facts.capabilities >> number & 1 for number in NEEDED.values())
+    if facts.object_refusal is not None and may_load and version < OLDEST_KERNEL:
+        return fail(
+            "kernel",
+            f"Linux {facts.release} is older than {oldest}, and does not take the filter",
+            f"Boot Linux {oldest} or newer, or the newest kernel of your distribution",
+        )
     return ok("kernel", f"Linux {facts.release}")
 
 
@@ -67,7 +76,7 @@ def btf(facts: HostFacts) -> Finding:
         return fail(
             "kernel-btf",
             "the kernel has no type information (BTF), which the filter needs",
-            "Boot a kernel with CONFIG_DEBUG_INFO_BTF; Debian's has it",
+            "Boot a kernel with CONFIG_DEBUG_INFO_BTF, as distributions build theirs",
         )
     return ok("kernel-btf", "the kernel has type information (BTF)")
 
@@ -129,6 +138,18 @@ def realtime(facts: HostFacts) -> Finding:
             "Grant CAP_SYS_NICE, and real-time bandwidth to the control group (cpu.rt_runtime_us on cgroup v1)",
         )
     return ok("real-time", "the engine may run with real-time priority")
+
+
+def selinux(facts: HostFacts) -> Finding:
+    """A confined service may use a mirror only if the mount has the label of the directory below it."""
+    if facts.unlabelled_mirrors:
+        return warn(
+            "selinux",
+            f"SELinux is {facts.selinux}, and the mirror at {', '.join(facts.unlabelled_mirrors)} has no label, "
+            "so confined services may be denied its files",
+            "See `ausearch -m avc -ts boot`. With the mirror stopped, label its directory with `restorecon -R`",
+        )
+    return ok("selinux", f"SELinux is {facts.selinux}; a mirror is mounted with the label of its first directory")
 
 
 def memory_lock(facts: HostFacts) -> Finding:

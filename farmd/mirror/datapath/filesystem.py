@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from farmd.base.errors import FarmError, KernelError
+from farmd.base.files import selinux
 from farmd.base.files.handles import scoped, through
 from farmd.mirror.datapath.beneath import pack
 from farmd.mirror.datapath.kernel_mounts import BindMounts
@@ -160,6 +161,9 @@ class MirrorFileSystem:
                 "peer_ms": settings.peer_ms,
                 "lag_bytes": settings.lag_bytes,
             }
+            # A mount has one label. The first directory is the one with an application's data.
+            if label := selinux.label_of(settings.backing / (settings.binds[0][0] if settings.binds else "")):
+                config["label"] = ffi.new("char[]", label.encode())
             self._fs = lib.mirror_start(ffi.new("struct mirror_config *", config), error, len(error))
         if self._fs == ffi.NULL:
             raise KernelError(

@@ -91,8 +91,11 @@ def test_a_good_host_and_a_good_interface_have_nothing_to_mend() -> None:
 @pytest.mark.parametrize(
     ("changes", "check", "level", "text"),
     [
-        ({"release": "5.10.0-30"}, "kernel", FAIL, "older than 6.1"),
-        ({"release": "odd"}, "kernel", FAIL, "older"),
+        ({"release": "5.10.0-30", "object_refusal": "no such helper"}, "kernel", FAIL, "older than 6.1"),
+        ({"release": "5.14.0-570.el9.x86_64"}, "kernel", OK, "5.14"),
+        ({"release": "5.14.0", "object_refusal": "not permitted", "capabilities": 0}, "kernel", OK, "5.14"),
+        ({"selinux": "enforcing"}, "selinux", OK, "enforcing"),
+        ({"selinux": "enforcing", "unlabelled_mirrors": ("/srv/db",)}, "selinux", WARN, "/srv/db has no label"),
         ({"release": "6.18.44"}, "kernel", OK, "6.18.44"),
         ({"jit": 0}, "bpf-jit", WARN, "interprets the filter"),
         ({"jit": None}, "bpf-jit", OK, "does not show"),
