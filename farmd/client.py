@@ -11,7 +11,7 @@ import json
 import os
 import re
 import socket
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
@@ -271,6 +271,11 @@ class Client:
     def order_mirror(self, name: str, verb: str, body: dict[str, Any]) -> Answer[dict[str, Any]]:
         """Give a mirror an order."""
         return self._call("POST", f"/v1/mirrors/{quote(name, safe='')}/{quote(verb, safe='')}", "Operation", body)
+
+    def firewall(self, ports: Sequence[str], *, peer: str = "", opens: bool = False) -> Answer[Any]:
+        """Which `ports`, such as `80/tcp`, this node's firewall closes to clients or `peer`. `opens`: open them."""
+        body = {"ports": list(ports), "peer": peer, "open": opens}
+        return self._call("POST", "/v1/firewall", "Firewall", body, extra_s=80.0)
 
     def _change(self, member: str, what: str, body: dict[str, Any]) -> Answer[Operation]:
         return self._call("POST", f"/v1/members/{quote(member, safe='')}/{what}", "Operation", body)

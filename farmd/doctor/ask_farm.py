@@ -23,6 +23,7 @@ from farmd.config.text_file import decode_anyhow
 from farmd.doctor.facts import KeyFacts, PeerFacts, PortFacts, PortHolder, VipFacts
 from farmd.doctor.finding import AS_ROOT
 from farmd.filter.routes import peer_macs
+from farmd.findings.catalogue.host import MIRROR_PORT_CLOSED, PORT_CLOSED
 from farmd.host.frames import claims, gateway
 from farmd.host.net import interfaces, link_state
 from farmd.host.net.addresses import places
@@ -99,9 +100,10 @@ def faults(config: ClusterConfig) -> list[tuple[str, ProblemData]]:
         status = Client(config.api_socket, _API_TIMEOUT_S).status().data
     except FarmError:
         return []
-    closed = {port["why"] for port in status.get("ports", ())}
     store = (one for one in status["problems"] if one.get("order") == "third-vote" and one["severity"] == "error")
-    found = [("firewall", one) for one in status["problems"] if one["text"] in closed or one.get("order") == "firewall"]
+    found = [
+        ("firewall", one) for one in status["problems"] if PORT_CLOSED.matches(one) or MIRROR_PORT_CLOSED.matches(one)
+    ]
     return found + [("third-vote", one) for one in store]
 
 

@@ -14,6 +14,7 @@ from farmd.doctor import ask_farm, ask_health, ask_host, ask_link, behind_balanc
 from farmd.doctor.facts import VipFacts
 from farmd.doctor.finding import Finding, of_error, ok
 from farmd.filter import lone_fence
+from farmd.host.firewall import control, needs
 from farmd.host.net import conntrack, interfaces
 from farmd.host.net.addresses import places
 from farmd.host.vips import unfiltered
@@ -40,6 +41,7 @@ def examine(config: FarmConfig) -> Iterator[Finding]:
         yield behind_balancer.health(ask_health.ask(config.health), ask_farm.running(config))
     yield from _guarded("key-file", lambda: [farm.key_file(ask_farm.key_file(config.key_file))])
     yield from _guarded("port", lambda: map(farm.port, ask_farm.ports(config)))
+    yield from _guarded("firewall", lambda: [farm.firewall(control.examine(needs.of_config(config)))])
     yield from (farm.as_in_status(*fault) for fault in ask_farm.faults(config))
     yield from _guarded("peer", lambda: map(farm.peer, ask_farm.peers(config)))
     yield from _guarded("gateway", lambda: _gateway(config))

@@ -9,6 +9,7 @@ import os
 from farmd.base.errors import DaemonUnreachable, FarmError
 from farmd.doctor.facts import KeyFacts, PeerFacts, PortFacts, VipFacts
 from farmd.doctor.finding import Finding, fail, of_error, ok, warn
+from farmd.host.firewall.control import FirewallData
 from farmd.model import mirror_warnings
 from farmd.model.answers import MirrorData, ProblemData
 from farmd.model.nodes import ENGINE
@@ -99,6 +100,19 @@ def port(facts: PortFacts) -> Finding:
         who = f"{holder.command} (pid {holder.pid})" if holder else "another process"
         return fail("port", f"{place} is used by {who}", "Stop that process, or set another `port` in every farm.toml")
     return fail("port", f"{place} cannot be used: {os.strerror(facts.error)}", "Run the doctor, and farmd, as root")
+
+
+def firewall(data: FirewallData) -> Finding:
+    """By the rules that farmd can read. Only another server sees what really gets through."""
+    if data["closed"]:
+        return warn(
+            "firewall",
+            f"{data['firewall']} has no rule for {', '.join(data['closed'])}",
+            "Run `farmctl firewall --open`",
+        )
+    if data["firewall"]:
+        return ok("firewall", f"{data['firewall']} has a rule for each port that this server needs")
+    return ok("firewall", "neither firewalld, ufw nor nftables closes ports")
 
 
 def as_in_status(name: str, problem: ProblemData) -> Finding:

@@ -17,8 +17,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol, TypeVar
 
-from farmd.base.errors import FarmError, KernelError, Refused, TimedOut, reason_and_file
+from farmd.base.errors import FarmError, KernelError, Refused, reason_and_file
 from farmd.base.phrases import last_line_of
+from farmd.findings.catalogue.host import START_FAILED, START_HANGS
 from farmd.host import command, processes, systemd
 from farmd.host.progress import StartProgress
 
@@ -84,10 +85,10 @@ async def launch(
     progress = StartProgress(began_s)
     while (found := await look()) is None:
         if (said := await launcher.last_words(program)) is not None:
-            raise FarmError(name, f"{NOT_STARTED}{said}", see_log)
+            raise START_FAILED.error(process=name, said=said, see_log=see_log)
         if progress.is_due(now_s()) and not progress.goes_on(now_s(), await launcher.used_ns(program)):
             await launcher.end(program)  # Else it might come up later, beside the next one.
-            raise TimedOut(name, progress.verdict(), see_log)
+            raise START_HANGS.error(process=name, why=progress.verdict(), see_log=see_log)
         # Each look runs systemctl, which takes processor time from a start that is slow already.
         await asyncio.sleep(min(max(_LOOK_S, (now_s() - began_s) / 30), _SLOW_LOOK_S))
     return found

@@ -15,9 +15,10 @@ from farmd.base.net import tls
 from farmd.base.phrases import listed
 from farmd.base.places import DEFAULT_SOCKET
 from farmd.client import Client
+from farmd.config.farm.values import API_PORT
 from farmd.joining.token import JoinToken, fingerprint
 
-PORT = 4807
+PORT = API_PORT
 """TCP port of `farm-web`."""
 _MOST_BYTES = 1 << 16
 _ADMIT_S = 60.0
@@ -115,7 +116,7 @@ def unreachable(address: str, error: OSError | http.client.HTTPException) -> Pee
             "If you did, compare the servers' clocks, and see `farmctl status` there"
         )
         return PeerError(f"server {address}", cause, step)
-    opening = f"`nft insert rule inet filter input tcp dport {PORT} accept`"
+    opening = "`farmctl firewall --open`, with `--from ADDRESS` if this server is in another network"
     step = f"Check the address, see `systemctl status farm-web` there, and let the port through: {opening}"
     return PeerError(f"server {address}", f"TCP port {PORT} does not answer ({reason(error)})", step)
 

@@ -8,7 +8,8 @@ import socket
 import threading
 from collections.abc import Callable, Iterator
 
-from farmd.base.errors import KernelError, Refused, reason
+from farmd.base.errors import KernelError, reason
+from farmd.findings.catalogue.host import JOIN_TCP_CLOSED, JOIN_UDP_CLOSED
 
 _BYTES = 1400
 """As large as a heartbeat may get."""
@@ -67,8 +68,7 @@ def check(own: str, address: str, port: int, orders_port: int, nonce: bytes) -> 
     try:
         socket.create_connection((address, orders_port), _TRIES * _TRY_S, (own, 0)).close()
     except OSError as error:
-        cause = f"TCP port {orders_port} of {address} does not answer {own} ({reason(error)})"
-        raise Refused("the new server", cause, _opening("tcp", orders_port)) from error
+        raise JOIN_TCP_CLOSED.error(port=orders_port, address=address, own=own, why=reason(error)) from error
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     with socket.socket(family, socket.SOCK_DGRAM) as caller:
         caller.bind((own, 0))
@@ -79,9 +79,4 @@ def check(own: str, address: str, port: int, orders_port: int, nonce: bytes) -> 
                 caller.sendto(question, (address, port))
                 if caller.recv(_BYTES) == question:
                     return
-    cause = f"datagrams of {_BYTES} bytes to UDP port {port} of {address} do not come back to {own}"
-    raise Refused("the new server", cause, _opening("udp", port))
-
-
-def _opening(protocol: str, port: int) -> str:
-    return f"Open the port on both servers: `nft insert rule inet filter input {protocol} dport {port} accept`"
+    raise JOIN_UDP_CLOSED.error(size=_BYTES, port=port, address=address, own=own)

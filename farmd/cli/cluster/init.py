@@ -10,7 +10,7 @@ import sys
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from ipaddress import ip_address
+from ipaddress import ip_address, ip_network
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -19,6 +19,7 @@ import typer
 from farmd.base.errors import BadRequest, FarmError, Refused
 from farmd.cli.cluster.configuration import AloneOption
 from farmd.cli.cluster.drain import warn_of_old_copies
+from farmd.cli.cluster.firewall import FirewallYes, offer_here
 from farmd.cli.output import note
 from farmd.cli.session import Session, verb, wait_until
 from farmd.model.nodes import SILENT
@@ -50,11 +51,13 @@ def init(
             "or slow (5 s) for virtual machines that pause",
         ),
     ] = "default",
+    yes: FirewallYes = False,
 ) -> None:
     """Make this server the first one of a new cluster.
 
-    Checks the server, writes /etc/farmd, starts farmd, and prints the line that lets the next server in. To undo it,
-    run `systemctl stop farmd farm-engine farm-web farm-drain` and `farmd --purge`, and move /etc/farmd/farm.toml away.
+    Checks the server, writes /etc/farmd, offers to open ports in the firewall, starts farmd, and prints the line that
+    lets the next server in. To undo it, run `systemctl stop farmd farm-engine farm-web farm-drain` and
+    `farmd --purge`, and move /etc/farmd/farm.toml away.
     """
     from farmd.config.farm.values import TIMINGS
     from farmd.install import wheel
@@ -79,6 +82,7 @@ def init(
     founding.write(founding.FOLDER, files, me.name, me.address)
     note(f"this server is {me.name} at {me.address}; its files are in {founding.FOLDER}")
     _examine(founding.FOLDER)
+    _offer_ports(yes=yes)
     _start(session, me.name)
     invited = session.client().invite().data
     missing = _missing_service(session)
@@ -115,16 +119,18 @@ def join(
     witness: Annotated[
         bool, typer.Option("--witness", help="This server only votes and serves no clients; it may be a small machine")
     ] = False,
+    yes: FirewallYes = False,
 ) -> None:
     """Let this server join the cluster of ADDRESS.
 
     The cluster serves its clients meanwhile. First both servers check that they can work together. Nothing changes
-    before that check has passed. To undo the join, run `farmctl remove NODE` on another server. A cluster of two
-    servers and a witness goes on when either server fails.
+    before that check has passed, except that farmctl offers to open ports in the firewall. To undo the join, run
+    `farmctl remove NODE` on another server. A cluster of two servers and a witness goes on when either server fails.
     """
     from farmd import __version__
     from farmd.config.farm import reader
     from farmd.doctor import ask_host, examine, host
+    from farmd.host.firewall import needs
     from farmd.install import wheel
     from farmd.joining import caller, echo, founding, frames
     from farmd.joining.token import JoinToken
@@ -150,12 +156,16 @@ def join(
     member = caller.RemoteServer(address, authority)
     wheel.ensure(note)
     _stop_web()
-    with echo.answering(own, member.heartbeat_port(), caller.PORT), frames.answering(ip_address(own)):
+    heartbeat_port = member.heartbeat_port()
+    openings = needs.to_join(ip_address(own), [ip_network(there)], heartbeat_port)
+    yes |= offer_here(openings, yes=yes, question="Open these ports, and then those of the cluster's services?")
+    with echo.answering(own, heartbeat_port, caller.PORT), frames.answering(ip_address(own)):
         got = member.post("/v1/join", "Admission", about)
     name, revision = got["name"], Revision.unpack(got["revision"])
     founding.write(founding.FOLDER, revision.files, name, own)
     RevisionArchive(reader.load(founding.FOLDER / FARM_TOML).state_dir).add(revision)
     note(f"this server is {name} at {own}, and belongs to the cluster {got['farm']} now")
+    _offer_ports(yes=yes)
     _start(session, name)
     tell_missing_vote(session)
     missing = _missing_service(session)
@@ -270,10 +280,22 @@ def _judge(findings: Iterable[Finding]) -> None:
     from farmd.doctor.finding import Level
 
     for finding in findings:
+        if finding.check == "firewall":  # `_offer_ports` follows.
+            continue
         if finding.level is Level.FAIL:
             raise Refused(finding.check, finding.text, finding.fix or "Run `farmctl doctor`")
         if finding.level is Level.WARN:
             note(f"{finding.check}: {finding.text}")
+
+
+def _offer_ports(*, yes: bool) -> None:
+    """Offer to open all ports that this server's farm.toml needs."""
+    from farmd.config.farm import reader
+    from farmd.host.firewall import needs
+    from farmd.joining import founding
+    from farmd.revisions.files import FARM_TOML
+
+    offer_here(needs.of_config(reader.load(founding.FOLDER / FARM_TOML)), yes=yes)
 
 
 def _missing_service(session: Session) -> str:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 
 from farmd.base.errors import BadRequest, Refused
 from farmd.cli.cluster.configuration import patient_client
+from farmd.cli.cluster.firewall import offer_for_mirror
 from farmd.cli.options import agree
 from farmd.cli.output import note, say, table
 from farmd.cli.session import Session
@@ -34,7 +35,10 @@ def add_ready(
 
     `ask_all`: the servers take orders from each other, so all of them can check it.
     """
+    import tomllib
+
     from farmd.config.module import store
+    from farmd.config.module.values import MIRROR_PORT
 
     plan = _plan(session, source.name, name, wanted)
     with tempfile.TemporaryDirectory(prefix="farmctl-") as folder, store.named_as(source, Path(folder)):
@@ -42,6 +46,9 @@ def add_ready(
         with store.prepared(config, Path(folder), {}, name):
             pass  # It raises what `modulestore.add` would raise.
         if ask_all and wanted.other:
+            # The servers' check needs the mirror's port.
+            pair = tomllib.loads(plan["text"])
+            offer_for_mirror(session, pair["nodes"], pair.get("mirror_port", MIRROR_PORT), yes=yes)
             patient_client(session).compare_configuration(module=name, module_toml=plan["text"], ask_all=True)
         _propose(session, plan, wanted, yes=yes)
         store.add(config, Path(folder), {}, name)

@@ -16,6 +16,7 @@ from farmd.config.module.values import ModuleConfig
 from farmd.model.nodes import NodeId, Role
 from farmd.model.rules import ALL_PORTS, NO_RULE, Address, Affinity, Group, Protocol, Rule
 
+API_PORT = 4807
 MEMBERSHIP_PORT = 4804
 """UDP port of the membership protocol unless the file says otherwise."""
 METRICS_PORT = 4805

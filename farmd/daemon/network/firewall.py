@@ -16,19 +16,28 @@ from __future__ import annotations
 
 import asyncio
 import errno
-from collections.abc import Callable, Sequence
+import re
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from typing import Any
+
+from starlette.requests import Request
 
 from farmd.base.clock import boot_ns
-from farmd.base.errors import FarmError
+from farmd.base.errors import BadRequest, FarmError
 from farmd.base.net.tcp_probe import refusal
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.config.module.values import ModuleConfig
 from farmd.daemon.policy.traffic import hindrance_of
-from farmd.daemon.runtime.controller import Part, PartStatus, TellEvent
+from farmd.daemon.runtime.controller import ApiPath, Part, PartStatus, TellEvent
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.daemon.runtime.routes import Body
+from farmd.findings.catalogue.host import MIRROR_PORT_CLOSED, PORT_CLOSED, PORT_REJECTS, PORT_UNTESTED
+from farmd.findings.finding import Finding
+from farmd.host.firewall import control, needs
+from farmd.host.firewall.openings import Opening, port_range
 from farmd.host.net.listeners import Listener
 from farmd.model.answers import ProblemData, ServiceData
 from farmd.model.hindrance import Hindrance
@@ -41,8 +50,16 @@ _AGAIN_S = 5.0
 """A silent port is tried again after this long: the server may just be busy."""
 _ANSWER_S = 3.0
 _MOST_PORTS = 16
+_PORTS = re.compile(r"([0-9-]{1,11})/(tcp|udp)(6?)")
 _SILENT = (errno.EHOSTUNREACH, errno.ENETUNREACH, errno.EACCES, errno.ETIMEDOUT)
 """Errors that show a firewall. ECONNREFUSED does not: the service may listen on the VIP only."""
+
+
+class _ClosedPort(ServiceData):
+    """A port that a firewall closes to another server. `rejects`: it refuses connections, instead of dropping them."""
+
+    port: int
+    rejects: bool
 
 
 class _Refusal(ServiceData):
@@ -66,17 +83,18 @@ class PortWatch(Part):
     ) -> None:
         """`by_nat` returns the ports that only NAT serves on this server."""
         self.name = "ports"
+        self.endpoints = (ApiPath("/v1/firewall", "Firewall", self._examine_firewall, "POST", is_order=False),)
         self._by_nat = by_nat
         self._untested: list[int] = []
         """Ports that NAT passes on for the VIP, but not for this server's own address, which its peer tries."""
         self._config, self._engine, self._nodes, self._tell = config, engine, nodes, tell
         self._closed: frozenset[int] = frozenset()
         """Ports of the next server that do not answer."""
-        self._found: list[ServiceData] = []
-        self._heard: list[ServiceData] = []
+        self._found: list[_ClosedPort] = []
+        self._heard: list[_ClosedPort] = []
         """The closed ports of this server, as the previous server found them."""
         self._refusals: list[_Refusal] = []
-        self._mirror_ports: list[ProblemData] = []
+        self._mirror_ports: list[Finding] = []
         self._doubted: dict[int, int] = {}
         """Ports that accept this server but refuse the previous one, each with `at_ns` of its first refusal."""
 
@@ -91,9 +109,19 @@ class PortWatch(Part):
 
     async def show(self) -> PartStatus:
         """Ports that clients may not reach, here and on the next server."""
-        found = [*self._found, *self._heard]
-        untested = (_untested(self._config.me, port) for port in self._untested)
-        return PartStatus([*found, *self._refusals], [*map(_problem, found), *untested, *self._mirror_ports])
+        found, me = [*self._found, *self._heard], self._config.me
+        untested = (PORT_UNTESTED(me=me.name, port=port, address=me.addresses[0]) for port in self._untested)
+        return PartStatus([*found, *self._refusals], findings=[*map(_finding, found), *untested, *self._mirror_ports])
+
+    async def _examine_firewall(self, request: Request) -> Mapping[str, Any]:
+        """Which of the ports this server's firewall closes to clients, or to `peer`. With `open`, open those."""
+        body = await Body.read(request, {"ports", "peer", "open"})
+        openings = _openings(self._config, body.value("ports", list), body.value("peer", str, ""))
+        data = await control.ask(openings, opens=body.value("open", bool, False))
+        if data["opened"]:
+            text = f"{request.state.caller.name} opened in {data['firewall']}: {', '.join(data['closed'])}"
+            self._tell("port.opened", text)
+        return data
 
     async def _look(self) -> None:
         ring = others_in_turn(self._config, await self._engine.report())
@@ -109,7 +137,7 @@ class PortWatch(Part):
         errors = {port: await refusal(own, port, _ANSWER_S) for port in ports[:_MOST_PORTS]}
         self._untested = [port for port, error in errors.items() if isinstance(error, ConnectionRefusedError)]
 
-    async def _try_mirror(self, module: ModuleConfig) -> ProblemData | None:
+    async def _try_mirror(self, module: ModuleConfig) -> Finding | None:
         """A problem if this server has a copy of `module`, and the mirror's port is blocked on the other server."""
         me, pair = self._config.me, module.pair
         peer = next((one for one in self._config.nodes if pair and {me.name, one.name} == set(pair.nodes)), None)
@@ -118,11 +146,9 @@ class PortWatch(Part):
         for _ in range(2):  # The server may just be busy. One that has died is not heard any more.
             if not await _is_dropped(peer, pair.port) or peer.id not in (await self._engine.report()).heard:
                 return None
-        text = f"a resync of {module.name} may fail: {me.name} does not reach TCP port {pair.port} of {peer.name}"
-        step = "Open that port between the two servers, in both firewalls"
-        return ProblemData(severity="error", text=text, next_step=step, module=module.name, order="firewall")
+        return MIRROR_PORT_CLOSED(module=module.name, me=me.name, port=pair.port, peer=peer.name)
 
-    async def _ask(self, member: Member) -> list[ServiceData]:
+    async def _ask(self, member: Member) -> list[_ClosedPort]:
         """This server's ports that `member` found closed. Empty if it cannot be asked, as in a hand-made cluster."""
         me, said = self._config.me, []
         with suppress(FarmError):
@@ -132,7 +158,10 @@ class PortWatch(Part):
         self._doubted = {port: self._doubted.get(port, refused[port]) for port in accepting}
         # Only a second refusal counts: the service may have started just after the first.
         rejecting = (port for port, first_ns in self._doubted.items() if refused[port] != first_ns)
-        return [*(one for one in said if one.get("node") == me.name), *(_rejecting(me.name, one) for one in rejecting)]
+        return [
+            *(one for one in said if one.get("node") == me.name),
+            *(_closed_port(me.name, one, rejects=True) for one in rejecting),
+        ]
 
     async def _try_ports(self, member: Member) -> tuple[list[int], list[_Refusal]]:
         """The served ports of `member` that drop this server's packets, and those that refuse it."""
@@ -156,7 +185,7 @@ async def firewall_problem(config: FarmConfig, module: ModuleConfig, member: Mem
     ports = sorted({one.ports.start for one in rules if one.protocol is Protocol.TCP and len(one.ports) == 1})
     for port in ports[:_MOST_PORTS]:
         if await _is_dropped(member, port):
-            return _problem(_closed_port(member.name, port))
+            return PORT_CLOSED(server=member.name, port=port).as_problem()
     return None
 
 
@@ -203,24 +232,26 @@ def is_silence(error: OSError | None) -> bool:
     return error is not None and (isinstance(error, TimeoutError) or error.errno in _SILENT)
 
 
-def _closed_port(node: str, port: int) -> ServiceData:
-    why = f"another server cannot connect to {node} on tcp port {port}: a firewall may drop clients, too"
-    return ServiceData(rule=f"tcp port {port}", served=False, why=why, node=node)
+def _closed_port(node: str, port: int, *, rejects: bool = False) -> _ClosedPort:
+    why = (PORT_REJECTS if rejects else PORT_CLOSED)(server=node, port=port).text
+    return _ClosedPort(rule=f"tcp port {port}", served=False, why=why, node=node, port=port, rejects=rejects)
 
 
-def _rejecting(node: str, port: int) -> ServiceData:
-    why = f"{node} refuses another server on tcp port {port}, but not itself: a firewall may reject clients, or a NAT "
-    return _closed_port(node, port) | {"why": why + "rule in `prerouting` is missing"}
+def _finding(found: _ClosedPort) -> Finding:
+    """A server of an earlier release has the port only in the name of the rule."""
+    port = found.get("port") or int(found["rule"].split()[-1])
+    return (PORT_REJECTS if found.get("rejects") else PORT_CLOSED)(server=found["node"], port=port)
 
 
-def _problem(found: ServiceData) -> ProblemData:
-    opening = f"`nft insert rule inet filter input {found['rule'].replace('port', 'dport')} accept`"
-    step = f"See `nft list ruleset` on {found['node']}, and let clients and the farm's other servers in: {opening}. "
-    step += "If NAT passes that port on, accept `ct status dnat` instead, in the chains `input` and `forward`"
-    return ProblemData(severity="error", text=found["why"], next_step=step)
-
-
-def _untested(me: Member, port: int) -> ProblemData:
-    text = f"farmd cannot test whether the firewall of {me.name} lets clients reach tcp port {port} behind NAT"
-    step = f"Let that NAT rule match {me.addresses[0]}, too: with nftables, `fib daddr type local` instead of the VIP"
-    return ProblemData(severity="warning", text=text, next_step=step)
+def _openings(config: FarmConfig, ports: Sequence[object], peer: str) -> list[Opening]:
+    """For the `ports` of a request, such as `80/tcp` or `8000-8010/udp6`. Raises BadRequest."""
+    found = []
+    for text in ports:
+        match = _PORTS.fullmatch(str(text))
+        if match is None or not (numbers := port_range(match[1])) or not 0 < numbers[0] <= numbers[-1] < 65536:
+            raise BadRequest("ports", f"{text!r} is not a port", "Write for example 80/tcp, or 8000-8010/udp6 for IPv6")
+        version = 6 if match[3] else 4
+        found += (
+            needs.for_peer(config, peer, numbers[0]) if peer else needs.for_clients(config, match[2], numbers, version)
+        )
+    return found

@@ -359,7 +359,8 @@ def test_join_says_that_the_two_servers_would_stop_together(
     for name in ("doctor.examine.bare", "cli.cluster.init._stop_web", "cli.cluster.init.start_units"):
         monkeypatch.setattr(f"farmd.{name}", list)
     monkeypatch.setattr(cluster, "_is_member_already", lambda *_: False)
-    monkeypatch.setattr(cluster, "_start", lambda *_: None)
+    for name in ("_start", "_offer_ports", "offer_here"):
+        monkeypatch.setattr(cluster, name, MagicMock())
     monkeypatch.setattr("farmd.joining.founding.address_beside", lambda _: "192.0.2.12")
     problem = {"text": "the two servers have no third vote", "next_step": "Choose a store", "order": "third-vote"}
     session = MagicMock()

@@ -60,10 +60,10 @@ def problems_with(port: int, monkeypatch: pytest.MonkeyPatch) -> list[str]:
         running.cancel()
         with suppress(asyncio.CancelledError):
             await running
-        return [problem["text"] for problem in (await watch.show()).problems]
+        return [one.text for one in (await watch.show()).findings]
 
     *problems, here = asyncio.run(look())
-    assert here == "node1 is closed"
+    assert here.startswith("another server cannot connect to node1 on tcp port 81")
     assert told == ["port.closed"] * len(problems)
     return problems
 
@@ -114,7 +114,7 @@ def test_the_port_of_a_mirror_module_is_tried_on_its_standby_too() -> None:
 
 def test_the_doctor_repeats_what_status_says_about_a_firewall(monkeypatch: pytest.MonkeyPatch) -> None:
     port, client = firewall._closed_port("node2", 5432), Mock()
-    problem = firewall._problem(port)
+    problem = firewall._finding(port).as_problem()
     client.status().data = {"ports": [port], "problems": [{"text": "another one"}, problem]}
     monkeypatch.setattr(ask_farm, "Client", lambda *_: client)
     for other_checks in ("_guarded", "_data_path"):
@@ -134,7 +134,7 @@ def test_a_port_that_nat_passes_on_only_for_the_vip_is_named_as_untested() -> No
     async def warnings(port: int) -> list[str]:
         watch = PortWatch(config, Engine(), Nodes(), Mock(), lambda: [Mock(address=farms.VIP4, port=port)])  # type: ignore[arg-type]
         await watch._look()
-        return [one["text"] for one in (await watch.show()).problems if one["severity"] == "warning"]
+        return [one.text for one in (await watch.show()).findings if one.kind.severity == "warning"]
 
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
@@ -159,7 +159,7 @@ def test_a_port_that_twice_refuses_only_the_other_server_has_a_firewall(
         nodes.call = AsyncMock(return_value=Mock(data={"ports": (await outside.show()).data}))
         knock.return_value = None if accepts_itself else knock.return_value
         await inside._look()
-        return [one["text"][:29] for one in (await inside.show()).problems]
+        return [one.text[:29] for one in (await inside.show()).findings]
 
     found = [asyncio.run(look(is_new=is_new)) for is_new in (True, False, True)]
     assert found == [[], [], ["node2 refuses another server "] * accepts_itself]
@@ -171,4 +171,5 @@ def test_a_mirrors_port_that_is_silent_twice_is_named(monkeypatch: pytest.Monkey
     monkeypatch.setattr(firewall, "_is_dropped", AsyncMock(side_effect=[True, second]))
     watch = PortWatch(farms.config(), Engine(), Nodes(), Mock())  # type: ignore[arg-type]
 
-    assert ("TCP port 7800 of node3" in str(asyncio.run(watch._try_mirror(module)))) is second
+    found = asyncio.run(watch._try_mirror(module))
+    assert (found is not None and "TCP port 7800 of node3" in found.text) is second

@@ -1,0 +1,158 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`farmctl firewall`, and the question with which `init`, `join` and `module add` offer to open ports."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from ipaddress import ip_network
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from farmd.base.errors import BadRequest, FarmError
+from farmd.base.places import DEFAULT_CONFIG
+from farmd.cli.output import note
+from farmd.cli.session import Session, verb
+from farmd.findings.catalogue.host import FIREWALL_FAILED
+
+if TYPE_CHECKING:
+    from farmd.host.firewall.control import FirewallData
+    from farmd.host.firewall.openings import Network, Opening
+
+_QUESTION = "Open these ports?"
+FirewallYes = Annotated[bool, typer.Option("--yes", "-y", help="Open ports in the firewall without asking")]
+Examine = Callable[[bool], "FirewallData"]
+"""Looks at the firewall of one server, and opens its ports if the argument is true."""
+
+
+@verb()
+def firewall(
+    session: Session,
+    opens: Annotated[bool, typer.Option("--open", help="Open them, now and for every boot")] = False,
+    sources: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--from",
+            metavar="NETWORK",
+            help="Another address or network that needs the cluster's ports, such as a witness's; repeatable",
+        ),
+    ] = None,
+    config: Annotated[Path, typer.Option("--config", help="The farm.toml")] = DEFAULT_CONFIG,
+) -> None:
+    """Show or open the ports that this server's firewall closes.
+
+    farmd knows firewalld, ufw and plain nftables. It opens the ports of services for everybody, the cluster's own ports
+    for this server's network, and a mirror's port for its other node. It closes nothing. Needs root, but no farmd.
+    """
+    from farmd.config.farm import reader
+    from farmd.config.farm.values import MEMBERSHIP_PORT
+    from farmd.host.firewall import control, needs
+    from farmd.joining import founding
+
+    more = [_network(text) for text in sources or ()]
+    if reader.without_farm(config) is None:
+        openings = needs.of_config(reader.load(config), more)
+    elif more:
+        openings = needs.to_join(founding.address_towards(more[0][more[0].num_addresses // 2]), more, MEMBERSHIP_PORT)
+    else:
+        step = "`farmctl init` and `join` open its ports. For members behind a router, add --from NETWORK"
+        raise BadRequest("this server", "it is in no cluster", step)
+    data = control.examine(openings, opens=opens)
+    session.tell("Firewall", data, _report(data))
+
+
+def _network(text: str) -> Network:
+    try:
+        return ip_network(text, strict=False)
+    except ValueError as error:
+        raise BadRequest("--from", f"{text!r} is no address or network", "Write for example 192.0.2.0/24") from error
+
+
+def _report(data: FirewallData) -> str:
+    if not data["firewall"]:
+        return "Neither firewalld, ufw nor nftables closes ports on this server."
+    if not data["closed"]:
+        return f"{data['firewall']} has a rule for each port that this server needs."
+    if data["opened"]:
+        return f"Opened in {data['firewall']}:{_lines(data['closed'])}\n{data['remark']}".rstrip()
+    return f"{data['firewall']} closes:{_lines(data['closed'])}\nWith --open, farmctl runs:{_lines(data['commands'])}"
+
+
+def _lines(lines: Sequence[str]) -> str:
+    return "".join(f"\n    {line}" for line in lines)
+
+
+def offer_here(openings: Sequence[Opening], *, yes: bool, question: str = _QUESTION) -> bool:
+    """Offer to open these ports on this server. Returns whether a person has agreed."""
+    from farmd.host.firewall import control
+
+    return offer({"this server": lambda opens: control.examine(openings, opens=opens)}, yes=yes, question=question)
+
+
+def offer_for_module(session: Session, config: Path, name: str, *, yes: bool) -> None:
+    """Offer to open the ports of the module `name`, whose files lie beside `config`, on the nodes that serve it."""
+    from farmd.config.farm import reader
+
+    try:
+        farm = reader.load(config)
+    except FarmError:  # The command goes on to report that.
+        return
+    for module in (one for one in farm.modules if one.name == name):
+        if module.pair and module.pair.nodes:
+            offer_for_mirror(session, module.pair.nodes, module.pair.port, yes=yes)
+        nodes = module.pair.nodes if module.pair else [member.name for member in farm.nodes]
+        ports = [f"{one.ports[0]}-{one.ports[-1]}/{one.protocol}{'6' * (one.vip.version == 6)}" for one in module.rules]
+        offer({node: _examine_on(session, node, ports, "") for node in nodes if ports}, yes=yes)
+
+
+def offer_for_mirror(session: Session, nodes: Sequence[str], port: int, *, yes: bool) -> None:
+    """Offer to open a mirror's port on each of its two nodes, for the other one."""
+    pairs = zip(nodes, reversed(nodes), strict=True)
+    offer({node: _examine_on(session, node, [f"{port}/tcp"], peer) for node, peer in pairs}, yes=yes)
+
+
+def _examine_on(session: Session, node: str, ports: Sequence[str], peer: str) -> Examine:
+    def examine(opens: bool) -> FirewallData:
+        is_here = (
+            session.client().status().node == node
+        )  # Nodes of a hand-made cluster take no orders from the network.
+        data: FirewallData = (
+            replace(session, node=None if is_here else node).client().firewall(ports, peer=peer, opens=opens).data
+        )
+        return data
+
+    return examine
+
+
+def offer(servers: Mapping[str, Examine], *, yes: bool, question: str = _QUESTION) -> bool:
+    """Show what the firewalls of `servers` close, and open it if a person agrees. Returns whether one has.
+
+    This never fails, and never waits without a terminal: the ports may be open in a way that farmd does not see.
+    """
+    from concurrent.futures import ThreadPoolExecutor
+
+    def on_each(names: Sequence[str], opens: bool) -> dict[str, FirewallData]:
+        found = {}
+        with ThreadPoolExecutor() as workers:
+            for name, work in {name: workers.submit(servers[name], opens) for name in names}.items():
+                try:
+                    found[name] = work.result()
+                except FarmError as error:
+                    if FIREWALL_FAILED.matches(error):  # A node that is away is reported elsewhere.
+                        note(f"farmctl: the firewall of {name}: {error}")
+        return {name: data for name, data in found.items() if data["closed"]}
+
+    if not yes:
+        if not (closed := on_each(list(servers), False)):
+            return False
+        for name, data in closed.items():
+            note(f"{data['firewall']} on {name} closes:{_lines(data['closed'])}")
+        if not (sys.stdin.isatty() and typer.confirm(question, default=True, err=True)):
+            note("farmctl: they stay closed. To open them, add --yes, or run `farmctl firewall --open` there later")
+            return False
+    for name, data in on_each(list(servers), True).items():
+        note(f"opened in {data['firewall']} on {name}:{_lines(data['closed'])}\n{data['remark']}".rstrip())
+    return True

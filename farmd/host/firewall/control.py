@@ -1,0 +1,77 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Finds this server's firewall, and opens ports in it. Needs all rights of root, so farmd runs it as a program."""
+
+from __future__ import annotations
+
+import json
+import shlex
+import sys
+from collections.abc import Sequence
+from dataclasses import astuple
+from pathlib import Path
+from typing import TypedDict, cast
+
+from farmd.base.errors import FarmError
+from farmd.findings.catalogue.host import FIREWALL_FAILED
+from farmd.host import command, systemd
+from farmd.host.firewall.firewalld import Firewalld
+from farmd.host.firewall.nftables import Nftables
+from farmd.host.firewall.openings import Firewall, Opening
+from farmd.host.firewall.ufw import Ufw
+
+
+class FirewallData(TypedDict):
+    """What this server's firewall lacks, or lacked until now."""
+
+    firewall: str
+    """`firewalld`, `ufw` or `nftables`; "" if none of them drops anything."""
+    closed: list[str]
+    commands: list[str]
+    """The commands that open what is `closed`."""
+    opened: bool
+    remark: str
+
+
+def find() -> Firewall | None:
+    """firewalld and ufw write rules for nftables, so they are asked first. Raises FarmError."""
+    if Firewalld.runs():
+        return Firewalld()
+    if Ufw.runs():
+        return Ufw()
+    return plain if (plain := Nftables()).runs() else None
+
+
+def examine(openings: Sequence[Opening], *, opens: bool = False) -> FirewallData:
+    """Which of `openings` the firewall has no rule for. `opens`: add those rules. Raises FarmError."""
+    firewall = find()
+    closed = firewall.closed(openings) if firewall else []
+    data = FirewallData(firewall=firewall.name if firewall else "", closed=[], commands=[], opened=False, remark="")
+    if firewall and closed:
+        data["closed"] = list(dict.fromkeys(map(str, closed)))
+        data["commands"] = list(dict.fromkeys(shlex.join(one) for each in closed for one in firewall.commands(each)))
+        if opens:
+            data["remark"], data["opened"] = firewall.open(closed), True
+    return data
+
+
+async def ask(openings: Sequence[Opening], *, opens: bool) -> FirewallData:
+    """`examine`, for farmd. Raises FarmError."""
+    words = [sys.executable, "-P", "-m", __name__, json.dumps([opens, [astuple(one) for one in openings]])]
+    argv = systemd.unconfined(words, "farmd looks at the firewall", Path("/"), ())
+    end = await command.run(argv, "Run `farmctl firewall --open` on that server")
+    if end.trouble:
+        raise FIREWALL_FAILED.error(program="the firewall", why=end.trouble)
+    return cast(FirewallData, json.loads(end.output))
+
+
+def main() -> None:
+    """The other end of `ask`."""
+    opens, openings = json.loads(sys.argv[1])
+    try:
+        json.dump(examine([Opening(*one) for one in openings], opens=opens), sys.stdout)
+    except FarmError as error:
+        sys.exit(f"{error.subject}: {error.cause}")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,71 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The ports that this server needs, and for whom.
+
+The cluster's own ports are for the networks that this server is in, not for the members alone: a server that joins
+must reach all members before any of them knows it. A mirror's port is for its other node.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from ipaddress import ip_network
+
+from farmd.config.farm.values import API_PORT, FarmConfig
+from farmd.config.module.pair import REGISTER_PORT
+from farmd.host.firewall.openings import ANYONE, Network, Opening, is_within
+from farmd.host.net import addresses
+from farmd.model.nodes import Role
+from farmd.model.rules import Address
+
+
+def of_config(config: FarmConfig, more: Sequence[Network] = ()) -> list[Opening]:
+    """All that farm.toml and its modules need here. `more`: further networks that may reach the cluster's ports."""
+    found: list[Opening] = []
+    first = config.me.addresses[0]
+    for place, own in enumerate(config.me.addresses):
+        others = [ip_network(one.addresses[place]) for one in config.members if place < len(one.addresses)]
+        ports = [("udp", config.port, "heartbeats"), *(_tcp_ports(config) if own == first else ())]
+        found += _for_networks(own, [*more, *others] if own == first else others, ports)
+    if config.me.role is Role.NODE:
+        for rule in config.rules:
+            found += for_clients(config, rule.protocol, rule.ports, rule.vip.version)
+    for module in config.modules:
+        if module.pair and config.me.name in module.pair.nodes:
+            found += [one for peer in module.pair.nodes for one in for_peer(config, peer, module.pair.port)]
+    return list(dict.fromkeys(found))
+
+
+def to_join(own: Address, sources: Sequence[Network], heartbeat_port: int) -> list[Opening]:
+    """What a server needs for the members' test, before it has a farm.toml."""
+    return list(_for_networks(own, sources, [("udp", heartbeat_port, "heartbeats"), *_tcp_ports(None)]))
+
+
+def for_clients(config: FarmConfig, protocol: str, ports: range, version: int) -> list[Opening]:
+    """A service's ports, on each interface that clients come by."""
+    names = config.interfaces or (addresses.interface_of(config.me.addresses[0]),)
+    return [Opening(str(protocol), ports[0], ports[-1], ANYONE[version], name, "clients") for name in names]
+
+
+def for_peer(config: FarmConfig, peer: str, port: int) -> list[Opening]:
+    """A mirror's port. Empty if `peer` is this server, or no member."""
+    interface = addresses.interface_of(config.me.addresses[0])
+    others = (one.addresses[0] for one in config.members if one.name == peer and one != config.me)
+    return [Opening("tcp", port, port, str(ip_network(other)), interface, "replication") for other in others]
+
+
+def _tcp_ports(config: FarmConfig | None) -> Iterator[tuple[str, int, str]]:
+    yield "tcp", API_PORT, "API and console"
+    yield "tcp", REGISTER_PORT, "votes on a mirror's primary"
+    for listen, purpose in ((config.metrics, "metrics"), (config.health, "health URLs")) if config else ():
+        if listen is not None and not listen.address.is_loopback:
+            yield "tcp", listen.port, purpose
+
+
+def _for_networks(own: Address, others: Iterable[Network], ports: Sequence[tuple[str, int, str]]) -> Iterator[Opening]:
+    """`ports` for the network of the address `own`, and for those of `others` that lie outside of it."""
+    sources: list[Network] = [one.network for one, _ in addresses.with_networks() if one.ip == own][:1]
+    for other in others:
+        sources += [] if any(is_within(other, known) for known in sources) else [other]
+    interface = addresses.interface_of(own)
+    for source in sources:
+        yield from (Opening(protocol, port, port, str(source), interface, purpose) for protocol, port, purpose in ports)

@@ -1,0 +1,197 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Plain nftables: see nft(8) and libnftables-json(5).
+
+A packet must pass every chain of the input hook, so a table of farmd's own could not open a port. The rules go into
+each chain that drops by default. For the next boot they go into a file, which that of nftables.service includes.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from farmd.base.errors import writing
+from farmd.base.files.durable import replace_file
+from farmd.findings.catalogue.host import NFT_NOT_LASTING
+from farmd.host.firewall.openings import (
+    ALL_PORTS,
+    ANYONE,
+    Allowed,
+    Network,
+    Opening,
+    network_of,
+    run,
+    succeeds,
+    unsettled,
+)
+
+RULES = Path("/etc/nftables-farmd.nft")
+_INCLUDE = 'include "/etc/nftables-farmd*.nft"'
+"""With a wildcard it is no error if somebody deletes the file."""
+_HEAD = "# Ports that farmd needs: `farmctl firewall` adds them here. You may edit this file.\n"
+_VERSIONS = {"inet": (4, 6), "ip": (4,), "ip6": (6,)}
+_Statements = Sequence[Mapping[str, Any]]
+
+
+@dataclass(frozen=True, slots=True)
+class InputChain:
+    """A chain of the input hook that drops what it has no rule for."""
+
+    family: str
+    table: str
+    name: str
+    allowed: tuple[Allowed, ...]
+    has_last_word: bool
+    """A rule, not the policy, drops the rest. So a new rule must come first."""
+
+    def lacks(self, opening: Opening) -> bool:
+        """Whether it sees the packets of `opening`, and has no rule for them."""
+        return opening.network.version in _VERSIONS[self.family] and bool(unsettled([opening], self.allowed))
+
+    def rule(self, opening: Opening) -> str:
+        """The command for nft."""
+        source = f"ip{'6' * (opening.network.version == 6)} saddr {opening.source}"
+        match = f"{source} {opening.protocol} dport {opening.ports()}"
+        verb = "insert" if self.has_last_word else "add"
+        return f'{verb} rule {self.family} {self.table} {self.name} {match} accept comment "farmd"'
+
+
+class Ruleset:
+    """The output of `nft --json list ruleset`. Pure."""
+
+    def __init__(self, text: str) -> None:
+        self._objects = [(kind, one) for each in json.loads(text)["nftables"] for kind, one in each.items()]
+
+    def input_chains(self) -> list[InputChain]:
+        """Those of iptables, which are called INPUT, are left out: it cannot read rules that nft has added."""
+        found = []
+        for chain in self._all("chain", hook="input", type="filter"):
+            table = {"family": chain["family"], "table": chain["table"]}
+            if chain["family"] not in _VERSIONS or (chain["name"] == "INPUT" and chain["family"] != "inet"):
+                continue
+            rules = list(self._rules(table, chain["name"]))
+            has_last_word = any(_has(rule, "drop", "reject") and _is_general(rule) for rule in rules)
+            if has_last_word or chain.get("policy") == "drop":
+                allowed = tuple(one for rule in rules if _has(rule, "accept") for one in self._allowed(table, rule))
+                found.append(InputChain(chain["family"], chain["table"], chain["name"], allowed, has_last_word))
+        return found
+
+    def _all(self, kind: str, **wanted: str) -> list[Mapping[str, Any]]:
+        return [one for its, one in self._objects if its == kind and wanted.items() <= one.items()]
+
+    def _rules(self, table: Mapping[str, str], chain: str) -> Iterator[_Statements]:
+        """The rules of a chain. Those of a chain that it jumps to begin with the conditions of the jump."""
+        for rule in (one["expr"] for one in self._all("rule", **table, chain=chain)):
+            yield rule
+            for jump in (one[verb] for one in rule for verb in ("jump", "goto") if verb in one):
+                yield from ([*rule, *below] for below in self._rules(table, jump["target"]))
+
+    def _allowed(self, table: Mapping[str, str], rule: _Statements) -> Iterator[Allowed]:
+        protocol, ports, sources = "", list[range](), list[Network | None]()
+        for match in _matches(rule):
+            left = match["left"].get("payload", {}) if match["op"] in ("==", "in") else {}
+            if left.get("field") == "dport":
+                protocol = "" if left["protocol"] == "th" else left["protocol"]
+                ports = [_ports(one) for one in self._elements(table, match["right"])]
+            elif left.get("field") == "saddr" and left["protocol"] in ("ip", "ip6"):
+                sources = [one for one in map(_network, self._elements(table, match["right"])) if one is not None]
+                sources = sources or [network_of(ANYONE[6 if left["protocol"] == "ip6" else 4])]
+            elif match["right"] == "lo":
+                return
+        if ports or (sources and len(_matches(rule)) == 1):
+            yield from (Allowed(protocol, one, source) for one in ports or [ALL_PORTS] for source in sources or [None])
+
+    def _elements(self, table: Mapping[str, str], value: Any) -> list[Any]:
+        """The single values in the right side of a match."""
+        if isinstance(value, str) and value.startswith("@"):
+            value = {
+                "set": [one for named in self._all("set", **table, name=value[1:]) for one in named.get("elem", ())]
+            }
+        values = value["set"] if isinstance(value, dict) and "set" in value else [value]
+        return [one["elem"]["val"] if isinstance(one, dict) and "elem" in one else one for one in values]
+
+
+def _has(rule: _Statements, *verdicts: str) -> bool:
+    return any(verdict in one for one in rule for verdict in verdicts)
+
+
+def _matches(rule: _Statements) -> list[Mapping[str, Any]]:
+    return [one["match"] for one in rule if isinstance(one.get("match", {}).get("left"), dict)]
+
+
+def _is_general(rule: _Statements) -> bool:
+    """Whether a rule is for any address and port: it asks at most for the protocol, the interface or the like."""
+    return all("meta" in match["left"] for match in _matches(rule))
+
+
+def _ports(value: Any) -> range:
+    first, last = value.get("range", (0, -1)) if isinstance(value, dict) else (value, value)
+    return range(first, last + 1) if isinstance(first, int) else range(0)
+
+
+def _network(value: Any) -> Network | None:
+    if isinstance(value, dict) and "prefix" in value:
+        value = f"{value['prefix']['addr']}/{value['prefix']['len']}"
+    return network_of(str(value))
+
+
+def with_rules(text: str, rules: Sequence[tuple[InputChain, str]]) -> str:
+    """The text of `RULES` with more rules. Each makes its chain if that is gone: an error would load no firewall."""
+    lines = (text or _HEAD).splitlines()
+    for chain, rule in rules:
+        table = f"{chain.family} {chain.table}"
+        lines += [line for line in (f"add table {table}", f"add chain {table} {chain.name}", rule) if line not in lines]
+    return "\n".join(lines) + "\n"
+
+
+class Nftables:
+    """Implements `Firewall`."""
+
+    name = "nftables"
+
+    def __init__(self) -> None:
+        self._chains = Ruleset(run(["nft", "--json", "list", "ruleset"])).input_chains() if shutil.which("nft") else []
+
+    def runs(self) -> bool:
+        """Whether a chain drops by default."""
+        return bool(self._chains)
+
+    def closed(self, openings: Sequence[Opening]) -> list[Opening]:
+        """By the rules in force."""
+        return [one for one in openings if any(chain.lacks(one) for chain in self._chains)]
+
+    def _rules(self, openings: Sequence[Opening]) -> list[tuple[InputChain, str]]:
+        return list(
+            dict.fromkeys((chain, chain.rule(one)) for one in openings for chain in self._chains if chain.lacks(one))
+        )
+
+    def commands(self, opening: Opening) -> list[list[str]]:
+        """One for each chain."""
+        return [["nft", rule] for _, rule in self._rules([opening])]
+
+    def open(self, openings: Sequence[Opening]) -> str:
+        """The rules come into force without a reload, which would flush the tables of other programs."""
+        rules = self._rules(openings)
+        run(["nft", "; ".join(rule for _, rule in rules)])
+        with writing(RULES, "The ports are open until the next boot. Add the rules to your firewall's own file"):
+            replace_file(RULES, with_rules(RULES.read_text() if RULES.exists() else "", rules).encode())
+            if (main := _boot_file()) is None:
+                lasting = NFT_NOT_LASTING(file=RULES)
+                return f"{lasting.text}. {lasting.remedy}"
+            if _INCLUDE.encode() not in main.read_bytes():
+                with main.open("a") as file:  # In place: its owner, mode and label stay.
+                    file.write(f"\n{_INCLUDE}\n")
+        return ""
+
+
+def _boot_file() -> Path | None:
+    """The file that nftables.service loads; None if that unit is not enabled."""
+    if not succeeds(["systemctl", "is-enabled", "nftables.service"]):
+        return None
+    found = re.search(r" -f (/\S+)", run(["systemctl", "show", "--property=ExecStart", "nftables.service"]))
+    return Path(found[1]) if found and Path(found[1]).is_file() else None
