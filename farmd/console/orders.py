@@ -134,7 +134,7 @@ def question(seen: Seen, what: str, given: Mapping[str, str]) -> OrderQuestion:
         call = Call("DELETE", f"/v1/users/{quote(name, safe='')}")
         title, detail = say("user.remove_title", name=name), say("user.remove_detail", name=name)
         return OrderQuestion(title, detail, say("user.remove"), "/users", (call,))
-    raise NotFound(f"order {what}", "there is no such order", "Go back to the overview")
+    raise NotFound(f"order {what}", "there is no such command", "Go back to the overview")
 
 
 def _drain(seen: Seen, member: MemberData, _: Mapping[str, str]) -> OrderQuestion:
@@ -217,7 +217,7 @@ def _remove_node(seen: Seen, member: MemberData, _: Mapping[str, str]) -> OrderQ
     name, others = member["name"], [one for one in seen.status["members"] if one["name"] != member["name"]]
     if name == seen.asked:
         step = f"Open the console of {' or '.join(one['name'] for one in others) or 'another server'}"
-        raise Refused(f"node {name}", "a server cannot remove itself", step)
+        raise Refused(f"node {name}", "a node cannot remove itself", step)
     is_gone = member["state"] in GONE
     also = [say("removal.copy", module=one.name, node=name) for one in pairs(seen) if name in one.servers]
     away = [one["name"] for one in others if one["state"] in GONE]
@@ -297,7 +297,7 @@ def _mirror(seen: Seen, what: str, name: str, node: str) -> OrderQuestion:
     """A mirror without a module."""
     path = f"/mirrors/{quote(name, safe='')}"
     if what not in _ON_MIRROR:
-        raise NotFound(f"order {what}", "a mirror without a module knows no such order", "Go back to the overview")
+        raise NotFound(f"order {what}", "a mirror without a module knows no such command", "Go back to the overview")
     verb, body = _ON_MIRROR[what]
     call = Call("POST", f"{seen.api(node)}{path}/{verb}", body)
     title = say(f"order.{what}_title", module=name, node=node)
@@ -312,7 +312,7 @@ def _compare(seen: Seen, what: str, name: str, given: Mapping[str, str]) -> Orde
     copies = pair(seen, name)
     if copies is None or not copies.in_sync:
         raise BadRequest(
-            f"data of {name}", "one of the two copies lacks data now", "Wait until both servers have all data"
+            f"data of {name}", "one of the two replicas lacks data now", "Wait until both nodes have all data"
         )
     path = f"{seen.api(copies.primary)}/mirrors/{quote(name, safe='')}/verify"
     title = say(f"compare.{what}_title", module=name, node=copies.primary, other=copies.second)

@@ -212,7 +212,7 @@ async def add_module(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Pag
     node = given.get("node", seen.asked)
     catalogue = (await visit.get("/v1/catalogue")).data
     if ready not in catalogue["modules"]:
-        raise NotFound(ready, "there is no such ready module", "Choose another one")
+        raise NotFound(ready, "there is no such template", "Choose another one")
     names = ("vip", "service", "ports", "with")
     asked = {name: given[name].strip() for name in names if given.get(name)}
     asked["directories"] = given.get("directories", "").replace("\r", "")
@@ -264,7 +264,7 @@ async def configuration(lookout: Lookout, visit: Visit, wanted: PageAddress) -> 
         raise NotFound(
             f"module {module}",
             "it has no module.toml that could be changed here",
-            "Use `farmctl module edit` on a server",
+            "Use `farmctl module edit` on a node",
         )
     values = {
         "current": current["revision"],

@@ -187,11 +187,11 @@ class Console:
         """Who gives an order. Raises NotPermitted, also if another site's page sent it."""
         if not is_ours(request):
             raise NotPermitted(
-                "this order", "a page of another site sent it", "Open the console and give the order there"
+                "this command", "a page of another site sent it", "Open the console and run the command there"
             )
         visit = await visit_of(self._farmd, request)
         if visit is None:
-            raise NotPermitted("this order", "you are not signed in any more", "Sign in and give it again")
+            raise NotPermitted("this command", "you are not signed in any more", "Sign in and run it again")
         return visit
 
     async def _order(self, request: Request) -> Response:

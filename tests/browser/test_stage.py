@@ -91,7 +91,7 @@ def test_a_refusal_and_the_last_of_64_servers_are_for_everybody(tmp_path: Path, 
             sign_in(page, port, "admin")
             page.goto(f"http://localhost:{port}{path}")
             if site is refused:
-                page.get_by_role("button", name="Make primary").click()
+                page.get_by_role("button", name="Promote").click()
                 page.get_by_label("Lose that data forever").wait_for()
             for scheme in ("light", "dark"):
                 page.emulate_media(color_scheme=scheme)
@@ -137,7 +137,7 @@ def test_the_keyboard_reaches_everything_and_shows_where_it_is(tmp_path: Path, c
         expect(more).to_be_focused()
         for key in ("Enter", "Tab", "Tab", "Tab", "Enter"):
             page.keyboard.press(key)
-        page.get_by_text("Compare both copies of shopdb?").wait_for()
+        page.get_by_text("Compare both replicas of shopdb?").wait_for()
         context.close()
 
 
@@ -155,7 +155,7 @@ def test_a_mistake_in_the_configuration_is_told_while_it_is_typed(tmp_path: Path
         expect(field).to_be_focused()
         for _ in range(8):
             field.press("Backspace")
-        page.get_by_role("button", name="Try it on all servers").wait_for()
+        page.get_by_role("button", name="Try it on all nodes").wait_for()
         context.close()
 
 
@@ -187,7 +187,7 @@ def test_tabs_in_the_background_leave_the_connections_to_the_one_in_front(tmp_pa
             expect(tab.locator(".old a").first).to_have_attribute("href", re.compile("ticket="))
         page = context.new_page()
         page.goto(f"http://localhost:{port}/order/swap?modules=shopdb&node=node2")
-        page.get_by_role("button", name="Swap").click()
+        page.get_by_role("button", name="Switch over").click()
         page.wait_for_url(f"http://localhost:{port}/modules/shopdb")
 
         tab.evaluate("window.inFront = true; document.querySelector('.answer h2').textContent = 'old'")

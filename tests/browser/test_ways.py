@@ -38,8 +38,8 @@ def test_an_administrator_drains_a_server_and_takes_it_back(farm: Farm, browser:
     person.reads("node3 has no clients")
     farm.wait_serving(["node1", "node2"])
     picture(person.page, "drained")
-    person.page.get_by_role("link", name="Take it back").first.click()
-    person.page.get_by_role("button", name="Take it back").click()
+    person.page.get_by_role("link", name="Undrain").first.click()
+    person.page.get_by_role("button", name="Undrain").click()
     person.reads("node3 serves")
     farm.wait_serving(["node1", "node2", "node3"])
     person.close()
@@ -51,8 +51,8 @@ def test_an_administrator_drains_a_server_and_takes_it_back(farm: Farm, browser:
 def test_a_server_is_examined_and_an_order_waits_for_the_night(farm: Farm, browser: Browser) -> None:
     person = Person(browser, farm, "control")
     person.page.get_by_role("link", name="node2").click()
-    person.page.get_by_role("link", name="Examine it").click()
-    person.page.get_by_role("button", name="Examine it").click()
+    person.page.get_by_role("link", name="Run the doctor").click()
+    person.page.get_by_role("button", name="Run the doctor").click()
     person.reads("Is node2 fit to serve?")
     person.reads("kernel", seconds=60)
 

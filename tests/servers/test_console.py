@@ -52,7 +52,7 @@ def person(lab: Lab, browser: Browser, password: str) -> Person:
 def test_servers_join_by_the_line_that_the_console_makes(lab: Lab, person: Person) -> None:
     for number, node in enumerate(NODES[1:], start=2):
         person.go("/")
-        person.page.get_by_role("link", name="Add a server").last.click()
+        person.page.get_by_role("link", name="Add a node").last.click()
         person.page.get_by_role("button", name="Make the line").click()
         line = person.page.locator(".copyline code").first.inner_text()
         person.go("/")
@@ -71,11 +71,11 @@ def _protect(lab: Lab, person: Person, *, again: bool = False) -> None:
     Farm(lab).wait("PostgreSQL is found on node1", is_found, seconds=60)
     offer.click()
     person.page.get_by_label("Address for clients").fill(str(VIP))
-    person.page.get_by_label("Server for the second copy").select_option("node2")
+    person.page.get_by_label("Node for the second replica").select_option("node2")
     person.page.get_by_role("button", name="Show the plan").click()
     if again:  # Both servers have a copy from the first time, so a person must agree to the loss of one.
         person.page.locator("input[type=checkbox][required]").check(timeout=60_000)
-    person.page.get_by_role("button", name="Add it on all servers").click(timeout=60_000)
+    person.page.get_by_role("button", name="Add it on all nodes").click(timeout=60_000)
 
 
 def test_a_database_that_is_not_kept_protected_runs_as_before(lab: Lab, person: Person) -> None:
@@ -98,12 +98,12 @@ def test_a_database_is_protected_and_both_copies_are_compared(lab: Lab, person: 
     person.page.get_by_role("button", name="Keep it").click(timeout=60_000)
     person.reads("is confirmed", seconds=60)
     person.go("/modules/postgresql")
-    person.reads("The data is safe on two servers", seconds=180)
+    person.reads("The data is safe on two nodes", seconds=180)
 
     person.page.locator("header .menu summary", has_text="More").click()
-    person.page.get_by_role("link", name="Compare both copies").click()
-    person.page.get_by_role("button", name="Compare both copies").click()
-    person.reads("Both copies are equal", seconds=180)
+    person.page.get_by_role("link", name="Compare both replicas").click()
+    person.page.get_by_role("button", name="Compare both replicas").click()
+    person.reads("Both replicas are equal", seconds=180)
 
 
 def test_an_open_page_says_that_the_database_goes_on_elsewhere_and_why(lab: Lab, person: Person, password: str) -> None:
@@ -118,12 +118,12 @@ def test_an_open_page_says_that_the_database_goes_on_elsewhere_and_why(lab: Lab,
     person.reads("postgresql moved to node2")
     lab.power(PAIR[0], Power.ON)
     person.go("/modules/postgresql", PAIR[1])
-    person.reads("The data is safe on two servers", seconds=180)
+    person.reads("The data is safe on two nodes", seconds=180)
 
 
 def test_a_server_leaves_the_cluster(lab: Lab, person: Person, password: str) -> None:
     person.go("/order/remove-node?node=node1", PAIR[1])
-    person.reads("postgresql keeps a copy there")
+    person.reads("postgresql keeps a replica there")
     person.page.get_by_role("button", name="Remove it").click()
     person.reads("That was not done")
 

@@ -201,7 +201,7 @@ def dead(cluster: Cluster) -> None:
 def unsafe(cluster: Cluster) -> None:
     """The server with the newest data of a database is gone, and the other copy is old."""
     cluster.lose("node2")
-    why = "its copy is not up to date: node2 has newer data"
+    why = "its replica is not up to date: node2 has newer data"
     cluster.have("node1", "shopdb", "mirror", "WAIT", "NotReady", waits_for=why)
 
 
@@ -256,7 +256,7 @@ class Stage(Site):
         place, body = {"node": self.farm.name, **request.path_params}, await request.json()
         self.orders.append({**place, **body})
         if place.get("verb") == "prim" and body.get("accept") != self.loss:
-            cause = f"this copy is {self.loss}. Whatever was acknowledged since 03:12 would be lost"
+            cause = f"this replica is {self.loss}. Whatever was acknowledged since 03:12 would be lost"
             step = "Start node 2 instead, and promote it. Only if it is lost for good, promote this node"
             raise Refused("promote", cause, step, self.loss)
         return Operation(accepted=True, text="done")
@@ -293,7 +293,7 @@ class Stage(Site):
     async def _upgrade(self, request: Request) -> dict[str, Any]:
         """Somebody has ordered one at node2."""
         at = _SINCE if request.path_params.get("node") == "node2" else ""
-        said = "node1 runs 7.2\nall servers run the new version" if at else ""
+        said = "node1 runs 7.2\nall nodes run the new version" if at else ""
         return {"version": "7.2", "files": "", "runs": False, "state": "", "of_all": said, "of_all_at": at}
 
     async def _history(self, _: Request) -> dict[str, Any]:

@@ -80,10 +80,10 @@ def test_only_a_strict_mirror_has_every_write(
         without_module(cluster, "shopdb")
     page = words(read("/modules/shopdb" if has_module else "/mirrors/shopdb"))
     assert f"node1 {said}." in page
-    assert [one for one in ("every write", "copies are equal") if one in page] == []
+    assert [one for one in ("every write", "replicas are equal") if one in page] == []
     assert ("is safe" in page) is (ack == "barrier")
     assert f"Ready {said}" in words(read("/"))
-    assert ("All mirrored data is on two servers" in read("/")) is (ack == "barrier")
+    assert ("All mirrored data is on two nodes" in read("/")) is (ack == "barrier")
 
 
 def test_the_standby_of_a_light_module_has_none_of_its_data(read: Read) -> None:
@@ -100,10 +100,10 @@ def test_a_module_whose_two_servers_are_silent_stays_on_the_overview(
     cluster.lose("node3", "node4")
     if not has_rules:
         cluster.said["node1"]["rules"].pop()
-    assert answers(read("/")) == ["nfs is down", "No server of nfs answers", "Switch node3, node4 on"]
+    assert answers(read("/")) == ["nfs is down", "No node of nfs answers", "Switch node3, node4 on"]
     page = read("/modules/nfs")
-    assert answers(page) == ["Nobody serves it", "No server of nfs answers", "Switch node3, node4 on"]
-    assert "nfs keeps a copy there" in read("/order/remove-node?node=node4")
+    assert answers(page) == ["Nobody serves it", "No node of nfs answers", "Switch node3, node4 on"]
+    assert "nfs keeps a replica there" in read("/order/remove-node?node=node4")
 
 
 def test_two_silent_servers_may_have_a_mirror_that_no_other_knows(cluster: Cluster, read: Read) -> None:
@@ -125,11 +125,11 @@ def test_a_copy_that_may_be_stale_is_not_said_to_have_the_data(cluster: Cluster,
     ("first", "second", "said"),
     [
         ({"newer": "peer"}, {"newer": "this"}, "shopdb is on node2 only"),
-        ({"newer": "neither"}, {"newer": "neither"}, "Neither copy is newer than the other"),
-        ({}, {}, "It is not known which copy of shopdb is the newest"),
+        ({"newer": "neither"}, {"newer": "neither"}, "Neither replica is newer than the other"),
+        ({}, {}, "It is not known which replica of shopdb is the newest"),
         ({"role": "primary", "serving": False}, {"role": "primary", "serving": True}, "shopdb is on node2 only"),
-        ({"role": "primary", "serving": True}, {"role": "primary", "serving": True}, "It is not known which copy"),
-        ({"role": "primary", "serving": True, "split": True}, {"split": True}, "It is not known which copy"),
+        ({"role": "primary", "serving": True}, {"role": "primary", "serving": True}, "It is not known which replica"),
+        ({"role": "primary", "serving": True, "split": True}, {"split": True}, "It is not known which replica"),
     ],
 )
 def test_of_two_copies_only_the_newest_is_named(
@@ -144,20 +144,20 @@ def test_of_two_copies_only_the_newest_is_named(
 def test_a_ready_copy_is_not_safe_if_the_primary_has_gone_on_alone(cluster: Cluster, read: Read) -> None:
     cluster.have("node2", "shopdb", "mirror", "ALONE", "Ready")
     page = read("/modules/shopdb")
-    assert answers(page)[1] == "A copy is missing"
+    assert answers(page)[1] == "A replica is missing"
     assert "every write" not in page
 
 
 def test_data_on_a_disk_in_trouble_is_not_called_safe(cluster: Cluster, read: Read) -> None:
     change_copies(cluster, "node1", has_disk_trouble=True, trouble="this node's disk hangs")
     for path in ("/", "/modules/shopdb"):
-        assert answers(read(path))[1] == "A copy of shopdb is in trouble"
+        assert answers(read(path))[1] == "A replica of shopdb is in trouble"
 
 
 def test_data_outside_of_the_mirror_is_not_called_safe(cluster: Cluster, read: Read) -> None:
     text = "module shopdb has data in /srv/more, and node1 gets no copy of that data"
     cluster.said["node2"]["problems"].append(ProblemData(severity="error", text=text, next_step="", module="shopdb"))
-    assert answers(read("/modules/shopdb"))[1] == "Its mirrored data is on two servers"
+    assert answers(read("/modules/shopdb"))[1] == "Its mirrored data is on two nodes"
 
 
 # ---- what runs ----
@@ -169,7 +169,7 @@ def test_a_stopped_module_does_not_count_as_running(
 ) -> None:
     for node in nodes:
         cluster.have(node, name, mode, "STOP", "NotReady", wanted=False)
-    assert f"{name} is stopped Running: 3 services on 4 servers." in words(read("/"))
+    assert f"{name} is stopped Running: 3 services on 4 nodes." in words(read("/"))
     assert "take over" not in read(f"/modules/{name}")
 
 
@@ -185,26 +185,26 @@ def test_a_mirror_without_a_primary_does_not_count_as_running(cluster: Cluster, 
 
 def test_a_takeover_is_promised_when_all_is_well(read: Read) -> None:
     assert "shopdb Serves, primary node1 takes over" in words(read("/nodes/node2"))
-    assert "report-job Runs Another server runs it" in words(read("/nodes/node3"))
-    assert "If node3 fails, another server runs it." in words(read("/modules/report-job"))
-    assert "If a server fails, the others take over its clients." in words(read("/modules/website"))
+    assert "report-job Runs Another node runs it" in words(read("/nodes/node3"))
+    assert "If node3 fails, another node runs it." in words(read("/modules/report-job"))
+    assert "If a node fails, the others take over its clients." in words(read("/modules/website"))
 
 
 def test_nothing_is_taken_over_without_a_majority(cluster: Cluster, read: Read) -> None:
     cluster.lose("node2")
     cluster.have("node1", "shopdb", "mirror", "ALONE", "Ready")
     for node in ("node3", "node4"):
-        assert words(read(f"/nodes/{node}")).count("It stops: too few votes are left") == 3
+        assert words(read(f"/nodes/{node}")).count("It stops: the quorum is lost") == 3
     for name in ("nfs", "report-job"):
         page = read(f"/modules/{name}")
         assert answers(page)[2] == "Switch node2 on"
-        assert "If one more is lost, all servers stop serving." in page
+        assert "If one more is lost, all nodes stop serving." in page
 
 
 def test_two_servers_without_a_third_vote_need_each_other(cluster: Cluster, read: Read) -> None:
     keep_two(cluster, "exclusive")
     for name in ("website", "shopdb", "report-job"):
-        assert "If one more is lost, all servers stop serving." in read(f"/modules/{name}")
+        assert "If one more is lost, all nodes stop serving." in read(f"/modules/{name}")
 
 
 @pytest.mark.parametrize(("answers_node2", "said"), [(True, "node2 takes over"), (False, "nobody serves")])
@@ -225,7 +225,7 @@ def test_the_last_server_needs_its_witness(cluster: Cluster, read: Read) -> None
     assert answers(read("/nodes/node3"))[1:] == ["If it fails, nobody serves", "Leave it on"]
 
 
-@pytest.mark.parametrize("why", ["no third vote", "manual"])
+@pytest.mark.parametrize("why", ["no tiebreaker", "manual"])
 def test_no_takeover_is_promised_that_needs_a_person(cluster: Cluster, read: Read, why: str) -> None:
     keep_two(cluster, "available")
     if why == "manual":
@@ -241,7 +241,7 @@ def test_no_takeover_is_promised_that_needs_a_person(cluster: Cluster, read: Rea
 
 
 def test_no_takeover_is_promised_by_a_standby_that_could_not_start(cluster: Cluster, read: Read) -> None:
-    text = "module shopdb could not start on this server: postgresql is masked"
+    text = "module shopdb could not start on this node: postgresql is masked"
     cluster.said["node1"]["problems"].append(ProblemData(severity="error", text=text, next_step="", module="shopdb"))
     assert "shopdb Serves, primary It may stop" in words(read("/nodes/node2"))
 

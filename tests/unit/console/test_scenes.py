@@ -17,7 +17,7 @@ from farmd.model.answers import ProblemData
 from tests.unit.console.stage import Stage
 from tests.unit.console.test_site import words
 
-CALM = ["Everything is running", "All mirrored data is on two servers", "Nothing to do"]
+CALM = ["Everything is running", "All mirrored data is on two nodes", "Nothing to do"]
 
 
 def answers(page: str) -> list[str]:
@@ -30,11 +30,11 @@ def answers(page: str) -> list[str]:
     ("scene", "path", "said"),
     [
         ("calm", "/", CALM),
-        ("dead", "/", ["Everything is still running", "A copy is missing", "Switch node1 on"]),
+        ("dead", "/", ["Everything is still running", "A replica is missing", "Switch node1 on"]),
         ("unsafe", "/", ["shopdb is down", "The newest data is on node2", "Switch node2 on"]),
-        ("dark", "/", ["node1 serves nobody", "No server of nfs answers", "Check on node2, node3, node4"]),
-        ("calm", "/modules/shopdb", ["node2 serves", "The data is safe on two servers", "Nothing to do"]),
-        ("dead", "/modules/shopdb", ["node2 serves", "A copy is missing", "Switch node1 on"]),
+        ("dark", "/", ["node1 serves nobody", "No node of nfs answers", "Check on node2, node3, node4"]),
+        ("calm", "/modules/shopdb", ["node2 serves", "The data is safe on two nodes", "Nothing to do"]),
+        ("dead", "/modules/shopdb", ["node2 serves", "A replica is missing", "Switch node1 on"]),
         ("unsafe", "/modules/shopdb", ["Nobody serves it", "The newest data is on node2", "Switch node2 on"]),
         ("calm", "/nodes/node3", ["node3 serves", "If it fails, 3 others take over", "Nothing to do"]),
         (
@@ -58,7 +58,7 @@ def test_three_answers_come_first(tmp_path: Path, scene: str, path: str, said: l
     ("scene", "path", "said"),
     [
         ("unsafe", "/nodes/node2", "Nobody serves shopdb"),
-        ("dead", "/order/drain?node=node2", "Leave it on afterwards: only this server has the newest data of shopdb"),
+        ("dead", "/order/drain?node=node2", "Leave it on afterwards: only this node has the newest data of shopdb"),
     ],
 )
 def test_no_takeover_is_promised_without_a_current_copy(tmp_path: Path, scene: str, path: str, said: str) -> None:
@@ -78,7 +78,7 @@ def test_a_server_that_is_cut_off_does_not_speak_for_the_others(tmp_path: Path) 
         await site.sign_in("monitor")
         page = (await site.browse("GET", "/"))[1]
         assert (
-            "It reaches 1 of 4 votes, and needs 3. If the other servers can reach each other, they are still serving"
+            "It reaches 1 of 4 votes, and needs 3. If the other nodes can reach each other, they are still serving"
             in words(page)
         )
         assert '<a href="https://192.0.2.12:4807/" rel="noreferrer">Ask node2</a>' in page
@@ -124,7 +124,7 @@ def test_a_module_without_an_address_runs_where_it_is_well(tmp_path: Path) -> No
         assert answers(page) == CALM
         assert "report-job Runs Runs Runs Runs" in words(page)
         page = (await site.browse("GET", "/modules/report-job"))[1]
-        assert answers(page)[0] == "All 4 servers serve"
+        assert answers(page)[0] == "All 4 nodes serve"
         assert "/order/stop?modules=report-job&amp;node=node3" in page
 
     asyncio.run(story())
@@ -136,7 +136,7 @@ def test_an_upgrade_is_shown_on_every_server(tmp_path: Path) -> None:
     async def story() -> None:
         site = Stage(tmp_path, "calm")
         await site.sign_in("admin")
-        assert "Progress node1 runs 7.2 all servers run" in words((await site.browse("GET", "/upgrade"))[1])
+        assert "Progress node1 runs 7.2 all nodes run" in words((await site.browse("GET", "/upgrade"))[1])
 
     asyncio.run(story())
 
@@ -302,10 +302,10 @@ def test_what_runs_already_is_proposed_and_refusals_speak_of_the_forms_fields(tm
         assert "MariaDB or MySQL mariadb on node3 Protect it" in words(choice)
         assert " --" not in words(choice)
         (found,) = re.findall(r'href="(/add/module\?ready=mariadb&node=node3[^"]*)"', choice)
-        assert "Server for the second copy" in words((await site.browse("GET", found))[1])
+        assert "Node for the second replica" in words((await site.browse("GET", found))[1])
 
         refused = words((await site.browse("GET", f"{found}&vip=192.0.2.103&with=node4"))[1])
-        assert "Add the folders with its data" in refused
+        assert "Add the directories with its data" in refused
         page_of_plan = (await site.browse("GET", f"{found}&vip=192.0.2.103&with=node4&directories=/srv/sql"))[1]
         page = words(page_of_plan)
         assert 'nodes = ["node3", "node4"] directories = ["/srv/sql"]' in unescape(page)
@@ -360,9 +360,9 @@ def test_a_new_mirror_asks_whose_files_count(tmp_path: Path) -> None:
                 copy["generation"] = "0" if copy["name"] == "shopdb" else "7-1f"
         await site.sign_in("admin")
         page = (await site.browse("GET", "/"))[1]
-        assert answers(page) == ["shopdb is down", CALM[1], "Say which server has the right files for shopdb"]
+        assert answers(page) == ["shopdb is down", CALM[1], "Say which node has the right files for shopdb"]
         page = unescape((await site.browse("GET", "/modules/shopdb"))[1])
-        assert answers(page) == ["Nobody serves it yet", "Say which server has the right files for shopdb"]
+        assert answers(page) == ["Nobody serves it yet", "Say which node has the right files for shopdb"]
         order = "/order/first?modules=shopdb&node=node2"
         assert order in page
         await site.browse("POST", order)
@@ -416,18 +416,18 @@ def _compared(differences: int, findings: list[dict[str, str]], *, repaired: boo
         ({"job": None}, None, False),
         (
             {"job": _job("running"), "resync": {"what": "verify", "share": 0.42, "eta_s": 130}},
-            "Both copies are being compared 42 %, about 2 min left",
+            "Both replicas are being compared 42 %, about 2 min left",
             False,
         ),
         ({"job": _job("failed", error="node 1 was lost")}, "did not finish node1 was lost.", False),
-        ({"job": _compared(0, [])}, "Both copies are equal 1,234 files and folders were compared.", False),
+        ({"job": _compared(0, [])}, "Both replicas are equal 1,234 files and directories were compared.", False),
         (
             {"job": _compared(1, [{"kind": "data", "path": "a/<b>"}])},
-            "They differ in 1 file or folder 1,234 files and folders were compared. "
-            "They differ in 1 file or folder a/&lt;b&gt; its contents differ",
+            "They differ in 1 file or directory 1,234 files and directories were compared. "
+            "They differ in 1 file or directory a/&lt;b&gt; its contents differ",
             True,
         ),
-        ({"job": _compared(2, [{"kind": "extra", "path": "c"}], repaired=True)}, "2 files and folders, and are", False),
+        ({"job": _compared(2, [{"kind": "extra", "path": "c"}], repaired=True)}, "2 files and directories, and are", False),
         ({"job": _compared(0, [{"kind": "changing", "path": "d"}])}, "What could be compared is equal", False),
     ],
 )
@@ -442,10 +442,10 @@ def test_both_copies_are_compared_and_made_equal(
         assert "/order/compare" not in (await site.browse("GET", "/modules/shopdb"))[1]
         await site.sign_in("admin")
         page = (await site.browse("GET", "/modules/shopdb"))[1]
-        data = "The two copies of shopdb are not the same" if can_mend else "The data is safe on two servers"
+        data = "The two replicas of shopdb are not the same" if can_mend else "The data is safe on two nodes"
         assert answers(page) == ["node2 serves", data, "Nothing to do"]
         assert (said or "node2 serves") in words(page)
-        assert ("Comparison of both copies" in words(page)) is (said is not None)
+        assert ("Comparison of both replicas" in words(page)) is (said is not None)
         assert ("/order/mend?modules=shopdb" in page) is can_mend
         for what in ("compare", "mend"):
             assert await site.browse("POST", f"/order/{what}?modules=shopdb") == (303, "/modules/shopdb")
@@ -458,7 +458,7 @@ def test_both_copies_are_compared_and_made_equal(
 @pytest.mark.parametrize(
     ("scene", "node", "said", "how"),
     [
-        ("calm", "node4", "nfs keeps a copy there", {"force": False, "alone": False}),
+        ("calm", "node4", "nfs keeps a replica there", {"force": False, "alone": False}),
         ("calm", "node3", "Its 406 connections have a minute to end", {"force": False, "alone": False}),
         ("dead", "node1", "It serves nobody now.", {"force": False, "alone": False}),
         ("dead", "node3", "node1 cannot get the new keys now", {"force": True, "alone": False}),
@@ -478,7 +478,7 @@ def test_a_server_is_removed_for_its_price(
         assert await site.browse("POST", order) == (303, f"/nodes/{site.farm.name}/errands/removal")
         assert site.orders == [{"node": site.farm.name, "member": node, **how}]
         itself = await site.browse("GET", f"/order/remove-node?node={site.farm.name}")
-        assert (itself[0], "A server cannot remove itself" in itself[1]) == (409, True)
+        assert (itself[0], "A node cannot remove itself" in itself[1]) == (409, True)
 
     asyncio.run(story())
 

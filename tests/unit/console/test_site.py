@@ -156,7 +156,7 @@ class Site:
 
     async def _take(self, request: Request) -> dict[str, Any]:
         self.orders.append(await request.json())
-        return {"revision": 8, "text": "revision 8 is on all servers", "difference": "", "later": []}
+        return {"revision": 8, "text": "revision 8 is on all nodes", "difference": "", "later": []}
 
     async def ask(self, method: str, target: str, headers: Mapping[str, str], body: bytes = b"") -> HttpAnswer:
         """What the console asks farmd."""
@@ -380,7 +380,7 @@ def test_a_mirror_that_lacks_its_second_copy_is_the_second_answer(site: Site) ->
     async def story() -> None:
         await site.sign_in("monitor")
         page = words((await site.browse("GET", "/"))[1])
-        assert "A copy is missing db is on node1 only: node2 is away." in page
+        assert "A replica is missing db is on node1 only: node2 is away." in page
         assert (await site.browse("GET", "/mirrors/db"))[0] == 200
 
     run(story)
@@ -514,7 +514,7 @@ def test_a_package_goes_to_farmd_whole_and_is_installed_everywhere(tmp_path: Pat
         await site.sign_in("control")
         assert (await site.browse("GET", "/upgrade"))[0] == 403
         await site.sign_in("admin")
-        assert "This server runs farmd 7.1" in words((await site.browse("GET", "/upgrade"))[1])
+        assert "This node runs farmd 7.1" in words((await site.browse("GET", "/upgrade"))[1])
         headers = form | {"cookie": f"__Host-farmd={site.cookies['__Host-farmd']}"}
         assert (await send(site.app, "POST", "/upgrade", headers, head + package[:99]))[0] == 400
         got.clear()
@@ -549,7 +549,7 @@ def test_many_servers_fold_into_strips(site: Site) -> None:
     async def story() -> None:
         await site.sign_in("control")
         status, page = await site.browse("GET", "/")
-        assert (status, page.count("<i class="), "63 of 64 servers serve" in words(page)) == (200, 64, True)
+        assert (status, page.count("<i class="), "63 of 64 nodes serve" in words(page)) == (200, 64, True)
         assert (await site.browse("GET", "/order/drain?node=node64"))[0] == 200
         for one in site.farm.current["members"][1:]:
             one["state"] = "failed"
