@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -332,16 +331,9 @@ def loss_of(error: FarmError, copies: CopyPair | None) -> tuple[str, FarmError]:
     if not error.accept or copies is None:
         return "", error
     step = error.next_step.removesuffix(option_to(error.accept)) + say("order.accept_below")
-    return error.accept, error_of(error.code, copies.name, copies.named(error.cause), copies.named(step))
-
-
-def place_of(error: FarmError, text: str) -> dict[str, Any] | None:
-    """Where in `text` a mistake is: `line` and `column` from 1, and what stands there; None if that is not said."""
-    found = re.search(r":(\d+):(\d+)$", error.subject)
-    lines = text.splitlines()
-    if found is None or not 0 < int(found[1]) <= len(lines):
-        return None
-    return {"line": int(found[1]), "column": int(found[2]), "text": lines[int(found[1]) - 1].strip()}
+    told = error_of(error.code, copies.name, copies.named(error.cause), copies.named(step))
+    told.finding = error.finding
+    return error.accept, told
 
 
 def _shares(seen: Seen, weights: Mapping[str, int]) -> tuple[Slab, ...]:

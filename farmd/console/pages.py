@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
@@ -20,17 +20,19 @@ from farmd.console.views import node as nodepage
 from farmd.console.views import service as servicepage
 from farmd.console.views import story as storypage
 from farmd.console.views.board import ServiceKind, Statement, services
-from farmd.console.views.charts import curve, numbers
+from farmd.console.views.charts import numbers
 from farmd.console.views.comparison import comparison
 from farmd.console.views.copies import pair
+from farmd.console.views.editor import mistakes
+from farmd.console.views.timeline import MOST_LINES, SPANS_S, NodeHistory, chart
 from farmd.console.visit import Lookout, Visit, with_old_events
 from farmd.model.answers import PlanData
 from farmd.model.callers import AccessRole
+from farmd.model.storydata import StoryData
 
 _LATEST, _LATEST_LINES = 5, 20
 _OUTPUT_BYTES = 32768
-_SHORT_S, _LONG_S = 900, 21600
-"""What charts show."""
+_CHART_POINTS = 180
 _OTHERS_S = 2.0
 """Other servers have so long to say what runs there."""
 _WATCHED_S = 1.0
@@ -61,7 +63,7 @@ class PageAddress:
 MakePage = Callable[[Lookout, Visit, PageAddress], Awaitable[Page]]
 
 
-async def overview_page(lookout: Lookout, visit: Visit, _: PageAddress) -> Page:
+async def overview_page(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Page:
     """The overview."""
     seen = await lookout.look(visit)
     answers = overview.answers(seen)
@@ -73,6 +75,8 @@ async def overview_page(lookout: Lookout, visit: Visit, _: PageAddress) -> Page:
         "planned": overview.planned(seen),
         "latest": eventlist.latest(seen, _LATEST),
         "problems": overview.other_problems(seen),
+        "idle_vips": overview.idle_vips(seen),
+        **await _chart(visit, seen, wanted, say("chart.traffic"), [one["name"] for one in seen.nodes], seen.stories),
     }
     return Page("overview.html", title, seen, values=values, answers=tuple(answers))
 
@@ -83,18 +87,14 @@ async def node(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Page:
     member = seen.member(wanted.path["name"])
     if member is None:
         raise NotFound(f"node {wanted.path['name']}", "the cluster has no such node", "Go back to the overview")
-    answers, curves = nodepage.answers(seen, member), []
-    for label, seconds in ((say("chart.short"), _SHORT_S), (say("chart.long"), _LONG_S)):
-        points, step = await _history(visit, seconds)
-        drawn = curve(points, member["name"])
-        table = numbers(label, say("chart.minutes_ago"), [(say("module.connections"), drawn)], step)
-        curves.append((label, drawn, table))
+    answers = nodepage.answers(seen, member)
     values = {
         "member": member,
         "runs": nodepage.runs(seen, member),
         "contact": nodepage.contact(seen, member),
         "facts": nodepage.facts(seen, member),
-        "curves": curves,
+        "role": nodepage.role(seen, member),
+        **await _chart(visit, seen, wanted, say("chart.connections"), [member["name"]], seen.stories),
     }
     return Page("node.html", f"{answers[0].says}: {seen.farm}", seen, values=values, answers=tuple(answers))
 
@@ -109,14 +109,13 @@ async def service(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Page:
     answers = servicepage.answers(seen, one)
     copies = pair(seen, name)
     rules, client = seen.rules(name), wanted.query.get("client", "").strip()
-    points, step = await _history(visit, _SHORT_S, name)
-    rows, checks = servicepage.rows(seen, one, visit.role, points), servicepage.checks(seen, one)
-    shares = [(row["name"], row["curve"]) for row in rows]
+    rows, checks = servicepage.rows(seen, one, visit.role), servicepage.checks(seen, one)
+    nodes, stories = [row["name"] for row in rows], servicepage.stories(seen, one)
     took = [(f"{node} {check['resource']}", drawn) for node, check, drawn in checks]
     values: dict[str, Any] = {
         "service": one,
         "rows": rows,
-        "shares": numbers(say("chart.share_short"), say("chart.minutes_ago"), shares, step),
+        **await _chart(visit, seen, wanted, say("chart.share"), nodes, stories, name),
         "pair": None if copies is None else servicepage.halves(seen, one, copies),
         "data": [] if copies is None else servicepage.data_facts(seen, one, copies),
         "rules": rules,
@@ -152,17 +151,27 @@ async def output(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Page:
     return Page("output.html", say("output.title", module=module, node=place), seen, values=values)
 
 
-async def _history(visit: Visit, seconds: int, group: str = "") -> tuple[list[Mapping[str, int]], float]:
-    """Each node's connections, or its percent of a group's clients; and the minutes between two of these numbers.
+async def _chart(
+    visit: Visit,
+    seen: Seen,
+    wanted: PageAddress,
+    title: str,
+    nodes: Sequence[str],
+    stories: Sequence[StoryData],
+    group: str = "",
+) -> dict[str, Any]:
+    """The values for a page's chart: the nodes' connections, or their percent of a `group`'s clients.
 
-    Nothing on a server that is in no farm.
+    The page's `?span=long` chooses the time. A server that is in no farm has no chart.
     """
-    asked = urlencode({"seconds": seconds} | ({"group": group} if group else {}))
-    try:
+    span = wanted.query["span"] if wanted.query.get("span") in SPANS_S else "short"
+    points = _CHART_POINTS if len(seen.nodes) <= MOST_LINES else _CHART_POINTS // 3
+    asked = urlencode({"seconds": SPANS_S[span], "points": points} | ({"group": group} if group else {}))
+    history = NodeHistory(SPANS_S[span])
+    with suppress(FarmError):
         told = (await visit.get(f"/v1/history?{asked}")).data
-    except FarmError:
-        return [], 0
-    return told["points"], told["step_seconds"] / 60
+        history = NodeHistory(SPANS_S[span], told["step_seconds"], told["points"])
+    return {"span": span, "chart": chart(title, history, nodes, seen.at, stories, unit=" %" if group else "")}
 
 
 async def events(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Page:
@@ -199,6 +208,12 @@ async def order(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Page:
 async def join(lookout: Lookout, visit: Visit, _: PageAddress) -> Page:
     """How to add a server."""
     return Page("join.html", say("join.title"), await lookout.look(visit), values={"invitation": None})
+
+
+async def add_vip(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Page:
+    """The form for a VIP and its ports; `?vip=ADDRESS` fills it in."""
+    values = {"given": wanted.query, "trouble": None}
+    return Page("add-vip.html", say("vip.title"), await lookout.look(visit), "configuration", values)
 
 
 async def add_module(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Page:
@@ -240,7 +255,14 @@ async def add_module(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Pag
 
 def plan_page(seen: Seen, name: str, plan: PlanData, trouble: FarmError | None = None, *, data_on: str) -> Page:
     """What adding a module would write, to be changed and applied. `data_on`: the server that has its data, if any."""
-    values = {"name": name, "plan": plan, "forecast": add.forecast(plan), "trouble": trouble, "data_on": data_on}
+    values: dict[str, Any] = {
+        "name": name,
+        "plan": plan,
+        "forecast": add.forecast(plan),
+        "trouble": trouble,
+        "data_on": data_on,
+    }
+    values["mistakes"] = mistakes(trouble, plan["text"], name) if trouble else []
     return Page("add-module-plan.html", say("add.title"), seen, values=values)
 
 
@@ -277,7 +299,7 @@ async def configuration(lookout: Lookout, visit: Visit, wanted: PageAddress) -> 
         "theirs": [],
         "looked_at": await _revision(visit, wanted.query.get("revision", "")),
         "trouble": None,
-        "place": None,
+        "mistakes": [],
         "said": "",
     }
     return Page("configuration.html", say("config.title"), await lookout.look(visit), "configuration", values)
@@ -330,6 +352,7 @@ PAGES: tuple[tuple[str, MakePage, AccessRole], ...] = (
     ("/stories/{name}", story, AccessRole.MONITOR),
     ("/order/{what}", order, AccessRole.CONTROL),
     ("/add/server", join, AccessRole.ADMIN),
+    ("/add/vip", add_vip, AccessRole.ADMIN),
     ("/add/module", add_module, AccessRole.ADMIN),
     ("/configuration", configuration, AccessRole.ADMIN),
     ("/users", users, AccessRole.ADMIN),

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from urllib.parse import quote
@@ -18,6 +19,7 @@ from farmd.model.answers import (
     ThirdVoteData,
 )
 from farmd.model.nodes import SILENT, MemberState, Role
+from farmd.model.storydata import StoryData
 
 GONE = SILENT
 """States of a node that nobody hears."""
@@ -137,9 +139,17 @@ class Seen:
 
     def sentence(self, text: str, *names: str) -> str:
         """`text` as a sentence begins; a name keeps its case, also that of a file."""
-        first = text.partition(" ")[0].rstrip(":,")
-        known = {*names, self.asked, *self.module_names(), *(member["name"] for member in self.status["members"])}
-        return text if first in known or "." in first else text[:1].upper() + text[1:]
+        first = re.match(r"[\w.-]*", text)
+        word = first[0] if first else ""
+        known = {*names, "farmd", "farmctl", "systemd", self.asked, *self.module_names(), *self.status["groups"]}
+        for said in self.everybody():
+            known.update(one["name"] for one in (*said["members"], *said["rules"], *said.get("mirrors", ())))
+        return text if word in known or not word.isalpha() else text[:1].upper() + text[1:]
+
+    @property
+    def stories(self) -> list[StoryData]:
+        """The newest failovers and switchovers that any node tells of, each once."""
+        return list({one["id"]: one for said in self.everybody() for one in said.get("stories", [])}.values())
 
     @property
     def lost(self) -> list[MemberData]:

@@ -25,13 +25,16 @@ from starlette.routing import Match, Route
 
 from farmd import __version__
 from farmd.base.clock import utc_text
-from farmd.base.errors import FarmError, NotFound, NotPermitted, Refused
-from farmd.console.orders import FOR_ADMINS, Call, loss_of, place_of, planned, question
+from farmd.base.errors import BadRequest, ConfigError, FarmError, NotFound, NotPermitted, Refused
+from farmd.console.markup import ProseTemplate, manual_href, manual_page
+from farmd.console.orders import FOR_ADMINS, Call, loss_of, planned, question
 from farmd.console.pages import PAGES, Page, PageAddress, plan_page
 from farmd.console.signin import SignIn
 from farmd.console.texts import count, ended, moment, say
 from farmd.console.views import add, overview
+from farmd.console.views.add_vip import with_ports
 from farmd.console.views.copies import pair
+from farmd.console.views.editor import mistakes
 from farmd.console.visit import (
     HEADERS,
     RULES,
@@ -88,6 +91,8 @@ class Console:
         self._templates.globals.update(
             say=say, moment=moment, count=count, quote=lambda text: quote(text, safe=""), assets=digest[:12]
         )
+        self._templates.globals["manual_href"] = manual_href
+        self._templates.template_class = ProseTemplate
         self._templates.filters["ended"] = ended
         self._pages = [(Route(path, self._page), make, least) for path, make, least in PAGES]
 
@@ -99,6 +104,8 @@ class Console:
             Route("/live", self._live),
             Route("/static/{file}", self._static),
             Route("/add/server", self._invite, methods=["POST"]),
+            Route("/manual/{topic}", self._manual),
+            Route("/add/vip", self._add_vip, methods=["POST"]),
             Route("/add/module", self._add_module, methods=["POST"]),
             Route("/add/package", self._add_package, methods=["POST"]),
             Route("/users", self._set_user, methods=["POST"]),
@@ -152,7 +159,7 @@ class Console:
             seen=page.seen,
             visit=visit,
             answers=page.answers,
-            tab=overview.tab(page.answers),
+            tab=overview.tab(seen, page.title),
             others=others,
             may_open=lambda path: visit.role.may(self._least(path)),
             version=__version__,
@@ -168,6 +175,16 @@ class Console:
         status = {"not-found": 404, "not-permitted": 403, "refused": 409, "bad-request": 400}.get(error.code, 503)
         html = self._templates.get_template("error.html").render(error=error, status=status)
         return HTMLResponse(html, status, {"Content-Security-Policy": RULES, **HEADERS})
+
+    async def _manual(self, request: Request) -> Response:
+        """A page of the manual, by its topic or a finding's code. It needs no sign-in, so it works without farmd."""
+        asked = str(request.path_params["topic"])
+        try:
+            page = manual_page(manual_href(asked).rpartition("/")[2])
+        except (KeyError, OSError):
+            return self._failed(NotFound(asked, say("error.not_found"), "Go back to the overview"))
+        html = self._templates.get_template("manual.html").render(manual=page)
+        return HTMLResponse(html, headers={"Content-Security-Policy": RULES, **HEADERS})
 
     async def _static(self, request: Request) -> Response:
         file = _STATIC / str(request.path_params["file"])
@@ -223,6 +240,24 @@ class Console:
             return self._html(page, visit, invitation=invitation, until=moment(utc_text(until)))
         except FarmError as error:
             return self._failed(error)
+
+    async def _add_vip(self, request: Request) -> Response:
+        """Show the editor with the new tables in farm.toml, checked and ready to be tried."""
+        try:
+            visit, form = await self._ordered(request)
+            page = await self._make(visit, "/configuration", {})
+            asking = await self._make(visit, "/add/vip", form)
+        except FarmError as error:
+            return self._failed(error)
+        taken = {*page.seen.status["groups"], *(rule["name"] for rule in page.seen.status["rules"])}
+        try:
+            text = with_ports((page.values or {})["text"], form.get("vip", ""), form.get("ports", ""), taken)
+            said = (await visit.order("POST", f"{_CONFIGURATION}/difference", {"farm_toml": text})).data
+        except FarmError as error:
+            if isinstance(error, ConfigError):  # Its line is one that this person has never seen.
+                error = BadRequest(form.get("vip", ""), error.cause, error.next_step)
+            return self._html(asking, visit, 409, trouble=error)
+        return self._html(page, visit, text=text, **_checked(said))
 
     async def _add_module(self, request: Request) -> Response:
         """On all servers at once; it is taken back unless somebody keeps it."""
@@ -343,13 +378,13 @@ class Console:
             said = (await visit.order("POST", path, body)).data
             if what == "try":
                 return RedirectResponse("/configuration", 303)
-            changes, *prices = said["difference"].split("\n\n")
-            prices = [price.partition("\n")[0] for price in prices]  # What follows is for farmctl.
-            return self._html(page, visit, **shown, said=said["text"], difference=changes.splitlines(), prices=prices)
+            return self._html(page, visit, **shown, **_checked(said))
         except FarmError as error:
             now = (page.values or {})["current"]["number"]
             theirs = await self._changed_since(visit, base.get("based_on", now), now)
-            return self._html(page, visit, 409, **shown, trouble=error, theirs=theirs, place=place_of(error, text))
+            return self._html(
+                page, visit, 409, **shown, trouble=error, theirs=theirs, mistakes=mistakes(error, text, module)
+            )
 
     async def _changed_since(self, visit: Visit, seen: int, now: int) -> list[str]:
         """What the revisions after `seen` have changed, as lines of `diff -u`."""
@@ -405,13 +440,17 @@ class Console:
             if key not in self._parts:
                 page = await self._make(visit, path, query)
                 html = bytes(self._html(page, visit).body).decode()
-                told = {
-                    "title": page.title,
-                    "tab": overview.tab(list(page.answers)),
-                    "parts": dict(_LIVE.findall(html)),
-                }
+                tab = overview.tab(page.seen, page.title)
+                told = {"title": tab.title.replace("`", ""), "tab": tab.icon, "parts": dict(_LIVE.findall(html))}
                 self._parts[key] = (time.monotonic(), json.dumps(told))
             return self._parts[key]
+
+
+def _checked(said: Mapping[str, Any]) -> dict[str, Any]:
+    """The editor's values for what farmd has `said` of a change."""
+    changes, *prices = said["difference"].split("\n\n")
+    prices = [price.partition("\n")[0] for price in prices]  # What follows is for farmctl.
+    return {"said": said["text"], "difference": changes.splitlines(), "prices": prices}
 
 
 def _to_login(request: Request) -> Response:

@@ -16,7 +16,7 @@ from urllib.parse import parse_qsl
 from starlette.requests import Request
 from starlette.responses import Response
 
-from farmd.base.errors import BadRequest, FarmError, NotPermitted
+from farmd.base.errors import BadRequest, ConfigError, FarmError, NotPermitted, Problem
 from farmd.base.net.http_client import HttpAnswer
 from farmd.client import Answer, read_answer
 from farmd.console.seen import GONE, Seen, know_longest
@@ -93,7 +93,12 @@ async def ask(
     headers |= {"Farmd-Client": client} if client else {}
     headers |= {"Farmd-Within": f"{within_s:g}"} if within_s else {}
     answer = await farmd.ask(method, path, headers, b"" if body is None else json.dumps(body).encode())
-    return read_answer(answer.status, answer.body, "farmd")
+    try:
+        return read_answer(answer.status, answer.body, "farmd")
+    except FarmError as error:
+        if error.code == ConfigError.code and (places := json.loads(answer.body)["data"].get("places")):
+            raise ConfigError(tuple(Problem(**place) for place in places)) from error
+        raise
 
 
 async def visit_of(farmd: AsksFarmd, request: Request) -> Visit | None:

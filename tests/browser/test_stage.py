@@ -51,6 +51,9 @@ PAGES = {
     "/add/module?ready=mariadb&node=node3": "",
     "/add/module?ready=mariadb&node=node3&vip=192.0.2.9&with=node4&directories=/srv": "",
     "/users?name=monitor": "",
+    "/": "",
+    "/add/vip": "",
+    "/manual/no-quorum": "",
 }
 """With the name of a picture for the README."""
 
@@ -153,9 +156,13 @@ def test_a_mistake_in_the_configuration_is_told_while_it_is_typed(tmp_path: Path
         field.press_sequentially("prot = 1")
         page.get_by_text("Line 2, column 1").wait_for()
         expect(field).to_be_focused()
+        expect(page.locator(".gutter .wrong")).to_have_text(["2"])
         for _ in range(8):
             field.press("Backspace")
         page.get_by_role("button", name="Try it on all nodes").wait_for()
+        expect(page.locator(".gutter .wrong")).to_have_count(0)
+        field.press("Enter")
+        expect(page.locator(".gutter span")).to_have_text(["1", "2", "3"])
         context.close()
 
 

@@ -32,14 +32,20 @@ function replace(name, html) {
   if (place >= 0) fresh.querySelectorAll("a, button")[place]?.focus();
 }
 
+const icon = document.querySelector("link[rel=icon]");
+let tab = { title: document.title, icon: icon.href.match(/(\w+)\.svg/)[1] };
+
+function showTab({ title, icon: name }) {
+  const href = icon.href.replace(/\w+\.svg/, `${name}.svg`);
+  if (document.title !== title) document.title = title;
+  if (icon.href !== href) icon.href = href;
+}
+
 function hear(event) {
   heard = reached = Date.now();
   const news = JSON.parse(event.data);
-  if (news.title) document.title = news.title;
-  if (news.tab) {
-    const icon = document.querySelector("link[rel=icon]");
-    icon.href = icon.href.replace(/\/(good|warn|bad)\./, `/${news.tab}.`);
-  }
+  if (news.title) tab = { title: news.title, icon: news.tab };
+  showTab(tab);
   for (const [name, html] of Object.entries(news.parts ?? {})) replace(name, html);
 }
 
@@ -88,6 +94,10 @@ async function goOn() {
 }
 
 function judge() {
+  // A tab that hears nothing must not stay green, also in the background, where it asks only now and then.
+  if (Date.now() - heard > (document.hidden ? SILENT_MS + HIDDEN_MS : STALE_MS + HIDDEN_MS)) {
+    showTab({ title: live.dataset.staleWord.replace("{at}", clock(heard)), icon: "bad" });
+  }
   if (document.hidden) return;
   const quietMs = (since) => Date.now() - Math.max(since, shown);
   const stale = quietMs(heard) > STALE_MS;
@@ -111,14 +121,35 @@ if (document.querySelector("[data-live]")) {
   });
 }
 
-// The line with the mistake is selected.
-const wrong = document.querySelector("textarea[data-line]");
-if (wrong) {
-  const lines = wrong.value.split("\n");
-  const before = lines.slice(0, wrong.dataset.line - 1).join("\n").length + (wrong.dataset.line > 1);
-  wrong.focus({ preventScroll: true });
-  wrong.setSelectionRange(before, before + lines[wrong.dataset.line - 1].length);
+// The editor's line numbers follow its text. The lines that the page names as mistakes are marked.
+const file = document.querySelector(".editor textarea");
+function number() {
+  if (!file) return;
+  const gutter = file.previousElementSibling;
+  const lines = file.value.split("\n").length;
+  const wrong = new Set([...document.querySelectorAll("[data-line]")].map((one) => Number(one.dataset.line)));
+  while (gutter.children.length > lines) gutter.lastElementChild.remove();
+  while (gutter.children.length < lines) {
+    gutter.append(Object.assign(document.createElement("span"), { textContent: gutter.children.length + 1 }));
+  }
+  [...gutter.children].forEach((line, at) => line.classList.toggle("wrong", wrong.has(at + 1)));
+  file.rows = lines + 2;
+  file.scrollTop = 0;
+  file.ariaInvalid = wrong.size > 0;
 }
+
+function select(line, scroll) {
+  const lines = file.value.split("\n");
+  if (line > lines.length) return;
+  const before = lines.slice(0, line - 1).join("\n").length + (line > 1);
+  file.focus({ preventScroll: true });
+  file.setSelectionRange(before, before + lines[line - 1].length);
+  if (scroll) file.previousElementSibling.children[line - 1].scrollIntoView({ block: "center" });
+}
+
+file?.addEventListener("input", number);
+const firstMistake = document.querySelector("[data-line]");
+if (firstMistake) select(Number(firstMistake.dataset.line), false);
 
 // What somebody types is checked when he pauses, as by the form's first button; or the page shows what it would do.
 const edited = document.querySelector("form.edit, form.asks");
@@ -130,11 +161,12 @@ edited?.addEventListener("input", () => {
     if (signal.aborted || !edited.checkValidity()) return;
     const body = new URLSearchParams(new FormData(edited));
     try {
-      const answer = await (edited.matches(".asks") ? fetch(`?${body}`, { signal }) : fetch(location, { method: "POST", body, signal }));
+      const answer = await (edited.matches(".asks") ? fetch(`?${body}`, { signal }) : fetch(edited.action, { method: "POST", body, signal }));
       const page = new DOMParser().parseFromString(await answer.text(), "text/html");
       for (const part of edited.querySelectorAll("[data-typed]")) {
         part.replaceWith(page.querySelector(`[data-typed="${part.dataset.typed}"]`) ?? part);
       }
+      number();
     } catch {
       // He types on, or the server is gone: the button says it.
     }
@@ -153,6 +185,8 @@ document.addEventListener("click", (event) => {
     copier.textContent = copier.dataset.copy;
     setTimeout(() => (copier.textContent = label), 2000);
   }
+  const place = event.target.closest("[data-line]");
+  if (place) select(Number(place.dataset.line), true);
   closeMenus(event.target);
 });
 document.addEventListener("focusin", (event) => closeMenus(event.target));

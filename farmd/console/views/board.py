@@ -28,6 +28,8 @@ class Statement:
     says: str
     detail: str = ""
     act: tuple[str, str] | None = None
+    runbook: str = ""
+    """A topic of the manual, or a finding's code."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +72,8 @@ def services(seen: Seen) -> list[Service]:
     for group in seen.status["groups"]:
         if group not in modules and (rules := seen.rules(group)):
             title = rules[0]["name"] if len(rules) == 1 else rules[0]["vip"]
-            found.append(Service(ServiceKind.RULES, group, title, reach(rules).removeprefix(f"{title}, ")))
+            what = reach(rules) if "\n" in reach(rules) else reach(rules).removeprefix(f"{title}, ")
+            found.append(Service(ServiceKind.RULES, group, title, what))
     for name in sorted({one["name"] for said in seen.everybody() for one in said.get("mirrors", [])}):
         if name not in modules:
             directory = next(one["directory"] for _, one in mirrors(seen, name))
@@ -79,15 +82,16 @@ def services(seen: Seen) -> list[Service]:
 
 
 def reach(rules: Sequence[RuleData]) -> str:
-    """The virtual IP and the ports of these rules, as a page shows them."""
+    """The VIPs and the ports of these rules, as a page shows them: a line for each VIP."""
     by_vip: dict[str, list[str]] = {}
     for rule in rules:
-        by_vip.setdefault(rule["vip"], []).append(rule["ports"])
-    if not by_vip:
-        return ""
-    vip, ports = next(iter(by_vip.items()))
-    named = say("overview.any_port") if "any" in ports else say("overview.ports", ports=", ".join(dict.fromkeys(ports)))
-    return say("overview.rule_what", vip=vip, ports=named)
+        suffix = "" if rule["protocol"] == "tcp" or rule["ports"] == "any" else f"/{rule['protocol']}"
+        by_vip.setdefault(rule["vip"], []).append(rule["ports"] + suffix)
+    return "\n".join(say("overview.rule_what", vip=vip, ports=_ports(ports)) for vip, ports in by_vip.items())
+
+
+def _ports(ports: Sequence[str]) -> str:
+    return say("overview.any_port") if "any" in ports else say("overview.ports", ports=", ".join(dict.fromkeys(ports)))
 
 
 def slabs(seen: Seen, service: Service) -> list[Slab]:

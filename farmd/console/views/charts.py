@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Small charts as SVG points, each with its numbers in words. Pure."""
+"""Small charts of the latest results, as SVG points, each with its numbers in words. Pure."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from itertools import zip_longest
 
@@ -30,21 +30,20 @@ class ChartNumbers:
     ago: str
     """What the first column counts."""
     names: tuple[str, ...]
-    rows: tuple[tuple[float, tuple[float | None, ...]], ...]
+    rows: tuple[tuple[float | str, tuple[float | None, ...]], ...]
 
 
-def numbers(title: str, ago: str, curves: Iterable[tuple[str, Curve | None]], step: float = 1) -> ChartNumbers | None:
-    """The table of those that can be drawn, None if there are none; `step` lies between two numbers."""
+def numbers(title: str, ago: str, curves: Iterable[tuple[str, Curve | None]]) -> ChartNumbers | None:
+    """The table of those that can be drawn, None if there are none."""
     drawn = [(name, one.values[::-1]) for name, one in curves if one is not None]
-    rows = tuple((round(at * step, 1), row) for at, row in enumerate(zip_longest(*(values for _, values in drawn))))
+    rows = tuple(enumerate(zip_longest(*(values for _, values in drawn))))
     return ChartNumbers(say("chart.numbers", of=title), ago, tuple(name for name, _ in drawn), rows) if drawn else None
 
 
-def curve(points: Sequence[Mapping[str, float]], name: str, said: str = "chart.said") -> Curve | None:
-    """The chart of the value `name` of each point, oldest first; None for fewer than two. `said` is its text's key."""
-    values = [point[name] for point in points if name in point]
+def curve(values: Sequence[float]) -> Curve | None:
+    """The chart of how many milliseconds a check took each time, oldest first; None for fewer than two."""
     if len(values) < 2:
         return None
     top, step = max(*values, 1), _WIDTH / (len(values) - 1)
     line = " ".join(f"{at * step:.1f},{_HEIGHT - value * _HEIGHT / top:.1f}" for at, value in enumerate(values))
-    return Curve(line, say(said, least=min(values), greatest=max(values), last=values[-1]), tuple(values))
+    return Curve(line, say("chart.took", least=min(values), greatest=max(values), last=values[-1]), tuple(values))

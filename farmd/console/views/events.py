@@ -123,5 +123,5 @@ def _line(seen: Seen, at: datetime, nodes: list[str], event: EventData) -> Event
     by, story = str(event["data"].get("by", "")), str(event["data"].get("story", ""))
     named = "" if len(nodes) == len(seen.events) > 1 else ", ".join(nodes)
     text = event["text"] if len(nodes) > 1 else with_node_name(nodes[0], event["text"])
-    text = seen.sentence(text, by, str(event["data"].get("user", "")))
+    text = seen.sentence(text, *(value for value in event["data"].values() if isinstance(value, str)))
     return EventLine(at.astimezone(), mark, named, text, by, storypage.href(story) if story else "")

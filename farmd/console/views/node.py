@@ -23,7 +23,9 @@ def answers(seen: Seen, member: MemberData) -> list[Statement]:
         return [
             Statement("down", "bad", say("nodepage.gone", node=name), gone),
             *([] if member["role"] == Role.WITNESS else [_taken_over(seen)]),
-            Statement("next", "", say("nodepage.switch_on", node=name), say("nodepage.switch_on_detail")),
+            Statement(
+                "next", "", say("nodepage.switch_on", node=name), say("nodepage.switch_on_detail"), runbook="node-lost"
+            ),
         ]
     connections = count("connection", member["connections"] or 0)
     detail = say("nodepage.fine_detail", state=words[:1].upper() + words[1:], connections=connections)
@@ -36,6 +38,17 @@ def answers(seen: Seen, member: MemberData) -> list[Statement]:
     else:
         first = Statement("ready", "warn", say("nodepage.not_serving", node=name), detail)
     return [first, _if_it_fails(seen, member), _next(seen, member)]
+
+
+def role(seen: Seen, member: MemberData) -> str:
+    """What it does for the cluster now."""
+    if member["state"] in GONE:
+        return say("nodepage.role_away")
+    if member["role"] == Role.WITNESS:
+        return say("nodepage.role_witness")
+    if not seen.has_lease(member["name"]):
+        return say("nodepage.role_cut")
+    return say("nodepage.role_node" if any(part["buckets"] for part in member["groups"]) else "nodepage.role_idle")
 
 
 def _taken_over(seen: Seen) -> Statement:

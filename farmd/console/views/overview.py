@@ -3,8 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Any
 from urllib.parse import quote
 
@@ -28,10 +27,18 @@ _CLICKS = {
 """What the orders in problems are in the console: a label and a page."""
 
 
-def tab(answers: Sequence[Statement]) -> str:
-    """What the tab's icon says: good, warn or bad."""
-    tones = [answer.tone for answer in answers]
-    return next((tone for tone in ("bad", "warn") if tone in tones), "good")
+@dataclass(frozen=True, slots=True)
+class BrowserTab:
+    """What a browser shows of a page in its tab. `icon` is good, warn or bad."""
+
+    title: str
+    icon: str
+
+
+def tab(seen: Seen, title: str) -> BrowserTab:
+    """On every page: how the whole cluster is."""
+    tones = [answer.tone for answer in answers(seen)]
+    return BrowserTab(title, next((tone for tone in ("bad", "warn") if tone in tones), "good"))
 
 
 def answers(seen: Seen) -> list[Statement]:
@@ -62,7 +69,7 @@ def _who_serves(seen: Seen) -> Statement:
         return Statement("ready", "", says, say("overview.stopped_detail", running=detail))
     if lost:
         detail = say("overview.lost_detail", node=_names(lost), state=state_of(lost[0], seen.at))
-        return Statement("served", "good", say("overview.still_running"), detail)
+        return Statement("served", "warn", say("overview.still_running"), detail)
     return Statement("served", "good", say("overview.running"), detail)
 
 
@@ -70,7 +77,7 @@ def dark(seen: Seen) -> Statement:
     """The server that was asked may not serve."""
     present, whole, needed = seen.votes
     detail = say("overview.dark_detail", present=present, all=whole, needed=needed)
-    return Statement("down", "bad", say("overview.dark", node=seen.asked), detail)
+    return Statement("down", "bad", say("overview.dark", node=seen.asked), detail, runbook="no-quorum")
 
 
 def _is_served(seen: Seen, service: Service) -> bool:
@@ -182,7 +189,8 @@ def after_a_loss(seen: Seen) -> Statement | None:
     # A server that is cut off hears nobody, however healthy the others are.
     says = say("nodepage.switch_on" if seen.has_lease(seen.asked) else "overview.look_at", node=_names(lost))
     detail = say("nodepage.switch_on_detail" if len(lost) == 1 else "overview.switch_on_many")
-    return Statement("next", "", says, detail, (say("overview.look_node", node=name), node_href(name)))
+    act = (say("overview.look_node", node=name), node_href(name))
+    return Statement("next", "", says, detail, act, "node-lost" if seen.has_lease(seen.asked) else "")
 
 
 def _what_next(seen: Seen) -> Statement:
@@ -214,8 +222,8 @@ def urgent(seen: Seen) -> list[tuple[str, ProblemData]]:
 def to_mend(seen: Seen, node: str, problem: ProblemData, here: str = "") -> Statement:
     """What `node` says is wrong: one order with one button. The page `here` needs no way to itself."""
     act = way_out(seen, node, problem)
-    text = seen.sentence(with_node_name(node, problem["text"]))
-    return Statement("next", "", text, _how(problem), None if act[1] == here else act)
+    text = seen.sentence(with_node_name(node, problem["text"]), problem.get("module", ""))
+    return Statement("next", "", text, _how(problem), None if act[1] == here else act, problem.get("runbook", ""))
 
 
 def _how(problem: ProblemData) -> str:
@@ -274,6 +282,12 @@ def votes(seen: Seen) -> list[str]:
     said = [say("overview.witness", name=", ".join(witnesses))] if witnesses else []
     present, whole, _ = seen.votes
     return [*said, say("overview.votes", present=present, all=whole)] if whole else said
+
+
+def idle_vips(seen: Seen) -> list[str]:
+    """The VIPs that no rule names, so that the board does not show them."""
+    named = {rule["vip"] for rule in seen.status["rules"]}
+    return [vip for vip in seen.status["vips"] if vip not in named]
 
 
 def may_choose_third_vote(seen: Seen) -> bool:

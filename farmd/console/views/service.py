@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator
 from typing import Any
 
 from farmd.console.fates import fates
@@ -17,6 +17,7 @@ from farmd.console.views.overview import doubt, lagging, no_spare_vote, to_mend,
 from farmd.model.answers import CheckData
 from farmd.model.callers import AccessRole
 from farmd.model.explanation import Explanation
+from farmd.model.storydata import StoryData
 
 _TAKEOVERS = 5
 
@@ -139,8 +140,8 @@ def data_facts(seen: Seen, service: Service, copies: CopyPair) -> list[tuple[str
     return [*found, (say("data.generation"), told["generation"])] if "generation" in told else found
 
 
-def rows(seen: Seen, service: Service, role: AccessRole, shares: Sequence[Mapping[str, int]]) -> list[dict[str, Any]]:
-    """One for each server that has it, with the orders that this person may give there; `shares` over time."""
+def rows(seen: Seen, service: Service, role: AccessRole) -> list[dict[str, Any]]:
+    """One for each server that has it, with the orders that this person may give there."""
     least = AccessRole.ADMIN if service.kind is ServiceKind.MIRROR else AccessRole.CONTROL
     return [
         {
@@ -148,7 +149,6 @@ def rows(seen: Seen, service: Service, role: AccessRole, shares: Sequence[Mappin
             "slab": slab,
             "share": part["share"] if (part := share(member, service.name)) else None,
             "connections": None if member["state"] in GONE else member["connections"],
-            "curve": curve(shares, member["name"], "chart.share"),
             "checks": _checks(seen, service, member["name"]),
             "remarks": list(_remarks(seen, service, member["name"])),
             "orders": list(_orders(seen, service, member["name"], role)) if role.may(least) else [],
@@ -207,14 +207,17 @@ def _remarks(seen: Seen, service: Service, node: str) -> Iterator[str]:
             yield say("module.not_at_boot")
 
 
-def takeovers(seen: Seen, service: Service) -> list[dict[str, Any]]:
-    """When it moved, why, and how long clients waited, newest first. A farm moves when a server is lost."""
+def stories(seen: Seen, service: Service) -> list[StoryData]:
+    """The stories in which it moved. A farm moves when a server is lost."""
     modules = seen.module_names()
     is_farm = bool(seen.rules(service.name)) and (
         service.kind is ServiceKind.RULES or service.name in seen.farm_modules
     )
-    told = {one["id"]: one for said in seen.everybody() for one in said.get("stories", [])}
-    found = [one for one in told.values() if one["about"] == service.name or (is_farm and one["about"] not in modules)]
+    return [one for one in seen.stories if one["about"] == service.name or (is_farm and one["about"] not in modules)]
+
+
+def takeovers(seen: Seen, service: Service) -> list[dict[str, Any]]:
+    """When it moved, why, and how long clients waited, newest first."""
     return [
         {
             "when": moment(one["at"], seen.at),
@@ -223,7 +226,7 @@ def takeovers(seen: Seen, service: Service) -> list[dict[str, Any]]:
             "waited": "" if one["waited_ms"] is None else say("story.seconds", s=f"{one['waited_ms'] / 1000:.2f}"),
             "budget": story.budget(one["budget"]),
         }
-        for one in sorted(found, key=lambda one: one["at"], reverse=True)[:_TAKEOVERS]
+        for one in sorted(stories(seen, service), key=lambda one: one["at"], reverse=True)[:_TAKEOVERS]
     ]
 
 
@@ -242,7 +245,7 @@ def rehearsals(seen: Seen, service: Service) -> list[dict[str, Any]]:
 def checks(seen: Seen, service: Service) -> list[tuple[str, CheckData, Curve | None]]:
     """What each node's checks saw last, and how long they took."""
     return [
-        (member["name"], check, curve([{"": ms} for ms in check.get("took_ms", [])], "", "chart.took"))
+        (member["name"], check, curve(check.get("took_ms", [])))
         for member in seen.nodes
         if (module := seen.module(service.name, member["name"]))
         for check in module["checks"]

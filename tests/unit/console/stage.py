@@ -7,17 +7,20 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import socket
 import ssl
 import sys
 import tempfile
 import threading
 from collections.abc import Callable
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any, cast
 
 from starlette.requests import Request
 
+from farmd.base.clock import utc_text
 from farmd.base.errors import BadRequest, Refused
 from farmd.base.net.httpd import ClientLimits, HttpServer
 from farmd.daemon.runtime.controller import ApiPath
@@ -47,6 +50,7 @@ MACHINE = {"up_since": "2026-12-17T07:48:00Z", "load": 0.61, "cores": 8, "versio
 MACHINE |= {"memory_bytes": 32 << 30, "memory_used_bytes": 9 << 30, "disk_bytes": 500e9, "disk_used_share": 0.61}
 _LIMITS = ClientLimits(connections=512, patience_s=60, waits_for_answers=True)
 _SINCE = "2026-12-17T03:12:00.000Z"
+_LOST_S = 240
 _VIPS = {"website": "192.0.2.100", "shopdb": "192.0.2.101", "nfs": "192.0.2.102", "report-job": ""}
 _PAIRS = {"shopdb": ("node1", "node2"), "nfs": ("node3", "node4")}
 _FATES = (("serves", "serves"), ("gone", "silent"))
@@ -75,8 +79,10 @@ class Cluster:
             )
             for name, port in _PORTS.items()
         ]
+        rules.insert(1, RuleData(**rules[0] | {"name": "website-v6", "vip": "2001:db8::100"}))
         members = [self._member(number, name, node) for number, name in enumerate(NODES)]
         more = {"farm": "riverside", "members": members, "groups": list(_VIPS), "rules": rules, "modules": []}
+        more["vips"] = [rule["vip"] for rule in rules]
         pairs = {name: list(nodes) for name, nodes in _PAIRS.items()}
         return cast(FarmStatus, {**status, **more, "pairs": pairs, "machine": [MACHINE]})
 
@@ -181,7 +187,7 @@ def dead(cluster: Cluster) -> None:
     parts = ((500, "Make sure that nobody else runs it"), (20, "Start it"), (380, "Check that it is healthy"))
     story = StoryData(
         id="1",
-        at=_SINCE,
+        at=utc_text(datetime.now(UTC) - timedelta(seconds=_LOST_S)),
         about="shopdb",
         nodes=["node2"],
         text="shopdb moved to node2, because node1 fell silent. Clients waited 0.9 s.",
@@ -296,8 +302,26 @@ class Stage(Site):
         said = "node1 runs 7.2\nall nodes run the new version" if at else ""
         return {"version": "7.2", "files": "", "runs": False, "state": "", "of_all": said, "of_all_at": at}
 
-    async def _history(self, _: Request) -> dict[str, Any]:
-        return {"seconds": 900, "step_seconds": 15, "points": [{"node1": 20, "node2": 25 + at} for at in range(60)]}
+    async def _history(self, request: Request) -> dict[str, Any]:
+        """farmd has run for twenty minutes. Nodes that are lost fell silent four minutes ago."""
+        seconds, group = int(request.query_params["seconds"]), request.query_params.get("group")
+        members, step_s = self.farm.current["members"], 5 if seconds <= 900 else 10
+
+        def point(age_s: int) -> dict[str, int]:
+            alive = [one for one in members if one["state"] == "up" or age_s > _LOST_S]
+            if group:
+                shares = {
+                    one["name"]: part["share"] for one in members for part in one["groups"] if part["group"] == group
+                }
+                return {name: round(100 * share) for name, share in shares.items()}
+            wave = (1 + 0.1 * math.sin(age_s / 70 + one["number"]) for one in members)
+            return {
+                one["name"]: round(1600 / len(alive) * part) * (one in alive)
+                for one, part in zip(members, wave, strict=True)
+            }
+
+        points = [point(age_s) for age_s in reversed(range(0, min(seconds, 1200), step_s))]
+        return {"seconds": seconds, "step_seconds": step_s, "points": points}
 
     async def _no_events(self, _: Request) -> dict[str, Any]:
         return {"events": []}

@@ -196,7 +196,7 @@ def test_all_servers_say_since_when_one_is_up(tmp_path: Path) -> None:
         for member in site.cluster.said["node1"]["members"]:
             member["since"] = "2026-12-17T09:00:00.000Z"
         await site.sign_in("monitor")
-        at = moment("2026-12-17T03:12:00.000Z")
+        at = moment(site.cluster.said["node2"]["stories"][0]["at"])
         assert f"node3 up since {at} node4" in words((await site.browse("GET", "/"))[1])
 
     asyncio.run(story())
@@ -427,7 +427,11 @@ def _compared(differences: int, findings: list[dict[str, str]], *, repaired: boo
             "They differ in 1 file or directory a/&lt;b&gt; its contents differ",
             True,
         ),
-        ({"job": _compared(2, [{"kind": "extra", "path": "c"}], repaired=True)}, "2 files and directories, and are", False),
+        (
+            {"job": _compared(2, [{"kind": "extra", "path": "c"}], repaired=True)},
+            "2 files and directories, and are",
+            False,
+        ),
         ({"job": _compared(0, [{"kind": "changing", "path": "d"}])}, "What could be compared is equal", False),
     ],
 )

@@ -151,7 +151,11 @@ class Site:
         body = await request.json()
         text = body.get("farm_toml") or body.get("module_toml", "")
         if "prot" in text:
-            raise BadRequest("farm.toml:2:1", '"prot" is unknown', 'Did you mean "port"?')
+            raise BadRequest(
+                "farm.toml:2:1" if "farm_toml" in body else "module.toml:2:1",
+                '"prot" is unknown',
+                'Did you mean "port"?',
+            )
         return {"revision": 7, "text": "this is what would change", "difference": "-# ours\n+# yours", "later": []}
 
     async def _take(self, request: Request) -> dict[str, Any]:
@@ -765,15 +769,14 @@ def test_charts_keep_the_greatest_numbers_and_say_them() -> None:
     (short, short_s), (long, long_s) = series.points(900, 60), series.points(21600, 60)
     assert (len(short), short_s, len(long), long_s) == (60, 15, 50, 40)
     assert short[-1] == long[-1] == {"node1": 500}
-    drawn = curve(short, "node1")
+    drawn = curve([one["node1"] for one in short])
     assert drawn is not None
-    assert drawn.said == "6 to 500, now 500"
+    assert drawn.said == "6 to 500 ms, now 500 ms"
     assert drawn.points.endswith("60.0,0.0")
-    table = numbers("Connections", "Minutes ago", [("node1", drawn), ("node2", None)], 0.25)
+    table = numbers("Checks", "Checks ago", [("node1", drawn), ("node2", None)])
     assert table is not None
-    assert (table.names, table.rows[0], table.rows[-1]) == (("node1",), (0, (500,)), (14.8, (6,)))
-    assert curve(short[:1], "node1") is None
-    assert curve(short, "node2") is None
+    assert (table.names, table.rows[0], table.rows[-1]) == (("node1",), (0, (500,)), (59, (6,)))
+    assert curve([1]) is None
 
 
 def test_charts_go_on_when_farmd_starts_again(tmp_path: Path) -> None:

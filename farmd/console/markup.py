@@ -1,0 +1,88 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Markdown in the console: `code` in farmd's sentences, and the pages of the manual."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from functools import cache
+from itertools import pairwise
+from pathlib import Path
+from typing import Any
+
+from jinja2 import Template
+
+from farmd.base.manual import linked_topic, manual, title_of, topics
+from farmd.findings.runbooks import runbook_of
+
+_CODE = re.compile(
+    r'<(pre|textarea|code|svg|title)\b.*?</\1>|<(\w+) [^>]*class="[^"]*\b(?:diff|path)\b.*?</\2>|<[^>]*>|`([^`<>]+)`',
+    re.DOTALL,
+)
+"""What stays as it is (files, output, tags), or words in backticks. Text is escaped, so `<` begins a tag."""
+
+
+class ProseTemplate(Template):
+    """A template in whose text `words in backticks` are shown as code, whoever wrote the sentence."""
+
+    def render(self, *args: Any, **values: Any) -> str:
+        """The page."""
+        html = super().render(*args, **values)
+        return _CODE.sub(_as_code, html) if "`" in html else html
+
+
+def _as_code(found: re.Match[str]) -> str:
+    if (words := found[3]) is None:
+        return found[0].replace("`", "") if found[1] == "title" else found[0]
+    href = manual_href(words.removeprefix("farmctl help ")) if words.startswith("farmctl help ") else ""
+    return f'<a href="{href}"><code>{words}</code></a>' if href else f"<code>{words}</code>"
+
+
+@cache
+def _pages() -> dict[str, Path]:
+    return topics(manual())
+
+
+def manual_href(name: str) -> str:
+    """Where the console shows the page for a topic or a finding's code; "" if the manual has none."""
+    topic = name if name in _pages() else runbook_of(name)
+    return f"/manual/{topic}" if topic in _pages() else ""
+
+
+@dataclass(frozen=True, slots=True)
+class ManualPage:
+    """A page of the manual."""
+
+    title: str
+    html: str
+
+
+@cache
+def manual_page(topic: str) -> ManualPage:
+    """A page of the shipped manual, with its links leading to the console's pages. Raises KeyError and OSError."""
+    from markdown_it import MarkdownIt
+
+    page, parser = _pages()[topic], MarkdownIt("commonmark").enable("table")
+    blocks = parser.parse(page.read_text(encoding="utf-8"))
+    for block, following in pairwise(blocks):
+        block.attrs.pop("style", None)  # The console's security policy forbids it.
+        if block.type == "heading_open":
+            block.attrs["id"] = re.sub(r"[^\w -]", "", following.content.lower()).replace(" ", "-")
+        elif block.type == "table_open":
+            block.attrs |= {"class": "data", "tabindex": "0"}
+        is_dead = False
+        for token in block.children or ():
+            if token.type == "link_open":
+                token.attrs["href"] = href = _href(page, str(token.attrs["href"]))
+                is_dead = not href
+            if token.type == "image" or (is_dead and token.type in ("link_open", "link_close")):
+                token.type = "text"  # Only the manual's pages are shipped.
+    html = parser.renderer.render(blocks, parser.options, {})
+    return ManualPage(title_of(page), html.replace("<pre>", '<pre class="text" tabindex="0">'))
+
+
+def _href(page: Path, link: str) -> str:
+    if "://" in link:
+        return link
+    topic, (_, mark, heading) = linked_topic(page, link, _pages()), link.partition("#")
+    return f"/manual/{topic}{mark}{heading}" if topic else ""

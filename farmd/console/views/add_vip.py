@@ -1,0 +1,64 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Adding a VIP or ports: from a form's fields to the tables of farm.toml. farmd checks the result. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+from ipaddress import ip_address
+from itertools import chain, count
+
+from farmd.base.errors import BadRequest
+from farmd.config.toml_text import tables
+from farmd.console.texts import say
+
+_PORTS = re.compile(r"(any|[1-9][0-9]{0,4}(?:-[1-9][0-9]{0,4})?)(?:/(tcp|udp))?")
+
+
+def with_ports(farm_toml: str, vip: str, ports: str, taken: Collection[str] = ()) -> str:
+    """`farm_toml`, unchanged, followed by rules for `ports`. `taken`: names in use elsewhere. Raises FarmError.
+
+    Ports join the group that the VIP has already. A new VIP gets a group of its own: while nothing listens on it, the
+    clients of other VIPs must not be affected.
+    """
+    address = _canonical(vip.strip())
+    if not address:
+        raise BadRequest(say("vip.address"), say("vip.no_address", text=vip.strip()), say("vip.address_step"))
+    wanted = _ports(ports)
+    file = tables(farm_toml)
+    rules = file.get("rule", [])
+    names = {*taken, *(one.get("name") for one in (*rules, *file.get("group", [])))}
+    added = []
+    if address not in {_canonical(one.get("address")) for one in file.get("vip", [])}:
+        added.append(f'[[vip]]\naddress = "{address}"\n')
+    group = next((one.get("group", "default") for one in rules if _canonical(one.get("vip")) == address), None)
+    if group is None:
+        group = _unused("vip-" + re.sub(r"\W+", "-", address).strip("-"), names)
+        added.append(f'[[group]]\nname = "{group}"\n')
+    for port, protocol in wanted:
+        names.add(name := _unused(f"{protocol}-{port}", names))
+        value = port if port.isdecimal() else f'"{port}"'
+        keys = f'name = "{name}"\nvip = "{address}"\nprotocol = "{protocol}"\nport = {value}\ngroup = "{group}"'
+        added.append(f"[[rule]]\n{keys}\n")
+    return "\n".join([farm_toml.removesuffix("\n") + "\n", *added])
+
+
+def _ports(text: str) -> Sequence[tuple[str, str]]:
+    found = []
+    for word in text.lower().replace(",", " ").split() or [""]:
+        if (match := _PORTS.fullmatch(word)) is None:
+            raise BadRequest(say("vip.ports"), say("vip.no_port", text=word), say("vip.ports_detail"))
+        found.append((match[1], match[2] or "tcp"))
+    return list(dict.fromkeys(found))
+
+
+def _canonical(text: object) -> str:
+    """The address as farmd writes it; "" if `text` is none. A zone such as `%eth0` could hold any character."""
+    with suppress(ValueError):
+        return "" if "%" in str(text) else str(ip_address(str(text)))
+    return ""
+
+
+def _unused(name: str, taken: Collection[object]) -> str:
+    return next(one for one in chain([name], (f"{name}-{number}" for number in count(2))) if one not in taken)

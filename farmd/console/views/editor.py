@@ -1,0 +1,45 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The mistakes in a file that somebody edits, with their lines. Pure."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from pathlib import PurePath
+
+from farmd.base.errors import ConfigError, FarmError
+
+_PLACE = re.compile(r"(.*):(\d+):(\d+)")
+
+
+@dataclass(frozen=True, slots=True)
+class EditorMistake:
+    """`line` and `column` count from 1; they are 0 if the mistake has no place in the edited text."""
+
+    subject: str
+    cause: str
+    next_step: str
+    line: int = 0
+    column: int = 0
+    text: str = ""
+    """What stands in that line."""
+
+
+def mistakes(error: FarmError, text: str, module: str = "") -> list[EditorMistake]:
+    """What `error` says of `text`, which is farm.toml or the module.toml of `module`."""
+    told = [(error.subject, error.cause, error.next_step)]
+    if isinstance(error, ConfigError):
+        told = [(one.place, one.cause, one.next_step) for one in error.problems]
+    lines, found = text.split("\n"), []
+    for subject, cause, next_step in told:
+        place = _PLACE.fullmatch(subject)
+        if place and _is_edited(PurePath(place[1]), module) and 0 < (line := int(place[2])) <= len(lines):
+            found.append(EditorMistake(subject, cause, next_step, line, int(place[3]), lines[line - 1].strip()))
+        else:
+            found.append(EditorMistake(subject, cause, next_step))
+    return found
+
+
+def _is_edited(file: PurePath, module: str) -> bool:
+    """A change in one file can make a line of another file wrong."""
+    return (file.name == "module.toml" and file.parent.name in ("", module)) if module else file.name == "farm.toml"

@@ -1,0 +1,139 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Charts over time: a line for each node, with a time axis, a scale, and a mark at each failover. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from itertools import count, groupby
+
+from farmd.console.texts import say
+from farmd.console.views import story as storypage
+from farmd.console.views.charts import ChartNumbers
+from farmd.model.storydata import StoryData
+
+SPANS_S = {"short": 900, "long": 21600}
+MOST_LINES = 8
+"""More lines could not be told apart: of more nodes, the busiest are drawn."""
+_TICKS = 3
+_TABLE_ROWS = 30
+
+
+@dataclass(frozen=True, slots=True)
+class NodeHistory:
+    """Numbers by node, oldest first. The last point is of now; farmd may have started less than `span_s` ago."""
+
+    span_s: int
+    step_s: float = 1
+    points: Sequence[Mapping[str, int]] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class ChartLine:
+    """A node's line. `path` is for an SVG view box of 100 by 100, and has gaps where no number is known."""
+
+    name: str
+    colour: int
+    path: str
+    last: int | None
+
+
+@dataclass(frozen=True, slots=True)
+class ChartMark:
+    """Something at a moment. `x` is in percent of the chart's width."""
+
+    x: float
+    label: str
+    text: str = ""
+    href: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class TimeChart:
+    """The right edge is now, and the left edge is the whole span ago."""
+
+    title: str
+    unit: str
+    top: int
+    lines: tuple[ChartLine, ...]
+    undrawn: int
+    ticks: tuple[ChartMark, ...]
+    failovers: tuple[ChartMark, ...]
+    numbers: ChartNumbers
+
+
+def chart(
+    title: str, history: NodeHistory, nodes: Sequence[str], now: str, stories: Sequence[StoryData], *, unit: str = ""
+) -> TimeChart | None:
+    """The chart of `nodes` until `now` (RFC 3339); None while there is nothing to draw."""
+    end = datetime.fromisoformat(now).astimezone()
+    points = history.points[-1 - int(history.span_s // history.step_s) :]
+    known = {name: found for name in nodes if len(found := [one[name] for one in points if name in one]) > 1}
+    if not known:
+        return None
+    busiest = sorted(known, key=lambda name: -max(known[name]))[:MOST_LINES]
+    names = [name for name in known if name in busiest]
+    top = _round_up(max(known[busiest[0]]))
+    ages_s = [(len(points) - 1 - at) * history.step_s for at in range(len(points))]
+
+    def x(age_s: float) -> float:
+        return round(100 * (1 - age_s / history.span_s), 2)
+
+    def line(colour: int, name: str) -> ChartLine:
+        runs = groupby(zip(ages_s, points, strict=True), key=lambda one: name in one[1])
+        drawn = (
+            "M" + " ".join(f"{x(age_s):g},{100 - 100 * one[name] / top:.1f}" for age_s, one in run)
+            for is_known, run in runs
+            if is_known
+        )
+        return ChartLine(name, colour, "".join(drawn), points[-1].get(name))
+
+    def clock(age_s: float, form: str = "%H:%M") -> str:
+        return (end - timedelta(seconds=age_s)).astimezone().strftime(form)
+
+    dated = sorted((((end - datetime.fromisoformat(one["at"])).total_seconds(), one) for one in stories), key=_age)
+    failovers = (
+        ChartMark(x(max(age_s, 0)), clock(age_s), _what(one), storypage.href(one["id"]))
+        for age_s, one in dated
+        if age_s <= history.span_s
+    )
+    width = -(-len(points) // _TABLE_ROWS)
+    rows = tuple(
+        (clock(ages_s[last - 1], "%H:%M:%S"), _greatest(points[max(last - width, 0) : last], names))
+        for last in range(len(points), 0, -width)
+    )
+    return TimeChart(
+        title,
+        unit,
+        top,
+        tuple(line(colour, name) for colour, name in enumerate(names)),
+        len(known) - len(names),
+        tuple(ChartMark(x(age_s), clock(age_s)) for age_s in _tick_ages(end, history.span_s)),
+        tuple(failovers),
+        ChartNumbers(say("chart.numbers", of=title), say("events.time"), tuple(names), rows),
+    )
+
+
+def _age(dated: tuple[float, StoryData]) -> float:
+    return dated[0]
+
+
+def _what(story: StoryData) -> str:
+    return say("chart.switchover" if story["ordered"] else "chart.failover", about=story["about"])
+
+
+def _greatest(points: Sequence[Mapping[str, int]], names: Sequence[str]) -> tuple[float | None, ...]:
+    return tuple(max((one[name] for one in points if name in one), default=None) for name in names)
+
+
+def _round_up(value: int) -> int:
+    """The end of a scale for `value`: a round number whose half is whole."""
+    return next(top for power in count() for step in (2, 4, 6, 8, 10) if (top := step * 10**power) >= value)
+
+
+def _tick_ages(end: datetime, span_s: int) -> Iterator[float]:
+    """How long before `end` the clock showed a round time, oldest first."""
+    every_s = span_s // _TICKS
+    newest_s = (end.hour * 3600 + end.minute * 60 + end.second) % every_s
+    return (newest_s + tick * every_s for tick in reversed(range(_TICKS)))
