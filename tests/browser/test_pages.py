@@ -26,6 +26,7 @@ PAGES = (
     "/order/weight?node=node2",
     "/add/server",
     "/add/module",
+    "/add/vip",
     "/users",
     "/configuration",
     "/nodes/node1/errands/checkup",

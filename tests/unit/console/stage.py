@@ -184,10 +184,13 @@ def dead(cluster: Cluster) -> None:
     """A server that had the copy of a database is gone."""
     cluster.lose("node1")
     cluster.have("node2", "shopdb", "mirror", "ALONE", "Ready")
+    at = utc_text(datetime.now(UTC) - timedelta(seconds=_LOST_S))
+    for status in cluster.said.values():
+        status["members"][0]["since"] = at
     parts = ((500, "Make sure that nobody else runs it"), (20, "Start it"), (380, "Check that it is healthy"))
     story = StoryData(
         id="1",
-        at=utc_text(datetime.now(UTC) - timedelta(seconds=_LOST_S)),
+        at=at,
         about="shopdb",
         nodes=["node2"],
         text="shopdb moved to node2, because node1 fell silent. Clients waited 0.9 s.",
@@ -303,12 +306,14 @@ class Stage(Site):
         return {"version": "7.2", "files": "", "runs": False, "state": "", "of_all": said, "of_all_at": at}
 
     async def _history(self, request: Request) -> dict[str, Any]:
-        """farmd has run for twenty minutes. Nodes that are lost fell silent four minutes ago."""
+        """farmd has run for twenty minutes."""
         seconds, group = int(request.query_params["seconds"]), request.query_params.get("group")
         members, step_s = self.farm.current["members"], 5 if seconds <= 900 else 10
+        lost = [datetime.fromisoformat(one["since"]) for one in members if one["state"] != "up"]
+        lost_s = (datetime.now(UTC) - lost[0]).total_seconds() if lost else 0
 
         def point(age_s: int) -> dict[str, int]:
-            alive = [one for one in members if one["state"] == "up" or age_s > _LOST_S]
+            alive = [one for one in members if one["state"] == "up" or age_s > lost_s]
             if group:
                 shares = {
                     one["name"]: part["share"] for one in members for part in one["groups"] if part["group"] == group

@@ -196,7 +196,7 @@ def test_all_servers_say_since_when_one_is_up(tmp_path: Path) -> None:
         for member in site.cluster.said["node1"]["members"]:
             member["since"] = "2026-12-17T09:00:00.000Z"
         await site.sign_in("monitor")
-        at = moment(site.cluster.said["node2"]["stories"][0]["at"])
+        at = moment("2026-12-17T03:12:00.000Z")
         assert f"node3 up since {at} node4" in words((await site.browse("GET", "/"))[1])
 
     asyncio.run(story())
