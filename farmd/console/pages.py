@@ -11,6 +11,7 @@ from typing import Any
 from urllib.parse import quote, urlencode
 
 from farmd.base.errors import BadRequest, FarmError, NotFound
+from farmd.base.phrases import with_node_name
 from farmd.console.orders import is_stopped, question
 from farmd.console.seen import Seen
 from farmd.console.texts import say
@@ -245,8 +246,7 @@ async def add_module(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Pag
                 raise BadRequest(f"module {name}", "a module of this name exists already", step)
             path = f"{seen.api(node)}/catalogue/{quote(ready, safe='')}"
             plan = (await visit.order("POST", path, asked)).data
-            notes = (f"{name} {note[3:]}" if note.startswith("it ") else note for note in plan["notes"])
-            plan["notes"] = [note.replace("this server", node) for note in notes]
+            plan["notes"] = [with_node_name(node, note) for note in plan["notes"]]
             return plan_page(seen, name, plan, data_on=node if values["mode"] == "mirror" else "")
         except FarmError as error:
             values["trouble"] = add.in_fields(error)

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import pytest
-from playwright.sync_api import Browser
+from playwright.sync_api import Browser, expect
 
 from farmd.lab.farm import Farm
 from tests.browser.conftest import Person, picture
@@ -67,4 +67,30 @@ def test_an_administrator_adds_a_module_on_all_servers_and_stops_it_on_one(farm:
     remove.click()
     person.page.get_by_role("button", name="Remove").click()
     farm.wait("nobody has it", lambda: not any(farm.status(node).get("modules") for node in nodes), seconds=60)
+    person.close()
+
+
+def test_an_administrator_adds_a_vip_in_a_form_and_sees_every_mistake(farm: Farm, browser: Browser) -> None:
+    person = Person(browser, farm, "admin")
+    page = person.page
+    person.go("/configuration")
+    field = page.get_by_label("farm.toml", exact=True)
+    field.fill("prot = 1\nadress = 2\n" + field.input_value())
+    expect(page.locator(".gutter .wrong")).to_have_text(["1", "2"], timeout=60_000)
+
+    person.go("/")
+    page.get_by_role("link", name="Add a VIP or ports").click()
+    page.get_by_label("VIP").fill("10.77.0.123")
+    page.get_by_label("Ports").fill("70000")
+    page.get_by_role("button", name="Show what changes").click()
+    expect(page.locator(".problem")).to_contain_text("65535", timeout=60_000)
+    page.get_by_label("Ports").fill("80 53/udp")
+    page.get_by_role("button", name="Show what changes").click()
+    page.get_by_role("button", name="Try it on all nodes").click()
+    page.get_by_role("button", name="Keep it").click()
+    person.reads("is confirmed")
+    farm.wait("all have it", lambda: "10.77.0.123" in farm.status("node3")["vips"], seconds=60)
+    person.go("/")
+    person.reads("port 80, 53/udp")
+    person.reads("Open connections by node")
     person.close()

@@ -93,7 +93,7 @@ def lines(seen: Seen, find: str = "", limit: int = 200, only: str = "") -> list[
         about = event["data"].get("mirror") or event["data"].get("module")
         # What runs on one node at a time may go to the other one soon after.
         own = node if about and about not in farms else ""
-        key = (event["type"], _MEASURED.sub("", event["text"]), own)
+        key = (event["type"], _what(event), own)
         known = recent.get(key)
         if known is not None and (at - known[0]).total_seconds() <= _SAME_S and node not in known[1]:
             known[1].append(node)
@@ -107,6 +107,16 @@ def lines(seen: Seen, find: str = "", limit: int = 200, only: str = "") -> list[
     )
     wanted = filter(KINDS.get(only), matching)
     return [line for line, _ in zip(wanted, range(limit), strict=False)]
+
+
+def _what(event: EventData) -> str:
+    """What an event tells, without what its node has measured. Only the text says that of an event without a code."""
+    if "code" not in (data := event["data"]):
+        return _MEASURED.sub("", event["text"])
+    values = data.get("values", {})
+    return repr(
+        (data["code"], [(name, values[name]) for name in sorted(values) if not isinstance(values[name], float)])
+    )
 
 
 def days(found: Iterable[EventLine]) -> list[tuple[str, list[EventLine]]]:
@@ -123,5 +133,6 @@ def _line(seen: Seen, at: datetime, nodes: list[str], event: EventData) -> Event
     by, story = str(event["data"].get("by", "")), str(event["data"].get("story", ""))
     named = "" if len(nodes) == len(seen.events) > 1 else ", ".join(nodes)
     text = event["text"] if len(nodes) > 1 else with_node_name(nodes[0], event["text"])
-    text = seen.sentence(text, *(value for value in event["data"].values() if isinstance(value, str)))
+    values = {**event["data"].get("values", {}), **event["data"]}.values()
+    text = seen.sentence(text, *(value for value in values if isinstance(value, str)))
     return EventLine(at.astimezone(), mark, named, text, by, storypage.href(story) if story else "")

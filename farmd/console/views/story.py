@@ -29,9 +29,7 @@ def answers(story: Mapping[str, Any]) -> list[Statement]:
         after = Statement("next", "bad", say("story.needs_help"), say("story.needs_help_detail"))
     else:
         after = Statement("done", "good", say("story.over"))
-    cause = "" if story["cause"] in story["text"] else story["cause"]
-    happened = story["text"].partition(" Clients waited ")[0]  # The second answer says that.
-    return [Statement("moved", "", happened, cause), waited, after]
+    return [Statement("moved", "", story["cause"] or story["text"], story["cause"] and story["text"]), waited, after]
 
 
 def folded(story: Mapping[str, Any]) -> Mapping[str, Any]:
