@@ -31,7 +31,7 @@ def test_a_server_dies_and_the_open_page_says_so(farm: Farm, browser: Browser) -
 
 def test_an_administrator_drains_a_server_and_takes_it_back(farm: Farm, browser: Browser) -> None:
     person = Person(browser, farm, "control")
-    person.page.get_by_role("link", name="node3").click()
+    person.page.get_by_role("link", name="node3", exact=True).click()
     person.page.get_by_role("link", name="Drain").click()
     person.reads("Drain node3?")
     person.page.get_by_role("button", name="Drain").click()
@@ -50,7 +50,7 @@ def test_an_administrator_drains_a_server_and_takes_it_back(farm: Farm, browser:
 
 def test_a_server_is_examined_and_an_order_waits_for_the_night(farm: Farm, browser: Browser) -> None:
     person = Person(browser, farm, "control")
-    person.page.get_by_role("link", name="node2").click()
+    person.page.get_by_role("link", name="node2", exact=True).click()
     person.page.get_by_role("link", name="Run the doctor").click()
     person.page.get_by_role("button", name="Run the doctor").click()
     person.reads("Is node2 fit to serve?")
