@@ -16,6 +16,7 @@ import typer
 
 from farmd.base.errors import AnswerLost, DaemonUnreachable, FarmError, PeerError, Refused, TimedOut
 from farmd.base.phrases import listed
+from farmd.base.places import DEFAULT_CONFIG
 from farmd.cli.output import note, say, say_json, table, warn
 from farmd.cli.session import Session, verb, wait_until
 from farmd.model.answers import ProblemData
@@ -173,9 +174,19 @@ def _text(file: Path | None) -> str | None:
     return text
 
 
+def _slack() -> int:
+    """The factor for waits that this server's timing asks for. It comes from the file: farmd may be starting again."""
+    from farmd.config.farm import reader
+
+    try:
+        return reader.load(DEFAULT_CONFIG).timing.slack
+    except FarmError:
+        return 1
+
+
 def patient_client(session: Session) -> Client:
     """A client of farmd that waits long enough for all servers to check the files."""
-    return replace(session, timeout_s=max(session.timeout_s, _CHECK_S)).client()
+    return replace(session, timeout_s=max(session.timeout_s, _CHECK_S * _slack())).client()
 
 
 @contextmanager
@@ -280,10 +291,11 @@ def wait_in_force(session: Session, made: int) -> Mapping[str, Any]:
     def why() -> str:
         return f": {_NO_MAJORITY}; `farmctl status` says what to do" if _way_to_majority(session) else ""
 
+    within_s = _IN_FORCE_S * _slack()
     with _progress(f"revision {made} to come into force", why):
-        is_late = not wait_until(is_settled, _IN_FORCE_S)
+        is_late = not wait_until(is_settled, within_s)
     if is_late:
-        raise not_in_force(session, "the configuration", f"revision {made} is not in force after {_IN_FORCE_S:.0f} s")
+        raise not_in_force(session, "the configuration", f"revision {made} is not in force after {within_s:.0f} s")
     return now
 
 
