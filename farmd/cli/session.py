@@ -158,7 +158,7 @@ def on_all(session: Session, verb: Callable[[Session], None]) -> None:
         for name, (pieces, error) in zip(names, workers.map(one, names), strict=True):
             note(session.style(f"-- {name}", "bold"))
             replay(pieces)
-            if isinstance(error, NotFound) and error.subject.startswith("module "):
+            if isinstance(error, NotFound) and _lacks_module(error):
                 lacking += 1
                 if lacking < len(names):
                     note(f"{error.subject}: {error.cause}")
@@ -168,6 +168,13 @@ def on_all(session: Session, verb: Callable[[Session], None]) -> None:
             first = first or error
     if first is not None:
         raise first
+
+
+def _lacks_module(error: NotFound) -> bool:
+    from farmd.findings.catalogue.module_commands import NO_SUCH_MODULE
+
+    # A node of an earlier release sends no code.
+    return NO_SUCH_MODULE.matches(error) if error.finding else error.subject.startswith("module ")
 
 
 def wait_until(condition: Callable[[], bool], within_s: float) -> bool:

@@ -68,7 +68,6 @@ async def overview_page(lookout: Lookout, visit: Visit, wanted: PageAddress) -> 
     """The overview."""
     seen = await lookout.look(visit)
     answers = overview.answers(seen)
-    title = say("overview.title", says=answers[0].says, farm=seen.farm)
     values = {
         "board": overview.board(seen),
         "votes": overview.votes(seen),
@@ -79,7 +78,7 @@ async def overview_page(lookout: Lookout, visit: Visit, wanted: PageAddress) -> 
         "idle_vips": overview.idle_vips(seen),
         **await _chart(visit, seen, wanted, say("chart.traffic"), [one["name"] for one in seen.nodes], seen.stories),
     }
-    return Page("overview.html", title, seen, values=values, answers=tuple(answers))
+    return Page("overview.html", seen.farm, seen, values=values, answers=tuple(answers))
 
 
 async def node(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Page:

@@ -19,6 +19,7 @@ def test_a_server_dies_and_the_open_page_says_so(farm: Farm, browser: Browser) -
     farm.lab.kill("node2")
     person.reads("Switch node2 on")
     person.reads("Everything is still running")
+    assert person.page.title().startswith("Not healthy")
 
     farm.lab.start("node2")
     person.reads("Nothing to do", seconds=60)

@@ -25,6 +25,7 @@ from farmd.cli.cluster.init import give_up_lost, invitation, tell_missing_vote
 from farmd.cli.options import NodeArgument
 from farmd.cli.output import note
 from farmd.cli.session import Session, verb, wait_until
+from farmd.findings.catalogue.member_commands import LAST_NODE, WOULD_LOSE_QUORUM
 from farmd.model.answers import MemberData
 from farmd.model.nodes import SILENT, MemberState, Role
 
@@ -206,8 +207,12 @@ def _let_go(session: Session, member: MemberData, *, leaves: bool) -> None:
             there.drain(node, force=False, reason="it is removed")  # That node knows which of its modules can move.
         except (DaemonUnreachable, PeerError, TimedOut):
             session.client().drain(node, force=False, reason="it is removed")
-        except Refused as error:  # The --force of `remove` means something else.
-            raise Refused(error.subject, error.cause, error.next_step.removesuffix(", or use --force")) from error
+        except Refused as error:
+            if not (LAST_NODE.matches(error) or WOULD_LOSE_QUORUM.matches(error)):
+                raise
+            # farmd's remedy offers --force, but the --force of `remove` means something else.
+            step = "First start or undrain another node, and fix what `farmctl status` shows"
+            raise Refused(error.subject, error.cause, step) from error
         note(f"{node} gets no new clients; its connections have {_LEAVE_S} s to end")
         _wait_state(session, node, (MemberState.DRAINED, *SILENT), _LEAVE_S)
     if leaves:

@@ -13,6 +13,7 @@ from farmd.console.seen import GONE, Seen
 from farmd.console.texts import count, ended, say, some
 from farmd.console.views.board import Service, ServiceKind, Slab, Statement, services, slabs, state_of
 from farmd.console.views.copies import CopyPair, pair, pairs
+from farmd.findings.verdict import verdict
 from farmd.model.answers import MemberData, ProblemData
 from farmd.model.nodes import MemberState, Role
 
@@ -36,9 +37,12 @@ class BrowserTab:
 
 
 def tab(seen: Seen, title: str) -> BrowserTab:
-    """On every page: how the whole cluster is."""
-    tones = [answer.tone for answer in answers(seen)]
-    return BrowserTab(title, next((tone for tone in ("bad", "warn") if tone in tones), "good"))
+    """On every page: the verdict of `farmctl status` on the whole cluster, before the page's own `title`."""
+    found = verdict(seen.status, seen.others.values())
+    if not found.is_healthy:
+        return BrowserTab(say("page.unhealthy", title=title), "bad")
+    has_warning = any(answer.tone in ("bad", "warn") for answer in answers(seen)) or bool(seen.problems())
+    return BrowserTab(say("page.healthy", title=title), "warn" if has_warning else "good")
 
 
 def answers(seen: Seen) -> list[Statement]:
@@ -70,6 +74,8 @@ def _who_serves(seen: Seen) -> Statement:
     if lost:
         detail = say("overview.lost_detail", node=_names(lost), state=state_of(lost[0], seen.at))
         return Statement("served", "warn", say("overview.still_running"), detail)
+    if not (found := verdict(seen.status, seen.others.values())).is_healthy:
+        return Statement("served", "warn", say("overview.running"), say("overview.unhealthy", why=found.summary))
     return Statement("served", "good", say("overview.running"), detail)
 
 

@@ -312,10 +312,12 @@ def test_a_change_that_takes_long_says_what_it_waits_for(monkeypatch: pytest.Mon
 def test_a_removal_does_not_advise_a_force_that_would_not_help(monkeypatch: pytest.MonkeyPatch) -> None:
     client = MagicMock()
     client.drain.side_effect = Refused("drain node2", "no other node would serve", "Start one, or use --force")
+    client.drain.side_effect.finding = "last-serving-node"
     monkeypatch.setattr(Session, "client", lambda _: client)
     with pytest.raises(Refused) as refusal:
         members._let_go(Session.from_environment(), member(2), leaves=True)
-    assert refusal.value.next_step == "Start one"
+    assert refusal.value.cause == "no other node would serve"
+    assert "--force" not in refusal.value.next_step
 
 
 def test_new_keys_name_a_server_that_is_heard_but_does_not_answer(monkeypatch: pytest.MonkeyPatch) -> None:

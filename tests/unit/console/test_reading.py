@@ -71,7 +71,8 @@ def test_a_dead_node_shows_on_every_page(tmp_path):
     assert "Neither serves nor votes now" in node
     assert "Serves and votes" not in node
     for page in (overview, node, events):
-        assert "/static/good.svg" not in page
+        assert "/static/bad.svg" in page
+        assert "<title>Not healthy · " in page
 
 
 def test_a_problem_leads_to_its_runbook_and_shows_commands_as_code(tmp_path):

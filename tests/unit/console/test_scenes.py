@@ -262,9 +262,9 @@ def test_a_modules_page_shows_where_the_time_of_its_last_takeover_went(tmp_path:
             page
         )
         assert "1.0 to 4.0 ms, now 4.0 ms" in page
-        assert "Minutes ago node1 node2 0.0 20 84 0.2 20 83" in words(page)
+        assert re.search(r"Time node1 node2 [\d:]{8} 0 100 ", words(page))
         assert "Checks ago node2 tcp.shopdb 0 4.0 1 1.0 2 2.0 3 1.5" in words(page)
-        assert "Minutes ago Connections 0.0 84 0.2 83" in words((await site.browse("GET", "/nodes/node2"))[1])
+        assert re.search(r"Time node2 [\d:]{8} 5\d\d ", words((await site.browse("GET", "/nodes/node2"))[1]))
         assert "/order/drill" not in page  # Nobody could take over.
         assert "/order/drill?modules=nfs" in (await site.browse("GET", "/modules/nfs"))[1]
 
