@@ -129,7 +129,8 @@ def _greatest(points: Sequence[Mapping[str, int]], names: Sequence[str]) -> tupl
 
 def _round_up(value: int) -> int:
     """The end of a scale for `value`: a round number whose half is whole."""
-    return next(top for power in count() for step in (2, 4, 6, 8, 10) if (top := step * 10**power) >= value)
+    tops = (int(step * 10**power) for power in count() for step in (2, 4, 6, 8, 10))
+    return next(top for top in tops if top >= value)
 
 
 def _tick_ages(end: datetime, span_s: int) -> Iterator[float]:

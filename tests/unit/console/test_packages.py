@@ -38,7 +38,8 @@ def test_a_package_is_explained_gets_its_macros_and_is_added(site: Site, tmp_pat
     text = SHOP.replace(
         '<host name="node1" power="3"/><host name="node2" power="1"/>', '<host name="node0" power="3"/>'
     )
-    data = package(tmp_path / "shop.safe", {"conf/userconfig.xml": text, "bin/start_both": "#!/bin/sh\n"}).read_bytes()
+    scripts = dict.fromkeys(("bin/start_both", "bin/watch_queue"), "#!/bin/sh\n")
+    data = package(tmp_path / "shop.safe", {"conf/userconfig.xml": text, **scripts}).read_bytes()
 
     async def story() -> None:
         await site.sign_in("control")
