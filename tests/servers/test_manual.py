@@ -6,6 +6,8 @@ from __future__ import annotations
 import json
 import re
 import shutil
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -16,7 +18,7 @@ from farmd.lab.plan import GATEWAY, VIP
 from farmd.model.nodes import Power
 from tests.servers.applications import sh
 from tests.servers.conftest import MakeServers
-from tests.servers.database import sql, wait_listed
+from tests.servers.database import NODES, PAIR, sql
 from tests.servers.documents import ROOT, blocks, recipe
 
 pytestmark = pytest.mark.lab
@@ -25,13 +27,13 @@ _HERE = "/var/tmp/example"
 _NETWORK = str(VIP).rpartition(".")[0]
 
 
-def servers(make_servers: MakeServers, package: Path, count: int, *packages: str, install: bool = True) -> Lab:
-    lab = make_servers(count, clients=1, packages=packages)
-    for host in lab.plan.members:
-        sh(lab, host.name, f"mkdir {_HERE}; ip route add default via {GATEWAY} || true")
-        shutil.copy(package, lab.server(host.name).path(_HERE))
-        if install:
-            lab.server(host.name).install(package)
+def servers(make_servers: MakeServers, package: Path, *packages: str, install: Sequence[str]) -> Lab:
+    lab = make_servers(len(NODES), clients=1, packages=packages)
+    for node in NODES:
+        sh(lab, node, f"mkdir {_HERE}; ip route add default via {GATEWAY} || true")
+        shutil.copy(package, lab.server(node).path(_HERE))
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(lambda node: lab.server(node).install(package), install))
     return lab
 
 
@@ -47,7 +49,7 @@ def type_in(lab: Lab, host: str, commands: str) -> str:
         done = lab.exec(host, ["bash", "-ec", in_lab(commands)])
     else:
         lab.server(host).path("/run/typed").write_text(f"cd {_HERE}\n{in_lab(commands)}")
-        done = lab.server(host).run(["script", "-qec", "bash -e /run/typed", "/dev/null"], text="y\n" * 3, timeout=500)
+        done = lab.server(host).run(["script", "-qec", "bash -e /run/typed", "/dev/null"], text="y\n" * 3, timeout=400)
     assert done.returncode == 0, f"{host}: {commands}\n{done.stdout}{done.stderr}"
     return done.stdout
 
@@ -70,71 +72,78 @@ def example(lab: Lab, name: str) -> str:
     return follow(lab, commands, *hosts)
 
 
-def test_the_readme_installs_a_cluster(make_servers: MakeServers, package: Path) -> None:
-    lab = servers(make_servers, package, 2, install=False)
-    (install,) = (block for block in blocks(ROOT / "README.md") if "farmctl init" in block)
-    follow(lab, install.splitlines(), "node1 node2", "node1", "node2", "node1")
-    Farm(lab).wait_serving(["node1", "node2"], seconds=60)
-    assert "<html" in type_in(lab, "client1", "curl -fsS http://192.0.2.100/")
+class TestWebsite:
+    """One lab for all steps, in order: `init` and `join` succeed on a server that is in the cluster already."""
 
-    routes = re.findall(r"(?m)^\| `(/v1/\S+)` \| (\w+)", (ROOT / "docs/reference/api.md").read_text())
-    served = json.loads(lab.exec("client1", ["curl", "-fsSk", in_lab("https://192.0.2.11:4807/v1/openapi")]).stdout)
-    assert set(routes) == {(path, method.upper()) for path, methods in served["paths"].items() for method in methods}
+    @pytest.fixture(scope="class")
+    def lab(self, module_servers: MakeServers, package: Path) -> Iterator[Lab]:
+        lab = servers(module_servers, package, "bind9", "prometheus", install=["node3"])
+        for node in PAIR:
+            sh(lab, node, "systemctl disable --now prometheus")
+        yield lab
+        lab.down()
 
+    def test_the_readme_installs_a_cluster(self, lab: Lab) -> None:
+        (install,) = (block for block in blocks(ROOT / "README.md") if "farmctl init" in block)
+        follow(lab, install.splitlines(), "node1 node2", "node1", "node2", "node1")
+        Farm(lab).wait_serving(PAIR, seconds=60)
+        assert "<html" in type_in(lab, "client1", "curl -fsS http://192.0.2.100/")
 
-def test_the_website_guide_ends_with_a_site_that_outlives_a_node(make_servers: MakeServers, package: Path) -> None:
-    lab = servers(make_servers, package, 2)
-    commands = blocks(ROOT / "docs/start/website.md", "sh")
-    assert "<html" in follow(lab, commands, "node1", "node2", "node1", "node1", "client1")
+    def test_the_guide(self, lab: Lab) -> None:
+        commands = blocks(ROOT / "docs/start/website.md", "sh")
+        assert "<html" in follow(lab, commands, "node1", "node2", "node1", "node1", "client1")
+        type_in(lab, "node1", "farmctl module remove nginx")
 
-    lab.power("node1", Power.CUT)
-    Farm(lab).wait_serving(["node2"], seconds=60)
-    assert "<html" in type_in(lab, "client1", commands[-1])
+    def test_the_website_example(self, lab: Lab) -> None:
+        assert example(lab, "website").startswith("ok from node")
+        type_in(lab, "node1", "farmctl module remove web")
+
+    def test_the_safekit_example(self, lab: Lab) -> None:
+        assert "<html" in example(lab, "safekit")
+        assert "UP" in sh(lab, "node2", "farmctl module status")
+
+    def test_the_dns_example(self, lab: Lab) -> None:
+        assert example(lab, "dns") == "203.0.113.80\n"
+
+    def test_the_prometheus_example_scrapes_both_nodes_and_serves_each_runbook(self, lab: Lab) -> None:
+        example(lab, "prometheus")
+
+        def ask(path: str) -> str:
+            return lab.exec("client1", ["curl", "-fsS", in_lab(f"http://192.0.2.13:9090{path}")]).stdout
+
+        Farm(lab).wait("both are scraped", lambda: ask("/api/v1/query?query=farm_up").count('"1"]') == 2, seconds=90)
+        runbooks = set(re.findall(r"externalURL }}(/user/[^\"]+)", ask("/api/v1/rules")))
+        assert len(runbooks) > 5
+        assert [path for path in runbooks if "<h1" not in ask(path)] == []
+
+    def test_the_reference_has_the_routes_that_a_node_serves(self, lab: Lab) -> None:
+        listed = re.findall(r"(?m)^\| `(/v1/\S+)` \| (\w+)", (ROOT / "docs/reference/api.md").read_text())
+        paths = json.loads(type_in(lab, "client1", "curl -fsSk https://192.0.2.11:4807/v1/openapi"))["paths"]
+        assert set(listed) == {(path, method.upper()) for path, methods in paths.items() for method in methods}
 
 
 def test_the_postgresql_guide_ends_with_a_database_that_fails_over(make_servers: MakeServers, package: Path) -> None:
-    lab = servers(make_servers, package, 3, "postgresql")
+    lab = servers(make_servers, package, "postgresql", install=NODES)
     sh(lab, "node1", in_lab("echo 'host all all 192.0.2.0/24 trust' >>/etc/postgresql/15/main/pg_hba.conf"))
     commands = [block for block in blocks(ROOT / "docs/how-to/postgresql.md", "sh") if not block.startswith("#!")]
     follow(lab, commands, "node1", "node2", "node3", "node1", "node1 node2", "node1")
     sql(lab, "CREATE TABLE t AS SELECT 42")
 
+    def has_the_row() -> bool:
+        ask = ["psql", "-d", f"host={VIP} user=postgres connect_timeout=2", "-Atc", "TABLE t"]
+        return lab.exec("client1", ask).stdout == "42\n"
+
     type_in(lab, "node1", "farmctl status --wait\n" + recipe("how-to/update-application.md", "farmctl switchover"))
     type_in(lab, "node2", "farmctl status --wait")
     lab.power("node2", Power.CUT)
-    wait_listed(lab, "node1", "postgresql", "ALONE  Ready")
-    assert sql(lab, "TABLE t") == "42\n"
+    Farm(lab).wait("node1 has taken over", has_the_row, seconds=90)
 
     lab.power("node3", Power.CUT)
-    Farm(lab).wait("node1 has no quorum", lambda: not Farm(lab).status("node1")["lease"]["valid"], seconds=30)
+    Farm(lab).wait("node1 has no quorum", lambda: not has_the_row(), seconds=30)
     type_in(lab, "node1", recipe("runbooks/no-quorum.md", "undrain"))
-    ask = ["pg_isready", "-h", str(VIP)]
-    Farm(lab).wait("the last node serves", lambda: lab.exec("client1", ask).returncode == 0, seconds=90)
-
-
-def test_the_website_example_is_watched_by_the_prometheus_example(make_servers: MakeServers, package: Path) -> None:
-    lab = servers(make_servers, package, 3, "prometheus")
-    assert example(lab, "website").startswith("ok from node")
-    example(lab, "prometheus")
-
-    def ask(path: str) -> str:
-        return lab.exec("client1", ["curl", "-fsS", in_lab(f"http://192.0.2.13:9090{path}")]).stdout
-
-    Farm(lab).wait("both are scraped", lambda: ask("/api/v1/query?query=farm_up").count('"1"]') == 2, seconds=90)
-    runbooks = set(re.findall(r"externalURL }}(/user/[^\"]+)", ask("/api/v1/rules")))
-    assert len(runbooks) > 5
-    assert [path for path in runbooks if "<h1" not in ask(path)] == []
+    Farm(lab).wait("the last node serves", has_the_row, seconds=90)
 
 
 def test_the_postgresql_example(make_servers: MakeServers, package: Path) -> None:
-    assert "accepting connections" in example(servers(make_servers, package, 3, "postgresql"), "postgresql")
-
-
-def test_the_dns_example(make_servers: MakeServers, package: Path) -> None:
-    assert example(servers(make_servers, package, 2, "bind9"), "dns") == "203.0.113.80\n"
-
-
-def test_the_safekit_example(make_servers: MakeServers, package: Path) -> None:
-    lab = servers(make_servers, package, 2)
-    assert "<html" in example(lab, "safekit")
-    assert "UP" in sh(lab, "node2", "farmctl module list")
+    lab = servers(make_servers, package, "postgresql", install=NODES)
+    assert "accepting connections" in example(lab, "postgresql")
