@@ -227,8 +227,8 @@ def _findings() -> Iterator[str]:
     yield (
         "Every problem and refusal has a code that never changes its meaning. `farmctl help CODE` shows its runbook. "
         "An `error` makes the cluster unhealthy, a `warning` does not, and a `refusal` ends a command. Capitals stand "
-        "for names and values, and brackets for words that may be left out. farmd may word a finding differently "
-        "where the situation calls for it."
+        "for names and values, and brackets for words that may be left out. Further rows of a code are its "
+        "wordings for other situations."
     )
     rows = (
         (
@@ -238,7 +238,8 @@ def _findings() -> Iterator[str]:
             _prose(outline(kind.remedy)),
             _runbook(kind.runbook) if kind.runbook else "",
         )
-        for code, (kind, *_) in kinds_by_code().items()
+        for code, kinds in kinds_by_code().items()
+        for kind in kinds
     )
     yield _table(("Code", "Severity", "Message", "Next step", "Runbook"), rows)
 
