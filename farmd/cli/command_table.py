@@ -40,6 +40,7 @@ TASKS: dict[str, dict[str, str]] = {
     "Access": {
         "user": "cluster.user",
         "certificate": "cluster.certificate",
+        "firewall": "cluster.firewall",
         "rekey": "cluster.members",
         "keygen": "files",
     },
@@ -107,6 +108,7 @@ EXAMPLES = {
     "install": "",
     "uninstall": "--purge",
     "certificate": "fullchain.pem privkey.pem",
+    "firewall": "--open",
     "rekey": "",
     "keygen": "farm.key",
     "events": "--follow",
