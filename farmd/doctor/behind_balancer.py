@@ -9,8 +9,17 @@ from collections.abc import Iterator
 from http import HTTPStatus
 
 from farmd.doctor.facts import HealthFacts, LinkFacts, VipFacts
-from farmd.doctor.finding import Finding, fail, ok, warn
+from farmd.doctor.finding import Finding, found, ok
 from farmd.doctor.link import QUIET, state
+from farmd.findings.catalogue.doctor import (
+    ARP_SETTING_BEHIND_BALANCER,
+    FENCE_ABSENT,
+    FENCE_UNCHECKED,
+    HEALTH_URL_NOT_OK,
+    HEALTH_URL_SILENT,
+    LEFTOVER_FILTER,
+    VIP_NOT_ON_HOST,
+)
 
 
 def delivery() -> Finding:
@@ -25,27 +34,21 @@ def fence(is_in_place: bool, running: bool) -> Finding:
     if not running:
         return ok("fence", "the kernel has no fence yet; farmd loads it when it starts")
     if os.geteuid() != 0:
-        return warn("fence", "only root can see whether the kernel has a fence", "Run `farmctl doctor` as root")
-    text = "the kernel has no fence: if this server hangs, its database may go on answering"
-    return warn("fence", text, "`farmctl status` says why")
+        return found("fence", FENCE_UNCHECKED())
+    return found("fence", FENCE_ABSENT())
 
 
 def link(facts: LinkFacts, on_host: bool) -> Iterator[Finding]:
     """Findings about the interface that clients come by; `on_host`: the balancer leaves an IPv4 VIP in the packets."""
     yield state(facts)
     if facts.ours is not None:
-        yield fail(
-            "leftover-filter",
-            f"{facts.name} still has farmd's filter (id {facts.ours.number}), which drops most clients",
-            "Restart farmd: it removes the filter",
-        )
+        yield found("leftover-filter", LEFTOVER_FILTER(interface=facts.name, number=facts.ours.number))
     for name, least in QUIET.items() if on_host else ():
         value = facts.settings.get(name)
         if value is not None and value < least:
-            yield warn(
+            yield found(
                 name.replace("_", "-"),
-                f"{facts.name}: {name} is {value}, so the kernel may answer for a VIP that the balancer answers for",
-                f"farmd sets {least} when it starts. If farmd runs, find the script that changes it back",
+                ARP_SETTING_BEHIND_BALANCER(interface=facts.name, setting=name, value=value, least=least),
             )
 
 
@@ -57,9 +60,7 @@ def vip(facts: VipFacts, on_host: bool, running: bool) -> Finding:
     if not on_host:
         return ok("vip-place", f"only the load balancer has {facts.address} (`on_host` is not set in farm.toml)")
     if running:
-        return fail(
-            "vip-place", f"{facts.address} is not on this host, so the kernel drops packets for it", "Restart farmd"
-        )
+        return found("vip-place", VIP_NOT_ON_HOST(address=facts.address))
     return ok("vip-place", f"{facts.address} is not on lo yet; farmd adds it when it starts")
 
 
@@ -68,13 +69,8 @@ def health(facts: HealthFacts, running: bool) -> Finding:
     if facts.status == HTTPStatus.OK:
         return ok("health", f"{facts.url} says 200: {facts.text}")
     if facts.status is not None:
-        step = "Load balancers send no clients here. `farmctl status` says why"
-        return warn("health", f"{facts.url} says {facts.status}: {facts.text}", step)
+        return found("health", HEALTH_URL_NOT_OK(url=facts.url, status=facts.status, answer=facts.text))
     why = os.strerror(facts.error)
     if not running and facts.error == errno.ECONNREFUSED:
         return ok("health", f"{facts.url} does not answer yet; farmd serves it when it starts")
-    return fail(
-        "health",
-        f"{facts.url} does not answer ({why}), so load balancers send no clients here",
-        "See `journalctl -u farmd`; another program may have the port",
-    )
+    return found("health", HEALTH_URL_SILENT(url=facts.url, why=why))

@@ -12,7 +12,7 @@ from farmd.base.errors import FarmError, Refused
 from farmd.config.farm.values import ClusterConfig, Delivery, FarmConfig, Profile, ServerConfig
 from farmd.doctor import ask_farm, ask_health, ask_host, ask_link, behind_balancer, farm, flood, flood_wire, host, link
 from farmd.doctor.facts import VipFacts
-from farmd.doctor.finding import Finding, of_error, ok
+from farmd.doctor.finding import Finding, of_error, of_problem, ok
 from farmd.filter import lone_fence
 from farmd.host.firewall import control, needs
 from farmd.host.net import conntrack, interfaces
@@ -42,7 +42,8 @@ def examine(config: FarmConfig) -> Iterator[Finding]:
     yield from _guarded("key-file", lambda: [farm.key_file(ask_farm.key_file(config.key_file))])
     yield from _guarded("port", lambda: map(farm.port, ask_farm.ports(config)))
     yield from _guarded("firewall", lambda: [farm.firewall(control.examine(needs.of_config(config)))])
-    yield from (farm.as_in_status(*fault) for fault in ask_farm.faults(config))
+    # Only another server sees what gets through this one's firewall, and only farmd asks the store.
+    yield from (of_problem(*fault) for fault in ask_farm.faults(config))
     yield from _guarded("peer", lambda: map(farm.peer, ask_farm.peers(config)))
     yield from _guarded("gateway", lambda: _gateway(config))
 

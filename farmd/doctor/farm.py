@@ -8,10 +8,36 @@ import os
 
 from farmd.base.errors import DaemonUnreachable, FarmError
 from farmd.doctor.facts import KeyFacts, PeerFacts, PortFacts, VipFacts
-from farmd.doctor.finding import Finding, fail, of_error, ok, warn
+from farmd.doctor.finding import Finding, found, of_error, ok
+from farmd.findings.catalogue.doctor import (
+    FARMD_NEVER_STARTED,
+    FARMD_NOT_ANSWERING,
+    FIREWALL_LACKS_RULES,
+    GATEWAY_UNANSWERED,
+    HEARTBEAT_PORT_IN_USE,
+    HEARTBEAT_PORT_UNUSABLE,
+    IPVS_UNTRACKED,
+    KEY_FILE_MISSING,
+    KEY_FILE_READABLE,
+    KEY_FILE_UNUSABLE,
+    MEMBER_ADDRESS_MISSING,
+    MIRROR_COVER_FAILED,
+    MIRROR_NOT_SERVING,
+    MIRROR_ONE_COPY,
+    MIRROR_UNCHECKED,
+    MIRROR_WOULD_NOT_RESTART,
+    PEER_NOT_SERVING,
+    PEER_UNCHECKED,
+    PEER_UNHEARD,
+    PEER_UNREACHABLE,
+    VIP_NOT_ON_LO,
+    VIP_ON_INTERFACE,
+    VIP_ON_OTHER_HOST,
+    VIP_WITHOUT_FILTER,
+)
+from farmd.findings.catalogue.mirrors import LINK_LEAVES_MIRROR, MIRROR_STOPPED
 from farmd.host.firewall.control import FirewallData
-from farmd.model import mirror_warnings
-from farmd.model.answers import MirrorData, ProblemData
+from farmd.model.answers import MirrorData
 from farmd.model.nodes import ENGINE
 from farmd.model.rules import Address
 
@@ -24,23 +50,11 @@ def vip_place(facts: VipFacts, attached: bool) -> Finding:
     elsewhere = [name for name in facts.on if name != "lo"]
     if elsewhere:
         name = elsewhere[0]
-        return fail(
-            "vip-place",
-            f"{facts.address} is on {name}, so this node answers ARP for it with its own MAC and takes all clients",
-            f"Remove it there: ip address flush dev {name} to {facts.address}",
-        )
+        return found("vip-place", VIP_ON_INTERFACE(address=facts.address, interface=name))
     if facts.on and not attached:
-        return fail(
-            "vip-place",
-            f"{facts.address} is on lo, but no filter is attached, so this node answers every client",
-            "Start farmd, or remove all VIPs from this server: farmd --purge",
-        )
+        return found("vip-place", VIP_WITHOUT_FILTER(address=facts.address))
     if attached and not facts.on:
-        return fail(
-            "vip-place",
-            f"{facts.address} is not on lo, so the kernel drops the packets that the filter accepts",
-            f"Restart farmd, or: ip address add {facts.address}/{facts.address.max_prefixlen} dev lo",
-        )
+        return found("vip-place", VIP_NOT_ON_LO(address=facts.address, prefix=facts.address.max_prefixlen))
     return ok(
         "vip-place",
         f"{facts.address} is on lo" if facts.on else f"{facts.address} is not on lo yet; farmd adds it when it starts",
@@ -50,12 +64,7 @@ def vip_place(facts: VipFacts, attached: bool) -> Finding:
 def nat(ipvs_untracked: bool) -> Finding:
     """farmd knows connections that NAT forwards from the kernel's connection tracking. IPVS may run without that."""
     if ipvs_untracked:
-        return warn(
-            "nat",
-            "IPVS does not track connections here, so a drain, a new weight or a node that comes back cuts them",
-            "Set net.ipv4.vs.conntrack=1 in /etc/sysctl.d, then run `sysctl --system`. "
-            "The firewall also needs a rule that uses connection tracking, such as `ct state invalid counter`",
-        )
+        return found("nat", IPVS_UNTRACKED())
     return ok("nat", "connections that NAT forwards are kept when clients move to other nodes")
 
 
@@ -63,11 +72,7 @@ def vip_conflict(facts: VipFacts) -> Finding:
     """Nobody but the farm may answer for a VIP, and the farm answers with its virtual MAC."""
     if facts.claimed_by:
         macs = ", ".join(sorted(mac.hex(":") for mac in facts.claimed_by))
-        return fail(
-            "vip-conflict",
-            f"another host has {facts.address} too, and takes its clients: its MAC is {macs}",
-            f"Find it by its MAC in the switch's address table, and remove {facts.address} from it",
-        )
+        return found("vip-conflict", VIP_ON_OTHER_HOST(address=facts.address, macs=macs))
     return ok("vip-conflict", f"no other host has {facts.address}")
 
 
@@ -75,11 +80,7 @@ def gateway(address: Address, interface: str, answers: bool) -> Finding:
     """In profile `available` a node goes on without its peer only if the gateway answers."""
     if answers:
         return ok("gateway", f"{address} answers on {interface}")
-    return warn(
-        "gateway",
-        f"{address} does not answer on {interface}: if the other server fails, this one stops serving, too",
-        "Check `gateway` in farm.toml against `ip route`, then the router and the cable",
-    )
+    return found("gateway", GATEWAY_UNANSWERED(address=address, interface=interface))
 
 
 def port(facts: PortFacts) -> Finding:
@@ -88,52 +89,33 @@ def port(facts: PortFacts) -> Finding:
     if facts.error == 0:
         return ok("port", f"{place} is free")
     if facts.error == errno.EADDRNOTAVAIL:
-        return fail(
-            "port",
-            f"farm.toml gives this server the address {facts.address}, but no interface has it",
-            "Give an interface this address, or correct farm.toml",
-        )
+        return found("port", MEMBER_ADDRESS_MISSING(address=facts.address))
     holder = facts.holder
     if holder is not None and holder.is_engine:
         return ok("port", f"{place} is used by farmd's engine (pid {holder.pid})")
     if facts.error == errno.EADDRINUSE:
         who = f"{holder.command} (pid {holder.pid})" if holder else "another process"
-        return fail("port", f"{place} is used by {who}", "Stop that process, or set another `port` in every farm.toml")
-    return fail("port", f"{place} cannot be used: {os.strerror(facts.error)}", "Run the doctor, and farmd, as root")
+        return found("port", HEARTBEAT_PORT_IN_USE(place=place, who=who))
+    return found("port", HEARTBEAT_PORT_UNUSABLE(place=place, why=os.strerror(facts.error)))
 
 
 def firewall(data: FirewallData) -> Finding:
     """By the rules that farmd can read. Only another server sees what really gets through."""
     if data["closed"]:
-        return warn(
-            "firewall",
-            f"{data['firewall']} has no rule for {', '.join(data['closed'])}",
-            "Run `farmctl firewall --open`",
-        )
+        return found("firewall", FIREWALL_LACKS_RULES(firewall=data["firewall"], ports=", ".join(data["closed"])))
     if data["firewall"]:
         return ok("firewall", f"{data['firewall']} has a rule for each port that this server needs")
     return ok("firewall", "neither firewalld, ufw nor nftables closes ports")
 
 
-def as_in_status(name: str, problem: ProblemData) -> Finding:
-    """Repeat what farmd has found. Only another server sees this one's firewall, and only farmd asks the store."""
-    return fail(name, problem["text"], problem["next_step"])
-
-
 def key_file(facts: KeyFacts) -> Finding:
     """A process that can read the key can speak as any member."""
     if facts.mode is None:
-        return fail(
-            "key-file",
-            f"{facts.path} does not exist",
-            f"Copy it from another member, or for a new farm: farmctl keygen {facts.path}",
-        )
+        return found("key-file", KEY_FILE_MISSING(path=facts.path))
     if facts.mode & 0o077:
-        return fail(
-            "key-file", f"{facts.path} has mode {facts.mode:04o}: others can read it", f"chmod 600 {facts.path}"
-        )
+        return found("key-file", KEY_FILE_READABLE(path=facts.path, mode=facts.mode))
     if facts.problem:
-        return fail("key-file", f"{facts.path} is unusable: {facts.problem}", "Copy it again from another member")
+        return found("key-file", KEY_FILE_UNUSABLE(path=facts.path, problem=facts.problem))
     return ok("key-file", f"{facts.path} can be used, mode {facts.mode:04o}")
 
 
@@ -143,23 +125,14 @@ def peer(facts: PeerFacts) -> Finding:
     if facts.state in _WELL:
         return ok("peer", f"{facts.name} is {facts.state}")
     if facts.state in _ON_ITS_WAY:
-        step = f"If it should serve, run `farmctl status` on {facts.name}"
-        return warn("peer", f"{facts.name} is {facts.state}", step)
+        return found("peer", PEER_NOT_SERVING(peer=facts.name, state=facts.state))
     if facts.state is not None and not facts.silent:
-        return fail(
-            "peer",
-            f"{facts.name} is {facts.state}: its addresses answer, but its farmd is not heard",
-            f"Check on {facts.name} that farmd runs, with the same key and farm.toml, and that no firewall drops UDP",
-        )
+        return found("peer", PEER_UNHEARD(peer=facts.name, state=facts.state))
     if facts.silent:
-        step = f"Check that {facts.name} is switched on and in the same network: cable, VLAN, bridge"
-        return fail("peer", f"{facts.name} does not answer at {addresses}", step)
+        return found("peer", PEER_UNREACHABLE(peer=facts.name, addresses=addresses))
     if facts.unasked:
         where = ", ".join(map(str, facts.unasked))
-        step = f"Start farmd on both nodes and run the doctor again, or try `ping {facts.unasked[0]}`"
-        return warn(
-            "peer", f"{facts.name} was not checked: {where} is behind a router, and farmd does not run here", step
-        )
+        return found("peer", PEER_UNCHECKED(peer=facts.name, where=where, address=facts.unasked[0]))
     return ok("peer", f"{facts.name} answers at all its addresses (farmd does not run here)")
 
 
@@ -168,38 +141,37 @@ def silent_daemon(error: FarmError, *, has_run: bool) -> Finding:
     if not isinstance(error, DaemonUnreachable) or error.subject == ENGINE:
         return of_error("farmd", error)
     if not has_run:
-        return warn("farmd", "farmd has not been started here yet", "Run `systemctl start farmd`")
-    step = "Run `systemctl start farmd`. If that does not help, see `journalctl -u farmd`"
-    return fail("farmd", f"farmd does not answer on {error.subject}", step)
+        return found("farmd", FARMD_NEVER_STARTED())
+    return found("farmd", FARMD_NOT_ANSWERING(subject=error.subject))
 
 
 def unasked_mirror(name: str) -> Finding:
     """Doctor asks mirrors through farmd."""
-    return warn("mirror", f"mirror {name} was not checked: farmd does not answer", "Run the doctor again when it does")
+    return found("mirror", MIRROR_UNCHECKED(mirror=name))
 
 
 def miswritten_mirror(name: str, error: FarmError) -> Finding:
     """A mirror runs on with a mistake in its mirror.toml, so nobody would notice before the next boot."""
-    return warn("mirror", f"mirror {name} would not start again: {error.subject}: {error.cause}", error.next_step)
+    return found(
+        "mirror",
+        MIRROR_WOULD_NOT_RESTART(mirror=name, subject=error.subject, cause=error.cause, remedy=error.next_step),
+    )
 
 
 def data_outside(name: str, folders: list[str]) -> Finding:
     """The copy of a mirror that is in sync is useless if the application also needs data outside of it."""
-    problem = mirror_warnings.outside(name, folders)
-    return warn("mirror", problem["text"], problem["next_step"])
+    return found("mirror", LINK_LEAVES_MIRROR(mirror=name, folders=folders))
 
 
 def mirror(status: MirrorData) -> Finding:
     """Whether applications can use a mirror, and whether a failover would lose nothing."""
-    name, look = f"mirror {status['name']}", f"See `farmctl mirror status {status['name']}` on both nodes"
+    name = status["name"]
     if trouble := status.get("cover_trouble"):
-        step = "Stop the programs that use it, then run `farmctl mirror cover`"
-        return fail("mirror", f"{name}: {trouble}; {status['why']}", step)
+        return found("mirror", MIRROR_COVER_FAILED(mirror=name, trouble=trouble, why=status["why"]))
     if status["role"] == "stopped" and not status["wanted"]:
-        problem = mirror_warnings.stopped(status["name"])
-        return warn("mirror", problem["text"], problem["next_step"])
+        return found("mirror", MIRROR_STOPPED(mirror=name))
     if not status["serving"]:
-        return fail("mirror", f"{name}: {status['why']}", look)
+        return found("mirror", MIRROR_NOT_SERVING(mirror=name, why=status["why"]))
     if not status["in_sync"]:
-        return warn("mirror", f"{name} has only one current copy: {status['why']}", look)
-    return ok("mirror", f"{name} is {status['role']}, in sync")
+        return found("mirror", MIRROR_ONE_COPY(mirror=name, why=status["why"]))
+    return ok("mirror", f"mirror {name} is {status['role']}, in sync")

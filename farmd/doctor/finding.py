@@ -4,10 +4,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
+from typing import TYPE_CHECKING
 
 from farmd.base.errors import FarmError
+from farmd.findings import finding as catalogue
+
+if TYPE_CHECKING:
+    from farmd.model.answers import ProblemData
 
 AS_ROOT = "Run `farmctl doctor` as root. If you did, fix that error first"
 """The next step after a file that is there could not be read."""
@@ -32,6 +37,9 @@ class Finding:
     level: Level
     text: str
     fix: str = ""
+    code: str = field(default="", compare=False)
+    """Its code in the catalogue of findings; "" if all is well."""
+    runbook: str = field(default="", compare=False)
 
 
 def ok(check: str, text: str) -> Finding:
@@ -39,19 +47,22 @@ def ok(check: str, text: str) -> Finding:
     return Finding(check, Level.OK, text)
 
 
-def warn(check: str, text: str, fix: str) -> Finding:
-    """Not as good as it could be."""
-    return Finding(check, Level.WARN, text, fix)
+def found(check: str, what: catalogue.Finding) -> Finding:
+    """Something is wrong."""
+    return of_problem(check, what.as_problem())
 
 
-def fail(check: str, text: str, fix: str) -> Finding:
-    """Has to be fixed."""
-    return Finding(check, Level.FAIL, text, fix)
+def of_problem(check: str, problem: ProblemData) -> Finding:
+    """Something is wrong, in the form that `status` has."""
+    level = Level.WARN if problem["severity"] == catalogue.Severity.WARNING else Level.FAIL
+    return Finding(
+        check, level, problem["text"], problem["next_step"], problem.get("code", ""), problem.get("runbook", "")
+    )
 
 
 def of_error(check: str, error: FarmError) -> Finding:
     """A check that could not even be made."""
-    return fail(check, f"{error.subject}: {error.cause}", error.next_step)
+    return Finding(check, Level.FAIL, f"{error.subject}: {error.cause}", error.next_step, error.finding or "")
 
 
 def worst(findings: Iterable[Finding]) -> Level:

@@ -15,7 +15,13 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 
 from farmd.config.farm.values import ClusterConfig, Delivery, FarmConfig
-from farmd.doctor.finding import Finding, fail, ok, warn
+from farmd.doctor.finding import Finding, found, ok
+from farmd.findings.catalogue.doctor import (
+    FLOOD_TEST_INCOMPLETE,
+    FLOOD_TEST_UNHEARD,
+    FLOODING_BLOCKED_IN,
+    FLOODING_BLOCKED_OUT,
+)
 from farmd.host.frames.neighbour import ETH_P_FARM
 
 BROADCAST = b"\xff" * 6
@@ -105,29 +111,13 @@ def _judge_peer(interface: str, name: str, number: int, tally: FloodTally, fix: 
         return bool(who[kind] >> number & 1)
 
     if not among(tally.heard, FrameTarget.BROADCAST) and not among(tally.heard, FrameTarget.VIRTUAL):
-        return warn(
-            "flooding",
-            f"{interface}: no test frame of {name} arrived",
-            f"Run `farmctl doctor --flood-test` on {name} at the same time",
-        )
+        return found("flooding", FLOOD_TEST_UNHEARD(interface=interface, peer=name))
     if not among(tally.heard, FrameTarget.VIRTUAL):
-        return fail(
-            "flooding",
-            f"{interface}: only broadcasts of {name} arrive, not its frames to the virtual MAC",
-            fix,
-        )
+        return found("flooding", FLOODING_BLOCKED_IN(interface=interface, peer=name, remedy=fix))
     if among(tally.heard_me, FrameTarget.BROADCAST) and not among(tally.heard_me, FrameTarget.VIRTUAL):
-        return fail(
-            "flooding",
-            f"{interface}: only our broadcasts reach {name}, not our frames to the virtual MAC",
-            fix,
-        )
+        return found("flooding", FLOODING_BLOCKED_OUT(interface=interface, peer=name, remedy=fix))
     if not among(tally.heard_me, FrameTarget.VIRTUAL):
-        return warn(
-            "flooding",
-            f"{interface}: frames of {name} to the virtual MAC arrive, but it did not say whether ours do",
-            "Run the test on both nodes at the same time, or for longer: --for 20",
-        )
+        return found("flooding", FLOOD_TEST_INCOMPLETE(interface=interface, peer=name))
     return ok(
         "flooding", f"{interface}: frames to the virtual MAC pass in both directions between this node and {name}"
     )

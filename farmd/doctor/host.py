@@ -8,7 +8,21 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from farmd.doctor.facts import HostFacts
-from farmd.doctor.finding import Finding, fail, ok, warn
+from farmd.doctor.finding import Finding, found, ok
+from farmd.findings.catalogue.doctor import (
+    BPF_JIT_OFF,
+    BTF_MISSING,
+    CAPABILITIES_MISSING,
+    CLOCK_SLOW,
+    CLOCK_STOPS_IN_PAUSE,
+    CLOCK_UNKNOWN,
+    FILTER_REFUSED,
+    KERNEL_TOO_OLD,
+    MEMORY_LOCK_REFUSED,
+    MIRROR_UNLABELLED,
+    PIN_DIR_NOT_BPFFS,
+    REAL_TIME_REFUSED,
+)
 
 OLDEST_KERNEL = (6, 1)
 NEEDED = {"CAP_NET_ADMIN": 12, "CAP_NET_RAW": 13, "CAP_PERFMON": 38, "CAP_BPF": 39}
@@ -49,22 +63,14 @@ def kernel(facts: HostFacts) -> Finding:
     oldest = ".".join(map(str, OLDEST_KERNEL))
     may_load = all(facts.capabilities >> number & 1 for number in NEEDED.values())
     if facts.object_refusal is not None and may_load and version < OLDEST_KERNEL:
-        return fail(
-            "kernel",
-            f"Linux {facts.release} is older than {oldest}, and does not take the filter",
-            f"Boot Linux {oldest} or newer, or the newest kernel of your distribution",
-        )
+        return found("kernel", KERNEL_TOO_OLD(release=facts.release, oldest=oldest))
     return ok("kernel", f"Linux {facts.release}")
 
 
 def jit(facts: HostFacts) -> Finding:
     """If the kernel interprets BPF programs, each packet costs several times as much."""
     if facts.jit == 0:
-        return warn(
-            "bpf-jit",
-            "the kernel interprets the filter instead of compiling it, so each packet costs more",
-            "Set net.core.bpf_jit_enable=1 in /etc/sysctl.d, then run `sysctl --system`",
-        )
+        return found("bpf-jit", BPF_JIT_OFF())
     if facts.jit is None:
         return ok("bpf-jit", "whether BPF programs are compiled does not show in this network namespace")
     return ok("bpf-jit", "BPF programs are compiled")
@@ -73,11 +79,7 @@ def jit(facts: HostFacts) -> Finding:
 def btf(facts: HostFacts) -> Finding:
     """The filter's maps are described by BTF."""
     if not facts.btf:
-        return fail(
-            "kernel-btf",
-            "the kernel has no type information (BTF), which the filter needs",
-            "Boot a kernel with CONFIG_DEBUG_INFO_BTF, as distributions build theirs",
-        )
+        return found("kernel-btf", BTF_MISSING())
     return ok("kernel-btf", "the kernel has type information (BTF)")
 
 
@@ -85,14 +87,14 @@ def capabilities(facts: HostFacts) -> Finding:
     """Which rights farmd would lack if it ran as the doctor does."""
     missing = [name for name, number in NEEDED.items() if not facts.capabilities >> number & 1]
     if missing:
-        return fail("capabilities", f"this process lacks {', '.join(missing)}", "Run it, and farmd, as root")
+        return found("capabilities", CAPABILITIES_MISSING(missing=", ".join(missing)))
     return ok("capabilities", f"this process has {', '.join(NEEDED)}")
 
 
 def program(facts: HostFacts) -> Finding:
     """The kernel's verifier has the last word on the filter."""
     if facts.object_refusal is not None:
-        return fail("filter-loads", facts.object_refusal, facts.object_advice)
+        return found("filter-loads", FILTER_REFUSED(why=facts.object_refusal, remedy=facts.object_advice))
     return ok("filter-loads", "the kernel accepts the filter (tried without attaching it)")
 
 
@@ -102,62 +104,36 @@ def bpffs(facts: HostFacts, pin_dir: Path) -> Finding:
         return ok("bpffs", f"the filter is kept in {pin_dir}, on the bpffs at {facts.bpffs_at}")
     if pin_dir.is_relative_to(_BPFFS):
         return ok("bpffs", f"no bpffs is mounted at {_BPFFS} yet; farmd mounts it when it starts")
-    return fail(
-        "bpffs",
-        f"`pin_dir` in farm.toml is {pin_dir}, which is on no bpffs, so the filter cannot be kept there",
-        f"Set it to a folder below {_BPFFS}",
-    )
+    return found("bpffs", PIN_DIR_NOT_BPFFS(pin_dir=pin_dir, _BPFFS=_BPFFS))
 
 
 def clock(facts: HostFacts) -> Finding:
     """The lease needs a clock that goes on while the machine is paused, and that is quick to read."""
     if facts.clock_source is None:
-        return warn("clock-source", "the kernel does not tell its clock source", "Check that /sys is mounted")
+        return found("clock-source", CLOCK_UNKNOWN())
     if facts.clock_source in _CLOCK_STOPS:
-        return warn(
-            "clock-source",
-            f"the clock {facts.clock_source} stands still while this virtual machine is paused, "
-            "so after a pause this node may serve clients that other nodes have taken over",
-            "Do not pause or migrate it while it serves, or boot it with clocksource=tsc if the host's TSC is stable",
-        )
+        return found("clock-source", CLOCK_STOPS_IN_PAUSE(clock_source=facts.clock_source))
     if facts.clock_source in _CLOCK_SLOW:
-        return warn(
-            "clock-source",
-            f"the clock {facts.clock_source} is slow to read",
-            "Run `dmesg | grep -i tsc`: it says why the kernel does not use tsc",
-        )
+        return found("clock-source", CLOCK_SLOW(clock_source=facts.clock_source))
     return ok("clock-source", f"the clock is {facts.clock_source}")
 
 
 def realtime(facts: HostFacts) -> Finding:
     """Without real-time scheduling, a busy machine wakes the engine up to a tenth of a second late."""
     if facts.realtime_refusal is not None:
-        return warn(
-            "real-time",
-            f"the kernel refuses real-time scheduling ({facts.realtime_refusal}): heartbeats may be late under load",
-            "Grant CAP_SYS_NICE, and real-time bandwidth to the control group (cpu.rt_runtime_us on cgroup v1)",
-        )
+        return found("real-time", REAL_TIME_REFUSED(realtime_refusal=facts.realtime_refusal))
     return ok("real-time", "the engine may run with real-time priority")
 
 
 def selinux(facts: HostFacts) -> Finding:
     """A confined service may use a mirror only if the mount has the label of the directory below it."""
     if facts.unlabelled_mirrors:
-        return warn(
-            "selinux",
-            f"SELinux is {facts.selinux}, and the mirror at {', '.join(facts.unlabelled_mirrors)} has no label, "
-            "so confined services may be denied its files",
-            "See `ausearch -m avc -ts boot`. With the mirror stopped, label its directory with `restorecon -R`",
-        )
+        return found("selinux", MIRROR_UNLABELLED(mode=facts.selinux, paths=", ".join(facts.unlabelled_mirrors)))
     return ok("selinux", f"SELinux is {facts.selinux}; a mirror is mounted with the label of its first directory")
 
 
 def memory_lock(facts: HostFacts) -> Finding:
     """Reading memory back from a slow disk can take longer than a lease lasts."""
     if facts.memory_lock_refusal is not None:
-        return warn(
-            "memory-lock",
-            f"the kernel refuses to lock memory ({facts.memory_lock_refusal}), so swapping may delay heartbeats",
-            "Grant CAP_IPC_LOCK, or set LimitMEMLOCK=infinity in farmd's unit",
-        )
+        return found("memory-lock", MEMORY_LOCK_REFUSED(memory_lock_refusal=facts.memory_lock_refusal))
     return ok("memory-lock", "the engine's memory is never swapped out")

@@ -10,7 +10,25 @@ from collections.abc import Iterator
 
 from farmd.config.farm.values import AttachMode, Delivery
 from farmd.doctor.facts import LinkFacts
-from farmd.doctor.finding import Finding, fail, ok, warn
+from farmd.doctor.finding import Finding, found, ok
+from farmd.findings.catalogue.doctor import (
+    ARP_SETTING_WRONG,
+    FOREIGN_XDP_PROGRAM,
+    INTERFACE_CANNOT_FORWARD,
+    INTERFACE_DOWN,
+    LINK_LOCAL_MISSING,
+    MTU_TOO_LARGE,
+    NATIVE_XDP_REFUSED,
+    NATIVE_XDP_UNLIKELY,
+    ONE_RECEIVE_QUEUE,
+    RECEIVE_OFFLOADS_ON,
+    RP_FILTER_STRICT,
+    VETH_FORWARDING_LOSSY,
+    VETH_NATIVE_MODE,
+    VIRTUAL_MAC_DROPPED,
+    VIRTUAL_MAC_IS_OWN,
+    VLAN_OFFLOAD_ON,
+)
 
 # fmt: off
 NATIVE_DRIVERS = frozenset((
@@ -58,11 +76,7 @@ def judge(
 def state(facts: LinkFacts) -> Finding:
     """Nothing arrives on a link without carrier."""
     if not facts.up:
-        return fail(
-            "link",
-            f"{facts.name} is down or has no carrier",
-            f"Plug its cable in, or run `ip link set {facts.name} up`",
-        )
+        return found("link", INTERFACE_DOWN(interface=facts.name))
     return ok("link", f"{facts.name} is up")
 
 
@@ -71,10 +85,8 @@ def programs(facts: LinkFacts) -> Finding:
     foreign = [program for program in facts.programs if not program.ours]
     if foreign:
         names = ", ".join(f"{program.name} (id {program.number}, {program.mode})" for program in foreign)
-        return fail(
-            "foreign-xdp",
-            f"{facts.name} has another XDP program, so the filter cannot be attached: {names}",
-            f"Stop what attached it, or run `ip link set dev {facts.name} {_MODE_WORDS[foreign[0].mode]} off`",
+        return found(
+            "foreign-xdp", FOREIGN_XDP_PROGRAM(interface=facts.name, names=names, mode=_MODE_WORDS[foreign[0].mode])
         )
     if facts.ours is not None:
         return ok("foreign-xdp", f"{facts.name} has farmd's filter (id {facts.ours.number}) and no other XDP program")
@@ -96,11 +108,7 @@ def mode(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False) -> Fin
         )
         return ok("attach-mode", f"{facts.name}: {how}")
     if kind == "veth" and native:
-        return fail(
-            "attach-mode",
-            f"{facts.name} is a veth in native mode, where the kernel loses the clients' packets",
-            'Set `attach_mode = "auto"` or "generic" in farm.toml',
-        )
+        return found("attach-mode", VETH_NATIVE_MODE(interface=facts.name))
     if kind == "veth":
         return ok("attach-mode", f"{facts.name}: generic, because a veth in native mode loses the clients' packets")
     if facts.ours is not None and facts.ours.mode == "native":
@@ -108,18 +116,10 @@ def mode(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False) -> Fin
     if wanted is AttachMode.GENERIC:
         return ok("attach-mode", f"{facts.name}: generic, because farm.toml says so")
     if facts.ours is not None:
-        return warn(
-            "attach-mode",
-            f"{facts.name}: generic ({driver} refused native XDP), so each packet costs more",
-            "Run `dmesg`: the driver says why (often MTU, LRO or too few queues). Fix that and restart farmd",
-        )
+        return found("attach-mode", NATIVE_XDP_REFUSED(interface=facts.name, driver=driver))
     if facts.interface.driver in NATIVE_DRIVERS:
         return ok("attach-mode", f"{facts.name}: native can be expected ({driver})")
-    return warn(
-        "attach-mode",
-        f"{facts.name}: {driver} probably has no native XDP, so each packet will cost more",
-        "The farm works all the same. For more packets a second use a NIC whose driver has XDP",
-    )
+    return found("attach-mode", NATIVE_XDP_UNLIKELY(interface=facts.name, driver=driver))
 
 
 def mtu(facts: LinkFacts, wanted: AttachMode) -> Finding:
@@ -127,11 +127,7 @@ def mtu(facts: LinkFacts, wanted: AttachMode) -> Finding:
     size = facts.interface.mtu
     if size <= _ONE_BUFFER or facts.interface.kind == "veth" or wanted is AttachMode.GENERIC:
         return ok("mtu", f"{facts.name}: {size}")
-    return warn(
-        "mtu",
-        f"{facts.name}: for an MTU of {size} not every driver has native XDP; without it each packet costs more",
-        f"If `farmctl status` says generic, run `ip link set {facts.name} mtu {_ONE_BUFFER}` and restart farmd",
-    )
+    return found("mtu", MTU_TOO_LARGE(interface=facts.name, size=size, most=_ONE_BUFFER))
 
 
 def receive_offloads(facts: LinkFacts) -> Finding:
@@ -140,11 +136,7 @@ def receive_offloads(facts: LinkFacts) -> Finding:
     if not on:
         return ok("receive-offloads", f"{facts.name}: LRO and GRO-HW are off")
     short = " ".join(f"{'lro' if name.startswith('large') else name} off" for name in on)
-    return warn(
-        "receive-offloads",
-        f"{facts.name}: {' and '.join(on)} is on, so the driver may refuse native XDP",
-        f"Run `ethtool -K {facts.name} {short}`, also at boot",
-    )
+    return found("receive-offloads", RECEIVE_OFFLOADS_ON(interface=facts.name, features=" and ".join(on), short=short))
 
 
 def _is_native(facts: LinkFacts, wanted: AttachMode) -> bool:
@@ -155,18 +147,9 @@ def sending_on(facts: LinkFacts, wanted: AttachMode) -> Finding:
     """With delivery `directed` the filter sends packets on to other nodes, through this interface."""
     if facts.interface.driver in _WIRELESS or facts.interface.kind in _NO_FOREIGN_SOURCE:
         what = facts.interface.kind or facts.interface.driver
-        return fail(
-            "sending-on",
-            f"{facts.name} ({what}) sends only from its own MAC address, so packets for other nodes would be lost",
-            "Name the interface below it under `interfaces` in farm.toml, or use another delivery",
-        )
+        return found("sending-on", INTERFACE_CANNOT_FORWARD(interface=facts.name, what=what))
     if facts.interface.kind == "veth" and _is_native(facts, wanted):
-        return warn(
-            "sending-on",
-            f"{facts.name} is a veth in native mode: packets for other nodes are lost, unless its other end has XDP or "
-            "GRO and clients compute checksums themselves",
-            'Set `attach_mode = "auto"` in farm.toml',
-        )
+        return found("sending-on", VETH_FORWARDING_LOSSY(interface=facts.name))
     return ok("sending-on", f"{facts.name} can forward packets; whether the switch lets them pass is not tested")
 
 
@@ -176,12 +159,7 @@ def vlan_offload(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False
     generic = facts.ours.mode == "generic" if facts.ours else generic
     if not facts.features.get("rx-vlan-hw-parse") or generic:
         return ok("rx-vlan-offload", f"{facts.name}: the filter sees VLAN tags")
-    return warn(
-        "rx-vlan-offload",
-        f"{facts.name}: the NIC removes VLAN tags, so the filter's ARP answers"
-        f"{' and packets for other nodes' if directed else ''} leave without one",
-        f"If clients reach the VIP through a tagged VLAN, run `ethtool -K {facts.name} rxvlan off`; if not, do nothing",
-    )
+    return found("rx-vlan-offload", VLAN_OFFLOAD_ON(interface=facts.name, directed=directed))
 
 
 def queues(facts: LinkFacts) -> Finding:
@@ -189,11 +167,7 @@ def queues(facts: LinkFacts) -> Finding:
     if facts.queues is None or facts.interface.kind:
         return ok("queues", f"{facts.name}: no hardware queues to set")
     if facts.queues == 1 < facts.cpus:
-        return warn(
-            "queues",
-            f"{facts.name}: 1 receive queue for {facts.cpus} CPUs, so one CPU filters everything",
-            f"If `ethtool -l {facts.name}` shows that the NIC has more: ethtool -L {facts.name} combined {facts.cpus}",
-        )
+        return found("queues", ONE_RECEIVE_QUEUE(interface=facts.name, cpus=facts.cpus))
     return ok("queues", f"{facts.name}: {facts.queues} receive queues for {facts.cpus} CPUs")
 
 
@@ -201,11 +175,7 @@ def virtual_mac_accepted(facts: LinkFacts, virtual_mac: bytes) -> Finding:
     """A NIC drops frames for another MAC than its own, unless it is told to take them."""
     mac = virtual_mac.hex(":")
     if facts.interface.mac == virtual_mac:
-        return fail(
-            "virtual-mac",
-            f"{facts.name} has the farm's virtual MAC {mac} as its own, so switches bring clients only to this node",
-            "Change `virtual_mac` in farm.toml, or the interface's own MAC",
-        )
+        return found("virtual-mac", VIRTUAL_MAC_IS_OWN(interface=facts.name, mac=mac))
     if virtual_mac in facts.accepted_macs:
         return ok("virtual-mac", f"{facts.name} takes frames for the virtual MAC {mac}")
     if facts.promiscuous:
@@ -214,11 +184,7 @@ def virtual_mac_accepted(facts: LinkFacts, virtual_mac: bytes) -> Finding:
         return ok(
             "virtual-mac", f"{facts.name} does not take the virtual MAC {mac} yet; farmd sets that when it starts"
         )
-    return fail(
-        "virtual-mac",
-        f"{facts.name} drops frames for the virtual MAC {mac}, so no client reaches this node",
-        f"Restart farmd, or run `bridge fdb add {mac} dev {facts.name} self permanent`",
-    )
+    return found("virtual-mac", VIRTUAL_MAC_DROPPED(interface=facts.name, mac=mac))
 
 
 def arp_setting(facts: LinkFacts, name: str) -> Finding:
@@ -228,10 +194,16 @@ def arp_setting(facts: LinkFacts, name: str) -> Finding:
         return ok(check, f"{facts.name}: {name} is {'not needed here' if value is None else value}")
     if facts.ours is None:
         return ok(check, f"{facts.name}: {name} is {value}; farmd sets {least} when it starts")
-    return fail(
+    return found(
         check,
-        f"{facts.name}: {name} is {value}, so {_SETTING_WHY[name]}",
-        f"Set net.ipv4.conf.{facts.name.replace('.', '/')}.{name}={least}, and find the script that changes it back",
+        ARP_SETTING_WRONG(
+            interface=facts.name,
+            setting=name,
+            value=value,
+            effect=_SETTING_WHY[name],
+            sysctl_name=facts.name.replace(".", "/"),
+            least=least,
+        ),
     )
 
 
@@ -239,11 +211,7 @@ def link_local(facts: LinkFacts) -> Finding:
     """Linux asks for IPv6 neighbours from this address; the VIPs, on lo, are no substitute."""
     if facts.has_link_local:
         return ok("link-local", f"{facts.name} has an IPv6 link-local address")
-    return fail(
-        "link-local",
-        f"{facts.name} has no IPv6 link-local address (fe80::), so new IPv6 clients get no answer from this node",
-        f"Add one, with a number N that no other host has: ip address add fe80::N/64 dev {facts.name}",
-    )
+    return found("link-local", LINK_LOCAL_MISSING(interface=facts.name))
 
 
 def reverse_path(facts: LinkFacts) -> Finding:
@@ -253,8 +221,4 @@ def reverse_path(facts: LinkFacts) -> Finding:
         return ok("rp-filter", f"{facts.name}: rp_filter is {value or 0}")
     if facts.ours is None:
         return ok("rp-filter", f"{facts.name}: rp_filter is strict; farmd makes it loose when it starts")
-    return warn(
-        "rp-filter",
-        f"{facts.name}: rp_filter is strict, so it drops clients whom this node answers through another interface",
-        f"Set net.ipv4.conf.{facts.name.replace('.', '/')}.rp_filter=2",
-    )
+    return found("rp-filter", RP_FILTER_STRICT(interface=facts.name, sysctl_name=facts.name.replace(".", "/")))

@@ -27,7 +27,7 @@ from farmd.doctor.facts import (
     VipFacts,
     XdpProgram,
 )
-from farmd.doctor.finding import Finding, Level, fail, of_error, ok, worst
+from farmd.doctor.finding import Finding, Level, of_error, ok, worst
 from farmd.host.net import conntrack
 from farmd.model.interfaces import InterfaceFacts
 
@@ -343,7 +343,7 @@ def test_peer(state: str | None, silent: Any, unasked: Any, level: Level, text: 
 
 
 def test_the_text_for_people() -> None:
-    text = render([ok("kernel", "Linux 6.1"), fail("port", "it is taken", "Free it")], Style())
+    text = render([ok("kernel", "Linux 6.1"), Finding("port", FAIL, "it is taken", "Free it")], Style())
 
     assert text.splitlines() == [
         "OK    kernel  Linux 6.1",
