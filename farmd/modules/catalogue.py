@@ -12,9 +12,11 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from fnmatch import fnmatch
+from glob import glob
 from ipaddress import ip_address
 from itertools import count
 from pathlib import Path
+from typing import Any
 
 from farmd.base.errors import BadRequest, NotFound
 from farmd.checks.dns import DnsCheck
@@ -78,6 +80,19 @@ class ReadyModule:
     """Mode `mirror`: a shell command after which little is left to write when the application ends."""
     mistakes: str = ""
     """Mode `mirror`: a shell command that prints what in the running application's settings would fail a start."""
+    layout: tuple[Mapping[str, Any], ...] = ()
+    """Other values of these fields for a unit whose command line has the word `command_has`, as another distribution
+    packages it. `program` is a pattern for the program in that line, which `settings` name as `{program}`."""
+
+    def for_command(self, command: str) -> ReadyModule:
+        """This entry for a unit with this command line. Its `settings` are empty if they do not fit."""
+        entry = self
+        if other := next((dict(one) for one in self.layout if one["command_has"] in command), None):
+            del other["command_has"]
+            program, settings = re.search(other.pop("program"), command), other.pop("settings")
+            filled = {name: value.replace("{program}", program[0]) for name, value in settings.items() if program}
+            entry = replace(self, **_with_tuples(other), settings=filled)
+        return entry if entry.settings_need in command else replace(entry, settings={})
 
 
 @dataclass(frozen=True, slots=True)
@@ -187,7 +202,7 @@ async def plan(name: str, wanted: ReadyWishes, me: str, taken: Mapping[str, int]
         step = f"Add --with NODE, the server that has the other copy of {name}"
         raise BadRequest("--with", f"{name} is for two servers", step)
     unit, state = await _unit(entry, wanted.service)
-    entry = entry if entry.settings_need in state.exec_start else replace(entry, settings={})
+    entry = entry.for_command(state.exec_start)
     notes: list[str] = []
     ports, vip = _ports(entry, unit, state, wanted, notes), ip_address(wanted.vip)
     checked = [one for one in ports if one == _NAMES or one.endswith("/tcp")]
@@ -276,15 +291,15 @@ def _outermost(folders: Sequence[str]) -> list[str]:
 
 
 def _places(paths: Sequence[str], unit: str) -> list[str]:
-    """Those of `paths` that are directories on this server, with %i and %I filled in for `unit`."""
-    return [path for path in (_filled(one, unit) for one in paths) if Path(path).is_dir()]
+    """The directories on this server that fit the patterns `paths`, with %i and %I filled in for `unit`."""
+    return [path for one in paths for path in sorted(glob(_filled(one, unit))) if Path(path).is_dir()]
 
 
 def _filled(text: str, unit: str) -> str:
-    """`text` with %i and %I replaced by the unit's instance, which stands behind the `@` in its name."""
+    """`text` with %i and %I replaced by the unit's instance, which stands behind the `@`, and %N by its name."""
     instance = unit.removesuffix(".service").partition("@")[2]
     plain = re.sub(r"\\x([0-9a-f]{2})", lambda found: chr(int(found[1], 16)), instance.replace("-", "/"))
-    return text.replace("%i", instance).replace("%I", plain)
+    return text.replace("%i", instance).replace("%I", plain).replace("%N", unit.removesuffix(".service"))
 
 
 def _pair(entry: ReadyModule, nodes: Sequence[str], directories: Sequence[str], port: int, image: str) -> list[str]:
@@ -408,6 +423,8 @@ def _render(
 
 
 def _read(path: Path) -> ReadyModule:
-    data = tables(read_text(path), path)
-    data |= {key: tuple(value) for key, value in data.items() if isinstance(value, list)}
-    return ReadyModule(name=path.stem, **data)
+    return ReadyModule(name=path.stem, **_with_tuples(tables(read_text(path), path)))
+
+
+def _with_tuples(data: Mapping[str, Any]) -> dict[str, Any]:
+    return {key: tuple(value) if isinstance(value, list) else value for key, value in data.items()}

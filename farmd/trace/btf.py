@@ -114,5 +114,5 @@ def running_kernel() -> Types:
 
 def _unreadable(cause: str) -> KernelError:
     return KernelError(
-        f"kernel types in {VMLINUX}", cause, "Boot a kernel with CONFIG_DEBUG_INFO_BTF, such as Debian's"
+        f"kernel types in {VMLINUX}", cause, "Boot a kernel with CONFIG_DEBUG_INFO_BTF, as distributions build theirs"
     )

@@ -20,13 +20,12 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 from farmd.base.errors import FarmError
+from farmd.base.packages import install_advice
 
 DISTRIBUTION = Path("/usr/lib/python3/dist-packages")
 MODULES = Path("/lib/modules")
 SOURCES = Path("/usr/src")
 KHEADERS = Path("/sys/kernel/kheaders.tar.xz")
-_DEBIAN = {"x86_64": "amd64", "aarch64": "arm64"}
-"""Debian's names of machines."""
 _SOURCE_VARIABLE = "BCC_KERNEL_SOURCE"
 
 
@@ -37,7 +36,7 @@ def load_bcc(places: Sequence[Path] = (DISTRIBUTION,)) -> Any:
         cause = "the distribution's Python module bcc is not installed"
         if module is not None:
             cause = f"{module.__file__} is another package of that name"
-        raise FarmError("bcc", cause, "Install it: `apt-get install python3-bpfcc` (not from the Python package index)")
+        raise FarmError("bcc", cause, f"{install_advice('bcc')} (bcc is not in the Python package index)")
     return module
 
 
@@ -56,7 +55,7 @@ def _import_ours(places: Sequence[Path]) -> Any:
             spec.loader.exec_module(module)
         except (ImportError, OSError) as error:
             del sys.modules["bcc"]
-            step = "Install it again: `apt-get install --reinstall python3-bpfcc libbpfcc`"
+            step = install_advice("bcc", again=True)
             raise FarmError("bcc", f"{path} cannot be loaded: {error}", step) from error
         return module
     try:
@@ -84,8 +83,7 @@ def kernel_headers(
     pair = _newest_pair(sources)
     if pair is None:
         cause = f"there are none for {release}, and bcc needs them to compile the probes"
-        debian = _DEBIAN.get(platform.machine(), platform.machine())
-        raise FarmError("kernel headers", cause, f"Install them: `apt-get install linux-headers-{debian}`")
+        raise FarmError("kernel headers", cause, install_advice("kernel headers"))
     with TemporaryDirectory(prefix="farmd-headers-") as tree:
         merge(Path(tree), pair)
         os.environ[_SOURCE_VARIABLE] = tree

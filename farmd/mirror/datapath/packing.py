@@ -25,6 +25,7 @@ from farmd.base.files.durable import replace_file, sync_folder
 from farmd.base.files.handles import scoped, through_for_others
 from farmd.base.files.links import shut_out_others
 from farmd.base.files.walk import names_below
+from farmd.base.packages import install_advice
 from farmd.base.phrases import in_bytes
 from farmd.config.mirror.reader import IMAGE_FILE
 from farmd.mirror.datapath.beneath import remove_tree
@@ -104,7 +105,7 @@ def _fill(file: int, size_bytes: int, backing: Path) -> None:
     # It costs little now, because a sparse file already reads as zeros.
     options = ["-q", "-F", "-m", "0", "-b", str(BLOCK_BYTES), "-E", "lazy_itable_init=0,lazy_journal_init=0"]
     if shutil.which("mkfs.ext4") is None:
-        raise FarmError("mkfs.ext4", "it is not installed", "apt-get install e2fsprogs")
+        raise FarmError("mkfs.ext4", "it is not installed", install_advice("e2fsprogs"))
     _run("mkfs.ext4", *options, through_for_others(file))
     with _opened(file) as inside:
         # Databases fail on a folder that they cannot read. e2fsck makes it again if needed.

@@ -1,0 +1,38 @@
+# SPDX-License-Identifier: Apache-2.0
+"""How this distribution names and installs the packages that farmd's messages ask for."""
+
+from __future__ import annotations
+
+import platform
+from contextlib import suppress
+
+_DEBIAN_MACHINES = {"x86_64": "amd64", "aarch64": "arm64"}
+_INSTALL = {"debian": "apt-get install", "fedora": "dnf install"}
+_REINSTALL = {"debian": "apt-get install --reinstall", "fedora": "dnf reinstall"}
+_NAMES = {
+    "bcc": {"debian": "python3-bpfcc libbpfcc", "fedora": "python3-bcc bcc"},
+    "kernel headers": {
+        "ubuntu": "linux-headers-{release}",
+        "debian": "linux-headers-{machine}",
+        "fedora": "kernel-devel-{release}",
+    },
+}
+"""Packages whose names differ, by the ids of os-release(5). The RHEL family says that it is like `fedora`."""
+
+
+def _ids() -> list[str]:
+    """This distribution, then those that it derives from."""
+    with suppress(OSError):
+        about = platform.freedesktop_os_release()
+        return [about["ID"], *about.get("ID_LIKE", "").split()]
+    return []
+
+
+def install_advice(package: str, *, again: bool = False) -> str:
+    """A next step, such as "Run `dnf install e2fsprogs`". `again`: the package is there, but damaged."""
+    ids, commands, names = _ids(), _REINSTALL if again else _INSTALL, _NAMES.get(package, {})
+    command = next((commands[one] for one in ids if one in commands), "")
+    if not command:
+        return f"Install your distribution's package of {package}{' again' * again}"
+    name, machine = next((names[one] for one in ids if one in names), package), platform.machine()
+    return f"Run `{command} {name.format(release=platform.release(), machine=_DEBIAN_MACHINES.get(machine, machine))}`"
