@@ -29,15 +29,20 @@ KHEADERS = Path("/sys/kernel/kheaders.tar.xz")
 _SOURCE_VARIABLE = "BCC_KERNEL_SOURCE"
 
 
-def load_bcc(places: Sequence[Path] = (DISTRIBUTION,)) -> Any:
+def load_bcc(places: Sequence[Path] = ()) -> Any:
     """The distribution's `bcc` module. FarmError, with the package to install, if it is not there."""
-    module = sys.modules.get("bcc") or _import_ours(places)
+    module = sys.modules.get("bcc") or _import_ours(places or _system_places())
     if module is None or not hasattr(module, "BPF"):
         cause = "the distribution's Python module bcc is not installed"
         if module is not None:
             cause = f"{module.__file__} is another package of that name"
         raise FarmError("bcc", cause, f"{install_advice('bcc')} (bcc is not in the Python package index)")
     return module
+
+
+def _system_places() -> list[Path]:
+    """Debian has one folder for all versions of Python. The RHEL family has bcc in that of its first Python."""
+    return [DISTRIBUTION, *sorted(Path("/usr/lib").glob("python3.*/site-packages"))]
 
 
 def _import_ours(places: Sequence[Path]) -> Any:

@@ -48,7 +48,7 @@ def add_ready(
         if ask_all and wanted.other:
             # The servers' check needs the mirror's port.
             pair = tomllib.loads(plan["text"])
-            offer_for_mirror(session, pair["nodes"], pair.get("mirror_port", MIRROR_PORT), yes=yes)
+            offer_for_mirror(session, pair.get("nodes", ()), pair.get("mirror_port", MIRROR_PORT), yes=yes)
             patient_client(session).compare_configuration(module=name, module_toml=plan["text"], ask_all=True)
         _propose(session, plan, wanted, yes=yes)
         store.add(config, Path(folder), {}, name)

@@ -192,7 +192,9 @@ FIREWALL_LACKS_RULES = warning(
     "firewall-lacks-rules", "{firewall} has no rule for {ports}", "Run `farmctl firewall --open`"
 )
 KEY_FILE_MISSING = error(
-    "key-file-missing", "{path} does not exist", "Copy it from another member, or for a new farm: farmctl keygen {path}"
+    "key-file-not-found",
+    "{path} does not exist",
+    "Copy it from another member, or for a new farm: farmctl keygen {path}",
 )
 KEY_FILE_READABLE = error(
     "key-file-readable", "{path} has mode {mode:04o}: others can read it", "chmod 600 {path}", runbook="keys-exposed"

@@ -21,13 +21,13 @@ PORT_REJECTS = PORT_CLOSED.variant(
     "rule in `prerouting` is missing"
 )
 MIRROR_PORT_CLOSED = error(
-    "mirror-port-closed",
+    "mirror-port-blocked",
     "a resync of {module} may fail: {me} does not reach TCP port {port} of {peer}",
     "Open that port between the two servers: run `farmctl firewall --open` on both",
     action="firewall",
 )
 PORT_UNTESTED = warning(
-    "port-untested",
+    "nat-port-untested",
     "farmd cannot test whether the firewall of {me} lets clients reach tcp port {port} behind NAT",
     "Let that NAT rule match {address}, too: with nftables, `fib daddr type local` instead of the VIP",
 )
