@@ -36,8 +36,13 @@ def in_bytes(count: int) -> str:
 
 def suggestion(word: str, known: Sequence[str], otherwise: str) -> str:
     """`Did you mean "..."?` if something known is close to `word`, else the sentence `otherwise`."""
+    return f'Did you mean "{close}"?' if (close := closest(word, known)) else otherwise
+
+
+def closest(word: str, known: Sequence[str]) -> str:
+    """Which of `known` a mistyped `word` may stand for; "" if none is close."""
     close = get_close_matches(word, known, n=1) or [name for name in known if name.lower() == word.lower()]
-    return f'Did you mean "{close[0]}"?' if close else otherwise
+    return close[0] if close else ""
 
 
 def with_node_name(node: str, text: str) -> str:

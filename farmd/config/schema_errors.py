@@ -14,7 +14,7 @@ from pydantic import ValidationError
 from pydantic_core import ErrorDetails
 
 from farmd.base.errors import ConfigError
-from farmd.base.phrases import listed, suggestion
+from farmd.base.phrases import closest, listed, suggestion
 from farmd.config import spellings
 from farmd.config.durations import seconds
 from farmd.config.farm.schema import FarmFile, Table, known_keys, shown, tables_of
@@ -108,12 +108,12 @@ def _meant(detail: ErrorDetails) -> object:
 
 def _shape_mistakes(details: list[ErrorDetails], data: dict[str, Any], shape: type[Table]) -> list[Mistake]:
     """The errors that came of `data`. A key that is missing because it is misspelt is one, not two."""
-    unknown = [_shape_finding(detail, data, shape) for detail in details if detail["type"] == "extra_forbidden"]
-    misspelt = {(mistake.path[:-1], mistake.next_step) for mistake in unknown}
+    unknown = [tuple(detail["loc"]) for detail in details if detail["type"] == "extra_forbidden"]
+    misspelt = {(*at[:-1], closest(str(at[-1])[:60], _keys_beside(at, shape))) for at in unknown}
     found = []
     for detail in details:
         path: Path = tuple(detail["loc"])
-        if detail["type"] != "missing" or (path[:-1], f'Did you mean "{path[-1]}"?') not in misspelt:
+        if detail["type"] != "missing" or path not in misspelt:
             found.append(_shape_finding(detail, data, shape))
     return found
 
@@ -162,11 +162,14 @@ def _required(table: str, shape: type[Table]) -> str:
     return listed([name for name, field in tables_of(shape)[table].model_fields.items() if field.is_required()])
 
 
+def _keys_beside(path: Path, shape: type[Table]) -> tuple[str, ...]:
+    return known_keys(None if len(path) == 1 else str(path[0]), shape)
+
+
 def _unknown_key(path: Path, where: str, shape: type[Table]) -> Mistake:
     key = str(path[-1])[:60]
-    table = None if len(path) == 1 else str(path[0])
-    known = known_keys(table, shape)
-    if table is None:
+    known = _keys_beside(path, shape)
+    if len(path) == 1:
         choices = f"The tables are {', '.join(known)}." if shape is FarmFile else f"It can be {', '.join(known)}."
         return Mistake(path, f'unknown table or key "{key}"', suggestion(key, known, choices), EntryPart.KEY)
     choices = f"It can have {', '.join(known)}."

@@ -18,6 +18,7 @@ from farmd.base.phrases import counted, listed
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.base.terminal import printable
 from farmd.cli.cluster.configuration import change, patient_client
+from farmd.cli.cluster.firewall import offer_for_module
 from farmd.cli.module.catalogue import add_ready, show_ready
 from farmd.cli.module.removal import advice_after_removal, server_with_data
 from farmd.cli.module_text import condition, require_started
@@ -192,6 +193,7 @@ def add(
         if not data_here and not had_mirror and has_mirror(folder):
             text += f"\nThen, on the server with the data: farmctl module prim {name} --accept first"
             note("farmctl: a new mirror's application does not start until you say which server has the right files")
+        offer_for_module(session, config, name, yes=yes)
         put_in_force(session, config, text, name, data_here=data_here)
 
 

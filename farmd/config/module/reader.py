@@ -277,30 +277,32 @@ def _check_mistakes(file: ModuleFile) -> Iterator[Mistake]:
 
 def _wrong_target(key: str, target: str) -> tuple[str, str] | None:
     """What is wrong with a check's target, and the next step."""
+    shown, wrong = f'is "{target[:60]}"', ""
     try:
         if key == "http":
             parts = urlsplit(target)
             if parts.scheme not in ("http", "https") or not parts.hostname or (parts.port or 1) < 1:
-                raise ValueError(f'is "{target[:60]}", not a URL')
+                wrong = f"{shown}, not a URL"
         elif key == "tcp":
             host_port(target)
         elif key == "dns":
             name, at, server = target.partition("@")
-            if not name or not at:
-                raise ValueError(f'is "{target[:60]}", not a name and a server')
-            host_port(server, 53)
+            if name and at:
+                host_port(server, 53)
+            else:
+                wrong = f"{shown}, not a name and a server"
         elif key == "process":
             re.compile(target)
         elif key in ("ping", "address"):
             ip_address(target)
         elif key == "script" and (target.startswith("/") or ".." in target.split("/")):
-            raise ValueError(f'is "{target[:60]}", outside of the module')
+            wrong = f"{shown}, outside of the module"
     except (re.error, RecursionError, OverflowError) as error:
-        return f"is not a regular expression: {error}", "Write a process's name."
+        wrong = f"is not a regular expression: {error}"
     except ValueError as error:
-        text = str(error)
-        return (text if text.startswith("is ") else f'is "{target[:60]}", not an IP address', _EXAMPLES[key])
-    return None
+        kind = {"http": "a URL", "process": "a regular expression"}.get(key, "an IP address")
+        wrong = str(error) if key in ("tcp", "dns") else f"{shown}, not {kind}"
+    return (wrong, _EXAMPLES[key]) if wrong else None
 
 
 _EXAMPLES = {
