@@ -20,6 +20,7 @@ from farmd.config.farm import reader
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.folder import MODULES, plain_file
+from farmd.config.module.review import review
 from farmd.config.module.store import earlier, keep, named_as
 from farmd.config.text_file import decode_anyhow
 from farmd.config.toml_text import read_text
@@ -90,6 +91,14 @@ def check(files: ClusterFiles, farm_toml: Path, own: str | None = None) -> FarmC
     KeyRing.parse(files.keys[FARM_KEY], farm_toml.with_name(FARM_KEY))
     with _staged(files, farm_toml, own) as staged:
         return reader.load(staged)
+
+
+def review_changes(old: ClusterFiles, new: ClusterFiles, farm_toml: Path) -> None:
+    """Raises as `review` if a module that is new or changed could not run. The others stay, however they are."""
+    with _staged(new, farm_toml) as staged:
+        for module in sorted((staged.parent / MODULES).iterdir()):
+            if _of(old.modules, module.name) != _of(new.modules, module.name):
+                review(module, lambda _: None)
 
 
 def put(files: ClusterFiles, farm_toml: Path, own: str | None = None) -> None:

@@ -19,6 +19,7 @@ from farmd.config.safekit.explain import Explained, explain
 from farmd.config.safekit.package import is_package, unpack
 from farmd.daemon.runtime.routes import Body
 from farmd.findings.catalogue.api import MACROS_NOT_AN_OBJECT, PACKAGE_NOT_BASE64
+from farmd.findings.finding import Finding
 from farmd.model.answers import ErrorData
 from farmd.revisions import folder
 from farmd.revisions.files import StoredFile
@@ -43,15 +44,19 @@ def examine(body: Body, farm_toml: Path) -> dict[str, Any]:
     does, and `problem` says why it cannot be added like this.
     """
     text, problem = "", None
+    warnings: list[Finding] = []
     with _opened(body) as sent:
         try:
-            with store.prepared(farm_toml, sent.file, sent.changed, body.value("module", str)) as staged:
+            with store.prepared(
+                farm_toml, sent.file, sent.changed, body.value("module", str), warnings.append
+            ) as staged:
                 text = load_any(staged).summary
         except FarmError as error:
             subject = error.subject.removeprefix(f"{sent.file}/")
             problem = ErrorData(code=error.code, subject=subject, cause=error.cause, next_step=error.next_step)
     words = [{"line": one.line, "word": one.word.strip(), "effect": one.effect, "text": one.says} for one in sent.words]
-    return {"words": words, "macros": {**sent.macros, **sent.changed}, "text": text, "problem": problem}
+    answer = {"words": words, "macros": {**sent.macros, **sent.changed}, "text": text, "problem": problem}
+    return answer | {"warnings": [one.as_problem() for one in warnings]}
 
 
 def files_of(body: Body, farm_toml: Path) -> Mapping[str, StoredFile]:

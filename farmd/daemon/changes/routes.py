@@ -280,6 +280,8 @@ class ConfigurationApi(Part):
         """As `_wanted`, plus the parsed files. Refused if the farm would not serve, or another host has a new VIP."""
         files, why = self._wanted(body, newest)
         after, before = (parse_here(one, self._keeper.farm_toml) for one in (files, newest.files))
+        if _asked(body) in ([], ["farm_toml"], ["module"]):  # A rollback may bring back whatever has run.
+            folder.review_changes(newest.files, files, self._keeper.farm_toml)
         refuse_dark_weights(self._config, after, view)
         check_roles(before, after)
         check_key(self._config, files, (newest.files, self._keeper.archive.used()))  # A reload may have brought a key.

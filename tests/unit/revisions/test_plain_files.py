@@ -1,12 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
 """Revisions carry files in the form that every release reads, and what was stored in that form is no edit."""
 
+from dataclasses import replace
+
 import pytest
 
+from farmd.base.errors import ConfigError
 from farmd.config.farm import reader
 from farmd.config.farm.keyring import KeyRing
 from farmd.revisions import folder
-from farmd.revisions.files import FARM_KEY, shared
+from farmd.revisions.files import FARM_KEY, StoredFile, shared
 from tests.unit.config.samples import FARM, MODULE, SAVED, USERCONFIG
 
 KEY = KeyRing.new().render()
@@ -47,3 +50,13 @@ def test_what_an_earlier_release_has_stored_is_read_unchanged(tmp_path, how):
 
 def test_the_own_table_stays_here_however_it_is_indented():
     assert shared(FARM.replace("[node]", "  [ node ]")) == SHARED
+
+
+def test_a_broken_module_blocks_only_a_change_of_itself(tmp_path):
+    broken = server(tmp_path, SAVED["utf-8"], module=f'{MODULE}[[check]]\nscript = "gone"\n')
+    other = replace(broken, modules={**broken.modules, "c/module.toml": StoredFile(b'services = ["c"]')})
+    folder.review_changes(broken, other, tmp_path / "farm.toml")
+    folder.review_changes(broken, replace(broken, modules={}), tmp_path / "farm.toml")
+
+    with pytest.raises(ConfigError, match=f'^{tmp_path}/modules/a/module.toml:19:10: there is no file "gone"'):
+        folder.review_changes(replace(broken, modules={}), broken, tmp_path / "farm.toml")
