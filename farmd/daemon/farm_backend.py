@@ -16,6 +16,7 @@ from urllib.parse import quote
 from farmd.base.clock import boot_ns
 from farmd.base.errors import ConfigError, FarmError, Refused
 from farmd.cluster.engine.report import EngineReport
+from farmd.cluster.protocol.values.requests import Drain, Ready, SetWeight
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.daemon.api.backend import ServerBackend, with_parts
 from farmd.daemon.changes.files import after_undo
@@ -28,8 +29,8 @@ from farmd.daemon.policy.status import LocalFacts, farm_status
 from farmd.daemon.runtime.configs import LocalConfigs
 from farmd.daemon.runtime.context import DaemonLifetime
 from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.daemon.runtime.engine_client import MemberRequest
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.daemon.runtime.requesting import carry_out
 from farmd.filter.control import Filter, Probe
 from farmd.filter.reasons import verdict_of
 from farmd.findings.catalogue.api import NO_SUCH_FARM_MEMBER, NO_SUCH_GROUP
@@ -130,9 +131,9 @@ class DaemonBackend(ServerBackend):
                 text += f". If another node can take module {group.name} over, the move ends the module's connections"
         if report.view is not None and target.id in report.view.departures.waiting:
             text += f". Warning: it still leaves soon, and cuts its connections. `farmctl ready {member}` stops that"
-        done = await self._order(text, kind="drain", member=target.id)
+        done = await self._order(text, Drain(target.id))
         if not force and report.view is not None and target.id not in report.view.drained:
-            await self._take_back_if_dark(refuse, [{"kind": "ready", "member": target.id}])
+            await self._take_back_if_dark(refuse, [Ready(target.id)])
         return done
 
     async def ready(self, member: str, *, alone: bool = False) -> Operation:
@@ -169,14 +170,14 @@ class DaemonBackend(ServerBackend):
             text = f"{member} is not drained, but has weight 0. For clients run `farmctl weight {member} 100`"
         elif self._config.filters and (deadline_s := self._config.drain_deadline_s) < LEAVE_WITHIN_S:
             text += f". Warning: drain_deadline_s cuts the connections of clients that move, after {deadline_s:g} s"
-        return await self._order(text, kind="ready", member=target.id)
+        return await self._order(text, Ready(target.id))
 
-    async def _order(self, text: str, **order: Any) -> Operation:
+    async def _order(self, text: str, request: MemberRequest) -> Operation:
         """Carry a person's order out, and answer with `text`.
 
         The answer says so if the order still waits, or if this server's disk may not keep it.
         """
-        if not (is_done := await carry_out(self._engine, **order, lasting=True) is not None):
+        if not (is_done := await self._engine.submit(request, is_lasting=True) is not None):
             step = (
                 "Watch `farmctl status`. Until it is carried out, only this server can take the order back. "
                 "It is dropped if other nodes serve without this server"
@@ -189,7 +190,7 @@ class DaemonBackend(ServerBackend):
             )
         return Operation(accepted=is_done, text=text)
 
-    async def _take_back_if_dark(self, refuse: Callable[[EngineReport], None], undo: list[dict[str, Any]]) -> None:
+    async def _take_back_if_dark(self, refuse: Callable[[EngineReport], None], undo: Sequence[MemberRequest]) -> None:
         """Check an order again after a view has carried it out. If `refuse` now fails, give `undo` and raise Refused.
 
         Several nodes may get such an order at the same moment. Each node then expects that the others go on serving.
@@ -198,9 +199,9 @@ class DaemonBackend(ServerBackend):
         try:
             refuse(report)
         except Refused as error:
-            for order in undo:
+            for request in undo:
                 with suppress(Refused):  # Another order has replaced it.
-                    await carry_out(self._engine, **order, lasting=True)
+                    await self._engine.submit(request, is_lasting=True)
             undone = COMMAND_TAKEN_BACK(subject=error.subject)
             self._events.append("order.undone", undone.text, undone.as_event())
             raise undone.as_error() from None
@@ -228,11 +229,11 @@ class DaemonBackend(ServerBackend):
         self._events.append(
             "weight.requested", f"{text} requested", {"member": member, "weight": weight, "group": group}
         )
-        order, said = {"kind": "weight", "member": target.id}, f"{member} has the weight {weight}{where}"
+        said = f"{member} has the weight {weight}{where}"
         each = groups if len(groups) < len(self._config.groups) else [None]  # None: one order sets all groups.
-        done = await asyncio.gather(*(self._order(said, **order, weight=weight, group=index) for index in each))
+        done = await asyncio.gather(*(self._order(said, SetWeight(target.id, weight, index)) for index in each))
         if weight == 0 and (view := report.view) is not None:
-            undo = [order | {"weight": view.weights[index][target.id], "group": index} for index in groups]
+            undo = [SetWeight(target.id, view.weights[index][target.id], index) for index in groups]
             await self._take_back_if_dark(refuse, undo)
         return min(done, key=lambda one: one["accepted"])
 

@@ -225,7 +225,7 @@ class LocalFarm:
             with suppress(FarmError):
                 report, newest = await self._engine.report(), self._configs.newest.id
                 there = [peer for peer in report.peers if peer.state not in SILENT]
-                serves = report.deadline_ns > report.at_ns or any(peer.leased for peer in there)
+                serves = report.has_lease or any(peer.leased for peer in there)
                 return serves and all(peer.config_ids[:1] == (newest,) for peer in there)
         return False
 
@@ -284,7 +284,7 @@ class LocalFarm:
             return False
         try:
             async with self._staging:
-                if ConfigId((await self._engine.ask("withdraw"))["file"]) != configs.current.id:
+                if await self._engine.withdraw() != configs.current.id:
                     return False
                 await asyncio.to_thread(self._write, newest)
                 configs.undo = await asyncio.to_thread(ConfigUndo.read, newest.config)

@@ -81,11 +81,6 @@ MAY_IMPORT: dict[str, set[str]] = {
 }
 """Which packages a package may import besides itself. `client` is the module that speaks the daemon's API."""
 
-IN_CIRCLES = {
-    "farmd.mirror.node.agent",
-}
-"""Modules that still close an import circle. This list only shrinks."""
-
 UNCALLED = {
     "check_invariants": "the simulators look into the shipped core with it",
 }
@@ -213,7 +208,6 @@ def test_no_import_leads_back_to_its_module() -> None:
     graph = {
         module: {name if name in paths else name.rpartition(".")[0] for name, _ in _imports(path)} & paths.keys()
         for module, path in paths.items()
-        if module not in IN_CIRCLES
     }
 
     TopologicalSorter(graph).prepare()  # Its error names the circle.

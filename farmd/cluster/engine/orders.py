@@ -25,3 +25,18 @@ def request_of(arguments: dict[str, Any]) -> Request:
             return Leave()
         case kind:
             raise FarmError("the membership engine", f"it does not know the request {kind!r}", "Restart farmd")
+
+
+def arguments_of(request: Request) -> dict[str, Any]:
+    """The inverse of `request_of`."""
+    match request:
+        case Drain(node):
+            return {"kind": "drain", "member": node}
+        case Ready(node):
+            return {"kind": "ready", "member": node}
+        case Depart(node, is_wanted):
+            return {"kind": "depart" if is_wanted else "stay", "member": node}
+        case SetWeight(node, weight, group):
+            return {"kind": "weight", "member": node, "weight": weight, "group": group}
+        case Leave():
+            return {"kind": "leave"}

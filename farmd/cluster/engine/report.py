@@ -85,6 +85,20 @@ class EngineReport:
         """The members that are not silent."""
         return {peer.id for peer in self.peers if peer.state not in SILENT}
 
+    @property
+    def has_lease(self) -> bool:
+        """Whether this node could accept packets when the report was made."""
+        return self.deadline_ns > self.at_ns
+
+    def is_cut_off(self, me: NodeId) -> bool:
+        """Whether this node, `me`, has no lease and hears nobody."""
+        return not self.has_lease and self.heard <= {me}
+
+    def hindrance(self, node: NodeId, group: int) -> Hindrance:
+        """What `node` last said about `group`."""
+        said = next((peer.hindered for peer in self.peers if peer.id == node), ())
+        return said[group] if group < len(said) else Hindrance.NONE
+
 
 def encode_report(report: EngineReport) -> dict[str, Any]:
     """`report` as plain JSON values."""

@@ -9,13 +9,13 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from dataclasses import dataclass
 
 from starlette.requests import Request
 
 from farmd.base.errors import writing
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.controller import ApiPath, Part, PartStatus, TellEvent
-from farmd.daemon.runtime.routes import Body
 from farmd.findings.catalogue.admin import CERTIFICATE_INVALID, CERTIFICATE_KEY_DIFFERS
 from farmd.findings.catalogue.configuration import AUTHORITY_EXPIRES, CONSOLE_CERTIFICATE_EXPIRES
 from farmd.joining import certificates, founding
@@ -26,6 +26,14 @@ _LOOK_S = 3600.0
 _WARNED_DAYS = 30
 _ENDING = {AUTHORITY: AUTHORITY_EXPIRES, founding.NAMED: CONSOLE_CERTIFICATE_EXPIRES}
 """The files of certificates that no server can renew by itself."""
+
+
+@dataclass(frozen=True, slots=True)
+class CertificateBody:
+    """Both in PEM."""
+
+    chain: str
+    key: str
 
 
 class ServerCertificate(Part):
@@ -54,10 +62,9 @@ class ServerCertificate(Part):
                     findings.append(kind(days=max(round(left), 1) if left > 0 else 0, has_ended=left <= 0))
         return PartStatus(findings=findings)
 
-    async def _take_named(self, request: Request) -> Operation:
+    async def _take_named(self, request: Request, body: CertificateBody) -> Operation:
         """Store the certificate that the console shows to browsers that ask for a host name."""
-        body = await Body.read(request, {"chain", "key"})
-        chain, key = body.value("chain", str), body.value("key", str)
+        chain, key = body.chain, body.key
         try:
             fits = certificates.belong_together(chain, key)
         except ValueError as error:

@@ -11,6 +11,7 @@ import json
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from urllib.parse import quote
@@ -26,7 +27,6 @@ from farmd.client import module_path
 from farmd.daemon.modules.trial import FAILED, PASSED
 from farmd.daemon.runtime.controller import ApiPath, Part, PartStatus, TellEvent
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.daemon.runtime.routes import Body
 from farmd.findings.catalogue.admin import (
     DRILL_FAILED,
     DRILL_FIREWALL,
@@ -50,6 +50,13 @@ _REACH_S = 15.0
 """How long an application that is healthy on its own node may take until it answers the other node."""
 _SERVES, _FOLLOWS = ("PRIM", "Ready"), ("SECOND", "Ready")
 _DONE, _FAILED = "module.drilled", "module.drill_failed"
+
+
+@dataclass(frozen=True, slots=True)
+class DrillBody:
+    """`standby`: only start the application on a clone of the standby's replica."""
+
+    standby: bool = False
 
 
 class DrillDesk(Part):
@@ -86,11 +93,11 @@ class DrillDesk(Part):
                     now += f". To move it back, run `farmctl module swap {module}` on {second}"
                 self._end(module, [], f"{module} did not complete its drill: {error.cause}. Now {now}")
 
-    async def _begin(self, request: Request) -> Operation:
+    async def _begin(self, request: Request, body: DrillBody) -> Operation:
         module = str(request.path_params["module"])
         if self._running or self._asked.full():
             raise DRILL_RUNNING.error(module=module, running=self._running or "a module")
-        only_standby = (await Body.read(request, {"standby"})).value("standby", bool, default=False)
+        only_standby = body.standby
         first, second = await self._pair(module)
         if only_standby:
             await self._refuse_known_errors(module, second)

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -12,7 +13,7 @@ from starlette.requests import Request
 
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.controller import ApiPath, Part
-from farmd.daemon.runtime.routes import Body
+from farmd.daemon.runtime.routes import NoBody
 from farmd.findings.catalogue.admin import CANNOT_REMOVE_ITSELF, NO_SUCH_OPERATION
 from farmd.findings.catalogue.api import NO_SUCH_MEMBER
 from farmd.host.launch import Launcher
@@ -20,6 +21,14 @@ from farmd.model.answers import Operation
 from farmd.model.callers import AccessRole
 
 _REMOVAL, _CHECKUP = "removal", "checkup"
+
+
+@dataclass(frozen=True, slots=True)
+class RemoveBody:
+    """The options of `farmctl remove`."""
+
+    force: bool = False
+    alone: bool = False
 
 
 class Errands(Part):
@@ -43,18 +52,17 @@ class Errands(Part):
         says = self._says(name)
         return {"text": says.read_text(errors="replace") if says.exists() else ""}
 
-    async def _examine(self, request: Request) -> Operation:
-        await Body.read(request, set())
+    async def _examine(self, request: Request, body: NoBody) -> Operation:
         await self._begin(_CHECKUP, "doctor", "--config", str(self._config.path))
         return Operation(accepted=True, text=f"{self._config.me.name} is being examined")
 
-    async def _remove(self, request: Request) -> Operation:
-        body, name = await Body.read(request, {"force", "alone"}), str(request.path_params["member"])
+    async def _remove(self, request: Request, body: RemoveBody) -> Operation:
+        name = str(request.path_params["member"])
         if not re.fullmatch(r"\w[\w.-]{0,63}", name):  # The name goes into a command line.
             raise NO_SUCH_MEMBER.error(name=name)
         if name == self._config.me.name:
             raise CANNOT_REMOVE_ITSELF.error(node=name)
-        options = [f"--{option}" for option in ("force", "alone") if body.value(option, bool, default=False)]
+        options = ["--force"] * body.force + ["--alone"] * body.alone
         await self._begin(_REMOVAL, "remove", *options, "--socket", str(self._config.api_socket), "--", name)
         return Operation(accepted=True, text=f"{name} is being removed")
 

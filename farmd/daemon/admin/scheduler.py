@@ -23,7 +23,6 @@ from farmd.base.files.durable import replace_file
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.controller import ApiPath, Part, PartStatus, TellEvent
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.daemon.runtime.routes import Body
 from farmd.findings.catalogue.admin import NOT_PLANNED, TOO_MANY_PLANNED
 from farmd.findings.catalogue.api import NOT_A_CALL, NOT_A_TIME
 from farmd.model.answers import Operation, PlannedData
@@ -49,6 +48,15 @@ class PlannedOrder:
     by: str
     role: str
     calls: Sequence[Mapping[str, Any]]
+
+
+@dataclass(frozen=True, slots=True)
+class PlanBody:
+    """API calls to make at a time of day."""
+
+    at: str
+    what: str
+    calls: list[Any]
 
 
 class PlannedOrders(Part):
@@ -111,9 +119,8 @@ class PlannedOrders(Part):
         except FarmError as error:
             self._tell("planned.failed", f"{order.what}: this planned order failed: {error}", about)
 
-    async def _plan(self, request: Request) -> Operation:
-        body = await Body.read(request, {"at", "what", "calls"})
-        at, what, calls = body.value("at", str), body.value("what", str)[:200], body.value("calls", list)
+    async def _plan(self, request: Request, body: PlanBody) -> Operation:
+        at, what, calls = body.at, body.what[:200], body.calls
         if not _CLOCK.fullmatch(at):
             raise NOT_A_TIME.error(at=repr(at[:20]))
         if len(self._orders) >= _MOST:

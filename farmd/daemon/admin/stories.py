@@ -23,7 +23,7 @@ from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.context import DaemonContext
 from farmd.daemon.runtime.controller import ApiPath, Part, PartStatus
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.daemon.runtime.routes import Body, Query
+from farmd.daemon.runtime.routes import NoBody, Query
 from farmd.findings.catalogue.admin import (
     NO_SUCH_STORY,
     NOTIFICATION_FAILED,
@@ -296,8 +296,7 @@ class StoryDesk(Part):
         events = self._during(query.number("since", int, now_ms - BEFORE_MS), query.number("until", int, now_ms))
         return TestimonyData(now_ms=now_ms, up_since_ms=up_since_ms(), events=events[-_MOST_EVENTS:])
 
-    async def _test(self, request: Request) -> Operation:
-        await Body.read(request, set())
+    async def _test(self, request: Request, body: NoBody) -> Operation:
         if self._config.notify is None:
             raise NOTIFY_NOT_CONFIGURED.error()
         me = self._config.me.name

@@ -10,6 +10,7 @@ import hashlib
 import platform
 import shutil
 from collections.abc import Mapping
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +20,6 @@ from farmd import __version__
 from farmd.base.clock import utc_of_s
 from farmd.base.errors import writing
 from farmd.daemon.runtime.controller import ApiPath, Part, TellEvent
-from farmd.daemon.runtime.routes import Body
 from farmd.findings.catalogue.admin import (
     NOT_INSTALLED_FROM_PACKAGE,
     PACKAGE_DAMAGED,
@@ -48,6 +48,23 @@ _LAST_WORDS = ("all servers ", "farmctl: ")
 _LOOK_S = 5.0
 _COMING = "coming.package"
 """The file for an upload. It is not the file being installed, because two administrators may upgrade at once."""
+
+
+@dataclass(frozen=True, slots=True)
+class PieceBody:
+    """A piece of a package, in base64."""
+
+    MOST_BYTES = _PIECE_BYTES
+    offset: int
+    data: str
+
+
+@dataclass(frozen=True, slots=True)
+class UpgradeBody:
+    """`everywhere`: on all servers in turn."""
+
+    sha256: str
+    everywhere: bool = False
 
 
 class PackageUpgrade(Part):
@@ -103,12 +120,11 @@ class PackageUpgrade(Part):
         except OSError:
             return ""
 
-    async def _take(self, request: Request) -> Mapping[str, Any]:
+    async def _take(self, request: Request, body: PieceBody) -> Mapping[str, Any]:
         """Write one piece of an uploaded package to the disk."""
-        body = await Body.read(request, {"offset", "data"}, most_bytes=_PIECE_BYTES)
-        offset = body.value("offset", int)
+        offset = body.offset
         try:
-            data = base64.b64decode(body.value("data", str), validate=True)
+            data = base64.b64decode(body.data, validate=True)
         except binascii.Error as error:
             raise DATA_NOT_BASE64.error() from error
         if not 0 <= offset <= _MOST_BYTES:
@@ -120,10 +136,9 @@ class PackageUpgrade(Part):
                 file.write(data)
         return {"version": "", "state": "receiving"}
 
-    async def _begin(self, request: Request) -> Mapping[str, Any]:
+    async def _begin(self, request: Request, body: UpgradeBody) -> Mapping[str, Any]:
         """Begin to install the uploaded package here, or on all servers in turn. farmd is restarted soon after."""
-        body = await Body.read(request, {"sha256", "everywhere"})
-        digest, everywhere = body.value("sha256", str), body.value("everywhere", bool, default=False)
+        digest, everywhere = body.sha256, body.everywhere
         if systemd.present() and (await systemd.show(UNIT_OF_ALL if everywhere else UNIT)).runs:
             raise UPGRADE_RUNNING.error()
         await asyncio.to_thread(self._check)

@@ -8,6 +8,7 @@ import random
 import time
 from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -33,6 +34,23 @@ _MOST_BYTES = 1 << 20
 """Largest list of accounts. It is large because removed accounts stay in it, so that all nodes learn of removals."""
 _COMPARE_S = 30.0
 """How often a node asks another one for changes that it missed."""
+
+
+@dataclass(frozen=True, slots=True)
+class AccountBody:
+    """A new role, and a new password or token."""
+
+    role: str | None = None
+    password: str | None = None
+    token: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class AccountsBody:
+    """Another node's list of accounts."""
+
+    MOST_BYTES = _MOST_BYTES
+    text: str
 
 
 class People(Part):
@@ -116,19 +134,18 @@ class People(Part):
         known = [one for one in self._guard.accounts.values() if one.is_there]
         return {"users": [{"name": one.name, "role": one.role, "program": one.is_program} for one in known]}
 
-    async def _change(self, request: Request) -> Mapping[str, Any]:
+    async def _change(self, request: Request, body: AccountBody) -> Mapping[str, Any]:
         """Add an account, or give it another role, password or token."""
-        body = await Body.read(request, {"role", "password", "token"})
         name = str(request.path_params["user"])
         role = None
-        if (word := body.optional("role", str)) is not None:
+        if (word := body.role) is not None:
             if word not in tuple(AccessRole)[1:]:
                 raise NOT_A_ROLE.error(word=repr(word), known=tuple(AccessRole)[1:])
             role = AccessRole(word)
         token, secret = "", None
-        if (password := body.optional("password", str)) is not None:
+        if (password := body.password) is not None:
             secret = await asyncio.to_thread(secrets.of_password, password)
-        elif body.value("token", bool, default=False):
+        elif body.token:
             token, secret = secrets.new_token()
         await self._spread(accounts.changed(self._guard.accounts, name, role, secret))
         now = self._guard.accounts[name]
@@ -144,10 +161,9 @@ class People(Part):
     async def _give(self, _: Request) -> Mapping[str, Any]:
         return {"text": accounts.render(self._guard.accounts)}
 
-    async def _take(self, request: Request) -> Operation:
+    async def _take(self, request: Request, body: AccountsBody) -> Operation:
         """Merge the list that another node sends after a change."""
-        body = await Body.read(request, {"text"}, most_bytes=_MOST_BYTES)
-        theirs = accounts.parse(body.value("text", str))
+        theirs = accounts.parse(body.text)
         await self._keep(theirs)
         return Operation(accepted=True, text="the list of users is up to date")
 

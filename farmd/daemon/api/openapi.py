@@ -7,10 +7,12 @@ import builtins
 import re
 import types
 from collections.abc import Sequence
+from dataclasses import MISSING
 from typing import Any, NotRequired, get_args, get_origin, get_type_hints, is_typeddict
 
 from farmd import __version__
 from farmd.daemon.runtime.controller import ApiPath
+from farmd.daemon.runtime.routes import fields_of
 from farmd.findings.catalogue import kinds_by_code
 from farmd.model import answers, explanation, storydata
 
@@ -81,8 +83,22 @@ def _operation(each: ApiPath) -> dict[str, Any]:
         "responses": {"200": _answer(each.kind), "default": _answer(_ERROR)},
     }
     if each.method != "GET":
-        operation["requestBody"] = {"content": {"application/json": {"schema": {"type": "object"}}}}
+        operation["requestBody"] = {"content": {"application/json": {"schema": _request(each.body)}}}
     return operation
+
+
+def _request(shape: type | None) -> dict[str, Any]:
+    if shape is None:
+        return {"type": "object"}
+    declared = fields_of(shape)
+    properties: dict[str, Any] = {}
+    for _, key, kind, default in declared:
+        name = _PLAIN.get(kind, "array")
+        properties[key] = {"type": [name, "null"] if default is None else name}
+        if default is not MISSING:
+            properties[key]["default"] = default
+    needed = [one.key for one in declared if one.default is MISSING]
+    return {"type": "object", "properties": properties, "required": needed, "additionalProperties": False}
 
 
 def _answer(kind: str) -> dict[str, Any]:

@@ -13,7 +13,7 @@ import logging
 import pwd
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import asdict
+from dataclasses import asdict, dataclass
 from functools import cache
 from typing import Any
 
@@ -32,7 +32,7 @@ from farmd.daemon.api.backend import ServerBackend
 from farmd.daemon.api.openapi import describe
 from farmd.daemon.runtime.attribution import given
 from farmd.daemon.runtime.controller import ApiPath, TellEvent
-from farmd.daemon.runtime.routes import Body, Query
+from farmd.daemon.runtime.routes import NoBody, Query
 from farmd.findings.catalogue.api import (
     ALONE_NEEDS_ADMIN,
     BODY_WITHOUT_LENGTH,
@@ -79,6 +79,37 @@ network on every socket, whatever group they are in.
 """
 
 _log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class DrainBody:
+    """`force`: even if no other node would serve."""
+
+    force: bool = False
+    reason: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class ReadyBody:
+    """`alone`: serve without a quorum."""
+
+    alone: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class WeightBody:
+    """Without a `group`, the weight is for all shared groups."""
+
+    weight: int
+    group: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class LeaveBody:
+    """`force`: even if the cluster needs this node."""
+
+    force: bool = False
+    within_seconds: int = LEAVE_WITHIN_S
 
 
 def build(
@@ -164,10 +195,10 @@ class _Api:
                 raise ROLE_TOO_LOW.error(method=request.method, path=request.url.path, caller=caller.name, remedy=step)
             request.state.caller = caller
             if path.method == "GET" or not path.is_order:
-                data = await path.answer(request)
+                data = await path.call(request)
             else:
                 with given(caller.name) as order:
-                    data = await path.answer(request)
+                    data = await path.call(request)
                     if self._tell is not None and not order.is_told:
                         text = f"{path.method} {request.url.path}" if isinstance(data, Response) else data.get("text")
                         self._tell("order.given", str(text or f"{path.method} {request.url.path}"))
@@ -196,34 +227,28 @@ class _Api:
         port = query.optional_port("port")
         return await self._backend.explain(Question(client, port, vip, vport, query.transport(), packet, ident))
 
-    async def drain(self, request: Request) -> Operation:
-        body = await Body.read(request, {"force", "reason"})
-        force = body.value("force", bool, default=False)
-        return await self._backend.drain(_member(request), force, body.optional("reason", str))
+    async def drain(self, request: Request, body: DrainBody) -> Operation:
+        return await self._backend.drain(_member(request), body.force, body.reason)
 
-    async def ready(self, request: Request) -> Operation:
-        alone = (await Body.read(request, {"alone"})).value("alone", bool, default=False)
-        if alone and not request.state.caller.role.may(AccessRole.ADMIN):
+    async def ready(self, request: Request, body: ReadyBody) -> Operation:
+        if body.alone and not request.state.caller.role.may(AccessRole.ADMIN):
             raise ALONE_NEEDS_ADMIN.error(role=AccessRole.ADMIN)
-        return await self._backend.ready(_member(request), alone=alone)
+        return await self._backend.ready(_member(request), alone=body.alone)
 
-    async def set_weight(self, request: Request) -> Operation:
-        body = await Body.read(request, {"weight", "group"})
-        weight = body.value("weight", int)
+    async def set_weight(self, request: Request, body: WeightBody) -> Operation:
+        weight = body.weight
         if not 0 <= weight <= MAX_WEIGHT:
             raise WEIGHT_OUT_OF_RANGE.error(weight=weight, most=MAX_WEIGHT)
-        return await self._backend.set_weight(_member(request), weight, body.optional("group", str))
+        return await self._backend.set_weight(_member(request), weight, body.group)
 
-    async def reload(self, request: Request) -> Operation:
-        await Body.read(request, set())
+    async def reload(self, request: Request, body: NoBody) -> Operation:
         return await self._backend.reload()
 
-    async def leave(self, request: Request) -> Operation:
-        body = await Body.read(request, {"force", "within_seconds"})
-        within_s = body.value("within_seconds", int, default=LEAVE_WITHIN_S)
+    async def leave(self, request: Request, body: LeaveBody) -> Operation:
+        within_s = body.within_seconds
         if within_s < 0:
             raise WITHIN_OUT_OF_RANGE.error(within_s=within_s)
-        return await self._backend.leave(body.value("force", bool, default=False), within_s)
+        return await self._backend.leave(body.force, within_s)
 
     async def on_farm_error(self, _: Request, error: FarmError) -> Response:
         data: dict[str, Any] = dict(error_data(error))

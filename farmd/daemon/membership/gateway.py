@@ -16,7 +16,6 @@ from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.findings.catalogue.members import GATEWAY_UNREACHABLE, GATEWAY_UNREACHABLE_ALONE
 from farmd.host.frames.gateway import reachable
 from farmd.model.interfaces import InterfaceFacts
-from farmd.model.nodes import SILENT
 from farmd.model.rules import Address
 
 _EVERY_S = 0.2
@@ -58,8 +57,7 @@ class GatewayWatch(Part):
         """Whether this node has neither a lease nor its peer, in a farm that has served."""
         with suppress(FarmError):
             report = await self._engine.report()
-            is_alone = all(peer.state in SILENT for peer in report.peers if peer.id != self._me.id)
-            return report.founded and is_alone and report.deadline_ns <= report.at_ns
+            return report.founded and report.is_cut_off(self._me.id)
         return False
 
     async def run(self) -> None:
@@ -70,5 +68,5 @@ class GatewayWatch(Part):
                 asked_ns = boot_ns()
                 answers = may_be_alone and await reachable(self._gateway, self._facts(), *self._question)
                 self._misses = self._misses + 1 if may_be_alone and not answers else 0
-                await self._engine.ask("gateway", reachable=answers, asked_ns=asked_ns)
+                await self._engine.set_gateway(answers=answers, asked_ns=asked_ns)
             await asyncio.sleep(_EVERY_S)

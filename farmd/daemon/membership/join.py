@@ -9,7 +9,7 @@ import json
 import secrets
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from ipaddress import ip_address
 from typing import Any, NamedTuple
 
@@ -23,7 +23,6 @@ from farmd.config.farm import reader
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.daemon.changes.coordinator import ConfigurationKeeper
 from farmd.daemon.runtime.controller import ApiPath, Part, TellEvent
-from farmd.daemon.runtime.routes import Body
 from farmd.findings.catalogue.api import NO_AUTHORITY_KEY, NO_SUCH_MEMBER
 from farmd.findings.catalogue.member_commands import ALREADY_A_MEMBER, CLUSTER_FULL, TOKEN_INVALID, VERSION_DIFFERS
 from farmd.joining import echo, farm_text, frames
@@ -50,6 +49,32 @@ class Invitation(NamedTuple):
     """The new server may join without a majority of the voters, because the missing voters are lost for good."""
 
 
+@dataclass(frozen=True, slots=True)
+class InviteBody:
+    """See `Invitation`."""
+
+    replaced: str = ""
+    alone: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class ReachBody:
+    """The address of a server that wants to join."""
+
+    address: str
+
+
+@dataclass(frozen=True, slots=True)
+class JoinBody:
+    """A new server, and the secret of its token."""
+
+    secret: str
+    name: str
+    address: str
+    version: str
+    is_witness: bool = False
+
+
 class ClusterAdmission(Part):
     """Invites new servers and lets them in."""
 
@@ -68,9 +93,8 @@ class ClusterAdmission(Part):
         self._invitations = config.run_dir / "invitations"
         self._one_at_a_time = asyncio.Lock()
 
-    async def _invite(self, request: Request) -> Mapping[str, Any]:
-        body = await Body.read(request, {"replaced", "alone"})
-        replaced, alone = body.value("replaced", str, default=""), body.value("alone", bool, default=False)
+    async def _invite(self, request: Request, body: InviteBody) -> Mapping[str, Any]:
+        replaced, alone = body.replaced, body.alone
         config, files = await asyncio.to_thread(self._keeper.newest_config), self._keeper.newest().files
         if AUTHORITY_KEY not in files.keys:
             raise NO_AUTHORITY_KEY.error(file=self._path.with_name(AUTHORITY_KEY))
@@ -85,9 +109,9 @@ class ClusterAdmission(Part):
         """The port on which this server will call the server that wants to join."""
         return {"port": self._port}
 
-    async def _reach(self, request: Request) -> Operation:
+    async def _reach(self, request: Request, body: ReachBody) -> Operation:
         """Another member asks whether this server reaches the new server, too. Raises Refused if it does not."""
-        address = (await Body.read(request, {"address"})).value("address", str)
+        address = body.address
         await self._call(address)
         return Operation(accepted=True, text=f"{address} answers")
 
@@ -102,17 +126,16 @@ class ClusterAdmission(Part):
             if isinstance(answer, Refused):
                 raise answer
 
-    async def _join(self, request: Request) -> Mapping[str, Any]:
-        body = await Body.read(request, {"secret", "name", "address", "version", "is_witness"})
+    async def _join(self, request: Request, body: JoinBody) -> Mapping[str, Any]:
         async with self._one_at_a_time:
-            invitation = self._invited(body.value("secret", str))
-            if body.value("version", str) != __version__:
-                raise VERSION_DIFFERS.error(theirs=body.value("version", str), ours=__version__)
+            invitation = self._invited(body.secret)
+            if body.version != __version__:
+                raise VERSION_DIFFERS.error(theirs=body.version, ours=__version__)
             config = await asyncio.to_thread(self._keeper.newest_config)
-            invited = self._read()[self._invited(body.value("secret", str))]  # The token may have expired.
+            invited = self._read()[self._invited(body.secret)]  # The token may have expired.
             replaced = config.member(invited.replaced)
-            name, address = body.value("name", str), body.value("address", str)
-            asked = NewMember(name, 0, address, body.value("is_witness", bool, default=False))
+            name, address = body.name, body.address
+            asked = NewMember(name, 0, address, body.is_witness)
             new = newcomer(config, asked, replaced)
             await self._call_from_all([one for one in config.members if one not in (config.me, replaced)], new.address)
             delivery = config.delivery

@@ -14,6 +14,7 @@ from farmd.base.files.durable import replace_file
 from farmd.base.waiting import in_loose_thread
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.engine.settings.engine_config import has_third_vote
+from farmd.cluster.protocol.values.requests import Depart, Leave
 from farmd.config.farm.values import FarmConfig, Profile
 from farmd.daemon.changes.files import after_undo
 from farmd.daemon.policy.health import shared_groups
@@ -21,7 +22,6 @@ from farmd.daemon.policy.preflight import refuse_dark_leave
 from farmd.daemon.runtime.controller import TellEvent
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.daemon.runtime.requesting import carry_out
 from farmd.findings.catalogue.members import GATEWAY_UNREACHABLE, SELF_LEAVING
 from farmd.findings.finding import Finding
 from farmd.findings.legacy import is_unreachable_gateway
@@ -195,12 +195,12 @@ class Departure:
         if not self._is_forced and (why := await self._why_needed()):
             if why != _WHY_READY:
                 with suppress(FarmError):
-                    await self._engine.ask("request", kind="stay", member=self._me)
+                    await self._engine.request(Depart(self._me, is_wanted=False))
             self._stay(why)
             return
         self._engine.leaving = True
         try:
-            await self._engine.ask("request", kind="leave")
+            await self._engine.request(Leave())
             self._forget()
             self._tell("leave.begun", f"{self._config.me.name} leaves the farm now")
         except FarmError as error:
@@ -250,7 +250,7 @@ class Departure:
         if view is None or self._me not in view.members:
             return True
         if not self._is_agreed:
-            if (after := await carry_out(self._engine, kind="depart", member=self._me)) is not None:
+            if (after := await self._engine.submit(Depart(self._me))) is not None:
                 self._is_agreed, self._is_drained = True, self._takes_no_clients(after)
                 await self._write_mark()
             return False

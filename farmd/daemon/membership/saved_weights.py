@@ -11,6 +11,7 @@ from farmd.base.errors import FarmError
 from farmd.base.waiting import is_set_within
 from farmd.cluster.engine.config_store import ConfigStore
 from farmd.cluster.engine.report import EngineReport
+from farmd.cluster.protocol.values.requests import Depart
 from farmd.cluster.protocol.values.settings import Orders
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.controller import Part
@@ -56,7 +57,7 @@ class OrderKeeper(Part):
             return False
         is_forgotten = me in view.departures.waiting and not self._wants_to_leave()
         if is_forgotten:
-            await self._engine.ask("request", kind="stay", member=me)
+            await self._engine.request(Depart(me, is_wanted=False))
         if (orders := self._orders(view)) != self._kept:
             await asyncio.to_thread(self._store.write_orders, view.config_id, orders)
             self._kept = orders

@@ -16,7 +16,6 @@ from farmd.cluster.protocol.third_vote import StoreAgreement
 from farmd.daemon.runtime.configs import LocalConfigs
 from farmd.findings.catalogue.members import TIEBREAKER_MOVING, TIEBREAKER_MOVING_ALONE, TIEBREAKER_MOVING_UNCONFIRMED
 from farmd.findings.finding import Finding
-from farmd.model.nodes import SILENT
 from farmd.model.view import NO_CONFIG
 
 _AGREED = "agreed-store"
@@ -72,6 +71,5 @@ class StoreChange:
             report = await self._report()
         except FarmError:
             return None
-        is_alone = all(peer.state in SILENT for peer in report.peers if peer.id != self._me.id)
-        is_stuck = is_alone and report.deadline_ns <= report.at_ns
+        is_stuck = report.is_cut_off(self._me.id)
         return (TIEBREAKER_MOVING_ALONE if is_stuck else TIEBREAKER_MOVING_UNCONFIRMED)(me=self._me.name)

@@ -111,8 +111,8 @@ class VoteKeeper(Part):
     async def _serve(self, store: RegisterStore) -> None:
         """Get the vote for one engine. Returns when another engine has started."""
         voice = ThirdVote(self._config.me.id, self._config.timing.clock_error)
-        first = await self._engine.ask("vote")
-        wanted = await self._asks(is_wanted=first["wanted"])
+        first = await self._engine.vote_wish()
+        wanted = await self._asks(is_wanted=first.is_wanted)
         commands = voice.want(boot_ns(), wanted)
         while True:
             while commands:
@@ -123,10 +123,10 @@ class VoteKeeper(Part):
             wait_s = min(max(voice.next_ns() - boot_ns(), 0) / 1e9, _POLL_S)
             await is_set_within(self._news, wait_s)
             self._news.clear()
-            now = await self._engine.ask("vote")
-            if now["boot"] != first["boot"]:
+            now = await self._engine.vote_wish()
+            if now.boot != first.boot:
                 return
-            wanted = await self._asks(is_wanted=now["wanted"])
+            wanted = await self._asks(is_wanted=now.is_wanted)
             gives_way = self._gives_way() and not await self._has_peer_left()
             commands = voice.want(boot_ns(), wanted, gives_way=gives_way)
 
@@ -142,7 +142,7 @@ class VoteKeeper(Part):
     async def _carry_out(self, store: RegisterStore, voice: ThirdVote, command: VoteCommand) -> list[VoteCommand]:
         """Carry out `command`, and return the commands that follow from the result."""
         if isinstance(command, GrantVote):
-            await self._engine.ask("vote", until_ns=command.until_ns, store=self._config.third_vote)
+            await self._engine.grant_vote(command.until_ns, self._config.third_vote)
             return []
         try:
             answer = await self._answer(store, command)

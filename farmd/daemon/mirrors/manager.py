@@ -17,7 +17,7 @@ from dataclasses import replace
 from functools import partial
 from itertools import count
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 from starlette.requests import Request
 
@@ -53,6 +53,7 @@ from farmd.mirror.datapath.covers import refuse_if_cover_moved
 from farmd.mirror.datapath.directories import lock
 from farmd.mirror.datapath.in_use import why_slow
 from farmd.mirror.datapath.removal import KEEPS_IMAGE, delete
+from farmd.model.agent_status import AgentStatus
 from farmd.stories.book import UNWATCHED
 
 _REGISTER_S = 2.5
@@ -242,7 +243,7 @@ class Mirrors(Part):
         state = "has ended at once" if status["role"] == "stopped" else "runs"
         return {"accepted": True, "text": f"mirror {name} {state}: {status['why']}"}
 
-    async def _ready(self, name: str) -> Mapping[str, Any]:
+    async def _ready(self, name: str) -> AgentStatus:
         """Wait until the agent knows its role, and return its status. A person also waits `_PEER_S` for the peer."""
         for _ in range(round(_START_S * self.slack / _LOOK_S)):
             if (status := await self.status(name))["role"] not in ("starting", "silent"):
@@ -333,7 +334,7 @@ class Mirrors(Part):
 
     # ---- one mirror ----
 
-    async def status(self, name: str, within_s: float = _STATUS_S) -> Mapping[str, Any]:
+    async def status(self, name: str, within_s: float = _STATUS_S) -> AgentStatus:
         """The agent's status. `role` is `stopped` if no agent runs, `silent` if it does not answer; see `why` then."""
         wanted, process = self._is_wanted(name), self._process(name)
         try:
@@ -349,7 +350,7 @@ class Mirrors(Part):
         except FarmError as error:
             told = stopped_status(self.folder(name)) | {"role": "silent", "why": error.cause, "hangs": process.hangs}
         said = {key: self._named(name, told[key]) for key in ("why", "trouble") if told.get(key)}
-        return {**told, **said, "wanted": wanted, "serving": is_serving(told)}
+        return cast(AgentStatus, {**told, **said, "wanted": wanted, "serving": is_serving(told)})
 
     def _names(self) -> list[str]:
         return reader.mirror_names(self._folder)
@@ -405,11 +406,11 @@ class Mirrors(Part):
                 text = _NODE.sub(lambda found: nodes[int(found[1]) - 1], text)
         return text
 
-    def _finding(self, status: Mapping[str, Any]) -> Finding | None:
+    def _finding(self, status: AgentStatus) -> Finding | None:
         """What is wrong with a mirror. It is about the other server if the only trouble is that it is gone."""
         name, peer = status["name"], status.get("peer", {"connected": True})
         found = mirror_finding(status, has_module=name in self.nodes)
-        is_ours = status.get("trouble") and status["trouble"] != self._named(name, peer.get("trouble", ""))
+        is_ours = status.get("trouble") and status["trouble"] != self._named(name, str(peer.get("trouble", "")))
         if not found or found.kind.severity is Severity.ERROR or peer["connected"] or is_ours or name not in self.nodes:
             return found
         return found.kind(**found.values, node=self.nodes[name][2 - status["node"]])

@@ -4,8 +4,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Mapping
-from typing import Any
+from collections.abc import Callable, Iterator
 
 from farmd.findings.catalogue.mirrors import (
     LINK_LEAVES_MIRROR,
@@ -28,6 +27,7 @@ from farmd.findings.catalogue.mirrors import (
 )
 from farmd.findings.finding import Finding, Severity
 from farmd.findings.legacy import advises_promotion
+from farmd.model.agent_status import AgentStatus
 
 _FOR_MODULES = (
     (r"; choose which to give up, .*? there", "; `farmctl status` names the steps for its module"),
@@ -49,11 +49,11 @@ def worded(name: str, text: str, *, has_module: bool) -> str:
     return re.sub("(resync|verify|diff|status) NAME", rf"\1 {name}", text)
 
 
-def with_stopped_module(status: Mapping[str, Any], is_stopped: Callable[[], bool] | None) -> dict[str, Any]:
+def with_stopped_module(status: AgentStatus, is_stopped: Callable[[], bool] | None) -> AgentStatus:
     """`status` without its advice to promote, if its module `is_stopped` on both servers: nothing would start."""
     if is_stopped and advises_promotion(status["why"]) and is_stopped():
         return {**status, "why": STOPPED_ON_BOTH, "is_module_stopped": True}
-    return dict(status)
+    return status
 
 
 def will_restart_text(name: str, server: str) -> str:
@@ -71,7 +71,7 @@ def disk_advice(why: str) -> str:
     return "See `dmesg` and repair that disk. Until then only the other server can be primary" if is_disk else ""
 
 
-def path_findings(status: Mapping[str, Any]) -> Iterator[Finding]:
+def path_findings(status: AgentStatus) -> Iterator[Finding]:
     """Places where programs write past the mirror. They are problems even if the mirror is not meant to run."""
     if folders := status.get("outside"):
         yield LINK_LEAVES_MIRROR(mirror=status["name"], folders=folders)
@@ -79,7 +79,7 @@ def path_findings(status: Mapping[str, Any]) -> Iterator[Finding]:
         yield UNGUARDED_DIRECTORY(mirror=status["name"], cause=trouble)
 
 
-def mirror_finding(status: Mapping[str, Any], *, has_module: bool = False) -> Finding | None:
+def mirror_finding(status: AgentStatus, *, has_module: bool = False) -> Finding | None:
     """The gravest thing that is wrong with a mirror, beside `path_findings`."""
     mirror, why = status["name"], status["why"]
     if not status["wanted"]:
@@ -93,7 +93,9 @@ def mirror_finding(status: Mapping[str, Any], *, has_module: bool = False) -> Fi
     if status.get("image_full"):
         return MIRROR_IMAGE_FULL(mirror=mirror, directory=status["directory"])
     if status.get("trouble"):
-        return _trouble(status)
+        found = _trouble(status)
+        said = status.get("findings")
+        return found.variant(code=said[0]["code"], runbook=said[0]["runbook"]) if said else found
     if status.get("is_module_stopped"):
         return NO_PRIMARY_MODULE_STOPPED(mirror=mirror)
     if status["in_sync"]:
@@ -103,7 +105,7 @@ def mirror_finding(status: Mapping[str, Any], *, has_module: bool = False) -> Fi
     return (NOT_IN_SYNC_FOR_GOOD if _is_secondary_full(status) else NOT_IN_SYNC)(mirror=mirror, why=why)
 
 
-def _trouble(status: Mapping[str, Any]) -> Finding:
+def _trouble(status: AgentStatus) -> Finding:
     """What the agent itself has found."""
     mirror, trouble, is_primary = status["name"], status["trouble"], status["role"] == "primary"
     if is_primary and not status["serving"]:
@@ -116,16 +118,16 @@ def _trouble(status: Mapping[str, Any]) -> Finding:
     return kind(mirror=mirror, trouble=trouble, halted=halted)
 
 
-def _is_secondary_full(status: Mapping[str, Any]) -> bool:
+def _is_secondary_full(status: AgentStatus) -> bool:
     return bool(status["role"] == "primary" and status.get("peer", {}).get("full"))
 
 
-def awaits_peer(status: Mapping[str, Any]) -> bool:
+def awaits_peer(status: AgentStatus) -> bool:
     """Whether this copy could be promoted, but the peer is primary or may be."""
     return bool(status["role"] == "waiting" and status["consistent"] and status["peer"]["primary"] is not False)
 
 
-def is_serving(status: Mapping[str, Any]) -> bool:
+def is_serving(status: AgentStatus) -> bool:
     """Whether programs can write on one of the two nodes. A primary without its peer needs the arbiter's consent."""
     if status["role"] == "primary":
         return bool(status["gate"] == "alone" or status["peer"]["connected"])

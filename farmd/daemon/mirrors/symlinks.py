@@ -6,14 +6,14 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections.abc import Container, Mapping
+from collections.abc import Container
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any
 
 from farmd.base.errors import FarmError
 from farmd.config.mirror.reader import MirrorConfig
 from farmd.host import datafolders
+from farmd.model.agent_status import AgentStatus
 
 _AGAIN_S = 60.0
 _WAIT_S = 0.8
@@ -32,7 +32,7 @@ class OutsideData:
         self._due_s: dict[tuple[str, ...], float] = {}
         self._searches: dict[tuple[str, ...], asyncio.Task[None]] = {}
 
-    async def added_to(self, status: Mapping[str, Any], modules: Container[str]) -> Mapping[str, Any]:
+    async def added_to(self, status: AgentStatus, modules: Container[str]) -> AgentStatus:
         """A mirror's `status`, with the field `outside` if this node is primary and has such data."""
         if status["role"] != "primary" or status["name"] in modules:
             return status

@@ -18,7 +18,6 @@ from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.modules.shares import own_group
 from farmd.daemon.modules.strays import StraySweep
-from farmd.daemon.policy.traffic import hindrance_of
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
@@ -77,7 +76,7 @@ class LightModule:
         if not self._keeper.has_begun:
             if time.monotonic() > self._waits_until_s and seen.me in seen.able - seen.owners:
                 # So that other nodes do not wait for this node.
-                await self._engine.ask("hinder", group=self._group, there=True)
+                await self._engine.set_health(self._group, is_healthy=False)
             return
         allowed = self._owner.look(time.monotonic(), seen, self._names)
         if allowed and not seen.allowed and self._before - {seen.me}:
@@ -92,7 +91,7 @@ class LightModule:
         steps_back = machine.rests_for and seen.able - {seen.me}  # farmd lacks the means to start it here.
         able = machine.wanted and not machine.waits_for and not steps_back
         if (seen.me in seen.able) is not able:
-            await self._engine.ask("hinder", group=self._group, there=not able)
+            await self._engine.set_health(self._group, is_healthy=bool(able))
         if seen.has_lease:
             # The owner keeps its weight while its job runs. Otherwise: 1. The owner is told to stop and gives up the
             # weight, but its job needs a minute to end. 2. Another node starts the job beside it. A module without
@@ -120,11 +119,11 @@ class LightModule:
         me, view = self._config.me.id, report.view
         if view is None or not self._engine.goes_by_our_config(report) or me not in view.members:
             return OwnerSeen(me, allowed, has_lease=False)
-        well = {node for node in view.members if hindrance_of(report, node, self._group) is not Hindrance.NOT_WELL}
+        well = {node for node in view.members if report.hindrance(node, self._group) is not Hindrance.NOT_WELL}
         return OwnerSeen(
             me,
             allowed,
-            has_lease=report.started and report.deadline_ns > report.at_ns,
+            has_lease=report.started and report.has_lease,
             owners=frozenset(node for node in view.members if view.weights[self._group][node]),
             able=frozenset(
                 well - view.drained or well

@@ -307,7 +307,7 @@ class ModuleHost(Part):
             one["serving"] = False
         with suppress(FarmError):  # If the engine does not answer, the lease is unknown.
             report = await self._engine.glance()
-            for one in modules if report.deadline_ns <= report.at_ns else ():
+            for one in modules if not report.has_lease else ():
                 one["serving"] = False
         return modules
 
@@ -349,7 +349,7 @@ class ModuleHost(Part):
             raise MODULE_IS_STOPPED.error(module=name, me=self._me)
         if verb == "prim" and accept != "first":  # A new mirror has no primary, and its register may still be starting.
             report = await self._engine.report()
-            has_lease = report.deadline_ns > report.at_ns
+            has_lease = report.has_lease
             await pair.fitness.refuse_second_primary(has_lease=has_lease, peer_has_clients=pair.peer_has_clients)
         if verb == "trial":
             self._trials[name].begin()

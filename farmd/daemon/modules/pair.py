@@ -5,10 +5,9 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any
 
 from farmd.base.errors import DaemonUnreachable, FarmError, Refused
 from farmd.base.phrases import counted
@@ -32,10 +31,9 @@ from farmd.daemon.modules.replica import (
     seen_of,
     without_register,
 )
-from farmd.daemon.modules.shares import others_serve
 from farmd.daemon.modules.strays import StraySweep
 from farmd.daemon.network.firewall import firewall_problem
-from farmd.daemon.policy.traffic import hindrance_of
+from farmd.daemon.policy.snapshot import Snapshot
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.filter.control import Filter
@@ -48,6 +46,7 @@ from farmd.findings.catalogue.module_commands import (
     SWITCHOVER_STANDBY_STOPPED,
 )
 from farmd.findings.finding import Finding
+from farmd.model.agent_status import AgentStatus
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
 from farmd.modules.keeper import ModuleKeeper
@@ -327,11 +326,11 @@ class MirrorModule:
         with suppress(FarmError):
             report = await self._engine.report()
             view = report.view
-            in_view = view is not None and report.started and report.deadline_ns > report.at_ns
+            in_view = view is not None and report.started and report.has_lease
             peer_in_view = view is not None and self._peer.id in view.members
             drained = drained if view is None else view.drained
             if in_view and peer_in_view and self._group is not None and self._engine.goes_by_our_config(report):
-                peer_has_clients = others_serve(self._config, report, self._group)
+                peer_has_clients = Snapshot(self._config, report).others_serve(self._group)
             peer_wanted = await self._exchange_wanted(report)
             if self._group is not None and self._group < len(report.planes):
                 has_clients = bool(report.planes[self._group].own)
@@ -357,13 +356,13 @@ class MirrorModule:
         group, wanted = self._group, self._keeper.machine.wanted
         if group is None or not self._engine.goes_by_our_config(report):
             return True
-        if (hindrance_of(report, self._config.me.id, group) is Hindrance.NOT_WELL) is wanted:
-            await self._engine.ask("hinder", group=group, there=not wanted, ordered=True)
+        if (report.hindrance(self._config.me.id, group) is Hindrance.NOT_WELL) is wanted:
+            await self._engine.set_health(group, is_healthy=wanted, is_ordered=True)
         is_heard = report.view is not None and self._peer.id in report.view.members
-        self._peer_said = hindrance_of(report, self._peer.id, group) if is_heard else Hindrance.NONE
+        self._peer_said = report.hindrance(self._peer.id, group) if is_heard else Hindrance.NONE
         return self._peer_said < Hindrance.NOT_WELL
 
-    def _copy_of(self, status: Mapping[str, Any]) -> CopySeen:
+    def _copy_of(self, status: AgentStatus) -> CopySeen:
         is_consistent = not (status.get("split") or status.get("half_synced"))
         return seen_of(status, (is_consistent and status.get("trouble")) or status["why"])
 

@@ -3,13 +3,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import replace
-from typing import Any
 
 from farmd.base.errors import FarmError, option_to
 from farmd.config.mirror.reader import MirrorConfig
 from farmd.findings.catalogue.mirrors import MODULE_SPLIT_BRAIN
+from farmd.model.agent_status import AgentStatus
 from farmd.modules.machine import Obstacle
 from farmd.modules.takeover import CopyRole, CopySeen
 
@@ -67,7 +66,7 @@ def step_after_refusal(name: str, refusal: FarmError) -> str:
     return f"{step}: run {promote_order(name, refusal.accept)}" if refusal.accept else ""
 
 
-def seen_of(status: Mapping[str, Any], why: str) -> CopySeen:
+def seen_of(status: AgentStatus, why: str) -> CopySeen:
     """What the takeover machine needs of a mirror's status."""
     role = _ROLES.get(status["role"], CopyRole.AWAY)
     if role in (CopyRole.AWAY, CopyRole.SILENT):
@@ -100,7 +99,7 @@ def seen_of(status: Mapping[str, Any], why: str) -> CopySeen:
     )
 
 
-def _way_out(status: Mapping[str, Any]) -> str:
+def _way_out(status: AgentStatus) -> str:
     """What a person can order if nothing else makes this copy serve again."""
     if status["split"]:
         return MODULE_SPLIT_BRAIN(mirror=status["name"]).remedy

@@ -5,13 +5,14 @@ from __future__ import annotations
 
 import asyncio
 import re
+from dataclasses import dataclass
 from ipaddress import ip_address
 
 from starlette.requests import Request
 
 from farmd.daemon.modules.manager import ModuleHost
 from farmd.daemon.runtime.controller import ApiPath
-from farmd.daemon.runtime.routes import Body, Query
+from farmd.daemon.runtime.routes import Query
 from farmd.findings.catalogue.api import (
     ACCEPT_NEEDS_ADMIN,
     NOT_A_PORT,
@@ -29,35 +30,78 @@ ADMIN = AccessRole.ADMIN
 _SEVERITIES = ("info", "warning", "error")
 
 
+@dataclass(frozen=True, slots=True)
+class CommandBody:
+    """A stop or restart with a `cause` counts as a failure. `accept` names a loss."""
+
+    cause: str = ""
+    accept: str = ""
+    force: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class ResourceBody:
+    """A script sets the state of a resource."""
+
+    resource: str = ""
+    state: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class MessageBody:
+    """A script records an event."""
+
+    severity: str = "info"
+    text: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class PlanBody:
+    """A person's choices for a new module. An empty field means: use what is found on this server."""
+
+    vip: str = ""
+    service: str = ""
+    ports: str = ""
+    with_: str = ""
+    directories: str = ""
+    image: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class DirectoriesBody:
+    """One directory on each line."""
+
+    directories: str = ""
+
+
 def paths(host: ModuleHost) -> tuple[ApiPath, ...]:
     """All paths of modules."""
 
-    async def order(request: Request) -> Operation:
-        body = await Body.read(request, {"cause", "accept", "force"})
-        verb, accept = str(request.path_params["verb"]), body.value("accept", str, default="")
+    async def order(request: Request, body: CommandBody) -> Operation:
+        verb, accept = str(request.path_params["verb"]), body.accept
         if accept and not request.state.caller.role.may(AccessRole.ADMIN):
             raise ACCEPT_NEEDS_ADMIN.error(accept=accept, role=AccessRole.ADMIN)
-        cause, force = body.value("cause", str, default=""), body.value("force", bool, default=False)
-        return await host.order(_name(request), verb, cause, accept, force=force)
+        return await host.order(_name(request), verb, body.cause, accept, force=body.force)
 
-    async def set_resource(request: Request) -> Operation:
-        body = await Body.read(request, {"resource", "state"})
-        resource, state = body.value("resource", str, default=""), body.value("state", str, default="")
+    async def set_resource(request: Request, body: ResourceBody) -> Operation:
+        resource, state = body.resource, body.state
         if state not in tuple(ResourceState):
             raise NOT_A_STATE.error(state=repr(state), known=ResourceState)
         if "." not in resource:
             raise NOT_A_RESOURCE.error(resource=repr(resource))
         return await host.set_resource(_name(request), resource, ResourceState(state))
 
-    async def say(request: Request) -> Operation:
-        body = await Body.read(request, {"severity", "text"})
-        severity = body.value("severity", str, default="info")
+    async def say(request: Request, body: MessageBody) -> Operation:
+        severity = body.severity
         if severity not in _SEVERITIES:
             raise NOT_A_SEVERITY.error(severity=repr(severity), known=_SEVERITIES)
-        return await host.say(_name(request), severity, body.value("text", str, default="")[:2000])
+        return await host.say(_name(request), severity, body.text[:2000])
 
-    async def plan(request: Request) -> PlanData:
-        return await host.plan(_name(request), await _wishes(request))
+    async def plan(request: Request, body: PlanBody) -> PlanData:
+        return await host.plan(_name(request), _wishes(body))
+
+    async def weigh(_: Request, body: DirectoriesBody) -> DirectoriesData:
+        return await host.weigh(_lines(body.directories))
 
     async def output(request: Request) -> OutputData:
         query = Query(request, {"run", "offset"})
@@ -69,7 +113,7 @@ def paths(host: ModuleHost) -> tuple[ApiPath, ...]:
         ApiPath("/v1/modules/{module}/output", "ModuleOutput", output),
         ApiPath("/v1/catalogue", "ModuleCatalogue", lambda _: host.catalogue()),
         ApiPath("/v1/catalogue/{module}", "ModulePlan", plan, "POST", is_order=False),
-        ApiPath("/v1/directories", "Directories", lambda ask: _weigh(host, ask), "POST", ADMIN, is_order=False),
+        ApiPath("/v1/directories", "Directories", weigh, "POST", ADMIN, is_order=False),
         ApiPath("/v1/modules", "ModuleList", lambda _: host.modules()),
         ApiPath("/v1/modules/{module}", "Module", lambda request: host.module(_name(request))),
         ApiPath("/v1/modules/{module}/clients", "ModuleClients", lambda ask: host.clients(_name(ask)), least=ADMIN),
@@ -87,23 +131,19 @@ async def _fitness(host: ModuleHost, request: Request) -> ModuleFitnessData:
     return ModuleFitnessData(missing=missing, blocked=blocked)
 
 
-async def _weigh(host: ModuleHost, request: Request) -> DirectoriesData:
-    return await host.weigh((await Body.read(request, {"directories"})).lines("directories"))
-
-
-async def _wishes(request: Request) -> ReadyWishes:
-    """The person's choices in the request. An empty field means: use what is found on this server."""
-    body = await Body.read(request, {"vip", "service", "ports", "with", "directories", "image"})
-    vip = body.value("vip", str, default="")
+def _wishes(body: PlanBody) -> ReadyWishes:
     try:
-        ip_address(vip)
+        ip_address(body.vip)
     except ValueError:
-        raise NOT_A_VIP.error(vip=repr(vip)) from None
-    ports = tuple(f"{one}/tcp" if one.isdecimal() else one for one in body.value("ports", str, default="").split())
+        raise NOT_A_VIP.error(vip=repr(body.vip)) from None
+    ports = tuple(f"{one}/tcp" if one.isdecimal() else one for one in body.ports.split())
     if wrong := [one for one in ports if not re.fullmatch(r"[1-9][0-9]{0,4}/(tcp|udp)", one)]:
         raise NOT_A_PORT.error(port=repr(wrong[0]))
-    service, other, image = (body.value(name, str, default="") for name in ("service", "with", "image"))
-    return ReadyWishes(vip, service, ports, other, body.lines("directories"), image)
+    return ReadyWishes(body.vip, body.service, ports, body.with_, _lines(body.directories), body.image)
+
+
+def _lines(text: str) -> tuple[str, ...]:
+    return tuple(filter(None, text.split("\n")))
 
 
 def _name(request: Request) -> str:

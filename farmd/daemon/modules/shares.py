@@ -20,9 +20,10 @@ from farmd.base.files.durable import replace_file
 from farmd.base.tasks import Tasks
 from farmd.base.waiting import is_set_within, to_next
 from farmd.cluster.engine.report import EngineReport
+from farmd.cluster.protocol.values.requests import SetWeight
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.values import AllFail, ModuleConfig
-from farmd.daemon.policy.traffic import hindrance_of
+from farmd.daemon.policy.snapshot import Snapshot
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
@@ -129,10 +130,10 @@ class ModuleShares:
             if wish.module.pair is not None:
                 await self._bring_pair(group, wish, report)
             return
-        self._note_others(wish.module.name, others_serve(self._config, report, group))
+        self._note_others(wish.module.name, Snapshot(self._config, report).others_serve(group))
         me = self._config.me.id
-        if (hindrance_of(report, me, group) is Hindrance.NOT_WELL) is wish.serves:
-            await self._engine.ask("hinder", group=group, there=not wish.serves, ordered=wish.is_ordered)
+        if (report.hindrance(me, group) is Hindrance.NOT_WELL) is wish.serves:
+            await self._engine.set_health(group, is_healthy=wish.serves, is_ordered=wish.is_ordered)
         if report.view is not None:
             await self._weigh(group, wish, report, report.view.weights[group][me])
 
@@ -161,7 +162,9 @@ class ModuleShares:
             if not self._engine.goes_by_our_config(report):
                 return
             if is_replaced is None:  # The register is away. Go by the view, so that a database can still restart.
-                is_replaced = others_serve(self._config, report, group) or _is_doubted(self._config, report, group)
+                is_replaced = Snapshot(self._config, report).others_serve(group) or _is_doubted(
+                    self._config, report, group
+                )
             is_replaced = is_replaced or await self._yields(group, name, report)
             if not is_replaced and self._wishes[name].serves:
                 await own_group(self._engine, self._config, report, group, True)
@@ -174,7 +177,7 @@ class ModuleShares:
         Otherwise two primaries would take the clients by turns, and each copy would get a part of their commits.
         """
         has_none = report.view is not None and not report.view.weight(group, self._config.me.id)
-        are_served = others_serve(self._config, report, group)
+        are_served = Snapshot(self._config, report).others_serve(group)
         if has_none and are_served and name in self.yielded:
             return True  # Do not ask again: the other node's farmd may be restarting.
         are_there = has_none and (name in self.yielded or are_served)
@@ -200,11 +203,11 @@ class ModuleShares:
         elif module.when_all_fail is AllFail.REFUSE and report.view is not None:
             # If all nodes are hindered, clients stay where they are. Weight 0 sends them away even then.
             me = self._config.me.id
-            is_last = report.view.weight(group, me) and hindrance_of(report, me, group) is Hindrance.NOT_WELL
+            is_last = report.view.weight(group, me) and report.hindrance(me, group) is Hindrance.NOT_WELL
             wanted = 0 if is_last else now
         if wanted != now:
             await self._keep(module.name, Lowered(now, wanted, full))
-            await self._engine.ask("request", kind="weight", member=self._config.me.id, weight=wanted, group=group)
+            await self._engine.request(SetWeight(self._config.me.id, wanted, group))
         elif lowered is None or now == full:
             await self._keep(module.name, None)
 
@@ -219,23 +222,12 @@ class ModuleShares:
             await asyncio.to_thread(replace_file, self._path, json.dumps(self._lowered).encode())
 
 
-def others_serve(config: FarmConfig, report: EngineReport, group: int) -> bool:
-    """Whether another node than this one has clients of the group, or could have them at once."""
-    return report.view is not None and any(
-        report.view.weight(group, node.id) > 0 and hindrance_of(report, node.id, group) <= Hindrance.RECOVERING
-        for node in config.nodes
-        if node.id != config.me.id
-    )
-
-
 async def own_group(
     engine: EngineSupervisor, config: FarmConfig, report: EngineReport, group: int, serves: bool
 ) -> None:
     """Ask for the weights of `owner_weights`. All requests go out at once, so that one view can hold them all."""
     wanted = owner_weights(config, report, group, serves=serves).items()
-    asked = (
-        engine.ask("request", kind="weight", member=member, weight=weight, group=group) for member, weight in wanted
-    )
+    asked = (engine.request(SetWeight(member, weight, group)) for member, weight in wanted)
     await asyncio.gather(*asked)
 
 
@@ -247,7 +239,7 @@ def owner_weights(config: FarmConfig, report: EngineReport, group: int, *, serve
     view, this node asks for the weight that it has: that is how it vouches (`farmd.cluster.protocol.vouching`).
     """
     view, me = report.view, config.me.id
-    if view is None or me not in view.members or report.deadline_ns <= report.at_ns:
+    if view is None or me not in view.members or not report.has_lease:
         return {}
     wanted = {node.id: 0 for node in config.nodes if serves and node.id != me} | {me: _WHOLE if serves else 0}
     again = {me: _WHOLE} if serves and _is_doubted(config, report, group) else {}

@@ -107,7 +107,7 @@ class Rivals:
                 # contradicted it, neighbours would be sent back to an address that does not reach that peer.
                 may_be_a_move = all(mac == self._spare_mac for _, mac in found)
                 with suppress(FarmError):
-                    await self._engine.ask("announce", claimed=True, spokesman_only=may_be_a_move)
+                    await self._engine.contradict(spokesman_only=may_be_a_move)
             # In a directed farm a claim may be a node's with a new MAC address. Only `claims.rivals` can tell.
             if config.delivery is not Delivery.DIRECTED:
                 await self._name_rivals(self._believe(found))

@@ -292,7 +292,7 @@ class HostKeeper(Part):
         # An interface that has appeared just now is handled by the next check.
         self._good = _as_wanted(self._facts[name] for name in self._config.interfaces if name in self._facts)
         if self._config.delivery is Delivery.DIRECTED and self._facts != before:
-            await self._engine.ask("announce")  # Neighbours may have cached an old MAC address for the VIPs.
+            await self._engine.announce()  # Neighbours may have cached an old MAC address for the VIPs.
         return True
 
     def _is_elsewhere(self) -> bool:
@@ -332,7 +332,7 @@ class HostKeeper(Part):
         if serves and self._engine_knows:
             return
         self._engine_knows = False
-        await self._engine.ask("host", serves=serves)
+        await self._engine.set_host(serves=serves)
         self._engine_knows = serves
 
     async def _gives_way(self) -> bool:

@@ -12,7 +12,6 @@ from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.network.listener_memory import ListenerMemory
 from farmd.daemon.policy.health import silence, unserved
-from farmd.daemon.policy.traffic import hindrance_of
 from farmd.daemon.runtime.controller import TellEvent
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.filter.control import Filter
@@ -72,7 +71,7 @@ class UnservedRules:
                 if has_clients(rule) or rule.group in gone or self._gets_clients_soon(report, rule)
             }
             if known - report.missing.keys():  # Do not wait for a client: at night none may come.
-                await self._engine.ask("silent", rules=sorted(known))
+                await self._engine.set_silent(known)
                 report = await self._engine.report()
             missing = report.missing
         self.led = tuple(rule for rule in without_socket if rule not in empty)
@@ -91,7 +90,7 @@ class UnservedRules:
         me = self._config.me.id
         is_in = report.view is not None and me in report.view.members
         has_share = self._config.weights[rule.group].get(me, 0) > 0 and rule.group not in self._moving
-        return not is_in and has_share and hindrance_of(report, me, rule.group) is Hindrance.NONE
+        return not is_in and has_share and report.hindrance(me, rule.group) is Hindrance.NONE
 
     async def _without_led(self, empty: tuple[Rule, ...], has_clients: Callable[[Rule], bool]) -> tuple[Rule, ...]:
         """`empty` without the rules that NAT leads to a service. Only a test connection can find those."""
@@ -118,5 +117,5 @@ class UnservedRules:
 
 def _has_clients(report: EngineReport, config: FarmConfig) -> Callable[[Rule], bool]:
     """A test whether this node gets clients of a rule. Without clients, a rule needs no service here."""
-    view = report.view if report.deadline_ns > report.at_ns else None
+    view = report.view if report.has_lease else None
     return lambda rule: view is not None and view.weight(rule.group, config.me.id) > 0

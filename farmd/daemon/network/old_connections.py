@@ -48,7 +48,7 @@ class OldConnections:
             return
         epoch, lost_ns = lost
         is_member = self._config.me.id in report.view.members
-        serves = is_member and report.started and report.deadline_ns > report.at_ns
+        serves = is_member and report.started and report.has_lease
         if self._had is None:
             self._had = self._listed()
             if boot_ns() - lost_ns > _CERTAIN_NS or serves:
@@ -65,7 +65,7 @@ class OldConnections:
 
         An earlier census of this view found them held, and now they are not accepted any more. Raises KernelError.
         """
-        ballot = report.view.ballot if report.view and report.started and report.deadline_ns > report.at_ns else None
+        ballot = report.view.ballot if report.view and report.started and report.has_lease else None
         if ballot is None or ballot != self._held_in:
             self._held_in, self._held = ballot, set()
         ended = 0

@@ -108,13 +108,13 @@ class SocketCensus(Part):
         # With the ballot, the engine can ignore a count if buckets have moved meanwhile.
         ballot = str(report.view and report.view.ballot)
         if census.established or census.is_complete:  # Report zero connections only when that is certain.
-            await self._engine.ask("connections", established=census.established, held=census.held, ballot=ballot)
+            await self._engine.set_connections(census.established, census.held, ballot)
         empty = census.forgettable
         for _ in range(_RECOUNTS):
             if any(empty):
                 empty = tuple(map(and_, empty, (await self.take(report)).forgettable))
         if any(empty):  # No SYN passes in a held bucket, so an empty one stays empty.
-            await self._engine.ask("forget-held", planes=[f"{plane:x}" for plane in empty], ballot=ballot)
+            await self._engine.forget_held(empty, ballot)
         is_new = report.at_ns - report.view_since_ns < _SESSION_NS
         # While buckets are fresh, look often: new clients may wait until `NatWatch` has told the filter of them.
         return any(plane.held for plane in report.planes) or (_is_fresh(report) and (is_new or self._nat.finds))

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import ClusterConfig, Delivery, FarmConfig
 from farmd.daemon.policy.probe_frames import ProbeFlow, probe_frames
-from farmd.daemon.policy.traffic import hindrance_of, refusal
+from farmd.daemon.policy.traffic import refusal
 from farmd.filter.control import Probe
 from farmd.filter.reasons import Reason, Verdict
 from farmd.findings.catalogue.api import (
@@ -217,7 +217,7 @@ def _weight(report: EngineReport, view: View, group: int, node: NodeId) -> str:
         weight = view.weight(group, node)
         return f"{weight} (drained, but no other node can replace it)" if weight else "drained"
     if view.hindered and node in view.hindered[group]:
-        return f"0 ({hindrance_of(report, node, group).word})"
+        return f"0 ({report.hindrance(node, group).word})"
     return str(view.weight(group, node))
 
 

@@ -10,7 +10,6 @@ from farmd.base.phrases import listed
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.engine.settings.engine_config import has_third_vote
 from farmd.config.farm.values import ClusterConfig, FarmConfig, Member, Profile
-from farmd.daemon.policy.traffic import hindrance_of
 from farmd.findings.catalogue.changes import (
     CHANGE_UNSERVES_GROUP,
     MEMBER_RENUMBERED,
@@ -121,7 +120,7 @@ def refuse_dark_leave(
         Refused: the farm serves now and would not without this node.
     """
     me, view = config.me, report.view
-    serves = view is not None and report.deadline_ns > report.at_ns
+    serves = view is not None and report.has_lease
     # A witness or an unfit node has no lease, but the lease of another node may depend on its vote.
     if serves or any(peer.leased and peer.state not in SILENT for peer in report.peers):
         _refuse_minority(config, report, unreachable)
@@ -241,7 +240,7 @@ def _step(config: FarmConfig, report: EngineReport, group: Group, target: NodeId
     view, hindered = report.view, dict[Hindrance, list[str]]()
     for node in () if group.name in config.single else config.nodes:  # A standby is always hindered.
         if view is not None and node.id in view.members - {target} and view.weights[group.index][node.id]:
-            hindered.setdefault(hindrance_of(report, node.id, group.index), []).append(node.name)
+            hindered.setdefault(report.hindrance(node.id, group.index), []).append(node.name)
     steps = [step.format(listed(hindered[why])) for why, step in _UNHINDER.items() if why in hindered]
     if view and not any(view.weights[group.index][node.id] for node in config.nodes if node.id != target):
         steps.append(f"First give another node a weight: `farmctl weight NODE 100 --group {group.name}`")

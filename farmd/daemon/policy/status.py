@@ -9,7 +9,8 @@ from dataclasses import dataclass
 from farmd.base.clock import utc_of_boot_ns
 from farmd.cluster.engine.report import EngineReport, PeerReport
 from farmd.config.farm.values import FarmConfig, Listen, Member, Profile
-from farmd.daemon.policy.traffic import hindrance_of, is_standby, traffic_findings
+from farmd.daemon.policy.snapshot import Snapshot
+from farmd.daemon.policy.traffic import traffic_findings
 from farmd.daemon.policy.voters import is_overdue, no_vote_to_spare, roll_in_force, too_few_votes, voter_change
 from farmd.findings.catalogue.configuration import (
     CONFIG_DIFFERS,
@@ -211,8 +212,8 @@ def _shares(config: FarmConfig, report: EngineReport, member: Member, *, is_out:
             buckets=buckets,
             share=round(buckets / BUCKETS, 4),
         )
-        said = hindrance_of(report, member.id, group.index)
-        if said and not is_standby(config, report, member.id, group.index):
+        said = report.hindrance(member.id, group.index)
+        if said and not Snapshot(config, report).is_standby(member.id, group.index):
             share["hindrance"] = said.word
         yield share
 
@@ -247,7 +248,7 @@ def _configuration(config: FarmConfig, report: EngineReport, local: LocalFacts) 
     newer = [names[node] for node, known in files.items() if known and known[0] != view.config_id and node in names]
     if newer:
         older = [names[node] for node in sorted(view.members) if names.get(node) not in (None, *newer)]
-        if not older and report.deadline_ns <= report.at_ns:
+        if not older and not report.has_lease:
             return  # All have the new files. They are in force, but this node has an old view.
         if local.is_undo_stuck:
             # A witness is not a member of the view. But if it leads the votes, it too must have the undo.
@@ -269,7 +270,7 @@ def _stuck_undo(config: FarmConfig, report: EngineReport, late: Sequence[str]) -
 
 def _without_farmd(config: FarmConfig, report: EngineReport, names: Sequence[str]) -> list[str]:
     """Those of `names` whose engine says that its farmd is gone or hangs."""
-    unattended = [node.name for node in config.nodes if hindrance_of(report, node.id, 0) is Hindrance.UNATTENDED]
+    unattended = [node.name for node in config.nodes if report.hindrance(node.id, 0) is Hindrance.UNATTENDED]
     return [name for name in names if name in unattended]
 
 

@@ -7,8 +7,9 @@ from collections.abc import Iterator, Sequence
 
 from farmd.base.clock import utc_of_boot_ns
 from farmd.cluster.engine.report import EngineReport
-from farmd.config.farm.values import FarmConfig, Member
+from farmd.config.farm.values import FarmConfig
 from farmd.daemon.policy.health import named, shared_groups
+from farmd.daemon.policy.snapshot import Snapshot
 from farmd.findings.catalogue.traffic import (
     DRAINED_NODE_SERVES,
     FARMD_STOPPED,
@@ -28,22 +29,15 @@ from farmd.model.rules import Rule
 
 
 def hindrance_of(report: EngineReport, node: NodeId, group: int) -> Hindrance:
-    """What `node` last said about `group`."""
-    said = next((peer.hindered for peer in report.peers if peer.id == node), ())
-    return said[group] if group < len(said) else Hindrance.NONE
-
-
-def is_standby(config: FarmConfig, report: EngineReport, node: NodeId, group: int) -> bool:
-    """Whether `node` is a standby: the group's module runs on one node at a time, and `node` has no clients."""
-    has_clients = report.view is not None and report.view.weight(group, node) > 0
-    return not has_clients and config.groups[group].name in config.single
+    """`EngineReport.hindrance`."""
+    return report.hindrance(node, group)
 
 
 def traffic_findings(config: FarmConfig, report: EngineReport) -> Iterator[Finding]:
     """Problems: first the rules without a listener on this node, then the groups that other nodes cannot serve."""
-    missing: dict[int, list[Rule]] = {}
+    now, missing = Snapshot(config, report), dict[int, list[Rule]]()
     for rule in config.rules:
-        if rule.index in report.missing and not is_standby(config, report, config.me.id, rule.group):
+        if rule.index in report.missing and not now.is_standby(config.me.id, rule.group):
             missing.setdefault(rule.group, []).append(rule)
     for rules in missing.values():
         yield _no_listener(config, report, rules)
@@ -51,8 +45,8 @@ def traffic_findings(config: FarmConfig, report: EngineReport) -> Iterator[Findi
     yield from _unattended(config, report)
     for member in config.nodes:
         for group in (config.groups[index] for index in shared_groups(config)):
-            said = hindrance_of(report, member.id, group.index)
-            serves = report.view is not None and report.view.weight(group.index, member.id) > 0
+            said = report.hindrance(member.id, group.index)
+            serves = now.serves(member.id, group.index)
             if serves and report.view is not None and member.id in report.view.drained:
                 yield DRAINED_NODE_SERVES(node=member.name, group=group.name)
             if said is Hindrance.RECOVERING and not serves and report.view and member.id in report.view.members:
@@ -74,10 +68,10 @@ def _unattended(config: FarmConfig, report: EngineReport) -> Iterator[Finding]:
 
     This node has a farmd. So its own engine says UNATTENDED only if it cannot write to the filter.
     """
-    if hindrance_of(report, config.me.id, 0) is Hindrance.UNATTENDED:
+    if report.hindrance(config.me.id, 0) is Hindrance.UNATTENDED:
         yield FILTER_LOST(me=config.me.name)
     for member in () if shared_groups(config) else config.nodes:
-        if member != config.me and hindrance_of(report, member.id, 0) is Hindrance.UNATTENDED:
+        if member != config.me and report.hindrance(member.id, 0) is Hindrance.UNATTENDED:
             yield FARMD_STOPPED(peer=member.name)
 
 
@@ -92,18 +86,18 @@ def _unserved_pairs(config: FarmConfig, report: EngineReport) -> Iterator[Findin
             module.pair is None
             or group is None
             or config.me.name in module.pair.nodes
-            or _serving(config, report, group)
+            or Snapshot(config, report).serving(group)
         ):
             continue
         there = [one for one in config.nodes if one.name in module.pair.nodes and one.id in view.members]
-        if not there or any(hindrance_of(report, one.id, group) is not Hindrance.NOT_WELL for one in there):
+        if not there or any(report.hindrance(one.id, group) is not Hindrance.NOT_WELL for one in there):
             servers = [one.name for one in there] or module.pair.nodes
             yield MODULE_UNSERVED(module=name, pair=module.pair.nodes, servers=servers)
 
 
 def refusal(config: FarmConfig, report: EngineReport, rule: Rule, owner: NodeId) -> str:
     """What happens to a new client of `rule` if `owner` lacks a listener; "" if that is not known."""
-    if hindrance_of(report, owner, rule.group) is not Hindrance.NO_LISTENER:
+    if report.hindrance(owner, rule.group) is not Hindrance.NO_LISTENER:
         return ""
     if _is_dead(config, report, rule.group) or (owner == config.me.id and rule.index in report.missing):
         return "nothing listens there, so the client is refused; "
@@ -115,8 +109,8 @@ def _is_dead(config: FarmConfig, report: EngineReport, group: int) -> bool:
 
     Nodes serve together only if they lack equally much. So if this node lacks all listeners, the other nodes do, too.
     """
-    serving = _serving(config, report, group)
-    lack = {hindrance_of(report, member.id, group) for member in serving}
+    serving = Snapshot(config, report).serving(group)
+    lack = {report.hindrance(member.id, group) for member in serving}
     is_all = all(rule.index in report.missing for rule in config.rules if rule.group == group)
     return is_all and config.me in serving and lack == {Hindrance.NO_LISTENER}
 
@@ -126,18 +120,14 @@ def _no_listener(config: FarmConfig, report: EngineReport, rules: Sequence[Rule]
     group, since = rules[0].group, utc_of_boot_ns(min(report.missing[rule.index] for rule in rules))[11:19]
     if not _is_dead(config, report, group):
         return NO_LISTENER(rules=named(rules), since=since, **_outcome(config, report, group))
-    serving = [member.name for member in _serving(config, report, group)]
+    serving = [member.name for member in Snapshot(config, report).serving(group)]
     return NO_LISTENER_ANYWHERE(rules=named(rules), since=since, serving=serving, group=config.groups[group].name)
-
-
-def _serving(config: FarmConfig, report: EngineReport, group: int) -> Sequence[Member]:
-    return [member for member in config.nodes if report.view is not None and report.view.weight(group, member.id)]
 
 
 def _outcome(config: FarmConfig, report: EngineReport, group: int) -> dict[str, object]:
     """The values that say which nodes serve the clients now, or that no node can serve the whole group."""
-    name, serving = config.groups[group].name, _serving(config, report, group)
-    able = [member.name for member in serving if hindrance_of(report, member.id, group) <= Hindrance.RECOVERING]
+    name = config.groups[group].name
+    able = [member.name for member in Snapshot(config, report).able(group)]
     is_module = any(module.name == name for module in config.modules)
     has_several = len({(rule.protocol, rule.port) for rule in config.rules if rule.group == group}) > 1
     return {"group": name, "able": able, "is_refused": not able, "is_mixed": not able and not is_module and has_several}

@@ -32,6 +32,7 @@ from farmd.cluster.protocol.values.binary import read_roll, roll_text
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.configs import LocalConfigs
 from farmd.daemon.runtime.controller import TellEvent
+from farmd.daemon.runtime.engine_client import EngineClient
 from farmd.daemon.runtime.process import KeptProcess
 from farmd.host.launch import LastingProcess, Launcher, reap
 from farmd.model.buckets import NO_OWNERS
@@ -53,7 +54,7 @@ _FIRST_S = 3.0
 """Seconds after farmd's start for which questions wait until the engine is found. Usually it runs already."""
 
 
-class EngineSupervisor:
+class EngineSupervisor(EngineClient):
     """Starts and replaces the engine process. `report` and `ask` go to the engine that runs now."""
 
     def __init__(
@@ -201,7 +202,7 @@ class EngineSupervisor:
         """
         link = await self._running()
         report, me = await _report(link), self._config.me
-        serves = report.deadline_ns > report.at_ns
+        serves = report.has_lease
         async with self._disk:
             known = self._configs.store.roll()
             roll = Roll(NO_BALLOT, (self._config.voters,)) if known is None else read_roll(known)

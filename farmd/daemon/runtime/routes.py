@@ -3,9 +3,10 @@
 
 from __future__ import annotations
 
+from dataclasses import MISSING, dataclass, fields
 from ipaddress import ip_address
 from math import inf
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar, get_args, get_origin, get_type_hints
 
 from starlette.requests import Request
 
@@ -119,6 +120,46 @@ class Body:
     def optional(self, name: str, kind: type[_T]) -> _T | None:
         """The field `name`, None if it is null or not there."""
         return None if self.values.get(name) is None else self.value(name, kind)
+
+
+class BodyField(NamedTuple):
+    """A field of a request's body, as its dataclass declares it."""
+
+    attribute: str
+    key: str
+    """Its name in JSON: the attribute, without the underscore that ends a Python keyword."""
+    kind: type
+    default: Any
+    """`MISSING` if it must be given, None if it may also be null."""
+
+
+def fields_of(shape: type) -> list[BodyField]:
+    """The fields of a dataclass that declares a request's body. Parsing and OpenAPI both follow from them."""
+    hints, found = get_type_hints(shape), []
+    for one in fields(shape):
+        hint = get_args(hints[one.name])[0] if one.default is None else hints[one.name]
+        found.append(BodyField(one.name, one.name.removesuffix("_"), get_origin(hint) or hint, one.default))
+    return found
+
+
+async def read_body(request: Request, shape: type[_T]) -> _T:
+    """The request's body as the dataclass `shape`, whose `MOST_BYTES` may raise the limit. Raises BadRequest."""
+    declared, values = fields_of(shape), {}
+    most_bytes = getattr(shape, "MOST_BYTES", MAX_BODY_BYTES)
+    body = await Body.read(request, {one.key for one in declared}, most_bytes=most_bytes)
+    for attribute, key, kind, default in declared:
+        given: Any = (
+            body.optional(key, kind)
+            if default is None
+            else body.value(key, kind, None if default is MISSING else default)
+        )
+        values[attribute] = given
+    return shape(**values)
+
+
+@dataclass(frozen=True, slots=True)
+class NoBody:
+    """A request without fields."""
 
 
 _JSON_WORDS: dict[type, str] = {bool: "true or false value", int: "whole number", str: "text", list: "list"}

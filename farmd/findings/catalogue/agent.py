@@ -2,7 +2,7 @@
 """What a mirror's agent finds wrong, and why it refuses a command."""
 
 from farmd.base.errors import DaemonUnreachable, FarmError, KernelError, PeerError, Refused, TimedOut
-from farmd.findings.finding import refusal
+from farmd.findings.finding import Severity, error, refusal, warning
 
 AGENT_STOPPED = refusal(
     "agent-stopped", "the order", "this node was stopped meanwhile", "See `farmctl mirror status` on both nodes"
@@ -173,3 +173,95 @@ STANDBY_TEST_INTERRUPTED = refusal(
     "standby-test-aborted", "the trial", "it was interrupted", "Try again", runbook="test-failover", raises=FarmError
 )
 STANDBY_TEST_ABORTED = STANDBY_TEST_INTERRUPTED.variant(text="{cause}", raises=KernelError)
+
+# ---- in the agent's status. It names servers by number; farmd puts their names in ----
+
+ARBITER_FAILED = warning("arbiter-failed", "{cause}", "", runbook="tiebreaker-down")
+ARBITER_NOT_CHANGED = warning(
+    "arbiter-not-changed", "this node still asks its old arbiter: {cause}", "", runbook="tiebreaker-down"
+)
+FAILOVER_NOT_READY = warning("failover-not-ready", "{cause}", "", runbook="tiebreaker-down")
+RESYNC_FAILED = warning("resync-failed", "the resync failed: {cause}", "", runbook="resync-stuck")
+RESYNC_FAILED_ON_DISK = RESYNC_FAILED.variant(
+    text="the last resync failed on this node's disk (see `dmesg`): {cause}", runbook="disk-failed"
+)
+REPLICAS_DIFFER = warning("replicas-differ", "{cause}", "", runbook="replicas-differ")
+PEER_LOST = warning("mirror-peer-lost", "{cause}", "", runbook="node-lost")
+
+_STEPPED_DOWN = "{cause}{failure:? ({failure})}"
+STEPPED_DOWN = warning("stepped-down", _STEPPED_DOWN, "", runbook="no-primary", events=("mirror.stepped-down",))
+STEPPED_DOWN_EITHER = STEPPED_DOWN.variant(
+    text=_STEPPED_DOWN + "; either promote the other node, or fix the cause and promote this node"
+    "{is_touched:?. Promoting the other node discards what programs wrote here without the mirror}"
+)
+STEPPED_DOWN_ALONE = STEPPED_DOWN.variant(
+    text=_STEPPED_DOWN + "; make sure that node {other} runs; if it is down, fix the cause, and promote this node"
+)
+STEPPED_DOWN_PEER_BLANK = STEPPED_DOWN.variant(
+    text=_STEPPED_DOWN + "; the copy of node {other} is new or was given up, but its files may be newer"
+)
+STEPPED_DOWN_NEWER = STEPPED_DOWN.variant(
+    text=_STEPPED_DOWN + "; fix the cause, and promote this node: its copy is the newer one"
+)
+
+# The advice also holds for a module's mirror: the module moves when its mirror hands over.
+DISK_HANGS = error(
+    "disk-hangs",
+    "{cause}",
+    "See `dmesg`. After {limit_s:g} s this node hands over to node {other} by itself. To do that now, run "
+    "`farmctl mirror swap {mirror} --force` here",
+    runbook="disk-failed",
+    events=("mirror.disk-hangs",),
+)
+DISK_HANGS_NOT_PRIMARY = DISK_HANGS.variant(
+    remedy="See `dmesg`. This node no longer serves. When that disk answers, this node can become secondary, or be "
+    "promoted"
+)
+DISK_HANGS_PEER_UNWRITABLE = DISK_HANGS.variant(remedy="See `dmesg`. Repair this disk, or that of node {other}")
+DISK_HANGS_NOT_IN_SYNC = DISK_HANGS.variant(
+    remedy="See `dmesg`. Repair this disk if you can: node {other} is not in sync, and may lack what was written here"
+)
+RECEIVER_HANGS = DISK_HANGS.variant(
+    severity=Severity.WARNING, remedy="See `dmesg`, and end any `fsfreeze`. This node goes on when that disk answers"
+)
+DATA_PATH_HANGS = RECEIVER_HANGS.variant(
+    text="the data path has not answered for {silent_s:.0f} s, and writes may wait for it",
+    remedy="See whether the disk of {folder} hangs (`dmesg`)",
+)
+PEER_DISK_HANGS = RECEIVER_HANGS.variant(
+    text="the disk of node {other} hangs", remedy="See `farmctl mirror status {mirror}` there"
+)
+
+DISK_FAILED = warning(
+    "disk-failed",
+    "this node's disk has failed a read or a write, and may lack data that programs still see",
+    "Run `farmctl mirror swap {mirror}`: this copy is then compared and repaired",
+    runbook="disk-failed",
+    events=("mirror.disk-failed",),
+)
+DISK_FAILED_IN_RESYNC = DISK_FAILED.variant(
+    remedy="See `dmesg`. When both copies are in sync, run `farmctl mirror swap {mirror}`: this copy is then compared "
+    "and repaired"
+)
+REPLICA_UNWRITABLE = warning("replica-unwritable", "{cause}", "", runbook="disk-failed")
+PEER_REPLICA_UNWRITABLE = REPLICA_UNWRITABLE.variant(
+    text="the file system of node {other} takes no changes, so that node cannot take over",
+    remedy="`farmctl mirror status {mirror}` there says how to fix it",
+)
+
+REPLICA_FULL = warning(
+    "replica-full",
+    "the disk of node {number} is full, so writes may fail",
+    "Make room on that disk",
+    runbook="disk-full",
+)
+REPLICA_IMAGE_FULL = REPLICA_FULL.variant(
+    text="the image is full, so writes may fail", remedy="Delete what is not needed in {directory}"
+)
+SECONDARY_FULL = REPLICA_FULL.variant(
+    text="the disk of node {number} is full. Writes that find no room on it wait for up to {wait_s:g} s, and then the "
+    "primary goes on alone"
+)
+STALE_REPLICA_FULL = REPLICA_FULL.variant(
+    text="the disk of node {number} is full, so this copy is not brought up to date"
+)

@@ -31,7 +31,8 @@ from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.durable import sync_folder
 from farmd.base.tasks import Tasks
 from farmd.config.mirror.reader import MirrorConfig
-from farmd.findings.catalogue.agent import AGENT_STOPPED, COMMAND_TIMED_OUT
+from farmd.findings.catalogue.agent import AGENT_STOPPED, ARBITER_FAILED, COMMAND_TIMED_OUT, RESYNC_FAILED
+from farmd.findings.finding import Finding, FindingKind
 from farmd.mirror.connection.peer import MirrorPeer
 from farmd.mirror.datapath import covers
 from farmd.mirror.node.arbitration import arbiters
@@ -61,7 +62,6 @@ _S = 1_000_000_000
 _WATCH_S = 1.0
 """Seconds between two checks of `_watch_directories`."""
 _WHY_UNTRUSTED = "it failed a read, or a write that it had accepted"
-_RESYNC_FAILED = "the resync failed"
 _log = logging.getLogger(__name__)
 
 
@@ -72,6 +72,8 @@ class Agent:
     """Why this node has stepped down. The agent clears this text when the node has a role again."""
     hanging_disk = ""  # Which disk hangs now, in words for the status.
     receiver_hang = ""  # The same, if the receiving process waits for that disk. The core does not hear of this.
+    failure: Finding | None = None
+    """What went wrong last, for the status."""
 
     def __init__(self, config: MirrorConfig, folder: Path, files: AgentFiles) -> None:
         self.config = config
@@ -80,7 +82,6 @@ class Agent:
         self.events: deque[dict[str, Any]] = deque(maxlen=200)
         self.on_event: Callable[[dict[str, Any]], None] = lambda _: None
         self.promotion_times = PromotionTimes()
-        self.trouble = ""  # What went wrong last, in words for the status.
         self._queue: asyncio.Queue[on.MirrorInput] = asyncio.Queue()
         self.post = self._queue.put_nowait
         self._urgent: on.MirrorInput | None = None
@@ -206,7 +207,7 @@ class Agent:
             case do.Persist():
                 self._persist(command)
             case do.ClaimRegister() | do.ReadRegister():
-                self._tasks.start(self.questions.ask(command))
+                self._tasks.start(self._ask_arbiter(command))
             case do.Connect():
                 self.peer.connect()
             case do.Disconnect():
@@ -272,6 +273,17 @@ class Agent:
         self.snapshot.record_written(command.record, replaced)
         if command.record.consistent or command.record.is_blank:
             self.arbiter.note_own_generation(command.record.generation)
+
+    async def _ask_arbiter(self, question: do.ClaimRegister | do.ReadRegister) -> None:
+        if failure := await self.questions.ask(question):
+            self.failure = failure
+        elif self.questions.is_answered:
+            self.forget(ARBITER_FAILED)
+
+    def forget(self, kind: FindingKind) -> None:
+        """End the last failure, if it is of this kind."""
+        if self.failure is not None and self.failure.kind is kind:
+            self.failure = None
 
     # ---- the copy ----
 
@@ -339,11 +351,11 @@ class Agent:
     async def _resync_peer(self, command: do.StartResync) -> None:
         try:
             await self.resync.run(self.primary, self._epoch())
-            self.trouble = ""
+            self.failure = None
             self.post(on.ResyncSent(command.session))
         except (OSError, TimeoutError, FarmError) as error:
-            self.trouble = f"{_RESYNC_FAILED}: {reason_and_file(error)}"
-            _log.warning("%s", self.trouble)
+            self.failure = RESYNC_FAILED(cause=reason_and_file(error))
+            _log.warning("%s", self.failure)
             if isinstance(error, SourceUnreadable):  # Then the core begins no more resyncs by itself.
                 self.post(on.DiskFailed(error.cause))
             await asyncio.sleep(self.resync.next_pause_s(error))
@@ -382,7 +394,7 @@ class Agent:
             if (silence := self.questions.error_while_claiming()) is not None:
                 raise silence from error
             name = type(order).__name__.lower().removesuffix("order")
-            raise COMMAND_TIMED_OUT.error(command=name, timeout_s=timeout_s, trouble=self.trouble) from error
+            raise COMMAND_TIMED_OUT.error(command=name, timeout_s=timeout_s, trouble=self.failure) from error
         finally:
             del self._orders[id(order)]
 
@@ -409,9 +421,9 @@ class Agent:
         if command.kind is do.MirrorEventType.STEPPED_DOWN:
             self.stepped_down = command.text
         elif command.kind in (do.MirrorEventType.PRIMARY, do.MirrorEventType.SECONDARY, do.MirrorEventType.ALONE):
-            self.trouble = self.stepped_down = ""
-        elif command.kind is do.MirrorEventType.RESIGNED and self.trouble.startswith(_RESYNC_FAILED):
-            self.trouble = ""
+            self.failure, self.stepped_down = None, ""
+        elif command.kind is do.MirrorEventType.RESIGNED:
+            self.forget(RESYNC_FAILED)
         log = _log.warning if command.kind is do.MirrorEventType.CUT_OFF else _log.info
         (disk.log_in_a_thread if self.hanging_disk else log)("%s: %s", command.kind.value, command.text)
 

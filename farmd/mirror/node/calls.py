@@ -73,7 +73,7 @@ class AgentCalls:
         changed the files. Only `trial`, the test start of an application, makes these two calls. Raises FarmError.
         """
         if what == "status":
-            return {"data": await agent_status(self._agent) | self._packing_status()}
+            return {"data": {**await agent_status(self._agent), **self._packing_status()}}
         if what == "is-replaced":
             return {"data": await (self._has_peer_claimed() if arguments.get("by_register") else self._is_replaced())}
         if what == "order":
@@ -179,7 +179,7 @@ class AgentCalls:
                 return {"text": agent.stepped_down}
             raise await self._with_last_write(refusal) from None
         if isinstance(order, ResyncOrder):  # Else the status would blame this resync for earlier failures.
-            agent.trouble = ""
+            agent.failure = None
             agent.resync.forget_failures()
         if isinstance(order, Demote | Stop) and served and agent.hanging_disk and agent.stepped_down:
             return {"text": f"{_DONE[verb]}, without waiting for its disk: {_MAY_LACK}"}

@@ -10,9 +10,36 @@ import os
 import time
 from contextlib import suppress
 from dataclasses import asdict, replace
-from typing import Any
+from typing import Any, cast
 
 from farmd.base.clock import utc_of_s
+from farmd.findings.catalogue.agent import (
+    DATA_PATH_HANGS,
+    DISK_FAILED,
+    DISK_FAILED_IN_RESYNC,
+    DISK_HANGS,
+    DISK_HANGS_NOT_IN_SYNC,
+    DISK_HANGS_NOT_PRIMARY,
+    DISK_HANGS_PEER_UNWRITABLE,
+    FAILOVER_NOT_READY,
+    PEER_DISK_HANGS,
+    PEER_LOST,
+    PEER_REPLICA_UNWRITABLE,
+    RECEIVER_HANGS,
+    REPLICA_FULL,
+    REPLICA_IMAGE_FULL,
+    REPLICA_UNWRITABLE,
+    REPLICAS_DIFFER,
+    RESYNC_FAILED_ON_DISK,
+    SECONDARY_FULL,
+    STALE_REPLICA_FULL,
+    STEPPED_DOWN,
+    STEPPED_DOWN_ALONE,
+    STEPPED_DOWN_EITHER,
+    STEPPED_DOWN_NEWER,
+    STEPPED_DOWN_PEER_BLANK,
+)
+from farmd.findings.finding import Finding
 from farmd.mirror.datapath.covers import copy_path
 from farmd.mirror.datapath.kernel_mounts import top
 from farmd.mirror.node.agent import Agent
@@ -23,6 +50,7 @@ from farmd.mirror.protocol.generation import BLANK, Cause, History
 from farmd.mirror.protocol.state import MirrorPhase, PeerSync
 from farmd.mirror.protocol.status import MirrorStatus
 from farmd.mirror.resync.checksum import PHASES, PassProgress
+from farmd.model.agent_status import AgentPeer, AgentStatus
 
 _COUNTERS_S = 0.5
 _SNAPSHOT_CHECK_S = 0.2
@@ -40,7 +68,7 @@ generation, with the cause ALONE.
 """
 
 
-async def agent_status(agent: Agent) -> dict[str, Any]:
+async def agent_status(agent: Agent) -> AgentStatus:
     """What `farmctl mirror status` shows."""
     with suppress(TimeoutError):  # A slow check of the snapshot goes on, and a later status shows its result.
         async with asyncio.timeout(_SNAPSHOT_CHECK_S):
@@ -52,7 +80,7 @@ async def agent_status(agent: Agent) -> dict[str, Any]:
     stats, is_primary = agent.primary.last_stats, status.phase is MirrorPhase.PRIMARY
     in_sync = status.phase is MirrorPhase.SECONDARY or (is_primary and status.peer_sync is PeerSync.SYNCED)
     return {
-        **config.identity,
+        **cast(AgentStatus, config.identity),
         "role": status.phase.value,
         "in_sync": in_sync,
         "why": agent.peer.barred or _why(agent, status),
@@ -173,130 +201,121 @@ def _how_to_choose(agent: Agent) -> str:
     )
 
 
-def _troubles(agent: Agent, *, in_sync: bool, connected: bool) -> dict[str, Any]:
+def _troubles(agent: Agent, *, in_sync: bool, connected: bool) -> AgentStatus:
     of_disk = _disk_trouble(agent, in_sync=in_sync)
-    found = agent.resync.last_verify.trouble(in_sync=in_sync)
-    # While a promotion waits for the arbiter, `agent.trouble` already says that the arbiter is silent.
-    of_failover = "" if agent.questions.error_while_claiming() else agent.failover.trouble()
-    of_secondary = _secondarys_disk_trouble(agent, in_sync=in_sync)
-    of_room = _lack_of_room(agent)
-    troubles = of_disk or _trouble(agent, connected=connected), of_room, of_secondary, found, of_failover
+    differences = agent.resync.last_verify.trouble(in_sync=in_sync)
+    of_data = [
+        _lack_of_room(agent),
+        _secondarys_disk_trouble(agent, in_sync=in_sync),
+        REPLICAS_DIFFER(cause=differences) if differences else None,
+    ]
+    # While a promotion waits for the arbiter, `agent.failure` already says that the arbiter is silent.
+    unready = "" if agent.questions.error_while_claiming() else agent.failover.trouble()
+    first = of_disk or _trouble(agent, connected=connected)
+    findings = [one for one in (first, *of_data, FAILOVER_NOT_READY(cause=unready) if unready else None) if one]
     return {
-        "trouble": ". Also, ".join(filter(None, troubles)),
-        "has_disk_trouble": bool(of_disk or of_room or of_secondary or found),
-        "has_failover_trouble": bool(of_failover),
+        "trouble": ". Also, ".join(map(str, findings)),
+        "findings": [
+            {"code": one.kind.code, "runbook": one.kind.runbook, "values": dict(one.values)} for one in findings
+        ],
+        "has_disk_trouble": bool(of_disk or any(of_data)),
+        "has_failover_trouble": bool(unready),
         "disk_hangs": bool(agent.hanging_disk),
     }
 
 
-def _trouble(agent: Agent, *, connected: bool) -> str:
+def _trouble(agent: Agent, *, connected: bool) -> Finding | None:
     """What went wrong last. A node that has stepped down also says why, and what to do now."""
     if not agent.stepped_down:
-        return agent.trouble or agent.peer.trouble
-    step = "; either promote the other node, or fix the cause and promote this node"
+        return agent.failure or (PEER_LOST(cause=agent.peer.trouble) if agent.peer.trouble else None)
+    status, kind = agent.core.status(), STEPPED_DOWN_EITHER
     if not connected:
-        step = f"; make sure that node {agent.config.other} runs; if it is down, fix the cause, and promote this node"
-    elif _peer_may_serve(agent) or agent.core.status().split_brain:
-        step = ""  # No promotion would be granted.
+        kind = STEPPED_DOWN_ALONE
+    elif _peer_may_serve(agent) or status.split_brain:
+        kind = STEPPED_DOWN  # No promotion would be granted.
     elif agent.peer.hello is not None and agent.peer.hello.generation == BLANK:
-        step = f"; the copy of node {agent.config.other} is new or was given up, but its files may be newer"
-    elif agent.core.status().newer == "this":
-        step = "; fix the cause, and promote this node: its copy is the newer one"
-    elif agent.core.status().is_touched:
-        step += ". Promoting the other node discards what programs wrote here without the mirror"
-    return agent.stepped_down + f" ({agent.trouble})" * bool(agent.trouble) + step
+        kind = STEPPED_DOWN_PEER_BLANK
+    elif status.newer == "this":
+        kind = STEPPED_DOWN_NEWER
+    return kind(cause=agent.stepped_down, failure=agent.failure, other=agent.config.other, is_touched=status.is_touched)
 
 
-def _disk_trouble(agent: Agent, *, in_sync: bool) -> str:
-    """What is wrong with this node's disks now, or else that the peer's disk hangs; "" if nothing is known."""
+def _disk_trouble(agent: Agent, *, in_sync: bool) -> Finding | None:
+    """What is wrong with this node's disks now, or else that the peer's disk hangs."""
     if agent.hanging_disk:
-        return f"{agent.hanging_disk}. See `dmesg`. {_hanging_disk_advice(agent, in_sync=in_sync)}"
+        return _hanging_disk(agent, in_sync=in_sync)
     if agent.receiver_hang:
-        return f"{agent.receiver_hang}. See `dmesg`, and end any `fsfreeze`. This node goes on when that disk answers"
-    if (unwritable := why_unwritable(agent.config, agent.folder)) or not agent.primary.is_mounted:
-        return unwritable or _failed_resync(agent) or _peers_hanging_disk(agent)
+        return RECEIVER_HANGS(cause=agent.receiver_hang)
+    if unwritable := why_unwritable(agent.config, agent.folder):
+        return REPLICA_UNWRITABLE(cause=unwritable)
+    if not agent.primary.is_mounted:
+        return _failed_resync(agent) or _peers_hanging_disk(agent)
     silent_s = time.monotonic() - agent.primary.last_stats.get("unanswered_since_s", math.inf)
     if silent_s > agent.config.peer_timeout_s:
-        return (
-            f"the data path has not answered for {silent_s:.0f} s, and writes may wait for it. "
-            f"See whether the disk of {agent.folder} hangs (`dmesg`)"
-        )
+        return DATA_PATH_HANGS(silent_s=silent_s, folder=agent.folder)
     if (in_sync or agent.resync.running) and agent.journal.is_untrusted:
-        run = "Run" if in_sync else "See `dmesg`. When both copies are in sync, run"
-        return (
-            "this node's disk has failed a read or a write, and may lack data that programs still see. "
-            f"{run} `farmctl mirror swap {agent.config.name}`: this copy is then compared and repaired"
-        )
+        return (DISK_FAILED if in_sync else DISK_FAILED_IN_RESYNC)(mirror=agent.config.name)
     return _peers_hanging_disk(agent)
 
 
-def _lack_of_room(agent: Agent) -> str:
-    """Say that the disk or the image is full, on a primary and on a node that a person might promote; else ""."""
+def _lack_of_room(agent: Agent) -> Finding | None:
+    """A full disk or image, on a primary and on a node that a person might promote."""
     is_candidate = agent.core.phase is MirrorPhase.WAITING and not _peer_may_serve(agent)
     if (is_candidate or agent.core.phase is MirrorPhase.PRIMARY) and agent.core.status().full:
-        return f"the disk of node {agent.config.node} is full, so writes may fail. Make room on that disk"
+        return REPLICA_FULL(number=agent.config.node)
     if is_image_full(agent.config, agent.files.image):
-        return f"the image is full, so writes may fail. Delete what is not needed in {agent.config.directory}"
-    return ""
+        return REPLICA_IMAGE_FULL(directory=agent.config.directory)
+    return None
 
 
-def _secondarys_disk_trouble(agent: Agent, *, in_sync: bool) -> str:
-    """Why the secondary's disk takes no writes; "" if nothing is known."""
+def _secondarys_disk_trouble(agent: Agent, *, in_sync: bool) -> Finding | None:
+    """Why the secondary's disk takes no writes."""
     config, is_primary = agent.config, agent.core.phase is MirrorPhase.PRIMARY
     if is_primary and agent.failover.is_peer_copy_unwritable:
-        return (
-            f"the file system of node {config.other} takes no changes, so that node cannot take over. "
-            f"`farmctl mirror status {config.name}` there says how to fix it"
-        )
+        return PEER_REPLICA_UNWRITABLE(other=config.other, mirror=config.name)
     # Once the primary has gone on alone, its core's sentence names the full disk.
     secondary = agent.peer.hello if is_primary else agent.core.status()
     if in_sync and secondary is not None and secondary.full:
-        return (
-            f"the disk of node {config.other if is_primary else config.node} is full. Writes that find no room on it "
-            f"wait for up to {HANG_PEER_TIMEOUTS * config.peer_timeout_s:g} s, and then the primary goes on alone. "
-            "Make room on that disk"
-        )
+        number = config.other if is_primary else config.node
+        return SECONDARY_FULL(number=number, wait_s=HANG_PEER_TIMEOUTS * config.peer_timeout_s)
     if agent.core.phase is MirrorPhase.WAITING and agent.core.status().full and _peer_may_serve(agent):
-        return f"the disk of node {config.node} is full, so this copy is not brought up to date. Make room on that disk"
-    return ""
+        return STALE_REPLICA_FULL(number=config.node)
+    return None
 
 
-def _failed_resync(agent: Agent) -> str:
+def _failed_resync(agent: Agent) -> Finding | None:
     error = agent.secondary.own_error
     if not any(os.strerror(code) in error for code in _DISK_ERRORS) or not _peer_may_serve(agent):
-        return ""
-    return f"the last resync failed on this node's disk (see `dmesg`): {error}"
+        return None
+    return RESYNC_FAILED_ON_DISK(cause=error)
 
 
-def _peers_hanging_disk(agent: Agent) -> str:
+def _peers_hanging_disk(agent: Agent) -> Finding | None:
     hello = agent.peer.hello
     if not (agent.failover.peer_receiver_hangs or (hello is not None and hello.hangs)):
-        return ""
-    return f"the disk of node {agent.config.other} hangs. See `farmctl mirror status {agent.config.name}` there"
+        return None
+    return PEER_DISK_HANGS(other=agent.config.other, mirror=agent.config.name)
 
 
-def _hanging_disk_advice(agent: Agent, *, in_sync: bool) -> str:
-    """What happens next while this node's disk hangs, and what a person can do.
-
-    The advice also holds for a module's mirror: the module moves when its mirror hands over.
-    """
-    peer, config = f"node {agent.config.other}", agent.config
+def _hanging_disk(agent: Agent, *, in_sync: bool) -> Finding:
+    """That this node's disk hangs, what happens next, and what a person can do."""
+    config, kind = agent.config, DISK_HANGS
     if agent.core.phase is not MirrorPhase.PRIMARY:
-        return "This node no longer serves. When that disk answers, this node can become secondary, or be promoted"
-    if in_sync and agent.failover.is_peer_copy_unwritable:
-        return f"Repair this disk, or that of {peer}"
-    if in_sync:
-        limit_s, swap = HANDOVER_PEER_TIMEOUTS * config.peer_timeout_s, f"`farmctl mirror swap {config.name} --force`"
-        return f"After {limit_s:g} s this node hands over to {peer} by itself. To do that now, run {swap} here"
-    return f"Repair this disk if you can: {peer} is not in sync, and may lack what was written here"
+        kind = DISK_HANGS_NOT_PRIMARY
+    elif not in_sync:
+        kind = DISK_HANGS_NOT_IN_SYNC
+    elif agent.failover.is_peer_copy_unwritable:
+        kind = DISK_HANGS_PEER_UNWRITABLE
+    limit_s = HANDOVER_PEER_TIMEOUTS * config.peer_timeout_s
+    return kind(cause=agent.hanging_disk, other=config.other, mirror=config.name, limit_s=limit_s)
 
 
-def _stream(stats: dict[str, Any]) -> dict[str, Any]:
+def _stream(stats: dict[str, Any]) -> AgentStatus:
     lag = {"bytes": stats.get("lag_bytes", 0), "frames": stats.get("lag_frames", 0)}
     return {"stalls": stats.get("stalls", 0), "lag": lag}
 
 
-def _peer(agent: Agent, *, connected: bool) -> dict[str, Any]:
+def _peer(agent: Agent, *, connected: bool) -> AgentPeer:
     hello = agent.peer.hello
     return {
         "connected": connected,

@@ -175,7 +175,7 @@ class SimAgent(agent.Agent):
         self.server, self.process = server, server.spawn()
         self.config, self.folder = server.mirror, Path("mirror")
         self.events, self.on_event = deque(maxlen=1), lambda _: None
-        self.trouble, self.promotion_times, self.is_mounting = "", PromotionTimes(), False
+        self.promotion_times, self.is_mounting = PromotionTimes(), False
         self._orders, self._mount_error, self._tasks = {}, None, Tasks()
         host = server.copy
         vars(self).update(

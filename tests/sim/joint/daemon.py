@@ -21,6 +21,7 @@ from farmd.daemon.membership.third_vote import VoteKeeper
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.modules.pair import MirrorModule
 from farmd.daemon.modules.shares import ModuleShares
+from farmd.daemon.runtime.engine_client import EngineClient
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import BootId
 from farmd.model.view import NO_BALLOT
@@ -61,7 +62,7 @@ class SimDaemon:
         await self.module.run()
 
 
-class _Engine:
+class _Engine(EngineClient):
     """Stands in for `EngineSupervisor`, and for the engine's end of the line."""
 
     def __init__(self, server: Server) -> None:

@@ -23,6 +23,7 @@ from farmd.host.vips import setup
 from farmd.model.nodes import MemberState
 from farmd.model.view import weights_table
 from tests.unit import farms
+from tests.unit.fake_engine import FakeEngine
 from tests.unit.host.test_setup import FARM
 from tests.unit.namespaces import Namespace
 
@@ -37,7 +38,7 @@ class KeptHost:
 
     def __init__(self, host: Namespace, client: Namespace, folder: Path) -> None:
         self.host, self.client, self.now_s = host, client, 0.0
-        self.engine, self.tell = AsyncMock(), MagicMock()
+        self.engine, self.tell = FakeEngine(), MagicMock()
         self.engine.report.return_value = farms.report(farms.view())
         self.config = replace(
             reader.parse(FARM, folder / "farm.toml", host_name="node1"), gateway=ip_address("10.1.0.2")

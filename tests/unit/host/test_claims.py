@@ -24,6 +24,7 @@ from farmd.host.frames import claims, neighbour
 from farmd.host.frames.packet_filter import Instruction, attach
 from farmd.model.rules import Address
 from tests.unit import farms
+from tests.unit.fake_engine import FakeEngine
 
 RIVAL = "02:00:00:00:be:ef"
 ETHER = Ether(src="02:00:00:00:00:01", dst="33:33:00:00:00:01")
@@ -96,7 +97,7 @@ def test_a_directed_farm_contradicts_strangers_only_and_also_while_it_asks_the_n
 ) -> None:
     monkeypatch.setattr(address_conflicts, "peer_macs", lambda _: {b"\2peer1"})
     monkeypatch.setattr(address_conflicts, "_HEAR_S", 0.0)
-    engine, links = AsyncMock(), [MagicMock(mac=b"\2mine1")]
+    engine, links = FakeEngine(), [MagicMock(mac=b"\2mine1")]
     watch = address_conflicts.Rivals(replace(farms.config(), delivery=Delivery.DIRECTED), links, engine, MagicMock())
     watch.listen(["eth0"], links)
     asking, may_end = threading.Event(), threading.Event()
@@ -161,7 +162,7 @@ def test_the_farms_own_mac_is_no_longer_a_rival_once_this_node_has_moved_there()
 def test_a_claim_that_a_move_makes_true_meanwhile_names_no_rival(
     monkeypatch: pytest.MonkeyPatch, waits_for: str
 ) -> None:
-    config, engine = farms.config(), MagicMock(ask=AsyncMock(), report=AsyncMock())
+    config, engine = farms.config(), FakeEngine()
     assert config.spare_mac
     moved = replace(config, virtual_mac=config.spare_mac)
     watch = address_conflicts.Rivals(config, [], engine, MagicMock())

@@ -28,6 +28,7 @@ from farmd.host.net import interfaces
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import MemberState
 from tests.unit import farms
+from tests.unit.fake_engine import FakeEngine
 from tests.unit.namespaces import Namespace
 
 MAC, OTHER_MAC = bytes.fromhex("02000000000a"), "02:00:00:00:00:0b"
@@ -199,7 +200,7 @@ AVAILABLE = replace(farms.config(profile=Profile.AVAILABLE), me=replace(farms.co
 @pytest.mark.root
 def test_status_names_a_gateway_while_it_does_not_answer(wire: Wire) -> None:
     node, router, facts = wire
-    engine, well = AsyncMock(), farms.report(farms.view())
+    engine, well = FakeEngine(), farms.report(farms.view())
     dark = replace(well, deadline_ns=0, peers=(well.peers[0], replace(well.peers[1], state=MemberState.FAILED)))
     watch = GatewayWatch(TYPO, lambda: facts, AVAILABLE, engine, AsyncMock())
 
@@ -233,7 +234,7 @@ def test_the_doctor_asks_the_gateway(wire: Wire, gateway: IPv4Address, level: st
 @pytest.mark.root
 def test_the_gateway_is_asked_from_the_mac_address_that_the_interface_has_now(wire: Wire) -> None:
     node, _, facts = wire
-    engine = AsyncMock()
+    engine = FakeEngine()
     engine.ask.side_effect = [None] * 4 + [EOFError]
     watch = GatewayWatch(GW4, lambda: facts, replace(AVAILABLE, delivery=Delivery.DIRECTED), engine, AsyncMock())
     node.ip("link set eth0 address 02:fa:00:01:00:77")

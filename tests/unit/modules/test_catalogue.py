@@ -24,7 +24,6 @@ from farmd.cli.module.catalogue import refuse_lost_vips
 from farmd.cli.session import Session
 from farmd.config.module.reader import parse_module
 from farmd.daemon.modules import routes
-from farmd.daemon.runtime.routes import Body
 from farmd.host import datafolders, systemd
 from farmd.model.wishes import ReadyWishes
 from farmd.modules import catalogue
@@ -285,9 +284,8 @@ def test_a_cluster_that_systemd_has_not_loaded_must_run_before_it_is_added(
     assert caught.value.next_step == "Start it: systemctl start postgresql@15-main"
 
 
-def test_a_port_without_a_protocol_is_tcp(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Body, "read", AsyncMock(return_value=Body({"vip": "192.0.2.100", "ports": "8000 53/udp"})))
-    assert asyncio.run(routes._wishes(MagicMock())).ports == ("8000/tcp", "53/udp")
+def test_a_port_without_a_protocol_is_tcp() -> None:
+    assert routes._wishes(routes.PlanBody(vip="192.0.2.100", ports="8000 53/udp")).ports == ("8000/tcp", "53/udp")
 
 
 @pytest.mark.parametrize(("has", "why"), [("db", "it exists already"), ("other", "node2 does not answer")])

@@ -26,6 +26,7 @@ from farmd.modules.loops import LoopCounter
 from farmd.modules.machine import ModuleMachine
 from farmd.modules.single_owner import PATIENCE_S, OwnerSeen, SingleOwner
 from tests.unit import farms
+from tests.unit.fake_engine import FakeEngine
 
 NAMES = {NodeId(number): f"node{number + 1}" for number in range(3)}
 
@@ -95,7 +96,7 @@ class Job:
             note_standby=lambda: None,
             last_will=lambda: "end it" if self.machine.runs else "",
         )
-        engine = SimpleNamespace(goes_by_our_config=lambda _: True, ask=self._ask)
+        engine = FakeEngine(ask=self._ask)
         keeper, supervisor = cast(ModuleKeeper, self.keeper), cast(EngineSupervisor, engine)
         self.module = LightModule(config, keeper, supervisor, lambda *_: None)
         self.weights = dict.fromkeys(farms.NODES, 0)

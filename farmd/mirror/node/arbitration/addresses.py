@@ -17,6 +17,7 @@ from pathlib import Path
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.phrases import listed
 from farmd.config.mirror.reader import MirrorConfig, as_data, load
+from farmd.findings.catalogue.agent import ARBITER_NOT_CHANGED
 from farmd.mirror.node.agent import Agent
 from farmd.mirror.node.arbitration import arbiters
 from farmd.mirror.protocol.acks import AckGate
@@ -27,7 +28,6 @@ from farmd.mirror.protocol.state import MirrorPhase, PeerSync
 _LOOK_S = 2.0
 _READ_S = 10.0
 """Seconds between two readings of the register, while it holds this node's generation. Else `_LOOK_S` applies."""
-_STILL_OLD = "this node still asks its old arbiter"
 _WRONG_FILE = "this node runs with its old settings, and would not start again"
 _NOT_REPORTED = ("arbiter", "freeze_s", "rate_bytes_s", "slowdown")
 """`arbiter` is reported separately. No failover depends on the others."""
@@ -79,7 +79,7 @@ class AddressWatch:
         now = self._agent.config
         if new == now or now.has_module(self._folder):
             return ""
-        if new.arbiter != now.arbiter and not self._agent.trouble.startswith(_STILL_OLD):
+        if new.arbiter != now.arbiter and not (self._agent.failure and self._agent.failure.kind is ARBITER_NOT_CHANGED):
             return (
                 f"mirror.toml names the arbiter {new.arbiter}, but this node still asks {now.arbiter}. "
                 f"It changes when node {now.other} is in sync, and has the same `arbiter` in its file"
@@ -113,14 +113,15 @@ class AddressWatch:
             try:
                 agent.arbiter = arbiters.make(changed, agent.folder, agent.files.keys)
             except (OSError, FarmError) as error:
-                agent.trouble = f"{_STILL_OLD}: {reason_and_file(error)}"
+                agent.failure = ARBITER_NOT_CHANGED(cause=reason_and_file(error))
                 return
             agent.failover.former_arbiters.note_current(wanted, now.record.generation)
             # Change the setting only after `make` has succeeded: a primary that hears of it changes its arbiter, too.
             agent.config = changed
             self._read_at_s = 0.0
-            if agent.questions.error_while_claiming() is not None or agent.trouble.startswith(_STILL_OLD):
-                agent.trouble = ""  # The trouble was about the old arbiter.
+            agent.forget(ARBITER_NOT_CHANGED)
+            if agent.questions.error_while_claiming() is not None:
+                agent.failure = None  # It was about the old arbiter.
             if now.record.consistent:
                 agent.arbiter.note_own_generation(now.record.generation)
             agent.core.arbiter_changed(wanted == "operator")

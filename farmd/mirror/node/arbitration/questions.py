@@ -4,19 +4,17 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
 
 from farmd.base.errors import FarmError, reason, reason_and_file
 from farmd.base.net.rpc_format import Message
-from farmd.findings.catalogue.agent import ARBITER_UNREACHABLE, PROMOTION_AWAITS_ARBITER
+from farmd.findings.catalogue.agent import ARBITER_FAILED, ARBITER_UNREACHABLE, PROMOTION_AWAITS_ARBITER
+from farmd.findings.finding import Finding
 from farmd.mirror.node.arbitration.arbiters import Arbiter
+from farmd.mirror.node.context import AgentContext
 from farmd.mirror.protocol.arbiter import ClaimReason
 from farmd.mirror.protocol.commands import ClaimRegister, ReadRegister
 from farmd.mirror.protocol.events import ClaimAnswered, RegisterRead
 from farmd.mirror.protocol.state import MirrorPhase
-
-if TYPE_CHECKING:
-    from farmd.mirror.node.agent import Agent
 
 _CLAIM_DELAY_S = 2.0
 """Seconds for which a primary delays its claim to go on alone, after the peer has said that it takes over."""
@@ -25,7 +23,7 @@ _CLAIM_DELAY_S = 2.0
 class ArbiterQuestions:
     """Keeps the questions that are under way. If the last question got no answer, also keeps the reason."""
 
-    def __init__(self, agent: Agent) -> None:
+    def __init__(self, agent: AgentContext) -> None:
         self._agent = agent
         self._under_way: set[tuple[Arbiter, ClaimRegister | ReadRegister]] = set()
         self._error: FarmError | None = None
@@ -36,15 +34,15 @@ class ArbiterQuestions:
         self._delay: asyncio.TimerHandle | None = None
         agent.peer.handlers["takes-over"] = self._delay_claim
 
-    async def ask(self, question: ClaimRegister | ReadRegister) -> None:
-        """Ask the arbiter, and post its answer. A failure shows in the status; the core then repeats its question.
+    async def ask(self, question: ClaimRegister | ReadRegister) -> Finding | None:
+        """Ask the arbiter, and post its answer. Returns the failure if none comes; the core then repeats its question.
 
         If the agent has changed its arbiter meanwhile, the answer is dropped. Otherwise: 1. the new arbiter lets the
         peer be primary; 2. the old arbiter's late answer lets this node be primary, too.
         """
         agent, arbiter = self._agent, self._agent.arbiter
         if (arbiter, question) in self._under_way:
-            return  # On a busy server, duplicates would slow each other down.
+            return None  # On a busy server, duplicates would slow each other down.
         self._under_way.add((arbiter, question))
         answer: ClaimAnswered | RegisterRead | FarmError
         try:
@@ -56,14 +54,18 @@ class ArbiterQuestions:
         finally:
             self._under_way.discard((arbiter, question))
         if arbiter is not agent.arbiter:
-            return
+            return None
         if isinstance(answer, FarmError):
-            self._error, agent.trouble = answer, reason_and_file(answer)
-            return
+            self._error = answer
+            return ARBITER_FAILED(cause=reason_and_file(answer))
         agent.post(answer)
-        if self._error is not None and agent.trouble == reason_and_file(self._error):
-            agent.trouble = ""
         self._error = None
+        return None
+
+    @property
+    def is_answered(self) -> bool:
+        """Whether the arbiter has answered the last question that has ended."""
+        return self._error is None
 
     def error_while_claiming(self) -> FarmError | None:
         """The error to show while a promotion waits for an arbiter that does not answer; otherwise None."""

@@ -19,7 +19,6 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.net.rpc_format import Message
@@ -37,6 +36,7 @@ from farmd.mirror.connection.control import MESSAGE_NAME
 from farmd.mirror.node.arbitration.arbiters import Arbiter, OperatorArbiter
 from farmd.mirror.node.arbitration.first_content import has_files
 from farmd.mirror.node.arbitration.former_arbiters import FormerArbiters
+from farmd.mirror.node.context import AgentContext
 from farmd.mirror.node.local.disk import why_unwritable
 from farmd.mirror.protocol.acks import AckMode
 from farmd.mirror.protocol.arbiter import Register
@@ -44,9 +44,6 @@ from farmd.mirror.protocol.events import PeerUnwritable
 from farmd.mirror.protocol.generation import BLANK
 from farmd.mirror.protocol.orders import Accept
 from farmd.mirror.protocol.state import MirrorPhase
-
-if TYPE_CHECKING:
-    from farmd.mirror.node.agent import Agent
 
 _REGISTER = "register"
 """The name of the message."""
@@ -65,7 +62,7 @@ _PAIRED = (MirrorPhase.PRIMARY, MirrorPhase.SECONDARY)
 class FailoverCheck:
     """The reasons, known to this node or its peer, why a failover would fail."""
 
-    def __init__(self, agent: Agent) -> None:
+    def __init__(self, agent: AgentContext) -> None:
         self._agent, self._tasks = agent, Tasks()
         self._fault = ""
         """Why the arbiter would not grant this node's claim; "" if nothing is known."""

@@ -7,21 +7,18 @@ A short loss of the connection is not reported: each failed resync ends the conn
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
 
+from farmd.mirror.node.context import AgentContext
 from farmd.mirror.protocol.commands import MirrorEventType, PublishEvent
 from farmd.mirror.protocol.events import MirrorInput, PeerLost, PeerSaid
 from farmd.mirror.protocol.messages import Hello, Resigned
 from farmd.mirror.protocol.state import MirrorPhase
 
-if TYPE_CHECKING:
-    from farmd.mirror.node.agent import Agent
-
 
 class PrimaryWatch:
     """Notices that the peer has stopped being primary, or has stayed away for `peer_timeout_s`."""
 
-    def __init__(self, agent: Agent) -> None:
+    def __init__(self, agent: AgentContext) -> None:
         self._agent = agent
         self._had_primary = False
         """The peer has said that it is primary. This node has not yet published `no-primary`, nor taken over."""

@@ -34,7 +34,7 @@ from farmd.daemon.changes.former_ports import two_databases
 from farmd.daemon.changes.initial_data import MirrorContent
 from farmd.daemon.changes.round import LOCK, NEWEST, TAKE, AskServer
 from farmd.daemon.changes.routes import ConfigurationApi
-from farmd.daemon.membership.join import ClusterAdmission
+from farmd.daemon.membership.join import ClusterAdmission, InviteBody, JoinBody
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import Body
 from farmd.joining import farm_text
@@ -295,10 +295,6 @@ class Newcomer:
     """A server that wants to join by node0 of a cluster, and that all reach."""
 
     def __init__(self, cluster: Cluster, home: Path, patch: pytest.MonkeyPatch) -> None:
-        async def read(values: Any, *_: object, **__: object) -> Body:
-            return Body(values)
-
-        patch.setattr(Body, "read", read)
         patch.setattr("farmd.joining.echo.check", lambda *_: None)
         patch.setattr("farmd.joining.frames.fitting", lambda config, **_: config.delivery)
         self.keeper = cluster.keepers["node0"]
@@ -308,9 +304,9 @@ class Newcomer:
         self.admission: Any = ClusterAdmission(self.keeper, config, lambda *_: None)
 
     async def join(self, **how: Any) -> None:
-        invited = await self.admission._invite(how)
+        invited = await self.admission._invite(None, InviteBody(**how))
         new = {"name": "new", "address": "192.0.2.40", "version": __version__}
-        await self.admission._join({"secret": JoinToken.parse(invited["token"]).secret.hex(), **new})
+        await self.admission._join(None, JoinBody(JoinToken.parse(invited["token"]).secret.hex(), **new))
 
 
 def test_a_new_server_takes_the_place_of_one_of_two(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -89,6 +89,7 @@ def test_status_shows_the_rule_and_advises_no_start(tmp_path: Path, monkeypatch:
 
     def steps() -> list[str]:
         backend, _ = backend_of(farms.report(farms.view()), AsyncMock(), config_in(tmp_path))
+        backend._configs.current.id = farms.FILE
         return [one["next_step"] for one in asyncio.run(backend.status())["problems"] if one["code"] in codes]
 
     assert steps() == usual

@@ -21,14 +21,14 @@ from farmd.model.view import weights_table
 from tests.unit import farms
 from tests.unit.daemon.changes.test_coordinator import Cluster
 from tests.unit.daemon.policy.test_preflight import FARM, ONE, THREE, TWO, seen
+from tests.unit.fake_engine import FakeEngine
 
 _SILENT = PeerError("node2", "it is silent", "Switch it on")
 
 
 def backend_of(report: EngineReport, call: AsyncMock, config: FarmConfig = FARM) -> tuple[DaemonBackend, AsyncMock]:
     """node1's backend, whose calls to other nodes go to `call`; and what gets its orders to the engine."""
-    engine = AsyncMock()
-    engine.report.return_value = report
+    engine = FakeEngine(report)
     nodes = MagicMock(call=call)
     departure = Departure(engine, config, MagicMock(), nodes=nodes)
     return DaemonBackend(MagicMock(), MagicMock(), config, engine, None, [], departure, nodes), engine.ask
@@ -42,7 +42,7 @@ def test_only_the_drain_of_its_owner_says_that_a_modules_connections_end(
     view = farms.view()
     view = replace(view, weights=(view.weights[0], weights_table({TWO: 100})))
     backend, _ = backend_of(farms.report(view), AsyncMock())
-    monkeypatch.setattr(backend, "_order", AsyncMock(side_effect=lambda text, **_: {"text": text}))
+    monkeypatch.setattr(backend, "_order", AsyncMock(side_effect=lambda text, _: {"text": text}))
     text = asyncio.run(backend.drain(node, force=True, reason=None))["text"]
     assert ("module heavy over, the move ends the module's connections" in text) == (node == "node2")
 
@@ -80,14 +80,14 @@ def test_a_weight_is_not_set_for_a_module_that_one_node_serves_alone(monkeypatch
     """That would give a database's clients to a server without the database."""
     groups = tuple(replace(FARM.groups[0], name=name, index=at) for at, name in enumerate(("web", "db", "mail")))
     monkeypatch.setattr(FarmConfig, "single", frozenset({"db"}))
-    monkeypatch.setattr("farmd.daemon.farm_backend.carry_out", ordered := AsyncMock())
+    monkeypatch.setattr("farmd.daemon.runtime.engine_client.EngineClient.submit", ordered := AsyncMock())
     backend, _ = backend_of(seen({}), AsyncMock(), replace(FARM, groups=groups))
 
     assert asyncio.run(backend.set_weight("node3", 50, None))["text"] == "node3 has the weight 50"
     with pytest.raises(Refused, match="all clients of db go to one node"):
         asyncio.run(backend.set_weight("node3", 50, "db"))
 
-    assert [call.kwargs["group"] for call in ordered.await_args_list] == [0, 2]
+    assert [call.args[0].group for call in ordered.await_args_list] == [0, 2]
 
 
 @pytest.mark.parametrize(
@@ -96,7 +96,7 @@ def test_a_weight_is_not_set_for_a_module_that_one_node_serves_alone(monkeypatch
 def test_an_order_must_leave_a_node_that_serves_after_the_undo(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, order: str, without_second: EngineReport
 ) -> None:
-    monkeypatch.setattr("farmd.daemon.farm_backend.carry_out", AsyncMock())
+    monkeypatch.setattr("farmd.daemon.runtime.engine_client.EngineClient.submit", AsyncMock())
     cluster = Cluster(tmp_path)
     files = cluster.files("node0")
     standby = replace(files, farm_toml=files.farm_toml.replace("number = 2\n", "number = 2\nweight = 0\n"))
@@ -128,7 +128,7 @@ def test_a_drain_must_leave_a_node_for_a_group_that_only_the_undo_brings_back() 
 
 def test_orders_that_are_never_refused_do_not_wait_for_the_archive(monkeypatch: pytest.MonkeyPatch) -> None:
     """Its disk may hang."""
-    monkeypatch.setattr("farmd.daemon.farm_backend.carry_out", AsyncMock())
+    monkeypatch.setattr("farmd.daemon.runtime.engine_client.EngineClient.submit", AsyncMock())
     monkeypatch.setattr("farmd.daemon.farm_backend.after_undo", lambda _: pytest.fail("the archive was read"))
     backend, _ = backend_of(seen({}), AsyncMock())
     asyncio.run(backend.drain("node2", force=True, reason=None))

@@ -18,14 +18,14 @@ from farmd.cluster.engine.orders import request_of
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.protocol.asking import fold
 from farmd.cluster.protocol.values.messages import Ask
-from farmd.cluster.protocol.values.requests import RequestId
+from farmd.cluster.protocol.values.requests import Ready, RequestId, SetWeight
 from farmd.cluster.protocol.values.settings import Orders
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.values import ModuleConfig, ModuleMode, PairConfig
 from farmd.daemon.membership.leave import Departure
 from farmd.daemon.membership.saved_weights import OrderKeeper
 from farmd.daemon.runtime.engine import EngineSupervisor
-from farmd.daemon.runtime.requesting import carry_out
+from farmd.daemon.runtime.engine_client import EngineClient
 from farmd.model.nodes import BootId, MemberState, NodeId
 from farmd.model.view import ConfigId, View, weights_table
 from tests.unit import farms
@@ -39,7 +39,7 @@ def mark_of(config: FarmConfig) -> Path:
     return config.state_dir / "departs"
 
 
-class ObedientEngine:
+class ObedientEngine(EngineClient):
     """Its view says at once what was asked for."""
 
     def __init__(self) -> None:
@@ -257,7 +257,7 @@ def test_an_order_returns_only_when_the_engine_asks_no_more_though_its_view_has_
 
     async def scene() -> None:
         asyncio.get_running_loop().call_later(0.2, setattr, engine, "said", done)
-        assert await carry_out(cast(EngineSupervisor, engine), kind="ready", member=ONE) == done.view
+        assert await engine.submit(Ready(ONE)) == done.view
         assert not engine.said.is_asking
 
     asyncio.run(scene())
@@ -316,10 +316,10 @@ def test_a_leave_writes_its_mark_when_the_disk_takes_it_again(tmp_path: Path) ->
 def test_an_order_that_no_view_shows_is_said_to_wait_only_while_the_engine_asks(
     monkeypatch: pytest.MonkeyPatch, is_asking: bool
 ) -> None:
-    monkeypatch.setattr("farmd.daemon.runtime.requesting.PROMPT_NS", 50_000_000)
+    monkeypatch.setattr("farmd.daemon.runtime.engine_client.PROMPT_NS", 50_000_000)
     engine = ObedientEngine()
     engine.said = replace(engine.said, is_asking=is_asking)
-    order = carry_out(cast(EngineSupervisor, engine), kind="weight", member=ONE, weight=7, group=None)
+    order = engine.submit(SetWeight(ONE, 7, None))
     if is_asking:
         assert asyncio.run(order) is None
     else:

@@ -27,6 +27,7 @@ from farmd.registers.store import StoredValue, no_answer
 from farmd.revisions.archive import RevisionArchive
 from farmd.revisions.files import FARM_KEY, ClusterFiles
 from farmd.revisions.revision import Revision
+from tests.unit.fake_engine import FakeEngine
 from tests.unit.farms import config, report, view
 
 
@@ -46,13 +47,6 @@ class HangingStore:
         pass
 
 
-class CalmEngine:
-    """It has its peer."""
-
-    async def ask(self, *_: Any, **__: Any) -> dict[str, Any]:
-        return {"boot": 1, "wanted": False}
-
-
 class Member:
     """Nobody has locked this server out, and its store does not change."""
 
@@ -67,7 +61,9 @@ class Member:
 
 
 def keeper_of(farm: FarmConfig) -> VoteKeeper:
-    return VoteKeeper(farm, CalmEngine(), Member(), Member(), lambda: False)  # type: ignore[arg-type]
+    return VoteKeeper(
+        farm, FakeEngine(ask=AsyncMock(return_value={"boot": 1, "wanted": False})), Member(), Member(), lambda: False
+    )  # type: ignore[arg-type]
 
 
 def test_a_store_that_hangs_is_told_and_takes_one_thread(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -215,7 +211,7 @@ def test_a_server_does_not_give_way_to_a_peer_that_has_left(state: MemberState, 
         grants.extend([grant["until_ns"]] if grant else [])
         return {} if grant else {"boot": next(boots), "wanted": True}
 
-    engine = MagicMock(ask=ask, report=AsyncMock(return_value=MagicMock(peers=[MagicMock(state=state)])))
+    engine = FakeEngine(MagicMock(peers=[MagicMock(state=state)]), ask)
     keeper = VoteKeeper(config(), engine, AsyncMock(), AsyncMock(), lambda: True)
     asyncio.run(keeper._serve(Cupboard()))
     assert (grants[0] > 0, grants[-1] > 0) == (True, keeps_vote)

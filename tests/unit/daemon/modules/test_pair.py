@@ -41,6 +41,7 @@ from farmd.modules.pair_state import PairState
 from farmd.modules.takeover import CopyRole
 from tests.unit import fake_farmd, farms
 from tests.unit.cli.test_elsewhere import NOW, SECOND
+from tests.unit.fake_engine import FakeEngine
 from tests.unit.findings.worded import module_problems
 
 ME, OTHER, THIRD = farms.NODES
@@ -131,7 +132,7 @@ _TOLD = [(Hindrance.NONE, Hindrance.NOT_WELL), (Hindrance.NOT_WELL, Hindrance.NO
 @pytest.mark.parametrize(("here", "there"), _TOLD)
 def test_the_two_nodes_know_of_each_other_where_the_module_is_stopped(here: Hindrance, there: Hindrance) -> None:
     """Else one would hand it over to a node that does not run it."""
-    mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), AsyncMock(goes_by_our_config=lambda _: True)
+    mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), FakeEngine()
     mirrors.status.return_value = STATUS | {"role": "primary", "in_sync": True, "why": ""}
     report = farms.report(farms.view())
     me, other, third = report.peers
@@ -210,7 +211,7 @@ def test_a_new_mirror_begins_with_the_files_of_the_server_that_was_named_for_it(
 
 def test_the_last_server_tries_a_database_that_it_once_gave_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("farmd.daemon.modules.pair._RETRY_ALONE_S", 0.0)
-    mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), AsyncMock(goes_by_our_config=lambda _: True)
+    mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), FakeEngine()
     mirrors.status.return_value = STATUS | {"why": ""}
     module = module_with(mirrors, keeper, engine)
     for members in (frozenset(farms.NODES), frozenset((ME, THIRD))):
@@ -360,7 +361,7 @@ def test_clients_are_served_until_the_database_has_written_its_memory(
     """
     written = asyncio.Event()
     monkeypatch.setattr("farmd.daemon.modules.checkpoint.ApplicationCheckpoint.write", lambda _: written.wait())
-    mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), AsyncMock(goes_by_our_config=lambda _: True)
+    mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), FakeEngine()
     mirrors.status.return_value = STATUS | {"role": "primary", "in_sync": True, "why": ""}
     view = farms.view()
     engine.report.return_value = farms.report(
@@ -491,7 +492,7 @@ def test_status_says_once_why_a_mirror_does_not_start(tmp_path: Path, *, is_want
     ],
 )
 def test_a_module_is_not_called_stopped_where_only_farmd_is(there: Hindrance, text: str) -> None:
-    mirrors, engine = AsyncMock(on_news={}), AsyncMock(goes_by_our_config=lambda _: True)
+    mirrors, engine = AsyncMock(on_news={}), FakeEngine()
     peer = STATUS["peer"] | {"old_application": not there}
     mirrors.status.return_value = STATUS | {"role": "primary", "why": "", "peer": peer}
     report = farms.report(farms.view())
@@ -507,7 +508,7 @@ def test_a_module_is_not_called_stopped_where_only_farmd_is(there: Hindrance, te
 @pytest.mark.parametrize(("role", "shown"), [("primary", "PRIM"), ("secondary", "WAIT"), ("stopped", "WAIT")])
 def test_an_adopted_application_is_shown_as_prim_only_if_its_copy_is_primary(role: str, shown: str) -> None:
     """The other node may have taken over while no farmd ran here."""
-    mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), AsyncMock(goes_by_our_config=lambda _: True)
+    mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), FakeEngine()
     mirrors.status.return_value = STATUS | {"role": role, "in_sync": True, "why": ""}
     engine.report.return_value = farms.report(farms.view())
     keeper.standing, keeper.machine.trouble = (ModuleState.PRIM, Readiness.READY), ""
@@ -530,7 +531,7 @@ def test_a_farmd_that_has_not_asked_the_mirror_yet_does_not_say_that_the_mirror_
 def test_a_takeover_says_when_its_node_last_saw_a_primary(monkeypatch: pytest.MonkeyPatch, *, was_led: bool) -> None:
     clock = MagicMock()
     monkeypatch.setattr("farmd.daemon.modules.pair.time", clock)
-    mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), AsyncMock(goes_by_our_config=lambda _: True)
+    mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), FakeEngine()
     engine.report.return_value, keeper.machine.runs = farms.report(farms.view()), False
     module = module_with(mirrors, keeper, engine)
     module._tell = tell = MagicMock()
@@ -543,7 +544,7 @@ def test_a_takeover_says_when_its_node_last_saw_a_primary(monkeypatch: pytest.Mo
 
 
 def test_a_farmd_that_has_just_started_answers_when_it_knows_that_its_primary_serves() -> None:
-    mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), AsyncMock(goes_by_our_config=lambda _: True)
+    mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), FakeEngine()
     mirrors.status.return_value = STATUS | {"role": "primary", "in_sync": True, "why": ""}
     engine.report.return_value = engine.glance.return_value = farms.report(farms.view())
     keeper.standing, keeper.machine.trouble = (ModuleState.PRIM, Readiness.READY), ""

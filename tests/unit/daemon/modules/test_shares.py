@@ -6,7 +6,6 @@ from __future__ import annotations
 import asyncio
 from dataclasses import replace
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any, cast
 from unittest.mock import AsyncMock
 
@@ -17,9 +16,11 @@ from farmd.cluster.engine.report import EngineReport
 from farmd.config.module.values import AllFail, ModuleConfig, ModuleMode, PairConfig
 from farmd.daemon.modules.shares import ModuleShares
 from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.daemon.runtime.engine_client import EngineClient
 from farmd.model.hindrance import Hindrance
 from farmd.model.view import weights_table
 from tests.unit import farms
+from tests.unit.fake_engine import FakeEngine
 
 ME, GROUP = farms.NODES[0], 1
 SLOW = ModuleConfig("heavy", Path(), slow_start_s=0.4)
@@ -28,7 +29,7 @@ DATABASE = ModuleConfig("heavy", Path(), ModuleMode.MIRROR, pair=PairConfig(("no
 AWAY = FarmError("the store", "it does not answer", "Wait")
 
 
-class Weights:
+class Weights(EngineClient):
     """An engine that does what it is asked for."""
 
     def __init__(self, folder: Path) -> None:
@@ -177,9 +178,7 @@ def test_a_primary_takes_the_clients_only_if_the_other_node_has_not_taken_over(
         view, asked = farms.view(), AsyncMock()
         table = weights_table(dict.fromkeys(farms.NODES, 0) | {farms.NODES[1]: 100 * other_has_them})
         report = farms.report(replace(view, weights=(view.weights[0], table)))
-        engine = cast(
-            EngineSupervisor, SimpleNamespace(ask=asked, report=AsyncMock(return_value=report), goes_by_our_config=bool)
-        )
+        engine = FakeEngine(report, asked)
         shares = ModuleShares(farms.config(tmp_path), engine, lambda *_, **__: None, lambda *_: None)
         shares.is_replaced["heavy"] = AsyncMock(side_effect=[register])
         shares.has_rival["heavy"] = AsyncMock(return_value=has_rival)

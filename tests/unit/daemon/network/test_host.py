@@ -20,6 +20,7 @@ from farmd.daemon.network.host import HostKeeper
 from farmd.daemon.network.listeners import UnservedRules
 from farmd.daemon.runtime import offenders
 from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.daemon.runtime.engine_client import EngineClient
 from farmd.daemon.runtime.offenders import Offenders
 from farmd.host.frames import reach
 from farmd.host.net.listeners import Listener
@@ -32,7 +33,7 @@ from tests.unit import farms
 WEB = Rule(1, "web", farms.VIP4, Protocol.TCP, 80, Affinity.CLIENT_IP, 0)
 
 
-class SilentEngine:
+class SilentEngine(EngineClient):
     """Says what a test wants."""
 
     def __init__(self, view: View) -> None:

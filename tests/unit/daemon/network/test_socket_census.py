@@ -18,13 +18,14 @@ from farmd.host.net.sockets import Connection, SocketState
 from farmd.model.planes import Planes
 from farmd.model.rules import Address, Affinity, ClientConnection
 from tests.unit import farms
+from tests.unit.fake_engine import FakeEngine
 
 CLIENT = ip_address("203.0.113.7")
 
 
 def test_a_bucket_is_not_given_up_because_one_count_has_skipped_its_socket() -> None:
     """The kernel goes on with a dump at a place in a hash chain. If an earlier socket closes, it skips one."""
-    engine = Mock(ask=AsyncMock())
+    engine = FakeEngine()
     census = SocketCensus(farms.config(), bytes(16), engine, Mock())
     counts = [Census(1, 1, (empty, 0), is_complete=True) for empty in (0b11, 0b01, 0b01)]
     with (

@@ -161,7 +161,7 @@ def test_a_shutdown_gives_its_clients_away_though_an_undo_waits(
 
 
 def test_a_weight_is_judged_by_the_view_that_it_brings(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("farmd.daemon.farm_backend.carry_out", AsyncMock())
+    monkeypatch.setattr("farmd.daemon.runtime.engine_client.EngineClient.submit", AsyncMock())
 
     def weigh(view: View | None, node: str, weight: int) -> None:
         backend, _ = backend_of(farms.report(view), AsyncMock())
@@ -175,7 +175,7 @@ def test_a_weight_is_judged_by_the_view_that_it_brings(monkeypatch: pytest.Monke
 
 
 def test_drained_nodes_that_serve_for_an_absent_one_need_its_weight(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("farmd.daemon.farm_backend.carry_out", AsyncMock())
+    monkeypatch.setattr("farmd.daemon.runtime.engine_client.EngineClient.submit", AsyncMock())
     backend, _ = backend_of(seen({THREE: MemberState.FAILED}, frozenset({ONE, TWO})), AsyncMock())
     with pytest.raises(Refused, match="no other node would serve group default"):
         asyncio.run(backend.set_weight("node3", 0, None))
@@ -203,7 +203,7 @@ def test_a_leave_says_whether_the_node_still_gets_clients(
     monkeypatch: pytest.MonkeyPatch, hindered: tuple[frozenset[NodeId], ...], says: str
 ) -> None:
     after = replace(weighted({ONE: 100, TWO: 100, THREE: 100}, ONE, THREE), hindered=hindered)
-    monkeypatch.setattr("farmd.daemon.membership.leave.carry_out", AsyncMock(return_value=after))
+    monkeypatch.setattr("farmd.daemon.runtime.engine_client.EngineClient.submit", AsyncMock(return_value=after))
     backend, _ = backend_of(seen({}), AsyncMock())
     monkeypatch.setattr(backend.departure, "_write_mark", AsyncMock())
 

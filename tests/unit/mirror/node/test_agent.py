@@ -26,6 +26,7 @@ from farmd.base.files.handles import scoped
 from farmd.base.net.rpc import Line
 from farmd.base.net.rpc_format import Message
 from farmd.config.mirror.reader import Directory, MirrorConfig, save
+from farmd.findings.catalogue.agent import ARBITER_FAILED, ARBITER_NOT_CHANGED
 from farmd.mirror.activitylog import journal_file
 from farmd.mirror.connection.control import MESSAGE_NAME, Control
 from farmd.mirror.connection.peer import ConnectionKind, MirrorPeer
@@ -94,17 +95,19 @@ def test_status_names_a_register_without_room_only_until_there_is_room(tmp_path:
     async def check() -> None:
         with full:
             agent = _agent(tmp_path)
-            await agent.questions.ask(ClaimRegister(claim, ordered=False))
+            await agent._ask_arbiter(ClaimRegister(claim, ordered=False))
             agent.publish_event(PublishEvent(MirrorEventType.STEPPED_DOWN, "this node no longer serves", {}))
-            await agent.questions.ask(ReadRegister())
-            assert cause in _trouble(agent, connected=False)
-        await agent.questions.ask(ReadRegister())
-        assert _trouble(agent, connected=False).startswith("this node no longer serves; make sure that node 2 runs;")
-        assert "promote the other node" in _trouble(agent, connected=True)
+            await agent._ask_arbiter(ReadRegister())
+            assert cause in str(_trouble(agent, connected=False) or "")
+        await agent._ask_arbiter(ReadRegister())
+        assert str(_trouble(agent, connected=False) or "").startswith(
+            "this node no longer serves; make sure that node 2 runs;"
+        )
+        assert "promote the other node" in str(_trouble(agent, connected=True) or "")
         with patch("farmd.mirror.protocol.status._newer", return_value="this"):
-            assert "the other node" not in _trouble(agent, connected=True), "its copy lacks writes"
+            assert "the other node" not in str(_trouble(agent, connected=True) or ""), "its copy lacks writes"
         with patch.object(nodestatus, "_peer_may_serve", return_value=True):
-            assert _trouble(agent, connected=True) == "this node no longer serves"
+            assert str(_trouble(agent, connected=True) or "") == "this node no longer serves"
 
     asyncio.run(check())
 
@@ -582,9 +585,9 @@ def test_an_arbiter_that_cannot_be_made_is_not_named_to_the_peer(
                 "farmd.mirror.node.arbitration.arbiters.make", Mock(side_effect=Refused("its key", "unreadable", ""))
             )
             await watch._look()
-        assert (agent.config.arbiter, "still asks its old arbiter" in agent.trouble) == ("file:/old", True)
+        assert (agent.config.arbiter, ARBITER_NOT_CHANGED.matches(agent.failure)) == ("file:/old", True)
         await watch._look()
-        assert (agent.config.arbiter, agent.trouble) == ("file:/new", "")
+        assert (agent.config.arbiter, agent.failure) == ("file:/new", None)
 
     asyncio.run(story())
 
@@ -661,9 +664,9 @@ def test_both_nodes_show_what_verify_found_until_the_copies_are_equal(
         await verify(_DIFFERS)
         assert not memo.exists()
         assert "cannot know which copy is right: save both versions of these files outside" in shown()
-        primary.trouble = secondary.trouble = "it failed"
+        primary.failure = secondary.failure = ARBITER_FAILED(cause="it failed")
         assert shown(in_sync=False) == "it failed. Also, the last verify found 1 difference"
-        primary.trouble = secondary.trouble = ""
+        primary.failure = secondary.failure = None
         if ends_by == "resync":
             monkeypatch.setattr(primary.resync, "run_pass", AsyncMock(return_value=(_COUNTERS, [])))
             monkeypatch.setattr(primary.resync, "attach_stream", AsyncMock())

@@ -18,5 +18,5 @@ def test_the_target_blames_its_disk_but_not_for_a_lost_connection(code: int, mon
     monkeypatch.setattr(status, "_peer_may_serve", lambda _: True)
     agent = Mock()
     SecondarySide._distrust_if_failed(agent.secondary, {"error": str(OSError(code, os.strerror(code)))})
-    assert (os.strerror(code) in status._failed_resync(agent)) == (code != errno.ECONNRESET)
+    assert (os.strerror(code) in str(status._failed_resync(agent))) == (code != errno.ECONNRESET)
     assert agent.secondary._journal.distrust.called == (code == errno.EIO)

@@ -1,0 +1,95 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The status of a mirror on one node: what its agent says, and what farmd adds."""
+
+from __future__ import annotations
+
+from typing import Any, TypedDict
+
+
+class AgentFinding(TypedDict):
+    """One thing that an agent finds wrong."""
+
+    code: str
+    runbook: str
+    values: dict[str, Any]
+
+
+class AgentPeer(TypedDict, total=False):
+    """The other node, as the agent knows it. None: it has not said."""
+
+    connected: bool
+    trouble: str
+    address: str
+    primary: bool | None
+    consistent: bool | None
+    generation: str | None
+    full: bool | None
+    old_application: bool
+    lacks_arbiter: bool
+    unwritable: bool
+
+
+class AgentStatus(TypedDict, total=False):
+    """A mirror without an agent has only its settings and its state. An older agent lacks the newer keys."""
+
+    # Its settings.
+    name: str
+    mirror: str
+    node: int
+    directory: str
+    directories: list[dict[str, Any]]
+    exclude: list[str]
+    image_bytes: int
+    ack: str
+    arbiter: str
+    encrypted: bool
+
+    # Its state.
+    role: str
+    in_sync: bool
+    why: str
+    gate: str
+    peer: AgentPeer
+    generation: str
+    consistent: bool
+    half_synced: bool
+    has_snapshot: bool
+    newer: str | None
+    old_application: bool
+    history: list[dict[str, Any]]
+    peer_history: list[dict[str, Any]]
+    copies: dict[str, str]
+    mounted: dict[str, str]
+    data_path_pid: int | None
+    events: list[dict[str, Any]]
+
+    # What is wrong. `trouble` has the sentences of `findings`.
+    findings: list[AgentFinding]
+    trouble: str
+    barred: bool
+    split: bool
+    full: bool
+    image_full: bool
+    disk_hangs: bool
+    has_disk_trouble: bool
+    has_failover_trouble: bool
+    resync_halted: bool
+    resync_lacks_room: bool
+
+    # Progress.
+    stalls: int
+    lag: dict[str, Any]
+    dirty: dict[str, Any] | None
+    resync: dict[str, Any] | None
+    pace: Any
+    job: dict[str, Any] | None
+    last_resync: Any
+    last_promotion_ms: Any
+
+    # Added by farmd: see `MirrorData`.
+    wanted: bool
+    serving: bool
+    hangs: bool
+    cover_trouble: str
+    outside: list[str]
+    is_module_stopped: bool
