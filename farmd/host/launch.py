@@ -24,8 +24,6 @@ from farmd.host import command, processes, systemd
 from farmd.host.progress import StartProgress
 
 _T = TypeVar("_T")
-NOT_STARTED = "it did not start: "
-"""How the cause of a failed start begins."""
 _START_S = 20.0
 _LOOK_S, _SLOW_LOOK_S = 0.02, 1.0
 _REAP_S, _REAP_LOOKS = 1.0, 50

@@ -16,9 +16,3 @@ def outside(name: str, folders: Sequence[str]) -> ProblemData:
         "Or remove the mirror on both nodes, and create it again with one more `--directory` for each such folder"
     )
     return ProblemData(severity="warning", text=text, next_step=step)
-
-
-def stopped(name: str) -> ProblemData:
-    """Somebody has stopped the mirror on this node, or has never started it."""
-    text = f"mirror {name} is stopped on this node, so this copy gets no changes and cannot serve"
-    return ProblemData(severity="warning", text=text, next_step=f"Run `farmctl mirror start {name}`")

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import os
 import sys
 import time
 from collections.abc import Mapping
@@ -41,7 +42,9 @@ _FARMCTL = {
 _SYSTEM = {
     "journal.txt": "journalctl --no-pager --lines=5000 --output=short-precise --unit=farm*",
     "kernel.txt": "journalctl --no-pager --lines=500 --output=short-precise --dmesg",
-    "versions.txt": "dpkg-query --show farmd linux-image-* nginx postgresql",
+    "versions.txt": "dpkg-query --show farmd linux-image-* nginx postgresql"
+    if os.path.exists("/var/lib/dpkg/status")
+    else "rpm --query --all farmd kernel nginx postgresql*-server",
     "system.txt": "uname -a",
     "clock.txt": "timedatectl",
     "disks.txt": "df -h",

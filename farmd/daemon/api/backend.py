@@ -12,7 +12,6 @@ from farmd.daemon.runtime.context import DaemonLifetime
 from farmd.daemon.runtime.controller import PartStatus
 from farmd.findings.catalogue.member_commands import HAS_LEFT, NOT_IN_A_CLUSTER
 from farmd.findings.catalogue.members import SELF_LEFT
-from farmd.findings.verdict import is_explained
 from farmd.model.answers import Counters, EventList, FarmStatus, LeaseData, Operation
 from farmd.model.explanation import Explanation
 from farmd.model.question import Question
@@ -131,6 +130,5 @@ class ServerBackend:
 
 def with_parts(status: FarmStatus, shown: Mapping[str, PartStatus]) -> FarmStatus:
     """`status` with the data of each part, under the part's name."""
-    worded = [] if is_explained(status) else [problem for part in shown.values() for problem in part.worded]
     more = {name: list(part.data) for name, part in shown.items()}
-    return cast(FarmStatus, {**status, **more, "problems": [*worded, *status["problems"]]})
+    return cast(FarmStatus, {**status, **more})

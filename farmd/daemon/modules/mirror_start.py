@@ -10,7 +10,7 @@ from farmd.config.mirror.reader import MirrorConfig
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.mirrors.problems import disk_advice
 from farmd.daemon.modules.checkpoint import ApplicationCheckpoint
-from farmd.daemon.runtime.process import NOT_STARTED
+from farmd.findings.catalogue.host import START_FAILED
 from farmd.modules.keeper import ModuleKeeper
 from farmd.modules.machine import Obstacle
 from farmd.modules.outside import TellWhy
@@ -63,8 +63,10 @@ class MirrorStarter:
         """What is wrong, and what helps."""
         if isinstance(error, OSError):
             cause, step = reason_and_file(error), ""
+        elif START_FAILED.matches(error):
+            cause, step = error.values["said"], error.next_step
         elif error.subject == f"mirror {self._mirror.name}":
-            cause, step = error.cause.removeprefix(NOT_STARTED), error.next_step
+            cause, step = error.cause, error.next_step
         else:
             cause, step = f"{error.subject}: {error.cause}", error.next_step
         return ". ".join(filter(None, (cause, disk_advice(cause) or step)))

@@ -29,7 +29,6 @@ from farmd.base.net.tcp_probe import refusal
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.config.module.values import ModuleConfig
-from farmd.daemon.policy.traffic import hindrance_of
 from farmd.daemon.runtime.controller import ApiPath, Part, PartStatus, TellEvent
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
@@ -215,8 +214,7 @@ def served_ports(config: FarmConfig, report: EngineReport, member: Member) -> Se
             and (
                 config.groups[rule.group].name in mirrored
                 or (
-                    view.weight(rule.group, member.id) > 0
-                    and hindrance_of(report, member.id, rule.group) is Hindrance.NONE
+                    view.weight(rule.group, member.id) > 0 and report.hindrance(member.id, rule.group) is Hindrance.NONE
                 )
             )
         }

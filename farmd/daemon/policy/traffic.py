@@ -28,11 +28,6 @@ from farmd.model.nodes import NodeId
 from farmd.model.rules import Rule
 
 
-def hindrance_of(report: EngineReport, node: NodeId, group: int) -> Hindrance:
-    """`EngineReport.hindrance`."""
-    return report.hindrance(node, group)
-
-
 def traffic_findings(config: FarmConfig, report: EngineReport) -> Iterator[Finding]:
     """Problems: first the rules without a listener on this node, then the groups that other nodes cannot serve."""
     now, missing = Snapshot(config, report), dict[int, list[Rule]]()

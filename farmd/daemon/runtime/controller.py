@@ -73,14 +73,12 @@ class PartStatus:
     """What `status` has of a part."""
 
     data: Sequence[Mapping[str, Any]] = ()
-    worded: Sequence[ProblemData] = ()
-    """Problems without a code. Only the check of firewalls has such."""
     findings: Sequence[Finding] = ()
 
     @property
     def problems(self) -> list[ProblemData]:
         """The findings in words."""
-        return [*self.worded, *(one.as_problem() for one in self.findings)]
+        return [one.as_problem() for one in self.findings]
 
 
 class Part:

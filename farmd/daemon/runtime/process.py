@@ -16,7 +16,7 @@ from farmd.base.errors import DaemonUnreachable, FarmError, TimedOut
 from farmd.base.net.rpc import Line
 from farmd.base.net.rpc_format import Message
 from farmd.base.waiting import is_set_within, to_next
-from farmd.host.launch import NOT_STARTED as NOT_STARTED
+from farmd.findings.catalogue.host import START_FAILED
 from farmd.host.launch import LastingProcess, Launcher, launch, reap
 from farmd.host.processes import is_ending, state_of, up_since_ms
 
@@ -142,8 +142,8 @@ class KeptProcess:
             try:
                 self._check()
             except FarmError as error:
-                cause = f"{NOT_STARTED}{error.subject}: {error.cause}"
-                raise FarmError(self._name, cause, error.next_step) from error
+                said = f"{error.subject}: {error.cause}"
+                raise START_FAILED.error(process=self._name, said=said, see_log=error.next_step) from error
             self._is_launching = True
             try:
                 return await self._launch()

@@ -9,6 +9,7 @@ NOTIFICATION_FAILED = warning(
     "a message of [notify] was not sent: {cause}",
     "Fix that, then run `farmctl story test`",
     events=("story.unsent",),
+    runbook="monitoring",
 )
 
 CERTIFICATE_INVALID = refusal(

@@ -69,6 +69,7 @@ CHANGE_UNCONFIRMED = warning(
     "farmd undoes the last change of the configuration in {left_s} s",
     "Keep it with `farmctl confirm`, or take it back now with `farmctl rollback`",
     action="confirm",
+    runbook="config-stuck",
 )
 CHANGE_UNCONFIRMED_STAYS = CHANGE_UNCONFIRMED.variant(
     text="the last change of the configuration waits {left_s} s more for its confirmation",
@@ -122,15 +123,18 @@ KEY_FILE_MISSING = warning(
     "key-file-missing",
     "{file} is missing: `farmctl apply` and `reload` fail on {me}",
     "Copy it from another server. Or run `systemctl restart farmd`: farmd restores the files that it had",
+    runbook="config-stuck",
 )
 _ENDS = "ends {days:?in {days} days}{has_ended:?now, or has ended}"
 AUTHORITY_EXPIRES = warning(
     "authority-expires",
     f"the certificate of the cluster's authority {_ENDS}; then servers refuse each other's orders",
     "Run `farmctl rekey`",
+    runbook="console",
 )
 CONSOLE_CERTIFICATE_EXPIRES = warning(
     "console-certificate-expires",
     f"the certificate that this server's console shows to browsers that use a host name {_ENDS}",
     "Give it another one with `farmctl certificate`",
+    runbook="console",
 )

@@ -14,7 +14,7 @@ NODE_GONE = NODE_NOT_UP.variant(text="{node} has left the farm")
 SELF_GONE = NODE_NOT_UP.variant(text="this server takes no clients until it is back in the farm")
 SELF_WITHOUT_LEASE = NODE_NOT_UP.variant(text="this node has no lease", runbook="no-quorum")
 NODE_UNAVAILABLE = error(
-    "node-unavailable", "{peer} gets no new clients of group {group} ({why})", _EVENTS, runbook="some-clients-fail"
+    "node-unavailable", "{peer} gets no new clients of group {group} ({why})", _EVENTS, runbook="module-restarts"
 )
 NODE_UNATTENDED = NODE_UNAVAILABLE.variant(
     text="farmd does not run on {peer}, which keeps the clients of group {group}"

@@ -52,7 +52,7 @@ SERVES_ALONE = warning(
     "serves-alone",
     "{me} serves alone; if only the link broke, the other server serves, too",
     "Bring the peer or the link to it back, or add a witness and use profile exclusive",
-    runbook="split-brain",
+    runbook="node-lost",
 )
 SERVES_ALONE_PEER_JOINS = SERVES_ALONE.variant(remedy="Wait: the other server is back, and is let in soon")
 
@@ -90,6 +90,7 @@ NODE_LEAVING = warning(
     "{node} leaves the farm when its last connection ends, or its time is up",
     "Wait. Unless it shuts down, `farmctl ready {node}` keeps it in the farm",
     action="ready",
+    runbook="reboot",
 )
 SELF_LEAVING = NODE_LEAVING.variant(
     text="{me} leaves the farm when {modules:?its modules have moved}{connections:?its last connection ends}, "
@@ -102,6 +103,7 @@ NODE_DRAINED = warning(
     "{node} is drained, so it takes no new clients",
     "`farmctl ready {node}` ends the drain",
     action="ready",
+    runbook="reboot",
 )
 NODE_UNREACHABLE = error(
     "node-unreachable",
@@ -123,7 +125,7 @@ NODE_REMOVED = error(
     "node-removed",
     "this server is out of the cluster, which has newer keys: it serves nobody",
     "To join again, run `farmctl leave` here, wait a minute, and move farm.toml away. Then run the line that "
-    "`farmctl invite` or `farmctl replace` prints on a member. To stay out, run `apt-get purge farmd`",
+    "`farmctl invite` or `farmctl replace` prints on a member. To stay out, run `farmctl uninstall --purge`",
     runbook="old-node-returns",
     explains_all=True,
     events=("cluster.locked-out",),
@@ -149,7 +151,7 @@ NO_SPARE_VOTE = warning(
     "the farm lacks the vote of {away}: if one more voter fails, all servers stop serving",
     "Start the missing servers, or run `farmctl ready NODE` for one that has left. "
     "`farmctl remove NODE` takes out a member that does not exist",
-    runbook="no-quorum",
+    runbook="node-lost",
 )
 NO_SPARE_VOTE_FOR_MIRROR = NO_SPARE_VOTE.variant(severity=Severity.ERROR)
 
@@ -157,7 +159,7 @@ ONE_VOTER = warning(
     "too-few-voters",
     "{voters} is the only voter: if it fails, all servers stop serving",
     "Name at least three servers in `voters` in farm.toml, and run `farmctl apply`",
-    runbook="no-quorum",
+    runbook="tiebreaker",
     action="voters",
 )
 ONE_VOTER_OF_TWO = ONE_VOTER.variant(
@@ -172,7 +174,7 @@ NO_TIEBREAKER = warning(
     "the two servers have no third vote: if one server fails, the other server stops serving, too",
     "Choose a store for that with `farmctl third-vote`, or let a third server join. Or set `gateway` and "
     '`profile = "available"` in farm.toml, at the risk that both serve when they lose contact',
-    runbook="no-quorum",
+    runbook="tiebreaker",
     action="third-vote",
 )
 

@@ -9,6 +9,7 @@ MIRROR_STOPPED = warning(
     "mirror-stopped",
     "mirror {mirror} is stopped on this node, so this copy gets no changes and cannot serve",
     "Run `farmctl mirror start {mirror}`",
+    runbook="standalone-mirror",
 )
 MIRROR_DOWN = error(
     "mirror-down",
@@ -45,7 +46,7 @@ MODULE_SPLIT_BRAIN = SPLIT_BRAIN.variant(  # `demote` is refused while the appli
 )
 
 NOT_IN_SYNC = warning(
-    "not-in-sync", "mirror {mirror} is not in sync{why:?: {why}}", _LOOK, runbook="stale-replica", action="look"
+    "not-in-sync", "mirror {mirror} is not in sync{why:?: {why}}", _LOOK, runbook="resync-stuck", action="look"
 )
 NOT_IN_SYNC_FOR_GOOD = NOT_IN_SYNC.variant(severity=Severity.ERROR)
 NO_PRIMARY = error(
@@ -65,7 +66,7 @@ MIRROR_TROUBLE = warning(
     "mirror-trouble",
     "mirror {mirror}: {trouble}{halted:?. It is not in sync: {halted}}",
     _LOOK,
-    runbook="stale-replica",
+    runbook="disk-failed",
     action="look",
 )
 """Repeats what the agent has found. It takes the agent's code, if that sends one."""
@@ -101,6 +102,7 @@ LINK_LEAVES_MIRROR = warning(
     "mirror {mirror} has a link to {folders:,}, and the other node gets no copy of the data there",
     "If the application needs those data after a failover, stop it, and move them into the mirror. "
     "Or remove the mirror on both nodes, and create it again with one more `--directory` for each such folder",
+    runbook="switchover-refused",
 )
 
 # ---- the voters' registers ----
@@ -134,4 +136,5 @@ VOTER_IS_NEW = warning(
     "voter-is-new",
     "this server is new: it cannot vote on a mirror's primary until it has copied the earlier votes",
     "Leave the other servers on until this message is gone; that takes about {wait_s:g} s",
+    runbook="tiebreaker",
 )

@@ -137,6 +137,7 @@ MIRROR_PORT_CLOSED = refusal(
     "TCP {ports:,}",
     "this server cannot reach it, and the mirror needs it",
     "Open the port between the farm's servers, there and in this server's firewall; nothing was changed",
+    runbook="resync-stuck",
 )
 NOT_A_STANDBY = refusal(
     "not-a-standby",

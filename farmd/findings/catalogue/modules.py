@@ -19,7 +19,11 @@ MODULE_FAILED = error(
 )
 MODULE_FAILED_WITH_REMEDY = MODULE_FAILED.variant(remedy="{remedy}")
 MODULE_WAITS = error(
-    "module-waits", "module {module} waits: {cause}", "It starts by itself when that is over", events=("module.wait",)
+    "module-waits",
+    "module {module} waits: {cause}",
+    "It starts by itself when that is over",
+    events=("module.wait",),
+    runbook="module-restarts",
 )
 MODULE_WAITS_WITH_REMEDY = MODULE_WAITS.variant(remedy="{remedy}")
 MODULE_WAITS_TO_RETRY = MODULE_WAITS.variant(
@@ -43,19 +47,23 @@ PRIMARY_NOT_SERVING = MODULE_NOT_SERVING.variant(severity=Severity.ERROR)
 MODULE_STARTING = MODULE_NOT_SERVING.variant(
     remedy="Wait while it starts: `journalctl -fu {unit}` shows what it does, and a restart would start that over"
 )
-CHECK_FAILS = warning("check-fails", "module {module} has clients, but {cause}", _SHOW, action="look")
+CHECK_FAILS = warning(
+    "check-fails", "module {module} has clients, but {cause}", _SHOW, action="look", runbook="module-restarts"
+)
 CHECK_NEVER_PASSED = error(
     "check-never-passed",
     "module {module} has a new check {check} that has never passed: {cause}",
     "Correct the check and run `farmctl apply`, or fix the cause. "
     "farmd does not act on the failures of this check until it has passed once",
     action="look",
+    runbook="module-restarts",
 )
 CHECKS_PAUSED = warning(
     "checks-paused",
     "module {module} has its checks paused, so farmd does not restart it if it fails",
     "Run `farmctl module resume {module}`",
     action="resume",
+    runbook="module-restarts",
 )
 MODULE_WITHOUT_FARM = error(
     "module-without-farm",
@@ -72,6 +80,7 @@ STANDBY_STOPPED = warning(
     "module {module} is stopped on this node, so it would not take over",
     "Run `farmctl module start {module}`",
     action="start",
+    runbook="switchover-refused",
 )
 _START_THERE = "Run `farmctl --node {peer} module start {module}`; if farmd does not run there, start that first"
 PEER_STOPPED = STANDBY_STOPPED.variant(
@@ -97,12 +106,13 @@ STANDBY_TEST_FAILED = warning(
     "module {result}",
     "Fix that, then run `farmctl drill {module} --standby`",
     events=("module.trial_failed",),
+    runbook="switchover-refused",
 )
 NO_AUTOMATIC_FAILOVER = warning(
     "no-automatic-failover",
     "module {module} does not fail over by itself, as the two servers have no third vote",
     "Choose a store for that with `farmctl third-vote`, or let a third server join",
-    runbook="no-quorum",
+    runbook="tiebreaker",
     action="third-vote",
 )
 NO_AUTOMATIC_FAILOVER_FROM = NO_AUTOMATIC_FAILOVER.variant(
@@ -166,4 +176,5 @@ RESTART_AFTER_UPDATE = warning(
     "restart-after-update",
     "still runs {program} as it was before an update",
     "Run `farmctl module restart {module}`: its clients wait for some seconds",
+    runbook="update-application",
 )

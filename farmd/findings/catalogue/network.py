@@ -72,13 +72,17 @@ INTERFACE_IN_BRIDGE = warning(
     "interface-in-bridge",
     "{interface} is a port of the bridge {bridge}, so farmd cannot watch the network there",
     'Write "{bridge}" instead of "{interface}" in `interfaces` below [node] in farm.toml here; run `farmctl reload`',
+    runbook="node-unhealthy",
 )
 NO_KERNEL_FENCE = warning(
     "no-kernel-fence",
     "no fence in the kernel: if this server hangs, its database may go on answering ({cause})",
     "Have the balancer end its connections to a server that is down: see `farmctl help load-balancer`",
+    runbook="load-balancer",
 )
-METRICS_UNAVAILABLE = warning("metrics-unavailable", "{subject}: {cause}", "{remedy}", events=("metrics.failed",))
+METRICS_UNAVAILABLE = warning(
+    "metrics-unavailable", "{subject}: {cause}", "{remedy}", events=("metrics.failed",), runbook="monitoring"
+)
 HEALTH_URLS_UNAVAILABLE = warning(
     "health-urls-unavailable", "{subject}: {cause}", "{remedy}", runbook="node-unhealthy", events=("health.failed",)
 )

@@ -21,7 +21,7 @@ NO_LISTENER = error(
     "no-listener",
     "nothing listens on {rules} here since {since} UTC" + _WHO_SERVES,
     _START + _OWN_GROUPS,
-    runbook="some-clients-fail",
+    runbook="module-restarts",
     events=("service.lost", "service.silent"),
 )
 NO_LISTENER_ANYWHERE = NO_LISTENER.variant(
@@ -36,7 +36,7 @@ PEER_CANNOT_SERVE = error(
     "{peer} cannot serve new clients of group {group}: {why}" + _WHO_SERVES,
     "See `farmctl status` on {peer}"
     "{is_unwell:?. If it is stopped there, run `farmctl --node {peer} module start {group}`}" + _OWN_GROUPS,
-    runbook="some-clients-fail",
+    runbook="module-restarts",
     caused_by=(NODE_FAILED,),
 )
 PEER_LACKS_PORT = PEER_CANNOT_SERVE.variant(text="a port of group {group} has no listener on {peer}" + _WHO_SERVES)
@@ -80,11 +80,13 @@ DRAINED_NODE_SERVES = warning(
     "{node} is drained, but still gets new clients of group {group}, because no other node can serve them",
     "Start the application on the other nodes, give one a weight above 0, or end the drain: `farmctl ready {node}`",
     action="ready",
+    runbook="reboot",
 )
 NODE_RECOVERING = warning(
     "node-recovering",
     "{peer} can serve group {group} again, and gets its clients back soon",
     "Wait {first_s:g} s. Only a node that has failed repeatedly waits longer, at most {most_s:g} s",
+    runbook="reboot",
 )
 
 TWO_DATABASES = refusal(

@@ -11,11 +11,9 @@ from typing import Any
 import pytest
 
 from farmd.base.errors import PeerError
-from farmd.daemon.api.backend import with_parts
 from farmd.daemon.membership.lockout import Lockout
 from farmd.daemon.policy.status import LocalFacts, farm_status
-from farmd.daemon.runtime.controller import PartStatus
-from farmd.findings.catalogue.members import NO_LEASE, NODE_REMOVED
+from farmd.findings.catalogue.members import NODE_REMOVED
 from farmd.joining import caller
 from farmd.joining.certificates import make_authority
 from farmd.model.nodes import MemberState
@@ -76,5 +74,4 @@ def test_the_cause_of_all_problems_is_shown_alone() -> None:
 
     cut_off = farms.report(farms.view(), deadline_ns=0)
     status = farm_status(farms.config(), cut_off, cut_off.at_ns, LocalFacts((), (NODE_REMOVED(),)))
-    status = with_parts(status, {"ports": PartStatus(worded=[NO_LEASE().as_problem()])})
     assert [problem["code"] for problem in status["problems"]] == ["node-removed"]
