@@ -104,6 +104,16 @@ static int replace_with_empty(int fd, int empty)
 	return dup3(empty, fd, O_CLOEXEC) < 0 ? -errno : 0;
 }
 
+// -1 if `name` is no number. atoi() would need glibc 2.38 at run time if it was built with that.
+static int number_in(const char *name)
+{
+	int number = 0;
+
+	for (; *name >= '0' && *name <= '9'; name++)
+		number = number * 10 + (*name - '0');
+	return *name ? -1 : number;
+}
+
 // Inherited descriptors are on the host's mounts. Through such a descriptor the process could change the file's owner,
 // mode and contents, or open the file again in /proc/self/fd.
 static int give_up_files(const struct confine_config *config)
@@ -113,7 +123,7 @@ static int give_up_files(const struct confine_config *config)
 	int error = list ? 0 : -errno;
 
 	for (struct dirent *entry; !error && (entry = readdir(list));) {
-		int fd = entry->d_name[0] == '.' ? -1 : atoi(entry->d_name);
+		int fd = number_in(entry->d_name);
 
 		if (fd >= 0 && fd != config->root && fd != config->receiver_folder && fd != empty && fd != dirfd(list))
 			error = replace_with_empty(fd, empty);

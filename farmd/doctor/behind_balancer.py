@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from http import HTTPStatus
 
 from farmd.doctor.facts import HealthFacts, LinkFacts, VipFacts
-from farmd.doctor.finding import Finding, found, ok
+from farmd.doctor.finding import Diagnosis, found, ok
 from farmd.doctor.link import QUIET, state
 from farmd.findings.catalogue.doctor import (
     ARP_SETTING_BEHIND_BALANCER,
@@ -22,12 +22,12 @@ from farmd.findings.catalogue.doctor import (
 )
 
 
-def delivery() -> Finding:
+def delivery() -> Diagnosis:
     """What is not examined here, and why."""
     return ok("delivery", "external: a load balancer outside chooses the node, so there is no filter to check")
 
 
-def fence(is_in_place: bool, running: bool) -> Finding:
+def fence(is_in_place: bool, running: bool) -> Diagnosis:
     """A node with a database needs the kernel's fence."""
     if is_in_place:
         return ok("fence", "in place: if this node loses its lease, the kernel drops what its databases send")
@@ -38,7 +38,7 @@ def fence(is_in_place: bool, running: bool) -> Finding:
     return found("fence", FENCE_ABSENT())
 
 
-def link(facts: LinkFacts, on_host: bool) -> Iterator[Finding]:
+def link(facts: LinkFacts, on_host: bool) -> Iterator[Diagnosis]:
     """Findings about the interface that clients come by; `on_host`: the balancer leaves an IPv4 VIP in the packets."""
     yield state(facts)
     if facts.ours is not None:
@@ -52,7 +52,7 @@ def link(facts: LinkFacts, on_host: bool) -> Iterator[Finding]:
             )
 
 
-def vip(facts: VipFacts, on_host: bool, running: bool) -> Finding:
+def vip(facts: VipFacts, on_host: bool, running: bool) -> Diagnosis:
     """A VIP that arrives as a packet's destination must be an address of this host, on whatever interface."""
     where = ", ".join(facts.on)
     if facts.on:
@@ -64,7 +64,7 @@ def vip(facts: VipFacts, on_host: bool, running: bool) -> Finding:
     return ok("vip-place", f"{facts.address} is not on lo yet; farmd adds it when it starts")
 
 
-def health(facts: HealthFacts, running: bool) -> Finding:
+def health(facts: HealthFacts, running: bool) -> Diagnosis:
     """What the health URL tells a load balancer now."""
     if facts.status == HTTPStatus.OK:
         return ok("health", f"{facts.url} says 200: {facts.text}")

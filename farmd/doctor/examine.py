@@ -12,7 +12,7 @@ from farmd.base.errors import FarmError, Refused
 from farmd.config.farm.values import ClusterConfig, Delivery, FarmConfig, Profile, ServerConfig
 from farmd.doctor import ask_farm, ask_health, ask_host, ask_link, behind_balancer, farm, flood, flood_wire, host, link
 from farmd.doctor.facts import VipFacts
-from farmd.doctor.finding import Finding, of_error, of_problem, ok
+from farmd.doctor.finding import Diagnosis, of_error, of_problem, ok
 from farmd.filter import lone_fence
 from farmd.host.firewall import control, needs
 from farmd.host.net import conntrack, interfaces
@@ -27,7 +27,7 @@ PINS = Path("/sys/fs/bpf/farmd")
 """Where farmd pins its filter unless farm.toml says otherwise."""
 
 
-def examine(config: FarmConfig) -> Iterator[Finding]:
+def examine(config: FarmConfig) -> Iterator[Diagnosis]:
     """Every finding about this node. Changes nothing; takes a few seconds, most of it waiting for answers."""
     if config.delivery is Delivery.EXTERNAL and config.me.role is Role.NODE:
         yield from _guarded("host", lambda: host.judge_without_filter(ask_host.ask(config.pin_dir)))
@@ -48,12 +48,12 @@ def examine(config: FarmConfig) -> Iterator[Finding]:
     yield from _guarded("gateway", lambda: _gateway(config))
 
 
-def bare() -> Iterator[Finding]:
+def bare() -> Iterator[Diagnosis]:
     """Findings about a server that is in no farm yet."""
     yield from _guarded("host", lambda: host.judge(ask_host.ask(PINS), PINS))
 
 
-def daemon_and_mirrors(server: ServerConfig, *, is_in_farm: bool) -> Iterator[Finding]:
+def daemon_and_mirrors(server: ServerConfig, *, is_in_farm: bool) -> Iterator[Diagnosis]:
     """Findings for this server's mirrors, or that farmd is needed and does not answer."""
     try:
         for each in ask_farm.mirrors(server.api_socket):
@@ -69,7 +69,7 @@ def daemon_and_mirrors(server: ServerConfig, *, is_in_farm: bool) -> Iterator[Fi
             yield from map(farm.unasked_mirror, names)
 
 
-def flooding(config: FarmConfig, seconds: float) -> Iterator[Finding]:
+def flooding(config: FarmConfig, seconds: float) -> Iterator[Diagnosis]:
     """The flooding test on every interface of the filter, one after another."""
     if config.delivery is Delivery.EXTERNAL:
         step = "You do not need this test"
@@ -87,11 +87,11 @@ def flooding(config: FarmConfig, seconds: float) -> Iterator[Finding]:
         yield from _guarded("flooding", partial(_flooding, config, each, seconds))
 
 
-def _flooding(config: FarmConfig, link_: InterfaceFacts, seconds: float) -> Iterator[Finding]:
+def _flooding(config: FarmConfig, link_: InterfaceFacts, seconds: float) -> Iterator[Diagnosis]:
     return flood.judge(config, link_.name, flood_wire.run(config, link_, seconds))
 
 
-def _data_path(config: FarmConfig) -> Iterator[Finding]:
+def _data_path(config: FarmConfig) -> Iterator[Diagnosis]:
     """Interfaces and VIPs."""
     links, trouble = _interfaces(config)
     yield from trouble
@@ -110,7 +110,7 @@ def _data_path(config: FarmConfig) -> Iterator[Finding]:
     yield from _guarded("nat", lambda: [farm.nat(conntrack.ipvs_untracked())])
 
 
-def _behind_balancer(config: FarmConfig) -> Iterator[Finding]:
+def _behind_balancer(config: FarmConfig) -> Iterator[Diagnosis]:
     """Interfaces and VIPs where nothing is filtered."""
     yield behind_balancer.delivery()
     links, trouble = _interfaces(config)
@@ -131,32 +131,32 @@ def _behind_balancer(config: FarmConfig) -> Iterator[Finding]:
         yield behind_balancer.vip(facts_of_vip, vip in config.host_vips, running)
 
 
-def _vips(config: FarmConfig, links: tuple[InterfaceFacts, ...], attached: bool) -> Iterator[Finding]:
+def _vips(config: FarmConfig, links: tuple[InterfaceFacts, ...], attached: bool) -> Iterator[Diagnosis]:
     for facts in ask_farm.vips(config, links):
         yield farm.vip_place(facts, attached)
         yield farm.vip_conflict(facts)
 
 
-def _gateway(config: FarmConfig) -> Iterator[Finding]:
+def _gateway(config: FarmConfig) -> Iterator[Diagnosis]:
     if config.profile is Profile.AVAILABLE and config.gateway is not None:
         for each in _interfaces(config)[0][:1]:  # farmd asks on the first.
             yield farm.gateway(config.gateway, each.name, ask_farm.gateway_answers(config, config.gateway, each))
 
 
-def _interfaces(config: ClusterConfig) -> tuple[tuple[InterfaceFacts, ...], list[Finding]]:
+def _interfaces(config: ClusterConfig) -> tuple[tuple[InterfaceFacts, ...], list[Diagnosis]]:
     """The filter's interfaces."""
     found, trouble = _try("link", lambda: interfaces.facts(interfaces.for_clients(config)))
     return found or (), trouble
 
 
-def _try(check: str, question: Callable[[], _T]) -> tuple[_T | None, list[Finding]]:
+def _try(check: str, question: Callable[[], _T]) -> tuple[_T | None, list[Diagnosis]]:
     try:
         return question(), []
     except FarmError as error:
         return None, [of_error(check, error)]
 
 
-def _guarded(check: str, findings: Callable[[], Iterable[Finding]]) -> Iterator[Finding]:
+def _guarded(check: str, findings: Callable[[], Iterable[Diagnosis]]) -> Iterator[Diagnosis]:
     """The findings. If the check itself fails, that is a finding too."""
     try:
         yield from findings()

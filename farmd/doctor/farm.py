@@ -8,7 +8,7 @@ import os
 
 from farmd.base.errors import DaemonUnreachable, FarmError
 from farmd.doctor.facts import KeyFacts, PeerFacts, PortFacts, VipFacts
-from farmd.doctor.finding import Finding, found, of_error, ok
+from farmd.doctor.finding import Diagnosis, found, of_error, ok
 from farmd.findings.catalogue.doctor import (
     FARMD_NEVER_STARTED,
     FARMD_NOT_ANSWERING,
@@ -45,7 +45,7 @@ _WELL = ("up", "draining", "drained")
 _ON_ITS_WAY = ("joining", "left")
 
 
-def vip_place(facts: VipFacts, attached: bool) -> Finding:
+def vip_place(facts: VipFacts, attached: bool) -> Diagnosis:
     """A VIP belongs on lo alone; `attached`: the filter is there, so farmd has put it there."""
     elsewhere = [name for name in facts.on if name != "lo"]
     if elsewhere:
@@ -61,14 +61,14 @@ def vip_place(facts: VipFacts, attached: bool) -> Finding:
     )
 
 
-def nat(ipvs_untracked: bool) -> Finding:
+def nat(ipvs_untracked: bool) -> Diagnosis:
     """farmd knows connections that NAT forwards from the kernel's connection tracking. IPVS may run without that."""
     if ipvs_untracked:
         return found("nat", IPVS_UNTRACKED())
     return ok("nat", "connections that NAT forwards are kept when clients move to other nodes")
 
 
-def vip_conflict(facts: VipFacts) -> Finding:
+def vip_conflict(facts: VipFacts) -> Diagnosis:
     """Nobody but the farm may answer for a VIP, and the farm answers with its virtual MAC."""
     if facts.claimed_by:
         macs = ", ".join(sorted(mac.hex(":") for mac in facts.claimed_by))
@@ -76,14 +76,14 @@ def vip_conflict(facts: VipFacts) -> Finding:
     return ok("vip-conflict", f"no other host has {facts.address}")
 
 
-def gateway(address: Address, interface: str, answers: bool) -> Finding:
+def gateway(address: Address, interface: str, answers: bool) -> Diagnosis:
     """In profile `available` a node goes on without its peer only if the gateway answers."""
     if answers:
         return ok("gateway", f"{address} answers on {interface}")
     return found("gateway", GATEWAY_UNANSWERED(address=address, interface=interface))
 
 
-def port(facts: PortFacts) -> Finding:
+def port(facts: PortFacts) -> Diagnosis:
     """Heartbeats need their UDP port on every address of this member."""
     place = f"{facts.address} UDP port {facts.port}"
     if facts.error == 0:
@@ -99,7 +99,7 @@ def port(facts: PortFacts) -> Finding:
     return found("port", HEARTBEAT_PORT_UNUSABLE(place=place, why=os.strerror(facts.error)))
 
 
-def firewall(data: FirewallData) -> Finding:
+def firewall(data: FirewallData) -> Diagnosis:
     """By the rules that farmd can read. Only another server sees what really gets through."""
     if data["closed"]:
         return found("firewall", FIREWALL_LACKS_RULES(firewall=data["firewall"], ports=", ".join(data["closed"])))
@@ -108,7 +108,7 @@ def firewall(data: FirewallData) -> Finding:
     return ok("firewall", "neither firewalld, ufw nor nftables closes ports")
 
 
-def key_file(facts: KeyFacts) -> Finding:
+def key_file(facts: KeyFacts) -> Diagnosis:
     """A process that can read the key can speak as any member."""
     if facts.mode is None:
         return found("key-file", KEY_FILE_MISSING(path=facts.path))
@@ -119,7 +119,7 @@ def key_file(facts: KeyFacts) -> Finding:
     return ok("key-file", f"{facts.path} can be used, mode {facts.mode:04o}")
 
 
-def peer(facts: PeerFacts) -> Finding:
+def peer(facts: PeerFacts) -> Diagnosis:
     """Whether farmd hears the peer. If farmd does not run: whether the peer's addresses answer."""
     addresses = ", ".join(map(str, facts.silent))
     if facts.state in _WELL:
@@ -136,7 +136,7 @@ def peer(facts: PeerFacts) -> Finding:
     return ok("peer", f"{facts.name} answers at all its addresses (farmd does not run here)")
 
 
-def silent_daemon(error: FarmError, *, has_run: bool) -> Finding:
+def silent_daemon(error: FarmError, *, has_run: bool) -> Diagnosis:
     """farmd is needed here, and asking it ended with `error`. Before its first start that is not a failure."""
     if not isinstance(error, DaemonUnreachable) or error.subject == ENGINE:
         return of_error("farmd", error)
@@ -145,12 +145,12 @@ def silent_daemon(error: FarmError, *, has_run: bool) -> Finding:
     return found("farmd", FARMD_NOT_ANSWERING(subject=error.subject))
 
 
-def unasked_mirror(name: str) -> Finding:
+def unasked_mirror(name: str) -> Diagnosis:
     """Doctor asks mirrors through farmd."""
     return found("mirror", MIRROR_UNCHECKED(mirror=name))
 
 
-def miswritten_mirror(name: str, error: FarmError) -> Finding:
+def miswritten_mirror(name: str, error: FarmError) -> Diagnosis:
     """A mirror runs on with a mistake in its mirror.toml, so nobody would notice before the next boot."""
     return found(
         "mirror",
@@ -158,12 +158,12 @@ def miswritten_mirror(name: str, error: FarmError) -> Finding:
     )
 
 
-def data_outside(name: str, folders: list[str]) -> Finding:
+def data_outside(name: str, folders: list[str]) -> Diagnosis:
     """The copy of a mirror that is in sync is useless if the application also needs data outside of it."""
     return found("mirror", LINK_LEAVES_MIRROR(mirror=name, folders=folders))
 
 
-def mirror(status: MirrorData) -> Finding:
+def mirror(status: MirrorData) -> Diagnosis:
     """Whether applications can use a mirror, and whether a failover would lose nothing."""
     name = status["name"]
     if trouble := status.get("cover_trouble"):

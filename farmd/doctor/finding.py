@@ -29,7 +29,7 @@ class Level(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
+class Diagnosis:
     """`check` names the question and stays the same over releases; `text` is what was found, `fix` what to do (one
     sentence; "" if there is nothing to do)."""
 
@@ -42,29 +42,32 @@ class Finding:
     runbook: str = field(default="", compare=False)
 
 
-def ok(check: str, text: str) -> Finding:
+def ok(check: str, text: str) -> Diagnosis:
     """Everything is fine."""
-    return Finding(check, Level.OK, text)
+    return Diagnosis(check, Level.OK, text)
 
 
-def found(check: str, what: catalogue.Finding) -> Finding:
+def found(check: str, what: catalogue.Finding) -> Diagnosis:
     """Something is wrong."""
     return of_problem(check, what.as_problem())
 
 
-def of_problem(check: str, problem: ProblemData) -> Finding:
+def of_problem(check: str, problem: ProblemData) -> Diagnosis:
     """Something is wrong, in the form that `status` has."""
     level = Level.WARN if problem["severity"] == catalogue.Severity.WARNING else Level.FAIL
-    return Finding(
+    return Diagnosis(
         check, level, problem["text"], problem["next_step"], problem.get("code", ""), problem.get("runbook", "")
     )
 
 
-def of_error(check: str, error: FarmError) -> Finding:
+def of_error(check: str, error: FarmError) -> Diagnosis:
     """A check that could not even be made."""
-    return Finding(check, Level.FAIL, f"{error.subject}: {error.cause}", error.next_step, error.finding or "")
+    return Diagnosis(check, Level.FAIL, f"{error.subject}: {error.cause}", error.next_step, error.finding or "")
 
 
-def worst(findings: Iterable[Finding]) -> Level:
+def worst(findings: Iterable[Diagnosis]) -> Level:
     """The worst level among `findings`; OK if there are none."""
     return max((finding.level for finding in findings), key=list(Level).index, default=Level.OK)
+
+
+Finding = Diagnosis

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 
 from farmd.config.farm.values import ClusterConfig, Delivery, FarmConfig
-from farmd.doctor.finding import Finding, found, ok
+from farmd.doctor.finding import Diagnosis, found, ok
 from farmd.findings.catalogue.doctor import (
     FLOOD_TEST_INCOMPLETE,
     FLOOD_TEST_UNHEARD,
@@ -98,7 +98,7 @@ class FloodTally:
         return Hail(kind, self.me, self.heard[FrameTarget.BROADCAST], self.heard[FrameTarget.VIRTUAL])
 
 
-def judge(config: ClusterConfig, interface: str, tally: FloodTally) -> Iterator[Finding]:
+def judge(config: ClusterConfig, interface: str, tally: FloodTally) -> Iterator[Diagnosis]:
     """One finding for each other node."""
     fix = _MULTICAST_FIX if config.delivery is Delivery.MULTICAST else _FIX
     for member in config.nodes:
@@ -106,7 +106,7 @@ def judge(config: ClusterConfig, interface: str, tally: FloodTally) -> Iterator[
             yield _judge_peer(interface, member.name, member.id, tally, fix)
 
 
-def _judge_peer(interface: str, name: str, number: int, tally: FloodTally, fix: str) -> Finding:
+def _judge_peer(interface: str, name: str, number: int, tally: FloodTally, fix: str) -> Diagnosis:
     def among(who: dict[FrameTarget, int], kind: FrameTarget) -> bool:
         return bool(who[kind] >> number & 1)
 

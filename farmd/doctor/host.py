@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from farmd.doctor.facts import HostFacts
-from farmd.doctor.finding import Finding, found, ok
+from farmd.doctor.finding import Diagnosis, found, ok
 from farmd.findings.catalogue.doctor import (
     BPF_JIT_OFF,
     BTF_MISSING,
@@ -32,7 +32,7 @@ _CLOCK_STOPS = ("kvm-clock", "xen", "hyperv_clocksource_tsc_page", "hyperv_clock
 _CLOCK_SLOW = ("acpi_pm", "hpet", "jiffies", "refined-jiffies")
 
 
-def judge(facts: HostFacts, pin_dir: Path) -> Iterator[Finding]:
+def judge(facts: HostFacts, pin_dir: Path) -> Iterator[Diagnosis]:
     """Every finding about the host."""
     yield kernel(facts)
     yield jit(facts)
@@ -47,7 +47,7 @@ def judge(facts: HostFacts, pin_dir: Path) -> Iterator[Finding]:
         yield selinux(facts)
 
 
-def judge_without_filter(facts: HostFacts) -> Iterator[Finding]:
+def judge_without_filter(facts: HostFacts) -> Iterator[Diagnosis]:
     """The findings that concern a witness, which only votes."""
     yield clock(facts)
     yield realtime(facts)
@@ -56,7 +56,7 @@ def judge_without_filter(facts: HostFacts) -> Iterator[Finding]:
         yield selinux(facts)
 
 
-def kernel(facts: HostFacts) -> Finding:
+def kernel(facts: HostFacts) -> Diagnosis:
     """What counts is whether it takes the filter: vendors backport. The number only explains a refusal."""
     match = re.match(r"(\d+)\.(\d+)", facts.release)
     version = (int(match[1]), int(match[2])) if match else (0, 0)
@@ -67,7 +67,7 @@ def kernel(facts: HostFacts) -> Finding:
     return ok("kernel", f"Linux {facts.release}")
 
 
-def jit(facts: HostFacts) -> Finding:
+def jit(facts: HostFacts) -> Diagnosis:
     """If the kernel interprets BPF programs, each packet costs several times as much."""
     if facts.jit == 0:
         return found("bpf-jit", BPF_JIT_OFF())
@@ -76,14 +76,14 @@ def jit(facts: HostFacts) -> Finding:
     return ok("bpf-jit", "BPF programs are compiled")
 
 
-def btf(facts: HostFacts) -> Finding:
+def btf(facts: HostFacts) -> Diagnosis:
     """The filter's maps are described by BTF."""
     if not facts.btf:
         return found("kernel-btf", BTF_MISSING())
     return ok("kernel-btf", "the kernel has type information (BTF)")
 
 
-def capabilities(facts: HostFacts) -> Finding:
+def capabilities(facts: HostFacts) -> Diagnosis:
     """Which rights farmd would lack if it ran as the doctor does."""
     missing = [name for name, number in NEEDED.items() if not facts.capabilities >> number & 1]
     if missing:
@@ -91,14 +91,14 @@ def capabilities(facts: HostFacts) -> Finding:
     return ok("capabilities", f"this process has {', '.join(NEEDED)}")
 
 
-def program(facts: HostFacts) -> Finding:
+def program(facts: HostFacts) -> Diagnosis:
     """The kernel's verifier has the last word on the filter."""
     if facts.object_refusal is not None:
         return found("filter-loads", FILTER_REFUSED(why=facts.object_refusal, remedy=facts.object_advice))
     return ok("filter-loads", "the kernel accepts the filter (tried without attaching it)")
 
 
-def bpffs(facts: HostFacts, pin_dir: Path) -> Finding:
+def bpffs(facts: HostFacts, pin_dir: Path) -> Diagnosis:
     """The filter outlives farmd because it is pinned in a bpffs. farmd mounts the usual one itself."""
     if facts.bpffs_at is not None:
         return ok("bpffs", f"the filter is kept in {pin_dir}, on the bpffs at {facts.bpffs_at}")
@@ -107,7 +107,7 @@ def bpffs(facts: HostFacts, pin_dir: Path) -> Finding:
     return found("bpffs", PIN_DIR_NOT_BPFFS(pin_dir=pin_dir, _BPFFS=_BPFFS))
 
 
-def clock(facts: HostFacts) -> Finding:
+def clock(facts: HostFacts) -> Diagnosis:
     """The lease needs a clock that goes on while the machine is paused, and that is quick to read."""
     if facts.clock_source is None:
         return found("clock-source", CLOCK_UNKNOWN())
@@ -118,21 +118,21 @@ def clock(facts: HostFacts) -> Finding:
     return ok("clock-source", f"the clock is {facts.clock_source}")
 
 
-def realtime(facts: HostFacts) -> Finding:
+def realtime(facts: HostFacts) -> Diagnosis:
     """Without real-time scheduling, a busy machine wakes the engine up to a tenth of a second late."""
     if facts.realtime_refusal is not None:
         return found("real-time", REAL_TIME_REFUSED(realtime_refusal=facts.realtime_refusal))
     return ok("real-time", "the engine may run with real-time priority")
 
 
-def selinux(facts: HostFacts) -> Finding:
+def selinux(facts: HostFacts) -> Diagnosis:
     """A confined service may use a mirror only if the mount has the label of the directory below it."""
     if facts.unlabelled_mirrors:
         return found("selinux", MIRROR_UNLABELLED(mode=facts.selinux, paths=", ".join(facts.unlabelled_mirrors)))
     return ok("selinux", f"SELinux is {facts.selinux}; a mirror is mounted with the label of its first directory")
 
 
-def memory_lock(facts: HostFacts) -> Finding:
+def memory_lock(facts: HostFacts) -> Diagnosis:
     """Reading memory back from a slow disk can take longer than a lease lasts."""
     if facts.memory_lock_refusal is not None:
         return found("memory-lock", MEMORY_LOCK_REFUSED(memory_lock_refusal=facts.memory_lock_refusal))

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from farmd.config.farm.values import AttachMode, Delivery
 from farmd.doctor.facts import LinkFacts
-from farmd.doctor.finding import Finding, found, ok
+from farmd.doctor.finding import Diagnosis, found, ok
 from farmd.findings.catalogue.doctor import (
     ARP_SETTING_WRONG,
     FOREIGN_XDP_PROGRAM,
@@ -56,7 +56,7 @@ _SETTING_WHY = {
 
 def judge(
     facts: LinkFacts, wanted: AttachMode, virtual_mac: bytes, ipv4: bool, delivery: Delivery = Delivery.FLOOD
-) -> Iterator[Finding]:
+) -> Iterator[Diagnosis]:
     """Every finding about one interface; `ipv4`: the farm has an IPv4 VIP."""
     directed = delivery is Delivery.DIRECTED
     yield state(facts)
@@ -73,14 +73,14 @@ def judge(
         yield reverse_path(facts)
 
 
-def state(facts: LinkFacts) -> Finding:
+def state(facts: LinkFacts) -> Diagnosis:
     """Nothing arrives on a link without carrier."""
     if not facts.up:
         return found("link", INTERFACE_DOWN(interface=facts.name))
     return ok("link", f"{facts.name} is up")
 
 
-def programs(facts: LinkFacts) -> Finding:
+def programs(facts: LinkFacts) -> Diagnosis:
     """An interface takes one XDP program."""
     foreign = [program for program in facts.programs if not program.ours]
     if foreign:
@@ -93,7 +93,7 @@ def programs(facts: LinkFacts) -> Finding:
     return ok("foreign-xdp", f"{facts.name} has no XDP program")
 
 
-def mode(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False) -> Finding:
+def mode(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False) -> Diagnosis:
     """Native is in the driver and fast; generic is behind it, slower, and works everywhere."""
     kind = facts.interface.kind
     driver = facts.interface.driver or kind or "an unknown driver"
@@ -122,7 +122,7 @@ def mode(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False) -> Fin
     return found("attach-mode", NATIVE_XDP_UNLIKELY(interface=facts.name, driver=driver))
 
 
-def mtu(facts: LinkFacts, wanted: AttachMode) -> Finding:
+def mtu(facts: LinkFacts, wanted: AttachMode) -> Diagnosis:
     """Large frames need several buffers: the filter takes them, but not every driver does."""
     size = facts.interface.mtu
     if size <= _ONE_BUFFER or facts.interface.kind == "veth" or wanted is AttachMode.GENERIC:
@@ -130,7 +130,7 @@ def mtu(facts: LinkFacts, wanted: AttachMode) -> Finding:
     return found("mtu", MTU_TOO_LARGE(interface=facts.name, size=size, most=_ONE_BUFFER))
 
 
-def receive_offloads(facts: LinkFacts) -> Finding:
+def receive_offloads(facts: LinkFacts) -> Diagnosis:
     """Most drivers refuse native XDP while the NIC joins the segments that it receives."""
     on = [name for name in ("large-receive-offload", "rx-gro-hw") if facts.features.get(name)]
     if not on:
@@ -143,7 +143,7 @@ def _is_native(facts: LinkFacts, wanted: AttachMode) -> bool:
     return wanted is AttachMode.NATIVE or bool(facts.ours and facts.ours.mode == "native")
 
 
-def sending_on(facts: LinkFacts, wanted: AttachMode) -> Finding:
+def sending_on(facts: LinkFacts, wanted: AttachMode) -> Diagnosis:
     """With delivery `directed` the filter sends packets on to other nodes, through this interface."""
     if facts.interface.driver in _WIRELESS or facts.interface.kind in _NO_FOREIGN_SOURCE:
         what = facts.interface.kind or facts.interface.driver
@@ -153,7 +153,7 @@ def sending_on(facts: LinkFacts, wanted: AttachMode) -> Finding:
     return ok("sending-on", f"{facts.name} can forward packets; whether the switch lets them pass is not tested")
 
 
-def vlan_offload(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False) -> Finding:
+def vlan_offload(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False) -> Diagnosis:
     """If the NIC removes VLAN tags, the native filter does not see them, and its answers have none."""
     generic = facts.interface.kind == "veth" or wanted is AttachMode.GENERIC
     generic = facts.ours.mode == "generic" if facts.ours else generic
@@ -162,7 +162,7 @@ def vlan_offload(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False
     return found("rx-vlan-offload", VLAN_OFFLOAD_ON(interface=facts.name, directed=directed))
 
 
-def queues(facts: LinkFacts) -> Finding:
+def queues(facts: LinkFacts) -> Diagnosis:
     """One CPU at a time works on a receive queue."""
     if facts.queues is None or facts.interface.kind:
         return ok("queues", f"{facts.name}: no hardware queues to set")
@@ -171,7 +171,7 @@ def queues(facts: LinkFacts) -> Finding:
     return ok("queues", f"{facts.name}: {facts.queues} receive queues for {facts.cpus} CPUs")
 
 
-def virtual_mac_accepted(facts: LinkFacts, virtual_mac: bytes) -> Finding:
+def virtual_mac_accepted(facts: LinkFacts, virtual_mac: bytes) -> Diagnosis:
     """A NIC drops frames for another MAC than its own, unless it is told to take them."""
     mac = virtual_mac.hex(":")
     if facts.interface.mac == virtual_mac:
@@ -187,7 +187,7 @@ def virtual_mac_accepted(facts: LinkFacts, virtual_mac: bytes) -> Finding:
     return found("virtual-mac", VIRTUAL_MAC_DROPPED(interface=facts.name, mac=mac))
 
 
-def arp_setting(facts: LinkFacts, name: str) -> Finding:
+def arp_setting(facts: LinkFacts, name: str) -> Diagnosis:
     """The kernel must keep quiet about VIPs: the filter answers for them."""
     check, value, least = name.replace("_", "-"), facts.settings.get(name), QUIET[name]
     if value is None or value >= least:
@@ -207,14 +207,14 @@ def arp_setting(facts: LinkFacts, name: str) -> Finding:
     )
 
 
-def link_local(facts: LinkFacts) -> Finding:
+def link_local(facts: LinkFacts) -> Diagnosis:
     """Linux asks for IPv6 neighbours from this address; the VIPs, on lo, are no substitute."""
     if facts.has_link_local:
         return ok("link-local", f"{facts.name} has an IPv6 link-local address")
     return found("link-local", LINK_LOCAL_MISSING(interface=facts.name))
 
 
-def reverse_path(facts: LinkFacts) -> Finding:
+def reverse_path(facts: LinkFacts) -> Diagnosis:
     """With strict filtering the kernel drops clients whom it would answer through another interface."""
     value = facts.settings.get("rp_filter")
     if value != _STRICT:

@@ -25,7 +25,7 @@ from farmd.cli.session import Session, verb, wait_until
 from farmd.model.nodes import SILENT
 
 if TYPE_CHECKING:
-    from farmd.doctor.finding import Finding
+    from farmd.doctor.finding import Diagnosis
     from farmd.joining.farm_text import NewMember
     from farmd.model.rules import Address
 
@@ -275,7 +275,7 @@ def _examine(folder: Path) -> None:
         raise
 
 
-def _judge(findings: Iterable[Finding]) -> None:
+def _judge(findings: Iterable[Diagnosis]) -> None:
     """Raises Refused if a finding says that this server cannot serve."""
     from farmd.doctor.finding import Level
 

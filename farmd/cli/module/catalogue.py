@@ -35,10 +35,9 @@ def add_ready(
 
     `ask_all`: the servers take orders from each other, so all of them can check it.
     """
-    import tomllib
-
     from farmd.config.module import store
     from farmd.config.module.values import MIRROR_PORT
+    from farmd.config.toml_text import tables
 
     plan = _plan(session, source.name, name, wanted)
     with tempfile.TemporaryDirectory(prefix="farmctl-") as folder, store.named_as(source, Path(folder)):
@@ -47,7 +46,7 @@ def add_ready(
             pass  # It raises what `modulestore.add` would raise.
         if ask_all and wanted.other:
             # The servers' check needs the mirror's port.
-            pair = tomllib.loads(plan["text"])
+            pair = tables(plan["text"])
             offer_for_mirror(session, pair.get("nodes", ()), pair.get("mirror_port", MIRROR_PORT), yes=yes)
             patient_client(session).compare_configuration(module=name, module_toml=plan["text"], ask_all=True)
         _propose(session, plan, wanted, yes=yes)

@@ -236,6 +236,7 @@ def test_a_playbook_may_run_init_and_join_again(tmp_path: Path, monkeypatch: pyt
     client = SimpleNamespace(status=lambda: SimpleNamespace(data=status))
     session: Any = SimpleNamespace(done=lambda text, **_: done.append(text), client=lambda: client)
     monkeypatch.setattr(cluster, "start_units", lambda: status.update(farm="web", phase="serving"))
+    monkeypatch.setattr(cluster, "_web_listens", lambda _: True)
     vip, other, own = map(ip_address, ("192.0.2.100", "192.0.2.12", "192.0.2.11"))
     assert not cluster._is_member_already(session, vip)
     first, second = NewMember("node1", 0, str(own)), NewMember("node2", 1, str(other))

@@ -27,7 +27,7 @@ from farmd.doctor.facts import (
     VipFacts,
     XdpProgram,
 )
-from farmd.doctor.finding import Finding, Level, of_error, ok, worst
+from farmd.doctor.finding import Diagnosis, Level, of_error, ok, worst
 from farmd.host.net import conntrack
 from farmd.model.interfaces import InterfaceFacts
 
@@ -70,13 +70,13 @@ def nic(**changes: Any) -> LinkFacts:
     return replace(NIC, interface=replace(NIC.interface, **own), **changes)
 
 
-def assert_finding(found: Finding, level: Level, text: str) -> None:
+def assert_finding(found: Diagnosis, level: Level, text: str) -> None:
     assert found.level == level, found
     assert text in found.text
     assert bool(found.fix) == (level is not OK), "a fix stands beside what is not healthy, and only there"
 
 
-def levels(findings: Sequence[Finding]) -> dict[str, Level]:
+def levels(findings: Sequence[Diagnosis]) -> dict[str, Level]:
     return {finding.check: finding.level for finding in findings}
 
 
@@ -343,7 +343,7 @@ def test_peer(state: str | None, silent: Any, unasked: Any, level: Level, text: 
 
 
 def test_the_text_for_people() -> None:
-    text = render([ok("kernel", "Linux 6.1"), Finding("port", FAIL, "it is taken", "Free it")], Style())
+    text = render([ok("kernel", "Linux 6.1"), Diagnosis("port", FAIL, "it is taken", "Free it")], Style())
 
     assert text.splitlines() == [
         "OK    kernel  Linux 6.1",
@@ -356,9 +356,9 @@ def test_the_text_for_people() -> None:
 def test_a_check_that_cannot_be_made_is_a_finding() -> None:
     found = of_error("link", KernelError("interface eth7", "there is none", "Correct farm.toml"))
 
-    assert found == Finding("link", FAIL, "interface eth7: there is none", "Correct farm.toml")
+    assert found == Diagnosis("link", FAIL, "interface eth7: there is none", "Correct farm.toml")
     assert worst([]) is OK
-    assert worst([Finding("a", WARN, "t", "f"), found, Finding("b", OK, "t")]) is FAIL
+    assert worst([Diagnosis("a", WARN, "t", "f"), found, Diagnosis("b", OK, "t")]) is FAIL
 
 
 @pytest.mark.parametrize(

@@ -21,7 +21,7 @@ from farmd.config.module.values import ModuleConfig, ModuleMode, PairConfig
 from farmd.daemon.network import firewall
 from farmd.daemon.network.firewall import PortWatch, others_in_turn, served_ports
 from farmd.doctor import ask_farm, examine
-from farmd.doctor.finding import Finding, Level
+from farmd.doctor.finding import Diagnosis, Level
 from tests.unit import farms
 
 NAMES = ("node1", "node3")
@@ -120,12 +120,12 @@ def test_the_doctor_repeats_what_status_says_about_a_firewall(monkeypatch: pytes
     for other_checks in ("_guarded", "_data_path"):
         monkeypatch.setattr(examine, other_checks, lambda *_: ())
     assert list(examine.examine(farms.config())) == [
-        Finding("firewall", Level.FAIL, problem["text"], problem["next_step"])
+        Diagnosis("firewall", Level.FAIL, problem["text"], problem["next_step"])
     ]
     client.status().data["problems"] = [
         {"severity": "error", "text": "full", "next_step": "Fix", "order": "third-vote"}
     ]
-    assert list(examine.examine(farms.config())) == [Finding("third-vote", Level.FAIL, "full", "Fix")]
+    assert list(examine.examine(farms.config())) == [Diagnosis("third-vote", Level.FAIL, "full", "Fix")]
 
 
 def test_a_port_that_nat_passes_on_only_for_the_vip_is_named_as_untested() -> None:
