@@ -68,6 +68,3 @@ def of_error(check: str, error: FarmError) -> Diagnosis:
 def worst(findings: Iterable[Diagnosis]) -> Level:
     """The worst level among `findings`; OK if there are none."""
     return max((finding.level for finding in findings), key=list(Level).index, default=Level.OK)
-
-
-Finding = Diagnosis

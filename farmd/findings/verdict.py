@@ -38,7 +38,7 @@ _GOOD_STATES = (MemberState.UP, MemberState.DRAINING, MemberState.DRAINED)
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class HealthVerdict:
     """`reasons` say why the cluster is not healthy, the gravest first. `remedy` is that of the first."""
 
     reasons: Sequence[ProblemData] = ()
@@ -68,13 +68,13 @@ class Verdict:
         return ""
 
 
-def verdict(status: FarmStatus, others: Iterable[FarmStatus] = ()) -> Verdict:
+def verdict(status: FarmStatus, others: Iterable[FarmStatus] = ()) -> HealthVerdict:
     """The verdict of the node that gave `status`. `others` are those of the nodes with mirror modules, if known."""
     problems = status["problems"]
     reasons = [one for one in problems if one["severity"] == Severity.ERROR or one.get("is_departure")]
     if not is_explained(status):
         reasons = _once(_outages(status)) or reasons or _once(_single_replicas(status, others))
-    return Verdict(reasons, _remedy(reasons[0], problems)) if reasons else Verdict()
+    return HealthVerdict(reasons, _remedy(reasons[0], problems)) if reasons else HealthVerdict()
 
 
 def is_explained(status: FarmStatus) -> bool:

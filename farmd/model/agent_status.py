@@ -22,6 +22,7 @@ class AgentPeer(TypedDict, total=False):
     address: str
     primary: bool | None
     consistent: bool | None
+    uptodate: bool | None  # The first release's name for `consistent`.
     generation: str | None
     full: bool | None
     old_application: bool
@@ -85,6 +86,10 @@ class AgentStatus(TypedDict, total=False):
     job: dict[str, Any] | None
     last_resync: Any
     last_promotion_ms: Any
+
+    # The first release's names for `consistent` and `data_path_pid`.
+    uptodate: bool
+    engine_pid: int | None
 
     # Added by farmd: see `MirrorData`.
     wanted: bool

@@ -16,7 +16,7 @@ from farmd.cli.output import Style, note
 from farmd.cli.session import Session, verb, wait_for_start
 
 if TYPE_CHECKING:
-    from farmd.doctor.finding import Finding
+    from farmd.doctor.finding import Diagnosis
 
 _COLOURS = {"ok": "green", "warn": "yellow", "fail": "red"}
 
@@ -61,7 +61,7 @@ def doctor(
         raise Unhealthy(server.name, cause, "Do what the lines with -> say, then run `farmctl doctor` again")
 
 
-def render(findings: list[Finding], style: Style) -> str:
+def render(findings: list[Diagnosis], style: Style) -> str:
     """The findings as text, in the given order. Each fix is on a line of its own."""
     width = max((len(finding.check) for finding in findings), default=0)
     lines = []

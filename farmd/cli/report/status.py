@@ -17,7 +17,7 @@ from farmd.cli.module_text import MODULE_HEADS, READINESS_COLOURS, module_cells,
 from farmd.cli.output import Style, age, duration, note, say, table
 from farmd.cli.report.elsewhere import ask_pairs, modules_of, with_their_problems
 from farmd.cli.session import Session, verb
-from farmd.findings.verdict import Verdict, is_explained, verdict
+from farmd.findings.verdict import HealthVerdict, is_explained, verdict
 from farmd.model.nodes import Role
 
 if TYPE_CHECKING:
@@ -116,7 +116,7 @@ def unhealthy(status: FarmStatus, said: Said | None = None) -> list[str]:
     return [one["text"] for one in _verdict(status, said).reasons]
 
 
-def _verdict(status: FarmStatus, said: Said | None) -> Verdict:
+def _verdict(status: FarmStatus, said: Said | None) -> HealthVerdict:
     return verdict(status, (there for there in (said or {}).values() if not isinstance(there, str)))
 
 

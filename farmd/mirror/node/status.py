@@ -88,6 +88,7 @@ async def agent_status(agent: Agent) -> AgentStatus:
         **_troubles(agent, in_sync=in_sync, connected=status.connected),
         "generation": str(status.record.generation),
         "consistent": status.record.consistent,
+        "uptodate": status.record.consistent,
         "half_synced": status.record.half_synced,
         "has_snapshot": may_restore_snapshot(agent),
         "split": status.split_brain,
@@ -114,6 +115,7 @@ async def agent_status(agent: Agent) -> AgentStatus:
         "copies": {each.path: str(copy_path(agent.folder, each)) for each in config.directories},
         "mounted": _mounted(agent) if is_primary else {},
         "data_path_pid": agent.primary.data_path_pid,
+        "engine_pid": agent.primary.data_path_pid,
         "events": list(agent.events)[-10:],
     }
 
@@ -323,6 +325,7 @@ def _peer(agent: Agent, *, connected: bool) -> AgentPeer:
         "address": agent.config.peer,
         "primary": hello.primary if hello else None,
         "consistent": hello.consistent if hello else None,
+        "uptodate": hello.consistent if hello else None,
         "generation": str(hello.generation) if hello else None,
         "full": hello.full if hello else None,
         "old_application": agent.old_application.might_run_there,

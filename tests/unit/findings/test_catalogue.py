@@ -17,7 +17,7 @@ from farmd.findings.catalogue import codes_by_event, kinds_by_code
 from farmd.findings.catalogue.members import NODE_REMOVED
 from farmd.findings.finding import error, refusal, warning, without_consequences
 from farmd.findings.template import fill, outline
-from farmd.findings.verdict import SUMMARY_CHARACTERS, Verdict
+from farmd.findings.verdict import SUMMARY_CHARACTERS, HealthVerdict
 
 ROOT = Path(__file__).parents[3]
 TREES = {str(path.relative_to(ROOT)): ast.parse(path.read_text()) for path in (ROOT / "farmd").rglob("*.py")}
@@ -154,7 +154,7 @@ def test_a_cause_hides_what_follows_for_the_same_subject_but_a_warning_hides_no_
 
 @pytest.mark.parametrize(("count", "words"), [(1, 3), (1, 200), (3, 2), (60, 3), (60, 200)])
 def test_the_summary_is_short_however_much_is_broken(count, words) -> None:
-    health = Verdict([{"text": " ".join([f"node{number}"] * words)} for number in range(count)])
+    health = HealthVerdict([{"text": " ".join([f"node{number}"] * words)} for number in range(count)])
 
     assert health.summary.startswith("node0")
     assert len(health.summary) <= SUMMARY_CHARACTERS
