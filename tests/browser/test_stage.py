@@ -66,7 +66,7 @@ def test_pages_of_a_module_on_two_servers_are_for_everybody(
     with RunningStage(Stage(tmp_path, "dead")) as stage:
         port = stage.open()
         colours = {"forced_colors": "active"} if scheme == "forced" else {"color_scheme": scheme}
-        context = chromium.new_context(viewport={"width": width, "height": 800}, **colours)  # type: ignore[arg-type]
+        context = chromium.new_context(viewport={"width": width, "height": 1080}, **colours)  # type: ignore[arg-type]
         page = context.new_page()
         sign_in(page, port, "admin")
         if scheme == "light":

@@ -77,7 +77,7 @@ def remove(session: Session, node: NodeArgument, force: ForceKeysOption = False,
         _rekey(session, others, alone=alone)
     wait_for_voters(session, f"{node} is no longer a member")
     tell_missing_vote(session)
-    session.done(f"{node} is no longer a member. To remove farmd from it, run `apt-get purge farmd` there.")
+    session.done(f"{node} is no longer a member. To remove farmd from it, run `farmctl uninstall --purge` there.")
 
 
 @verb()
