@@ -105,7 +105,7 @@ def rollback(
     """Undo the last change of the configuration.
 
     If you made the change with `farmctl apply`, a second rollback undoes the first one. To go further back, name a
-    REVISION that `farmctl history` shows. The keys, the servers and their addresses stay as they are now.
+    REVISION that `farmctl history` shows. The keys, the nodes and their addresses stay as they are now.
 
     To take a module of mode mirror away, use `farmctl module remove`. To bring it back, use `farmctl module add`.
     """

@@ -40,7 +40,7 @@ _STEPS = ("add", "use", "drop")
 
 ForceKeysOption = Annotated[
     bool,
-    typer.Option("--force", help="Even if other servers are off: those do not get the new keys, and must join again"),
+    typer.Option("--force", help="Even if other nodes are off: those do not get the new keys, and must join again"),
 ]
 
 
@@ -51,8 +51,8 @@ def remove(session: Session, node: NodeArgument, force: ForceKeysOption = False,
     NODE may be off, or stolen. If NODE runs, its connections first get a minute to end. Then the cluster gets new keys,
     so that nobody can use the old keys that are still on NODE. If this command is interrupted, run it again.
 
-    If two servers are left, give them a tiebreaker (`farmctl tiebreaker`). Without a tiebreaker, when one server fails,
-    the other server goes on only if it reaches a gateway, and no database fails over by itself.
+    If two nodes are left, give them a tiebreaker (`farmctl tiebreaker`). Without a tiebreaker, when one node fails,
+    the other node goes on only if it reaches a gateway, and no database fails over by itself.
     """
     known = patient_client(session).configuration().data  # farmd may be restarting for an earlier call.
     is_out = node in known["former"]
