@@ -25,6 +25,13 @@ pytestmark = pytest.mark.lab
 
 _HERE = "/var/tmp/example"
 _NETWORK = str(VIP).rpartition(".")[0]
+_AS_INSTALLED = """
+systemctl disable --now prometheus
+rm /etc/nginx/conf.d/farm.conf
+ln -s ../sites-available/default /etc/nginx/sites-enabled/
+systemctl restart nginx
+"""
+"""A web server with Debian's own site instead of the lab's."""
 
 
 def servers(make_servers: MakeServers, package: Path, *packages: str, install: Sequence[str]) -> Lab:
@@ -59,7 +66,7 @@ def follow(lab: Lab, commands: list[str], *hosts: str) -> str:
     return [type_in(lab, host, each) for each, where in zip(commands, hosts, strict=True) for host in where.split()][-1]
 
 
-def example(lab: Lab, name: str) -> str:
+def example(lab: Lab, name: str, *, without: str = "") -> str:
     """Copy an example to all servers, and type each block of its README where its first line says."""
     folder = ROOT / "examples" / name
     for host in lab.plan.members:
@@ -67,7 +74,7 @@ def example(lab: Lab, name: str) -> str:
         shutil.copytree(folder, target, dirs_exist_ok=True)
         for file in (path for path in folder.rglob("*") if path.is_file()):
             (target / file.relative_to(folder)).write_text(in_lab(file.read_text()))
-    commands = blocks(folder / "README.md", "sh")
+    commands = [each for each in blocks(folder / "README.md", "sh") if not (without and without in each)]
     hosts = (" ".join(re.findall(r"node\d", each.partition("\n")[0])) or "client1" for each in commands)
     return follow(lab, commands, *hosts)
 
@@ -79,7 +86,7 @@ class TestWebsite:
     def lab(self, module_servers: MakeServers, package: Path) -> Iterator[Lab]:
         lab = servers(module_servers, package, "bind9", "prometheus", install=["node3"])
         for node in PAIR:
-            sh(lab, node, "systemctl disable --now prometheus")
+            sh(lab, node, _AS_INSTALLED)
         yield lab
         lab.down()
 
@@ -103,7 +110,8 @@ class TestWebsite:
         assert "UP" in sh(lab, "node2", "farmctl module status")
 
     def test_the_dns_example(self, lab: Lab) -> None:
-        assert example(lab, "dns") == "203.0.113.80\n"
+        # `init` refuses another port on a server that is in the cluster already.
+        assert example(lab, "dns", without="farmctl init") == "203.0.113.80\n"
 
     def test_the_prometheus_example_scrapes_both_nodes_and_serves_each_runbook(self, lab: Lab) -> None:
         example(lab, "prometheus")
