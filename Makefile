@@ -15,7 +15,7 @@ MIRROR := tests/sim/mirror tests/checksum tests/mirror
 # Every file stays in one worker, so that its tests may share a farm.
 TWO_AT_ONCE := -n 2 --dist loadfile --no-loadscope-reorder
 
-.PHONY: help demo test test-long check setup clean fuzz kernels mirror servers vms deb packages lock console docs
+.PHONY: help demo test test-long check setup clean fuzz kernels mirror servers vms deb packages repository lock console docs
 
 help:
 	@echo "make demo      three nodes, one virtual IP, on this machine: a drain, a pulled cable, a dead application (as root)"
@@ -30,6 +30,7 @@ help:
 	@echo "make vms       two virtual machines in QEMU: package, init, join, a power cut under PostgreSQL (as root)"
 	@echo "make deb       the .deb for this machine's architecture, in dist/"
 	@echo "make packages  .deb and .rpm for x86-64 and arm64, in dist/release/"
+	@echo "make repository KEY=... URL=...  signed apt and dnf repositories, in dist/repository/"
 	@echo "make docs      the generated pages and diagrams in docs/, and the manual as a site in .build/manual"
 	@echo "make setup     packages, .venv, C and BPF; the others call it"
 	@echo "make clean     remove what was built, .venv included"
@@ -70,6 +71,9 @@ deb: setup
 packages: setup
 	@PYTHON="$(PYTHON)" .ci/setup package
 	@packaging/build --all
+
+repository: packages
+	@packaging/repository "$(KEY)" "$(URL)"
 
 docs: setup
 	@$(BIN)/python -m tests.diagrams

@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.sim.failing import Mutant, mutated, ride
 
 SEEDS = 200
@@ -13,6 +15,7 @@ def test_an_engine_that_ends_when_a_command_fails_is_exclusive_and_heals() -> No
     assert [outcome for outcome in outcomes if outcome.violation or outcome.stuck] == []
 
 
+@pytest.mark.long
 def test_one_that_loses_a_command_and_goes_on_is_not() -> None:
     with mutated(Mutant.GOES_ON):
         caught = next((seed for seed in range(SEEDS) if ride(seed).violation), None)

@@ -11,6 +11,7 @@ from tests.sim.heirs import Mutant, mutated, ride
 from tests.sim.world import MS, Farm
 
 
+@pytest.mark.long
 def test_no_bucket_is_served_twice_and_every_farm_heals() -> None:
     for seed in (*range(12), 117):  # 117: an engine without a view hands over, and its heir has one more group.
         outcome = ride(seed)

@@ -6,6 +6,8 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import Any
 
+import pytest
+
 from farmd.cluster.protocol.core import Node
 from farmd.cluster.protocol.election import Election
 from farmd.cluster.protocol.transitions import PHASE_TRANSITIONS, STAGE_TRANSITIONS
@@ -25,6 +27,7 @@ class Shown:
     phase: Phase
 
 
+@pytest.mark.long
 def test_the_tables_have_the_ways_that_nodes_go() -> None:
     shown: defaultdict[Node, Shown] = defaultdict(Shown)
     execute = World._execute

@@ -220,6 +220,7 @@ def test_a_holder_that_one_node_does_not_hear_goes_on_holding() -> None:
     assert status(world, 0).planes[0].fresh == 0, "now it is dead"
 
 
+@pytest.mark.long
 def test_held_and_fresh_end_at_the_drain_deadline() -> None:
     world = formed(Farm(3))
     soon_over(world)

@@ -18,6 +18,7 @@ from farmd.model.buckets import BUCKETS
 from farmd.model.nodes import NodeId
 from farmd.model.view import ConfigId, Roll, roll_of_one
 from tests.sim import reform
+from tests.sim.batches import batches
 from tests.sim.calm import darkest_gap_ns, formed, status, told, wait
 from tests.sim.forgotten import forgotten_clients, forgotten_roll, forgotten_voters
 from tests.sim.host import Host, Service
@@ -332,7 +333,7 @@ def test_new_servers_that_start_first_do_not_found_a_farm_of_their_own() -> None
     assert world.whole()
 
 
-@pytest.mark.parametrize("batch", range(4))
+@pytest.mark.parametrize("batch", batches(4))
 def test_no_bucket_is_served_twice_whatever_files_come(batch: int) -> None:
     outcomes = [reform.ride(seed) for seed in range(batch * 25, (batch + 1) * 25)]
     assert [outcome.seed for outcome in outcomes if outcome.violation] == []

@@ -5,12 +5,13 @@ from __future__ import annotations
 
 import pytest
 
+from tests.sim.batches import batches
 from tests.sim.storm import draw_farm, ride
 
 BATCH = 25
 
 
-@pytest.mark.parametrize("batch", range(8))
+@pytest.mark.parametrize("batch", batches(8))
 def test_no_bucket_is_served_twice_and_every_farm_heals(batch: int) -> None:
     outcomes = [ride(seed, draw_farm(seed, wire=False)) for seed in range(batch * BATCH, (batch + 1) * BATCH)]
     assert [outcome.seed for outcome in outcomes if outcome.violation] == []

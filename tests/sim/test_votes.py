@@ -330,6 +330,7 @@ def heals(seed: int) -> bool:
     return world.whole()
 
 
+@pytest.mark.long
 def test_never_two_for_one_client_whatever_happens() -> None:
     served = [storm(seed) for seed in range(20)]
 

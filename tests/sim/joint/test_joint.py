@@ -23,6 +23,7 @@ def test_a_farmd_that_starts_ends_an_application_without_files_before_its_engine
     assert play(0, aimed.farmd_starts_as_secondary, Third.WITNESS).problem == ""
 
 
+@pytest.mark.long
 def test_whatever_happens_it_serves_again_by_itself_and_nothing_is_lost() -> None:
     with gone(TakeoverMachine, "state") as states:
         outcomes = [play(seed) for seed in range(15)]

@@ -18,6 +18,7 @@ from farmd.mirror.protocol.orders import Demote, Promote
 from farmd.mirror.protocol.state import PEER_SYNC_TRANSITIONS, ROLE_TRANSITIONS, MirrorPhase, MirrorState
 from farmd.model.transitions import BEGIN
 from tests.sim.arrows import differences, gone
+from tests.sim.batches import batches
 from tests.sim.mirror.datapath import SimDataPath
 from tests.sim.mirror.extentways import extents_gone
 from tests.sim.mirror.ledger import Violation
@@ -28,7 +29,7 @@ from tests.sim.mirror.world import Host
 BATCH = 50
 
 
-@pytest.mark.parametrize("batch", range(6))
+@pytest.mark.parametrize("batch", batches(6))
 def test_no_promise_is_broken_and_every_pair_recovers(batch: int) -> None:
     outcomes = [play(seed) for seed in range(batch * BATCH, (batch + 1) * BATCH)]
 
@@ -202,6 +203,7 @@ def _go_on(history: History) -> None:
         history.step()
 
 
+@pytest.mark.long
 def test_no_crash_makes_a_node_look_restored() -> None:
     """Else a power cut would cost a comparison of everything, or look like a split brain."""
     seen, honest = list[bool](), Hello.is_restored

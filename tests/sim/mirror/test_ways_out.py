@@ -11,6 +11,7 @@ from farmd.mirror.protocol.commands import OrderRefused
 from farmd.mirror.protocol.events import DiskFailed, Ordered
 from farmd.mirror.protocol.orders import Accept, Demote, GiveUp, Order, Promote
 from farmd.mirror.protocol.state import MirrorPhase
+from tests.sim.batches import batches
 from tests.sim.mirror.ledger import Ledger
 from tests.sim.mirror.storm import History
 from tests.sim.mirror.world import Host
@@ -26,7 +27,7 @@ MOST_ADVICE = 4
 BATCH = 100
 
 
-@pytest.mark.parametrize("batch", range(4))
+@pytest.mark.parametrize("batch", batches(4))
 def test_who_does_what_status_says_gets_a_primary(batch: int) -> None:
     followed = [_follow_status(_left_alone(seed), seed) for seed in range(batch * BATCH, (batch + 1) * BATCH)]
 

@@ -37,7 +37,7 @@ from tests.unit import farms
 from tests.unit.alone import write_farm
 from tests.unit.namespaces import Namespace
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.root, pytest.mark.real_time, pytest.mark.long, pytest.mark.timeout(300)]
 
 
 FORKS_FAIL = """
