@@ -335,7 +335,7 @@ class Engine:
                 self._offer(now, arguments)
             case "vote":
                 if "until_ns" in arguments:
-                    self._execute(self._node.vote(now, arguments["until_ns"], arguments.get("store", "")))
+                    self._execute(self._node.vote(now, arguments["until_ns"], arguments["store"]))
                 return {"wanted": self._wants_vote, "boot": self._boot}
             case "gateway":
                 is_flooded = self._receiver.is_besieged(now)

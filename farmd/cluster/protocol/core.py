@@ -260,7 +260,7 @@ class Node:
         return self.tick(now_ns)
 
     def vote(self, now_ns: int, until_ns: int, store: str = "") -> list[Command]:
-        """The vote of `store` is this node's until then; 0: no more. The farmd of an earlier release names no store."""
+        """The vote of `store` is this node's until then; 0: no more. Without `store`, of the store in force."""
         self._state.vote_until_ns = until_ns if store in ("", self._state.settings.store) else 0
         return self.tick(now_ns)
 

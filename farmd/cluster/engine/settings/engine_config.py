@@ -104,7 +104,7 @@ class EngineConfig:
             timing=Timing(*data["timing"]),
             profile=Profile(data["profile"]),
             third_vote=data["third_vote"],
-            store=data.get("store", ""),  # The farmd of an earlier release does not send it.
+            store=data["store"],
             drain_deadline_ns=data["drain_deadline_ns"],
             directed=data["directed"],
             config_id=ConfigId(data["file"]),

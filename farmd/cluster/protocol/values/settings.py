@@ -50,7 +50,7 @@ class Settings:
     third_vote: bool = False
     """Two nodes that lose each other ask a store which of them goes on (`farmd.cluster.protocol.third_vote`)."""
     store: str = ""
-    """Which store that is. Empty without a third vote, and from the farmd of an earlier release."""
+    """Which store that is. Empty without a third vote."""
     drain_deadline_ns: int = 3_600_000_000_000
     """After this long, connections of moved buckets are no longer kept."""
     directed: bool = False

@@ -87,11 +87,9 @@ def test_an_engine_that_starts_while_a_change_of_the_store_waits_begins_with_the
     assert [one.settings.config_id for one in EngineStart.read(new, None).configs] == [old.id, new.id]
 
 
-def test_the_engine_is_told_the_store_but_understands_an_earlier_farmd(tmp_path: Path) -> None:
+def test_the_engine_is_told_the_store(tmp_path: Path) -> None:
     told = two_with("file:/votes", tmp_path, KeyRing.new()).engine_config.encode()
     assert (told["third_vote"], EngineConfig.decode(told).settings.store) == (True, "file:/votes")
-    del told["store"]
-    assert EngineConfig.decode(told).settings.third_vote is True
 
 
 def test_a_taken_port_is_refused_and_keeps_no_engine_from_starting(tmp_path: Path) -> None:
