@@ -14,6 +14,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.released.recordings import lost_keys
+
 pytestmark = pytest.mark.root
 
 COMMIT = "a8d736c1"
@@ -125,7 +127,7 @@ def test_two_migrated_nodes_keep_their_data_and_history_and_replicate_again(node
         if kind == "witness":
             running.enter_context(witness(first, folder, address))
         run_the_first_release(one, two, arbiter, image=image)
-        generation = one.do("status")["generation"]
+        released = one.do("status")
 
         one.tree = two.tree = TODAY
         assert "first release still runs it" in one.do("status")["why"]
@@ -137,12 +139,12 @@ def test_two_migrated_nodes_keep_their_data_and_history_and_replicate_again(node
         if kind != "operator":
             assert two.run("promote").returncode == REFUSED, "the register still says that this copy is stale"
         one.do("start")
-        assert one.do("status")["generation"] == generation
+        assert one.do("status")["generation"] == released["generation"]
         assert two.run("promote").returncode == REFUSED
 
         one.do("promote")
         (one.data / "new").write_text("after the migration")
-        one.wait(in_sync)
+        assert list(lost_keys(released, one.wait(in_sync))) == []
         one.do("swap")
         two.wait(in_sync)
 
