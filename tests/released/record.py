@@ -64,7 +64,8 @@ def record(lab: Lab, package: Path, folder: Path) -> None:
     must(lab, "node1", "farmctl", "backup", "/var/tmp/backup.json")
     (folder / "backup.json").write_bytes(lab.server("node1").path("/var/tmp/backup.json").read_bytes())
     for node in database.PAIR:
-        pack = "tar -cf /var/tmp/files.tar --one-file-system -C / etc/farmd var/lib/farmd || [ $? = 1 ]"  # 1: changing
+        pack = "tar -cf /var/tmp/files.tar --one-file-system --exclude='db/copy/*' -C / etc/farmd var/lib/farmd"
+        pack += " || [ $? = 1 ]"  # A file has changed meanwhile.
         must(lab, node, "sh", "-c", pack)
         (folder / node).mkdir()
         subprocess.run(["tar", "-xf", lab.server(node).path("/var/tmp/files.tar"), "-C", folder / node], check=True)

@@ -1,97 +1,171 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Servers with this version and with the one before it are one cluster, while one after the other is upgraded."""
+"""A cluster of the previous release is upgraded while PostgreSQL serves, fails over, and goes back.
+
+The tests with the fixture `lab` are the steps of one story, in their order.
+"""
 
 from __future__ import annotations
 
 import json
-import re
+import subprocess
+import sys
 import time
 from pathlib import Path
 
 import pytest
 
-from farmd.filter import waiting
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
-from farmd.lab.plan import GATEWAY, PORT_BY_ADDRESS, VIP
-from farmd.model.nodes import Power
+from farmd.lab.plan import GATEWAY, VIP
+from tests.released import recordings
+from tests.servers import database
 from tests.servers.conftest import MakeServers
-from tests.servers.counting import add_counter, ask_counter, asking
-from tests.servers.database import must
+from tests.servers.database import NODES, PAIR, committing_clients, goes_on, in_order, must, other
 from tests.servers.test_cluster import ctl, nobody_notices
 
 pytestmark = pytest.mark.lab
 
-NODES = ["node1", "node2", "node3"]
-COUNTER_PORT = 7001
+ROOT = Path(__file__).parents[2]
+OPEN_STORES_LATE = """
+import sys
+import farmd.mirror.node.__main__
+from farmd.registers.store import open_store
+
+for name, module in list(sys.modules.items()):  # The package is replaced under the running agent.
+    if name.split(".")[0] == "farmd" and hasattr(module, "__path__"):
+        module.__path__[:] = [f"{sys.argv[1]}/{name.replace('.', '/')}"]
+for place in ("etcd://127.0.0.1:2379", "https://127.0.0.1/bucket"):  # Nothing connects yet.
+    print(sys.modules[type(open_store(place, {})).__module__].__file__)
+"""
 
 
 @pytest.fixture(scope="module")
 def previous() -> Path:
-    """The version before this one, as `packaging/previous` built it."""
-    return next((Path(__file__).parents[2] / "dist" / "previous").glob("*.deb"))
+    """The previous release, as `packaging/previous` built it."""
+    return next((ROOT / "dist" / "previous").glob("*.deb"))
+
+
+@pytest.fixture(scope="module")
+def recorded(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return recordings.unpack(recordings.PREVIOUS, tmp_path_factory.mktemp("recorded"))
 
 
 @pytest.fixture(scope="module")
 def lab(module_servers: MakeServers, previous: Path) -> Lab:
-    """A cluster of three servers with the previous version."""
-    lab = module_servers(len(NODES), clients=1)
-    for node in NODES:
-        lab.server(node).run(["ip", "route", "add", "default", "via", str(GATEWAY)])
-        lab.server(node).install(previous)
-    said = ctl(lab, "node1", "init", "--vip", str(VIP), "--port", str(PORT_BY_ADDRESS))
-    for node in NODES[1:]:
-        line = re.search(r"farmctl join \S+ \S+", said)
-        assert line is not None, said
-        ctl(lab, node, *line[0].split()[1:])
-        said = ctl(lab, "node1", "invite")
-    Farm(lab).wait_serving(NODES, seconds=60)
+    """Three servers of the previous release, with a rule for nginx and the module `db`."""
+    lab = module_servers(len(NODES), clients=1, packages=database.PACKAGES)
+    database.protect(lab, previous)
     return lab
 
 
-def test_a_server_with_this_version_serves_beside_two_of_the_last(lab: Lab, package: Path) -> None:
-    with nobody_notices(lab):
-        lab.server("node2").install(package)  # farmd of now, and the engine of before
-        Farm(lab).wait_serving(NODES, seconds=60)
-    with nobody_notices(lab, but="node2"):
-        lab.power("node2", Power.REBOOT)  # the engine of now, too
-        Farm(lab).wait_serving(NODES, seconds=120)
+def agents(lab: Lab) -> list[str]:
+    """The process numbers of both agents of the mirror."""
+    return [must(lab, node, "systemctl", "show", "--value", "--property=MainPID", "farm-mirror@db") for node in PAIR]
 
 
-def test_either_version_changes_the_configuration_of_both_and_orders_the_other(lab: Lab) -> None:
+def wait_healthy(lab: Lab) -> None:
+    for node in NODES:
+        Farm(lab).wait(
+            f"{node} is healthy",
+            lambda node=node: lab.server(node).run(["farmctl", "status", "--check"]).returncode == 0,
+            seconds=120,
+        )
+
+
+def swap_there_and_back(lab: Lab, commits: database.Commits) -> None:
+    """The first swap uses children that the agents have kept ready. For the second they start the installed code."""
+    for node in PAIR:
+        ctl(lab, node, "module", "swap", "db")
+        in_order(lab, other(node))
+        goes_on(lab, commits)
+
+
+def test_an_agent_of_the_previous_release_imports_the_stores_of_this_version(previous: Path, tmp_path: Path) -> None:
+    """It does so only when its arbiter becomes a store, perhaps long after the upgrade."""
+    subprocess.run(["dpkg-deb", "--extract", previous, tmp_path], check=True)
+    old = next(tmp_path.glob("usr/lib/farmd/lib/*/site-packages"))
+
+    command = [sys.executable, "-c", OPEN_STORES_LATE, ROOT]
+    done = subprocess.run(command, cwd=old, capture_output=True, text=True, check=False)
+
+    assert done.stderr == ""
+    assert done.stdout.split() == [str(ROOT / "farmd/registers" / name) for name in ("etcd.py", "objects.py")]
+
+
+def test_a_backup_of_the_previous_release_restores(make_servers: MakeServers, package: Path, recorded: Path) -> None:
+    lab = make_servers(len(NODES), clients=1, packages=database.PACKAGES)
+    for node in NODES:
+        lab.server(node).run(["ip", "route", "add", "default", "via", str(GATEWAY)])
+        lab.server(node).install(package)
+        lab.server(node).path("/var/tmp/backup").write_bytes((recorded / "backup.json").read_bytes())
+        ctl(lab, node, "restore", "/var/tmp/backup")
+
+    Farm(lab).wait_serving(NODES, seconds=180)
+    assert lab.api("node3").status().data["pairs"] == {"db": PAIR}
+    assert {user["name"] for user in lab.api("node3").users().data["users"]} >= {"admin", "probe"}
+
+
+def test_either_version_changes_the_configuration_of_both_and_orders_the_other(lab: Lab, package: Path) -> None:
     with nobody_notices(lab):
-        for node, other, vip in (("node1", "node2", "10.77.0.101"), ("node2", "node3", "10.77.0.102")):
+        lab.server("node3").install(package)
+        wait_healthy(lab)
+        for node, there, vip in (("node1", "node3", "10.77.0.101"), ("node3", "node2", "10.77.0.102")):
             file = lab.server(node).path("/etc/farmd/farm.toml")
             file.write_text(f'{file.read_text()}\n[[vip]]\naddress = "{vip}"\n')
             ctl(lab, node, "apply")
             for each in NODES:
                 assert vip in lab.server(each).run(["ip", "address", "show", "lo"]).stdout
-            ctl(lab, node, "drain", "--no-wait", other)
-            ctl(lab, node, "ready", other)
-            assert json.loads(ctl(lab, node, "--node", other, "--json", "status"))["node"] == other
-        Farm(lab).wait_serving(NODES, seconds=60)
+            ctl(lab, node, "drain", "--no-wait", there)
+            ctl(lab, node, "ready", there)
+            assert json.loads(ctl(lab, node, "--node", there, "--json", "status"))["node"] == there
+        wait_healthy(lab)
 
 
-def test_the_last_version_upgrades_the_cluster_to_this_one(lab: Lab, package: Path) -> None:
+def test_the_previous_release_upgrades_the_cluster_and_nobody_notices(lab: Lab, package: Path, tmp_path: Path) -> None:
     lab.server("node1").path("/var/tmp/new.deb").write_bytes(package.read_bytes())
-    with nobody_notices(lab):
+    before = agents(lab)
+
+    with committing_clients(lab, tmp_path) as commits, nobody_notices(lab):
         ctl(lab, "node1", "upgrade", "/var/tmp/new.deb")
-    with nobody_notices(lab, but="node1"):
-        lab.power("node1", Power.REBOOT)  # Two engines of now, and one of before.
-        Farm(lab).wait_serving(NODES, seconds=120)
-    version = package.name.split("_")[1]
+        wait_healthy(lab)
+
+    assert " lost " not in (tmp_path / "ledger").read_text(), "no client lost its connection"
+    assert len({commit.server for commit in commits.seen()}) == 1
+    assert agents(lab) == before
     for node in NODES:
-        assert lab.server(node).run(["dpkg-query", "--showformat=${Version}", "--show", "farmd"]).stdout == version
+        installed = must(lab, node, "dpkg-query", "--showformat=${Version}", "--show", "farmd")
+        assert installed == package.name.split("_")[1]
 
 
-def test_a_primary_that_goes_back_to_the_last_version_serves_on(lab: Lab, previous: Path, tmp_path: Path) -> None:
-    add_counter(lab, "counter", COUNTER_PORT)
-    server, ask = lab.server("node1"), ask_counter(str(VIP), COUNTER_PORT)
-    server.path("/var/tmp/old.deb").write_bytes(previous.read_bytes())
-    with asking(lab, tmp_path, {"counter": ask}):
+def test_agents_of_the_previous_release_hand_over_and_take_over(lab: Lab, tmp_path: Path) -> None:
+    before = agents(lab)
+    with committing_clients(lab, tmp_path) as commits:
+        swap_there_and_back(lab, commits)
+        assert agents(lab) == before
+        database.lose_power(lab, "node1")
+        database.wait_state(lab, "node2", "ALONE (Ready)")
+        goes_on(lab, commits)
+        database.get_power(lab, "node1")  # Its agent is of this version now, and gets a resync from the old one.
+        in_order(lab, "node2")
+        ctl(lab, "node2", "module", "swap", "db")
+        in_order(lab, "node1")
+        ctl(lab, "node1", "mirror", "verify", "db")
+    assert agents(lab)[1] == before[1]
+
+
+def test_the_answers_have_only_gained_keys(lab: Lab, recorded: Path) -> None:
+    """node1 runs nothing of the previous release any more."""
+    wait_healthy(lab)
+
+    assert recordings.lost_in_answers(recordings.answers(recorded, "database")["node1"], lab.api("node1")) == []
+
+
+def test_a_primary_that_goes_back_serves_on_and_can_hand_over(lab: Lab, previous: Path, tmp_path: Path) -> None:
+    lab.server("node1").path("/var/tmp/old.deb").write_bytes(previous.read_bytes())
+    with committing_clients(lab, tmp_path) as commits:
         must(lab, "node1", "dpkg", "--install", "/var/tmp/old.deb")
-        Farm(lab).wait_serving(NODES, seconds=60)
-        waits = server.path(str(waiting.folder(Path("/sys/fs/bpf/farmd"))))
-        Farm(lab).wait("the filter of before is in place", lambda: not waits.exists(), seconds=60)
+        wait_healthy(lab)
         time.sleep(3)  # What this version has left in the kernel has no lease any more.
-        Farm(lab).wait("a program on the primary is answered", lambda: bool(server.run(["sh", "-c", ask]).stdout))
+        assert must(lab, "node1", "psql", "-h", str(VIP), "-U", "postgres", "-Atc", "SELECT 1") == "1\n"
+        assert len({commit.server for commit in commits.seen()}) == 1
+        swap_there_and_back(lab, commits)
