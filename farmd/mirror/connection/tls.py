@@ -80,6 +80,7 @@ def _pump(plain: socket.socket, tls: ssl.SSLSocket) -> None:
                 with contextlib.suppress(BlockingIOError):
                     out = plain.recv(_CHUNK)
                     if not out:
+                        _send_close_notify(tls)
                         return
             if out:
                 with contextlib.suppress(ssl.SSLWantReadError, ssl.SSLWantWriteError):
@@ -95,3 +96,17 @@ def _pump(plain: socket.socket, tls: ssl.SSLSocket) -> None:
                     into = into[plain.send(into) :]
     with contextlib.suppress(OSError):  # The connection broke: the checksum engine must not wait for it.
         plain.shutdown(socket.SHUT_RDWR)
+
+
+def _send_close_notify(tls: ssl.SSLSocket) -> None:
+    """End the stream as TLS wants it, without waiting for the peer's answer.
+
+    OpenSSL 3 answers a bare end with an alert. If that cannot be sent, Python 3.13 raises BrokenPipeError in the read.
+    """
+    poll = select.poll()
+    poll.register(tls, select.POLLOUT)
+    with contextlib.suppress(ssl.SSLWantReadError):
+        while poll.poll():
+            with contextlib.suppress(ssl.SSLWantWriteError):
+                tls.unwrap()
+                return
