@@ -10,6 +10,7 @@ import sys
 import tempfile
 from pathlib import Path
 
+from libraries import keep
 from targets import ARCHITECTURES, OLDEST_DEBIAN, PYTHONS
 
 from farmd.lab.plan import SUITES
@@ -61,5 +62,5 @@ def sysroot(architecture: str, cache: Path) -> Path:
             inside = os.path.relpath(f"{tree}{link.readlink()}", link.parent)  # Else it leads to this machine's file.
             link.unlink()
             link.symlink_to(inside)
-        tree.rename(folder)
+        keep(tree, folder)
     return folder

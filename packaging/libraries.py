@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import hashlib
 import re
-import shutil
 import subprocess
 import sys
 import tempfile
@@ -40,10 +39,17 @@ def locked(architecture: str, cache: Path) -> Path:
         for wheel in [*sorted(set(wheels.iterdir()) - first), *first]:
             unpack(wheel, tree)
         strip(tree)
-        for old in cache.glob(f"libraries-{architecture}-*"):
-            shutil.rmtree(old)
-        tree.rename(folder)
+        keep(tree, folder)
     return folder
+
+
+def keep(tree: Path, folder: Path) -> None:
+    """Put `tree` into the cache, unless another build has been faster."""
+    try:
+        tree.rename(folder)
+    except OSError:
+        if not folder.exists():
+            raise
 
 
 def unpack(wheel: Path, folder: Path) -> None:

@@ -64,7 +64,8 @@ def main() -> None:
     CACHE.mkdir(parents=True, exist_ok=True)
     dist = (options.out or ROOT / ("dist/release" if options.all else "dist")).resolve()
     stamp = dist / ".built-from"
-    with (CACHE / "lock").open("w") as lock:
+    dist.mkdir(parents=True, exist_ok=True)
+    with (dist / ".lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         fingerprint = _fingerprint(f"{options.version} {options.rpm} {options.all}")
         files = _built(stamp, fingerprint)
@@ -112,7 +113,6 @@ def _build(version: str, dist: Path, *, everything: bool, rpm: bool) -> list[Pat
             if rpm:
                 _rpm(tree, architecture, words, out)
             _deb(tree, architecture, words, out, ["-Zxz", "-z2"] if everything else ["-Zgzip", "-z1"])
-        dist.mkdir(parents=True, exist_ok=True)
         return [Path(shutil.move(file, dist / file.name)) for file in sorted(out.iterdir())]
 
 
@@ -139,7 +139,7 @@ def _write_tree(tree: Path, architecture: str, wheel: Path, share: Path) -> None
         cross.compile_into(folder, architecture, CACHE)
     libraries.strip(folder)
     _run("llvm-strip", "--strip-debug", folder / "farmd/filter/farm.bpf.o")
-    shutil.copytree(libraries.locked(architecture, CACHE), folder, copy_function=os.link, dirs_exist_ok=True)
+    shutil.copytree(libraries.locked(architecture, CACHE), folder, dirs_exist_ok=True)
 
 
 def _words(tree: Path, version: str) -> dict[str, str]:
