@@ -107,7 +107,7 @@ def test_a_repository_that_was_changed_is_refused(lab: Lab) -> None:
     must(
         lab,
         "node1",
-        "cd /srv/site; sed -i s/Label:.farmd/Label:\\ other/ apt/dists/*/InRelease; echo >>rpm/*/repomd.xml",
+        "cd /srv/site; sed -i s/Label:.farmd/Label:\\ other/ apt/dists/*/InRelease; echo >>rpm/repodata/repomd.xml",
     )
 
     assert lab.server("node1").run(["apt-get", "-q", "--error-on=any", "update"]).returncode != 0
