@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import io
 import os
+import platform
 import re
 import shlex
 import shutil
@@ -161,8 +162,12 @@ def _binding_source(module: str, declarations: list[str], glue: str) -> str:
 
 
 def _multiarch_includes() -> list[Path]:
-    """Where Debian keeps <asm/types.h>; other distributions have it in /usr/include, where clang looks anyway."""
-    return [path.parent.parent for path in Path("/usr/include").glob("*-linux-gnu/asm/types.h")][:1]
+    """Where Debian keeps this machine's <asm/types.h>. Debian 13 has those of big-endian machines beside it.
+
+    Other distributions have it in /usr/include, where clang looks anyway.
+    """
+    folder = Path("/usr/include", f"{platform.machine()}-linux-gnu")
+    return [folder] if folder.is_dir() else []
 
 
 def _missing(what: str, apt_name: str, dnf_name: str) -> str:
