@@ -11,6 +11,7 @@ _INSTALL = {"debian": "apt-get install", "fedora": "dnf install"}
 _REINSTALL = {"debian": "apt-get install --reinstall", "fedora": "dnf reinstall"}
 _NAMES = {
     "bcc": {"debian": "python3-bpfcc libbpfcc", "fedora": "python3-bcc bcc"},
+    "libbpf and xxHash": {"debian": "libbpf1 libxxhash0", "fedora": "libbpf xxhash-libs"},
     "kernel headers": {
         "ubuntu": "linux-headers-{release}",
         "debian": "linux-headers-{machine}",

@@ -20,6 +20,7 @@ from pathlib import Path
 from farmd import __version__
 from farmd.base.errors import FarmError, NotPermitted, Refused, writing
 from farmd.base.manual import manual
+from farmd.base.packages import install_advice
 from farmd.install import layout
 from farmd.install.layout import Kind
 
@@ -30,6 +31,7 @@ _HIDDEN = ("/root", "/home", "/run/user", "/tmp", "/var/tmp")
 """What ProtectHome and PrivateTmp hide from the units."""
 _COMPILED = "import farmd.filter._libbpf, farmd._checksum, farmd._mirrorfs"
 _REMOVERS = {Kind.DEB: "apt-get remove farmd", Kind.RPM: "dnf remove farmd"}
+_PURGERS = {Kind.DEB: "apt-get purge farmd", Kind.RPM: "dnf remove farmd && rm -r /etc/farmd /var/lib/farmd"}
 
 
 def ensure(note: Callable[[str], None]) -> None:
@@ -73,7 +75,7 @@ def install() -> str:
 
 def uninstall(*, purge: bool) -> None:
     """Leave the farm, and remove what `install` has made; with `purge`, configuration and state, too."""
-    _check_may_change(f"Run `{_REMOVERS.get(layout.installed_kind() or Kind.WHEEL)}`")
+    _check_may_change(f"Run `{(_PURGERS if purge else _REMOVERS).get(layout.installed_kind() or Kind.WHEEL)}`")
     steps = []
     if layout.installed_kind() is Kind.WHEEL:
         places = " ".join(map(str, [*layout.files(), layout.SHARED, layout.HOME]))
@@ -114,9 +116,8 @@ def _check_system_libraries() -> None:
     """A wheel cannot ask for them, as a package does."""
     done = subprocess.run([sys.executable, "-P", "-c", _COMPILED], capture_output=True, text=True, check=False)
     if done.returncode:
-        packages = "dnf install libbpf xxhash-libs" if shutil.which("dnf") else "apt-get install libbpf1 libxxhash0"
         cause = done.stderr.strip().rpartition("\n")[2]
-        raise Refused("farmd's compiled modules", cause, f"Run `{packages}`, then try it again")
+        raise Refused("farmd's compiled modules", cause, f"{install_advice('libbpf and xxHash')}, then try it again")
 
 
 def _copy_libraries(folder: Path) -> None:
