@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """A kind of finding, and one finding of that kind.
 
-    MEMBER_LEFT = warning("node-left", "{node} has left the farm", "Run `farmctl ready {node}`", runbook="node-lost")
+    MEMBER_LEFT = warning("node-left", "{node} has left the farm", "Run `farmctl undrain {node}`", runbook="node-lost")
 
     MEMBER_LEFT(node="node2")             a Finding: for `status`, or for an event
     raise NO_SUCH_NODE.error(name=name)   a FarmError that carries the code and the values

@@ -116,7 +116,7 @@ def drain(story: DemoRun, node: str) -> None:
     new = answered.get(node, 0)
     story.promise(f"no new client for {node} while drained", new == 0, f"{new} of {sum(answered.values())} probes")
     before = tally
-    story.say(f"farmctl ready {node}")
+    story.say(f"farmctl undrain {node}")
     story.lab.api(story.nodes[0]).ready(node)
     story.farm.wait_serving(story.nodes)
     time.sleep(_WATCH_S)

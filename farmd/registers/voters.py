@@ -64,7 +64,7 @@ class VoterConnections:
             step = (
                 "Start the servers that are off, and make sure that these TCP ports are open between all servers. "
                 "The disk of each voter must take writes. "
-                "If most voters are lost for good, run `farmctl ready NODE --alone` with this server's name"
+                "If most voters are lost for good, run `farmctl undrain NODE --alone` with this server's name"
             )
             raise PeerError("the register", f"no majority answers ({why})", step) from None
         finally:

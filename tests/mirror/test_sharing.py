@@ -225,7 +225,7 @@ def test_a_bad_block_on_the_primary_sends_people_to_the_other_node(obeys: bool) 
         said = one.ctl("verify", code=3)["stderr"]
 
         assert "0 files differ, 1 could not be compared" in said
-        assert "`farmctl mirror swap m`" in said
+        assert "`farmctl switchover m`" in said
         verdicts = [event["text"] for event in one.status()["events"] if event["type"] == "mirror.verified"]
         assert verdicts == ["1 name could not be compared; of the others, 0 differences"]
         if obeys:

@@ -178,7 +178,7 @@ def test_promotion_right_behind_the_primarys_death_waits_until_it_is_certain() -
         one, two = nodes.nodes
         begin(nodes)
         (one.data / "row").write_text("committed")
-        assert "Use swap" in two.refused("promote")
+        assert "Run `switchover`" in two.refused("promote")
         nodes.cut()  # first, so that its end is not heard
         one.kill()
         two.ctl("promote")

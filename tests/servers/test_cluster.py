@@ -174,7 +174,7 @@ def test_a_reboot_gives_its_clients_away_first(lab: Lab) -> None:
 def test_a_server_that_has_left_stays_out_until_it_is_called_back(lab: Lab) -> None:
     lab.server("node3").run(["sh", "-c", "echo '[[rule' >>/etc/farmd/farm.toml"])  # An edit that nobody applied.
     ctl(lab, "node3", "leave")
-    assert "farmctl ready node3" in ctl(lab, "node1", "status")
+    assert "farmctl undrain node3" in ctl(lab, "node1", "status")
     assert "has left" in ctl(lab, "node3", "status")
     assert "would get the new keys" in lab.server("node1").run(["farmctl", "replace", "node3"]).stderr
 
@@ -224,7 +224,7 @@ def test_a_lost_server_is_replaced_and_stays_out(lab: Lab) -> None:
 def test_the_last_of_three_servers_serves_when_it_is_told_to(lab: Lab) -> None:
     for node in NODES[1:]:
         lab.power(node, Power.CUT)
-    order = "farmctl ready node1 --alone"
+    order = "farmctl undrain node1 --alone"
     Farm(lab).wait("status names the order", lambda: order in lab.server("node1").run(["farmctl", "status"]).stdout)
     ctl(lab, "node1", *order.split()[1:])
     Farm(lab).wait_serving(["node1"], seconds=60)

@@ -217,7 +217,7 @@ def test_without_a_third_vote_the_secondary_says_what_a_person_must_decide(
     node = choose(lab, "none")
     with counting(lab, tmp_path) as told, harm(lab, node):
         why = f"{node} does not answer, and without a third vote nobody knows whether it serves"
-        step = "Make sure that it is switched off, then take over: run `farmctl module prim db`"
+        step = "Make sure that it is switched off, then take over: run `farmctl promote db`"
         assert wait_said(lab, other(node), why, step) < SILENT_PATIENCE_S
         stays_out(lab, other(node))
         if harm is without_power:
@@ -282,7 +282,7 @@ def test_a_manual_takeover_waits_for_a_person(lab: Lab, tmp_path: Path) -> None:
     with configured(lab, 'takeover = "manual"'):
         node = primary(lab)
         with counting(lab, tmp_path) as told, without_power(lab, node):
-            wait_said(lab, other(node), f"{node} was primary last, and the module has takeover", "module prim db")
+            wait_said(lab, other(node), f"{node} was primary last, and the module has takeover", "farmctl promote db")
             stays_out(lab, other(node))
             must(lab, other(node), "farmctl", "module", "prim", "db")
             go_on(lab, told)
@@ -315,7 +315,7 @@ def test_an_old_copy_serves_only_when_a_person_accepts_the_loss(lab: Lab) -> Non
     assert counted()[0] > on_both
     with without_power(lab, newest):
         get_power(lab, old)
-        wait_said(lab, old, "would be lost", "run `farmctl module prim db --accept stale`")
+        wait_said(lab, old, "would be lost", "run `farmctl promote db --accept stale`")
         refused = lab.server(old).run(["farmctl", "module", "prim", "db"])
         assert refused.returncode == ExitCode.REFUSED
         for words in ("this copy is stale", "would be lost", f"Start {newest} instead", "--accept stale"):

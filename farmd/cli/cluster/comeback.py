@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Gives `farmctl ready` to a node that leaves or has left, and sees that it is back: a script reboots the next one."""
+"""Gives `farmctl undrain` to a node that leaves or has left, and sees that it is back: a script reboots the next one."""
 
 from __future__ import annotations
 

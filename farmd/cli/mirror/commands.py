@@ -139,7 +139,7 @@ def start(session: Session, name: MirrorArgument) -> None:
     """Run this node's part of the mirror from now on.
 
     It starts again after every reboot. The node becomes secondary by itself. It becomes primary only when you run
-    `farmctl mirror promote` here, or `swap` on the other node, or when the primary's disk fails or hangs while both
+    `farmctl promote` here, or `switchover` on the other node, or when the primary's disk fails or hangs while both
     are in sync.
     """
     # farmd waits as long as the start makes progress.

@@ -80,7 +80,7 @@ def _mode(data: dict[str, Any]) -> str:
 def next_steps(config: MirrorConfig, *, is_first: bool) -> str:
     """The commands to run after `create` on the first node, or on the second."""
     start = f"farmctl mirror start {config.name}"
-    promote = f"farmctl mirror promote {config.name} --accept first"
+    promote = f"farmctl promote {config.name} --accept first"
     where = f"on the node whose files you want to keep (they replace the other node's files):\n  {promote}"
     if not is_first:
         known = (
@@ -183,7 +183,7 @@ def step_after_verify(name: str, result: dict[str, Any], *, repaired: bool) -> s
     """What to do if files still differ after `verify`, or could not be compared."""
     if result.get("disk_errors"):
         return (
-            f"Do not resync here: the other node may have the only good copy. Run `farmctl mirror swap {name}` here"
+            f"Do not resync here: the other node may have the only good copy. Run `farmctl switchover {name}` here"
             f", see `dmesg` here, and then run `farmctl mirror resync {name}` there"
         )
     if result["counters"]["errors"]:
@@ -196,7 +196,7 @@ def step_after_verify(name: str, result: dict[str, Any], *, repaired: bool) -> s
         return (
             "farmd cannot know which copy is right: save both versions outside the mirror, and look at both. "
             f"If this node's is right, run `farmctl mirror verify {name} --repair`: it overwrites the secondary's. "
-            f"If the secondary's is right, `swap`, and run `farmctl mirror resync {name}` on the new primary"
+            f"If the secondary's is right, run `switchover`, and then `farmctl mirror resync {name}` on the new primary"
         )
     return "A program kept changing or holding the files marked `changing`. Run it again when they are not in use"
 

@@ -157,7 +157,7 @@ def swap(session: Session, module: ModuleArgument, wait: WaitOption = 120) -> No
         mine = here.module(module).data
     except NotFound as error:
         if primary := primary_of(session, module):
-            raise NotFound(error.subject, error.cause, f"Run `farmctl --node {primary} module swap {module}`") from None
+            raise NotFound(error.subject, error.cause, f"Run `farmctl --node {primary} switchover {module}`") from None
         raise
     there = _other_node(session, mine) if wait else None
     if there is None:

@@ -191,7 +191,7 @@ def add(
         if data_here:
             text += f"\nWhen {wanted.other} has a copy, see whether it works: farmctl drill {name} --standby"
         if not data_here and not had_mirror and has_mirror(folder):
-            text += f"\nThen, on the server with the data: farmctl module prim {name} --accept first"
+            text += f"\nThen, on the server with the data: farmctl promote {name} --accept first"
             note("farmctl: a new mirror's application does not start until you say which server has the right files")
         offer_for_module(session, config, name, yes=yes)
         put_in_force(session, config, text, name, data_here=data_here)

@@ -31,7 +31,7 @@ def advice_after_removal(
     if has_data and "primary" not in (copy["role"], was) and not copy["peer"]["connected"]:
         step = (
             f"If {peer} runs, remove the module there, or open the mirror's port in the firewalls. If it is off, start "
-            f"it. If it is lost for good, first run `farmctl module prim {name} --accept stale` here"
+            f"it. If it is lost for good, first run `farmctl promote {name} --accept stale` here"
         )
         raise Refused(f"module {name}", f"its mirror has no connection to {peer}, which may have newer data", step)
     then = _out_of_image(copy) if copy.get("image_bytes") and not _is_new(copy) else ""

@@ -90,7 +90,7 @@ class DrillDesk(Part):
                 states = await self._states(module)
                 now = _said(states)
                 if states.get(second, ("", ""))[0] in ("PRIM", "ALONE"):
-                    now += f". To move it back, run `farmctl module swap {module}` on {second}"
+                    now += f". To move it back, run `farmctl switchover {module}` on {second}"
                 self._end(module, [], f"{module} did not complete its drill: {error.cause}. Now {now}")
 
     async def _begin(self, request: Request, body: DrillBody) -> Operation:

@@ -37,7 +37,7 @@ _FOR_MODULES = (
     (r"promote (node \d)(?=$|\.)", r"do what `farmctl status` says on \1"),
     # The module's own problem has the next step, because only the module knows whether the peer serves.
     (r"\. Start node \d, unless it runs\. Only if it is down and stays down, promote this node", ""),
-    (r"`farmctl mirror promote ", "`farmctl module prim "),
+    (r"`farmctl mirror promote ", "`farmctl promote "),
 )
 """Advice for a mirror that people run by hand, and what replaces it if a module runs the mirror."""
 

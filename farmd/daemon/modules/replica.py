@@ -27,7 +27,7 @@ _ROLES = {
 
 def promote_order(name: str, accept: str = "") -> str:
     """The farmctl command that promotes this mirror."""
-    return f"`farmctl module prim {name}{f' --accept {accept}' if accept else ''}`"
+    return f"`farmctl promote {name}{f' --accept {accept}' if accept else ''}`"
 
 
 def without_register(peer: str, mirror: MirrorConfig) -> Obstacle | None:

@@ -121,7 +121,7 @@ class EngineSupervisor(EngineClient):
                     self._link = None
                     await reap(link.pid)
                     if link is self._ended_by_order:
-                        order = f"somebody ran `farmctl ready {self._config.me.name} --alone`"
+                        order = f"somebody ran `farmctl undrain {self._config.me.name} --alone`"
                         self._tell("engine.ordered", f"{order}, so a new engine starts, and open connections are reset")
                     elif not self.leaving:
                         self._tell("engine.lost", "the membership engine ended; starting another")

@@ -235,12 +235,12 @@ PEER_DISK_HANGS = RECEIVER_HANGS.variant(
 DISK_FAILED = warning(
     "disk-failed",
     "this node's disk has failed a read or a write, and may lack data that programs still see",
-    "Run `farmctl mirror swap {mirror}`: this copy is then compared and repaired",
+    "Run `farmctl switchover {mirror}`: this copy is then compared and repaired",
     runbook="disk-failed",
     events=("mirror.disk-failed",),
 )
 DISK_FAILED_IN_RESYNC = DISK_FAILED.variant(
-    remedy="See `dmesg`. When both copies are in sync, run `farmctl mirror swap {mirror}`: this copy is then compared "
+    remedy="See `dmesg`. When both copies are in sync, run `farmctl switchover {mirror}`: this copy is then compared "
     "and repaired"
 )
 REPLICA_UNWRITABLE = warning("replica-unwritable", "{cause}", "", runbook="disk-failed")

@@ -25,13 +25,13 @@ NO_LEASE = error(
     events=("lease.lost",),
 )
 NO_LEASE_VOTERS_AWAY = NO_LEASE.variant(
-    remedy="Start {away}, or fix the network. Only if they are off for good, run `farmctl ready {me} --alone`: "
+    remedy="Start {away}, or fix the network. Only if they are off for good, run `farmctl undrain {me} --alone`: "
     "if they run, clients are served twice" + _LOSS,
     action="alone",
 )
 NO_LEASE_VOTER_REMOVED = NO_LEASE.variant(
     remedy=_MAJORITY
-    + ". If it hears all, it waits for the vote of a removed server: run `farmctl ready {me} --alone`"
+    + ". If it hears all, it waits for the vote of a removed server: run `farmctl undrain {me} --alone`"
     + _LOSS,
     action="alone",
 )
@@ -76,7 +76,7 @@ NODE_JOINING = warning(
 NODE_LEFT = warning(
     "node-left",
     "{node} has left the farm: by an order, at a shutdown, or because its farmd had stopped",
-    "It comes back when it boots, or with `farmctl ready {node}`{is_spare:?. To do without it: farmctl remove {node}}",
+    "It comes back when it boots, or with `farmctl undrain {node}`{is_spare:?. To do without it: farmctl remove {node}}",
     runbook="node-lost",
 )
 NODE_UNHEARD = warning(
@@ -88,20 +88,20 @@ NODE_UNHEARD = warning(
 NODE_LEAVING = warning(
     "node-leaving",
     "{node} leaves the farm when its last connection ends, or its time is up",
-    "Wait. Unless it shuts down, `farmctl ready {node}` keeps it in the farm",
+    "Wait. Unless it shuts down, `farmctl undrain {node}` keeps it in the farm",
     action="ready",
     runbook="reboot",
 )
 SELF_LEAVING = NODE_LEAVING.variant(
     text="{me} leaves the farm when {modules:?its modules have moved}{connections:?its last connection ends}, "
     "in {within_s} s at the latest",
-    remedy="Wait. Unless it shuts down, `farmctl ready {me}` keeps it in the farm",
+    remedy="Wait. Unless it shuts down, `farmctl undrain {me}` keeps it in the farm",
 )
-SELF_LEFT = NODE_LEFT.variant(text="this server has left the farm", remedy="`farmctl ready {me}` brings it back")
+SELF_LEFT = NODE_LEFT.variant(text="this server has left the farm", remedy="`farmctl undrain {me}` brings it back")
 NODE_DRAINED = warning(
     "node-drained",
     "{node} is drained, so it takes no new clients",
-    "`farmctl ready {node}` ends the drain",
+    "`farmctl undrain {node}` ends the drain",
     action="ready",
     runbook="reboot",
 )
@@ -149,7 +149,7 @@ VOTERS_CHANGING_AWAY = VOTERS_CHANGING.variant(severity=Severity.WARNING, remedy
 NO_SPARE_VOTE = warning(
     "no-spare-vote",
     "the farm lacks the vote of {away}: if one more voter fails, all servers stop serving",
-    "Start the missing servers, or run `farmctl ready NODE` for one that has left. "
+    "Start the missing servers, or run `farmctl undrain NODE` for one that has left. "
     "`farmctl remove NODE` takes out a member that does not exist",
     runbook="node-lost",
 )
@@ -163,7 +163,7 @@ ONE_VOTER = warning(
     action="voters",
 )
 ONE_VOTER_OF_TWO = ONE_VOTER.variant(
-    remedy="Take `voters` out of farm.toml, and run `farmctl apply`. Then see `farmctl third-vote`"
+    remedy="Take `voters` out of farm.toml, and run `farmctl apply`. Then see `farmctl tiebreaker`"
 )
 TWO_VOTERS = ONE_VOTER.variant(
     text="only {voters} vote: if one of them fails, all servers stop serving",
@@ -172,7 +172,7 @@ TWO_VOTERS = ONE_VOTER.variant(
 NO_TIEBREAKER = warning(
     "no-tiebreaker",
     "the two servers have no third vote: if one server fails, the other server stops serving, too",
-    "Choose a store for that with `farmctl third-vote`, or let a third server join. Or set `gateway` and "
+    "Choose a store for that with `farmctl tiebreaker`, or let a third server join. Or set `gateway` and "
     '`profile = "available"` in farm.toml, at the risk that both serve when they lose contact',
     runbook="tiebreaker",
     action="third-vote",
@@ -183,7 +183,7 @@ NO_TIEBREAKER = warning(
 TIEBREAKER_DOWN = error(
     "tiebreaker-down",
     "no third vote: if the other server fails now, this one stops serving, too. {cause}",
-    "Fix that. While both servers run, you can also choose another store with `farmctl third-vote`",
+    "Fix that. While both servers run, you can also choose another store with `farmctl tiebreaker`",
     runbook="tiebreaker-down",
     action="third-vote",
 )
@@ -205,7 +205,7 @@ TIEBREAKER_MOVING_UNCONFIRMED = TIEBREAKER_MOVING.variant(
 TIEBREAKER_MOVING_ALONE = TIEBREAKER_MOVING.variant(
     severity=Severity.ERROR,
     text="{me} does not go on alone: " + _UNCONFIRMED,
-    remedy="Bring the other server back. If you are sure that it is off, run `farmctl ready {me} --alone`",
+    remedy="Bring the other server back. If you are sure that it is off, run `farmctl undrain {me} --alone`",
     action="alone",
 )
 

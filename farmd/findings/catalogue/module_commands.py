@@ -37,7 +37,7 @@ SWITCHOVER_NOT_PRIMARY = refusal(
     "switchover-not-primary",
     "module {module}",
     "it is not primary on {me}",
-    "Run `swap` on {peer}",
+    "Run `switchover` on {peer}",
     runbook="switchover-refused",
 )
 SWITCHOVER_STANDBY_AWAY = refusal(
@@ -58,7 +58,7 @@ SWITCHOVER_STANDBY_DRAINED = refusal(
     "switchover-standby-drained",
     "module {module}",
     "{peer} is drained, so the module would come back at once",
-    "Run `farmctl ready {peer}` first",
+    "Run `farmctl undrain {peer}` first",
     runbook="switchover-refused",
 )
 SWITCHOVER_STANDBY_STOPPED = refusal(
@@ -112,7 +112,7 @@ PEER_IS_PRIMARY = refusal(
     "peer-is-primary",
     "module {module}",
     "it runs on {peer}, and must not run on both servers",
-    "To move it here, wait until the copies are in sync, and run `farmctl module swap {module}` there. If they do not "
+    "To move it here, wait until the copies are in sync, and run `farmctl switchover {module}` there. If they do not "
     "connect, open the mirror's port in the firewalls. Only to give up the data of {peer}, first run `farmctl --node "
     "{peer} module stop {module}`",
     runbook="no-primary",
@@ -175,7 +175,7 @@ MIRROR_NOT_READY = MIRROR_TIMED_OUT.variant(
     text="it is not ready after {within_s:g} s", remedy="See `farmctl mirror status {mirror}`"
 )
 MIRROR_HAS_MODULE = refusal(
-    "mirror-has-module", "mirror {mirror}", "it belongs to a module", "Run `farmctl module prim {mirror}` instead"
+    "mirror-has-module", "mirror {mirror}", "it belongs to a module", "Run `farmctl promote {mirror}` instead"
 )
 MIRROR_NOT_REMOVED = refusal(
     "mirror-not-removed",

@@ -111,7 +111,7 @@ STANDBY_TEST_FAILED = warning(
 NO_AUTOMATIC_FAILOVER = warning(
     "no-automatic-failover",
     "module {module} does not fail over by itself, as the two servers have no third vote",
-    "Choose a store for that with `farmctl third-vote`, or let a third server join",
+    "Choose a store for that with `farmctl tiebreaker`, or let a third server join",
     runbook="tiebreaker",
     action="third-vote",
 )
@@ -161,7 +161,7 @@ LINK_NOT_MIRRORED = DATA_NOT_MIRRORED.variant(severity=Severity.WARNING)
 LINKED_DATA_MISSING = error(
     "linked-data-missing",
     "has a link to {folders:,}, which is not mirrored, and is missing or empty on this server",
-    "If {standby} has those data, run `farmctl module swap {module}`, and do what `status` says there. "
+    "If {standby} has those data, run `farmctl switchover {module}`, and do what `status` says there. "
     "If neither server has any, delete the link, or mirror that directory, too",
     runbook="switchover-refused",
 )

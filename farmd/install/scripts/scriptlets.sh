@@ -70,7 +70,7 @@ mirrors() {
 leave() {
     [ -S /run/farmd/api.sock ] || return 0
     # A server that runs only mirrors has no farm to leave, and that is no error. No reboot brings this one back.
-    { farmctl leave --force 2>&1 >&3 | sed -u '/: this server is not in a cluster/d; s/ .farmctl ready .* brings it back//' >&2; } 3>&1 || true
+    { farmctl leave --force 2>&1 >&3 | sed -u '/: this server is not in a cluster/d; s/ .farmctl undrain .* brings it back//' >&2; } 3>&1 || true
 }
 
 before_removal() {

@@ -93,7 +93,7 @@ def check_removal(config: MirrorConfig, folder: Path, *, force: bool) -> str:
     if is_mixed and not force:
         step = f"Run `farmctl mirror start {config.name}`, and let a resync from the other node end. "
         if has_snapshot:
-            step += f"If that node is lost, `farmctl mirror promote {config.name} --accept stale` then restores "
+            step += f"If that node is lost, `farmctl promote {config.name} --accept stale` then restores "
             step += "this copy's last consistent state. "
         raise Refused(f"mirror {config.name}", _HALF_SYNCED, f"{step}If you do not need these files, use --force")
     said = []

@@ -362,7 +362,7 @@ def _hide(folder: Path, path: Path, text: str) -> None:
 
 
 def _notice(config: MirrorConfig, folder: Path) -> str:
-    step = f"`farmctl mirror promote {config.name}` makes this server the primary."
+    step = f"`farmctl promote {config.name}` makes this server the primary."
     if config.has_module(folder):
         step = f"A module decides which server is primary: see `farmctl module show {config.name}`."
     return (

@@ -175,7 +175,7 @@ def _why(agent: Agent, status: MirrorStatus) -> str:
 def _doubt(agent: Agent) -> tuple[str, str] | None:
     """A reason to distrust this copy or the peer's, and what a person can do if nobody is primary; else None."""
     name, peer = agent.config.name, f"node {agent.config.other}"
-    there = f"run `farmctl mirror promote {name}` on {peer}, which refuses if something would be lost"
+    there = f"run `farmctl promote {name}` on {peer}, which refuses if something would be lost"
     if why_unwritable(agent.config, agent.folder):
         return "this copy cannot serve until its file system is repaired", f"To go on without it, {there}"
     if agent.journal.is_untrusted:

@@ -270,9 +270,12 @@ def not_first(state: MirrorState) -> Refused:
 def peer_serves(state: MirrorState) -> Refused:
     """The peer is primary and connected."""
     peer = state.peer_name
-    step = f"Use swap on {peer}: it hands over without losing anything."
+    step = f"Run `switchover` on {peer}: it hands over without losing anything."
     if state.phase is not MirrorPhase.SECONDARY:
-        step = f"Wait until both are in sync, then use swap on {peer}. Or demote {peer}, and lose what this copy lacks."
+        step = (
+            f"Wait until both are in sync, then run `switchover` on {peer}. Or demote {peer}, and lose what this copy "
+            "lacks."
+        )
     return Refused("promote", f"{peer} is primary", step)
 
 

@@ -29,7 +29,7 @@ def why_no_resync(state: MirrorState) -> str:
         return (
             f"the disk of this copy failed, so no resync to {peer} begins by itself. If a file cannot be read here, "
             f"and has not changed since the copies were in sync, replace it with the same file from {peer}. {where}. "
-            "When the files here are intact, run `farmctl mirror resync NAME` here, and then `swap`. "
+            "When the files here are intact, run `farmctl mirror resync NAME` here, and then `switchover`. "
             f"Else save the newer files that can be read here, stop this node, and promote {peer} with --accept stale"
         ) + mixed * (theirs is not None and not theirs.consistent and theirs.generation != BLANK)
     if state.is_disputed and not (theirs is not None and _has_no_lasting_generation(theirs)):

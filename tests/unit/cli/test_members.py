@@ -376,11 +376,11 @@ def test_a_revision_that_waits_for_a_majority_says_so(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     session = MagicMock()
-    problem = {"order": "alone", "next_step": "Run `farmctl ready node1 --alone`"}
+    problem = {"order": "alone", "next_step": "Run `farmctl undrain node1 --alone`"}
     session.client().configuration().data = {"is_in_force": False, "revision": {"number": 6}}
     session.client().status().data = {"members": [member(1), member(2, "failed")], "problems": [problem]}
     monkeypatch.setattr(configuration, "_PROGRESS_S", 0.01)
     monkeypatch.setattr(configuration, "_IN_FORCE_S", 0.5)
-    with pytest.raises(TimedOut, match=r"no majority of the voters\. Run `farmctl ready node1 --alone`"):
+    with pytest.raises(TimedOut, match=r"no majority of the voters\. Run `farmctl undrain node1 --alone`"):
         configuration.wait_in_force(session, 6)
     assert "no majority of the voters; `farmctl status` says" in capsys.readouterr().err

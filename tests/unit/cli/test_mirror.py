@@ -59,7 +59,7 @@ def test_create_says_that_the_first_promotion_follows_the_start(
 ) -> None:
     code, out, _ = _farmctl(capsys, *_create(tmp_path, *more))
     commands = [line.strip() for line in out.splitlines() if line.startswith("  farmctl ")]
-    assert (code, commands[-2:]) == (0, ["farmctl mirror start db", "farmctl mirror promote db --accept first"])
+    assert (code, commands[-2:]) == (0, ["farmctl mirror start db", "farmctl promote db --accept first"])
 
 
 def test_what_is_created_is_in_the_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -151,7 +151,7 @@ def test_an_engine_that_ends_for_ready_alone_is_not_called_lost(tmp_path: Path) 
         until("it takes the order", takes_the_order)
         until("it serves", lambda: serves(client))
         said = {event["type"]: event["text"] for event in client.events(after=0).data["events"]}
-        assert "`farmctl ready node1 --alone`" in said["engine.ordered"]
+        assert "`farmctl undrain node1 --alone`" in said["engine.ordered"]
         assert "engine.lost" not in said
 
 

@@ -227,7 +227,7 @@ def test_a_larger_farm_with_two_voters_is_told_to_name_a_third() -> None:
     assert "node3, to `voters`" in problem["next_step"]
 
 
-@pytest.mark.parametrize(("servers", "step"), [(1, ""), (2, "`farmctl third-vote`"), (3, "at least three servers")])
+@pytest.mark.parametrize(("servers", "step"), [(1, ""), (2, "`farmctl tiebreaker`"), (3, "at least three servers")])
 def test_a_farm_that_depends_on_its_only_voter_is_warned(servers: int, step: str) -> None:
     config = replace(farms.config(), members=farms.config().members[:servers], voters=frozenset(farms.NODES[:1]))
     report = farms.report(farms.view())
@@ -309,7 +309,7 @@ def test_a_server_without_the_others_is_not_told_to_take_one_out() -> None:
     me, *others = report.peers
     alone = replace(report, peers=(me, *(replace(peer, state=MemberState.LEFT) for peer in others)))
     assert [text.partition(". ")[2] for text in problems(alone)[1:]] == [
-        f"It comes back when it boots, or with `farmctl ready {node}`" for node in ("node2", "node3")
+        f"It comes back when it boots, or with `farmctl undrain {node}`" for node in ("node2", "node3")
     ]
     assert "Start node2 and node3" in problems(alone)[0]
     assert "farmctl remove node2" in str(problems(replace(alone, deadline_ns=2 * NOW_NS)))
@@ -610,14 +610,14 @@ def test_a_check_that_only_warns_is_a_problem_while_clients_are_served() -> None
 def test_a_module_that_waits_names_the_order_that_helps_and_its_only_server_is_missed() -> None:
     shop = module("shop", wanted=True)
     shop["waits_for"] = "it does not start until you say which server has the right files"
-    shop["way_out"] = "Run `farmctl module prim shop` there"
+    shop["way_out"] = "Run `farmctl promote shop` there"
     (found,) = module_problems([shop])
     assert found["text"].endswith(": it does not start until you say which server has the right files")
-    assert found["next_step"] == "Run `farmctl module prim shop` there"
+    assert found["next_step"] == "Run `farmctl promote shop` there"
     (found,) = module_problems([{**shop, "way_out": "", "fails": True}])
     assert found["next_step"].startswith("Fix that here")  # Else people would wait for ever.
     (found,) = module_problems([{**shop, "trouble": "stopped for good"}])
-    assert found["next_step"] == "Run `farmctl module prim shop` there"
+    assert found["next_step"] == "Run `farmctl promote shop` there"
 
     shop |= {"waits_for": "", "serving": False, "state": "PRIM", "readiness": "Ready", "vips": ["192.0.2.1"]}
     (found,) = module_problems([shop])

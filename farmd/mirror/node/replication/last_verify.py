@@ -113,12 +113,12 @@ class LastVerify:
             "`verify --repair` and `resync` overwrite the secondary's versions"
         )
         if self.differences:
-            step += ". Until the copies are equal, `promote` on the secondary needs --accept stale; `swap` does not"
+            step += ". Until the copies are equal, `promote` on the secondary needs --accept stale; `switchover` does not"
             step += ". If the secondary is lost or takes over meanwhile, no resync begins by itself"
         if node := self._unreadable_on:
             found += f"; the disk of node {node} could not read some files"
             step = (
-                f"Do not resync from node {node}. If it is primary, run `farmctl mirror swap {self._config.name}` "
+                f"Do not resync from node {node}. If it is primary, run `farmctl switchover {self._config.name}` "
                 f"there. Then run `farmctl mirror resync {self._config.name}` on the other node"
             )
         return f"{found}. {step}" if in_sync else found

@@ -274,7 +274,7 @@ class Resync:
             step = (
                 "Do not remove them: the other node may have the only good copy, and `status` there names its path. "
                 "If they have not changed since the copies were in sync, copy them from there over those on the "
-                f"primary. Then run `farmctl mirror resync {self.config.name}` and `swap` on the primary. "
+                f"primary. Then run `farmctl mirror resync {self.config.name}` and `switchover` on the primary. "
                 "Nothing is lost that way"
             )
             raise SourceUnreadable("resync", cause, step)

@@ -121,7 +121,7 @@ def test_a_drill_without_an_answer_moves_the_module_back_and_ends_early_only_if_
     cluster.serving = serving
     text = failure(cluster, tmp_path)
     assert f"{said}. The drill has moved it back to node1. Now node1 is PRIM" in text
-    assert "module swap" not in text
+    assert "switchover" not in text
 
 
 def test_a_drill_that_cannot_move_the_module_back_names_the_command(tmp_path: Path) -> None:
@@ -129,7 +129,7 @@ def test_a_drill_that_cannot_move_the_module_back_names_the_command(tmp_path: Pa
     cluster.timed["trouble"], cluster.refuses = "silence", "node2"
     text = failure(cluster, tmp_path)
     assert "silence. The drill could not move it back: its peer is drained" in text
-    assert text.endswith("run `farmctl module swap db` on node2")
+    assert text.endswith("run `farmctl switchover db` on node2")
 
 
 def failure(cluster: ClusterOfThree, tmp_path: Path) -> str:

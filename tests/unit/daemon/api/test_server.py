@@ -156,6 +156,7 @@ def test_unknown_paths_and_methods_are_answered_in_json(farm: Served, method: st
 
 def test_every_error_of_the_tree_has_an_http_status(farm: Served) -> None:
     kinds = [kind for kind in vars(errors).values() if isinstance(kind, type) and issubclass(kind, FarmError)]
+    kinds.remove(errors.RemoteError)  # It has no code of its own: see the next test.
     assert {kind.code for kind in kinds} == set(HTTP_STATUS)
 
     for kind in kinds:
@@ -166,6 +167,14 @@ def test_every_error_of_the_tree_has_an_http_status(farm: Served) -> None:
         status, answer = ask(farm, "GET", "/v1/status")
         assert (status, answer["data"]["code"]) == (HTTP_STATUS[kind.code], kind.code)
         assert (answer["data"]["cause"], answer["data"]["next_step"]) == ("the cause", "The step")
+
+
+def test_an_error_of_a_newer_peer_keeps_its_code(farm: Served) -> None:
+    farm.backend.fault = errors.error_of("newer", "the subject", "the cause", "The step")
+
+    status, answer = ask(farm, "GET", "/v1/status")
+
+    assert (status, answer["data"]["code"], answer["data"]["cause"]) == (500, "newer", "the cause")
 
 
 def test_a_refusal_is_409_and_an_unknown_node_404(farm: Served) -> None:

@@ -195,7 +195,7 @@ def test_a_new_store_is_asked_only_after_the_peer_was_heard_to_use_it(tmp_path: 
         return "" if problem is None else problem.remedy
 
     assert asyncio.run(start("file:/first")) == ""
-    assert "farmctl ready node1 --alone" in asyncio.run(start("file:/second", 2, 1))
+    assert "farmctl undrain node1 --alone" in asyncio.run(start("file:/second", 2, 1))
     assert asyncio.run(start("file:/second")), "a restart must not end the doubt"
     assert asyncio.run(start("file:/first")), "the peer may have gone over to the second store"
     assert asyncio.run(start("file:/second", 2)) == ""

@@ -34,7 +34,7 @@ FALSE = {"full": False, "split": False, "in_sync": False, "trouble": ""}
 def test_advice_to_promote_comes_with_its_command() -> None:
     status = FALSE | {"name": "m", "role": "waiting", "wanted": True, "serving": False}
     (problem,) = mirror_problems(status | {"why": "nobody is primary; promote either node"})
-    assert "`farmctl mirror promote m`" in problem["next_step"]
+    assert "`farmctl promote m`" in problem["next_step"]
     (problem,) = mirror_problems(status | {"why": "nobody is primary; promote either node"}, ["m"])
     assert problem["next_step"] == "See `farmctl mirror status m`", "the module names its own command"
     (problem,) = mirror_problems(status | {"why": "node 2 is primary and goes on without this copy"})
@@ -64,7 +64,7 @@ def test_the_advice_for_a_modules_split_brain_stops_the_application_first(tmp_pa
     assert commands() == give_up
     mirrors.nodes["m"] = ("node1", "node2")
     give_up[1:1] = ["mirror status m", "copy here"]  # The backup.
-    assert commands() == ["module stop m", *give_up, "module prim m --accept stale", "module start m"]
+    assert commands() == ["module stop m", *give_up, "promote m --accept stale", "module start m"]
 
 
 def test_a_modules_mirror_calls_its_nodes_by_their_names(tmp_path: Path) -> None:
@@ -143,7 +143,7 @@ def test_who_stops_a_modules_mirror_is_told_that_it_starts_again(tmp_path: Path,
     assert ("starts it again" in text, "`farmctl module stop m`" in text) == (has_module, has_module)
     request = Request(scope | {"path_params": {"name": "m", "verb": "promote"}}, request.receive)
     if has_module:
-        with pytest.raises(Refused, match="farmctl module prim m"):
+        with pytest.raises(Refused, match="farmctl promote m"):
             asyncio.run(mirrors._post_order(request))
 
 

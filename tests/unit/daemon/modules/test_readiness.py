@@ -153,7 +153,7 @@ def test_data_outside_of_the_mirror_are_an_error_and_keep_the_module_where_they_
     assert fitness.finding is not None
     assert fitness.finding.kind.severity == "error"
     assert "harmless" not in fitness.finding.text
-    step = f"`--directory {tmp_path}/data --directory {tmp_path}/ts`" if has_data else "`farmctl module swap db`"
+    step = f"`--directory {tmp_path}/data --directory {tmp_path}/ts`" if has_data else "`farmctl switchover db`"
     assert step in fitness.finding.remedy
 
     share = PairFitness(replace(config, pair=replace(pair, works_in="")), AsyncMock(), nodes, "node2", Mock())

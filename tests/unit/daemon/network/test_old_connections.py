@@ -71,7 +71,7 @@ def test_those_that_no_rule_names_end_if_the_filter_accepts_them(monkeypatch: py
 def test_a_held_connection_ends_only_if_its_bucket_is_given_up_under_a_lease(
     monkeypatch: pytest.MonkeyPatch, own: int, has_lease: bool, ends: bool
 ) -> None:
-    """After `farmctl ready` a held bucket is opened again, also within one view."""
+    """After `farmctl undrain` a held bucket is opened again, also within one view."""
     monkeypatch.setattr(OldConnections, "_end", end := Mock())
     config, report = farms.config(), farms.report(farms.view())
     old, rule = OldConnections(config), config.rules[0]

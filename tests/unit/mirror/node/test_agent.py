@@ -713,7 +713,7 @@ def test_a_resync_that_cannot_read_a_file_names_the_way_without_loss(
     async def story() -> None:
         resync = _agent(tmp_path).resync
         monkeypatch.setattr(resync, "run_pass", AsyncMock(return_value=_UNREADABLE))
-        with pytest.raises(SourceUnreadable, match=r"table.*copy them from there.*mirror resync \w+` and `swap`"):
+        with pytest.raises(SourceUnreadable, match=r"table.*copy them from there.*mirror resync \w+` and `switchover`"):
             await resync.run(AsyncMock(), 1)
 
     asyncio.run(story())

@@ -1174,7 +1174,7 @@ def test_a_primary_with_a_failed_disk_names_the_way_without_loss_first(is_consis
     node.handle(0, PeerConnected(1))
     node.handle(0, PeerSaid(1, replace(PEER, consistent=is_consistent)))
 
-    why, steps = node.status().why, ("the same file from node 2", "mirror resync", "`swap`", "--accept stale")
+    why, steps = node.status().why, ("the same file from node 2", "mirror resync", "`switchover`", "--accept stale")
     assert sorted(steps, key=why.index) == list(steps)
     assert ("half-synced" in why, "left as it is" in why) == (not is_consistent, False)
 
