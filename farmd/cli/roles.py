@@ -3,12 +3,13 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
 from typing import Annotated
 
 import typer
 
-from farmd.base.errors import BadRequest, NotFound
+from farmd.base.errors import BadRequest, NotFound, Refused
 from farmd.cli.mirror import commands as mirrors
 from farmd.cli.module import commands as modules
 from farmd.cli.options import AcceptOption, EmptyOption, YesOption
@@ -73,8 +74,9 @@ def promote(
 
 def _is_standalone_mirror(session: Session, name: str) -> bool:
     client = session.client()
-    if any(one["name"] == name for one in client.modules().data["modules"]):
-        return False
+    with suppress(Refused):  # A server outside of a cluster has no modules, and refuses the question.
+        if any(one["name"] == name for one in client.modules().data["modules"]):
+            return False
     try:
         client.mirror(name)
     except NotFound:

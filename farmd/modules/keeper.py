@@ -19,6 +19,7 @@ from farmd.base.errors import Refused
 from farmd.base.lack import is_lack
 from farmd.base.waiting import is_set_within
 from farmd.config.module.values import BootPolicy, ModuleAction, ModuleConfig, ModuleMode
+from farmd.findings.legacy import has_failed_too_often
 from farmd.host.cgroups import ControlGroup
 from farmd.model.resources import ResourceState
 from farmd.modules import memory
@@ -91,6 +92,7 @@ class ModuleKeeper:
         loops.restore(list(self._file.now.loops), time.monotonic())
         self.machine = ModuleMachine(config.mode, loops)
         self.machine.trouble = self._file.now.trouble
+        self.machine.has_failed_too_often = has_failed_too_often(self._file.now.trouble)
         self._work: asyncio.Task[None] | None = None
         self._started = False
         """We have started the application; else it has been running since before farmd started."""

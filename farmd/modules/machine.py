@@ -120,7 +120,6 @@ TRANSITIONS: tuple[Transition, ...] = (
 _TABLE = {(row.source, row.target, row.action): row for row in TRANSITIONS}
 MOST_REST_S = 60.0
 """The longest pause before an application that fails again and again is restarted."""
-_FOR_GOOD = "stopped for good"
 RUNNING = (ModuleState.UP, ModuleState.ALONE, ModuleState.PRIM)
 """States in which the application runs."""
 
@@ -180,6 +179,8 @@ class ModuleMachine:
         """Why the application starts only after a pause; "" if there is no pause."""
         self._in_vain = 0
         """How often the application has failed since it was last healthy."""
+        self.has_failed_too_often = False
+        """Whether that is the cause of `trouble`."""
         self._due = ModuleAction.NONE
 
     @property
@@ -191,7 +192,7 @@ class ModuleMachine:
     @property
     def gave_up(self) -> bool:
         """The module was stopped because it failed too often, and nobody has started it since."""
-        return not self.wanted and self.trouble.startswith(_FOR_GOOD)
+        return not self.wanted and bool(self.trouble) and self.has_failed_too_often
 
     @property
     def serves(self) -> bool:
@@ -293,7 +294,7 @@ class ModuleMachine:
                 self.left_ill = True
                 text = f"is left running {self.loops.too_many}: {cause}"
                 return [Report("module.left_ill", text, cause)]
-            text = f"{_FOR_GOOD} {self.loops.too_many}: {cause}"
+            text = f"stopped for good {self.loops.too_many}: {cause}"
             return [*self._give_up("module.gave_up", text, cause), *self._advance()]
         rest: list[ModuleCommand] = []
         if is_counted and self._in_vain and (not self.others_can or (self._is_farm and starts)):
@@ -350,6 +351,7 @@ class ModuleMachine:
 
     def _give_up(self, kind: str, text: str, cause: str) -> list[ModuleCommand]:
         self.wanted, self.trouble = False, text
+        self.has_failed_too_often = kind == "module.gave_up"
         return [Report(kind, text, cause)]
 
     def _take(self, action: ModuleAction) -> None:

@@ -123,10 +123,18 @@ class AllowApplication:
 
 @dataclass(frozen=True, slots=True)
 class TellPair:
-    """Tell people: an event's type and text."""
+    """Tell people: an event's type, what happens, and why."""
 
     kind: str
-    text: str
+    what: str
+    cause: str = ""
+    verb: MirrorVerb | None = None
+    """The command that the mirror has refused."""
+
+    @property
+    def text(self) -> str:
+        """The event's sentence."""
+        return f"{self.what}: {self.cause}" if self.cause else self.what
 
 
 @dataclass(frozen=True, slots=True)
@@ -216,7 +224,7 @@ class TakeoverMachine:
             self._peer_was_there = True  # The peer may die before this newly started node is in a view with it.
         if seen.copy.role is CopyRole.PRIMARY:
             is_handed, self._has_asked = self._has_asked and self.state is not PairState.TAKING, False
-            news = [TellPair("module.takes_over", f"takes over: {self._peer} was primary, but did not serve it")]
+            news = [TellPair("module.takes_over", "takes over", f"{self._peer} was primary, but did not serve it")]
             return [*news * is_handed, *self._as_primary(now_s, seen)]
         self._in_sync_since_s = self._no_lease_since_s = None
         self._handing = False
@@ -242,7 +250,7 @@ class TakeoverMachine:
         if refusal == self._refusal:
             return []
         self._refusal = refusal
-        return [TellPair("module.refused", f"cannot {_WORDS[verb] if verb else 'go on'}: {refusal.why}")]
+        return [TellPair("module.refused", f"cannot {_WORDS[verb] if verb else 'go on'}", refusal.why, verb)]
 
     def is_for_peer(self, seen: PairSeen) -> bool:
         """Whether this node is alone in the farm and may not run the module, while the silent peer may have data."""
@@ -274,7 +282,7 @@ class TakeoverMachine:
         if not self._handing and not self._went and (why := self._why_to_leave(seen)):
             self._handing = True
             if self._refusal is None:
-                return [TellPair("module.hands_over", f"goes to {self._peer}: {why}"), *self._leave(now_s, seen)]
+                return [TellPair("module.hands_over", f"goes to {self._peer}", why), *self._leave(now_s, seen)]
         if seen.wanted and not seen.copy.in_sync:
             self._handing = False  # The other node was lost meanwhile, so the module stays here.
         if self._handing or not seen.wanted:
@@ -349,7 +357,7 @@ class TakeoverMachine:
         reason = "nobody serves it" if copy.connected else f"the mirror on {self._peer} does not answer"
         reason = reason if seen.peer_in_view else f"{self._peer} is gone"
         reason = reason if seen.wanted else f"{self._peer} is chosen to run it, but lacks data that this copy has"
-        news: list[PairCommand] = [] if self._refusal else [TellPair("module.takes_over", f"takes over: {reason}")]
+        news: list[PairCommand] = [] if self._refusal else [TellPair("module.takes_over", "takes over", reason)]
         self.state, self.why = PairState.TAKING, reason
         return [*news, self._direct(MirrorVerb.PROMOTE)]
 
@@ -363,8 +371,8 @@ class TakeoverMachine:
         if now_s - self._fenced_since_s < FENCED_S:
             return []
         why = "does not manage the module" if seen.peer_in_view else "has no clients"
-        text = f"asks {self._peer} to hand over: {self._peer} is primary, but {why}"
-        news: list[PairCommand] = [] if self._has_asked else [TellPair("module.asks", text)]
+        asks = TellPair("module.asks", f"asks {self._peer} to hand over", f"{self._peer} is primary, but {why}")
+        news: list[PairCommand] = [] if self._has_asked else [asks]
         self._fenced_since_s, self._has_asked = now_s + RETRY_S, True
         return [*news, AskForHandover(if_idle=seen.peer_in_view)]
 

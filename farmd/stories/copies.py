@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from farmd.findings.legacy import is_refused_takeover
 from farmd.stories.book import TAKEOVER, UNSERVED_MS, Draft
 from farmd.stories.moments import Moment
 
@@ -22,11 +23,15 @@ def not_taken_over(moments: Sequence[Moment]) -> list[str]:
     `moments` are those of the nodes that are left.
     """
     lost = {one.mirror for one in moments if one.kind == "mirror.no-primary"}
-    lost |= {one.module for one in moments if one.kind == "module.refused" and "cannot take over" in one.text}
+    lost |= {one.module for one in moments if one.kind == "module.refused" and _is_of_promotion(one)}
     # Of all takeovers, only that of a mirror module says for how long nobody was primary.
     lost |= {one.module for one in moments if one.kind == TAKEOVER and UNSERVED_MS in one.data}
     ordered = {one.module for one in moments if one.kind == "module.prim_requested"}
     return sorted(lost - ({one.mirror for one in moments if one.kind == "mirror.primary"} - ordered))
+
+
+def _is_of_promotion(refusal: Moment) -> bool:
+    return refusal.data["verb"] == "promote" if "verb" in refusal.data else is_refused_takeover(refusal.text)
 
 
 def accepted_loss(draft: Draft, moments: Sequence[Moment]) -> str:

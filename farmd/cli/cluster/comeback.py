@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Gives `farmctl undrain` to a node that leaves or has left, and sees that it is back: a script reboots the next one."""
+"""Gives `farmctl undrain` to a node that leaves or has left, and sees it back: a script reboots the next one."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from farmd.base.errors import FarmError, Refused, TimedOut
 from farmd.cli.output import duration
 from farmd.cli.session import wait_until
+from farmd.findings.legacy import departing_node
 from farmd.model.nodes import SILENT, MemberState
 
 if TYPE_CHECKING:
@@ -50,7 +51,7 @@ def _has_left(status: FarmStatus, node: str) -> bool:
 
 def _is_leaving(status: FarmStatus, node: str) -> bool:
     """Whether `node` waits to leave, or has left."""
-    leaving = (one["text"].partition(" ")[0] for one in status.get("problems", ()) if one.get("is_departure"))
+    leaving = (departing_node(one) for one in status.get("problems", ()) if one.get("is_departure"))
     return _has_left(status, node) or node in leaving
 
 

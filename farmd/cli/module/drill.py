@@ -46,7 +46,7 @@ def drill(
     try:
         _tell_result(session, module, last)
     except KeyboardInterrupt:
-        note(f"farmctl: the drill goes on; `farmctl module log {module}` will show its result")
+        note(f"farmctl: the drill goes on; `farmctl module events {module}` will show its result")
         raise
 
 
@@ -58,7 +58,6 @@ def _tell_result(session: Session, module: str, last: int) -> None:
             last = event["id"]
             if event["type"] in (*_GOOD, *_BAD) and event["data"]["module"] == module:
                 if event["type"] in _BAD:
-                    text = event["text"].removeprefix(f"{module} ")
-                    raise FarmError(f"module {module}", text, f"See `farmctl module log {module}`")
+                    raise FarmError("the drill", event["text"], f"See `farmctl module events {module}`")
                 session.tell("Drill", event["data"], event["text"])
                 return

@@ -10,6 +10,7 @@ import hashlib
 import platform
 import shutil
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -18,7 +19,7 @@ from starlette.requests import Request
 
 from farmd import __version__
 from farmd.base.clock import utc_of_s
-from farmd.base.errors import writing
+from farmd.base.errors import FarmError, writing
 from farmd.daemon.runtime.controller import ApiPath, Part, TellEvent
 from farmd.findings.catalogue.admin import (
     NOT_INSTALLED_FROM_PACKAGE,
@@ -43,8 +44,6 @@ UNIT_OF_ALL = "farm-upgrade-all"
 """The unit that runs `farmctl upgrade` for a person at the console. It survives restarts of farmd."""
 _ALL, _PROGRESS = "all.package", "progress"
 """The package that `UNIT_OF_ALL` installs, and the file with its output."""
-_LAST_WORDS = ("all servers ", "farmctl: ")
-"""How the last line of that output begins after success, and after failure."""
 _LOOK_S = 5.0
 _COMING = "coming.package"
 """The file for an upload. It is not the file being installed, because two administrators may upgrade at once."""
@@ -86,10 +85,11 @@ class PackageUpgrade(Part):
         seen = self._progress_changed_at()
         while True:
             await asyncio.sleep(_LOOK_S)
-            last = self._said(_PROGRESS).rpartition("\n")[2]
-            if self._progress_changed_at() != seen and last.startswith(_LAST_WORDS):
-                seen = self._progress_changed_at()
-                self._tell("upgrade.ended", last.removeprefix("farmctl: "))
+            with suppress(FarmError):  # systemd does not answer now: ask again.
+                if self._progress_changed_at() != seen and not (await systemd.show(UNIT_OF_ALL)).runs:
+                    seen = self._progress_changed_at()
+                    if said := self._said(_PROGRESS):
+                        self._tell("upgrade.ended", said.splitlines()[-1])
 
     async def _show(self, _: Request) -> Mapping[str, Any]:
         """Which version is installed here, how its upgrade goes, and that of all servers if it was ordered here.

@@ -8,7 +8,7 @@ import random
 import time
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -22,9 +22,8 @@ from farmd.base.errors import BadRequest, FarmError, reason, writing
 from farmd.base.files.durable import replace_file
 from farmd.daemon.runtime.controller import ApiPath, Part, TellEvent
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.daemon.runtime.routes import Body
 from farmd.findings.catalogue.admin import NO_SESSION, WRONG_PASSWORD
-from farmd.findings.catalogue.api import NOT_A_ROLE
+from farmd.findings.catalogue.api import NOT_A_ROLE, VALUE_MISSING
 from farmd.model.answers import Operation
 from farmd.model.callers import AccessRole
 
@@ -51,6 +50,15 @@ class AccountsBody:
 
     MOST_BYTES = _MOST_BYTES
     text: str
+
+
+@dataclass(frozen=True, slots=True)
+class LoginBody:
+    """A name and its password, or else a ticket."""
+
+    name: str | None = None
+    password: str | None = field(default=None, repr=False)
+    ticket: str | None = field(default=None, repr=False)
 
 
 class People(Part):
@@ -95,17 +103,18 @@ class People(Part):
                     await self._keep(accounts.parse(answer.data["text"]))
             await asyncio.sleep(_COMPARE_S * random.uniform(0.5, 1.5))
 
-    async def _log_in(self, request: Request) -> Mapping[str, Any]:
-        body = await Body.read(request, {"name", "password", "ticket"})
+    async def _log_in(self, request: Request, body: LoginBody) -> Mapping[str, Any]:
         address = request.headers.get("farmd-client", "")
-        if (ticket := body.optional("ticket", str)) is not None:
-            known, renewed = self._guard.admitted(ticket, address)
+        if body.ticket is not None:
+            known, renewed = self._guard.admitted(body.ticket, address)
             return {"name": known.name, "role": known.role, "session": renewed}
         self._tries.check(address, time.monotonic())
         # One login at a time: hashing a password is costly, and guessers must not try in parallel.
         async with self._one_at_a_time:
             self._tries.check(address, time.monotonic())  # Logins from there may have failed while this one waited.
-            name, password = body.value("name", str), body.value("password", str)
+            name, password = body.name, body.password
+            if name is None or password is None:
+                raise VALUE_MISSING.error(name="name" if name is None else "password", expected="text")
             session = await asyncio.to_thread(self._guard.log_in, name, password)
             if session is None:
                 self._tries.wrong(address, time.monotonic())

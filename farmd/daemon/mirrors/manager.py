@@ -13,7 +13,7 @@ import re
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import asdict, dataclass, replace
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -36,7 +36,7 @@ from farmd.daemon.mirrors.symlinks import OutsideData, with_real_paths
 from farmd.daemon.runtime.controller import ApiPath, Part, PartStatus, TellEvent
 from farmd.daemon.runtime.events import dated
 from farmd.daemon.runtime.process import MISSED, KeptProcess
-from farmd.daemon.runtime.routes import Body
+from farmd.daemon.runtime.routes import NoBody, read_body
 from farmd.daemon.runtime.store_check import try_arbiter
 from farmd.findings.catalogue.module_commands import (
     MIRROR_HAS_MODULE,
@@ -71,16 +71,52 @@ _END_S = 1.0
 """Seconds that a removal waits for the last processes of a mirror that has just been stopped."""
 _RESCAN_S = 1.0
 _NODE = re.compile(r"\bnode ([12])\b")
-_FIELDS = {
-    "demote": {"force"},
-    "swap": {"force"},
-    "stop": {"force"},
-    "remove": {"force"},
-    "promote": {"accept", "force"},
-    "resync": {"give_up", "rate_bytes_s"},
-    "verify": {"repair"},
+
+
+@dataclass(frozen=True, slots=True)
+class NewMirrorBody:
+    """The text of a new mirror.toml."""
+
+    mirror: str
+
+
+@dataclass(frozen=True, slots=True)
+class ForcedBody:
+    """A command that `force` carries out although programs use the directory, or files would be lost."""
+
+    force: bool | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class PromotionBody:
+    """`accept` names the loss that a person accepts. `force` promotes an empty replica."""
+
+    accept: str | None = None
+    force: bool | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class ResyncBody:
+    """Begins a resync, gives this replica up, or only limits the rate."""
+
+    give_up: bool | None = None
+    rate_bytes_s: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class VerifyBody:
+    """Compares the replicas, and may repair the secondary."""
+
+    repair: bool | None = None
+
+
+_BODIES: dict[str, type[Any]] = {
+    **dict.fromkeys(("demote", "swap", "stop", "remove"), ForcedBody),
+    "promote": PromotionBody,
+    "resync": ResyncBody,
+    "verify": VerifyBody,
 }
-"""For each order, the fields that its request may have."""
+"""The body of each command that has one. The agent gets only the fields that were given."""
 
 
 class Mirrors(Part):
@@ -190,9 +226,8 @@ class Mirrors(Part):
     async def _list(self, _: Request) -> Mapping[str, Any]:
         return {"mirrors": list((await self.show()).data)}
 
-    async def _create(self, request: Request) -> Mapping[str, Any]:
-        body = await Body.read(request, {"mirror"})
-        config = parse(body.value("mirror", str), Path("the new mirror"))
+    async def _create(self, _: Request, body: NewMirrorBody) -> Mapping[str, Any]:
+        config = parse(body.mirror, Path("the new mirror"))
         await try_arbiter(config)
         with writing(self._folder, "See whether that disk is full or read-only"):
             await asyncio.to_thread(self._make, config)
@@ -221,7 +256,8 @@ class Mirrors(Part):
 
     async def _post_order(self, request: Request) -> Mapping[str, Any]:
         name, verb = self._name_in(request), str(request.path_params["verb"])
-        body = (await Body.read(request, _FIELDS.get(verb, set()))).values
+        given = asdict(await read_body(request, _BODIES.get(verb, NoBody)))
+        body = {key: value for key, value in given.items() if value is not None}
         if verb == "start":
             return await self._start(name)
         if verb == "stop":

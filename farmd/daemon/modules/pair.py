@@ -260,8 +260,9 @@ class MirrorModule:
             match command:
                 case AllowApplication(allowed, at_once):
                     self._keeper.allow(allowed, at_once=at_once)
-                case TellPair(kind, text):
-                    self._tell(kind, text, text.partition(": ")[2], self._gap() if kind == TAKEOVER else None)
+                case TellPair(kind, _, cause, refused) as news:
+                    data = self._gap() if kind == TAKEOVER else refused and {"verb": refused.name.lower()}
+                    self._tell(kind, news.text, cause, data)
                 case DirectMirror(verb):
                     await self._direct(verb)
                 case AskForHandover(if_idle=True):

@@ -5,9 +5,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from farmd.base.errors import FarmError, option_to
+from farmd.base.errors import FarmError
 from farmd.config.mirror.reader import MirrorConfig
 from farmd.findings.catalogue.mirrors import MODULE_SPLIT_BRAIN
+from farmd.findings.legacy import remedy_of
 from farmd.model.agent_status import AgentStatus
 from farmd.modules.machine import Obstacle
 from farmd.modules.takeover import CopyRole, CopySeen
@@ -62,8 +63,7 @@ def _unconnected(peer: str, mirror: MirrorConfig) -> Obstacle:
 
 def step_after_refusal(name: str, refusal: FarmError) -> str:
     """The next step that promotes this mirror despite `refusal`; "" if the refusal cannot be overridden."""
-    step = refusal.next_step.removesuffix(option_to(refusal.accept))
-    return f"{step}: run {promote_order(name, refusal.accept)}" if refusal.accept else ""
+    return f"{remedy_of(refusal)}: run {promote_order(name, refusal.accept)}" if refusal.accept else ""
 
 
 def seen_of(status: AgentStatus, why: str) -> CopySeen:

@@ -19,6 +19,7 @@ import errno
 import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Any
 
 from starlette.requests import Request
@@ -32,7 +33,6 @@ from farmd.config.module.values import ModuleConfig
 from farmd.daemon.runtime.controller import ApiPath, Part, PartStatus, TellEvent
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.daemon.runtime.routes import Body
 from farmd.findings.catalogue.host import MIRROR_PORT_CLOSED, PORT_CLOSED, PORT_REJECTS, PORT_UNTESTED
 from farmd.findings.finding import Finding
 from farmd.host.firewall import control, needs
@@ -52,6 +52,15 @@ _MOST_PORTS = 16
 _PORTS = re.compile(r"([0-9-]{1,11})/(tcp|udp)(6?)")
 _SILENT = (errno.EHOSTUNREACH, errno.ENETUNREACH, errno.EACCES, errno.ETIMEDOUT)
 """Errors that show a firewall. ECONNREFUSED does not: the service may listen on the VIP only."""
+
+
+@dataclass(frozen=True, slots=True)
+class FirewallBody:
+    """Ports such as `80/tcp`, which clients or `peer` must reach. `open` opens those that are closed."""
+
+    ports: list[str]
+    peer: str = ""
+    open: bool = False
 
 
 class _ClosedPort(ServiceData):
@@ -112,11 +121,10 @@ class PortWatch(Part):
         untested = (PORT_UNTESTED(me=me.name, port=port, address=me.addresses[0]) for port in self._untested)
         return PartStatus([*found, *self._refusals], findings=[*map(_finding, found), *untested, *self._mirror_ports])
 
-    async def _examine_firewall(self, request: Request) -> Mapping[str, Any]:
+    async def _examine_firewall(self, request: Request, body: FirewallBody) -> Mapping[str, Any]:
         """Which of the ports this server's firewall closes to clients, or to `peer`. With `open`, open those."""
-        body = await Body.read(request, {"ports", "peer", "open"})
-        openings = _openings(self._config, body.value("ports", list), body.value("peer", str, ""))
-        data = await control.ask(openings, opens=body.value("open", bool, False))
+        openings = _openings(self._config, body.ports, body.peer)
+        data = await control.ask(openings, opens=body.open)
         if data["opened"]:
             text = f"{request.state.caller.name} opened in {data['firewall']}: {', '.join(data['closed'])}"
             self._tell("port.opened", text)

@@ -19,7 +19,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
-from farmd.base.errors import DaemonUnreachable, FarmError, KernelError, Refused, TimedOut, reason, writing
+from farmd.base.errors import DaemonUnreachable, FarmError, KernelError, TimedOut, reason, writing
 from farmd.base.net.rpc import Line
 from farmd.base.shared import SharedAnswer
 from farmd.base.waiting import is_set_within
@@ -34,6 +34,7 @@ from farmd.daemon.runtime.configs import LocalConfigs
 from farmd.daemon.runtime.controller import TellEvent
 from farmd.daemon.runtime.engine_client import EngineClient
 from farmd.daemon.runtime.process import KeptProcess
+from farmd.findings.catalogue.members import BALLOTS_NOT_RAISED, QUORUM_IS_THERE
 from farmd.host.launch import LastingProcess, Launcher, reap
 from farmd.model.buckets import NO_OWNERS
 from farmd.model.nodes import ENGINE, MAX_NODES
@@ -207,16 +208,14 @@ class EngineSupervisor(EngineClient):
             known = self._configs.store.roll()
             roll = Roll(NO_BALLOT, (self._config.voters,)) if known is None else read_roll(known)
             if serves and roll.quorum({me.id, *report.heard}):
-                raise Refused(
-                    f"{me.name} alone", "that is not needed: a majority of the voters is there", "See `farmctl status`"
-                )
+                raise QUORUM_IS_THERE.error(me=me.name)
             ballots = [roll.since]
             latest = max(ballots if report.view is None else [*ballots, report.view.ballot])
             with writing(self._config.state_dir, "Make room on its disk"):
                 try:
                     await asyncio.to_thread(VoterDisk(self._config.state_dir / "registers").raise_ballots)
                 except ValueError as error:
-                    raise KernelError("the registers", str(error), "Then run this again") from error
+                    raise BALLOTS_NOT_RAISED.error(cause=str(error)) from error
                 text = roll_text(roll_of_one(me.id, latest))
                 await asyncio.to_thread(self._configs.store.write_roll, text)
             if serves:

@@ -17,6 +17,7 @@ from farmd.base.net.rpc import Line
 from farmd.base.net.rpc_format import Message
 from farmd.base.waiting import is_set_within, to_next
 from farmd.findings.catalogue.host import START_FAILED
+from farmd.findings.finding import reworded
 from farmd.host.launch import LastingProcess, Launcher, launch, reap
 from farmd.host.processes import is_ending, state_of, up_since_ms
 
@@ -160,7 +161,7 @@ class KeptProcess:
             return await launch(self._launcher, self._program, self._name, self._look)
         except TimedOut as error:
             if why := await asyncio.to_thread(self._why_slow):
-                raise TimedOut(error.subject, f"{error.cause}. {why}", error.next_step) from error
+                raise reworded(error, cause=f"{error.cause}. {why}") from error
             raise
 
     async def ask(self, what: str, *, within_s: float, **arguments: object) -> Message:

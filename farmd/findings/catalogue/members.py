@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Findings about the members of the cluster: who is there, who votes, who has a lease."""
 
-from farmd.findings.finding import Severity, error, warning
+from farmd.base.errors import KernelError
+from farmd.findings.finding import Severity, error, refusal, warning
 
 # ---- this node's lease ----
 
@@ -76,7 +77,8 @@ NODE_JOINING = warning(
 NODE_LEFT = warning(
     "node-left",
     "{node} has left the farm: by an order, at a shutdown, or because its farmd had stopped",
-    "It comes back when it boots, or with `farmctl undrain {node}`{is_spare:?. To do without it: farmctl remove {node}}",
+    "It comes back when it boots, or with `farmctl undrain {node}`"
+    "{is_spare:?. To do without it: farmctl remove {node}}",
     runbook="node-lost",
 )
 NODE_UNHEARD = warning(
@@ -219,4 +221,11 @@ GATEWAY_UNREACHABLE = warning(
 )
 GATEWAY_UNREACHABLE_ALONE = GATEWAY_UNREACHABLE.variant(
     severity=Severity.ERROR, text="{me} does not go on without the other server, because " + _SILENT_GATEWAY
+)
+
+QUORUM_IS_THERE = refusal(
+    "quorum-is-there", "{me} alone", "that is not needed: a majority of the voters is there", "See `farmctl status`"
+)
+BALLOTS_NOT_RAISED = refusal(
+    "ballots-not-raised", "the registers", "{cause}", "Then run this again", runbook="no-quorum", raises=KernelError
 )

@@ -25,6 +25,7 @@ from farmd.findings.catalogue.agent import (
 )
 from farmd.findings.catalogue.api import NOT_A_LOSS, NOT_A_RATE
 from farmd.findings.catalogue.module_commands import NO_SUCH_MIRROR_COMMAND
+from farmd.findings.catalogue.roles import REPLICA_STALE
 from farmd.findings.finding import reworded
 from farmd.mirror.connection.control import MESSAGE_NAME
 from farmd.mirror.datapath.covers import backing
@@ -37,7 +38,6 @@ from farmd.mirror.node.replication.primary import FORCED_IDLE_WAIT_S, IDLE_WAIT_
 from farmd.mirror.node.status import agent_status, may_restore_snapshot
 from farmd.mirror.protocol.generation import BLANK, Generation
 from farmd.mirror.protocol.orders import Accept, Demote, GiveUp, Order, Promote, ResyncOrder, Stop
-from farmd.mirror.protocol.refusals import STALE
 from farmd.mirror.protocol.state import MirrorPhase
 from farmd.mirror.resync.checksum import PassMode
 
@@ -189,7 +189,7 @@ class AgentCalls:
 
     async def _with_last_write(self, refusal: Refused) -> FarmError:
         """Add the age of this copy to a refusal that says it is stale: generations do not tell how much is lost."""
-        if not refusal.cause.startswith(STALE):
+        if not REPLICA_STALE.matches(refusal):
             return refusal
         agent, generation = self._agent, self._agent.core.record.generation
         if (search := self._searches.get(generation)) is None:  # A module repeats its promotion every few seconds.

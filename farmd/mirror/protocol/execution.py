@@ -7,7 +7,7 @@ order to resign (see `resigning`).
 
 from __future__ import annotations
 
-from farmd.base.errors import Refused
+from farmd.base.errors import FarmError
 from farmd.mirror.protocol import claims, refusals, resigning, source
 from farmd.mirror.protocol.arbiter import ClaimReason, Register
 from farmd.mirror.protocol.commands import Verify
@@ -60,7 +60,7 @@ def on_hello(state: MirrorState) -> None:
         state.refuse_promotion(refusals.restored(state))
 
 
-def _refusal(state: MirrorState, order: Promote) -> Refused | None:
+def _refusal(state: MirrorState, order: Promote) -> FarmError | None:
     record, theirs = state.record, state.peer_hello
     if state.phase is MirrorPhase.STARTING:
         return refusals.wrong_role("promote", "still starting", "Try again in a moment.")
@@ -92,7 +92,7 @@ def _refusal(state: MirrorState, order: Promote) -> Refused | None:
     return refusal or (refusals.differs(state) if order.differs else _refusal_for_peers_files(state, order))
 
 
-def _refusal_for_blank_copy(state: MirrorState, order: Promote) -> Refused | None:
+def _refusal_for_blank_copy(state: MirrorState, order: Promote) -> FarmError | None:
     theirs, accept = state.peer_hello, order.accept
     if theirs is not None and theirs.generation != BLANK:
         return refusals.peer_has_data(state) if theirs.consistent else refusals.beside_half_synced(state)
@@ -106,7 +106,7 @@ def _refusal_for_blank_copy(state: MirrorState, order: Promote) -> Refused | Non
     return None if may_begin else refusals.blank(state)
 
 
-def _refusal_for_peers_files(state: MirrorState, order: Promote) -> Refused | None:
+def _refusal_for_peers_files(state: MirrorState, order: Promote) -> FarmError | None:
     """Refuse to discard what programs may have written to the peer's copy. No arbiter knows of such writes.
 
     Also refuse a person's order if the peer is blank, but may have been the last primary: its files may be newer.
@@ -126,7 +126,7 @@ def _refusal_for_peers_files(state: MirrorState, order: Promote) -> Refused | No
     return None if is_restart else refusals.peer_touched(state)
 
 
-def _refusal_by_own_register(state: MirrorState) -> Refused | None:
+def _refusal_by_own_register(state: MirrorState) -> FarmError | None:
     """With the operator's arbiter: refuse a promotion that may lose data. None: the promotion may go on.
 
     Each node then has its own register, which does not show what the peer did. So this node judges by the peer's last

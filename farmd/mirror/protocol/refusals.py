@@ -1,50 +1,60 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The texts of refused orders: what was ordered, why it is refused and what would be lost, and the next step.
+"""Which refusal fits the state of a mirror, and which next step. `farmd.findings.catalogue.roles` has the kinds.
 
-If `Refused` gets a WORD as its fourth argument, it appends `: --accept WORD` to the next step. The administrator must
-use that option on the node that refuses. So such a step must end with an order for this node, not for the peer.
+The value `accept` appends `: --accept WORD` to the next step. The administrator must use that option on the node
+that refuses. So such a step must end with an order for this node, not for the peer.
 """
 
 from __future__ import annotations
 
-from farmd.base.errors import Refused
+from farmd.base.errors import FarmError
+from farmd.findings.catalogue.roles import (
+    ARBITER_IS_BEHIND,
+    ARBITER_IS_NEW,
+    ARBITER_REMEMBERS,
+    BLANK_PEER_MAY_HAVE_SERVED,
+    BOTH_REPLICAS_NEW,
+    GIVEN_UP_HALF_SYNCED,
+    MIRROR_HAS_CONTENT,
+    PEER_HALF_SYNCED,
+    PEER_HAS_DATA,
+    PEER_HAS_UNMIRRORED_WRITES,
+    PEER_IS_PRIMARY,
+    PEER_MAY_HAVE_SERVED,
+    PROMOTION_DISK_HANGS,
+    REPLICA_DIFFERS,
+    REPLICA_HALF_SYNCED,
+    REPLICA_IS_NEW,
+    REPLICA_RESTORED,
+    REPLICA_STALE,
+    REPLICAS_DIVERGED,
+    SUCCESSOR_AWAITS_ARBITER,
+    SUCCESSOR_LOST,
+    SUCCESSOR_SILENT,
+    WRONG_ROLE,
+)
 from farmd.mirror.protocol.arbiter import Register
 from farmd.mirror.protocol.generation import BLANK, History
 from farmd.mirror.protocol.orders import Accept, Promote
 from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
 
-STALE = "this copy is stale"
 GIVE_UP = "`farmctl mirror resync NAME --give-up`"
 """farmd puts the mirror's name in the place of NAME."""
 ONLY_IF_LATEST = "Only if they hold your latest data (a newly installed database has new dates, but no data)"
 
 
-def denied(state: MirrorState, register: Register) -> Refused:
+def denied(state: MirrorState, register: Register) -> FarmError:
     """The register is not at this copy's generation: the arbiter has said so, or the peer's `Hello` shows it."""
     if register.generation == BLANK and (known := state.newer_peer) is not None:  # A new arbiter knows less.
         register = Register(known.generation, known.node)
     mine, registered = state.record.generation, register.generation
     if registered == BLANK:
-        return Refused(
-            "promote",
-            "the arbiter knows nothing of this mirror yet, as after a change of the store",
-            f"Promote the server that was primary last. Only if that is this server, or {state.peer_name} is lost for "
-            "good, promote this node",
-            Accept.STALE.word,
-        )
+        return ARBITER_IS_NEW.error(peer=state.peer_name, accept=Accept.STALE.word)
     if mine.epoch > registered.epoch:
-        return Refused(
-            "promote",
-            f"this copy has generation {mine}, the arbiter only knows {registered}: its register was restored from "
-            "an older state, or belongs to another mirror",
-            "Find out why. Only if this copy is the right one, promote this node",
-            Accept.STALE.word,
-        )
+        return ARBITER_IS_BEHIND.error(generation=str(mine), registered=str(registered), accept=Accept.STALE.word)
     peer, theirs = state.peer_name, state.peer_hello
     if theirs is not None and theirs.generation == mine == BLANK:
-        cause = f"both copies are new or were given up, but the arbiter remembers generation {registered}"
-        step = f"To keep all of this node's files, and overwrite those of {peer}, promote this node"
-        return Refused("promote", cause, step, Accept.STALE.word)
+        return ARBITER_REMEMBERS.error(registered=str(registered), peer=peer, accept=Accept.STALE.word)
     if (newer := state.newer_peer) is not None and not newer.consistent:
         step = (
             f"The copy of {peer} is newer, but half-synced. To keep it, promote {peer} with --accept inconsistent; "
@@ -62,16 +72,12 @@ def denied(state: MirrorState, register: Register) -> Refused:
         )
     else:
         step = f"Start {peer} instead, and promote it. Only if it is lost for good, promote this node"
-    return Refused(
-        "promote",
-        f"{STALE}: it has generation {mine}, the mirror's data is at {registered}, begun by "
-        f"node {register.holder}. Whatever was acknowledged since {mine} would be lost",
-        step,
-        Accept.STALE.word,
+    return REPLICA_STALE.error(
+        generation=str(mine), registered=str(registered), holder=register.holder, remedy=step, accept=Accept.STALE.word
     )
 
 
-def restored(state: MirrorState) -> Refused:
+def restored(state: MirrorState) -> FarmError:
     """This node's disk was restored to an earlier moment, as from a virtual machine's snapshot. The peer's was not."""
     peer, theirs = state.peer_name, state.peer_hello
     step = f"Promote {peer} instead"
@@ -83,12 +89,7 @@ def restored(state: MirrorState) -> Refused:
             f"The copy of {peer} is newer, but half-synced. To keep it, stop this node, so that no resync overwrites "
             f"that copy; then run `promote` on {peer}, and repeat it with the --accept that its refusal names"
         )
-    return Refused(
-        "promote",
-        f"this copy was restored to an earlier moment. What {peer} has stored since then would be lost",
-        f"{step}. {back}",
-        Accept.STALE.word,
-    )
+    return REPLICA_RESTORED.error(peer=peer, remedy=step, back=back, accept=Accept.STALE.word)
 
 
 def _look_first(state: MirrorState) -> str:
@@ -102,27 +103,15 @@ def _look_first(state: MirrorState) -> str:
     )
 
 
-def peer_may_have_served(state: MirrorState) -> Refused:
+def peer_may_have_served(state: MirrorState) -> FarmError:
     """The peer may have been primary while this node was down."""
     peer = state.peer_name
     if state.peer_hello is not None:
-        return Refused(
-            "promote",
-            f"{peer} was set up from scratch or gave up its copy, and may have served without this node before that",
-            _look_first(state),
-            Accept.STALE.word,
-        )
-    return Refused(
-        "promote",
-        f"{peer} may have served without this node, and has not been heard since. What it acknowledged then would be "
-        "lost",
-        f"Start {peer}, and try again when it is connected. Only if it did not serve, or is lost for good, promote "
-        "this node now",
-        Accept.STALE.word,
-    )
+        return BLANK_PEER_MAY_HAVE_SERVED.error(peer=peer, remedy=_look_first(state), accept=Accept.STALE.word)
+    return PEER_MAY_HAVE_SERVED.error(peer=peer, accept=Accept.STALE.word)
 
 
-def half_synced(state: MirrorState, order: Promote) -> Refused:
+def half_synced(state: MirrorState, order: Promote) -> FarmError:
     """This copy is a mixture of old and new files."""
     kept = "; its last consistent state is kept" if order.has_snapshot else ""
     peer = state.peer_name
@@ -139,11 +128,11 @@ def half_synced(state: MirrorState, order: Promote) -> Refused:
         )
     elif state.peer_hello is not None:
         step = f"Promote {peer}: it then brings this copy up to date. Only if you give its copy up, promote this node"
-    return Refused(
-        "promote",
-        f"this copy is half-synced: {state.why_half_synced}, so its files may be a mixture of old and new{kept}",
-        step,
-        (Accept.STALE if order.has_snapshot else Accept.INCONSISTENT).word,
+    return REPLICA_HALF_SYNCED.error(
+        why=state.why_half_synced,
+        kept=kept,
+        remedy=step,
+        accept=(Accept.STALE if order.has_snapshot else Accept.INCONSISTENT).word,
     )
 
 
@@ -156,39 +145,22 @@ def keep_whole_files(state: MirrorState, blank_node: str, mixed_node: str) -> st
     )
 
 
-def beside_half_synced(state: MirrorState) -> Refused:
+def beside_half_synced(state: MirrorState) -> FarmError:
     """This copy is blank, and the peer's is half-synced."""
     peer = state.peer_name
-    return Refused(
-        "promote",
-        f"the copy of {peer} is half-synced, so its files may be a mixture of old and new",
-        f"{keep_whole_files(state, 'this node', peer)}. If they are missing or damaged, see the status of {peer}",
-    )
+    return PEER_HALF_SYNCED.error(peer=peer, remedy=keep_whole_files(state, "this node", peer))
 
 
-def differs(state: MirrorState) -> Refused:
+def differs(state: MirrorState) -> FarmError:
     """A verify has found differences, and nobody has repaired them."""
     peer = state.peer_name
-    return Refused(
-        "promote",
-        f"the last verify found that this copy differs from that of {peer}, which was primary. Files here may be "
-        "damaged, and this copy may also be stale",
-        "farmd cannot know which copy is right: look at both. Promote the node with the right one, and run "
-        f"`farmctl mirror resync NAME` there. Only if this copy is the right one, or {peer} is lost for good, "
-        "promote this node",
-        Accept.STALE.word,
-    )
+    return REPLICA_DIFFERS.error(peer=peer, accept=Accept.STALE.word)
 
 
-def peer_touched(state: MirrorState) -> Refused:
+def peer_touched(state: MirrorState) -> FarmError:
     """Programs may have written to the peer's copy without the mirror."""
     cause, step = touched_advice(state)
-    return Refused(
-        "promote",
-        f"{cause}. All that they wrote on {state.peer_name} would be lost, such as a database's commits",
-        f"{step}. Only if you give up those writes, promote this node",
-        Accept.STALE.word,
-    )
+    return PEER_HAS_UNMIRRORED_WRITES.error(cause=cause, peer=state.peer_name, remedy=step, accept=Accept.STALE.word)
 
 
 def touched_advice(state: MirrorState) -> tuple[str, str]:
@@ -212,32 +184,18 @@ def touched_advice(state: MirrorState) -> tuple[str, str]:
     return cause, f"Promote {touched} to keep what they wrote, or {other} to discard it"
 
 
-def blank(state: MirrorState) -> Refused:
+def blank(state: MirrorState) -> FarmError:
     """This copy is new, or was given up."""
     if state.peer_hello is not None and state.peer_hello.generation == BLANK:
-        return Refused(
-            "promote",
-            "nobody has said yet which server has the right files: both copies are new, or were given up",
-            "Promote the server with the right files, which the other server then copies",
-            accept_for_blank_copies(state),
-        )
-    return Refused(
-        "promote",
-        "this copy is new or was given up, so its files do not count",
-        f"If {state.peer_name} has the right files, promote it. Only if the files here are right, promote this node",
-        Accept.FIRST.word,
-    )
+        return BOTH_REPLICAS_NEW.error(accept=accept_for_blank_copies(state))
+    return REPLICA_IS_NEW.error(peer=state.peer_name, accept=Accept.FIRST.word)
 
 
-def given_up_mixed(state: MirrorState, order: Promote) -> Refused:
+def given_up_mixed(state: MirrorState, order: Promote) -> FarmError:
     """This copy was given up while it was half-synced."""
     kept = "; its last consistent state is kept" if order.has_snapshot else ""
-    return Refused(
-        "promote",
-        f"this copy was half-synced when it was given up, so its files may be a mixture of old and new{kept}",
-        f"The files of {state.peer_name} may be whole: `status` there says how to keep them. Only if they are not, "
-        f"or {state.peer_name} is lost for good, promote this node",
-        (Accept.STALE if order.has_snapshot else Accept.INCONSISTENT).word,
+    return GIVEN_UP_HALF_SYNCED.error(
+        kept=kept, peer=state.peer_name, accept=(Accept.STALE if order.has_snapshot else Accept.INCONSISTENT).word
     )
 
 
@@ -247,27 +205,18 @@ def accept_for_blank_copies(state: MirrorState) -> str:
     return (Accept.STALE if had_data and not state.settings.by_operator else Accept.FIRST).word
 
 
-def peer_has_data(state: MirrorState) -> Refused:
+def peer_has_data(state: MirrorState) -> FarmError:
     """This copy is blank, as on a new disk, and the peer's is not."""
     peer = state.peer_name
-    return Refused(
-        "promote",
-        f"this copy is new or was given up, and {peer} has the mirror's data",
-        f"Promote {peer}. As primary it overwrites this node's files. "
-        f"To keep them and overwrite those of {peer} instead, first run {GIVE_UP} on {peer}.",
-    )
+    return PEER_HAS_DATA.error(peer=peer)
 
 
-def not_first(state: MirrorState) -> Refused:
+def not_first(state: MirrorState) -> FarmError:
     """`--accept first`, although the mirror has content."""
-    return Refused(
-        "promote",
-        f"the mirror has content: this copy's generation is {state.record.generation}",
-        "Leave out `--accept first`: it is only for a new mirror.",
-    )
+    return MIRROR_HAS_CONTENT.error(generation=str(state.record.generation))
 
 
-def peer_serves(state: MirrorState) -> Refused:
+def peer_serves(state: MirrorState) -> FarmError:
     """The peer is primary and connected."""
     peer = state.peer_name
     step = f"Run `switchover` on {peer}: it hands over without losing anything."
@@ -276,12 +225,12 @@ def peer_serves(state: MirrorState) -> Refused:
             f"Wait until both are in sync, then run `switchover` on {peer}. Or demote {peer}, and lose what this copy "
             "lacks."
         )
-    return Refused("promote", f"{peer} is primary", step)
+    return PEER_IS_PRIMARY.error(peer=peer, remedy=step)
 
 
-def disk_hangs(state: MirrorState) -> Refused:
+def disk_hangs(state: MirrorState) -> FarmError:
     """A data path still waits for this node's disk, and may yet change the copy."""
-    return Refused("promote", "this node's disk hangs", f"See `dmesg`, and {mend_the_disk(state)}.")
+    return PROMOTION_DISK_HANGS.error(repair=mend_the_disk(state))
 
 
 def mend_the_disk(state: MirrorState) -> str:
@@ -291,41 +240,28 @@ def mend_the_disk(state: MirrorState) -> str:
     return f"repair that disk, or promote {state.peer_name}"
 
 
-def handed_over(state: MirrorState) -> Refused:
+def handed_over(state: MirrorState) -> FarmError:
     """The peer was told to take over and has not answered yet."""
     if state.successor_awaits_arbiter:
-        cause = f"{state.peer_name} was told to take over, and waits for the arbiter"
-        return Refused("promote", cause, "Make sure that the arbiter answers: until then neither node can be promoted.")
-    return Refused(
-        "promote",
-        f"{state.peer_name} was told to take over, and has not answered yet",
-        f"Wait a moment. If no answer comes, stop {state.peer_name}, and try again. Only if you give up what programs "
-        "may have written there, promote this node now",
-        Accept.STALE.word,
-    )
+        return SUCCESSOR_AWAITS_ARBITER.error(peer=state.peer_name)
+    return SUCCESSOR_SILENT.error(peer=state.peer_name, accept=Accept.STALE.word)
 
 
-def not_handed_over(state: MirrorState) -> Refused:
+def not_handed_over(state: MirrorState) -> FarmError:
     """The peer was lost while this node resigned."""
-    return Refused(
-        "swap",
-        f"{state.peer_name} was lost before it could take over; nobody is primary now",
-        "Promote this node again, or its peer when that is back.",
-    )
+    return SUCCESSOR_LOST.error(peer=state.peer_name)
 
 
-def split(state: MirrorState, order: str) -> Refused:
+def split(state: MirrorState, order: str) -> FarmError:
     """Each copy may have writes that the other lacks."""
     hello = state.peer_hello or state.earlier_hello
     theirs = hello.history if hello else ()
-    return Refused(
-        order,
-        f"split brain: this node has {listed(state.record.history)}; {state.peer_name} has {listed(theirs)}",
-        f"Choose the side to give up. Demote it if it is primary, then run {GIVE_UP} there: its changes are lost.",
+    return REPLICAS_DIVERGED.error(
+        command=order, history=listed(state.record.history), peer=state.peer_name, peer_history=listed(theirs)
     )
 
 
-def not_in_sync(state: MirrorState, order: str) -> Refused:
+def not_in_sync(state: MirrorState, order: str) -> FarmError:
     """The order needs a peer in sync, and this primary has none."""
     step = "Wait for the end of the resync. `farmctl mirror status` shows its progress, or what holds it up."
     if state.peer_sync is PeerSync.NONE:
@@ -333,9 +269,9 @@ def not_in_sync(state: MirrorState, order: str) -> Refused:
     return wrong_role(order, f"primary, and {state.peer_name} is not up to date", step)
 
 
-def wrong_role(order: str, role: str, next_step: str) -> Refused:
+def wrong_role(order: str, role: str, next_step: str) -> FarmError:
     """A node in this role cannot carry out the order."""
-    return Refused(order, f"this node is {role}", next_step)
+    return WRONG_ROLE.error(command=order, role=role, remedy=next_step)
 
 
 def listed(history: History) -> str:

@@ -126,7 +126,7 @@ def test_an_interrupted_drill_says_that_it_goes_on(
     client = Mock(events=Mock(side_effect=[Mock(data={"events": []}), KeyboardInterrupt]))
     monkeypatch.setattr(Session, "client", lambda _: client)
     assert run(["drill", "db", "--yes"]) == ExitCode.INTERRUPTED
-    assert "the drill goes on; `farmctl module log db`" in capsys.readouterr().err
+    assert "the drill goes on; `farmctl module events db`" in capsys.readouterr().err
 
 
 def test_pause_on_a_primary_says_how_to_keep_the_standby_from_taking_over(capsys: pytest.CaptureFixture[str]) -> None:

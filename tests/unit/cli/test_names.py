@@ -18,6 +18,7 @@ from farmd.cli.errors import ExitCode
 from farmd.cli.main import run
 from farmd.cli.options import add_verb
 from farmd.cli.session import Session, verb
+from farmd.findings.catalogue.member_commands import NOT_IN_A_CLUSTER
 from tests.unit.fake_farmd import serving
 
 
@@ -118,6 +119,13 @@ def test_one_command_serves_modules_and_standalone_mirrors(did, line, function, 
 def test_what_cannot_be_meant_is_refused(did, line):
     assert run(line.split()) == ExitCode.USAGE
     assert did.mock_calls == []
+
+
+def test_a_standalone_mirror_needs_no_cluster(did):
+    Session.client(None).modules.side_effect = NOT_IN_A_CLUSTER.error(me="server1")
+
+    assert (run(["promote", "files"]), run(["switchover", "files"])) == (0, 0)
+    assert [name for name, _, _ in did.mock_calls] == ["mirrors.promote", "mirrors.swap"]
 
 
 def test_logs_reads_the_journal_without_farmd(tmp_path, monkeypatch, capfd):

@@ -27,18 +27,9 @@ SENTENCES = {"text", "why", "cause", "next_step", "remedy", "trouble", "waits_fo
 """The keys and attributes that hold sentences."""
 READING = {"startswith", "endswith", "partition", "rpartition", "split", "removeprefix", "removesuffix", "find"}
 STILL_READ = {
-    "farmd/cli/cluster/comeback.py",
-    "farmd/cli/cluster/members.py",
-    "farmd/cli/module/drill.py",
     "farmd/console/orders.py",
-    "farmd/console/views/story.py",
     "farmd/daemon/admin/stories.py",
-    "farmd/daemon/modules/mirror_start.py",
-    "farmd/daemon/modules/replica.py",
-    "farmd/mirror/node/calls.py",
     "farmd/modules/application.py",
-    "farmd/modules/machine.py",
-    "farmd/stories/copies.py",
     "farmd/stories/notice.py",
     "farmd/stories/sentence.py",
 }

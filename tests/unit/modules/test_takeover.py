@@ -175,7 +175,7 @@ def test_a_primary_that_left_the_view_while_its_copy_answers_is_asked_to_hand_ov
     assert node.after(0.3) == [], "not each time it looks"
 
     handed = replace(node.seen, copy=SERVES)
-    takeover = TellPair("module.takes_over", "takes over: node2 was primary, but did not serve it")
+    takeover = TellPair("module.takes_over", "takes over", "node2 was primary, but did not serve it")
     assert [takeover in node.machine.look(node.now_s, handed) for _ in range(2)] == [True, False], "it has a story"
 
 

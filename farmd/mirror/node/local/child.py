@@ -16,6 +16,7 @@ from typing import Any
 from farmd.base.errors import DaemonUnreachable, FarmError, KernelError, TimedOut, reason
 from farmd.base.net.rpc import Line
 from farmd.base.net.rpc_format import Message
+from farmd.findings.catalogue.replica import DATA_PATH_FAILED, DATA_PATH_NOT_STARTED
 from farmd.mirror.datapath.confine import start_in_pid_namespace
 from farmd.mirror.datapath.filesystem import SEE_LOG
 from farmd.mirror.node.local.deadlock import DeadlockWatch
@@ -90,11 +91,11 @@ class ChildProcess:
         except (DaemonUnreachable, TimedOut) as error:
             if isinstance(error, DaemonUnreachable):  # `on_event` must get "gone" before this call raises.
                 await asyncio.wait({self._reader}, timeout=END_S)
-            raise KernelError(_NAME, f"{verb} failed: {error.cause}", SEE_LOG) from error
+            raise DATA_PATH_FAILED.error(process=_NAME, verb=verb, cause=error.cause, remedy=SEE_LOG) from error
         except FarmError as error:
             raise KernelError(error.subject, error.cause, error.next_step) from error
         except OSError as error:  # The kernel refuses to pass a descriptor.
-            raise KernelError(_NAME, f"{verb} failed: {reason(error)}", SEE_LOG) from error
+            raise DATA_PATH_FAILED.error(process=_NAME, verb=verb, cause=reason(error), remedy=SEE_LOG) from error
 
     async def end(self) -> None:
         """End the child and wait until it is gone. After that it cannot write to the disk any more."""
@@ -197,7 +198,7 @@ class SpareChild:
             return await ChildProcess.start(*self._inherited)
         except (OSError, RuntimeError) as error:
             step = "See whether this server lacks memory, processes or descriptors"
-            raise KernelError(_NAME, f"it cannot be started ({reason(error)})", step) from error
+            raise DATA_PATH_NOT_STARTED.error(process=_NAME, cause=reason(error), remedy=step) from error
         finally:
             self.prepare()
 

@@ -20,11 +20,11 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
-from farmd.base.errors import Refused
 from farmd.base.files import btrfs
 from farmd.base.files.durable import write_all
 from farmd.base.files.handles import OpenFd, scoped
 from farmd.config.mirror.reader import IMAGE_FILE
+from farmd.findings.catalogue.replica import CLONE_DISK_FULL, NO_ROOM_FOR_CLONE
 from farmd.mirror.activitylog.ranges import layout
 from farmd.mirror.datapath.beneath import SuppressGone, open_below, open_regular, remove_tree
 from farmd.mirror.datapath.native import PIECE_BYTES, PIECES
@@ -176,7 +176,7 @@ def check_room(clones: Sequence[DirectoryClone]) -> None:
         disk = os.statvfs(clone.place)
         room = disk.f_bavail * disk.f_frsize - int(_RESERVE * disk.f_blocks * disk.f_frsize)
         if room < 0:  # Even a clone that shares blocks needs room for what the trial writes.
-            raise Refused(str(above), f"less than {_RESERVE:.0%} of this disk is free", "Make room")
+            raise CLONE_DISK_FULL.error(directory=str(above), reserve=_RESERVE)
         if room < needed[device]:
             size = needed[device] / 1e9
             cause = f"the trial's clone of the data needs {size:.1f} GB here, and only {room / 1e9:.1f} GB can be used"
@@ -184,7 +184,7 @@ def check_room(clones: Sequence[DirectoryClone]) -> None:
                 "Make room, or keep the directory and the folder above it on one XFS or Btrfs, "
                 "where a clone needs almost no space"
             )
-            raise Refused(str(above), cause, step)
+            raise NO_ROOM_FOR_CLONE.error(directory=str(above), cause=cause, remedy=step)
 
 
 def _is_one_file_system(source: Path, place: Path) -> bool:

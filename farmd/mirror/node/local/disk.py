@@ -12,12 +12,12 @@ import shlex
 from collections.abc import Callable
 from pathlib import Path
 
-from farmd.base.errors import FarmError, Refused
 from farmd.base.files import btrfs
 from farmd.base.files.durable import write_all
 from farmd.base.files.mount_table import MountEntry, MountTable
 from farmd.base.files.slots import reserve
 from farmd.config.mirror.reader import MirrorConfig
+from farmd.findings.catalogue.replica import PROMOTION_UNWRITABLE, RECORD_DAMAGED, UNWRITABLE_BESIDE_PRIMARY
 from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.image import Image
 from farmd.mirror.protocol.events import DiskSpace, LocalFailure
@@ -65,7 +65,7 @@ class RecordFile:
                 "over by itself. If not, create it again with its old --id (data.mirror in that answer), and start it. "
                 "The other node's copy then overwrites this copy"
             )
-            raise FarmError(str(path), f"the node's record is damaged ({error})", step) from error
+            raise RECORD_DAMAGED.error(path=str(path), cause=error, remedy=step) from error
         self.record: MirrorRecord | None = found[0] if found else None
         self._counter = found[1] if found else 0
         if self.record is not None:
@@ -104,8 +104,8 @@ def refuse_read_only(config: MirrorConfig, folder: Path, *, peer_is_primary: boo
             mend = why_unwritable(config, folder) or _how_to_remount(place)  # as the status says
             mend = mend[0].upper() + mend[1:]
             if peer_is_primary:
-                raise Refused("promote", f"node {config.other} is primary", mend) from error
-            raise Refused(each.path, cause, f"{mend}. Or promote the other node, unless it is primary") from error
+                raise UNWRITABLE_BESIDE_PRIMARY.error(other=config.other, repair=mend) from error
+            raise PROMOTION_UNWRITABLE.error(directory=each.path, cause=cause, repair=mend) from error
 
 
 def _how_to_remount(place: Path, first: str = "") -> str:

@@ -16,9 +16,10 @@ from collections.abc import Callable
 from dataclasses import asdict
 from pathlib import Path
 
-from farmd.base.errors import FarmError, KernelError, reason_and_file
+from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.handles import scoped
 from farmd.base.net.rpc_format import Message
+from farmd.findings.catalogue.replica import RESYNC_ENDED
 from farmd.mirror.activitylog.inode_paths import hides_unreadable, names_of
 from farmd.mirror.activitylog.log_keeper import LogKeeper
 from farmd.mirror.connection.keys import Keys
@@ -259,7 +260,7 @@ class Mounting:
 
     def _raise_if_ended(self) -> None:
         if self._sending.is_over:
-            raise KernelError("the resync", "it was ended", "It is tried again when the peer is back")
+            raise RESYNC_ENDED.error()
 
     def _close(self) -> None:
         if self._link is not None:

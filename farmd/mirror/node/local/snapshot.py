@@ -36,6 +36,7 @@ from farmd.base.files.handles import scoped
 from farmd.base.files.links import private_folder, shut_out_others
 from farmd.base.phrases import counted
 from farmd.config.mirror.reader import MirrorConfig
+from farmd.findings.catalogue.replica import SNAPSHOT_GONE, SNAPSHOT_INCOMPLETE, SNAPSHOT_UNREADABLE
 from farmd.mirror.datapath.beneath import remove_private, remove_tree, sync_file_system
 from farmd.mirror.datapath.copy_state import BEFORE, SNAPSHOT, beside, read_record
 from farmd.mirror.datapath.covers import backing
@@ -263,12 +264,12 @@ class CopySnapshot:
         self._check(opened)
         if self.record is None:
             cause = f"this copy cannot be restored: {self.lost or 'its snapshot is gone'}"
-            raise FarmError("promote", cause, "Start the other node, and let the resync end")
+            raise SNAPSHOT_GONE.error(cause=cause)
 
 
 def _not_restored(subject: str, error: OSError) -> FarmError:
     cause = f"it cannot be restored from its snapshot ({reason_and_file(error)})"
-    return FarmError(subject, cause, "Fix that, then promote again: the snapshot is kept")
+    return SNAPSHOT_UNREADABLE.error(path=subject, cause=cause)
 
 
 def walk(root: Path) -> Iterator[tuple[str, os.stat_result]]:
@@ -381,4 +382,4 @@ def _make_equal(source: Path, target: Path, excluded: tuple[str, ...]) -> None:
     if counters.errors:
         names = counted(counters.errors, "file or folder", "files or folders")
         cause = f"{names} could not be restored from the snapshot"
-        raise FarmError(str(target), cause, SEE_LOG)
+        raise SNAPSHOT_INCOMPLETE.error(path=str(target), cause=cause, remedy=SEE_LOG)

@@ -113,7 +113,9 @@ class LastVerify:
             "`verify --repair` and `resync` overwrite the secondary's versions"
         )
         if self.differences:
-            step += ". Until the copies are equal, `promote` on the secondary needs --accept stale; `switchover` does not"
+            step += (
+                ". Until the copies are equal, `promote` on the secondary needs --accept stale; `switchover` does not"
+            )
             step += ". If the secondary is lost or takes over meanwhile, no resync begins by itself"
         if node := self._unreadable_on:
             found += f"; the disk of node {node} could not read some files"

@@ -77,6 +77,8 @@ def test_who_ordered_an_upgrade_at_the_console_is_told_how_it_ended(
 ) -> None:
     monkeypatch.setattr(upgrade, "_LOOK_S", 0.01)
     told: list[tuple[object, ...]] = []
+    unit = SimpleNamespace(runs=False)
+    monkeypatch.setattr(upgrade.systemd, "show", AsyncMock(return_value=unit))
     part = upgrade.PackageUpgrade(tmp_path, SystemdUnits(), lambda *event: told.append(event))
     progress = tmp_path / "upgrade" / "progress"
     progress.parent.mkdir()
@@ -87,13 +89,15 @@ def test_who_ordered_an_upgrade_at_the_console_is_told_how_it_ended(
         for said in ("", "node1: gets the package\n", "farmctl: the upgrade of node1: it went back\n"):
             await asyncio.sleep(0.05)
             assert told == []
+            unit.runs = True
             with progress.open("a") as file:
                 file.write(said)
+        unit.runs = False
         await asyncio.sleep(0.05)
         running.cancel()
 
     asyncio.run(story())
-    assert told == [("upgrade.ended", "the upgrade of node1: it went back")]
+    assert told == [("upgrade.ended", "farmctl: the upgrade of node1: it went back")]
 
 
 @pytest.mark.parametrize(
