@@ -19,7 +19,7 @@ from prometheus_client.process_collector import ProcessCollector
 from farmd import __version__
 from farmd.base.errors import FarmError
 from farmd.client import Client
-from farmd.metrics.families import ExporterFacts, Reading, Snapshot, families
+from farmd.metrics.families import ExporterFacts, Reading, Scrape, families
 from farmd.metrics.totals import Memory, Totals
 from farmd.model.answers import EventData
 from farmd.model.nodes import Role
@@ -66,7 +66,7 @@ class FarmCollector:
             status = self._measured(readings, "status", lambda: self._client.status().data)
             counters = self._measured(readings, "counters", lambda: self._client.counters().data)
             totals = self._measured(readings, "events", self._count)
-        return families(Snapshot(status, counters, totals, tuple(readings)), self._facts)
+        return families(Scrape(status, counters, totals, tuple(readings)), self._facts)
 
     def _count(self) -> Totals:
         """The totals with what happened since the last scrape."""

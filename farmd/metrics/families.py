@@ -68,7 +68,7 @@ class Reading:
 
 
 @dataclass(frozen=True, slots=True)
-class Snapshot:
+class Scrape:
     """What one scrape found; None for what could not be read."""
 
     status: FarmStatus | None
@@ -77,7 +77,7 @@ class Snapshot:
     readings: tuple[Reading, ...] = ()
 
 
-def families(snapshot: Snapshot, facts: ExporterFacts) -> Iterator[Metric]:
+def families(snapshot: Scrape, facts: ExporterFacts) -> Iterator[Metric]:
     """Every metric that `snapshot` knows something about."""
     common = (facts.farm, facts.node)
     for name, rows in _everything(snapshot, facts):
@@ -97,7 +97,7 @@ _FAMILIES: dict[MetricType, type[GaugeMetricFamily | CounterMetricFamily]] = {
 }
 
 
-def _everything(snapshot: Snapshot, facts: ExporterFacts) -> Iterator[tuple[str, Rows]]:
+def _everything(snapshot: Scrape, facts: ExporterFacts) -> Iterator[tuple[str, Rows]]:
     status = snapshot.status
     yield "farm_up", [((facts.role,), status is not None and _does_its_part(status, facts.role))]
     yield "farm_build_info", [((facts.version, facts.python), 1)]

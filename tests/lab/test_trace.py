@@ -284,7 +284,7 @@ def test_without_bcc_the_command_says_what_to_install(calm_farm: Farm, tmp_path:
     assert done.returncode == 1
     error = json.loads(done.stdout.splitlines()[-1])
     assert error["type"] == "error"
-    assert "apt-get install --reinstall python3-bpfcc" in error["next_step"]
+    assert "apt-get install python3-bpfcc" in error["next_step"]
 
 
 def test_without_a_filter_it_says_to_start_farmd(tmp_path: Path, calm_farm: Farm) -> None:

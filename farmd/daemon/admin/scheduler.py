@@ -51,7 +51,7 @@ class PlannedOrder:
 
 
 @dataclass(frozen=True, slots=True)
-class PlanBody:
+class ScheduleBody:
     """API calls to make at a time of day."""
 
     at: str
@@ -119,7 +119,7 @@ class PlannedOrders(Part):
         except FarmError as error:
             self._tell("planned.failed", f"{order.what}: this planned order failed: {error}", about)
 
-    async def _plan(self, request: Request, body: PlanBody) -> Operation:
+    async def _plan(self, request: Request, body: ScheduleBody) -> Operation:
         at, what, calls = body.at, body.what[:200], body.calls
         if not _CLOCK.fullmatch(at):
             raise NOT_A_TIME.error(at=repr(at[:20]))

@@ -9,7 +9,7 @@ import pytest
 
 from farmd.findings.catalogue.members import NODE_FAILED
 from farmd.metrics.catalogue import CATALOGUE, COMMON_LABELS, MetricType
-from farmd.metrics.families import ATTACH_MODES, CHANGES, PHASES, ExporterFacts, Reading, Snapshot, families
+from farmd.metrics.families import ATTACH_MODES, CHANGES, PHASES, ExporterFacts, Reading, Scrape, families
 from farmd.metrics.totals import Totals
 from farmd.model.answers import (
     CheckData,
@@ -89,7 +89,7 @@ def totals() -> Totals:
     return Totals().fold([event(1, "view.started"), event(2, "member.failed"), took])
 
 
-def samples(snapshot: Snapshot, facts: ExporterFacts = NODE) -> dict[tuple[str, frozenset[tuple[str, str]]], float]:
+def samples(snapshot: Scrape, facts: ExporterFacts = NODE) -> dict[tuple[str, frozenset[tuple[str, str]]], float]:
     """By name and labels, those that every metric has left out."""
     return {
         (sample.name, frozenset(sample.labels.items()) - {("farm", facts.farm), ("node", facts.node)}): sample.value
@@ -98,15 +98,15 @@ def samples(snapshot: Snapshot, facts: ExporterFacts = NODE) -> dict[tuple[str, 
     }
 
 
-def value(snapshot: Snapshot, name: str, facts: ExporterFacts = NODE, **labels: str) -> float | None:
+def value(snapshot: Scrape, name: str, facts: ExporterFacts = NODE, **labels: str) -> float | None:
     return samples(snapshot, facts).get((name, frozenset(labels.items())))
 
 
-def everything() -> Snapshot:
+def everything() -> Scrape:
     shown = status()
     shown["members"][2]["groups"][0]["hindrance"] = "no-listener"
     shown["problems"] = [NODE_FAILED(node="node3", port=4804).as_problem()]
-    return Snapshot(shown, counters(), totals(), (Reading("status", True, 0.002),))
+    return Scrape(shown, counters(), totals(), (Reading("status", True, 0.002),))
 
 
 def test_every_metric_of_the_catalogue_is_exported_and_no_other() -> None:
@@ -155,7 +155,7 @@ def test_a_member_has_one_series_for_each_state() -> None:
     changed = status()
     changed["members"][1]["state"] = "draining"
     seen = {
-        state: value(Snapshot(changed, None, None), "farm_member_state", member="node2", state=state)
+        state: value(Scrape(changed, None, None), "farm_member_state", member="node2", state=state)
         for state in MemberState
     }
     assert seen == {state: float(state == "draining") for state in MemberState}
@@ -165,7 +165,7 @@ def test_weights_and_buckets() -> None:
     changed = status()
     share = changed["members"][2]["groups"][0]
     share["weight"], share["effective_weight"], share["buckets"] = 50, 0, 0
-    snapshot = Snapshot(changed, None, None)
+    snapshot = Scrape(changed, None, None)
     for kind, weight in (("configured", 50), ("effective", 0)):
         assert value(snapshot, "farm_member_weight", member="node3", group="default", kind=kind) == weight
     assert value(snapshot, "farm_member_buckets", member="node3", group="default") == 0
@@ -176,21 +176,21 @@ def test_weights_and_buckets() -> None:
 
 
 def test_packets_keep_rule_verdict_and_reason() -> None:
-    snapshot = Snapshot(None, counters(), None)
+    snapshot = Scrape(None, counters(), None)
     name = "farm_filter_packets_total"
     assert value(snapshot, name, rule="web", verdict="pass", reason="accept-own") == 2**53
     assert value(snapshot, name, rule="", verdict="drop", reason="drop-lease-over") == 3
 
 
 def test_the_filter_says_in_which_mode_it_is_attached() -> None:
-    snapshot = Snapshot(status(), None, None)
+    snapshot = Scrape(status(), None, None)
     assert value(snapshot, "farm_filter_attached", interface="eth0", mode="generic") == 1
     assert value(snapshot, "farm_filter_attached", interface="eth0", mode="native") == 0
 
 
 def test_a_node_is_up_only_while_it_serves_under_a_lease_behind_a_filter() -> None:
     def up(changed: FarmStatus | None) -> float | None:
-        return value(Snapshot(changed, None, None), "farm_up", role="node")
+        return value(Scrape(changed, None, None), "farm_up", role="node")
 
     assert up(status()) == 1
     assert up(None) == 0
@@ -206,7 +206,7 @@ def test_a_witness_has_no_lease_and_is_up_without_one() -> None:
     changed["lease"] = LeaseData(left_seconds=0.0, valid=False)
     changed["filter"] = []
     changed["members"].append(member(4, role="witness", connections=None))
-    snapshot = Snapshot(changed, None, None)
+    snapshot = Scrape(changed, None, None)
     assert value(snapshot, "farm_up", WITNESS, role="witness") == 1
     assert value(snapshot, "farm_lease_left_seconds", WITNESS) is None
     assert value(snapshot, "farm_member_state", WITNESS, member="witness", state="up") == 1
@@ -220,7 +220,7 @@ def test_what_is_not_known_is_left_out() -> None:
     del changed["engine"]
     unheard = changed["members"][1]
     unheard["since"] = unheard["last_heard_seconds"] = unheard["connections"] = unheard["held_connections"] = None
-    names = {(name, dict(labels).get("member")) for name, labels in samples(Snapshot(changed, None, None))}
+    names = {(name, dict(labels).get("member")) for name, labels in samples(Scrape(changed, None, None))}
     assert not {name for name, _ in names if name.startswith(("farm_view", "farm_engine", "farm_filter_packets"))}
     for name in (
         "farm_member_state_timestamp_seconds",
@@ -233,7 +233,7 @@ def test_what_is_not_known_is_left_out() -> None:
 
 
 def test_a_node_does_not_hear_itself() -> None:
-    snapshot = Snapshot(status(), None, None)
+    snapshot = Scrape(status(), None, None)
     assert value(snapshot, "farm_member_silence_seconds", member="node1") is None
     assert value(snapshot, "farm_member_silence_seconds", member="node2") == 0.05
 
@@ -241,22 +241,22 @@ def test_a_node_does_not_hear_itself() -> None:
 def test_a_view_has_no_start_before_it_started() -> None:
     changed = status()
     assert changed["view"] is not None
-    assert value(Snapshot(changed, None, None), "farm_view_start_timestamp_seconds") == 1785585600
+    assert value(Scrape(changed, None, None), "farm_view_start_timestamp_seconds") == 1785585600
     changed["view"]["started"] = False
-    assert value(Snapshot(changed, None, None), "farm_view_started") == 0
-    assert value(Snapshot(changed, None, None), "farm_view_start_timestamp_seconds") is None
+    assert value(Scrape(changed, None, None), "farm_view_started") == 0
+    assert value(Scrape(changed, None, None), "farm_view_start_timestamp_seconds") is None
 
 
 def test_problems_are_counted_by_severity() -> None:
     changed = status()
     changed["problems"] = [ProblemData(severity="error", text="", next_step="")] * 2
-    snapshot = Snapshot(changed, None, None)
+    snapshot = Scrape(changed, None, None)
     assert value(snapshot, "farm_problems", severity="error") == 2
     assert value(snapshot, "farm_problems", severity="warning") == 0
 
 
 def test_changes_and_takeovers_come_from_events() -> None:
-    snapshot = Snapshot(None, None, totals())
+    snapshot = Scrape(None, None, totals())
     assert value(snapshot, "farm_views_started_total") == 1
     assert value(snapshot, "farm_membership_changes_total", reason="failure") == 1
     assert value(snapshot, "farm_membership_changes_total", reason="join") == 0
@@ -291,10 +291,10 @@ def test_a_mirrors_slow_peer_is_counted() -> None:
         [event(1, MirrorEventType.PEER_SLOW), event(2, "engine.stalled"), event(3, MirrorEventType.PEER_SLOW)]
     )
 
-    assert value(Snapshot(status(), counters(), counted, ()), "farm_mirror_stalls_total") == 2
+    assert value(Scrape(status(), counters(), counted, ()), "farm_mirror_stalls_total") == 2
 
 
 def test_the_death_of_a_mirrors_agent_is_counted() -> None:
     counted = Totals().fold([event(1, "mirror.process.lost"), event(2, "mirror.process.started")])
 
-    assert value(Snapshot(status(), counters(), counted, ()), "farm_mirror_agents_lost_total") == 1
+    assert value(Scrape(status(), counters(), counted, ()), "farm_mirror_agents_lost_total") == 1
