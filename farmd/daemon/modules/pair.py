@@ -261,8 +261,8 @@ class MirrorModule:
                 case AllowApplication(allowed, at_once):
                     self._keeper.allow(allowed, at_once=at_once)
                 case TellPair(kind, _, cause, refused) as news:
-                    data = self._gap() if kind == TAKEOVER else refused and {"verb": refused.name.lower()}
-                    self._tell(kind, news.text, cause, data)
+                    data = None if refused is None else {"verb": refused.name.lower()}
+                    self._tell(kind, news.text, cause, self._gap() if kind == TAKEOVER else data)
                 case DirectMirror(verb):
                     await self._direct(verb)
                 case AskForHandover(if_idle=True):
