@@ -119,7 +119,7 @@ def test_a_removal_asks_at_a_terminal_and_says_how_to_start_the_application(
 
 
 def test_a_database_is_not_removed_where_nobody_knows_whether_its_copy_is_the_newest() -> None:
-    with pytest.raises(Refused, match=r"may have newer data.*prim db --accept stale"):
+    with pytest.raises(Refused, match=r"may have newer data.*promote db --accept stale"):
         advice_after_removal(DATABASE, copy("waiting", None))
 
 
