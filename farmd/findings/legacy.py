@@ -23,7 +23,7 @@ def is_unknown_field(error: FarmError) -> bool:
 
 
 def engine_warning(sentence: str) -> Finding:
-    """A warning of an engine."""
+    """A warning of an engine that has no code here."""
     cause, _, remedy = sentence.partition(". ")
     return ENGINE_WARNING(cause=cause, remedy=remedy)
 

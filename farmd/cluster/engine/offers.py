@@ -15,17 +15,16 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from farmd.base.errors import KernelError
-from farmd.base.phrases import listed
 from farmd.cluster.engine.net.transport import Transport
 from farmd.cluster.engine.net.wire import Channel
 from farmd.cluster.engine.settings.engine_config import Endpoints, EngineConfig
 from farmd.cluster.protocol.core import Node
 from farmd.cluster.protocol.values.commands import Command
+from farmd.findings.catalogue.engine import NEW_PORT_IN_USE, NEW_PORT_SILENT
+from farmd.findings.finding import Finding
 from farmd.model.nodes import NodeId
 from farmd.model.view import ConfigId
 
-_PORT_WAITS = "the new farm.toml is not in force"
-"""Each warning of a waiting port begins with this."""
 _ASK_S = 0.05
 """Between two challenges. Each uses a sequence number up, and a flooded peer admits only the next few numbers."""
 
@@ -60,7 +59,7 @@ class Offers:
         self._begin, self._execute = begin, execute
         self._transport, self._channel = transport, channel
         self._trial: _Trial | None = None
-        self._unbound: dict[ConfigId, str] = {}
+        self._unbound: dict[ConfigId, Finding] = {}
         """The warning for an offered configuration whose new port could not be opened."""
         self._update_peers()
 
@@ -93,17 +92,13 @@ class Offers:
         if (trial := self._trial) is not None and port == trial.known[0].endpoints.port and node in trial.silent:
             trial.silent.remove(node)
 
-    def warnings(self) -> tuple[str, ...]:
+    def warnings(self) -> tuple[Finding, ...]:
         """What a new port waits for."""
         if self._trial is None or not self._trial.silent:
             return tuple(self._unbound.values())
         settings, port = self._trial.known[0].settings, self._trial.known[0].endpoints.port
-        me, silent = settings.name(settings.me), listed([settings.name(node) for node in sorted(self._trial.silent)])
-        return (
-            f"{_PORT_WAITS}: {me} gets no answer from {silent} on UDP port {port}. "
-            "Open that port in all firewalls, and check that each server runs and has that farm.toml. "
-            f"The change then goes on by itself. {_way_back(self._trial.old_port)}",
-        )
+        me, silent = settings.name(settings.me), [settings.name(node) for node in sorted(self._trial.silent)]
+        return (NEW_PORT_SILENT(me=me, silent=silent, port=port, old_port=self._trial.old_port),)
 
     def _bind(self, known: Sequence[EngineConfig]) -> None:
         """Open the sockets for `known`, too. Raises KernelError; farmd then offers only what is in force."""
@@ -112,10 +107,8 @@ class Offers:
             self._transport.bind([*(config.endpoints for config in known), *self._endpoints()])
         except KernelError as error:
             if port != old_port:
-                self._unbound[new.config_id] = (
-                    f"{_PORT_WAITS}: {new.name(new.me)} cannot open UDP port {port} ({error.cause}). "
-                    "Stop the program that `ss -ulnp` shows for that port, then run `farmctl reload` on that server. "
-                    f"{_way_back(old_port)}"
+                self._unbound[new.config_id] = NEW_PORT_IN_USE(
+                    me=new.name(new.me), port=port, cause=error.cause, old_port=old_port
                 )
             raise
         self._unbound.pop(new.config_id, None)
@@ -145,10 +138,3 @@ class Offers:
     def _endpoints(self) -> list[Endpoints]:
         """The endpoints of the configurations that this node could use."""
         return [one.endpoints for key, one in self._configs.items() if key in self._node.config_status.config_ids]
-
-
-def _way_back(port: int) -> str:
-    return (
-        f"To give the change up, write `port = {port}` into farm.toml and run `farmctl apply`. "
-        "If you only reloaded the change, write that port and reload on the same servers"
-    )

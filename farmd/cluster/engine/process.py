@@ -70,6 +70,7 @@ from farmd.cluster.protocol.values.messages import ClusterMessage, Macs
 from farmd.cluster.protocol.values.requests import Leave
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
+from farmd.findings.finding import Finding
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import BootId, NodeId
 from farmd.model.view import NO_BALLOT, ConfigId
@@ -139,7 +140,7 @@ class Engine:
         self._reach, self._wants_vote = (True, False), False
         self._stop = asyncio.Event()
         self._surprise: Exception | None = None
-        self._warnings: tuple[str, ...] = ()
+        self._warnings: tuple[Finding, ...] = ()
         self._server = LineServer(config.engine_socket, self._answer)
         self._unattended = Unattended(
             self._server, self._node, config.me.id, self._configs, self._hinder, self._leave, self._tell, controls
@@ -165,7 +166,7 @@ class Engine:
             loop.add_signal_handler(number, self._leave)
         self._warnings = go_realtime()
         for warning in self._warnings:
-            log(self._config.me.name, "engine.slow", warning)
+            log(self._config.me.name, "engine.slow", str(warning))
         if not self._is_heir:  # Its start is not a stall: it had no lease to keep. But what has come meanwhile is old.
             self._transport.drop_backlog()
             self._alive_ns = boot_ns()

@@ -11,31 +11,30 @@ import gc
 import os
 
 from farmd.base.errors import reason
+from farmd.findings.catalogue.engine import MEMORY_NOT_LOCKED, NO_PRIORITY, NO_REAL_TIME
+from farmd.findings.finding import Finding
 from farmd.host.realtime import lock_memory, run_first
 
 
-def go_realtime() -> tuple[str, ...]:
-    """Take what the kernel grants, and return a sentence for each thing that it refused.
+def go_realtime() -> tuple[Finding, ...]:
+    """Take what the kernel grants, and return a finding for each thing that it refused.
 
     None of it is needed for safety (a late engine only keeps its own node from serving), so a refusal is a warning, not
     an error.
     """
     refused = []
     if why := run_first():
-        refused.append(
-            f"real-time scheduling was refused ({why}). Grant CAP_SYS_NICE and real-time bandwidth: "
-            "on a busy server this node could lose its lease"
-        )
+        refused.append(NO_REAL_TIME(cause=why))
         _take_best_nice(refused)
     if why := lock_memory():
-        refused.append(f"locking memory was refused ({why}). Grant CAP_IPC_LOCK or raise the memlock limit")
+        refused.append(MEMORY_NOT_LOCKED(cause=why))
     gc.collect()
     gc.freeze()
     return tuple(refused)
 
 
-def _take_best_nice(refused: list[str]) -> None:
+def _take_best_nice(refused: list[Finding]) -> None:
     try:
         os.setpriority(os.PRIO_PROCESS, 0, -20)
     except OSError as error:
-        refused.append(f"nice -20 was refused as well ({reason(error)}). Grant CAP_SYS_NICE")
+        refused.append(NO_PRIORITY(cause=reason(error)))

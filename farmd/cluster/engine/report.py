@@ -5,12 +5,17 @@ from __future__ import annotations
 
 import base64
 import zlib
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache
+from itertools import repeat
 from typing import Any, Self
 
 from farmd.cluster.protocol.values.binary import read_roll, roll_text
 from farmd.cluster.protocol.values.commands import PeerStatus, RollStatus
+from farmd.findings.catalogue.engine import ENGINE_KINDS
+from farmd.findings.finding import Finding
+from farmd.findings.legacy import engine_warning
 from farmd.model.buckets import PLANE_BYTES, plane_bytes
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import SILENT, BootId, MemberState, NodeId
@@ -69,7 +74,7 @@ class EngineReport:
     deadline_ns: int
     planes: tuple[Planes, ...]
     peers: tuple[PeerReport, ...]
-    warnings: tuple[str, ...]
+    warnings: tuple[Finding, ...]
     dropped: dict[str, int]
     """Datagrams not accepted, by reason."""
     missing: dict[int, int] = field(default_factory=dict)
@@ -128,7 +133,8 @@ def encode_report(report: EngineReport) -> dict[str, Any]:
             ]
             for peer in report.peers
         ],
-        "warnings": list(report.warnings),
+        "warnings": [str(one) for one in report.warnings],
+        "findings": [one.as_event() for one in report.warnings],
         "dropped": report.dropped,
         "missing": list(report.missing.items()),
         "founded": report.founded,
@@ -169,7 +175,7 @@ def decode_report(data: dict[str, Any]) -> EngineReport:
             )
             for node, state, since, heard, live, held, files, hindered, leased in data["peers"]
         ),
-        warnings=tuple(data["warnings"]),
+        warnings=tuple(map(_decode_warning, data["warnings"], data.get("findings") or repeat({}))),
         dropped=data["dropped"],
         missing=dict(data["missing"]),
         founded=data["founded"],
@@ -234,3 +240,9 @@ def _plane(text: str) -> int:
     if len(raw) != PLANE_BYTES:
         raise ValueError(f"a plane has {PLANE_BYTES} bytes, not {len(raw)}")
     return int.from_bytes(raw, "little")
+
+
+def _decode_warning(sentence: str, found: Mapping[str, Any]) -> Finding:
+    """An engine of another release may send no code, or one that is not known here."""
+    kind = ENGINE_KINDS.get(found.get("code", ""))
+    return kind(**found["values"]) if kind else engine_warning(sentence)

@@ -53,7 +53,6 @@ from farmd.findings.catalogue.traffic import (
     TWO_DATABASES,
 )
 from farmd.findings.finding import Finding, without_consequences
-from farmd.findings.legacy import engine_warning
 from farmd.model.answers import (
     EngineData,
     FarmStatus,
@@ -107,7 +106,7 @@ def farm_status(config: FarmConfig, report: EngineReport, now_ns: int, local: Lo
         *(_unserved_groups(config, report) if lease["valid"] else ()),
         *_membership(config, report, members, lease),
         *traffic_findings(config, report),
-        *map(engine_warning, report.warnings),
+        *report.warnings,
         *([change] if change and is_overdue(report, now_ns) else ()),
     ]
     status = FarmStatus(

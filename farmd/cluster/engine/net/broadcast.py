@@ -17,6 +17,8 @@ from ipaddress import ip_address
 from farmd.base.errors import KernelError
 from farmd.base.net.checksum import internet_checksum, packet_checksum
 from farmd.cluster.protocol.values.commands import PeerStatus
+from farmd.findings.catalogue.engine import FRAMES_DIVERTED
+from farmd.findings.finding import Finding
 from farmd.host.net.addresses import interface_of
 from farmd.model.nodes import MemberState, NodeId
 from farmd.model.rules import Address
@@ -52,7 +54,7 @@ class Thefts:
                 self._again_ns[node] = now_ns
         self._astray = astray
 
-    def warnings(self, now_ns: int, name: Callable[[NodeId], str], peers: Iterable[PeerStatus]) -> tuple[str, ...]:
+    def warnings(self, now_ns: int, name: Callable[[NodeId], str], peers: Iterable[PeerStatus]) -> tuple[Finding, ...]:
         """Warn of each member that is heard, but has lately needed one detour right after another.
 
         A member that starts, fails or is unfit explains detours, also those of other members. So there is no warning
@@ -63,9 +65,7 @@ class Thefts:
             return ()
         since_ns = max([now_ns - _DETOUR_NS - _SOON_NS, *(peer.since_ns for peer in peers)])
         return tuple(
-            f"frames for {name(peer.node)} seem to go to another host, which uses that server's MAC address or "
-            "IP address. Find out which port of the switch that host is at. If the cause was only a loose "
-            "cable or a busy server, this warning ends after about ten seconds"
+            FRAMES_DIVERTED(peer=name(peer.node))
             for peer in peers
             if self._again_ns.get(peer.node, since_ns) > since_ns and now_ns - (peer.last_heard_ns or 0) < _SOON_NS
         )

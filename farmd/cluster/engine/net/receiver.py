@@ -16,10 +16,11 @@ from contextlib import suppress
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import PeerError
-from farmd.base.phrases import listed
 from farmd.cluster.engine.net.transport import SocketAddress, Transport
 from farmd.cluster.engine.net.wire import Channel, Dropped, DropReason, Opened, sender_of
 from farmd.cluster.protocol.values.commands import PeerStatus
+from farmd.findings.catalogue.engine import HEARTBEAT_FLOOD, PEER_HAS_OTHER_KEY, PEER_MISNUMBERED
+from farmd.findings.finding import Finding
 from farmd.model.nodes import SILENT, MemberState, NodeId
 
 _BATCH = 64
@@ -87,10 +88,9 @@ class Receiver:
         self._heard = heard
         self._answered = answered
         self._budget = Budget(boot_ns())
-        self._warnings: dict[str, int] = {}
-        """Each warning, and when there was last a reason for it."""
-        self._suspects: dict[str, NodeId] = {}
-        """The member that each warning of another key names. While that member is heard, its key is right."""
+        self._warnings: dict[str, tuple[Finding, int, NodeId | None]] = {}
+        """Each warning, when there was last a reason for it, and the member that it suspects of having another key.
+        While that member is heard, its key is right."""
         self._stranger = ""
         """The address that rubbish came from last."""
         self._copies = 0
@@ -143,8 +143,7 @@ class Receiver:
             if self._stranger and self._siege is None:
                 self._siege_end_ns = now_ns + _SIEGE_NS
                 self._hold_out()
-                text = f"somebody without the cluster's key floods this server from the address {self._stranger}"
-                self._warnings[f"{text}. Find out which port of the switch it comes from"] = boot_ns()
+                self._warn(HEARTBEAT_FLOOD(address=self._stranger))
 
     def _hold_out(self) -> None:
         """Go on with the siege, or end it."""
@@ -162,12 +161,15 @@ class Receiver:
         """Whether a siege goes on, or has only paused. A living peer that was away may not be heard then."""
         return bool(self._siege_end_ns) and now_ns < self._siege_end_ns + _SIEGE_NS
 
-    def warnings(self, peers: Sequence[PeerStatus] = ()) -> tuple[str, ...]:
+    def warnings(self, peers: Sequence[PeerStatus] = ()) -> tuple[Finding, ...]:
         """What the administrator has to fix."""
         now_ns = boot_ns()
-        recent = (text for text, at_ns in self._warnings.items() if at_ns > now_ns - _REMEMBER_NS)
         heard = {peer.node for peer in peers if peer.state not in _NOT_HEARD}
-        standing = (text for text in recent if self._suspects.get(text) not in heard)
+        standing = (
+            finding
+            for finding, at_ns, suspect in self._warnings.values()
+            if at_ns > now_ns - _REMEMBER_NS and suspect not in heard
+        )
         return (*standing, *self._transport.thefts.warnings(now_ns, self._name, peers))
 
     def _refuse(self, own: socket.socket, source: SocketAddress, datagram: bytes, dropped: Dropped) -> None:
@@ -181,13 +183,11 @@ class Receiver:
             cause = "this server was restored from a snapshot, with its memory, so its peers ignore its messages as old"
             raise PeerError("the membership engine", cause, "Nothing to do: another engine starts")
         if dropped.reason in _OF_ANOTHER_KEY and (sender := sender_of(datagram)) in self._transport.nodes_at(source):
-            text = f"{self._name(sender)} ({source[0]}), or somebody with its address, uses another farm.key"
-            step = "If this persists, copy the right file over the wrong one, and run `farmctl reload` there"
-            warning = f"{text}: it is ignored. {step}"
-            self._warnings[warning], self._suspects[warning] = boot_ns(), sender
+            self._warn(PEER_HAS_OTHER_KEY(peer=self._name(sender), address=source[0]), suspect=sender)
         if dropped.reason is DropReason.MISNUMBERED:
             number = sender_of(datagram)
-            whose = listed([self._name(node) for node in self._transport.nodes_at(source)])
-            text = f"{whose} ({source[0]}), or somebody with its address, sends as member number {number}"
-            step = "If this persists, compare the numbers of the members in farm.toml on all servers"
-            self._warnings[f"{text}, which is {self._name(number)} here: it is ignored. {step}"] = boot_ns()
+            whose = [self._name(node) for node in self._transport.nodes_at(source)]
+            self._warn(PEER_MISNUMBERED(peers=whose, address=source[0], number=number, owner=self._name(number)))
+
+    def _warn(self, finding: Finding, suspect: NodeId | None = None) -> None:
+        self._warnings[f"{finding.kind.code} {finding.values}"] = (finding, boot_ns(), suspect)

@@ -83,7 +83,7 @@ def detours(*spans_s: tuple[float, float], nodes: tuple[int, ...] = (1,)) -> bro
 
 def warned(thefts: broadcast.Thefts, now_s: int, heard_s: int, up_s: int = 0) -> bool:
     peer = PeerStatus(NodeId(1), MemberState.UP, up_s * S, heard_s * S, None, NO_BALLOT, True, 0, 0, (), b"")
-    return any("frames for node1 " in one for one in thefts.warnings(now_s * S, "node{}".format, [peer]))
+    return any(one.values == {"peer": "node1"} for one in thefts.warnings(now_s * S, "node{}".format, [peer]))
 
 
 def test_who_needs_one_detour_right_after_another_is_named() -> None:

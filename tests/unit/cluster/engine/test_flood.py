@@ -110,7 +110,7 @@ def test_rubbish_from_a_members_address_takes_a_bounded_time(target: Target) -> 
     assert target.flood(PEER, 3) < 0.5
     report = target.report()
     assert report.dropped["forged"] > 0
-    assert any("without the cluster's key floods" in warning and PEER in warning for warning in report.warnings)
+    assert any(warning.kind.code == "heartbeat-flood" and PEER in warning.text for warning in report.warnings)
 
 
 async def warnings_after(folder: Path, *, copies: int, strange_before: bool = False) -> tuple[str, ...]:
@@ -155,7 +155,7 @@ def test_what_peers_kept_while_a_cable_was_out_is_no_flood(tmp_path: Path, stran
 
 def test_copies_that_do_not_end_are_a_flood(tmp_path: Path) -> None:
     (warning,) = asyncio.run(warnings_after(tmp_path, copies=6000))
-    assert "floods this server from the address 127.0.0.2" in warning
+    assert "floods this server from the address 127.0.0.2" in warning.text
 
 
 @pytest.mark.parametrize("address", ["127.0.0.1", "::1"])

@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 from dataclasses import replace
 
-from farmd.cluster.engine.report import EngineReport, PeerReport, decode_report
+from farmd.cluster.engine.report import EngineReport, PeerReport, decode_report, encode_report
 from farmd.cluster.protocol.values.binary import read_roll, roll_text
 from farmd.cluster.protocol.values.messages import (
     Ask,
@@ -29,6 +29,8 @@ from farmd.cluster.protocol.values.messages import (
     encode,
 )
 from farmd.cluster.protocol.values.requests import Drain, RequestId
+from farmd.findings.catalogue.engine import NO_REAL_TIME
+from farmd.findings.catalogue.network import ENGINE_WARNING
 from farmd.model.buckets import BUCKETS
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import MAX_NODES, BootId, MemberState, NodeId
@@ -87,7 +89,7 @@ WRITTEN = (
 PEER = PeerReport(TWO, MemberState.UP, 1, 2, 3, 4, (ConfigId(5),), (Hindrance.NOT_WELL,))
 REPORT = EngineReport(
     *(9, 10, BootId(11), "a", "serving", True, replace(VIEW, roll=NO_ROLL, lease_ns=0), True, 12, 13),
-    *((Planes(own=5),), (PEER,), ("slow",), {"forged": 1}, {0: 14}),
+    *((Planes(own=5),), (PEER,), (ENGINE_WARNING(cause="slow", remedy=""),), {"forged": 1}, {0: 14}),
 )
 REPORTED = """
 {"at_ns": 9, "pid": 10, "boot": 11, "fingerprint": "a", "phase": "serving", "exclusive": true, "view": {"ballot": [7,
@@ -118,6 +120,15 @@ def test_messages_of_the_next_release_are_read_as_far_as_they_are_known() -> Non
 
 def test_a_running_engine_of_the_last_release_is_understood() -> None:
     assert decode_report(json.loads(REPORTED)) == REPORT
+
+
+def test_a_warning_keeps_its_code_and_one_of_the_next_release_its_words() -> None:
+    report = replace(REPORT, warnings=(NO_REAL_TIME(cause="no right"),))
+    sent = json.loads(json.dumps(encode_report(report)))
+    assert decode_report(sent).warnings == report.warnings
+
+    sent["findings"][0]["code"] = "comes-later"
+    assert [str(one) for one in decode_report(sent).warnings] == [str(report.warnings[0])]
 
 
 def test_a_voters_roll_on_the_disk_is_read() -> None:

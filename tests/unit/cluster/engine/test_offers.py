@@ -119,7 +119,7 @@ def test_an_engine_warns_of_a_taken_port_until_the_next_farm_toml(tmp_path: Path
     with patch.object(transport, "bind", side_effect=KernelError("port", "in use", "")), pytest.raises(KernelError):
         offers.offer(0, [new.engine_config, old.engine_config])
     offers.offer(0, [old.engine_config])
-    (warning,) = offers.warnings()
+    (warning,) = map(str, offers.warnings())
     assert "cannot open UDP port 4900" in warning
     assert "write `port = 4804`" in warning
     offers.withdraw(0)
