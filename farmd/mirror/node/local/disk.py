@@ -127,7 +127,7 @@ def _how_to_make_writable(name: str, path: Path, own: MountEntry, table: MountTa
     if own.is_writable and not is_hidden:
         return _how_to_remount(real.path)
     first = f"`farmctl mirror stop {name}` here, " + f"`umount {shlex.quote(str(path))}` (the cover), " * is_hidden
-    last = f"`farmctl mirror start {name}` (for a module's mirror see `fsck` in docs/mirror.md)"
+    last = f"`farmctl mirror start {name}` (for a module's mirror see `farmctl help disk-failed`)"
     return f"{_how_to_remount(real.path, first)}, then {last}"
 
 
@@ -148,7 +148,7 @@ def why_unwritable(config: MirrorConfig, folder: Path) -> str:
     check = f"run {stop} here, unmount the directory and then its file system,"
     check += " restart the services that still hold it (`grep -lw DEVICE /proc/*/mountinfo` finds their processes;"
     check += " farmd may be one), run a file system check, mount it again"
-    check = f"{check}, then run {start} (for a module's mirror see `fsck` in docs/mirror.md)"
+    check = f"{check}, then run {start} (for a module's mirror see `farmctl help disk-failed`)"
     if cause := why_shut_down(config, folder):
         return f"{cause}; `dmesg` says why. To repair it, {check}"
     table = MountTable()
