@@ -19,7 +19,7 @@ from pathlib import Path
 
 FOLDER = Path(__file__).with_name("recorded")
 PREVIOUS = "80bd2e1d"
-_NAMED_BY_USERS = {"pairs", "resources", "settings", "datagrams_dropped", "mounted"}
+_NAMED_BY_USERS = {"pairs", "resources", "settings", "datagrams_dropped", "mounted", "copies", "here"}
 """Objects whose keys are data."""
 
 
@@ -66,10 +66,13 @@ def lost_keys(old, new, place: str = "") -> Iterator[str]:
             yield from lost_keys(old[key], new[key], f"{place}.{key}")
     elif isinstance(old, list) and old:
         for item in new:
-            # An event is compared with those of its type.
-            alike = [one for one in old if not isinstance(one, dict) or one.get("type") == dict(item).get("type")]
-            if alike:
+            if alike := [one for one in old if _event_type(one) == _event_type(item)]:
                 yield from set.intersection(*(set(lost_keys(one, item, f"{place}[]")) for one in alike))
+
+
+def _event_type(item) -> str | None:
+    """An event is compared only with those of its type."""
+    return item.get("type") if isinstance(item, dict) else None
 
 
 def _type(value) -> type:

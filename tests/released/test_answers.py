@@ -10,7 +10,14 @@ import pytest
 
 from farmd.cli.main import run
 from farmd.client import Client
+from tests.lab.conftest import make_farm  # noqa: F401 - a fixture
 from tests.released import recordings
+
+UNDOES_AN_UPGRADE = re.compile(
+    r'"(valid|started|served)": false|"state": "(joining|left|unfit|failed|unheard|unseen)"'
+    r'|"hindrance": "(no-listener|not-well|unattended)"|"role": "(silent|stopped)"|"split": true'
+)
+"""What the previous release's `upgrade-server` searches in the new `farmctl --json status`."""
 
 
 @pytest.fixture
@@ -53,6 +60,24 @@ def test_farmctl_shows_a_cluster_of_the_previous_release(command, shown, capsys)
     out, err = capsys.readouterr()
     assert code == 0, out + err
     assert shown in out
+
+
+@pytest.mark.lab
+@pytest.mark.long
+def test_a_real_farm_answers_with_all_released_keys_and_undoes_no_upgrade(recorded, make_farm, capsys):  # noqa: F811
+    """`tests/servers/test_previous.py` does the same for a database, and for what needs a package."""
+    farm = make_farm(nodes=2)
+    client, released = farm.lab.api("node1"), recordings.answers(recorded, "farm")["node1"]
+    farm.wait(
+        "node1 has no problem with its rules", lambda: all(one["served"] for one in client.status().data["services"])
+    )
+    paths = [path for path in released if not path.startswith(("/v1/upgrade", "/v1/configuration/revisions/"))]
+
+    assert recordings.lost_in_answers({path: released[path] for path in paths}, client) == []
+    assert run(["--socket", str(client.path), "--json", "status"]) == 0
+    out = capsys.readouterr().out
+    assert '"valid": true' in out, "that script needs this spacing"
+    assert UNDOES_AN_UPGRADE.search(out) is None
 
 
 @pytest.mark.parametrize(
