@@ -35,6 +35,11 @@ class Account:
         return self.role is not AccessRole.NOBODY
 
     @property
+    def removals(self) -> int:
+        """How often an account of this name was removed."""
+        return self.revision // _REMOVAL
+
+    @property
     def is_program(self) -> bool:
         """Whether it has a token instead of a password."""
         return self.secret.startswith(TOKEN)
@@ -69,7 +74,7 @@ def removed(accounts: Accounts, name: str) -> dict[str, Account]:
     old = accounts.get(name)
     if old is None or not old.is_there:
         raise NotFound(f"user {name}", "there is no such user", "See `farmctl user list`")
-    gone = replace(old, role=AccessRole.NOBODY, secret="", revision=(old.revision // _REMOVAL + 1) * _REMOVAL)
+    gone = replace(old, role=AccessRole.NOBODY, secret="", revision=(old.removals + 1) * _REMOVAL)
     return _kept_admin(accounts, dict(accounts) | {name: gone})
 
 

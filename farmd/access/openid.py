@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Signing in with a company's own accounts: OpenID Connect, code flow with PKCE.
 
-The provider says who a person is. The cluster's account of that name says what the person may do. farmd fetches the ID
-token from the provider itself over TLS, which proves its origin, so its signature is not checked.
+The provider says who a person is. The person's account (`farmd.access.owners`) says what the person may do. farmd
+fetches the ID token from the provider itself over TLS, which proves its origin, so its signature is not checked.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from farmd.base.net import tls
 from farmd.base.net.http_client import exchange
 from farmd.config.positions import Mistake
 from farmd.config.toml_text import config_error, read_text, tables
+from farmd.findings.catalogue.other_systems import EMAIL_NOT_VERIFIED, NAME_NOT_TOLD, USERINFO_OF_ANOTHER
 
 FILE = "openid.toml"
 _WITHIN_S = 10.0
@@ -39,6 +40,16 @@ class OpenIdProvider:
     secret: str = field(repr=False)
     claim: str = "preferred_username"
     title: str = "your company's account"
+
+
+@dataclass(frozen=True, slots=True)
+class Person:
+    """Somebody whom the provider has recognised. `subject` never changes; `name` may."""
+
+    issuer: str
+    client: str
+    subject: str
+    name: str
 
 
 def read_provider(folder: Path) -> OpenIdProvider | None:
@@ -79,8 +90,8 @@ async def sign_in_url(provider: OpenIdProvider, verifier: str, redirect: str) ->
     return f"{place}{'&' if '?' in place else '?'}{urlencode(query)}"
 
 
-async def person(provider: OpenIdProvider, code: str, verifier: str, redirect: str) -> str:
-    """The name of the person whom the provider has sent back with `code`. Raises NotPermitted, PeerError."""
+async def person(provider: OpenIdProvider, code: str, verifier: str, redirect: str) -> Person:
+    """The person whom the provider has sent back with `code`. Raises NotPermitted, PeerError."""
     form = {"grant_type": "authorization_code", "code": code, "redirect_uri": redirect, "code_verifier": verifier}
     known = f"{quote(provider.client, safe='')}:{quote(provider.secret, safe='')}"
     headers = {
@@ -88,30 +99,65 @@ async def person(provider: OpenIdProvider, code: str, verifier: str, redirect: s
         "Content-Type": "application/x-www-form-urlencoded",
     }
     answer = await _ask("POST", await _place(provider, "token_endpoint"), headers, urlencode(form).encode())
-    return name_in(provider, str(answer.get("id_token", "")), challenge(verifier), time.time())
+    claims = claims_in(provider, str(answer.get("id_token", "")), challenge(verifier), time.time())
+    subject = claims["sub"]
+    if not _has_name(provider, claims):
+        claims = await _user_info(provider, str(answer.get("access_token", "")), subject) or claims
+    return Person(provider.issuer, provider.client, subject, name_in(provider, claims))
 
 
-def name_in(provider: OpenIdProvider, token: str, nonce: str, now_s: float) -> str:
-    """The person's name in the cluster's list. Raises NotPermitted if the token is not for us, now."""
+def claims_in(provider: OpenIdProvider, token: str, nonce: str, now_s: float) -> Mapping[str, Any]:
+    """What an ID token says. Raises NotPermitted if it is not for us, now."""
     try:
         part = token.split(".")[1]
-        claims = json.loads(base64.urlsafe_b64decode(part + "=" * (-len(part) % 4)))
+        claims: dict[str, Any] = json.loads(base64.urlsafe_b64decode(part + "=" * (-len(part) % 4)))
         audience = claims["aud"] if isinstance(claims["aud"], list) else [claims["aud"]]
-        is_ours = claims["iss"] == provider.issuer and audience == [provider.client] and claims["nonce"] == nonce
-        is_ours = is_ours and now_s < float(claims["exp"]) + _CLOCK_S
-        name = str(claims[provider.claim]).lower()
+        # Among several audiences, `azp` names the one that the token was issued to (Core, 3.1.3.7).
+        issued_to = claims.get("azp", audience[0] if len(audience) == 1 else None)
+        is_ours = claims["iss"] == provider.issuer and provider.client in audience and issued_to == provider.client
+        is_ours = is_ours and claims["nonce"] == nonce and now_s < float(claims["exp"]) + _CLOCK_S
+        if not (isinstance(claims["sub"], str) and claims["sub"]):
+            raise ValueError("no subject")
     except (ValueError, LookupError, TypeError) as error:
         cause = f"the provider's ID token cannot be read ({error!r})"
-        raise NotPermitted("login", cause, f"See `claim` in {FILE}") from error
+        raise NotPermitted("login", cause, f"See `issuer` in {FILE}") from error
     if not is_ours:
         raise NotPermitted("login", "the provider's ID token is for another login, or too old", "Sign in again")
-    if provider.claim == "email" and claims.get("email_verified") is not True:
-        raise NotPermitted("login", f"the provider does not vouch for {name}", f"Use another `claim` in {FILE}")
+    return claims
+
+
+def name_in(provider: OpenIdProvider, claims: Mapping[str, Any]) -> str:
+    """The name that the person's account would have. Raises NotPermitted if the provider tells none that counts."""
+    if claims.get(provider.claim) in (None, ""):
+        raise NAME_NOT_TOLD.error(claim=provider.claim, file=FILE)
+    name = str(claims[provider.claim]).lower()
+    if not _has_name(provider, claims):
+        raise EMAIL_NOT_VERIFIED.error(name=name, file=FILE)
     return name
 
 
+def _has_name(provider: OpenIdProvider, claims: Mapping[str, Any]) -> bool:
+    is_verified = claims.get("email_verified", claims.get("xms_edov")) is True  # Entra ID has only the second.
+    return claims.get(provider.claim) not in (None, "") and (provider.claim != "email" or is_verified)
+
+
+async def _user_info(provider: OpenIdProvider, access_token: str, subject: str) -> Mapping[str, Any]:
+    """Where this flow puts names and addresses (Core, 5.4). Empty if the provider has no such endpoint."""
+    if not access_token or "userinfo_endpoint" not in await _description(provider):
+        return {}
+    headers = {"Authorization": f"Bearer {access_token}", "Accept": "application/json"}
+    claims = await _ask("GET", await _place(provider, "userinfo_endpoint"), headers)
+    if claims.get("sub") != subject:  # Core, 5.3.2.
+        raise USERINFO_OF_ANOTHER.error()
+    return claims
+
+
+async def _description(provider: OpenIdProvider) -> Mapping[str, Any]:
+    return await _ask("GET", f"{provider.issuer.rstrip('/')}/.well-known/openid-configuration", {})
+
+
 async def _place(provider: OpenIdProvider, name: str) -> str:
-    found = await _ask("GET", f"{provider.issuer.rstrip('/')}/.well-known/openid-configuration", {})
+    found = await _description(provider)
     place = str(found.get(name, ""))
     if found.get("issuer") != provider.issuer or not place.startswith("https://"):
         raise PeerError(provider.issuer, "it names another issuer, or no https:// address", f"See `issuer` in {FILE}")

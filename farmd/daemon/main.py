@@ -137,7 +137,7 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
     daemon.guard.may_administer = nodes.may_administer
     daemon.add(nodes)
     daemon.add(People(config.state_dir, daemon.guard, nodes, daemon.tell))
-    daemon.add(OpenIdDesk(arguments.config.parent, daemon.guard, daemon.tell))
+    daemon.add(OpenIdDesk(arguments.config.parent, config.state_dir, daemon.guard, nodes, daemon.tell))
     reload, faults = daemon.reload_revision, partial(examine, now=config)
     keeper = ConfigurationKeeper(arguments.config, config.state_dir, daemon.tell, reload, nodes.post, faults)
     _add_cluster_parts(daemon, config, keeper, nodes)

@@ -35,6 +35,7 @@ _OF_ONE_CLUSTER = (
     "voters",
     "registers/cells",
     "accounts.json",
+    "openid-owners.json",
     "planned.json",
     "drills.json",
     "orders.json",

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import base64
 import http.client
 import json
 import smtplib
@@ -10,36 +11,45 @@ import socket
 from collections.abc import Iterator
 from email.message import EmailMessage
 from email.utils import formatdate, make_msgid
-from urllib.parse import urlsplit
+from urllib.parse import SplitResult, unquote_to_bytes, urlsplit
 
 from farmd.base.errors import FarmError, PeerError, reason
 from farmd.base.net import tls
 from farmd.config.farm.values import Notify
 from farmd.config.text_file import decode_anyhow
+from farmd.findings.catalogue.other_systems import MAIL_NOT_SENT, RECIPIENTS_REFUSED, WEBHOOK_FAILED
 from farmd.model.storydata import StoryData
 
 _PATIENCE_S = 10.0
 _TLS_FROM_THE_START = 465
+_WORKFLOW_HOSTS = (".logic.azure.com", ".logic.azure.us", ".api.powerplatform.com")
+"""Where the workflows of Microsoft Teams have their webhooks. They answer with success, and fail without a card."""
 
 
 def send(notify: Notify, farm: str, story: StoryData) -> Iterator[FarmError]:
     """Send `story` to everybody in `notify`, and yield what failed. The others get it all the same."""
     if notify.mail:
+        server = ":".join(map(str, notify.smtp))
         try:
-            _mail(notify, farm, story)
-        except (OSError, smtplib.SMTPException, FarmError) as error:
-            cause = f"the mail could not be sent: {_reason(error)}"
-            yield PeerError(f"mail server {notify.smtp}", cause, "Look at `smtp` in the table [notify] of farm.toml")
+            if refused := _mail(notify, farm, story):
+                yield RECIPIENTS_REFUSED.error(server=server, recipients=refused)
+        except (OSError, ValueError, FarmError) as error:  # Each SMTPException is an OSError.
+            yield MAIL_NOT_SENT.error(server=server, cause=_reason(error))
     for url in notify.webhooks:
-        host = urlsplit(url).netloc.rpartition("@")[2]  # The rest of a webhook's URL is a secret.
         try:
-            _post(url, farm, story)
-        except (OSError, http.client.HTTPException, FarmError) as error:
-            cause = f"it did not take the message: {_reason(error)}"
-            yield PeerError(f"webhook {host}", cause, "Look at `webhooks` in the table [notify] of farm.toml")
+            parts = _split(url)
+        except ValueError:  # Its text may quote a password.
+            yield WEBHOOK_FAILED.error(host="URL", cause="it is malformed; write special characters as %XX")
+            continue
+        try:
+            _post(parts, farm, story)
+        except (OSError, ValueError, http.client.HTTPException, FarmError) as error:
+            # The rest of a webhook's URL is a secret.
+            yield WEBHOOK_FAILED.error(host=parts.netloc.rpartition("@")[2], cause=_reason(error))
 
 
-def _mail(notify: Notify, farm: str, story: StoryData) -> None:
+def _mail(notify: Notify, farm: str, story: StoryData) -> list[str]:
+    """Returns the recipients that the server refused while it took others, each with its answer."""
     message = EmailMessage()
     message["Subject"] = f"[{farm}] {' '.join(story['text'].split()).split('. ')[0].rstrip('.')}"[:200]
     message["From"] = notify.sender or f"farmd@{socket.getfqdn()}"
@@ -63,17 +73,40 @@ def _mail(notify: Notify, farm: str, story: StoryData) -> None:
             server.starttls(context=secure)
         if notify.user and notify.password_file is not None:
             server.login(notify.user, decode_anyhow(notify.password_file.read_bytes()).strip())
-        server.send_message(message)
+        refused = server.send_message(message)
+    return [f"{to} ({code} {' '.join(said.decode(errors='replace').split())})" for to, (code, said) in refused.items()]
 
 
-def _post(url: str, farm: str, story: StoryData) -> None:
+def _split(url: str) -> SplitResult:
     parts = urlsplit(url)
+    if parts.port == 0:  # Reading the port checks it.
+        raise ValueError("port 0")
+    return parts
+
+
+def webhook_body(host: str, farm: str, story: StoryData) -> dict[str, object]:
+    """What a webhook at `host` is sent."""
+    text = f"{farm}: {story['text']}"
+    body: dict[str, object] = {"text": text, "story": {key: value for key, value in story.items() if key != "rows"}}
+    if host.endswith(_WORKFLOW_HOSTS):
+        # A TextRun, unlike a TextBlock, is not read as Markdown.
+        block = {"type": "RichTextBlock", "inlines": [{"type": "TextRun", "text": text}]}
+        card = {"type": "AdaptiveCard", "version": "1.2", "body": [block]}
+        attachment = {"contentType": "application/vnd.microsoft.card.adaptive", "content": card}
+        body |= {"type": "message", "attachments": [attachment]}
+    return body
+
+
+def _post(parts: SplitResult, farm: str, story: StoryData) -> None:
     kind = http.client.HTTPSConnection if parts.scheme == "https" else http.client.HTTPConnection
     connection = kind(parts.hostname or "", parts.port, timeout=_PATIENCE_S)
-    body = {"text": f"{farm}: {story['text']}", "story": {key: value for key, value in story.items() if key != "rows"}}
+    body, headers = webhook_body(parts.hostname or "", farm, story), {"Content-Type": "application/json"}
+    if parts.username is not None:
+        login = unquote_to_bytes(f"{parts.username}:{parts.password or ''}")
+        headers["Authorization"] = f"Basic {base64.b64encode(login).decode()}"
     try:
         path = parts.path + (f"?{parts.query}" if parts.query else "")
-        connection.request("POST", path or "/", json.dumps(body).encode(), {"Content-Type": "application/json"})
+        connection.request("POST", path or "/", json.dumps(body).encode(), headers)
         answer = connection.getresponse()
         answer.read()
         if not 200 <= answer.status < 300:

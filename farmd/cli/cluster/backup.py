@@ -24,8 +24,8 @@ if TYPE_CHECKING:
 
 def _files_outside_revisions(config: FarmConfig) -> dict[str, Path]:
     """The files that a backup needs besides a revision: accounts, OpenID settings, the console's certificate."""
-    accounts, *named = "accounts.json", "openid.toml", "console.pem", "console.key"
-    return {accounts: config.state_dir / accounts} | {name: config.path.with_name(name) for name in named}
+    state, named = ("accounts.json", "openid-owners.json"), ("openid.toml", "console.pem", "console.key")
+    return {name: config.state_dir / name for name in state} | {name: config.path.with_name(name) for name in named}
 
 
 @verb()

@@ -3,29 +3,42 @@
 
 from __future__ import annotations
 
+import asyncio
 import hmac
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 from starlette.requests import Request
 
-from farmd.access import openid
+from farmd.access import openid, owners
 from farmd.access.authenticator import Authenticator
-from farmd.access.openid import OpenIdProvider
+from farmd.access.openid import OpenIdProvider, Person
+from farmd.access.owners import Ownerships
 from farmd.access.tries import LoginTries
-from farmd.base.errors import FarmError
+from farmd.base.errors import FarmError, reason, writing
+from farmd.base.files.durable import replace_file
+from farmd.daemon.admin.users import AccountsBody
 from farmd.daemon.runtime.controller import ApiPath, Part, TellEvent
+from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import Body
 from farmd.findings.catalogue.admin import LOGIN_FROM_ELSEWHERE, NO_OPENID_PROVIDER
+from farmd.findings.catalogue.other_systems import OWNERS_UNREADABLE
 from farmd.model.callers import AccessRole
+
+OWNERS = "openid-owners.json"
+_ANSWER_S = 2.0
+"""How long a login waits for a node that is away."""
 
 
 class OpenIdDesk(Part):
     """Answers the API for OpenID logins. The console keeps the browser's secret, the `verifier`, in a cookie."""
 
-    def __init__(self, folder: Path, guard: Authenticator, tell: TellEvent) -> None:
+    def __init__(
+        self, folder: Path, state_dir: Path, guard: Authenticator, nodes: ClusterNodes, tell: TellEvent
+    ) -> None:
         """`folder` has the provider's file; it is read each time."""
         self.name = "openid"
         nobody = AccessRole.NOBODY
@@ -33,7 +46,10 @@ class OpenIdDesk(Part):
             ApiPath("/v1/openid", "OpenId", self._show, least=nobody),
             ApiPath("/v1/openid", "OpenId", self._begin, "POST", nobody, is_order=False),
             ApiPath("/v1/openid/session", "Session", self._end, "POST", nobody, is_order=False),
+            ApiPath("/v1/openid/owners", "Accounts", self._take, "POST", AccessRole.ADMIN, is_order=False),
         )
+        self._file, self._nodes = state_dir / OWNERS, nodes
+        self._saving, self._one_at_a_time = asyncio.Lock(), asyncio.Lock()
         self._folder = folder
         self._guard = guard
         self._tell = tell
@@ -59,13 +75,53 @@ class OpenIdDesk(Part):
         try:
             if not hmac.compare_digest(body.value("state", str).encode(), openid.challenge(verifier).encode()):
                 raise LOGIN_FROM_ELSEWHERE.error()
-            name = await openid.person(self._provider(), code, verifier, redirect)
+            name = await self._account_of(await openid.person(self._provider(), code, verifier, redirect))
             account, session = self._guard.let_in(name)
         except FarmError:
             self._tries.wrong(address, time.monotonic())
             raise
         self._tell("user.logged_in", f"{name} has logged in", {"by": name, "from": address})
         return {"name": name, "role": account.role, "session": session}
+
+    async def _account_of(self, person: Person) -> str:
+        """The name of the person's account. The other nodes are asked first: this one may have been away."""
+        async with self._one_at_a_time:
+            known = await self._compare(await self._keep(frozenset()))
+            name, new = owners.account_of(person, known, self._guard.accounts, int(time.time()))
+            if new != known:
+                await self._compare(await self._keep(new))
+        return name
+
+    async def _compare(self, known: Ownerships) -> Ownerships:
+        """Send the list to all nodes, and add theirs to it. A node of the first release has none."""
+        body = {"text": owners.render(known)}
+        for answer in (await self._nodes.call_all("POST", "/v1/openid/owners", body, within_s=_ANSWER_S)).values():
+            if not isinstance(answer, FarmError):
+                with suppress(ValueError):
+                    known |= owners.parse(answer.data["text"])
+        return await self._keep(known)
+
+    async def _take(self, request: Request, body: AccountsBody) -> Mapping[str, Any]:
+        """Add another node's list of the accounts' owners to this node's, and return the result."""
+        try:
+            theirs = owners.parse(body.text)
+        except ValueError as error:
+            raise OWNERS_UNREADABLE.error(file=OWNERS, cause=reason(error)) from error
+        return {"text": owners.render(await self._keep(theirs))}
+
+    async def _keep(self, more: Ownerships) -> Ownerships:
+        """The list on the disk, after `more` was added to it."""
+        async with self._saving:
+            try:
+                known = owners.parse(self._file.read_text())
+            except FileNotFoundError:
+                known = frozenset()
+            except (OSError, ValueError) as error:
+                raise OWNERS_UNREADABLE.error(file=self._file, cause=reason(error)) from error
+            if not more <= known:
+                with writing(self._file, "Make room there"):
+                    await asyncio.to_thread(replace_file, self._file, owners.render(known | more).encode())
+            return known | more
 
     def _provider(self) -> OpenIdProvider:
         provider = openid.read_provider(self._folder)

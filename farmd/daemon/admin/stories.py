@@ -30,6 +30,7 @@ from farmd.findings.catalogue.admin import (
     NOTIFICATION_TEST_FAILED,
     NOTIFY_NOT_CONFIGURED,
 )
+from farmd.findings.catalogue.other_systems import RECIPIENTS_REFUSED
 from farmd.host.processes import up_since_ms
 from farmd.model.answers import EventData, Operation, TestimonyData
 from farmd.model.storydata import BudgetPart, StoryData, StoryList
@@ -231,7 +232,7 @@ class StoryDesk(Part):
         self._unsent = "; ".join(f"{error.subject}: {error.cause}" for error in failed)
         if failed:
             self._daemon.tell("story.unsent", self._unsent, {"story": story["id"]})
-        return len(failed) < bool(notify.mail) + len(notify.webhooks)
+        return sum(not RECIPIENTS_REFUSED.matches(error) for error in failed) < bool(notify.mail) + len(notify.webhooks)
 
     async def _ask_others(self, path: str) -> dict[str, Mapping[str, Any]]:
         """What the other nodes answer to a GET of this path, by name; without the nodes that do not answer."""

@@ -102,7 +102,7 @@ class AloneNodes:
     async def call(self, node: str, method: str, path: str, body: Any = None, *, within_s: float = 5.0) -> Answer[Any]:
         raise FarmError(node, "there is none", "")
 
-    async def call_all(self, method: str, path: str, body: Any = None) -> dict[str, Answer[Any] | FarmError]:
+    async def call_all(self, method: str, path: str, body: Any = None, **_: Any) -> dict[str, Answer[Any] | FarmError]:
         return {}
 
 
@@ -117,7 +117,7 @@ class Site:
             guard.accounts = new
         people = People(folder, guard, AloneNodes(), self.farm.log.append)  # type: ignore[arg-type]
         guard.accounts = guard.accounts or new
-        company = OpenIdDesk(folder, guard, self.farm.log.append)  # type: ignore[arg-type]
+        company = OpenIdDesk(folder, folder, guard, AloneNodes(), self.farm.log.append)  # type: ignore[arg-type]
         self.orders: list[dict[str, Any]] = []
         """What was asked of the paths below."""
         revision = {

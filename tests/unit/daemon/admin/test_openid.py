@@ -11,7 +11,10 @@ import socket
 import ssl
 import time
 from collections.abc import AsyncIterator
+from dataclasses import replace
 from pathlib import Path
+from tempfile import mkdtemp
+from types import SimpleNamespace
 from typing import Any
 from urllib.parse import parse_qs, parse_qsl, urlsplit
 
@@ -21,10 +24,14 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
-from farmd.access import openid
-from farmd.base.errors import ConfigError, NotPermitted
+from farmd.access import accounts, openid, owners
+from farmd.access.authenticator import Authenticator
+from farmd.base.errors import ConfigError, NotFound, NotPermitted
 from farmd.base.net.httpd import HttpServer
+from farmd.daemon.admin.openid import OpenIdDesk
+from farmd.daemon.admin.users import AccountsBody
 from farmd.joining import certificates
+from farmd.model.callers import AccessRole
 from tests.unit.console.test_site import Site
 
 SECRET = "known to both"
@@ -35,18 +42,18 @@ class Provider:
 
     def __init__(self, port: int) -> None:
         self.issuer = f"https://127.0.0.1:{port}/staff"
-        self.name = "Control"
+        self.name, self.subject, self.subject_at_user_info = "Control", "1", ""
+        """With `subject_at_user_info` the name is only there."""
         self.begun: dict[str, str] = {}
         routes = [
             Route("/staff/.well-known/openid-configuration", self._describe),
             Route("/staff/token", self._token, methods=["POST"]),
+            Route("/staff/userinfo", self._user_info),
         ]
         self.app = Starlette(routes=routes)
 
     async def _describe(self, _: Request) -> Response:
-        places = {
-            name: f"{self.issuer}/{name.partition('_')[0]}" for name in ("authorization_endpoint", "token_endpoint")
-        }
+        places = {f"{name}_endpoint": f"{self.issuer}/{name}" for name in ("authorization", "token", "userinfo")}
         return JSONResponse({"issuer": self.issuer, **places})
 
     async def _token(self, request: Request) -> Response:
@@ -56,7 +63,19 @@ class Provider:
         if not is_ours or openid.challenge(form["code_verifier"]) != self.begun["code_challenge"]:
             return JSONResponse({"error": "invalid_grant"}, 400)
         claims = {"iss": self.issuer, "aud": "farmd", "exp": time.time() + 60, "nonce": self.begun["nonce"]}
-        return JSONResponse({"id_token": token(claims | {"preferred_username": self.name})})
+        claims |= {"sub": self.subject} | ({} if self.subject_at_user_info else {"preferred_username": self.name})
+        return JSONResponse({"id_token": token(claims), "access_token": "opens UserInfo"})
+
+    async def _user_info(self, request: Request) -> Response:
+        assert request.headers["authorization"] == "Bearer opens UserInfo"
+        return JSONResponse({"sub": self.subject_at_user_info, "preferred_username": self.name})
+
+    async def sign_in(self, site: Site) -> tuple[int, str]:
+        """The status, and the page that follows."""
+        _, away = await site.browse("GET", "/openid")
+        self.begun = {name: values[0] for name, values in parse_qs(urlsplit(away).query).items()}
+        status, page = await site.browse("GET", f"/openid?state={self.begun['state']}&code=right")
+        return status, (await site.browse("GET", "/"))[1] if status == 303 else page
 
 
 def token(claims: dict[str, Any]) -> str:
@@ -106,29 +125,93 @@ def test_who_is_in_the_list_signs_in_with_the_companys_account(tmp_path: Path, m
             assert await site.browse("GET", back) == (303, "/nodes/node2?x=1")
             assert "control may view, drain" in (await site.browse("GET", "/"))[1]
 
-            company.name = "stranger"
-            _, away = await site.browse("GET", "/openid")
-            company.begun = {name: values[0] for name, values in parse_qs(urlsplit(away).query).items()}
-            status, page = await site.browse("GET", f"/openid?state={company.begun['state']}&code=right")
+            company.name, company.subject = "stranger", "2"
+            status, page = await company.sign_in(site)
             assert (status, "There is no account of that name" in page) == (403, True)
+
+    asyncio.run(story())
+
+
+def test_the_name_may_be_at_user_info_and_an_account_stays_with_its_person(tmp_path, monkeypatch) -> None:
+    async def story() -> None:
+        async with provider(tmp_path, monkeypatch) as company:
+            site = Site(tmp_path)
+            company.subject_at_user_info = "1"
+            assert "control may view" in (await company.sign_in(site))[1]
+            company.name = "admin"
+            assert "control may view" in (await company.sign_in(site))[1]
+
+            site = Site(tmp_path)  # farmd was restarted.
+            company.name, company.subject = "control", "2"
+            assert "about another person than its ID token" in (await company.sign_in(site))[1]
+            company.subject_at_user_info = "2"
+            assert "belongs to another person" in (await company.sign_in(site))[1]
+
+    asyncio.run(story())
+
+
+def people(*names):
+    known = {}
+    for name in names:
+        known = accounts.changed(known, name, AccessRole.CONTROL, "hash")
+    return known
+
+
+def test_an_account_is_free_again_after_its_removal_or_with_another_provider() -> None:
+    ada, known = openid.Person("https://id.example", "farmd", "1", "ada"), people("ada")
+    other = replace(ada, subject="2")
+    _, first = owners.account_of(ada, frozenset(), known, 10)
+    _, later = owners.account_of(other, frozenset(), known, 20)  # On a node that was cut off.
+
+    assert owners.parse(owners.render(first | later)) == first | later
+    with pytest.raises(NotPermitted):
+        owners.account_of(other, first | later, accounts.changed(known, "ada", None, "another password"), 30)
+    assert owners.account_of(replace(other, issuer="https://new.example"), first, known, 30)[0] == "ada"
+    anew = accounts.changed(accounts.removed(known, "ada"), "ada", AccessRole.CONTROL, "hash")
+    assert owners.account_of(other, first, anew, 30)[0] == "ada"
+
+
+def test_a_node_that_was_away_asks_the_others_whose_account_it_is(tmp_path: Path) -> None:
+    guard, reachable = Authenticator(), []
+    guard.accounts = people("ada")
+
+    class Nodes:
+        async def call_all(self, method, path, body, **_):
+            answers = [await desk._take(None, AccountsBody(**body)) for desk in reachable]
+            return {"old": NotFound(path, "", "")} | {n: SimpleNamespace(data=one) for n, one in enumerate(answers)}
+
+    async def story() -> None:
+        one, two = (OpenIdDesk(tmp_path, Path(mkdtemp(dir=tmp_path)), guard, Nodes(), print) for _ in range(2))
+        ada = openid.Person("https://id.example", "farmd", "1", "ada")
+        assert await one._account_of(ada) == "ada"
+        reachable.extend((one, two))
+        with pytest.raises(NotPermitted):
+            await two._account_of(replace(ada, subject="2"))
 
     asyncio.run(story())
 
 
 def test_only_what_the_provider_says_to_us_now_counts(tmp_path: Path) -> None:
     company = openid.OpenIdProvider("https://id.example", "farmd", "x", claim="email")
-    good = {"iss": company.issuer, "aud": ["farmd"], "exp": 100, "nonce": "n"}
+    good = {"iss": company.issuer, "aud": ["farmd"], "exp": 100, "nonce": "n", "sub": "1"}
     good |= {"email": "Ada@example.com", "email_verified": True}
-    assert openid.name_in(company, token(good), "n", 50) == "ada@example.com"
+
+    def name(claims: dict[str, Any]) -> str:
+        return openid.name_in(company, openid.claims_in(company, token(claims), "n", 50))
+
+    assert name(good) == "ada@example.com"
+    assert name(good | {"aud": ["project", "farmd"], "azp": "farmd"}) == "ada@example.com"
+    assert name({key.replace("email_verified", "xms_edov"): value for key, value in good.items()}) == "ada@example.com"
 
     wrongs: list[dict[str, Any]] = [{"iss": "https://evil"}, {"aud": "other"}, {"aud": ["farmd", "other"]}]
     wrongs += [{"exp": -1000}, {"nonce": "m"}, {"email_verified": False}, {"email": None, "email_verified": None}]
+    wrongs += [{"aud": ["farmd", "other"], "azp": "other"}, {"aud": "other", "azp": "farmd"}, {"sub": ""}]
     for wrong in wrongs:
         with pytest.raises(NotPermitted):
-            openid.name_in(company, token(good | wrong), "n", 50)
+            name(good | wrong)
     for text in ("", "a.b.c", "a.W10.c"):
         with pytest.raises(NotPermitted):
-            openid.name_in(company, text, "n", 50)
+            openid.claims_in(company, text, "n", 50)
 
     (tmp_path / openid.FILE).write_text('issuer = "http://plain"\nclient = "farmd"\nsecret = "x"\n')
     with pytest.raises(ConfigError, match="https://"):

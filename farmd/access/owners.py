@@ -1,0 +1,75 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Which person at the OpenID provider owns which account. Pure.
+
+A name at the provider can change, and can pass to somebody else; only `sub` identifies a person (OpenID Connect Core,
+5.7). So the name finds the account once, and from then on `sub` does. Nodes merge their lists as sets. The list is not
+part of the accounts, because the first release refuses an account with a field that it does not know.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import asdict, dataclass
+
+from farmd.access.accounts import Account, Accounts
+from farmd.access.openid import Person
+from farmd.findings.catalogue.other_systems import ACCOUNT_OF_ANOTHER
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class Ownership:
+    """A person's first login. It ends when the account is removed."""
+
+    since_s: int
+    """If two nodes that were apart gave an account to two persons, the earlier one keeps it."""
+    name: str
+    removals: int
+    issuer: str
+    client: str
+    """A provider may give each client another `sub` for the same person."""
+    subject: str
+
+
+Ownerships = frozenset[Ownership]
+
+
+def account_of(person: Person, known: Ownerships, accounts: Accounts, now_s: int) -> tuple[str, Ownerships]:
+    """The name of the person's account, and `known` with what is new. NotPermitted if it is another person's."""
+    owners: dict[str, str] = {}
+    for one in sorted(known):
+        account = _of_person(accounts, one.name)
+        if account and (one.removals, one.issuer, one.client) == (account.removals, person.issuer, person.client):
+            owners.setdefault(one.name, one.subject)
+    if own := next((name for name, subject in owners.items() if subject == person.subject), ""):
+        return own, known
+    if person.name in owners:
+        raise ACCOUNT_OF_ANOTHER.error(name=person.name)
+    if account := _of_person(accounts, person.name):
+        known |= {Ownership(now_s, person.name, account.removals, person.issuer, person.client, person.subject)}
+    return person.name, known
+
+
+def _of_person(accounts: Accounts, name: str) -> Account | None:
+    account = accounts.get(name)
+    return account if account is not None and account.is_there and not account.is_program else None
+
+
+def render(known: Ownerships) -> str:
+    """As it is stored and sent; `parse` reads it."""
+    return json.dumps([asdict(one) for one in sorted(known)], indent=1) + "\n"
+
+
+def parse(text: str) -> Ownerships:
+    """Raises ValueError if `render` has not written it."""
+    try:
+        return frozenset(
+            Ownership(
+                int(one["since_s"]),
+                str(one["name"]),
+                int(one["removals"]),
+                *(str(one[key]) for key in ("issuer", "client", "subject")),
+            )
+            for one in json.loads(text)
+        )
+    except (TypeError, KeyError, OverflowError, RecursionError) as error:
+        raise ValueError("it is not a list of owners") from error
