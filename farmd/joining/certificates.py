@@ -18,7 +18,8 @@ if TYPE_CHECKING:
 
 RENEWED_DAYS = 90
 """A server renews its own certificate this many days before it expires."""
-
+_SERVER_DAYS = 820
+"""Apple's systems refuse a server's certificate that is valid for more than 825 days, or lacks `serverAuth`."""
 
 _SUCCESSION = "2.25.307651683293850469860094408668663377970"
 """The extension of an authority's certificate that lists its predecessors. A UUID as an OID needs no registry."""
@@ -30,20 +31,26 @@ def make_authority(farm: str, former: tuple[str, str] | None = None) -> tuple[st
 
     The former authority signs the new key. So a server that was away, and knows only the former authority, can tell the
     successor from a stranger.
+
+    A successor has two certificates, with one name and one key. The first lists the succession, where the first release
+    looks for it. Go cannot parse an OID with so large a number, so that certificate has the older label "X509
+    CERTIFICATE", which OpenSSL reads and Go skips. The second is a plain one.
     """
     from cryptography import x509
     from cryptography.hazmat.primitives import hashes
     from cryptography.hazmat.primitives.asymmetric import ec
 
     key = ec.generate_private_key(ec.SECP256R1())
-    succession = None
+    name = f"farmd cluster {farm}"
+    made = _text(certificate(name, None, key, key))
     if former is not None:
         signature = _private(former[1]).sign(_public(key), ec.ECDSA(hashes.SHA256()))
         before = _succession(x509.load_pem_x509_certificate(former[0].encode()))
         heirs = [*before, (_public(key), signature)][-_REMEMBERED:]
         text = json.dumps([[base64.b64encode(part).decode() for part in heir] for heir in heirs])
         succession = x509.UnrecognizedExtension(x509.ObjectIdentifier(_SUCCESSION), text.encode())
-    return _text(certificate(f"farmd cluster {farm}", None, key, key, succession)), _pem(key)
+        made = _text(certificate(name, None, key, key, succession)).replace(" CERTIFICATE", " X509 CERTIFICATE") + made
+    return made, _pem(key)
 
 
 def make_server(authority_pem: str, authority_key_pem: str, name: str, address: str) -> tuple[str, str]:
@@ -54,7 +61,9 @@ def make_server(authority_pem: str, authority_key_pem: str, name: str, address: 
     issuer = x509.load_pem_x509_certificate(authority_pem.encode()).subject
     key = ec.generate_private_key(ec.SECP256R1())
     known_as = x509.SubjectAlternativeName([x509.IPAddress(ip_address(address))])
-    return _text(certificate(name, issuer, key, _private(authority_key_pem), known_as)), _pem(key)
+    usage = x509.ExtendedKeyUsage([x509.OID_SERVER_AUTH, x509.OID_CLIENT_AUTH])
+    made = certificate(name, issuer, key, _private(authority_key_pem), known_as, usage, days=_SERVER_DAYS)
+    return _text(made), _pem(key)
 
 
 def is_later_authority(theirs_pem: str, ours_pem: str) -> bool:
@@ -114,7 +123,7 @@ def belong_together(chain_pem: str, key_pem: str) -> bool:
 
 
 def is_good(certificate_pem: str, authority_pem: str, address: str) -> bool:
-    """Whether the certificate is for `address`, signed by this authority, and valid for more than `RENEWED_DAYS`."""
+    """Whether the certificate is one that `make_server` would make, and is valid for more than `RENEWED_DAYS`."""
     from cryptography import x509
     from cryptography.exceptions import InvalidSignature
 
@@ -122,6 +131,7 @@ def is_good(certificate_pem: str, authority_pem: str, address: str) -> bool:
         known = x509.load_pem_x509_certificate(certificate_pem.encode())
         known.verify_directly_issued_by(x509.load_pem_x509_certificate(authority_pem.encode()))
         names = known.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        known.extensions.get_extension_for_class(x509.ExtendedKeyUsage)  # The first release's have none.
         addresses = names.get_values_for_type(x509.IPAddress)
         return addresses == [ip_address(address)] and days_left(certificate_pem) > RENEWED_DAYS
     except (ValueError, TypeError, InvalidSignature, x509.ExtensionNotFound):

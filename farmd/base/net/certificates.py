@@ -11,6 +11,8 @@ if TYPE_CHECKING:
     from cryptography.x509 import Certificate, ExtensionType, Name
 
 YEARS = 10
+_NAME_BYTES = 64
+"""The longest common name (RFC 5280). Nobody checks one, so a longer name is cut."""
 
 
 def certificate(
@@ -18,15 +20,17 @@ def certificate(
     issuer: Name | None,
     key: EllipticCurvePrivateKey,
     signer: EllipticCurvePrivateKey,
-    extension: ExtensionType | None = None,
+    *extensions: ExtensionType,
+    days: int = 365 * YEARS,
 ) -> Certificate:
     """Make a certificate for `key`, signed by `signer`. Without an `issuer` it is an authority's own.
 
-    `extension`: such as the name that peers check.
+    `extensions`: such as the name that peers check.
     """
     from cryptography import x509
     from cryptography.hazmat.primitives import hashes
 
+    name = name.encode()[:_NAME_BYTES].decode(errors="ignore")
     subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
     now = datetime.now(UTC)
     usage = x509.KeyUsage(True, False, False, False, False, issuer is None, issuer is None, False, False)
@@ -37,12 +41,12 @@ def certificate(
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - timedelta(days=1))
-        .not_valid_after(now + timedelta(days=365 * YEARS))
+        .not_valid_after(now + timedelta(days=days))
         .add_extension(x509.BasicConstraints(ca=issuer is None, path_length=0 if issuer is None else None), True)
         .add_extension(usage, True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), False)
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()), False)
     )
-    if extension is not None:
+    for extension in extensions:
         builder = builder.add_extension(extension, False)
     return builder.sign(signer, hashes.SHA256())
