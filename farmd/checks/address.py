@@ -5,12 +5,17 @@ from __future__ import annotations
 
 import socket
 
+from farmd.base.net import sysctl
 from farmd.checks.probe import CheckFailed, ModuleProbe
+from farmd.host.net.addresses import interface_of
 from farmd.model.rules import Address
 
 
 class AddressCheck(ModuleProbe):
-    """Binds a socket to the address. The kernel allows that only for an address of this server."""
+    """Binds a socket to the address. The kernel allows that only for an address of this server.
+
+    With `ip_nonlocal_bind` it allows any address, so the check then looks at the interfaces.
+    """
 
     def __init__(self, address: Address) -> None:
         self._address = address
@@ -23,4 +28,6 @@ class AddressCheck(ModuleProbe):
                 probe.bind((str(self._address), 0))
             except OSError:
                 raise CheckFailed(f"this server does not have {self._address}") from None
+        if sysctl.read(f"ipv{self._address.version}/ip_nonlocal_bind") and not interface_of(self._address):
+            raise CheckFailed(f"this server does not have {self._address}")
         return f"this server has {self._address}"

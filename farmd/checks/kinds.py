@@ -43,7 +43,7 @@ def asked_at(check: ModuleCheck) -> str:
 def _tcp(check: ModuleCheck, around: CheckContext) -> ModuleProbe:
     host, port = host_port(check.target)
     if not check.speaks:
-        return TcpCheck(around.reached(host), port)
+        return TcpCheck(around.reached(host), port, check.timeout_s)
     return _SPEAKING[check.speaks](around.reached(host), port, from_afar=around.from_afar)
 
 

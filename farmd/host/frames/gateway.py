@@ -16,7 +16,7 @@ from ipaddress import IPv4Address, IPv6Address
 from farmd.base.errors import KernelError
 from farmd.base.lack import is_lack
 from farmd.host.frames import neighbour
-from farmd.host.net.addresses import interface_of
+from farmd.host.net.addresses import interface_of, places
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.rules import Address
 
@@ -68,9 +68,17 @@ def _questions(
         plain = neighbour.arp_request(mac, source if isinstance(source, IPv4Address) else None, gateway)
         probe = neighbour.arp_request(shared_mac, None, gateway, mac) if shared_mac else plain
         return (plain, probe), lambda answer: neighbour.is_arp_reply(answer, gateway), neighbour.ETH_P_ARP
-    plain = neighbour.solicitation(mac, source if isinstance(source, IPv6Address) else None, gateway)
-    probe = neighbour.solicitation(mac, None, gateway)
+    # Never without a source: a router that is starting would take its own address for a duplicate, and give it up.
+    plain = probe = neighbour.solicitation(mac, source if isinstance(source, IPv6Address) else _own(interface), gateway)
+    if shared_mac:  # From an address that no host has, so that the router's entry for ours stays as it is.
+        probe = neighbour.solicitation(mac, neighbour.link_local(shared_mac), gateway, shared_mac)
     return (plain, probe), lambda answer: neighbour.is_advertisement(answer, gateway), neighbour.ETH_P_IPV6
+
+
+def _own(interface: InterfaceFacts) -> IPv6Address:
+    """The interface's link-local address, or the one that it would have."""
+    own = (one for one, names in places().items() if isinstance(one, IPv6Address) and interface.name in names)
+    return next((one for one in own if one.is_link_local), neighbour.link_local(interface.mac))
 
 
 async def _ask(

@@ -83,12 +83,18 @@ def solicited_group(address: IPv6Address) -> IPv6Address:
     return IPv6Address(_SOLICITED + address.packed[13:])
 
 
-def solicitation(mac: bytes, source: IPv6Address | None, target: IPv6Address) -> bytes:
+def link_local(mac: bytes) -> IPv6Address:
+    """The link-local address that is made of a MAC address (EUI-64)."""
+    return IPv6Address(b"\xfe\x80" + bytes(6) + bytes((mac[0] ^ 2, *mac[1:3], 0xFF, 0xFE, *mac[3:])))
+
+
+def solicitation(mac: bytes, source: IPv6Address | None, target: IPv6Address, answer_to: bytes | None = None) -> bytes:
     """A Neighbour Solicitation for `target` to its solicited-node group.
 
-    Without a source it is the one of duplicate address detection, which is answered to all nodes.
+    Without a source it is the one of duplicate address detection, which is answered to all nodes. A host that is
+    testing `target` just then gives it up (RFC 4862, 5.4.3). `answer_to`: the MAC address of `source`, if not `mac`.
     """
-    option = _SOURCE_MAC_OPTION + mac if source else b""
+    option = _SOURCE_MAC_OPTION + (answer_to or mac) if source else b""
     sender = source.packed if source else bytes(16)
     message = struct.pack("!BBH4x", _SOLICITATION, 0, 0) + target.packed + option
     return _discovery(mac, sender, solicited_group(target), message)

@@ -16,6 +16,7 @@ _MESSAGE = struct.Struct("=BBBBI")
 """`struct ifaddrmsg`: family, prefix length, flags, scope, interface."""
 _GET_ADDRESS = 22
 _IFA_ADDRESS, _IFA_LOCAL = 1, 2
+SCOPE_HOST = 254
 
 
 def places() -> dict[Address, tuple[str, ...]]:
@@ -23,10 +24,10 @@ def places() -> dict[Address, tuple[str, ...]]:
     found: dict[Address, tuple[str, ...]] = {}
     try:
         names = dict(socket.if_nameindex())
-        for address, _, ifindex in _read():
+        for address, _, ifindex, _ in _read():
             found[address] = (*found.get(address, ()), names.get(ifindex, "?"))
     except OSError as error:
-        raise KernelError("network addresses", f"they cannot be listed: {reason(error)}", "See `ip address`") from error
+        raise _unlisted(error) from error
     return found
 
 
@@ -37,13 +38,25 @@ def interface_of(address: Address) -> str:
 
 def with_networks() -> list[tuple[IPv4Interface | IPv6Interface, int]]:
     """Every address with its network, and the index of its interface. Raises OSError."""
-    return [(ip_interface((address.packed, prefix)), ifindex) for address, prefix, ifindex in _read()]
+    return [(ip_interface((address.packed, prefix)), ifindex) for address, prefix, ifindex, _ in _read()]
 
 
-def _read() -> Iterator[tuple[Address, int, int]]:
+def beyond_host() -> set[Address]:
+    """The addresses whose scope is wider than `host`. Raises KernelError."""
+    try:
+        return {address for address, _, _, scope in _read() if scope < SCOPE_HOST}
+    except OSError as error:
+        raise _unlisted(error) from error
+
+
+def _unlisted(error: OSError) -> KernelError:
+    return KernelError("network addresses", f"they cannot be listed: {reason(error)}", "See `ip address`")
+
+
+def _read() -> Iterator[tuple[Address, int, int, int]]:
     for data, start, end in dump(socket.NETLINK_ROUTE, _GET_ADDRESS, bytes(_MESSAGE.size)):
-        _, prefix, _, _, ifindex = _MESSAGE.unpack_from(data, start)
+        _, prefix, _, scope, ifindex = _MESSAGE.unpack_from(data, start)
         values = {kind: data[begin:until] for kind, begin, until in attributes(data, start + _MESSAGE.size, end)}
         # On a point-to-point link IFA_ADDRESS is the peer's; IFA_LOCAL is ours.
         if packed := values.get(_IFA_LOCAL) or values.get(_IFA_ADDRESS):
-            yield ip_address(packed), prefix, ifindex
+            yield ip_address(packed), prefix, ifindex, scope

@@ -5,8 +5,10 @@ A VIP is on every node at once, so the one thing that must never happen is that 
 address for it. The filter answers for the VIPs; the kernel must keep quiet:
 
 - IPv4: the VIP is a /32 on lo with scope host, so that it is never picked as the source of an ARP request or of a
-  connection, not even while the interface has lost its own address. `arp_ignore=1` stops replies for addresses of
-  other interfaces, `arp_announce=2` stops requests that mention them.
+  connection, not even while the interface has lost its own address. `arp_ignore=3` stops replies for addresses of
+  that scope and for no others; `arp_announce=2` stops requests that mention them. `arp_ignore=1` stops replies for all
+  addresses of other interfaces, which cuts containers on a macvlan off their host. It is taken only if somebody else
+  has given a VIP a wider scope, or has set 1 or 2 on an interface: the higher value counts, so 3 would undo that.
 - IPv6: the VIP is a /128 on lo. Linux answers a Neighbour Solicitation only for addresses of the interface it came in
   by, so lo's are never answered for. No duplicate address detection, which would fail by design, and preferred
   lifetime 0, so that it is not picked as a source either.
@@ -36,7 +38,8 @@ from typing import Any
 from farmd.base.errors import KernelError
 from farmd.base.net import sysctl
 from farmd.config.farm.values import FarmConfig
-from farmd.host.net.addresses import places
+from farmd.host.frames.neighbour import link_local
+from farmd.host.net.addresses import SCOPE_HOST, beyond_host, places
 from farmd.host.net.link_ioctl import NO_ARP, mac_of, number_of
 from farmd.host.net.netlink import GONE, attempt, talk
 from farmd.host.vips.changes import FILE, HostChanges, discard, load, save
@@ -49,11 +52,13 @@ _IFF_PROMISC = 0x100
 _NTF_SELF = 0x02
 _NUD_PERMANENT = 0x80
 _IFA_F_NODAD = 0x02
-_SCOPE_HOST = 254
 _FOREVER = 0xFFFFFFFF
 _NO_FILTER = {errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSPC, errno.ENOMEM}
 _RP_STRICT, _RP_LOOSE = 1, 2
 _QUIET = {"arp_ignore": 1, "arp_announce": 2}
+_ARP_IGNORE = "ipv4/conf/all/arp_ignore"
+_BY_INTERFACE, _BY_SUBNET, _BY_SCOPE = 1, 2, 3
+"""The values of `arp_ignore`."""
 
 
 def apply(config: FarmConfig, interfaces: Sequence[InterfaceFacts]) -> tuple[str, ...]:
@@ -141,7 +146,7 @@ def add_link_local(name: str) -> list[str]:
     def add(route: Any) -> list[str]:
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ask:
             mac = mac_of(name, ask)
-        address = ip_address(b"\xfe\x80" + bytes(6) + bytes((mac[0] ^ 2, *mac[1:3], 0xFF, 0xFE, *mac[3:])))
+        address = link_local(mac)
         call = partial(route.addr, "add", index=number_of(name), address=str(address), prefixlen=64, flags=_IFA_F_NODAD)
         if attempt(call, {errno.EEXIST}):
             return []
@@ -187,12 +192,35 @@ class _Work:
 def _settings(work: _Work, interfaces: Sequence[InterfaceFacts]) -> None:
     for name, least in _wanted_settings([facts.name for facts in interfaces], work.config.host_vips):
         found = sysctl.read(name)
-        if found is not None and found < least:
-            original = work.record.settings.get(name, (found, least))[0]
-            work.record.settings[name] = (original, least)
+        if found is None:
+            continue
+        wanted = _arp_ignore(work, found) if name == _ARP_IGNORE else max(found, least)
+        if wanted != found:
+            original = work.record.settings.get(name, (found, wanted))[0]
+            work.record.settings[name] = (original, wanted)
             work.save()
-            sysctl.write(name, least)
-            work.changes.append(f"{sysctl.spoken(name)} is {least}, was {found}")
+            sysctl.write(name, wanted)
+            work.changes.append(f"{sysctl.spoken(name)} is {wanted}, was {found}")
+
+
+def _arp_ignore(work: _Work, found: int) -> int:
+    """The value for all interfaces that hides the VIPs, and as little else as possible."""
+    ours = {name: value for name, (_, value) in work.record.settings.items()}
+    is_chosen = found > 0 and ours.get(_ARP_IGNORE) != found
+    if is_chosen and found != _BY_SCOPE:
+        return found
+    if _has_wide_scope(work.config.host_vips):
+        return _BY_INTERFACE
+    names = [f"ipv4/conf/{name}/arp_ignore" for name in ("default", *(name for _, name in socket.if_nameindex()))]
+    is_strict = any(
+        (value := sysctl.read(one)) in (_BY_INTERFACE, _BY_SUBNET) and ours.get(one) != value for one in names
+    )
+    return _BY_INTERFACE if is_strict and not is_chosen else _BY_SCOPE
+
+
+def _has_wide_scope(vips: Sequence[Address]) -> bool:
+    """Whether the kernel would answer for a VIP in spite of `arp_ignore=3`."""
+    return not beyond_host().isdisjoint(vip for vip in vips if vip.version == 4)
 
 
 def _wanted_settings(interfaces: Sequence[str], vips: Sequence[Address]) -> list[tuple[str, int]]:
@@ -211,6 +239,8 @@ def _wanted_settings(interfaces: Sequence[str], vips: Sequence[Address]) -> list
 def has_settings(interfaces: Sequence[str], vips: Sequence[Address]) -> bool:
     """Whether the settings of `apply` still hold: the kernel announces no VIP, and `rp_filter` drops no client."""
     wanted = _wanted_settings(interfaces, vips)
+    if wanted and sysctl.read(_ARP_IGNORE) == _BY_SCOPE and _has_wide_scope(vips):
+        return False
     return all((found := sysctl.read(name)) is None or found >= least for name, least in wanted)
 
 
@@ -237,7 +267,7 @@ def _retired(work: _Work) -> list[Address]:
 def _add_address(route: Any, lo: int, vip: Address) -> None:
     call: dict[str, Any]
     if vip.version == 4:
-        call = {"family": socket.AF_INET, "prefixlen": 32, "scope": _SCOPE_HOST}
+        call = {"family": socket.AF_INET, "prefixlen": 32, "scope": SCOPE_HOST}
     else:
         quiet = {"flags": _IFA_F_NODAD, "preferred": 0, "valid": _FOREVER}
         call = {"family": socket.AF_INET6, "prefixlen": 128, **quiet}

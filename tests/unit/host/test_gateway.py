@@ -177,8 +177,25 @@ def test_who_steals_our_mac_address_does_not_get_all_answers(gateway: IPv4Addres
         switch.shell(f"bridge fdb replace {facts.mac.hex(':')} dev thief master static sticky")
         ask = functools.partial(reachable, gateway, facts, 0.6, ME4 if gateway == GW4 else ME6)
         assert node.run(asyncio.run, ask(bytes.fromhex("02fa00000001")))
-        if gateway == GW4:
-            assert not node.run(asyncio.run, ask())
+        assert not node.run(asyncio.run, ask())
+
+
+@pytest.mark.root
+@pytest.mark.parametrize("source", [None, ME4, ME6])
+def test_a_router_that_tests_its_ipv6_address_keeps_it(source: IPv4Address | IPv6Address | None) -> None:
+    with Namespace() as node, Namespace() as router:
+        node.wire("eth0", router, "eth0")
+        node.ip(f"address add {ME4}/24 dev eth0")
+        node.ip(f"address add {ME6}/64 dev eth0 nodad")
+        router.shell("sysctl -qw net.ipv6.conf.eth0.accept_dad=1 net.ipv6.conf.eth0.dad_transmits=100")
+        router.ip(f"address add {GW6}/64 dev eth0")
+        (facts,) = node.run(interfaces.facts, ["eth0"])
+
+        for shared_mac in (None, bytes.fromhex("02fa00000001")):
+            assert not node.run(asyncio.run, reachable(GW6, facts, 0.09, source, shared_mac))
+
+        assert "tentative" in router.ip("address show dev eth0")
+        assert "dadfailed" not in router.ip("address show dev eth0")
 
 
 def test_raw_sockets_that_are_refused_are_an_error(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -248,7 +248,7 @@ def test_strict_reverse_path_filtering_is_loosened_only_where_it_is_on(bench: Be
 def test_remove_restores_what_was_there(bench: Bench) -> None:
     before = (bench.addresses(), bench.macs(), _settings(bench))
     bench.apply()
-    assert _settings(bench) == [1, 2, 1, 2]
+    assert _settings(bench) == [3, 2, 1, 2]
 
     undone = bench.remove()
 
@@ -274,6 +274,37 @@ def test_a_stricter_setting_stays(bench: Bench) -> None:
     bench.apply()
 
     assert bench.host.run(sysctl.read, "ipv4/conf/eth0/arp_ignore") == 2
+    assert bench.host.run(sysctl.read, "ipv4/conf/all/arp_ignore") == 1, "3 would outrank it"
+
+
+def test_containers_on_a_macvlan_still_find_their_host_and_learn_nothing_of_a_vip(bench: Bench) -> None:
+    with Namespace() as container:
+        bench.host.wire("shim", container, "eth0")  # As a macvlan: another interface than the one with the address.
+        container.ip("address add 10.1.0.51/24 dev eth0")
+        bench.host.ip("route add 10.1.0.48/28 dev shim")
+        bench.apply()
+
+        for address in ("10.1.0.1", "10.1.0.100"):
+            container.run(_poke, address)
+
+        assert _neighbour_state(container, "10.1.0.1") == "REACHABLE"
+        assert _neighbour_state(container, "10.1.0.100") in ("INCOMPLETE", "FAILED")
+
+
+def test_a_vip_that_somebody_gives_a_wider_scope_stays_hidden(bench: Bench) -> None:
+    bench.apply()
+    bench.host.ip("address del 10.1.0.100/32 dev lo")
+    bench.host.ip("address add 10.1.0.100/32 dev lo")
+    assert not bench.host.run(setup.has_settings, ["eth0"], bench.config.vips)
+
+    bench.apply()
+    bench.neighbour.run(_poke, "10.1.0.100")
+
+    assert _neighbour_state(bench.neighbour, "10.1.0.100") in ("INCOMPLETE", "FAILED")
+    assert bench.host.run(setup.has_settings, ["eth0"], bench.config.vips)
+    bench.host.ip("address del 10.1.0.100/32 dev lo")
+    bench.apply()
+    assert bench.host.run(sysctl.read, "ipv4/conf/all/arp_ignore") == 3, "its own 1, as the first release left it too"
 
 
 def test_what_the_farm_no_longer_has_is_taken_back(bench: Bench) -> None:
