@@ -122,7 +122,69 @@ enum {
 	FENCE_PRIORITY = 4804
 };
 
-// Puts a tc program where packets leave an interface, in place of the one that was there.
+// The qdisc `ingress` takes the place of `clsact`, but has no hook for what leaves. Linux 6.6 has one beside the
+// qdiscs: tcx. The headers that we build with may not know it.
+enum {
+	TCX_EGRESS = 47,
+	TCX_MOST = 64
+};
+
+// Whether a fence is in the qdisc at this point. `ingress` shows its one list of filters at both points.
+static int is_in_qdisc(int ifindex, enum bpf_tc_attach_point point)
+{
+	LIBBPF_OPTS(bpf_tc_hook, hook, .ifindex = ifindex, .attach_point = point);
+	LIBBPF_OPTS(bpf_tc_opts, options, .handle = FENCE_HANDLE, .priority = FENCE_PRIORITY);
+
+	return !bpf_tc_query(&hook, &options);
+}
+
+static int leave_qdisc(int ifindex)
+{
+	LIBBPF_OPTS(bpf_tc_hook, hook, .ifindex = ifindex, .attach_point = BPF_TC_EGRESS);
+	LIBBPF_OPTS(bpf_tc_opts, options, .handle = FENCE_HANDLE, .priority = FENCE_PRIORITY);
+
+	return bpf_tc_detach(&hook, &options);
+}
+
+// Counts the fences at tcx. With `detach`, it takes all away but the program with the id `kept`.
+static int fences_at_tcx(int ifindex, int detach, uint32_t kept)
+{
+	uint32_t ids[TCX_MOST], count = TCX_MOST, flags;
+	struct bpf_prog_info info;
+	int found = 0;
+
+	if (bpf_prog_query(ifindex, (enum bpf_attach_type)TCX_EGRESS, 0, &flags, ids, &count))
+		return 0;
+	for (uint32_t i = 0; i < count; i++) {
+		int fd = farm_program_by_id(ids[i]);
+
+		if (fd < 0)
+			continue;
+		if (!farm_program_info(fd, &info) && !strcmp(info.name, "farm_fence")) {
+			found++;
+			if (detach && ids[i] != kept)
+				bpf_prog_detach2(fd, ifindex, (enum bpf_attach_type)TCX_EGRESS);
+		}
+		close(fd);
+	}
+	return found;
+}
+
+static int attach_at_tcx(int program_fd, int ifindex)
+{
+	struct bpf_prog_info info;
+	int error = farm_program_info(program_fd, &info);
+
+	if (error)
+		return error;
+	if (bpf_prog_attach(program_fd, ifindex, (enum bpf_attach_type)TCX_EGRESS, 0) && errno != EEXIST)
+		return errno == EINVAL ? 0 : -errno; // EINVAL: the kernel has no tcx
+	fences_at_tcx(ifindex, 1, info.id);
+	return 0;
+}
+
+// Puts a tc program where packets leave an interface, in place of the one that was there. It is no error if the
+// interface has no such place: see farm_fence_acts().
 static int farm_fence_attach(int program_fd, int ifindex)
 {
 	LIBBPF_OPTS(bpf_tc_hook, hook, .ifindex = ifindex, .attach_point = BPF_TC_EGRESS);
@@ -132,15 +194,28 @@ static int farm_fence_attach(int program_fd, int ifindex)
 
 	if (error && error != -EEXIST)
 		return error;
-	return bpf_tc_attach(&hook, &options);
+	error = bpf_tc_attach(&hook, &options);
+	if (error)
+		return error;
+	if (is_in_qdisc(ifindex, BPF_TC_INGRESS)) {
+		leave_qdisc(ifindex);
+		return attach_at_tcx(program_fd, ifindex);
+	}
+	fences_at_tcx(ifindex, 1, 0);
+	return 0;
+}
+
+// Whether a fence sees what leaves the interface.
+static int farm_fence_acts(int ifindex)
+{
+	return (is_in_qdisc(ifindex, BPF_TC_EGRESS) && !is_in_qdisc(ifindex, BPF_TC_INGRESS)) ||
+	       fences_at_tcx(ifindex, 0, 0);
 }
 
 static int farm_fence_detach(int ifindex)
 {
-	LIBBPF_OPTS(bpf_tc_hook, hook, .ifindex = ifindex, .attach_point = BPF_TC_EGRESS);
-	LIBBPF_OPTS(bpf_tc_opts, options, .handle = FENCE_HANDLE, .priority = FENCE_PRIORITY);
-
-	return bpf_tc_detach(&hook, &options);
+	fences_at_tcx(ifindex, 1, 0);
+	return leave_qdisc(ifindex);
 }
 
 // Runs an XDP program on a frame, as if it had come in on `ifindex` (0: on lo).

@@ -180,6 +180,37 @@ __noinline int farm_judge_many_tags(struct xdp_md *ctx, __u32 offset)
 		   : FARM_NOT_VIP;
 }
 
+// Judges a frame whose first buffer ends before its Ethernet header does. A driver may put the whole frame into further
+// buffers, where no parser of ours looks; farmd takes generic mode for those that it knows. As with many tags, a frame
+// for a VIP must not pass.
+__noinline int farm_judge_hidden(struct xdp_md *ctx)
+{
+	const struct farm_table *t = active_table();
+	struct farm_address ipv6 = {};
+	__u32 offset = 2 * ETH_ALEN;
+	__be32 ipv4 = 0;
+	__be16 type = 0;
+
+#pragma unroll
+	for (int i = 0; i <= VLAN_TAGS + MORE_TAGS; i++) {
+		if (bpf_xdp_load_bytes(ctx, offset, &type, sizeof(type)))
+			return FARM_NOT_VIP;
+		if (!is_tag(type))
+			break;
+		offset += sizeof(struct vlan_tag);
+	}
+	if (is_tag(type))
+		return FARM_DROP_HEADER_CHAIN;
+	offset += sizeof(type);
+	if (type == bpf_htons(ETH_P_IP) &&
+	    !bpf_xdp_load_bytes(ctx, offset + __builtin_offsetof(struct iphdr, daddr), &ipv4, sizeof(ipv4)))
+		return find_ipv4_vip(t, ipv4) ? FARM_DROP_HEADER_CHAIN : FARM_NOT_VIP;
+	if (type == bpf_htons(ETH_P_IPV6) &&
+	    !bpf_xdp_load_bytes(ctx, offset + __builtin_offsetof(struct ipv6hdr, daddr), &ipv6, sizeof(ipv6)))
+		return find_ipv6_vip(t, ipv6) ? FARM_DROP_HEADER_CHAIN : FARM_NOT_VIP;
+	return FARM_NOT_VIP;
+}
+
 static __always_inline int judge(struct xdp_md *ctx, enum entry entry)
 {
 	void *data = (void *)(long)ctx->data, *frame_end = (void *)(long)ctx->data_end;
@@ -188,7 +219,7 @@ static __always_inline int judge(struct xdp_md *ctx, enum entry entry)
 	int verdict = LONG_WAY;
 
 	if (unlikely(!at))
-		return XDP_PASS;
+		return end(ctx, entry, bounded_reason(farm_judge_hidden(ctx)), 0);
 	if (likely(type == bpf_htons(ETH_P_IP)))
 		verdict = judge_plain_ipv4(ctx, entry, at, frame_end);
 	else if (likely(type == bpf_htons(ETH_P_IPV6)))

@@ -98,7 +98,7 @@ enum farm_reason {
 	FARM_DROP_FRESH_UNKNOWN,    // a fresh bucket: the connection lives on the node that had it before
 	FARM_DROP_FRAGMENT_UNKNOWN, // a later fragment whose first fragment we have not seen
 	FARM_DROP_ICMP_UNKNOWN,	    // an ICMP error about a packet that we did not send, or cannot tell
-	FARM_DROP_HEADER_CHAIN,	    // more VLAN tags or IPv6 extension headers than we follow
+	FARM_DROP_HEADER_CHAIN,	    // more VLAN tags or IPv6 extension headers than we follow, or hidden headers
 	FARM_DROP_MALFORMED,	    // shorter than its headers say, or contradicting itself
 	FARM_DROP_NO_INTERFACE,	    // came in on an interface that the tables do not know
 	FARM_DROP_NO_ROOM,	    // the frame cannot be made long enough for the answer

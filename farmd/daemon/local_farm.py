@@ -38,6 +38,7 @@ from farmd.daemon.modules import routes as module_routes
 from farmd.daemon.modules.fence import ApplicationFence
 from farmd.daemon.modules.manager import ModuleHost
 from farmd.daemon.network.balancer_fence import BalancerFence
+from farmd.daemon.network.fence_watch import FenceWatch
 from farmd.daemon.network.firewall import PortWatch
 from farmd.daemon.network.host import HostKeeper
 from farmd.daemon.network.setup import write_ahead
@@ -126,6 +127,8 @@ class LocalFarm:
             daemon.add(RegisterWatch(config, keys, self._engine.report, daemon.tell))
         if fence is not None:
             daemon.add(ApplicationFence(config, self._modules.keepers.values(), fence.fence_applications))
+            if config.has_database:
+                daemon.add(FenceWatch(config, daemon.tell))
         self._add_desks(nodes)
         daemon.add(ConnectionHistory(config, self._engine.report))
         self._orders = OrderKeeper(config, self._engine, configs.store, lambda: self.backend.departure.is_wanted)

@@ -123,7 +123,7 @@ def _behind_balancer(config: FarmConfig) -> Iterator[Diagnosis]:
             yield from behind_balancer.link(facts, on_host)
     running = ask_farm.running(config)
     if config.has_database:
-        yield behind_balancer.fence(lone_fence.is_in(config.pin_dir), running)
+        yield behind_balancer.fence(lone_fence.acts(config.pin_dir), running)
     holders, trouble = _try("vip-place", places)
     yield from trouble
     for vip in config.vips if holders is not None else ():

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from farmd.config.farm.values import AttachMode, Delivery
 from farmd.doctor.facts import LinkFacts
 from farmd.doctor.finding import Diagnosis, found, ok
+from farmd.findings.catalogue.attaching import NATIVE_MODE_UNFIT
 from farmd.findings.catalogue.doctor import (
     ARP_SETTING_WRONG,
     FOREIGN_XDP_PROGRAM,
@@ -29,17 +30,18 @@ from farmd.findings.catalogue.doctor import (
     VIRTUAL_MAC_IS_OWN,
     VLAN_OFFLOAD_ON,
 )
+from farmd.model.interfaces import ONE_BUFFER_MTU, InterfaceFacts
 
 # fmt: off
 NATIVE_DRIVERS = frozenset((
-    "bnxt_en", "cxgb4", "dpaa2-eth", "ena", "enetc", "fec", "gve", "hv_netvsc", "i40e", "iavf", "ice", "igb",
+    "bnxt_en", "dpaa2-eth", "ena", "enetc", "fec", "gve", "hv_netvsc", "i40e", "ice", "igb",
     "igc", "ixgbe", "ixgbevf", "mana", "mlx4_en", "mlx5_core", "mtk_eth_soc", "mvneta", "mvpp2", "nfp",
     "octeontx2", "qede", "sfc", "stmmac", "tsnep", "tun", "virtio_net", "vmxnet3", "xen-netfront",
 ))
 # fmt: on
 """Drivers known to run XDP themselves (Linux 6.1); whether they do it with this configuration, only attaching tells."""
-_ONE_BUFFER = 3498
-"""The largest MTU whose frames fit one page beside XDP's room; above it a driver needs multi-buffer XDP."""
+_ATTACH_UNNOTICED = frozenset(("tun", "virtio_net"))
+"""Other drivers make their queues anew for the first XDP program; igb, ixgbe and i40e reset the card."""
 _NO_FOREIGN_SOURCE = frozenset(("ipvlan", "ipvtap"))
 """Kinds of links that share the MAC address of the one below."""
 _WIRELESS = frozenset(("iwlwifi", "ath9k", "ath10k_pci", "ath11k_pci", "mt7921e", "rtw88_pci", "rtw89_pci", "brcmfmac"))
@@ -111,6 +113,10 @@ def mode(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False) -> Dia
         return found("attach-mode", VETH_NATIVE_MODE(interface=facts.name))
     if kind == "veth":
         return ok("attach-mode", f"{facts.name}: generic, because a veth in native mode loses the clients' packets")
+    if (obstacle := facts.interface.native_obstacle) and native:
+        return found("attach-mode", NATIVE_MODE_UNFIT(interface=facts.name, cause=obstacle))
+    if obstacle:
+        return ok("attach-mode", f"{facts.name}: generic, because {obstacle}")
     if facts.ours is not None and facts.ours.mode == "native":
         return ok("attach-mode", f"{facts.name}: native ({driver})")
     if wanted is AttachMode.GENERIC:
@@ -122,12 +128,18 @@ def mode(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False) -> Dia
     return found("attach-mode", NATIVE_XDP_UNLIKELY(interface=facts.name, driver=driver))
 
 
+def attach_interrupts(interface: InterfaceFacts, wanted: AttachMode) -> bool:
+    """Whether the link may go down for a moment when the filter is first attached."""
+    is_tried = wanted is AttachMode.NATIVE or (wanted is AttachMode.AUTO and not interface.native_obstacle)
+    return is_tried and interface.driver in NATIVE_DRIVERS - _ATTACH_UNNOTICED
+
+
 def mtu(facts: LinkFacts, wanted: AttachMode) -> Diagnosis:
     """Large frames need several buffers: the filter takes them, but not every driver does."""
     size = facts.interface.mtu
-    if size <= _ONE_BUFFER or facts.interface.kind == "veth" or wanted is AttachMode.GENERIC:
+    if size <= ONE_BUFFER_MTU or facts.interface.kind == "veth" or _stays_generic(facts, wanted):
         return ok("mtu", f"{facts.name}: {size}")
-    return found("mtu", MTU_TOO_LARGE(interface=facts.name, size=size, most=_ONE_BUFFER))
+    return found("mtu", MTU_TOO_LARGE(interface=facts.name, size=size, most=ONE_BUFFER_MTU))
 
 
 def receive_offloads(facts: LinkFacts) -> Diagnosis:
@@ -135,8 +147,14 @@ def receive_offloads(facts: LinkFacts) -> Diagnosis:
     on = [name for name in ("large-receive-offload", "rx-gro-hw") if facts.features.get(name)]
     if not on:
         return ok("receive-offloads", f"{facts.name}: LRO and GRO-HW are off")
+    if facts.interface.native_obstacle:
+        return ok("receive-offloads", f"{facts.name}: {' and '.join(on)} may stay on, as generic mode is needed anyway")
     short = " ".join(f"{'lro' if name.startswith('large') else name} off" for name in on)
     return found("receive-offloads", RECEIVE_OFFLOADS_ON(interface=facts.name, features=" and ".join(on), short=short))
+
+
+def _stays_generic(facts: LinkFacts, wanted: AttachMode) -> bool:
+    return wanted is AttachMode.GENERIC or (wanted is AttachMode.AUTO and bool(facts.interface.native_obstacle))
 
 
 def _is_native(facts: LinkFacts, wanted: AttachMode) -> bool:
@@ -155,7 +173,7 @@ def sending_on(facts: LinkFacts, wanted: AttachMode) -> Diagnosis:
 
 def vlan_offload(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False) -> Diagnosis:
     """If the NIC removes VLAN tags, the native filter does not see them, and its answers have none."""
-    generic = facts.interface.kind == "veth" or wanted is AttachMode.GENERIC
+    generic = facts.interface.kind == "veth" or _stays_generic(facts, wanted)
     generic = facts.ours.mode == "generic" if facts.ours else generic
     if not facts.features.get("rx-vlan-hw-parse") or generic:
         return ok("rx-vlan-offload", f"{facts.name}: the filter sees VLAN tags")

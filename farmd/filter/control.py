@@ -12,7 +12,7 @@ from typing import Self
 
 from farmd.base.errors import KernelError
 from farmd.config.farm.config_id import config_id
-from farmd.config.farm.values import ClusterConfig, Delivery, FarmConfig
+from farmd.config.farm.values import AttachMode, ClusterConfig, Delivery, FarmConfig
 from farmd.filter import bpffs, fence, links, tables, waiting
 from farmd.filter._libbpf import lib
 from farmd.filter.generations import Generations
@@ -132,6 +132,9 @@ class Filter:
         chosen = choose(config, interfaces)
         self.generations.update_interfaces(tables.encode(config, hash_key, chosen))
         present = {attachment.ifindex: attachment for attachment in self.attachments}
+        for facts in chosen if config.attach_mode is AttachMode.AUTO else ():
+            if facts.native_obstacle and facts.ifindex in present and present[facts.ifindex].mode is AttachMode.NATIVE:
+                del present[facts.ifindex]  # Its MTU has grown.
         self.attachments = tuple(present.get(facts.ifindex) or self._attach_one(config, facts) for facts in chosen)
         links.prune(self._pin_dir, frozenset(facts.ifindex for facts in chosen))
 

@@ -44,7 +44,10 @@ class LocalPrograms:
 
 
 def put(program: Program, ifindex: int) -> None:
-    """Let `program` filter what leaves an interface, in place of an earlier fence. Raises KernelError."""
+    """Let `program` filter what leaves an interface, in place of an earlier fence. Raises KernelError.
+
+    Before Linux 6.6 the qdisc `ingress` leaves no place for it. That is no error here: `absent` tells.
+    """
     lib.farm_log_start()
     if (error := lib.farm_fence_attach(program.fd, ifindex)) < 0:
         raise kernel_error(f"interface {ifindex}", error, "the filter for outgoing packets cannot be attached")
@@ -75,6 +78,13 @@ def put_on_marked(program: Program, pin_dir: Path) -> None:
     """`put` for each `marked` interface that still exists. Raises KernelError."""
     for ifindex in marked(pin_dir).intersection(index for index, _ in socket.if_nameindex()):
         put(program, ifindex)
+
+
+def absent(pin_dir: Path) -> dict[int, str]:
+    """The interfaces that should have the fence, and on which it does not act: their names by index."""
+    wanted = marked(pin_dir) | {int(pin.name.removeprefix("link-")) for pin in pin_dir.glob("link-*")}
+    lib.farm_log_start()
+    return {index: name for index, name in socket.if_nameindex() if index in wanted and not lib.farm_fence_acts(index)}
 
 
 def name_programs(table: Map, programs: LocalPrograms) -> None:

@@ -70,7 +70,7 @@ def attach(
     `directed`: it sends frames on (delivery `directed`), which is one more thing that a driver must be able to do.
     `waits`: an existing link keeps its program for now.
     """
-    unfit = {"veth": _VETH_DIRECTED if directed else _VETH, "bond": _BOND}.get(facts.kind, "")
+    unfit = {"veth": _VETH_DIRECTED if directed else _VETH, "bond": _BOND}.get(facts.kind, facts.native_obstacle)
     if wanted is AttachMode.NATIVE and facts.kind == "bond":  # All clients would be dropped.
         raise KernelError(f"interface {facts.name}", _BOND, 'Set `attach_mode = "auto"` in farm.toml')
     pin = link_pin(pin_dir, facts.ifindex)
@@ -97,7 +97,7 @@ def _is_good(wanted: AttachMode, mode: AttachMode, unfit: str) -> bool:
     """Whether a link of the last run may stay in its mode.
 
     A change of mode leaves a moment without a filter. So "auto" keeps what there is, except what it would never choose:
-    native mode where that is `unfit`, which only an order can have brought about.
+    native mode where that is `unfit`, which an order or a change of the MTU has brought about.
     """
     if wanted is AttachMode.AUTO:
         return not (unfit and mode is AttachMode.NATIVE)

@@ -52,6 +52,11 @@ def is_in(pins: Path) -> bool:
     return os.path.exists(pins / "fence") and not os.path.exists(pins / "filter")
 
 
+def acts(pins: Path) -> bool:
+    """Whether such a fence is also on each of its interfaces."""
+    return is_in(pins) and not fence.absent(pins)
+
+
 def _load(folder: Path, image: str) -> None:
     loaded = load(OBJECT, {}, ("farm_fence", "farm_renew"))
     try:

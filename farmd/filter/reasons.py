@@ -58,7 +58,7 @@ class Reason(StrEnum):
     DROP_ICMP_UNKNOWN = "drop-icmp-unknown"
     """An ICMP error about a packet that the VIP did not send, or whose ports it does not carry."""
     DROP_HEADER_CHAIN = "drop-header-chain"
-    """More VLAN tags or IPv6 extension headers than the filter follows."""
+    """More VLAN tags or IPv6 extension headers than the filter follows, or the driver hides the headers from it."""
     DROP_MALFORMED = "drop-malformed"
     DROP_NO_INTERFACE = "drop-no-interface"
     """Came in on an interface that the filter's table does not name."""

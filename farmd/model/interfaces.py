@@ -5,6 +5,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+ONE_BUFFER_MTU = 3498
+"""The largest MTU whose frames fit one page beside XDP's room; above it a driver needs multi-buffer XDP."""
+
 
 @dataclass(frozen=True, slots=True)
 class InterfaceFacts:
@@ -21,3 +24,17 @@ class InterfaceFacts:
     kind: str
     driver: str
     mtu: int
+
+    @property
+    def has_jumbo_frames(self) -> bool:
+        """Whether a frame may need more than one buffer."""
+        return self.mtu > ONE_BUFFER_MTU
+
+    @property
+    def native_obstacle(self) -> str:
+        """Why the filter would not work in this card's driver, although the driver takes it; "" if it would."""
+        if self.driver == "hv_netvsc":
+            return "hv_netvsc hands native XDP on to its virtual function, of which the filter knows nothing"
+        if self.driver == "mlx5_core" and self.has_jumbo_frames:
+            return f"above an MTU of {ONE_BUFFER_MTU}, mlx5_core hides the headers from native XDP"
+        return ""

@@ -20,6 +20,7 @@ static struct {
 	int explaining;		 // the twin runs (farm_explain), which must change nothing that lasts
 	__u32 alarms;		 // how often it told the engine that nobody listens
 	struct replay *replay;
+	const __u8 *hidden; // the whole frame, if the first buffer is empty
 } running;
 
 // The filter's variables are those of the node that it runs on.
@@ -212,9 +213,12 @@ static size_t frame_bytes(const struct xdp_md *ctx)
 
 long bpf_xdp_load_bytes(struct xdp_md *ctx, __u32 offset, void *to, __u32 bytes)
 {
-	if (offset > frame_bytes(ctx) || bytes > frame_bytes(ctx) - offset)
+	const __u8 *frame = running.hidden ? running.hidden : (const __u8 *)ctx->data;
+	size_t size = running.hidden ? running.request->bytes : frame_bytes(ctx);
+
+	if (offset > size || bytes > size - offset)
 		return -1;
-	memcpy(to, (void *)(ctx->data + offset), bytes);
+	memcpy(to, frame + offset, bytes);
 	return 0;
 }
 
@@ -394,6 +398,26 @@ static void check_twin(struct node *node, const struct request *request, const _
 	free((void *)ctx.data);
 }
 
+// The same frame behind an empty first buffer: it is dropped if the filter would have judged a client by it.
+static void check_hidden(struct node *node, const struct request *request, const __u8 *frame, const struct reply *reply)
+{
+	struct xdp_md ctx = {.data = (__u64)frame, .data_end = (__u64)frame, .ingress_ifindex = request->ifindex};
+	int is_client = (reply->reason >= FARM_FIRST_ACCEPT && reply->reason < FARM_ACCEPT_CLAIM) ||
+			reply->reason == FARM_DROP_NOT_OWNER;
+	__u32 verdict;
+
+	memset(&running, 0, sizeof(running));
+	running.node = node;
+	running.request = request;
+	running.explaining = 1;
+	running.hidden = frame;
+	verdict = farm_explain(&ctx) & 0xff;
+	running.hidden = NULL;
+	require(verdict == XDP_DROP || !is_client, "hidden headers let no client pass");
+	require(verdict == XDP_PASS || reply->reason != FARM_NOT_VIP,
+		"hidden headers stop nothing that is not for a VIP");
+}
+
 struct reply node_judge(struct node *node, const struct request *request, __u8 *frame)
 {
 	struct reply reply = {};
@@ -408,6 +432,7 @@ struct reply node_judge(struct node *node, const struct request *request, __u8 *
 	reply.bucket = running.bucket;
 	reply.bytes = frame_bytes(&ctx);
 	require(reply.reason < FARM_UNDECIDED && reply.rule <= FARM_RULES, "every packet has a reason");
+	check_hidden(node, request, frame, &reply);
 	check_twin(node, request, frame, &ctx, &reply);
 	memcpy(frame, (void *)ctx.data, reply.bytes);
 	free((void *)ctx.data);

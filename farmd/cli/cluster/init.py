@@ -25,6 +25,7 @@ from farmd.cli.session import Session, verb, wait_until
 from farmd.model.nodes import SILENT
 
 if TYPE_CHECKING:
+    from farmd.config.farm.values import FarmConfig
     from farmd.doctor.finding import Diagnosis
     from farmd.joining.farm_text import NewMember
     from farmd.model.rules import Address
@@ -329,12 +330,29 @@ def _start(session: Session, name: str) -> None:
 
     config = reader.load(founding.FOLDER / FARM_TOML)
     slack = config.timing.slack
+    announce_changes(config)
     start_units()
     _wait_for_start(("farmd", "farm-engine"), lambda: bool(session.client().status().data["phase"]))
     _wait_for_start(("farm-web",), lambda: _web_listens(str(config.me.addresses[0])))
     if not wait_until(lambda: session.client().status().data["phase"] == "serving", _SERVES_S * slack):
         step = "See `farmctl status`. When it serves, `farmctl invite` prints the line for the next server"
         raise FarmError(name, f"it does not serve after {_SERVES_S * slack} s", step)
+
+
+def announce_changes(config: FarmConfig) -> None:
+    """Say what farmd's first start does to this server's network, before a person's session stalls."""
+    from farmd.doctor.link import attach_interrupts
+    from farmd.host.net import interfaces
+
+    if config.me not in config.nodes or not config.filters:
+        return
+    with suppress(FarmError):  # farmd reports an interface that is missing.
+        for link in interfaces.present(interfaces.for_clients(config)):
+            note(f"farmd attaches its filter to {link.name}, and puts the VIP on lo, hidden from the kernel's ARP")
+            if attach_interrupts(link, config.attach_mode):
+                note(
+                    f"{link.driver} may restart {link.name} for that: this server's network may stall for some seconds"
+                )
 
 
 def _web_listens(address: str) -> bool:

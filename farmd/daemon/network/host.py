@@ -378,4 +378,8 @@ class HostKeeper(Part):
 
 
 def _as_wanted(facts: Iterable[InterfaceFacts]) -> HostPicture:
-    return HostPicture(tuple((one.name, one.ifindex, one.mac) for one in facts), frozenset(), frozenset())
+    known = list(facts)
+    links = tuple((one.name, one.ifindex, one.mac) for one in known)
+    return HostPicture(
+        links, frozenset(), frozenset(), jumbo=frozenset(one.name for one in known if one.has_jumbo_frames)
+    )

@@ -9,8 +9,8 @@ import os
 import socket
 import struct
 
-_GET_MAC, _GET_FLAGS, _GET_INDEX = 0x8927, 0x8913, 0x8933
-"""SIOCGIFHWADDR, SIOCGIFFLAGS, SIOCGIFINDEX."""
+_GET_MAC, _GET_FLAGS, _GET_INDEX, _GET_MTU = 0x8927, 0x8913, 0x8933, 0x8921
+"""SIOCGIFHWADDR, SIOCGIFFLAGS, SIOCGIFINDEX, SIOCGIFMTU."""
 _MAC, _FLAGS, _INDEX = struct.Struct("16sH6s16x"), struct.Struct("16sh22x"), struct.Struct("16si20x")
 _UP, _RUNNING, NO_ARP = 0x1, 0x40, 0x80
 _NONE = bytes(6)
@@ -21,12 +21,21 @@ def index_of(name: str, ask: socket.socket) -> int:
 
     `socket.if_nametoindex` needs a descriptor of its own, and says "no such interface" if it gets none.
     """
+    return _number(_GET_INDEX, name, ask)
+
+
+def mtu_of(name: str, ask: socket.socket) -> int:
+    """The MTU of interface `name`; 0 if it is not there."""
+    return _number(_GET_MTU, name, ask)
+
+
+def _number(request: int, name: str, ask: socket.socket) -> int:
     try:
-        answer = fcntl.ioctl(ask, _GET_INDEX, _INDEX.pack(_packed(name), 0))
+        answer = fcntl.ioctl(ask, request, _INDEX.pack(_packed(name), 0))
     except OSError:
         return 0
-    index: int = _INDEX.unpack(answer)[1]
-    return index
+    number: int = _INDEX.unpack(answer)[1]
+    return number
 
 
 def number_of(name: str) -> int:

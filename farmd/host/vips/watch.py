@@ -17,8 +17,9 @@ from farmd.base.lack import may_be_gone
 from farmd.base.phrases import listed
 from farmd.host.net.addresses import places
 from farmd.host.net.dumps import REQUEST, attributes, dump
-from farmd.host.net.link_ioctl import carrier_of, index_of, mac_of
+from farmd.host.net.link_ioctl import carrier_of, index_of, mac_of, mtu_of
 from farmd.host.vips.setup import has_settings
+from farmd.model.interfaces import ONE_BUFFER_MTU
 from farmd.model.rules import Address
 
 _GROUPS = 0x1 | 0x10 | 0x100
@@ -48,6 +49,8 @@ class HostPicture:
     bridges: tuple[tuple[str, str], ...] = field(default=(), compare=False)
     """(name, its bridge) of every service interface that is a port of a bridge. The filter there still gets every
     frame, but farmd's own sockets get none: the bridge takes them first."""
+    jumbo: frozenset[str] = frozenset()
+    """The service interfaces with jumbo frames. On some cards the filter then needs another mode."""
 
     @property
     def serves(self) -> bool:
@@ -68,6 +71,7 @@ def look(
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ask:
         links = tuple((name, index_of(name, ask), mac_of(name, ask)) for name in interfaces)
         dead = [name for name in interfaces if carrier_of(name, ask) != (True, True)]
+        jumbo = frozenset(name for name in interfaces if mtu_of(name, ask) > ONE_BUFFER_MTU)
     there = places()
     missing = frozenset(vips) - there.keys()
     astray = frozenset(vip for vip in vips if not {"lo"}.issuperset(there.get(vip, ())))
@@ -80,7 +84,7 @@ def look(
             remedy = f'If it is {name}, write name = "{name}" below [node] in farm.toml here, and restart farmd'
     homes = {name for address in own for name in there.get(address, ())}  # A port has none of our addresses.
     ports = [(name, bridge) for name, index, _ in links if name not in homes and (bridge := _bridge_of(index))]
-    return HostPicture(links, missing, astray, has_settings(interfaces, vips), isolation, remedy, tuple(ports))
+    return HostPicture(links, missing, astray, has_settings(interfaces, vips), isolation, remedy, tuple(ports), jumbo)
 
 
 def _bridge_of(index: int) -> str:
