@@ -8,6 +8,7 @@ import hmac
 import time
 from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -23,7 +24,6 @@ from farmd.base.files.durable import replace_file
 from farmd.daemon.admin.users import AccountsBody
 from farmd.daemon.runtime.controller import ApiPath, Part, TellEvent
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.daemon.runtime.routes import Body
 from farmd.findings.catalogue.admin import LOGIN_FROM_ELSEWHERE, NO_OPENID_PROVIDER
 from farmd.findings.catalogue.other_systems import OWNERS_UNREADABLE
 from farmd.model.callers import AccessRole
@@ -31,6 +31,24 @@ from farmd.model.callers import AccessRole
 OWNERS = "openid-owners.json"
 _ANSWER_S = 2.0
 """How long a login waits for a node that is away."""
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class OpenIdBeginBody:
+    """The secret of one browser's sign-in, and where the provider sends that browser back to."""
+
+    verifier: str
+    redirect: str
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class OpenIdEndBody:
+    """What the provider has sent the browser back with, and the values with which the sign-in began."""
+
+    code: str
+    state: str
+    verifier: str
+    redirect: str
 
 
 class OpenIdDesk(Part):
@@ -60,20 +78,17 @@ class OpenIdDesk(Part):
         provider = openid.read_provider(self._folder)
         return {"title": "" if provider is None else provider.title}
 
-    async def _begin(self, request: Request) -> Mapping[str, Any]:
-        body = await Body.read(request, {"verifier", "redirect"})
-        verifier, redirect = body.value("verifier", str), body.value("redirect", str)
+    async def _begin(self, request: Request, body: OpenIdBeginBody) -> Mapping[str, Any]:
         address = request.headers.get("farmd-client", "")
         self._tries.check(address, time.monotonic())
-        return {"url": await openid.sign_in_url(self._provider(), verifier, redirect)}
+        return {"url": await openid.sign_in_url(self._provider(), body.verifier, body.redirect)}
 
-    async def _end(self, request: Request) -> Mapping[str, Any]:
-        body = await Body.read(request, {"code", "state", "verifier", "redirect"})
-        code, verifier, redirect = (body.value(name, str) for name in ("code", "verifier", "redirect"))
+    async def _end(self, request: Request, body: OpenIdEndBody) -> Mapping[str, Any]:
+        code, verifier, redirect = body.code, body.verifier, body.redirect
         address = request.headers.get("farmd-client", "")
         self._tries.check(address, time.monotonic())
         try:
-            if not hmac.compare_digest(body.value("state", str).encode(), openid.challenge(verifier).encode()):
+            if not hmac.compare_digest(body.state.encode(), openid.challenge(verifier).encode()):
                 raise LOGIN_FROM_ELSEWHERE.error()
             name = await self._account_of(await openid.person(self._provider(), code, verifier, redirect))
             account, session = self._guard.let_in(name)
