@@ -12,14 +12,13 @@ from unittest.mock import MagicMock
 import pytest
 
 from farmd.base.clock import boot_ns
-from farmd.base.errors import Refused
 from farmd.config.mirror.reader import Directory, MirrorConfig
+from farmd.findings.catalogue.roles import REPLICA_STALE
 from farmd.mirror.datapath.copy_state import MUST_COMPARE_ALL
 from farmd.mirror.datapath.covers import BYPASSED, backing
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.node.calls import AgentCalls
 from farmd.mirror.node.local.absence import note_stop, note_writes_since_stop
-from farmd.mirror.protocol.refusals import STALE
 
 CONFIG = MirrorConfig("m", "00" * 16, 1, (Directory("/srv/db"),), "192.0.2.1:7800", "192.0.2.2:7800")
 HOUR_NS = 3600 * 10**9
@@ -65,6 +64,7 @@ def test_the_refusal_of_a_stale_copy_says_how_old_it_is(tmp_path: Path) -> None:
         (place / str(at_s)).touch()
         os.utime(place / str(at_s), (0, at_s))
     calls = AgentCalls(MagicMock(config=CONFIG, folder=tmp_path))
-    told = asyncio.run(calls._with_last_write(refusal := Refused("promote", STALE, "Promote it", "stale")))
+    refusal = REPLICA_STALE.error(generation="1", registered="2", holder=2, remedy="Promote it", accept="stale")
+    told = asyncio.run(calls._with_last_write(refusal))
     assert "last written at about 1970-01-01T02:00:00" in told.cause
     assert (told.next_step, told.accept) == (refusal.next_step, "stale")
