@@ -10,7 +10,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 # `make test` first runs what no busy machine can fail, then real farms and mirrors.
 FAST := tests/unit tests/released tests/sim tests/packet tests/native tests/checksum tests/metrics/test_promtool.py
-REAL := tests/servers/test_mirror_starts.py tests/lab/test_serving.py tests/lab/test_faults.py
+REAL := tests/servers/test_second_python.py tests/lab/test_serving.py tests/lab/test_faults.py
 MIRROR := tests/sim/mirror tests/checksum tests/mirror
 # Every file stays in one worker, so that its tests may share a farm.
 TWO_AT_ONCE := -n 2 --dist loadfile --no-loadscope-reorder
