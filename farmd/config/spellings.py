@@ -64,4 +64,6 @@ def duration(text: str) -> str | None:
         return None
     parts = _PART.findall(given)
     is_known = parts and all(unit in _UNIT_OF for _, unit in parts)
+    if is_known and any(_UNIT_OF[unit] == "ms" and re.search(r"\.\d{3}$", count) for count, unit in parts):
+        return None  # In many countries "1.000 ms" is a second.
     return "".join(count + _UNIT_OF[unit] for count, unit in parts) if is_known else None

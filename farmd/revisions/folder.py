@@ -19,7 +19,7 @@ from farmd.base.places import DEFAULT_STATE_DIR
 from farmd.config.farm import reader
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
-from farmd.config.module.folder import MODULES, plain_file
+from farmd.config.module.folder import MODULES, MOST_BYTES, plain_file
 from farmd.config.module.review import review
 from farmd.config.module.store import earlier, keep, named_as
 from farmd.config.text_file import decode_anyhow
@@ -27,8 +27,6 @@ from farmd.config.toml_text import read_text
 from farmd.revisions.archive import RevisionArchive
 from farmd.revisions.files import AUTHORITY, FARM_KEY, KEYS, ClusterFiles, StoredFile, shared, with_own
 
-MOST_BYTES = 700 << 10
-"""Of all modules' files together: every server gets each revision whole, and `farm-web` takes no more than 1 MiB."""
 EDITED = "farm.toml.edited"
 """Where an administrator's unapplied edit of farm.toml is saved when farmd has to overwrite it."""
 EDITED_KEY = "farm.key.edited"

@@ -21,6 +21,8 @@ if TYPE_CHECKING:
 
 MODULES = "modules"
 """The folder beside `farm.toml` that has a folder for each module."""
+MOST_BYTES = 700 << 10
+"""Of all modules' files together: every server gets each revision whole, and `farm-web` takes no more than 1 MiB."""
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,30}")
 _RULE = re.compile(r"(?m)^[ \t]*\[\[\s*rule\s*\]\].*(?:(?:\n[ \t\r]*(?:#.*)?)*\n[ \t]*[^\s#\[].*)*(?:\r?\n)*")
 """A `[[rule]]` up to its last key. Comments below that belong to the next table."""

@@ -13,7 +13,7 @@ from pathlib import Path
 from farmd.base.errors import BadRequest, ConfigError, Problem, reason_and_file
 from farmd.base.phrases import listed, suggestion
 from farmd.config.module.failover_rules import CLUSTER, REMOTE, parse_rules, resources_of
-from farmd.config.module.folder import Merge, circles, load_any
+from farmd.config.module.folder import MOST_BYTES, Merge, circles, load_any
 from farmd.config.module.pair import check_directories
 from farmd.config.module.reader import MODULE_FILE
 from farmd.config.module.scripts import called_scripts, script_findings, windows_script
@@ -87,6 +87,8 @@ def _about_values(module: ModuleConfig) -> Iterator[Finding]:
         yield found.DOES_NOTHING(file=file)
     if module.vips and not module.rules:
         yield found.NO_RULE()
+    if sum(path.stat().st_size for path in module.folder.rglob("*") if path.is_file()) > MOST_BYTES:
+        yield found.TOO_LARGE(file=file, most_kib=MOST_BYTES >> 10)
     directories = module.pair.directories if module.pair else ()
     for value in (*(check.target for check in module.checks), *directories):
         if odd := odd_character(value, typographic=False) or "a space at its start or end" * (value != value.strip()):
@@ -111,6 +113,8 @@ def _about_checks(module: ModuleConfig) -> Iterator[Finding]:
 def _about_package(folder: Path) -> Iterator[Finding]:
     if not is_package(folder):
         return
+    if (folder / MODULE_FILE).exists():
+        yield found.TWO_CONFIGURATIONS()
     package = load_package(folder)
     file = package.config.source
     for element in package.tree.walk():

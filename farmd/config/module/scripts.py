@@ -7,7 +7,9 @@ import codecs
 import os
 import re
 import shutil
+import subprocess
 from collections.abc import Iterator
+from contextlib import suppress
 from difflib import get_close_matches
 from pathlib import Path
 
@@ -26,6 +28,8 @@ CALLED = {
 """The scripts that farmd calls by their names."""
 _ANY_MODE = sorted({name for names in CALLED.values() for name in names})
 _WINDOWS = (".ps1", ".cmd", ".bat", ".vbs", ".exe")
+_SHELLS = {"sh": (), "dash": (), "bash": ("-O", "extglob")}
+"""With options for syntax that a script may switch on as it runs."""
 _HEAD_BYTES = 1 << 20
 """So much of a file is searched for the names of other files."""
 
@@ -82,18 +86,48 @@ def _obstacles(path: Path, module: ModuleConfig) -> Iterator[Finding]:
         yield found.NOT_EXECUTABLE(file=file)
     elif interpreter := _missing_interpreter(head, module):
         yield found.NO_INTERPRETER(file=file, interpreter=interpreter[:80])
+    else:
+        yield from _shell_faults(path, file, *_first_line(head))
+
+
+def _shell_faults(path: Path, file: str, interpreter: str, argument: str) -> Iterator[Finding]:
+    shell, argument = (argument, "") if Path(interpreter).name == "env" else (Path(interpreter).name, argument)
+    if shell not in _SHELLS:
+        return
+    if argument[:1] not in ("", "-", "+"):
+        yield found.SHELL_ARGUMENT(file=file, argument=argument[:80])
+    elif cause := _syntax_error(shell, path):
+        yield found.SHELL_SYNTAX(file=file, shell=shell, cause=cause)
+
+
+def _first_line(head: bytes) -> tuple[str, str]:
+    """The interpreter and its argument. Linux passes the whole rest of the line as one. Without `#!`, both are ""."""
+    line = os.fsdecode(head.partition(b"\n")[0][2:256]) if head.startswith(b"#!") else ""
+    interpreter, argument, *_ = (*line.strip().split(maxsplit=1), "", "")
+    return interpreter, argument
+
+
+def _syntax_error(shell: str, script: Path) -> str:
+    """What `shell` says when it reads `script` without running it."""
+    command = [shell, *_SHELLS[shell], "-n"]
+    with suppress(OSError, subprocess.TimeoutExpired), script.open("rb") as text:
+        done = subprocess.run(command, stdin=text, capture_output=True, timeout=5, env={"PATH": os.defpath})
+        if done.returncode:
+            return done.stderr.decode(errors="replace").partition("\n")[0].removeprefix(f"{shell}: ")[:200]
+    return ""
 
 
 def _missing_interpreter(head: bytes, module: ModuleConfig) -> str:
     """A file without `#!` needs none: it is a program, or `sh` reads it."""
-    words = os.fsdecode(head.partition(b"\n")[0][2:256]).split() if head.startswith(b"#!") else []
-    if not words:
+    interpreter, argument = _first_line(head)
+    if not interpreter:
         return ""
-    if not os.path.isfile(module.scripts / words[0]):
-        return words[0]
-    if Path(words[0]).name != "env":
+    if not os.path.isfile(module.scripts / interpreter):
+        return interpreter
+    if Path(interpreter).name != "env":
         return ""
-    program = next((word for word in words[1:] if not word.startswith("-") and "=" not in word), "")
+    words = argument.split() if argument.startswith("-") else [argument]  # Only -S makes env split it.
+    program = next((word for word in words if not word.startswith("-") and "=" not in word), "")
     usual = f"{os.environ.get('PATH', '')}:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
     return "" if "\0" not in program and shutil.which(program, path=module.environment.get("PATH", usual)) else program
 

@@ -67,6 +67,18 @@ NO_INTERPRETER = refusal(
     "its first line names the interpreter {interpreter}, which this server does not have",
     "Install it on every node of the module, or correct that line",
 )
+SHELL_ARGUMENT = refusal(
+    "script-bad-first-line",
+    "{file}",
+    'its first line ends in "{argument}", which the shell would take for the name of a script',
+    "Leave only an option there, such as -e with a plain hyphen",
+)
+TOO_LARGE = refusal(
+    "module-too-large",
+    "{file}",
+    "the module has more than {most_kib} KiB, which is the limit for all modules together",
+    "Keep large files elsewhere, and let the module's scripts use them there",
+)
 NOT_EXECUTABLE = refusal("script-not-executable", "{file}", "it is not executable", "Run `chmod +x` on it")
 SAVED_FOR_WINDOWS = refusal(
     "script-not-plain",
@@ -77,6 +89,14 @@ SAVED_FOR_WINDOWS = refusal(
 
 CONVERTED = warning(
     "script-converted", "{file} has {flaws}, so farmd converts its own copy", "Save it as UTF-8 with LF line ends"
+)
+SHELL_SYNTAX = warning(
+    "script-syntax", "{shell} cannot read {file}: {cause}", "Correct that, or the script fails there"
+)
+TWO_CONFIGURATIONS = warning(
+    "module-two-configurations",
+    "module.toml is not read, because the folder also has conf/userconfig.xml",
+    "Remove the one that you do not mean",
 )
 ENCODING_GUESSED = warning(
     "encoding-guessed",

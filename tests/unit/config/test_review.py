@@ -75,6 +75,10 @@ def with_check(lines):
         ({"module.toml": f'{WEB}[environment]\n"A=B" = "c"'}, 'the variable "A=B"'),
         ({"module.toml": WEB, "bin/stop_both": "#!/opt/none/sh\n"}, "bin/stop_both: .* interpreter /opt/none/sh"),
         ({"module.toml": WEB, "bin/config": "#!/usr/bin/env -S python1 -u\n"}, "interpreter python1,"),
+        ({"module.toml": WEB, "bin/config": "#!/usr/bin/env sh -e\n"}, "interpreter sh -e,"),
+        ({"module.toml": WEB, "bin/config": "#!/bin/sh # reload it\n"}, 'first line ends in "# reload it"'),
+        ({"module.toml": WEB, "bin/config": SCRIPT + "#" * (701 << 10)}, "more than 700 KiB"),
+        (with_check('script = "ask"\ninterval = "1.000 ms"'), '"1.000 ms", not a duration'),
         ({"module.toml": MODULE + "[[rule]]\nport = 8050\n"}, "already names tcp ports 8000-8099"),
         ({"module.toml": 'mode = "mirror"\ndirectories = ["/a", "/a/b"]'}, "/a/b: it is below /a"),
         ({XML: GENERIC.format("mirror", ""), "bin/start_prim.ps1": ""}, "for Windows.* `farmctl module add vm`"),
@@ -92,6 +96,27 @@ def test_what_would_not_run_is_refused_with_its_cause(tmp_path, files, words):
         reviewed(folder_with(tmp_path / "shop", files))
 
     assert caught.value.subject.startswith(str(tmp_path / "shop"))
+
+
+@pytest.mark.parametrize(
+    ("files", "words"),
+    [
+        ({"module.toml": WEB, "bin/config": "#!/bin/sh -e\necho it's\n"}, "sh cannot read bin/config: "),
+        ({"module.toml": WEB, XML: USERCONFIG}, "module.toml is not read"),
+    ],
+)
+def test_what_is_probably_not_meant_draws_a_warning(tmp_path, files, words):
+    _, warnings = reviewed(folder_with(tmp_path / "shop", files))
+
+    assert [one for one in warnings if one.startswith(words)]
+
+
+def test_reading_a_script_does_not_run_it(tmp_path):
+    script = f"#!/usr/bin/env bash\nshopt -s extglob\ntouch {tmp_path}/ran\nls !(a)\n"
+
+    _, warnings = reviewed(folder_with(tmp_path / "shop", {"module.toml": WEB, "bin/config": script}))
+
+    assert (warnings, (tmp_path / "ran").exists()) == ([], False)
 
 
 def test_add_refuses_the_same_but_a_stored_module_still_loads(tmp_path):
