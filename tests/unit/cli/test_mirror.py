@@ -352,7 +352,7 @@ def test_create_refuses_a_store_that_ignores_conditions(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     words = _create(tmp_path, "--arbiter", "https://store.example/votes")
-    monkeypatch.setattr("farmd.daemon.membership.third_vote.DEFAULT_CONFIG", tmp_path / "farm.toml")
+    monkeypatch.setattr("farmd.daemon.runtime.store_check.DEFAULT_CONFIG", tmp_path / "farm.toml")
     monkeypatch.setattr("farmd.daemon.runtime.store_check.open_store", lambda *_: Mock())  # It makes every swap.
     assert "does not honour conditional writes" in _farmctl(capsys, *words)[2]
     assert not (tmp_path / "mirrors/db").exists()
