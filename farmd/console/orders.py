@@ -4,19 +4,20 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 from urllib.parse import quote
 
-from farmd.base.errors import BadRequest, FarmError, NotFound, Refused, error_of, option_to
+from farmd.base.errors import BadRequest, FarmError, NotFound, Refused, error_of
 from farmd.console.fates import moves_by_itself
 from farmd.console.seen import GONE, Seen, share
 from farmd.console.texts import count, say
 from farmd.console.views.board import Slab, services, slabs
 from farmd.console.views.copies import CopyPair, pair, pairs
 from farmd.console.views.overview import node_href
-from farmd.model.answers import MemberData
-from farmd.model.nodes import MAX_WEIGHT, Role
+from farmd.findings.legacy import remedy_of
+from farmd.model.answers import MemberData, PredictionData
+from farmd.model.nodes import MAX_WEIGHT, MemberChange, Role
 
 _ON_ONE = ("start", "stop", "restart", "swap", "prim", "first", "pause", "resume", "boot-off", "boot-auto")
 """Orders about a module on one server."""
@@ -65,6 +66,21 @@ class OrderField:
 
 
 @dataclass(frozen=True, slots=True)
+class Preview:
+    """What farmd is asked to predict. `own` stands in the place of the node's share afterwards."""
+
+    node: str
+    change: MemberChange
+    weight: int = 0
+    own: Slab | None = None
+
+    @property
+    def path(self) -> str:
+        """Of the API."""
+        return f"/v1/members/{quote(self.node, safe='')}/prediction?after={self.change}&weight={self.weight}"
+
+
+@dataclass(frozen=True, slots=True)
 class OrderQuestion:
     """Asked before an order. `back` is the page that it came from, and goes to."""
 
@@ -83,6 +99,8 @@ class OrderQuestion:
     """Whether it can be planned for another time."""
     may_lose: str = ""
     """A module: if the order is refused because its data would be lost, a person may accept that."""
+    preview: Preview | None = None
+    """If given, `now` and `then` come from farmd's prediction: see `with_prediction`."""
 
 
 def question(seen: Seen, what: str, given: Mapping[str, str]) -> OrderQuestion:
@@ -143,18 +161,15 @@ def _drain(seen: Seen, member: MemberData, _: Mapping[str, str]) -> OrderQuestio
     then_off = say("order.drain_then_off" if seen.may_lose_one or not member["voter"] else "nodepage.leave_on_detail")
     if only_here := [one.name for one in pairs(seen) if one.primary == name and not one.in_sync]:
         then_off = say("order.drain_only_copy", modules=", ".join(only_here))
-    after = zip(seen.nodes, _shares(seen, {name: 0}), strict=True)
-    then = tuple(Slab("busy", say("state.drains")) if one["name"] == name else slab for one, slab in after)
     return OrderQuestion(
         say("order.drain_title", node=name),
         f"{detail} {then_off}",
         say("order.drain"),
         node_href(name),
         (Call("POST", f"{way}/members/{quote(name, safe='')}/drain"),),
-        _shares(seen, {}),
-        then,
         also=tuple(_moves(seen, name)),
         can_force=True,
+        preview=Preview(name, MemberChange.DRAIN, own=Slab("busy", say("state.drains"))),
     )
 
 
@@ -175,8 +190,8 @@ def _ready(seen: Seen, member: MemberData, _: Mapping[str, str]) -> OrderQuestio
     name = member["name"]
     title, detail = say("order.ready_title", node=name), say("order.ready_detail")
     call = Call("POST", f"/v1/members/{quote(name, safe='')}/ready")
-    then = _shares(seen, {name: max((part["weight"] for part in member["groups"]), default=0)})
-    return OrderQuestion(title, detail, say("order.ready"), node_href(name), (call,), _shares(seen, {}), then)
+    preview = Preview(name, MemberChange.UNDRAIN)
+    return OrderQuestion(title, detail, say("order.ready"), node_href(name), (call,), preview=preview)
 
 
 def _go_on_alone(seen: Seen, member: MemberData, __: Mapping[str, str]) -> OrderQuestion:
@@ -195,9 +210,9 @@ def _weight(seen: Seen, member: MemberData, given: Mapping[str, str]) -> OrderQu
         raise BadRequest("weight", f"{text!r} is not a weight", f"Give a whole number from 0 to {MAX_WEIGHT}")
     call = Call("POST", f"/v1/members/{quote(name, safe='')}/weight", {"weight": int(text)})
     title, detail = say("order.weight_title", node=name), say("order.weight_detail")
-    then = _shares(seen, {name: int(text)})
+    preview = Preview(name, MemberChange.WEIGHT, int(text))
     asks = OrderField("weight", say("order.weight_label"), str(int(text)), MAX_WEIGHT, name)
-    return OrderQuestion(title, detail, say("order.weight"), node_href(name), (call,), _shares(seen, {}), then, asks)
+    return OrderQuestion(title, detail, say("order.weight"), node_href(name), (call,), asks=asks, preview=preview)
 
 
 def _examine(seen: Seen, member: MemberData, _: Mapping[str, str]) -> OrderQuestion:
@@ -232,17 +247,14 @@ def _remove_node(seen: Seen, member: MemberData, _: Mapping[str, str]) -> OrderQ
         Call("POST", "/v1/configuration/difference", {"remove": name}),
         Call("POST", f"/v1/members/{place}/remove", {"force": bool(away), "alone": alone}),
     )
-    after = zip(seen.nodes, _shares(seen, {name: 0}), strict=True)
-    then = tuple(Slab("", say("removal.out")) if one["name"] == name else slab for one, slab in after)
-    title, now = say("removal.title", node=name), _shares(seen, {}) if member["role"] == Role.NODE else ()
+    preview = Preview(name, MemberChange.FAILURE, own=Slab("", say("removal.out")))
     return OrderQuestion(
-        title,
+        say("removal.title", node=name),
         detail,
         say("removal.order"),
         _errand(seen.asked, "removal"),
         calls,
-        now,
-        then if now else (),
+        preview=preview if member["role"] == Role.NODE else None,
         also=tuple(also),
     )
 
@@ -330,23 +342,25 @@ def loss_of(error: FarmError, copies: CopyPair | None) -> tuple[str, FarmError]:
     """Which loss would have to be accepted (empty: none helps), and the refusal without farmctl's words for that."""
     if not error.accept or copies is None:
         return "", error
-    step = error.next_step.removesuffix(option_to(error.accept)) + say("order.accept_below")
+    step = remedy_of(error) + say("order.accept_below")
     told = error_of(error.code, copies.name, copies.named(error.cause), copies.named(step))
     told.finding = error.finding
     return error.accept, told
 
 
-def _shares(seen: Seen, weights: Mapping[str, int]) -> tuple[Slab, ...]:
-    """Each server's share of clients in the first group, with these weights instead of its own."""
+def with_prediction(seen: Seen, asked: OrderQuestion, preview: Preview, predicted: PredictionData) -> OrderQuestion:
+    """`asked` with each server's share of clients in the first group, before and after the order."""
     group = next((group for group in seen.status["groups"] if seen.rules(group)), "")
-    parts = [share(member, group) for member in seen.nodes]
-    new = [
-        weights.get(member["name"], part["effective_weight"] if part and member["state"] not in GONE else 0)
-        for member, part in zip(seen.nodes, parts, strict=True)
-    ]
-    whole = sum(new)
+    now = {one["name"]: part["effective_weight"] for one in seen.living if (part := share(one, group))}
+    after = zip(seen.nodes, _shares(seen, predicted["weights"].get(group, {})), strict=True)
+    then = tuple(preview.own if preview.own and one["name"] == preview.node else slab for one, slab in after)
+    return replace(asked, now=_shares(seen, now), then=then)
+
+
+def _shares(seen: Seen, weights: Mapping[str, int]) -> tuple[Slab, ...]:
+    each, whole = (weights.get(one["name"]) for one in seen.nodes), sum(weights.values())
     return tuple(
-        Slab("serves", f"{100 * one / whole:.0f} %") if one else Slab("", say("state.no_clients")) for one in new
+        Slab("serves", f"{100 * one / whole:.0f} %") if one else Slab("", say("state.no_clients")) for one in each
     )
 
 

@@ -12,7 +12,7 @@ from urllib.parse import quote, urlencode
 
 from farmd.base.errors import BadRequest, FarmError, NotFound
 from farmd.base.phrases import with_node_name
-from farmd.console.orders import is_stopped, question
+from farmd.console.orders import OrderQuestion, is_stopped, question, with_prediction
 from farmd.console.seen import Seen
 from farmd.console.texts import say
 from farmd.console.views import add, overview
@@ -201,8 +201,16 @@ async def story(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Page:
 async def order(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Page:
     """The question before an order."""
     seen = await lookout.look(visit)
-    asked = question(seen, wanted.path["what"], wanted.query)
+    asked = await previewed(visit, seen, question(seen, wanted.path["what"], wanted.query))
     return Page("order.html", asked.title, seen, values={"question": asked, "trouble": None, "loss": ""})
+
+
+async def previewed(visit: Visit, seen: Seen, asked: OrderQuestion) -> OrderQuestion:
+    """`asked` with the shares before and after, if farmd can predict them. The first release cannot."""
+    if asked.preview is not None:
+        with suppress(FarmError):
+            return with_prediction(seen, asked, asked.preview, (await visit.get(asked.preview.path)).data)
+    return asked
 
 
 async def join(lookout: Lookout, visit: Visit, _: PageAddress) -> Page:

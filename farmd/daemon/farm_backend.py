@@ -8,6 +8,7 @@ import os
 import socket
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any, cast
@@ -15,7 +16,6 @@ from urllib.parse import quote
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import ConfigError, FarmError, Refused
-from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.protocol.values.requests import Drain, Ready, SetWeight
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.daemon.api.backend import ServerBackend, with_parts
@@ -24,7 +24,8 @@ from farmd.daemon.changes.former_ports import two_databases
 from farmd.daemon.membership.leave import Departure
 from farmd.daemon.policy.explain import explain
 from farmd.daemon.policy.health import shared_groups
-from farmd.daemon.policy.preflight import refuse_dark_drain, refuse_dark_leave, refuse_dark_share, refuse_dark_zero
+from farmd.daemon.policy.preflight import check_drain, check_leave, check_weight
+from farmd.daemon.policy.snapshot import Snapshot
 from farmd.daemon.policy.status import LocalFacts, farm_status
 from farmd.daemon.runtime.configs import LocalConfigs
 from farmd.daemon.runtime.context import DaemonLifetime
@@ -38,6 +39,7 @@ from farmd.findings.catalogue.member_commands import (
     ALONE_ONLY_LOCALLY,
     CANNOT_CALL_BACK,
     COMMAND_TAKEN_BACK,
+    NO_VIEW_YET,
     NODE_IS_WITNESS,
     WEIGHT_HAS_NO_EFFECT,
 )
@@ -50,9 +52,10 @@ from farmd.model.answers import (
     FarmStatus,
     FilterData,
     Operation,
+    PredictionData,
 )
 from farmd.model.explanation import Explanation
-from farmd.model.nodes import LEAVE_WITHIN_S, MemberState, Role
+from farmd.model.nodes import LEAVE_WITHIN_S, MemberChange, MemberState, Role
 from farmd.model.question import Question
 
 _LEAST_BYTES = 16 << 20
@@ -112,10 +115,10 @@ class DaemonBackend(ServerBackend):
         undone = None if force else await asyncio.to_thread(after_undo, self._config)
         report = await self._engine.report()
         movable = self._movable() if target.id == self._config.me.id else frozenset[str]()
-        refuse = partial(refuse_dark_drain, self._config, target=target, movable=movable, undone=undone)
+        now, check = Snapshot(self._config, report, undone, movable), partial(check_drain, target=target)
         try:
             if not force:
-                refuse(report)
+                check(now)
         except Refused:
             if target.id != self._config.me.id:
                 with suppress(FarmError):  # Only the node itself knows which of its modules can move.
@@ -130,10 +133,10 @@ class DaemonBackend(ServerBackend):
             if group.name in self._config.single and report.view and report.view.weights[group.index][target.id]:
                 text += f". If another node can take module {group.name} over, the move ends the module's connections"
         if report.view is not None and target.id in report.view.departures.waiting:
-            text += f". Warning: it still leaves soon, and cuts its connections. `farmctl ready {member}` stops that"
+            text += f". Warning: it still leaves soon, and cuts its connections. `farmctl undrain {member}` stops that"
         done = await self._order(text, Drain(target.id))
         if not force and report.view is not None and target.id not in report.view.drained:
-            await self._take_back_if_dark(refuse, [Ready(target.id)])
+            await self._check_again(check, now, [Ready(target.id)])
         return done
 
     async def ready(self, member: str, *, alone: bool = False) -> Operation:
@@ -190,14 +193,16 @@ class DaemonBackend(ServerBackend):
             )
         return Operation(accepted=is_done, text=text)
 
-    async def _take_back_if_dark(self, refuse: Callable[[EngineReport], None], undo: Sequence[MemberRequest]) -> None:
-        """Check an order again after a view has carried it out. If `refuse` now fails, give `undo` and raise Refused.
+    async def _check_again(
+        self, check: Callable[[Snapshot], None], before: Snapshot, undo: Sequence[MemberRequest]
+    ) -> None:
+        """Check an order again after a view has carried it out. If `check` now fails, give `undo` and raise Refused.
 
         Several nodes may get such an order at the same moment. Each node then expects that the others go on serving.
         """
         report = await self._engine.report()
         try:
-            refuse(report)
+            check(replace(before, report=report))
         except Refused as error:
             for request in undo:
                 with suppress(Refused):  # Another order has replaced it.
@@ -218,12 +223,9 @@ class DaemonBackend(ServerBackend):
         """Set the weight of `member` in one group, or in every group whose clients the nodes share."""
         target, groups = self._serving(member), self._weighed(group)
         undone = await asyncio.to_thread(after_undo, self._config) if weight == 0 else None
-        refuse = partial(refuse_dark_zero, self._config, target=target, groups=groups, undone=undone)
-        report = await self._engine.report()
-        if weight == 0:
-            refuse(report)
-        else:
-            refuse_dark_share(self._config, report.view, target, groups)
+        now = Snapshot(self._config, await self._engine.report(), undone)
+        check = partial(check_weight, target=target, weight=weight, groups=groups)
+        check(now)
         where = f" in group {group}" if group else ""
         text = f"weight {weight} for {member}{where}"
         self._events.append(
@@ -232,9 +234,9 @@ class DaemonBackend(ServerBackend):
         said = f"{member} has the weight {weight}{where}"
         each = groups if len(groups) < len(self._config.groups) else [None]  # None: one order sets all groups.
         done = await asyncio.gather(*(self._order(said, SetWeight(target.id, weight, index)) for index in each))
-        if weight == 0 and (view := report.view) is not None:
+        if weight == 0 and (view := now.report.view) is not None:
             undo = [SetWeight(target.id, view.weights[index][target.id], index) for index in groups]
-            await self._take_back_if_dark(refuse, undo)
+            await self._check_again(check, now, undo)
         return min(done, key=lambda one: one["accepted"])
 
     def _weighed(self, group: str | None) -> list[int]:
@@ -246,6 +248,28 @@ class DaemonBackend(ServerBackend):
         if shared := [index for index in shared_groups(self._config) if self._config.groups[index] in named]:
             return shared
         raise WEIGHT_HAS_NO_EFFECT.error(groups=[one.name for one in named])
+
+    async def predict(self, member: str, change: MemberChange, weight: int) -> PredictionData:
+        """Who would serve after `change` of `member`, even if that command would be refused."""
+        node, config = self._serving(member).id, self._config
+        now = Snapshot(config, await self._engine.report())
+        match change:
+            case MemberChange.DRAIN:
+                then = now.predict(Drain(node))
+            case MemberChange.UNDRAIN:
+                then = now.predict(Ready(node))
+            case MemberChange.WEIGHT:
+                then = now.predict(*(SetWeight(node, weight, group) for group in shared_groups(config)))
+            case MemberChange.FAILURE:
+                then = (before := now.predict()) and before.without(node)
+        if then is None or not self._engine.goes_by_our_config(now.report):
+            raise NO_VIEW_YET.error(action=f"{change} of {member}")
+        served = {group.name: then.weights(group.index) for group in config.groups}
+        return PredictionData(
+            weights={
+                name: {one.name: by[one.id] for one in config.nodes if one.id in by} for name, by in served.items()
+            }
+        )
 
     async def explain(self, question: Question) -> Explanation:
         """Which node serves this client, checked against the verdict of the loaded filter."""
@@ -264,7 +288,7 @@ class DaemonBackend(ServerBackend):
         """Begin to drain this node and to leave the farm. Waits only for `Departure.has_drained`, not for the end."""
         if not force:
             undone, unreachable = await self.departure.undone(), await self.departure.unreachable()
-            refuse_dark_leave(self._config, await self._engine.report(), self._movable(), unreachable, undone)
+            check_leave(Snapshot(self._config, await self._engine.report(), undone, self._movable()), unreachable)
         self.departure.begin(within_s, force=force)
         when = f"when its last connection ends, in {within_s} s at the latest" if within_s else "at once"
         self._events.append("leave.requested", f"{self.name} leaves the farm {when}", {"within_seconds": within_s})

@@ -12,7 +12,6 @@ from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
 from farmd.cluster.engine.config_store import KeyedConfig
 from farmd.cluster.engine.settings.engine_config import UNWRITTEN, VOTE_WANTED
-from farmd.cluster.engine.settings.fingerprint import check_change, fingerprint
 from farmd.cluster.protocol.values.commands import EventType
 from farmd.config.farm.values import Delivery, FarmConfig, Profile
 from farmd.daemon.admin.drills import DrillDesk
@@ -20,10 +19,7 @@ from farmd.daemon.admin.history import ConnectionHistory
 from farmd.daemon.admin.stories import StoryDesk
 from farmd.daemon.admin.timed_switchover import TimedSwaps
 from farmd.daemon.api.health_server import HealthChecks, HealthServer, drop_inherited
-from farmd.daemon.changes.cluster_rules import check_numbers
-from farmd.daemon.changes.host_rules import check_node_table, host_faults, new_faults, taken_vips
-from farmd.daemon.changes.rules import check_reload
-from farmd.daemon.changes.warnings import warnings, weights_warning
+from farmd.daemon.changes.reload import Reloader
 from farmd.daemon.farm_backend import DaemonBackend
 from farmd.daemon.membership.clones import CloneWatch
 from farmd.daemon.membership.gateway import GatewayWatch
@@ -44,20 +40,13 @@ from farmd.daemon.network.host import HostKeeper
 from farmd.daemon.network.setup import write_ahead
 from farmd.daemon.network.socket_census import SocketCensus
 from farmd.daemon.policy.health import ModuleHere
-from farmd.daemon.policy.preflight import (
-    refuse_busy_witness,
-    refuse_dark_restart,
-    refuse_dark_weights,
-    refuse_renumbered,
-)
-from farmd.daemon.runtime.configs import ConfigUndo, LocalConfigs
+from farmd.daemon.runtime.configs import LocalConfigs
 from farmd.daemon.runtime.context import DaemonLifetime, Ending
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.events import dated
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.filter.control import Filter
 from farmd.filter.lone_fence import LoneFence
-from farmd.findings.catalogue.changes import CHANGE_RESETS_CONNECTIONS, KEY_NOT_SHARED, MEMBER_DROPPED
 from farmd.findings.catalogue.network import (
     HEALTH_URLS_UNAVAILABLE,
     HEALTH_URLS_UNAVAILABLE_TO_BALANCER,
@@ -100,7 +89,7 @@ class LocalFarm:
         """The interfaces as they are now: one may get another MAC address, or be made again."""
         self._findings: list[Finding] = []
         self._on_in_force: Callable[[], None] = lambda: None
-        self._events, self._tell, self._staging = daemon.events, daemon.tell, asyncio.Lock()
+        self._events, self._tell = daemon.events, daemon.tell
         fence = filter_ or self._lone_fence()
         is_new = fence is not None and fence.fresh_maps
         self._engine = EngineSupervisor(
@@ -140,6 +129,7 @@ class LocalFarm:
             daemon.add(self._votes)
         departure = self._departure(nodes, gateway)
         self.backend = DaemonBackend(daemon, configs, config, self._engine, filter_, self._findings, departure, nodes)
+        self.reloader = Reloader(configs, config, self._engine, self._write_filter)
         self._health: HealthServer | None = None
         self._metrics: MetricsServer | None = None
         self._tell_start()
@@ -222,20 +212,6 @@ class LocalFarm:
             return {peer.id: next(iter(peer.config_ids), None) for peer in peers if peer.state not in SILENT}
         return {}
 
-    async def is_change_due(self) -> bool:
-        """Whether a view is about to put our new farm.toml in force: the farm serves, and all live members have it."""
-        if self._configs.waits:
-            with suppress(FarmError):
-                report, newest = await self._engine.report(), self._configs.newest.id
-                there = [peer for peer in report.peers if peer.state not in SILENT]
-                serves = report.has_lease or any(peer.leased for peer in there)
-                return serves and all(peer.config_ids[:1] == (newest,) for peer in there)
-        return False
-
-    def warnings(self, edited: FarmConfig, view: View | None) -> str:
-        """What `farmctl apply` would warn of for the configuration `edited`."""
-        return warnings(self._config, edited) + weights_warning(self._config, edited, view)
-
     async def view(self) -> View | None:
         """The view; None if the engine does not answer, or if the view uses another configuration than this farmd."""
         with suppress(FarmError):
@@ -243,62 +219,7 @@ class LocalFarm:
             return report.view if self._engine.goes_by_our_config(report) else None
         return None
 
-    def edit_faults(self, edited: FarmConfig) -> list[FarmError]:
-        """The faults that `edited` adds on this host and its network, as `apply` finds them. Call it in a thread."""
-        now = self._config
-        with suppress(FarmError):
-            check_node_table(edited, now)  # If this fails, `check` says why, with the line in farm.toml.
-            return [*new_faults(host_faults(edited, now), host_faults(now, now))] or [*taken_vips(edited, now)]
-        return []
-
-    def check(self, newest: KeyedConfig, there: Mapping[NodeId, int], view: View | None = None) -> None:
-        """Refused if the farm cannot change to `newest`, neither by a view nor by a restart.
-
-        `there` and `view` are given if the files were edited on this server. Such an edit must not reset this node's
-        connections, or leave a group unserved. It must not drop a live member, unless `newest` was accepted earlier.
-        `there` has the members that are not silent, and their connections.
-        """
-        check_change(self._config, newest.config)
-        if there:
-            check_node_table(newest.config, self._config)
-            check_numbers(self._config, newest.config)
-            refuse_dark_weights(self._config, newest.config, view)
-            refuse_busy_witness(self._config, newest.config, there, view)
-            check_reload(self._config, self._configs.newest.config, newest.config, is_alone=len(there) == 1)
-        if len(there) > 1 and not newest.ring.speaks_with(self._configs.newest.ring):
-            raise KEY_NOT_SHARED.error(key_file=newest.config.key_file)
-        if needs_engine := fingerprint(newest.config) != fingerprint(self._config):
-            refuse_dark_restart(self._config, [self._config.me.name], there)
-        if needs_engine and there.get(self._config.me.id):
-            raise CHANGE_RESETS_CONNECTIONS.error(path=newest.config.path)
-        stay = {member.id for member in newest.config.members}
-        gone = [member.name for member in self._config.members if member.id in there and member.id not in stay]
-        if gone and newest.id != self._configs.newest.id:
-            refuse_renumbered(gone, newest.config, "that ends its connections", "use `farmctl apply`")
-            raise MEMBER_DROPPED.error(path=newest.config.path, gone=gone)
-
-    async def stage(self, newest: KeyedConfig) -> bool:
-        """Have a changed farm.toml ready for the view that puts it in force; farmd starts again only then.
-
-        False if farmd has to start again now.
-        """
-        configs = self._configs
-        if not configs.takes(newest):
-            return False
-        try:
-            async with self._staging:
-                if await self._engine.withdraw() != configs.current.id:
-                    return False
-                await asyncio.to_thread(self._write, newest)
-                configs.undo = await asyncio.to_thread(ConfigUndo.read, newest.config)
-                configs.newest = newest
-                await self._engine.offer()
-        except (FarmError, OSError, RuntimeError):
-            return False
-        return True
-
-    def _write(self, newest: KeyedConfig) -> None:
-        self._configs.store.keep(newest)
+    def _write_filter(self, newest: KeyedConfig) -> None:
         if self._filter is not None:
             write_ahead(newest, self._filter, self._interfaces(), self._config)
 

@@ -102,9 +102,9 @@ class Daemon:
         if self.farm is not None:
             with suppress(FarmError):  # `reload` reports a mistake in the files.
                 edited = await asyncio.to_thread(reader.load, self._config_path)
-                faults = await asyncio.to_thread(self.farm.edit_faults, edited)
+                faults = await asyncio.to_thread(self.farm.reloader.edit_faults, edited)
                 view = await self.view()
-                warned = await asyncio.to_thread(self.farm.warnings, edited, view)
+                warned = await asyncio.to_thread(self.farm.reloader.warnings, edited, view)
         if faults:
             self.tell("config.rejected", str(faults[0]), event_of(faults[0]))
             raise faults[0]
@@ -155,7 +155,7 @@ class Daemon:
         return None if self.farm is None else await self.farm.view()
 
     def reload(self, there: Mapping[NodeId, int] | None = None, view: View | None = None) -> None:
-        """Read the configuration again. `there` and `view`: see `LocalFarm.check`.
+        """Read the configuration again. `there` and `view`: see `Reloader.check`.
 
         If all nodes must agree on the change, this process ends with `Ending.RELOAD` when a view puts it in force;
         otherwise at once. A reload is simply a restart whose files were checked first. Restarts are safe under traffic,
@@ -168,7 +168,7 @@ class Daemon:
             if self.farm is not None:
                 if newest is None:
                     raise FARM_REMOVED_FROM_FILE.error(path=self._config_path)
-                self.farm.check(newest, there or {}, view)
+                self.farm.reloader.check(newest, there or {}, view)
             if self._is_read_only():
                 raise self._read_only("Make it writable, then reload again")
         except FarmError as error:
@@ -179,14 +179,14 @@ class Daemon:
         self._reload = asyncio.create_task(self._go_over(newest), name="reload")
 
     async def _go_over(self, newest: KeyedConfig | None) -> None:
-        if newest is None or self.farm is None or not await self.farm.stage(newest):
+        if newest is None or self.farm is None or not await self.farm.reloader.stage(newest):
             self.start_again()
 
     async def restarts_soon(self) -> bool:
         """Whether a reload is under way. One that waits for other servers does not count: it may wait for ever."""
         if self._reload is not None and not self._reload.done():
             return True
-        return (self.farm is not None and await self.farm.is_change_due()) or self._ending is Ending.RELOAD
+        return (self.farm is not None and await self.farm.reloader.is_change_due()) or self._ending is Ending.RELOAD
 
     def start_again(self) -> None:
         """End soon, and become the next daemon, with the configuration as it is then."""

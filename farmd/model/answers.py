@@ -65,6 +65,13 @@ class GroupShare(TypedDict):
     """Why it takes no new clients, though not drained: `no-listener`, `not-well`, `unattended` or `recovering`."""
 
 
+class PredictionData(TypedDict):
+    """Who would get new clients after a command or a failure."""
+
+    weights: dict[str, dict[str, int]]
+    """By group: the nodes that would serve it, with their weights."""
+
+
 class MemberData(TypedDict):
     """A member as the answering node sees it; None = not known, or never."""
 

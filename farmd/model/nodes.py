@@ -31,6 +31,15 @@ class Role(StrEnum):
     """Only votes: it has no buckets, no VIP and no filter."""
 
 
+class MemberChange(StrEnum):
+    """What may happen to a node, for a prediction."""
+
+    DRAIN = "drain"
+    UNDRAIN = "undrain"
+    WEIGHT = "weight"
+    FAILURE = "failure"
+
+
 class MemberState(StrEnum):
     """A member as one node sees it."""
 

@@ -31,11 +31,13 @@ from farmd.model.answers import (
     LeaseData,
     MemberData,
     Operation,
+    PredictionData,
     ProblemData,
     RuleData,
     ViewData,
 )
 from farmd.model.explanation import Explanation, PlanesData, ProofData
+from farmd.model.nodes import SILENT, MemberChange
 from farmd.model.question import PacketKind, Question
 
 ROOT = Path(__file__).parents[2]
@@ -148,6 +150,16 @@ class FakeFarmd(ServerBackend):
         self.asked.append(("weight", member, weight, group))
         self._member(member)
         return Operation(accepted=True, text=f"{member} has the weight {weight}")
+
+    async def predict(self, member: str, change: MemberChange, weight: int) -> PredictionData:
+        """The present weights, and another one for `member`."""
+        weights: dict[str, dict[str, int]] = {group: {} for group in self.current["groups"]}
+        for one in self.current["members"]:
+            for part in one["groups"] if one["state"] not in SILENT else ():
+                own = part["weight"] if change is MemberChange.UNDRAIN else weight
+                if new := own if one["name"] == member else part["effective_weight"]:
+                    weights.setdefault(part["group"], {})[one["name"]] = new
+        return PredictionData(weights=weights)
 
     async def explain(self, question: Question) -> Explanation:
         client, port, vip = question.client, question.port, question.vip

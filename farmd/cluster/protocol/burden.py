@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from farmd.cluster.protocol.memory.fitness import FULL_BURDEN, RULE_BURDEN
 from farmd.cluster.protocol.memory.state import State
 from farmd.cluster.protocol.values.commands import GuardClients
@@ -63,22 +65,23 @@ def hindered(state: State, now_ns: int, members: frozenset[NodeId], wishes: Wish
     found = []
     for group, table in enumerate(wishes.weights):
         able = frozenset(node for node in members if table[node])
-        burdens = _burdens(state, now_ns, group, able)
-        serving = able - wishes.drained
-        least = min((burdens[node] for node in serving), default=0)
-        if able and (not serving or min(burdens.values()) // RULE_BURDEN < least // RULE_BURDEN):
-            serving, least = able, min(burdens.values())
         out = state.view.hindered[group] if state.view.hindered else frozenset()
-        # A recovering node that already has clients keeps them. Otherwise, when nodes restart in turn, the first node
-        # to recover would get all clients.
-        worse = frozenset(
-            node for node in serving if burdens[node] > least + (node not in out and not least % RULE_BURDEN)
-        )
-        if least == FULL_BURDEN and state.view.hindered:
-            before = state.view.hindered[group] & serving
-            worse = before if before != serving else worse
-        found.append(worse)
+        found.append(worse_nodes(_burdens(state, now_ns, group, able), wishes.drained, out))
     return tuple(found) if any(found) else ()
+
+
+def worse_nodes(burdens: Mapping[NodeId, int], drained: frozenset[NodeId], out: frozenset[NodeId]) -> frozenset[NodeId]:
+    """`hindered` for one group. `burdens` has the members with a weight; the adopted view hinders those in `out`."""
+    able = frozenset(burdens)
+    serving = able - drained
+    least = min((burdens[node] for node in serving), default=0)
+    if able and (not serving or min(burdens.values()) // RULE_BURDEN < least // RULE_BURDEN):
+        serving, least = able, min(burdens.values())
+    if least == FULL_BURDEN and not serving <= out:
+        return out & serving
+    # A recovering node that already has clients keeps them. Otherwise, when nodes restart in turn, the first node
+    # to recover would get all clients.
+    return frozenset(node for node in serving if burdens[node] > least + (node not in out and not least % RULE_BURDEN))
 
 
 def guard(state: State) -> None:

@@ -85,10 +85,7 @@ def is_calm(state: State, now_ns: int) -> bool:
 
 
 def recast(state: State, config_id: ConfigId, weights: tuple[bytes, ...]) -> View:
-    """The adopted view with these weights, under the configuration `config_id`. Groups keep their weights by name.
-
-    A weight that people set while the farm runs stands until farm.toml changes it.
-    """
+    """The adopted view with these weights, under the configuration `config_id`. Groups keep their weights by name."""
     view, old, new = state.view, state.configs.get(state.view.config_id), state.configs[config_id]
     if old is new:
         return replace(view, weights=weights)
@@ -99,11 +96,15 @@ def recast(state: State, config_id: ConfigId, weights: tuple[bytes, ...]) -> Vie
             owners.append(NO_OWNERS)
             continue
         place = old.groups.index(name)
-        each = zip(weights[place], old.weights[place], table, strict=True)
-        tables.append(bytes(said if said != before else now for now, before, said in each))
+        tables.append(recast_weights(weights[place], old.weights[place], table))
         owners.append(view.owners[place])
     lease_ns = new.timing.lease_ns
     return replace(view, config_id=config_id, weights=tuple(tables), owners=tuple(owners), lease_ns=lease_ns)
+
+
+def recast_weights(in_view: bytes, old_file: bytes, new_file: bytes) -> bytes:
+    """A group's weights under a new farm.toml. A weight that people have set stands until the file changes it."""
+    return bytes(new if new != old else now for now, old, new in zip(in_view, old_file, new_file, strict=True))
 
 
 def _by_name(state: State, config_id: ConfigId, idle: Hindered) -> Hindered:

@@ -12,8 +12,9 @@ from farmd.daemon.runtime.context import DaemonLifetime
 from farmd.daemon.runtime.controller import PartStatus
 from farmd.findings.catalogue.member_commands import HAS_LEFT, NOT_IN_A_CLUSTER
 from farmd.findings.catalogue.members import SELF_LEFT
-from farmd.model.answers import Counters, EventList, FarmStatus, LeaseData, Operation
+from farmd.model.answers import Counters, EventList, FarmStatus, LeaseData, Operation, PredictionData
 from farmd.model.explanation import Explanation
+from farmd.model.nodes import MemberChange
 from farmd.model.question import Question
 from farmd.revisions.folder import saved_edit_advice
 
@@ -110,6 +111,10 @@ class ServerBackend:
         return Operation(accepted=True, text=f"{member} joins the farm again")
 
     async def set_weight(self, member: str, weight: int, group: str | None) -> Operation:
+        """Refused."""
+        raise self.outside()
+
+    async def predict(self, member: str, change: MemberChange, weight: int) -> PredictionData:
         """Refused."""
         raise self.outside()
 

@@ -93,7 +93,7 @@ def _request(shape: type | None) -> dict[str, Any]:
     declared = fields_of(shape)
     properties: dict[str, Any] = {}
     for _, key, kind, default in declared:
-        name = _PLAIN.get(kind, "array")
+        name = "object" if kind is dict else _PLAIN.get(kind, "array")
         properties[key] = {"type": [name, "null"] if default is None else name}
         if default is not MISSING:
             properties[key]["default"] = default

@@ -38,16 +38,17 @@ from farmd.findings.catalogue.api import (
     BODY_WITHOUT_LENGTH,
     CLIENT_MISSING,
     IP_VERSIONS_DIFFER,
+    NOT_A_MEMBER_CHANGE,
     PASS_FOR_ANOTHER_REQUEST,
     ROLE_TOO_LOW,
     VIP_OR_PORT_MISSING,
     WEIGHT_OUT_OF_RANGE,
     WITHIN_OUT_OF_RANGE,
 )
-from farmd.model.answers import ErrorData, EventList, Operation
+from farmd.model.answers import ErrorData, EventList, Operation, PredictionData
 from farmd.model.callers import AccessRole, Caller
 from farmd.model.explanation import Explanation
-from farmd.model.nodes import LEAVE_WITHIN_S, MAX_WEIGHT
+from farmd.model.nodes import LEAVE_WITHIN_S, MAX_WEIGHT, MemberChange
 from farmd.model.question import PacketKind, Question
 
 MAX_WAIT_S = 60.0
@@ -137,6 +138,7 @@ def build(
         ApiPath("/v1/members/{member}/drain", "Operation", api.drain, "POST", control),
         ApiPath("/v1/members/{member}/ready", "Operation", api.ready, "POST", control),
         ApiPath("/v1/members/{member}/weight", "Operation", api.set_weight, "POST", control),
+        ApiPath("/v1/members/{member}/prediction", "Prediction", api.predict),
         ApiPath("/v1/reload", "Operation", api.reload, "POST"),
         ApiPath("/v1/reload", "Operation", lambda _: backend.reloaded()),
         ApiPath("/v1/leave", "Operation", api.leave, "POST"),
@@ -226,6 +228,13 @@ class _Api:
         ident = query.number("id", int, 0, low=0, high=(1 << 32) - 1) if "id" in request.query_params else None
         port = query.optional_port("port")
         return await self._backend.explain(Question(client, port, vip, vport, query.transport(), packet, ident))
+
+    async def predict(self, request: Request) -> PredictionData:
+        query = Query(request, {"after", "weight"})
+        if (after := request.query_params.get("after")) not in tuple(MemberChange):
+            raise NOT_A_MEMBER_CHANGE.error(known=MemberChange)
+        weight = query.number("weight", int, 0, low=0, high=MAX_WEIGHT)
+        return await self._backend.predict(_member(request), MemberChange(str(after)), weight)
 
     async def drain(self, request: Request, body: DrainBody) -> Operation:
         return await self._backend.drain(_member(request), body.force, body.reason)

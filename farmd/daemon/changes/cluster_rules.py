@@ -3,23 +3,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 
 from farmd.base.phrases import listed
 from farmd.cluster.engine.config_store import ConfigStore
 from farmd.cluster.engine.settings.fingerprint import needing_new_engine
 from farmd.cluster.protocol.values.binary import read_roll
-from farmd.config.farm.keyring import KeyRing
-from farmd.config.farm.values import FarmConfig, Member
-from farmd.daemon.policy.preflight import refuse_dark_restart, refuse_renumbered
+from farmd.config.farm.values import ClusterConfig, FarmConfig, Member
 from farmd.findings.catalogue.changes import (
     AGREEING_VOTERS_AWAY,
-    EDIT_DROPS_MEMBER,
-    EDIT_MAKES_WITNESS,
     ENGINE_WITHOUT_FARMD,
-    KEY_NOT_IN_USE,
+    MEMBER_RENUMBERED,
     NEW_VOTERS_AWAY,
     NUMBER_TAKEN,
+    RESTART_LOSES_QUORUM,
     SEVERAL_ROLE_CHANGES,
     TOO_FEW_VOTERS_LEFT,
     TOO_MANY_NEW_VOTERS,
@@ -29,7 +26,6 @@ from farmd.joining.caller import only_heard
 from farmd.model.nodes import NodeId
 from farmd.model.view import NO_BALLOT, ConfigId
 from farmd.revisions.change_lock import check_majority, has_majority
-from farmd.revisions.files import FARM_KEY, ClusterFiles
 
 
 def check_members(before: FarmConfig, after: FarmConfig) -> None:
@@ -39,19 +35,6 @@ def check_members(before: FarmConfig, after: FarmConfig) -> None:
     if gone and not has_majority(before.voters, stay):
         refuse_renumbered(gone, after, "the others are not a majority", "change fewer than half of the voters")
         raise TOO_FEW_VOTERS_LEFT.error(gone=gone)
-
-
-def check_nobody_dropped(before: FarmConfig, edited: FarmConfig) -> None:
-    """Refused if an edit that nobody has applied lacks a member, or makes a witness of a node.
-
-    A starting farmd cannot tell whether that server runs and has connections.
-    """
-    stay = {member.id for member in edited.members}
-    if gone := [member.name for member in before.members if member.id not in stay]:
-        raise EDIT_DROPS_MEMBER.error(path=edited.path, gone=gone)
-    serve = {node.id for node in edited.nodes}
-    if idle := [node.name for node in before.nodes if node.id not in serve]:
-        raise EDIT_MAKES_WITNESS.error(path=edited.path, idle=idle)
 
 
 def check_roll(before: FarmConfig, after: FarmConfig, store: ConfigStore) -> None:
@@ -80,11 +63,23 @@ def check_numbers(before: FarmConfig, after: FarmConfig) -> None:
             raise NUMBER_TAKEN.error(node=member.name, number=member.id, owner=owner)
 
 
-def check_key(config: FarmConfig, new: ClusterFiles, known: Iterable[ClusterFiles | None]) -> None:
-    """Refused if the farm.key of `new` is compatible with none in `known`: servers change keys at different times."""
-    ring, *rings = (KeyRing.parse(files.keys[FARM_KEY], config.key_file) for files in (new, *known) if files)
-    if len(config.members) > 1 and not any(map(ring.speaks_with, rings)):
-        raise KEY_NOT_IN_USE.error(key_file=config.key_file)
+def check_restart(config: ClusterConfig, names: Sequence[str], heard: Collection[NodeId]) -> None:
+    """Refuse new engines for the members `names` if the farm has a majority only with them, as other voters are away.
+
+    If the farm would need them with all voters there, too, waiting would not help.
+    """
+    voters = config.voters
+    others = voters - {member.id for member in config.members if member.name in names}
+    if has_majority(voters, heard) and has_majority(voters, others) and not has_majority(voters, others & set(heard)):
+        away = listed([member.name for member in config.members if member.id in others - set(heard)])
+        raise RESTART_LOSES_QUORUM.error(names=names, away=away)
+
+
+def refuse_renumbered(gone: Collection[str], after: FarmConfig, harm: str, other_way: str) -> None:
+    """Refused if a member of `gone`, whose numbers `after` lacks, is still in `after` with a different number."""
+    for member in after.members:
+        if member.name in gone:
+            raise MEMBER_RENUMBERED.error(node=member.name, number=member.id, harm=harm, other_way=other_way)
 
 
 async def check_agreed(before: FarmConfig, after: FarmConfig, agreed: Collection[NodeId], heard: HeardNodes) -> None:
@@ -93,7 +88,7 @@ async def check_agreed(before: FarmConfig, after: FarmConfig, agreed: Collection
     _check_voters(before, after, agreed, there)
     if not (again := needing_new_engine(before, after)):
         return
-    refuse_dark_restart(before, again, there | {before.me.id} if there else agreed)
+    check_restart(before, again, there | {before.me.id} if there else agreed)
     # An old engine without its farmd would keep the old configuration in force, and the new engines out of the farm.
     mute = there - set(agreed)
     if names := [member.name for member in after.members if member.id in mute]:

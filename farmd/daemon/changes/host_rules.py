@@ -48,8 +48,13 @@ _GATEWAY_S = 1.0
 
 def new_faults(found: Iterable[FarmError], known: Iterable[FarmError]) -> Iterator[FarmError]:
     """The faults that are not `known`. A fault of the present configuration must not block every change."""
-    old = set(map(str, known))
-    return (fault for fault in found if str(fault) not in old)
+    old = list(map(_identity, known))
+    return (fault for fault in found if _identity(fault) not in old)
+
+
+def _identity(fault: FarmError) -> tuple[str, object]:
+    """A fault without a finding is the kernel's, and is known by the interface or the address that it is about."""
+    return (fault.finding, fault.values) if fault.finding else (fault.code, fault.subject)
 
 
 def host_faults(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:

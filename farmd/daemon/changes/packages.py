@@ -17,8 +17,8 @@ from farmd.config.module import store
 from farmd.config.module.folder import load_any
 from farmd.config.safekit.explain import Explained, explain
 from farmd.config.safekit.package import is_package, unpack
-from farmd.daemon.runtime.routes import Body
-from farmd.findings.catalogue.api import MACROS_NOT_AN_OBJECT, PACKAGE_NOT_BASE64
+from farmd.daemon.changes.requests import PackageBody
+from farmd.findings.catalogue.api import PACKAGE_NOT_BASE64
 from farmd.findings.finding import Finding
 from farmd.model.answers import ErrorData
 from farmd.revisions import folder
@@ -37,7 +37,7 @@ class SentPackage:
     """Macros that the caller changed. A form sends all macros, but farmd may choose values for the unchanged ones."""
 
 
-def examine(body: Body, farm_toml: Path) -> dict[str, Any]:
+def examine(body: PackageBody, farm_toml: Path) -> dict[str, Any]:
     """Explain a package, and check whether it fits this farm. Raises FarmError.
 
     In the answer, `words` explain its userconfig.xml, `macros` are all that can be set, `text` says what the module
@@ -47,9 +47,7 @@ def examine(body: Body, farm_toml: Path) -> dict[str, Any]:
     warnings: list[Finding] = []
     with _opened(body) as sent:
         try:
-            with store.prepared(
-                farm_toml, sent.file, sent.changed, body.value("module", str), warnings.append
-            ) as staged:
+            with store.prepared(farm_toml, sent.file, sent.changed, body.module, warnings.append) as staged:
                 text = load_any(staged).summary
         except FarmError as error:
             subject = error.subject.removeprefix(f"{sent.file}/")
@@ -59,22 +57,20 @@ def examine(body: Body, farm_toml: Path) -> dict[str, Any]:
     return answer | {"warnings": [one.as_problem() for one in warnings]}
 
 
-def files_of(body: Body, farm_toml: Path) -> Mapping[str, StoredFile]:
+def files_of(body: PackageBody, farm_toml: Path) -> Mapping[str, StoredFile]:
     """The package's files as a revision holds them, by path below `modules/`. Raises FarmError."""
     with (
         _opened(body) as sent,
-        store.prepared(farm_toml, sent.file, sent.changed, body.value("module", str)) as staged,
+        store.prepared(farm_toml, sent.file, sent.changed, body.module) as staged,
     ):
         return dict(folder.modules_in(staged.parent))
 
 
 @contextmanager
-def _opened(body: Body) -> Iterator[SentPackage]:
-    macros = body.values.get("macros", {})
-    if not isinstance(macros, dict):
-        raise MACROS_NOT_AN_OBJECT.error()
+def _opened(body: PackageBody) -> Iterator[SentPackage]:
+    macros = body.macros or {}
     try:
-        data = base64.b64decode(body.value("package", str), validate=True)
+        data = base64.b64decode(body.package, validate=True)
     except binascii.Error as error:
         raise PACKAGE_NOT_BASE64.error() from error
     with tempfile.TemporaryDirectory() as name:

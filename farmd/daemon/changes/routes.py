@@ -14,25 +14,33 @@ from starlette.requests import Request
 from farmd.base.errors import FarmError
 from farmd.base.phrases import listed
 from farmd.cluster.engine.config_store import ConfigStore
-from farmd.cluster.engine.settings.fingerprint import check_change
 from farmd.cluster.protocol.values.binary import read_roll
 from farmd.config.farm.values import FarmConfig
 from farmd.config.store_url import part_of
-from farmd.daemon.changes import packages, rules
-from farmd.daemon.changes.cluster_rules import check_key, check_numbers, check_roles
+from farmd.daemon.changes import packages
 from farmd.daemon.changes.coordinator import ConfigurationKeeper
 from farmd.daemon.changes.edits import MODULE_TOML, back_to, with_module, without_member
 from farmd.daemon.changes.files import parse_here
-from farmd.daemon.changes.host_rules import check_attachment, check_node_table, taken_vips
+from farmd.daemon.changes.host_rules import check_attachment, check_node_table
 from farmd.daemon.changes.initial_data import MirrorContent
+from farmd.daemon.changes.proposal import Via
+from farmd.daemon.changes.requests import (
+    ChangeBody,
+    DifferenceBody,
+    LockBody,
+    NewestBody,
+    PackageBody,
+    TakeBody,
+    WantedFiles,
+)
+from farmd.daemon.changes.revision_check import check_revision, check_undo
 from farmd.daemon.changes.round import LOCK, NEWEST, TAKE
 from farmd.daemon.changes.warnings import node_warning, undo_warning, warnings, weights_warning
-from farmd.daemon.policy.preflight import refuse_dark_weights
+from farmd.daemon.policy.prediction import Prediction
 from farmd.daemon.runtime.controller import ApiPath, Part, PartStatus
-from farmd.daemon.runtime.routes import Body
 from farmd.daemon.runtime.store_check import make_store_folder
 from farmd.findings.catalogue.api import CONFIRM_OUT_OF_RANGE, NOT_A_REVISION, REVISION_UNREADABLE, SEVERAL_CHANGES
-from farmd.findings.catalogue.changes import CHANGE_UNDONE, NODE_HAS_REPLICA
+from farmd.findings.catalogue.changes import CHANGE_UNDONE, EDIT_NOT_APPLIED, NODE_HAS_REPLICA
 from farmd.findings.catalogue.configuration import (
     CERTIFICATE_MISMATCH,
     CHANGE_UNCONFIRMED,
@@ -54,13 +62,6 @@ from farmd.revisions.files import ClusterFiles, difference, edited, shared, summ
 from farmd.revisions.rekeying import KeyStep
 from farmd.revisions.revision import Revision, RevisionRank, confirmation_of
 
-_MOST_BYTES = 1 << 20
-_CHANGES = ("revision", "confirm", "remove", "third_vote", "keys", "module", "farm_toml")
-"""One call may give one of these. If it gives none, the files on this server's disk are applied."""
-_OF_MODULE = ("module_toml", "package", "macros")
-"""Fields that give a module's content: its text, or a package. Without any of them the module is removed."""
-_CONTENT = ("data_of", "data_on")
-"""A new mirror's module, and the server whose files become its content. Without them a person is asked later."""
 _LONGEST_CONFIRM_S = 24 * 3600
 _UNDO_S = 5
 """A healthy server undoes an unconfirmed change within this many seconds after the undo is due."""
@@ -192,42 +193,37 @@ class ConfigurationApi(Part):
             "with_warnings": told,
         }
 
-    async def _change(self, request: Request) -> Mapping[str, Any]:
+    async def _change(self, request: Request, body: ChangeBody) -> Mapping[str, Any]:
         """Make the next revision: of the files on this server, with another farm.toml, or of an earlier revision."""
-        body = await Body.read(
-            request, {*_CHANGES, *_OF_MODULE, "confirm_s", "alone", "based_on", *_CONTENT}, most_bytes=_MOST_BYTES
-        )
-        confirm_s = body.value("confirm_s", int, default=0)
+        confirm_s, alone, keeper = body.confirm_s, body.alone, self._keeper
         if not 0 <= confirm_s <= _LONGEST_CONFIRM_S:
             raise CONFIRM_OUT_OF_RANGE.error(confirm_s=confirm_s)
         caller = request.state.caller.name
         by = caller if " on " in caller else f"{caller} on {self._config.me.name}"
-        alone = body.value("alone", bool, default=False)
-        content = MirrorContent(*(body.value(name, str, default="") for name in _CONTENT))
+        via = Via.APPLY if body.is_edit else Via.ROLLBACK if body.changes == ["revision"] else Via.COMMAND
         changes, after, view = "", self._config, await self._view()
-        heard = await self._keeper.heard() if _asked(body) == ["revision"] else {}
+        heard = await keeper.heard() if via is Via.ROLLBACK else {}
 
         def make(old: Revision) -> tuple[ClusterFiles, str]:
             # Compute the difference now: farmd restarts right after the change, which could cut off a slow answer.
             nonlocal changes, after
-            files, why, after = self._proposed(body, old, view)
+            files, why = self._proposed(body, old)
+            serving = None if view is None else Prediction(self._config, view)
+            after = check_revision(via, old, files, keeper, serving, heard=heard, alone=alone, has_undo=confirm_s > 0)
+            if files == old.files and not body.changes and (aside := folder.edits_aside(keeper.farm_toml)):
+                raise EDIT_NOT_APPLIED.error(stem=aside[0].stem, aside=aside[0], verb="apply")
             changes = self._changes(old.files, files, view) if files != old.files else ""
-            if _asked(body) in ([], ["farm_toml"]):
-                rules.check_edit(body, old.files, files, self._keeper)
-            elif _asked(body) == ["revision"]:
-                rules.check_rollback(old, files, self._keeper, heard)
             if confirm_s:
-                rules.check_undo(self._keeper.newest().files, files, self._keeper.farm_toml)
-                changes += undo_warning(self._keeper.newest().files, old.files, files)
+                check_undo(keeper.newest().files, files, keeper.farm_toml)
+                changes += undo_warning(keeper.newest().files, old.files, files)
             return files, why
 
-        is_verdict = body.value("confirm", bool, default=False) or body.optional("revision", int) is not None
-        made = await self._keeper.change(
-            make, by, alone=alone, is_verdict=is_verdict, confirm_s=confirm_s, content=content
-        )
+        is_verdict = bool(body.confirm) or body.revision is not None
+        content = MirrorContent(body.data_of, body.data_on)
+        made = await keeper.change(make, by, alone=alone, is_verdict=is_verdict, confirm_s=confirm_s, content=content)
         own = node_warning(self._config, after, is_applied=made.new != made.old)
         if made.new == made.old:
-            lead = "no change waits for a confirmation here; " if _asked(body) == ["confirm"] else ""
+            lead = "no change waits for a confirmation here; " if body.confirm else ""
             return _said(made.new, lead + self._nothing_new(made.new) + own, "")
         text = f"revision {made.new.number} is on all servers"
         members = view.members if view and not made.failures else ()
@@ -237,20 +233,21 @@ class ConfigurationApi(Part):
         elif made.later:
             text += f" but {', '.join(made.later)}: they fetch it {'later' if serving else 'before they serve again'}"
         if is_verdict:
-            text += f"; {made.new.why}" if _asked(body) == ["confirm"] else f"; it goes {made.new.why}"
+            text += f"; {made.new.why}" if body.confirm else f"; it goes {made.new.why}"
         if serving:  # The farm waits for each node of its view, and only a farmd can fetch the revision.
             text += f". If farmd is stopped on {listed(serving)}, start it: the change may wait for that"
         return _said(made.new, text + own, changes) | {"later": made.later}
 
-    async def _compare(self, request: Request) -> Mapping[str, Any]:
+    async def _compare(self, _: Request, body: DifferenceBody) -> Mapping[str, Any]:
         """Check what `_change` would make, and say what it changes. With `ask_all` the other servers check it, too."""
-        body = await Body.read(request, {*_CHANGES, *_OF_MODULE, "based_on", "ask_all"}, most_bytes=_MOST_BYTES)
         newest = await asyncio.to_thread(self._keeper.basis)
-        if body.values.keys() & {"remove", "module"} and body.values.keys().isdisjoint(_OF_MODULE):
+        if body.is_removal:
             check_confirmed(newest)  # farmctl asks this before it drains the node, or stops the module.
         view = await self._view()
-        files, why, after = await asyncio.to_thread(self._proposed, body, newest, view)
-        if body.value("ask_all", bool, default=False):
+        files, why = await asyncio.to_thread(self._proposed, body, newest)
+        serving = None if view is None else Prediction(self._config, view)
+        after = await asyncio.to_thread(check_revision, Via.DIFF, newest, files, self._keeper, serving)
+        if body.ask_all:
             await self._keeper.change(lambda _: (files, why), self._config.me.name, is_trial=True)
         changes = await asyncio.to_thread(self._changes, newest.files, files, view)
         more = {"files": edited(newest.files, files), "differing": await self._differing()}
@@ -264,80 +261,63 @@ class ConfigurationApi(Part):
         known = (None, in_force, loaded.get(self._config.me.id))
         return [member.name for member in self._config.members if loaded.get(member.id) not in known]
 
-    async def _examine(self, request: Request) -> Mapping[str, Any]:
+    async def _examine(self, _: Request, body: PackageBody) -> Mapping[str, Any]:
         """What a packed module would do here."""
-        body = await Body.read(request, {"module", "package", "macros"}, most_bytes=_MOST_BYTES)
         return await asyncio.to_thread(packages.examine, body, self._keeper.farm_toml)
 
     def _changes(self, old: ClusterFiles, new: ClusterFiles, view: View | None = None) -> str:
         """The difference from `old` to `new`, with warnings. Raises ConfigError if this server cannot use `new`."""
         after, before = (parse_here(files, self._keeper.farm_toml) for files in (new, old))
-        check_change(before, after)
-        check_numbers(before, after)
         return difference(old, new) + warnings(before, after) + weights_warning(self._config, after, view)
 
-    def _proposed(self, body: Body, newest: Revision, view: View | None) -> tuple[ClusterFiles, str, FarmConfig]:
-        """As `_wanted`, plus the parsed files. Refused if the farm would not serve, or another host has a new VIP."""
+    def _proposed(self, body: WantedFiles, newest: Revision) -> tuple[ClusterFiles, str]:
+        """`_wanted`, with a review of the modules that a person has written. A rollback brings back what has run."""
         files, why = self._wanted(body, newest)
-        after, before = (parse_here(one, self._keeper.farm_toml) for one in (files, newest.files))
-        if _asked(body) in ([], ["farm_toml"], ["module"]):  # A rollback may bring back whatever has run.
+        if body.is_edit or body.module is not None:
+            parse_here(files, self._keeper.farm_toml)  # It names a mistake with its place.
             folder.review_changes(newest.files, files, self._keeper.farm_toml)
-        refuse_dark_weights(self._config, after, view)
-        check_roles(before, after)
-        check_key(self._config, files, (newest.files, self._keeper.archive.used()))  # A reload may have brought a key.
-        for fault in taken_vips(after, before):
-            raise fault
-        return files, why, after
+        return files, why
 
-    def _wanted(self, body: Body, newest: Revision) -> tuple[ClusterFiles, str]:
-        """The files that `body` asks for, and the change in words.
-
-        `based_on` is the revision that the caller saw. If there is a newer one, the change is refused.
-        """
-        if body.optional("based_on", int) not in (None, newest.number):
+    def _wanted(self, body: WantedFiles, newest: Revision) -> tuple[ClusterFiles, str]:
+        """The files that `body` asks for, and the change in words."""
+        if body.based_on not in (None, newest.number):
             raise overtaken(newest)
+        if len(body.changes) > 1:
+            raise SEVERAL_CHANGES.error(changes=body.changes)
         files = newest.files
-        match _asked(body):
-            case [] | ["farm_toml"]:
-                if (text := body.optional("farm_toml", str)) is None:
-                    edited, changed = self._keeper.here()
-                    check_node_table(edited, self._config)
-                    check_attachment(edited, self._config)
-                else:  # Do not parse farm.toml on disk: it may have a mistake that this text corrects.
-                    changed = replace(folder.read(self._config), farm_toml=shared(text))
-                return changed, summary(files, changed) or "the files that are in force already"
-            case ["revision"]:
-                number = body.value("revision", int)
+        match body:
+            case WantedFiles(revision=int(number)):
                 since = [one.revision.files for one in self._keeper.archive.all() if one.revision.number > number]
                 return back_to(number, self._keeper.archive.find(number).files, files, since)
-            case ["confirm"] if newest.is_undo:
+            case WantedFiles(confirm=True) if newest.is_undo:
                 raise CHANGE_UNDONE.error(cause=newest.why, number=newest.number - 1)
-            case ["confirm"]:
+            case WantedFiles(confirm=True):
                 return files, confirmation_of(newest.number) if newest.confirm_s else "the files in force are kept"
-            case ["remove"]:
-                member = body.value("remove", str)
+            case WantedFiles(remove=str(member)):
                 for module in parse_here(files, self._keeper.farm_toml).modules:
                     if module.pair is not None and member in module.pair.nodes:
                         raise NODE_HAS_REPLICA.error(node=member, module=module.name)
                 return without_member(files, member), f"{member} is removed"
-            case ["third_vote"]:
-                place = body.value("third_vote", str)
+            case WantedFiles(third_vote=str(place)):
                 if place:
                     place = part_of(place, self._config.third_vote)
                     make_store_folder(place)
                 keys = folder.read(self._config).keys  # With the store's credentials.
                 voted = farm_text.with_third_vote(files.farm_toml, place)
                 return replace(files, farm_toml=voted, keys=keys), f"the third vote is {place or 'removed'}"
-            case ["keys"]:
-                step = KeyStep(body.value("keys", str))
-                return rekeying.after(step, files, self._make_authority), f"new keys: {step}"
-            case ["module"]:
-                name = body.value("module", str)
-                packed = packages.files_of(body, self._keeper.farm_toml) if "package" in body.values else None
-                config = parse_here(files, self._keeper.farm_toml)
-                return with_module(files, config, name, body.optional("module_toml", str), packed)
-            case several:
-                raise SEVERAL_CHANGES.error(changes=several)
+            case WantedFiles(keys=str(step)):
+                return rekeying.after(KeyStep(step), files, self._make_authority), f"new keys: {step}"
+            case WantedFiles(module=str(name), package=package):
+                sent = None if package is None else PackageBody(name, package, body.macros)
+                packed = None if sent is None else packages.files_of(sent, self._keeper.farm_toml)
+                return with_module(files, parse_here(files, self._keeper.farm_toml), name, body.module_toml, packed)
+            case WantedFiles(farm_toml=str(text)):  # farm.toml on disk may have a mistake that this text corrects.
+                changed = replace(folder.read(self._config), farm_toml=shared(text))
+            case _:
+                edited, changed = self._keeper.here()
+                check_node_table(edited, self._config)
+                check_attachment(edited, self._config)
+        return changed, summary(files, changed) or "the files that are in force already"
 
     def _make_authority(self, former: str, its_key: str) -> tuple[str, str]:
         return certificates.make_authority(self._config.farm, (former, its_key))
@@ -351,28 +331,21 @@ class ConfigurationApi(Part):
 
     # -- for the other servers ------------------------------------------------------------------------------------
 
-    async def _lock(self, request: Request) -> Operation:
-        body = await Body.read(request, {"revision", "based_on", "ends", "new_mirrors"}, most_bytes=_MOST_BYTES)
-        based_on, mirrors = _rank(body.value("based_on", list)), body.lines("new_mirrors")
-        await self._keeper.lock(_revision(body), based_on, ends=body.value("ends", bool), mirrors=mirrors)
+    async def _lock(self, _: Request, body: LockBody) -> Operation:
+        based_on, mirrors = _rank(body.based_on), tuple(filter(None, body.new_mirrors.split("\n")))
+        await self._keeper.lock(_revision(body.revision), based_on, ends=body.ends, mirrors=mirrors)
         return Operation(accepted=True, text="go on")
 
-    async def _take(self, request: Request) -> Operation:
-        body = await Body.read(request, {"revision", "first"}, most_bytes=_MOST_BYTES)
-        new = _revision(body)
-        await self._keeper.take(new, needs_lock=True, begins=body.value("first", str, default=""))
+    async def _take(self, _: Request, body: TakeBody) -> Operation:
+        new = _revision(body.revision)
+        await self._keeper.take(new, needs_lock=True, begins=body.first)
         return Operation(accepted=True, text=f"this server uses revision {new.number}")
 
-    async def _newest(self, request: Request) -> Mapping[str, Any]:
+    async def _newest(self, _: Request, body: NewestBody) -> Mapping[str, Any]:
         """This server's newest revision, if the asking server has an older one; and why it cannot take a newer one."""
-        body = await Body.read(request, {"place"})
         newest = await asyncio.to_thread(self._keeper.newest)
-        packed = newest.pack() if newest.rank > _rank(body.value("place", list)) else ""
+        packed = newest.pack() if newest.rank > _rank(body.place) else ""
         return {"revision": packed, "why_unfit": await asyncio.to_thread(self._why_unfit)}
-
-
-def _asked(body: Body) -> list[str]:
-    return [name for name in _CHANGES if (value := body.values.get(name)) is not None and value is not False]
 
 
 def _unconfirmed(left_s: float, is_undo_empty: bool) -> Finding:
@@ -386,9 +359,9 @@ def _said(revision: Revision, text: str, changes: str) -> dict[str, Any]:
     return {"revision": revision.number, "text": text, "difference": changes, "later": []}
 
 
-def _revision(body: Body) -> Revision:
+def _revision(packed: str) -> Revision:
     try:
-        return Revision.unpack(body.value("revision", str))
+        return Revision.unpack(packed)
     except (LookupError, TypeError, ValueError) as error:
         raise REVISION_UNREADABLE.error(cause=error) from error
 

@@ -4,25 +4,25 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 from farmd.base.errors import ConfigError, FarmError, KernelError
 from farmd.base.log import log
 from farmd.cluster.engine.config_store import ConfigStore, KeyedConfig
-from farmd.cluster.engine.settings.fingerprint import fingerprint
 from farmd.config.farm import reader
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
-from farmd.daemon.changes.cluster_rules import check_nobody_dropped
-from farmd.daemon.changes.files import install, load_files
-from farmd.daemon.changes.host_rules import host_faults, refuse_wrong_card
-from farmd.daemon.changes.rules import check_start
-from farmd.findings.catalogue.changes import EDIT_HAS_OTHER_KEY, EDIT_LEAVES_FARM
+from farmd.daemon.changes import rules
+from farmd.daemon.changes.files import install, load_files, parse_here
+from farmd.daemon.changes.host_rules import host_faults
+from farmd.daemon.changes.mirror_ends import is_put_aside, is_removed_by_reload, mirrors_of
+from farmd.daemon.changes.proposal import Proposal, Via
 from farmd.host.net import interfaces
 from farmd.model.nodes import Role
 from farmd.revisions import folder
 from farmd.revisions.archive import RevisionArchive
-from farmd.revisions.files import FARM_KEY, ClusterFiles
+from farmd.revisions.files import FARM_KEY, ClusterFiles, shared
 
 
 def load_at_start(path: Path, *, as_ordered: bool) -> tuple[KeyedConfig, ClusterFiles | None, str]:
@@ -49,7 +49,7 @@ def load_at_start(path: Path, *, as_ordered: bool) -> tuple[KeyedConfig, Cluster
         if newest is None:
             newest, files = load_files(path)
         _check_edit(archive, newest)
-        check_start(archive, newest.config, files)
+        _check_modules(archive, newest.config, files)
     except FarmError as error:
         with suppress(FarmError):
             if edit := folder.go_back(path, archive):
@@ -68,21 +68,45 @@ def _with_reason(error: FarmError, edit: str) -> str:
 def _check_edit(archive: RevisionArchive, newest: KeyedConfig) -> None:
     """Refused if `newest` would put this server in a farm of its own, or end a server's service."""
     config, used = newest.config, archive.used()
+    if used is None:
+        return
     with suppress(ConfigError):  # Another release of farmd wrote `used`.
-        if used is None:
-            return
         before = reader.parse(used.farm_toml, config.path)
-        if fingerprint(before) != fingerprint(config):
-            raise EDIT_LEAVES_FARM.error(path=config.path)
-        refuse_wrong_card(config, before)
-        # A stored text has passed these checks at an earlier reload.
-        if (stored := ConfigStore(config.state_dir).find(newest.id, config)) is None:
-            check_nobody_dropped(before, config)
-        known = [used, *([applied.revision.files] if (applied := archive.newest()) else [])]
-        rings = [KeyRing.parse(files.keys[FARM_KEY], config.key_file) for files in known]
-        rings += [stored.ring] if stored else []  # A reload that waits for a view.
-        if len(before.members) > 1 and not any(map(newest.ring.speaks_with, rings)):
-            raise EDIT_HAS_OTHER_KEY.error(key_file=config.key_file)
+        # A stored text has passed the checks at an earlier reload, and may still wait for a view.
+        stored = ConfigStore(config.state_dir).find(newest.id, config)
+        keys = _keys_in_use(archive, used, stored, config.key_file) if len(before.members) > 1 else []
+        is_accepted = stored is not None
+        rules.check(Proposal(Via.START, before, config, key=newest.ring, keys_in_use=keys, is_accepted=is_accepted))
+
+
+def _keys_in_use(archive: RevisionArchive, used: ClusterFiles, stored: KeyedConfig | None, path: Path) -> list[KeyRing]:
+    """The keys that the other servers may have. Empty if this release cannot read one of them."""
+    known = [used, *([applied.revision.files] if (applied := archive.newest()) else [])]
+    with suppress(ConfigError):
+        return [KeyRing.parse(files.keys[FARM_KEY], path) for files in known] + ([stored.ring] if stored else [])
+    return []
+
+
+def _check_modules(archive: RevisionArchive, edited: FarmConfig, files: ClusterFiles | None) -> None:
+    """Refused if `files` would end or change a mirror that farmd last came up with, and no order has.
+
+    `edited` is their parsed form.
+    """
+    used, newest, path = archive.used(), archive.newest(), edited.path
+    if used is None or files is None or files.modules == used.modules:
+        return
+    try:
+        before = parse_here(replace(used, farm_toml=shared(used.farm_toml)), path)
+        applied = before if newest is None else parse_here(newest.revision.files, path)
+    except FarmError:  # Another release wrote those files, or the disk could not take them back either.
+        return
+    may_end = [
+        name
+        for name in mirrors_of(before) - mirrors_of(edited)
+        # A revision that takes a mirror away puts its files aside.
+        if (name not in mirrors_of(applied) and is_put_aside(path, name)) or is_removed_by_reload(edited, name)
+    ]
+    rules.check(Proposal(Via.START_MODULES, before, edited, ordered=applied, may_end=may_end))
 
 
 def undo_unfit_edit(config: FarmConfig, archive: RevisionArchive) -> str:

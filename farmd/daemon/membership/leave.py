@@ -18,7 +18,8 @@ from farmd.cluster.protocol.values.requests import Depart, Leave
 from farmd.config.farm.values import FarmConfig, Profile
 from farmd.daemon.changes.files import after_undo
 from farmd.daemon.policy.health import shared_groups
-from farmd.daemon.policy.preflight import refuse_dark_leave
+from farmd.daemon.policy.preflight import check_leave
+from farmd.daemon.policy.snapshot import Snapshot
 from farmd.daemon.runtime.controller import TellEvent
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
@@ -125,7 +126,7 @@ class Departure:
         return self._is_drained if self._is_agreed else None
 
     async def unreachable(self) -> str:
-        """See `refuse_dark_leave`. The server that stays needs the answer, so its word counts if it can be asked."""
+        """See `check_leave`. The server that stays needs the answer, so its word counts if it can be asked."""
         if self._refuses_writes is not None:  # The peer's last write may be minutes old. A full store refuses both.
             with suppress(FarmError, OSError):
                 if await asyncio.wait_for(in_loose_thread(self._refuses_writes), _PATIENCE_S):
@@ -221,7 +222,7 @@ class Departure:
                 report = await self._engine.report()
             if self._is_taken_back(report):
                 return _WHY_READY
-            refuse_dark_leave(self._config, report, self.movable(), unreachable, undone)
+            check_leave(Snapshot(self._config, report, undone, self.movable()), unreachable)
         except Refused as error:
             return error.cause
         except FarmError:

@@ -19,7 +19,7 @@ from farmd.base.clock import boot_id
 from farmd.base.errors import FarmError, TimedOut
 from farmd.config.module import store
 from farmd.config.module.folder import load_any
-from farmd.daemon.changes.rules import applied_mirrors, is_put_aside
+from farmd.daemon.changes.mirror_ends import applied_mirrors, is_put_aside
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.host import systemd
 from farmd.mirror.datapath.copy_state import has_generation, read_record

@@ -3,10 +3,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import dataclass
 
 from farmd.cluster.engine.report import EngineReport
+from farmd.cluster.protocol.values.requests import Request
 from farmd.config.farm.values import FarmConfig, Member
+from farmd.daemon.policy.prediction import Prediction
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
 
@@ -17,6 +20,17 @@ class Snapshot:
 
     config: FarmConfig
     report: EngineReport
+    undo: FarmConfig | None = None
+    """What farmd goes back to unless the last change is confirmed; None if no change waits for that."""
+    movable: Collection[str] = ()
+    """The groups whose modules would move to another node if this one were drained."""
+
+    def predict(self, *requests: Request) -> Prediction | None:
+        """Who would serve after these requests. None without a view."""
+        if self.report.view is None:
+            return None
+        now = Prediction(self.config, self.report.view)
+        return (now.after(*requests) if requests else now).knowing(self.report)
 
     def serves(self, node: NodeId, group: int) -> bool:
         """Whether the view gives `node` new clients of `group`."""

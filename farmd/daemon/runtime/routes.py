@@ -162,7 +162,13 @@ class NoBody:
     """A request without fields."""
 
 
-_JSON_WORDS: dict[type, str] = {bool: "true or false value", int: "whole number", str: "text", list: "list"}
+_JSON_WORDS: dict[type, str] = {
+    bool: "true or false value",
+    int: "whole number",
+    str: "text",
+    list: "list",
+    dict: "JSON object",
+}
 
 
 def _known(what: str, names: set[str]) -> str:

@@ -55,9 +55,7 @@ PACKAGE_NOT_BASE64 = WRONG_TYPE.variant(
     about="package", text="it is not base64", remedy="Send the file's bytes in base64"
 )
 NOT_A_ROLE = WRONG_TYPE.variant(about="role", text="there is no role {word}", remedy="Give one of {known:,}")
-MACROS_NOT_AN_OBJECT = WRONG_TYPE.variant(
-    about="macros", text="the value is not a JSON object", remedy="Send their names and values"
-)
+NOT_A_MEMBER_CHANGE = WRONG_TYPE.variant(about="after", text="it names no change", remedy="Give one of {known:,}")
 SEVERAL_CHANGES = WRONG_TYPE.variant(
     about="{changes}", text="these are several changes", remedy="Send one change at a time"
 )

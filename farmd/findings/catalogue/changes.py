@@ -242,6 +242,14 @@ VIP_TAKEN = refusal(
 VIP_INVALID = refusal(
     "vip-invalid", "VIP {vip}", "{cause}", "Give an address that a server could have", raises=KernelError
 )
+VIP_UNFILTERED = refusal(
+    "vip-misses-filter",
+    "VIP {vip}",
+    "{me} has this VIP's network on {card}, but the filter is on {filtered}, so clients that come by {card} get no "
+    "answer",
+    'Name "{card}" in `interfaces` below [node] in farm.toml on {me}, and run `farmctl reload`',
+    raises=KernelError,
+)
 ADDRESS_MISSING = refusal(
     "address-missing",
     "address {address}",

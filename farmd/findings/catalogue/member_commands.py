@@ -11,7 +11,7 @@ NOT_IN_A_CLUSTER = refusal(
     "Run this on a member; there `farmctl invite` prints the line that lets this server in. `farmctl init` begins a "
     "new cluster",
 )
-HAS_LEFT = refusal("has-left", "{me}", "this server has left the farm", "`farmctl ready {me}` brings it back")
+HAS_LEFT = refusal("has-left", "{me}", "this server has left the farm", "`farmctl undrain {me}` brings it back")
 NODE_IS_WITNESS = refusal("node-is-witness", "node {node}", "it is a witness and serves nothing", "Name a serving node")
 CANNOT_CALL_BACK = refusal(
     "cannot-call-back",
@@ -25,14 +25,14 @@ ALONE_ONLY_LOCALLY = refusal(
     "alone-only-locally",
     "{node} alone",
     "only that server itself takes this order",
-    "Run it on {node}, or run `farmctl --node {node} ready {node} --alone`",
+    "Run it on {node}, or run `farmctl --node {node} undrain {node} --alone`",
     runbook="no-quorum",
 )
 WEIGHT_HAS_NO_EFFECT = refusal(
     "weight-has-no-effect",
     "weight",
     "all clients of {groups} go to one node, whatever the weights",
-    "To move them, run `farmctl drain NODE` or `farmctl module swap MODULE`",
+    "To move them, run `farmctl drain NODE` or `farmctl switchover MODULE`",
 )
 COMMAND_TAKEN_BACK = refusal(
     "command-taken-back",
@@ -63,17 +63,17 @@ LAST_NODE_LEAVES = LAST_NODE.variant(about="leave of {me}", remedy="{remedy}, or
 LAST_NODE_AWAY = LAST_NODE.variant(
     about="drain {node}",
     text="it is away, so drained nodes serve group {group} in its place. After this drain nobody would",
-    remedy="First end another drain with `farmctl ready NODE`, or use --force",
+    remedy="First end another drain with `farmctl undrain NODE`, or use --force",
 )
 LAST_UNDRAINED_NODE = LAST_NODE.variant(
     about="drain {node}",
     text="only drained nodes could serve group {group}, so they would all get new clients again",
-    remedy="First end another drain with `farmctl ready NODE`, or fix what `farmctl status` shows, or use --force",
+    remedy="First end another drain with `farmctl undrain NODE`, or fix what `farmctl status` shows, or use --force",
 )
 ONLY_DRAINED_WEIGHTS = LAST_NODE.variant(
     about="a weight for {node}",
     text="no node would serve group {group}, as all nodes with a weight would be drained",
-    remedy="First run `farmctl ready {node}`",
+    remedy="First run `farmctl undrain {node}`",
 )
 UNSERVED_AFTER_UNDO = refusal(
     "unserved-after-undo",

@@ -60,13 +60,13 @@ FILTER_LOST = error(
 GROUP_UNSERVED = error(
     "group-unserved",
     "no node takes new clients of group {group}: each is away, drained or has weight 0",
-    "Run `farmctl ready NODE` or `farmctl weight NODE 100`",
+    "Run `farmctl undrain NODE` or `farmctl weight NODE 100`",
     runbook="vip-silent",
 )
 FIRST_GROUP_UNSERVED = GROUP_UNSERVED.variant(
     text=GROUP_UNSERVED.text
     + ". So nobody answers ARP or neighbour discovery for any VIP, and all groups lose their clients",
-    remedy="Run `farmctl ready NODE` or `farmctl weight NODE 100 --group {group}`",
+    remedy="Run `farmctl undrain NODE` or `farmctl weight NODE 100 --group {group}`",
 )
 MODULE_UNSERVED = error(
     "module-unserved",
@@ -78,7 +78,7 @@ MODULE_UNSERVED = error(
 DRAINED_NODE_SERVES = warning(
     "drained-node-serves",
     "{node} is drained, but still gets new clients of group {group}, because no other node can serve them",
-    "Start the application on the other nodes, give one a weight above 0, or end the drain: `farmctl ready {node}`",
+    "Start the application on the other nodes, give one a weight above 0, or end the drain: `farmctl undrain {node}`",
     action="ready",
     runbook="reboot",
 )

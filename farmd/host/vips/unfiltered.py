@@ -9,9 +9,9 @@ from __future__ import annotations
 import socket
 import struct
 
-from farmd.base.errors import KernelError
-from farmd.base.phrases import listed
+from farmd.base.errors import FarmError
 from farmd.config.farm.values import FarmConfig
+from farmd.findings.catalogue.changes import VIP_UNFILTERED
 from farmd.host.net.addresses import interface_of, with_networks
 from farmd.host.net.dumps import attributes, dump
 from farmd.host.net.netlink import refused
@@ -25,7 +25,7 @@ _PARENT, _MASTER, _FOREIGN_PARENT = 5, 10, 37
 _UP, _LOOPBACK, _NO_ARP = 0x1, 0x8, 0x80
 
 
-def unfiltered(config: FarmConfig) -> dict[Address, KernelError]:
+def unfiltered(config: FarmConfig) -> dict[Address, FarmError]:
     """An error for each VIP whose network is only on cards that `config` gives no filter. Raises KernelError."""
     if not config.filters or config.me.role is not Role.NODE:
         return {}
@@ -34,15 +34,8 @@ def unfiltered(config: FarmConfig) -> dict[Address, KernelError]:
         homes = _homes(config.vips, named)
     except OSError as error:
         raise refused("network interfaces", error.errno or 0) from error
-    return {
-        vip: KernelError(
-            f"VIP {vip}",
-            f"{config.me.name} has this VIP's network on {card}, but the filter is on {listed(named)}, "
-            f"so clients that come by {card} get no answer",
-            f'Name "{card}" in `interfaces` below [node] in farm.toml on {config.me.name}, and run `farmctl reload`',
-        )
-        for vip, card in homes.items()
-    }
+    me = config.me.name
+    return {vip: VIP_UNFILTERED.error(vip=vip, me=me, card=card, filtered=named) for vip, card in homes.items()}
 
 
 def _homes(vips: tuple[Address, ...], named: tuple[str, ...]) -> dict[Address, str]:

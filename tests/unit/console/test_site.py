@@ -323,6 +323,19 @@ def test_what_one_may_not_do_is_not_there_and_is_refused(site: Site) -> None:
     assert site.farm.asked == []
 
 
+def test_an_order_has_no_preview_if_farmd_cannot_predict(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def lacking(*_: object) -> None:
+        raise FarmError("GET", "there is no such path", "Use a path below /v1/")
+
+    async def story() -> None:
+        await site.sign_in("control")
+        status, page = await site.browse("GET", "/order/drain?node=node2")
+        assert (status, "Drain node2?" in words(page), "50 %" in words(page)) == (200, True, False)
+
+    monkeypatch.setattr(site.farm, "predict", lacking)
+    run(story)
+
+
 def test_an_order_says_its_price_and_another_sites_page_cannot_give_it(site: Site) -> None:
     async def story() -> None:
         await site.sign_in("control")

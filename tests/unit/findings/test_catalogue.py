@@ -27,7 +27,6 @@ SENTENCES = {"text", "why", "cause", "next_step", "remedy", "trouble", "waits_fo
 """The keys and attributes that hold sentences."""
 READING = {"startswith", "endswith", "partition", "rpartition", "split", "removeprefix", "removesuffix", "find"}
 STILL_READ = {
-    "farmd/console/orders.py",
     "farmd/daemon/admin/stories.py",
     "farmd/modules/application.py",
     "farmd/stories/notice.py",

@@ -10,6 +10,7 @@ import pytest
 from farmd.base.errors import Refused
 from farmd.config.farm.values import Profile
 from farmd.daemon.policy import preflight
+from farmd.daemon.policy.snapshot import Snapshot
 from farmd.daemon.policy.status import LocalFacts, farm_status
 from farmd.findings.verdict import verdict
 from farmd.model.hindrance import Hindrance
@@ -49,13 +50,14 @@ def report_of(config, given):
 
 def refusal_of(config, report, command):
     verb, *target = command.split()
+    now = Snapshot(config, report)
     try:
         if verb == "leave":
-            preflight.refuse_dark_leave(config, report)
+            preflight.check_leave(now)
         elif verb == "drain":
-            preflight.refuse_dark_drain(config, report, config.member(*target), ())
+            preflight.check_drain(now, config.member(*target))
         else:
-            preflight.refuse_dark_zero(config, report, config.member(*target), range(len(config.groups)), None)
+            preflight.check_weight(now, config.member(*target), 0, range(len(config.groups)))
     except Refused as refused:
         return refused.finding
     return ""

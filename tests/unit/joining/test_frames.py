@@ -15,8 +15,8 @@ from farmd.base.errors import KernelError, Refused
 from farmd.config.farm import reader
 from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.daemon.changes.host_rules import check_node_table
+from farmd.daemon.changes.reload import Reloader
 from farmd.daemon.changes.startup import examine
-from farmd.daemon.local_farm import LocalFarm
 from farmd.host.net import interfaces
 from farmd.joining import farm_text, frames
 from farmd.joining.farm_text import NewMember
@@ -73,9 +73,8 @@ class Network:
         self._here.run(check_node_table, edited, now)
 
     def reload_faults(self, edited: FarmConfig, now: FarmConfig) -> list[str]:
-        farm = object.__new__(LocalFarm)
-        farm._config = now
-        return [one.cause for one in self._here.run(farm.edit_faults, edited)]
+        reloader = Reloader(None, now, None, None)
+        return [one.cause for one in self._here.run(reloader.edit_faults, edited)]
 
     def own_mac(self) -> bytes:
         return self._here.run(interfaces.facts, ["eth0"])[0].mac

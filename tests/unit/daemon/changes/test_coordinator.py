@@ -32,11 +32,11 @@ from farmd.daemon.changes.coordinator import ConfigurationKeeper
 from farmd.daemon.changes.edits import back_to
 from farmd.daemon.changes.former_ports import two_databases
 from farmd.daemon.changes.initial_data import MirrorContent
+from farmd.daemon.changes.requests import ChangeBody, DifferenceBody, NewestBody
 from farmd.daemon.changes.round import LOCK, NEWEST, TAKE, AskServer
 from farmd.daemon.changes.routes import ConfigurationApi
 from farmd.daemon.membership.join import ClusterAdmission, InviteBody, JoinBody
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.daemon.runtime.routes import Body
 from farmd.joining import farm_text
 from farmd.joining.token import JoinToken
 from farmd.mirror.protocol.generation import Generation
@@ -479,7 +479,7 @@ def test_a_change_that_nobody_confirms_takes_itself_back_on_every_server(
     assert applied["made_at"] == keeper.newest().made_at
     assert undone["made_at"] == "2096-10-02T07:06:40.000Z", "the history says when it was undone"
     with pytest.raises(Refused, match=r"nobody confirmed .* farmd has undone .* `farmctl rollback 1`"):
-        api_of(keeper)._wanted(Body({"confirm": True}), keeper.basis())
+        api_of(keeper)._wanted(ChangeBody(confirm=True), keeper.basis())
 
 
 def test_a_confirmed_change_stays(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -596,7 +596,7 @@ def test_a_revision_brings_in_no_edit_that_ends_the_connections_of_a_server(
         keeper.archive.note_left()
     keeper.farm_toml.write_text(edited := f"{good}{edit}\n")
     with pytest.raises(ConfigError, match=rf'"{edit.split()[0]}" in .node.: .* ends this server'):
-        api._wanted(Body({}), keeper.basis())
+        api._wanted(ChangeBody(), keeper.basis())
     files = cluster.with_vip("node0", "192.0.2.102")
     asyncio.run(cluster.change("node0", files, "ops", "a test"))
     assert keeper.farm_toml.read_text() == with_own(files.farm_toml, edited if has_left else good)
@@ -751,8 +751,8 @@ def test_one_call_makes_one_change(tmp_path: Path) -> None:
     api = api_of(keeper)
 
     with pytest.raises(BadRequest, match="remove and keys: these are several changes"):
-        api._wanted(Body({"remove": "node1", "keys": "add", "confirm": False}), keeper.newest())
-    files, why = api._wanted(Body({"remove": "node1", "keys": None}), keeper.newest())
+        api._wanted(ChangeBody(remove="node1", keys="add", confirm=False), keeper.newest())
+    files, why = api._wanted(ChangeBody(remove="node1", keys=None), keeper.newest())
     assert why == "node1 is removed"
     assert "node1" not in files.farm_toml
 
@@ -844,7 +844,7 @@ def test_apply_takes_no_interface_that_this_server_lacks(tmp_path: Path) -> None
     api = api_of(keeper)
     keeper.farm_toml.write_text(keeper.farm_toml.read_text() + 'interfaces = ["eth99"]\n')
     with pytest.raises(ConfigError, match='no interface "eth99"'):
-        api._wanted(Body({}), keeper.newest())
+        api._wanted(ChangeBody(), keeper.newest())
 
 
 def test_what_names_a_server_does_not_keep_it_in_the_cluster_unless_it_has_data(tmp_path: Path) -> None:
@@ -856,10 +856,10 @@ def test_what_names_a_server_does_not_keep_it_in_the_cluster_unless_it_has_data(
     now = keeper.here()[1]
     newest = Revision(1, "", "ops", "", replace(now, farm_toml=now.farm_toml + group, modules=modules))
 
-    files, _ = api._wanted(Body({"remove": "node1"}), newest)
+    files, _ = api._wanted(ChangeBody(remove="node1"), newest)
     assert [member.name for member in folder.check(files, keeper.farm_toml).members] == ["node0", "node2"]
     with pytest.raises(Refused, match=r"module db has a copy .* `farmctl replace node2`"):
-        api._wanted(Body({"remove": "node2"}), newest)
+        api._wanted(ChangeBody(remove="node2"), newest)
 
 
 def test_a_server_is_not_removed_while_it_is_the_only_voter_in_force(cluster: Cluster) -> None:
@@ -961,7 +961,7 @@ def test_a_removal_that_a_full_disk_holds_up_is_known_as_begun(tmp_path: Path, m
     first, full, removed = (cluster.keepers[f"node{number}"] for number in (0, 1, 3))
     apis = [api_of(keeper) for keeper in (first, full, removed)]
     fill_disk(monkeypatch, full)
-    files, why = apis[0]._wanted(Body({"remove": "node3"}), first.newest())
+    files, why = apis[0]._wanted(ChangeBody(remove="node3"), first.newest())
     with pytest.raises(PeerError, match=r"only 2 of 4 .* on node1 it cannot be written"):
         asyncio.run(cluster.change("node0", files, "ops", why))
     for keeper in (full, removed):
@@ -1051,14 +1051,12 @@ def test_apply_and_the_status_of_every_server_name_a_full_disk_until_it_has_room
     apis = {name: api_of(keeper) for name, keeper in cluster.keepers.items()}
     deliver = cluster.deliver
 
-    async def read(request: Any, *_: object, **__: object) -> Body:
-        return Body(request.body)
-
-    def request(body: Mapping[str, Any]) -> Any:
-        return SimpleNamespace(body=body, state=SimpleNamespace(caller=SimpleNamespace(name="ops")))
+    request = SimpleNamespace(state=SimpleNamespace(caller=SimpleNamespace(name="ops")))
 
     async def by_api(source: str, target: str, path: str, body: Mapping[str, Any]) -> Mapping[str, Any]:
-        return await (apis[target]._newest(request(body)) if path == NEWEST else deliver(source, target, path, body))
+        return await (
+            apis[target]._newest(request, NewestBody(**body)) if path == NEWEST else deliver(source, target, path, body)
+        )
 
     async def told() -> list[str]:
         for _ in range(2):  # The others ask first, and node2 fetches last.
@@ -1070,11 +1068,10 @@ def test_apply_and_the_status_of_every_server_name_a_full_disk_until_it_has_room
         with pytest.MonkeyPatch.context() as full:
             fill_disk(full, cluster.keepers["node2"])
             edit = {"farm_toml": f"# ours\n{cluster.files('node0').farm_toml}"}
-            assert f"but node2: on node2 {why}." in (await apis["node0"]._change(request(edit)))["text"]
+            assert f"but node2: on node2 {why}." in (await apis["node0"]._change(request, ChangeBody(**edit)))["text"]
             assert await told() == [f"node2 cannot take the newest revision of the configuration: {why}"] * 3
         assert await told() == []
 
-    monkeypatch.setattr(Body, "read", read)
     monkeypatch.setattr(cluster, "deliver", by_api)
     asyncio.run(scenario())
 
@@ -1087,9 +1084,8 @@ def test_a_change_says_where_to_start_farmd_if_a_node_serves_without_one(
     view = farms.view(frozenset(farms.NODES if serves else farms.NODES[:2]))
     api = ConfigurationApi(keeper, keeper.here()[0], is_in_force=True, view=AsyncMock(return_value=view))
     text = keeper.farm_toml.read_text().replace("192.0.2.100", "192.0.2.102")
-    monkeypatch.setattr(Body, "read", AsyncMock(return_value=Body({"farm_toml": text})))
     cluster.away.add("node2")
-    said = asyncio.run(api._change(request))["text"]
+    said = asyncio.run(api._change(request, ChangeBody(farm_toml=text)))["text"]
     assert ("If farmd is stopped on node2, start it" in said, "before they serve again" in said) == (serves, not serves)
 
 
@@ -1153,13 +1149,12 @@ def test_diff_and_apply_name_an_edit_of_the_own_table(cluster: Cluster, monkeypa
     request.state.caller.name = "ops"
     asyncio.run(cluster.change("node0", cluster.with_vip("node0", "192.0.2.103"), "ops", "a VIP"))
     api = api_of(keeper)
-    monkeypatch.setattr(Body, "read", AsyncMock(return_value=Body({})))
-    assert asyncio.run(api._compare(request))["node_edit"] == ""
+    assert asyncio.run(api._compare(request, DifferenceBody()))["node_edit"] == ""
     for edit, fate in (('{}api_socket = "other.sock"\n', "is not in force"), ("# more\n{}", "comes into force")):
         keeper.farm_toml.write_text(edit.format(keeper.farm_toml.read_text()))
         said = f"[node] has changed on node0: api_socket. That {fate}"
-        assert said in asyncio.run(api._compare(request))["node_edit"]
-        assert said in asyncio.run(api._change(request))["text"]
+        assert said in asyncio.run(api._compare(request, DifferenceBody()))["node_edit"]
+        assert said in asyncio.run(api._change(request, ChangeBody()))["text"]
 
 
 @pytest.mark.parametrize("more", ["", "# more\n"])

@@ -15,7 +15,7 @@ from farmd.base.errors import Refused
 from farmd.config.farm import reader
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.changes.former_ports import note_ports, two_databases
-from farmd.daemon.local_farm import LocalFarm
+from farmd.daemon.changes.reload import Reloader
 from farmd.findings.catalogue.traffic import DRAINED_NODE_SERVES, NO_LISTENER, NODE_RECOVERING
 from tests.unit import farms
 from tests.unit.daemon.changes.test_coordinator import Cluster
@@ -47,11 +47,9 @@ def test_a_rollback_brings_the_rule_back_only_after_a_person_has_allowed_it(clus
 
 @pytest.mark.usefixtures("cluster")
 def test_a_reload_does_not_uncover_the_rule(tmp_path: Path) -> None:
-    farm = Mock(_config=config_in(tmp_path))
+    reloader = Reloader(Mock(), config_in(tmp_path), Mock(), Mock())
     shutil.rmtree(tmp_path / "node0/modules/db")
-    assert [one.subject for one in LocalFarm.edit_faults(farm, config_in(tmp_path))] == [
-        "rule first (192.0.2.100:5432)"
-    ]
+    assert [one.subject for one in reloader.edit_faults(config_in(tmp_path))] == ["rule first (192.0.2.100:5432)"]
 
 
 @pytest.mark.usefixtures("cluster")

@@ -20,9 +20,9 @@ from farmd.config.farm.values import Delivery
 from farmd.config.module.values import ModuleConfig, ModuleMode
 from farmd.daemon.changes.edits import back_to
 from farmd.daemon.changes.former_ports import note_ports
-from farmd.daemon.changes.rules import check_undo
+from farmd.daemon.changes.requests import ChangeBody
+from farmd.daemon.changes.revision_check import check_undo
 from farmd.daemon.changes.warnings import undo_warning, warnings, weights_warning
-from farmd.daemon.runtime.routes import Body
 from farmd.model.nodes import NodeId
 from farmd.revisions import folder
 from farmd.revisions.files import ClusterFiles, StoredFile
@@ -46,7 +46,9 @@ def target(cluster: Cluster) -> int:
 
 def confirm(cluster: Cluster) -> None:
     keeper = cluster.keepers["node0"]
-    asyncio.run(keeper.change(lambda old: api_of(keeper)._wanted(Body({"confirm": True}), old), "ops", is_verdict=True))
+    asyncio.run(
+        keeper.change(lambda old: api_of(keeper)._wanted(ChangeBody(confirm=True), old), "ops", is_verdict=True)
+    )
 
 
 def reload(cluster: Cluster) -> None:
@@ -157,9 +159,8 @@ def test_that_warning_covers_a_module_that_gets_its_weight_when_it_runs() -> Non
 
 def order(cluster: Cluster, **body: Any) -> int:
     """Order a change by the API of node0. Returns the revision's number."""
-    with patch.object(Body, "read", AsyncMock(return_value=Body(body))):
-        request = Mock(**{"state.caller.name": "ops"})
-        return int(asyncio.run(api_of(cluster.keepers["node0"])._change(request))["revision"])
+    request = Mock(**{"state.caller.name": "ops"})
+    return int(asyncio.run(api_of(cluster.keepers["node0"])._change(request, ChangeBody(**body)))["revision"])
 
 
 def test_a_new_heartbeat_port_is_refused_only_together_with_a_new_engine(tmp_path: Path) -> None:

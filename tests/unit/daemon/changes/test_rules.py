@@ -14,7 +14,9 @@ import pytest
 from farmd.base.errors import PeerError, Refused
 from farmd.cli.cluster import configuration
 from farmd.config.farm.keyring import KeyRing
-from farmd.daemon.runtime.routes import Body
+from farmd.daemon.changes.proposal import Via
+from farmd.daemon.changes.requests import ChangeBody, DifferenceBody
+from farmd.daemon.changes.revision_check import check_revision
 from farmd.revisions import folder
 from farmd.revisions.change_lock import LOCK_NS
 from farmd.revisions.files import ClusterFiles
@@ -29,7 +31,9 @@ def started(home: Path, count: int = 3) -> Cluster:
 
 def proposed(cluster: Cluster, **body: str) -> ClusterFiles:
     keeper = cluster.keepers["node0"]
-    return api_of(keeper)._proposed(Body(body), keeper.basis(), None)[0]
+    files, _ = api_of(keeper)._proposed(ChangeBody(**body), keeper.basis())
+    check_revision(Via.DIFF, keeper.basis(), files, keeper)
+    return files
 
 
 def write_strange_key(home: Path) -> str:
@@ -164,10 +168,7 @@ def test_only_a_verdict_follows_a_change_that_waits_for_one(
     new, api = Newcomer(cluster, tmp_path, monkeypatch), api_of(cluster.keepers["node1"])
     asyncio.run(cluster.change("node0", cluster.with_vip("node0", "192.0.2.102"), "ops", "a test", confirm_s=60))
 
-    def request(body: dict[str, Any]) -> Any:
-        monkeypatch.setattr(Body, "read", AsyncMock(return_value=Body(body)))
-        return Mock(**{"state.caller.name": "eve"})
-
+    request = Mock(**{"state.caller.name": "eve"})
     waits = r"revision 1, by ops, is not confirmed .* `farmctl confirm`.* `farmctl rollback`"
     with pytest.raises(Refused, match=waits):
         asyncio.run(new.join())
@@ -175,15 +176,15 @@ def test_only_a_verdict_follows_a_change_that_waits_for_one(
     others: list[dict[str, Any]] = [{}, {"keys": "add"}, {"third_vote": ""}, {"confirm_s": 9, "alone": True}]
     for body in others + removals:
         with pytest.raises(Refused, match=waits):
-            asyncio.run(api._change(request(body)))
+            asyncio.run(api._change(request, ChangeBody(**body)))
     for body in removals:
         with pytest.raises(Refused, match=waits):
-            asyncio.run(api._compare(request(body)))
-    asyncio.run(api._compare(request({})))
-    assert 0 < asyncio.run(api._current(request({})))["confirm_left_s"] < 60
+            asyncio.run(api._compare(request, DifferenceBody(**body)))
+    asyncio.run(api._compare(request, DifferenceBody()))
+    assert 0 < asyncio.run(api._current(request))["confirm_left_s"] < 60
 
-    assert asyncio.run(api._change(request(verdict)))["revision"] == 2
-    assert asyncio.run(api._change(request({"keys": "add"})))["revision"] == 3
+    assert asyncio.run(api._change(request, ChangeBody(**verdict)))["revision"] == 2
+    assert asyncio.run(api._change(request, ChangeBody(keys="add")))["revision"] == 3
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,8 @@ from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.farm_backend import DaemonBackend
 from farmd.daemon.membership.leave import Departure
-from farmd.daemon.policy.preflight import refuse_dark_drain
+from farmd.daemon.policy.preflight import check_drain
+from farmd.daemon.policy.snapshot import Snapshot
 from farmd.model.nodes import MemberState, Role
 from farmd.model.view import weights_table
 from tests.unit import farms
@@ -118,12 +119,12 @@ def test_an_order_must_leave_a_node_that_serves_after_the_undo(
 def test_a_drain_must_leave_a_node_for_a_group_that_only_the_undo_brings_back() -> None:
     old = replace(FARM.groups[0], name="old", index=len(FARM.groups))
     undone = replace(FARM, groups=(*FARM.groups, old), weights=(*FARM.weights, {ONE: 100, TWO: 100}))
-    refuse_dark_drain(FARM, seen({}), FARM.members[ONE], (), undone)
+    check_drain(Snapshot(FARM, seen({}), undone), FARM.members[ONE])
     with pytest.raises(Refused, match=r"farmd undoes it\. Then no node would serve group old"):
-        refuse_dark_drain(FARM, seen({}, frozenset({TWO})), FARM.members[ONE], (), undone)
+        check_drain(Snapshot(FARM, seen({}, frozenset({TWO})), undone), FARM.members[ONE])
 
     unserved = replace(undone, weights=(*FARM.weights, {}))  # No drain makes that worse.
-    refuse_dark_drain(FARM, seen({}), FARM.members[ONE], (), unserved)
+    check_drain(Snapshot(FARM, seen({}), unserved), FARM.members[ONE])
 
 
 def test_orders_that_are_never_refused_do_not_wait_for_the_archive(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -11,7 +11,11 @@ import pytest
 from farmd.base.errors import Refused
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import Member, Profile
-from farmd.daemon.policy.preflight import refuse_dark_drain, refuse_dark_leave, refuse_dark_weights
+from farmd.daemon.changes import rules
+from farmd.daemon.changes.proposal import Proposal, Via
+from farmd.daemon.policy.prediction import Prediction
+from farmd.daemon.policy.preflight import check_drain, check_leave
+from farmd.daemon.policy.snapshot import Snapshot
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import MemberState, NodeId, Role
 from farmd.model.view import weights_table
@@ -30,47 +34,51 @@ def seen(states: Mapping[NodeId, MemberState], drained: frozenset[NodeId] = froz
     return replace(report, peers=peers)
 
 
+def check_served(now, after, view) -> None:
+    rules.check(Proposal(Via.DIFF, now, after, serving=Prediction(now, view)))
+
+
 def test_a_configuration_may_not_give_the_last_serving_node_the_weight_0() -> None:
     after = replace(FARM, weights=tuple({**weights, ONE: 0} for weights in FARM.weights))
-    refuse_dark_weights(FARM, after, farms.view(drained=frozenset({TWO})))
-    refuse_dark_weights(FARM, after, farms.view(drained=frozenset(farms.NODES)))  # Nobody serves before it, either.
+    check_served(FARM, after, farms.view(drained=frozenset({TWO})))
+    check_served(FARM, after, farms.view(drained=frozenset(farms.NODES)))  # Nobody serves before it, either.
     with pytest.raises(Refused, match="no node would serve group"):
-        refuse_dark_weights(FARM, after, farms.view(drained=frozenset({TWO, THREE})))
+        check_served(FARM, after, farms.view(drained=frozenset({TWO, THREE})))
 
 
 @pytest.mark.parametrize("first", [(), (replace(FARM.members[0], role=Role.WITNESS),)], ids=["deleted", "witness"])
 def test_the_last_serving_node_stays_a_node(first: tuple[Member, ...]) -> None:
     others = {TWO: 100, THREE: 100}
     after = replace(FARM, members=(*first, *FARM.members[1:]), weights=(others, others))
-    refuse_dark_weights(FARM, after, farms.view(drained=frozenset({TWO})))
+    check_served(FARM, after, farms.view(drained=frozenset({TWO})))
     weightless = replace(farms.view(), weights=(weights_table({ONE: 100}),) * 2)
     for view in (farms.view(drained=frozenset({TWO, THREE})), weightless):
         with pytest.raises(Refused, match="no node would serve group"):
-            refuse_dark_weights(FARM, after, view)
+            check_served(FARM, after, view)
 
 
 def test_one_of_three_may_go() -> None:
-    refuse_dark_leave(FARM, seen({}))
+    check_leave(Snapshot(FARM, seen({})))
 
 
 @pytest.mark.parametrize("state", [MemberState.FAILED, MemberState.LEFT, MemberState.UNSEEN])
 def test_the_second_of_three_voters_may_not(state: MemberState) -> None:
     with pytest.raises(Refused) as caught:
-        refuse_dark_leave(FARM, seen({THREE: state}))
+        check_leave(Snapshot(FARM, seen({THREE: state})))
     assert str(caught.value) == (
         "leave of node1: 1 of 3 voters would stay, but 2 must agree, so nobody would serve. "
         "Start node3 first, or use --force"
-    ) + ". If node3 runs, `farmctl ready node3` brings it back" * (state is MemberState.LEFT)
+    ) + ". If node3 runs, `farmctl undrain node3` brings it back" * (state is MemberState.LEFT)
 
 
 def test_a_voter_that_is_only_not_let_in_yet_votes() -> None:
-    refuse_dark_leave(FARM, seen({THREE: MemberState.JOINING}))
-    refuse_dark_leave(FARM, seen({THREE: MemberState.UNFIT}))
+    check_leave(Snapshot(FARM, seen({THREE: MemberState.JOINING})))
+    check_leave(Snapshot(FARM, seen({THREE: MemberState.UNFIT})))
 
 
 def test_who_has_no_vote_takes_none_away() -> None:
     farm = replace(FARM, voters=frozenset({TWO, THREE}))
-    refuse_dark_leave(farm, seen({}))
+    check_leave(Snapshot(farm, seen({})))
 
 
 def test_the_last_server_may_not_go() -> None:
@@ -78,26 +86,26 @@ def test_the_last_server_may_not_go() -> None:
     assert report.view is not None
     only = replace(report.view, weights=(weights_table({ONE: 100}),) * 2)
     with pytest.raises(Refused, match=r"no other node would serve group default.*weight NODE 100 --group default"):
-        refuse_dark_leave(FARM, replace(report, view=only))
+        check_leave(Snapshot(FARM, replace(report, view=only)))
 
 
 def test_drained_servers_take_the_clients_of_the_last_one_that_leaves() -> None:
     """Without a drain: while that one drained, nobody would take new clients."""
     others_drained = seen({}, drained=frozenset({TWO, THREE}))
-    refuse_dark_leave(FARM, others_drained)
+    check_leave(Snapshot(FARM, others_drained))
 
 
 def test_two_of_the_profile_available_part_in_peace() -> None:
     farm = replace(FARM, profile=Profile.AVAILABLE, voters=frozenset({ONE, TWO}), members=FARM.members[:2])
-    refuse_dark_leave(farm, report := replace(seen({}), peers=seen({}).peers[:2]))
+    check_leave(Snapshot(farm, report := replace(seen({}), peers=seen({}).peers[:2])))
     with pytest.raises(Refused, match="the gateway does not answer, so the other server could not go on alone"):
-        refuse_dark_leave(farm, report, unreachable="the gateway does not answer")
+        check_leave(Snapshot(farm, report), unreachable="the gateway does not answer")
 
 
 def test_a_dark_farm_holds_nobody() -> None:
     alone = seen({TWO: MemberState.FAILED, THREE: MemberState.FAILED})
-    refuse_dark_leave(FARM, replace(alone, deadline_ns=0))
-    refuse_dark_leave(FARM, replace(alone, view=None))
+    check_leave(Snapshot(FARM, replace(alone, deadline_ns=0)))
+    check_leave(Snapshot(FARM, replace(alone, view=None)))
 
 
 def test_a_voter_without_a_lease_stays_while_another_node_serves_by_its_vote() -> None:
@@ -109,17 +117,17 @@ def test_a_voter_without_a_lease_stays_while_another_node_serves_by_its_vote() -
         return replace(report, deadline_ns=0, peers=peers)
 
     with pytest.raises(Refused, match="1 of 3 voters would stay"):
-        refuse_dark_leave(FARM, without_lease({THREE: MemberState.FAILED}, leased=TWO))
-    refuse_dark_leave(FARM, without_lease({}, leased=TWO))
-    refuse_dark_leave(FARM, without_lease({THREE: MemberState.FAILED}, leased=THREE))  # Its last word is old.
+        check_leave(Snapshot(FARM, without_lease({THREE: MemberState.FAILED}, leased=TWO)))
+    check_leave(Snapshot(FARM, without_lease({}, leased=TWO)))
+    check_leave(Snapshot(FARM, without_lease({THREE: MemberState.FAILED}, leased=THREE)))  # Its last word is old.
 
 
 def test_who_serves_though_it_is_drained_may_not_drain_those_that_are_away() -> None:
     away = {TWO: MemberState.FAILED, THREE: MemberState.FAILED}
     last = seen(away, drained=frozenset({ONE, TWO}))
     with pytest.raises(Refused, match="drained nodes serve group default in its place"):
-        refuse_dark_drain(FARM, last, FARM.members[2], ())
-    refuse_dark_drain(FARM, seen(away), FARM.members[2], ())
+        check_drain(Snapshot(FARM, last), FARM.members[2])
+    check_drain(Snapshot(FARM, seen(away)), FARM.members[2])
 
 
 @pytest.mark.parametrize(
@@ -135,6 +143,6 @@ def test_a_refusal_names_what_hinders_the_other_nodes(why: Hindrance, step: str)
     report = farms.report(replace(farms.view(), hindered=(frozenset({TWO, THREE}), frozenset())))
     peers = tuple(peer if peer.id == ONE else replace(peer, hindered=(why,)) for peer in report.peers)
     with pytest.raises(Refused, match=step):
-        refuse_dark_drain(FARM, replace(report, peers=peers), FARM.me, ())
+        check_drain(Snapshot(FARM, replace(report, peers=peers)), FARM.me)
     with pytest.raises(Refused, match=step):
-        refuse_dark_leave(FARM, replace(report, peers=peers))
+        check_leave(Snapshot(FARM, replace(report, peers=peers)))

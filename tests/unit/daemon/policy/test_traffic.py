@@ -119,7 +119,7 @@ def test_a_drained_node_that_has_to_serve() -> None:
     problems = status(replace(told, view=view))["problems"]
     (problem,) = (one for one in problems if "is drained" in one["text"])
     assert problem["text"].startswith("node2 is drained, but still gets new clients of group default")
-    assert "`farmctl ready node2`" in problem["next_step"]
+    assert "`farmctl undrain node2`" in problem["next_step"]
 
 
 def test_where_no_node_can_serve_the_whole_group() -> None:

@@ -21,7 +21,8 @@ from farmd.config.farm.values import FarmConfig, Profile
 from farmd.config.store_url import CREDENTIALS
 from farmd.daemon.changes.host_rules import host_faults
 from farmd.daemon.membership.gateway import GatewayWatch
-from farmd.daemon.policy.preflight import refuse_dark_drain, refuse_dark_weights
+from farmd.daemon.policy.preflight import check_drain
+from farmd.daemon.policy.snapshot import Snapshot
 from farmd.joining import farm_text
 from farmd.model.nodes import MemberState, NodeId
 from farmd.model.rules import Group
@@ -30,7 +31,7 @@ from farmd.registers.files import FolderStore
 from tests.unit import farms
 from tests.unit.daemon.changes.test_coordinator import Cluster
 from tests.unit.daemon.membership.test_commands import backend_of
-from tests.unit.daemon.policy.test_preflight import FARM, ONE, THREE, TWO, seen
+from tests.unit.daemon.policy.test_preflight import FARM, ONE, THREE, TWO, check_served, seen
 
 GATEWAY = ip_address("10.77.0.1")
 PAIR = replace(FARM, voters=frozenset({ONE, TWO}), members=FARM.members[:2])
@@ -105,11 +106,11 @@ def test_a_served_port_may_not_move_to_a_group_that_nobody_serves() -> None:
     with_spare = replace(view, weights=(*view.weights, weights_table(drained_only)))
     for now, its_view in ((FARM, view), (spare, with_spare)):
         with pytest.raises(Refused, match="no node would serve group new"):
-            refuse_dark_weights(now, moved, its_view)
+            check_served(now, moved, its_view)
 
-    refuse_dark_weights(FARM, moved, farms.view(drained=frozenset({ONE})))
-    refuse_dark_weights(moved, moved, with_spare)  # Nobody serves that port before, either.
-    refuse_dark_weights(FARM, replace(spare, rules=(*FARM.rules, replace(FARM.rules[0], port=81, group=2))), view)
+    check_served(FARM, moved, farms.view(drained=frozenset({ONE})))
+    check_served(moved, moved, with_spare)  # Nobody serves that port before, either.
+    check_served(FARM, replace(spare, rules=(*FARM.rules, replace(FARM.rules[0], port=81, group=2))), view)
 
 
 def test_a_leave_must_leave_a_node_that_serves_after_the_undo(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -167,7 +168,7 @@ def test_a_weight_is_judged_by_the_view_that_it_brings(monkeypatch: pytest.Monke
         backend, _ = backend_of(farms.report(view), AsyncMock())
         asyncio.run(backend.set_weight(node, weight, None))
 
-    with pytest.raises(Refused, match=r"no node would serve group default.*farmctl ready node2"):
+    with pytest.raises(Refused, match=r"no node would serve group default.*farmctl undrain node2"):
         weigh(weighted({ONE: 100}, ONE, TWO), "node2", 100)
     weigh(weighted({ONE: 100}, ONE, TWO), "node3", 100)
     weigh(weighted({ONE: 100, TWO: 100}, ONE, TWO), "node2", 50)  # Nobody serves before it, either.
@@ -194,8 +195,8 @@ def test_a_server_that_alone_misses_the_gateway_may_leave_if_its_peer_says_so(is
 def test_a_drain_is_refused_if_the_node_would_go_on_serving_beside_another_drained_one() -> None:
     view = replace(weighted({ONE: 100, TWO: 100, THREE: 100}, THREE), hindered=(frozenset({TWO}),) * 2)
     with pytest.raises(Refused, match="only drained nodes could serve group default"):
-        refuse_dark_drain(FARM, farms.report(view), FARM.me, ())
-    refuse_dark_drain(FARM, farms.report(replace(view, hindered=())), FARM.me, ())
+        check_drain(Snapshot(FARM, farms.report(view)), FARM.me)
+    check_drain(Snapshot(FARM, farms.report(replace(view, hindered=()))), FARM.me)
 
 
 @pytest.mark.parametrize(("hindered", "says"), [((), "takes no new"), ((frozenset({TWO}),) * 2, "it takes new")])

@@ -21,6 +21,7 @@ from farmd.config.farm.values import ServerConfig
 from farmd.config.mirror.reader import Directory, MirrorConfig, save
 from farmd.config.module import store
 from farmd.daemon import main, server
+from farmd.daemon.changes.reload import Reloader
 from farmd.daemon.changes.startup import examine, load_at_start
 from farmd.daemon.local_farm import LocalFarm
 from farmd.daemon.mirrors.manager import Mirrors
@@ -111,7 +112,7 @@ def test_a_reload_throws_out_nobody_who_is_there(tmp_path: Path) -> None:
         )
 
     farm: Any = object.__new__(LocalFarm)
-    farm._config, farm._configs = known.config, SimpleNamespace(newest=known)
+    farm._config, farm.reloader = known.config, reloader_of(known)
     farm._engine = SimpleNamespace(goes_by_our_config=lambda _: False, report=report)
     daemon: Any = server.Daemon(known.config.server, path, SimpleNamespace())
     daemon.farm, daemon._go_over = farm, lambda _: asyncio.sleep(0)
@@ -129,11 +130,8 @@ def test_a_reload_throws_out_nobody_who_is_there(tmp_path: Path) -> None:
     asyncio.run(apply())
 
 
-def farm_with(path: Path) -> Any:
-    known = KeyedConfig.load(path)
-    farm: Any = object.__new__(LocalFarm)
-    farm._config, farm._configs = known.config, SimpleNamespace(newest=known)
-    return farm
+def reloader_of(known: KeyedConfig) -> Any:
+    return Reloader(SimpleNamespace(newest=known), known.config, None, None)
 
 
 UNMIRRORED = 'services = ["db"]\n[[vip]]\naddress = "192.0.2.100"\n[[rule]]\nport = 5432\n'
@@ -226,7 +224,7 @@ def test_a_restart_brings_no_removed_mirror_module_back(tmp_path: Path, is_appli
 
 def test_a_reload_ends_a_mirror_only_for_module_remove(tmp_path: Path) -> None:
     (path, module), there = with_mirror(tmp_path), {0: 0, 1: 0}
-    farm = farm_with(path)
+    farm = reloader_of(KeyedConfig.load(path))
 
     def assert_refused() -> None:
         with pytest.raises(Refused, match="farmctl module remove db"):
@@ -245,7 +243,7 @@ def test_a_reload_ends_a_mirror_only_for_module_remove(tmp_path: Path) -> None:
 
 
 def test_a_reload_gives_new_engines_no_untested_port(tmp_path: Path) -> None:
-    farm, there = farm_with(write_farm(tmp_path, peers=PEERS)), {0: 0, 1: 0, 2: 0}
+    farm, there = reloader_of(KeyedConfig.load(write_farm(tmp_path, peers=PEERS))), {0: 0, 1: 0, 2: 0}
     known = farm._configs.newest
     port = replace(known, config=replace(known.config, port=4900))
     both = replace(known, config=replace(port.config, pin_dir=tmp_path / "other"))
@@ -267,8 +265,7 @@ def test_a_reload_does_not_bring_a_node_back_that_is_just_leaving(tmp_path: Path
 def test_a_reload_takes_no_interface_that_this_server_lacks(tmp_path: Path) -> None:
     path = write_farm(tmp_path, peers=PEERS)
     known = KeyedConfig.load(path)
-    farm: Any = object.__new__(LocalFarm)
-    farm._config, farm._configs = known.config, SimpleNamespace(newest=known)
+    farm = reloader_of(known)
     text = path.read_text().replace("interfaces = [", 'interfaces = ["eth99", ')
     path.write_text(text)
     line = text[: text.index('"eth99"')].count("\n") + 1
@@ -283,8 +280,7 @@ def test_a_reload_takes_no_interface_that_this_server_lacks(tmp_path: Path) -> N
 def test_a_reload_takes_neither_the_name_of_another_server_nor_a_new_engine_under_connections(tmp_path: Path) -> None:
     path = write_farm(tmp_path, peers=PEERS)
     known, text = KeyedConfig.load(path), path.read_text()
-    farm: Any = object.__new__(LocalFarm)
-    farm._config, farm._configs = known.config, SimpleNamespace(newest=known)
+    farm = reloader_of(known)
     path.write_text(text.replace('name = "node1"', 'name = "node2"', 1))
     with pytest.raises(ConfigError, match=r"farm.toml:\d+:\d+: this server is node1, and has no address of node2"):
         farm.check(KeyedConfig.load(path), {0: 0})
@@ -302,8 +298,7 @@ def test_a_reload_takes_neither_the_name_of_another_server_nor_a_new_engine_unde
 def test_a_reload_makes_no_other_node_a_witness_that_may_have_connections(tmp_path: Path) -> None:
     path = write_farm(tmp_path, peers=PEERS)
     known = KeyedConfig.load(path)
-    farm: Any = object.__new__(LocalFarm)
-    farm._config, farm._configs = known.config, SimpleNamespace(newest=known)
+    farm = reloader_of(known)
     path.write_text(path.read_text().replace("number = 2\n", 'number = 2\nrole = "witness"\n'))
     edited, drained = KeyedConfig.load(path), farms.view(drained=frozenset(farms.NODES[2:]))
     for connections, view in ((0, farms.view()), (1, drained)):
@@ -316,8 +311,7 @@ def test_a_reload_makes_no_other_node_a_witness_that_may_have_connections(tmp_pa
 def test_a_server_objects_to_an_address_that_it_does_not_have(tmp_path: Path) -> None:
     path = write_farm(tmp_path, peers=PEERS)
     known = KeyedConfig.load(path)
-    farm: Any = object.__new__(LocalFarm)
-    farm._config, farm._configs = known.config, SimpleNamespace(newest=known)
+    farm = reloader_of(known)
     path.write_text(path.read_text().replace(f'"{known.config.me.addresses[0]}"', '"10.77.0.31"'))
     mistyped = KeyedConfig.load(path)
     with pytest.raises(KernelError, match=r"address 10\.77\.0\.31: node1 does not have it"):
@@ -327,8 +321,7 @@ def test_a_server_objects_to_an_address_that_it_does_not_have(tmp_path: Path) ->
 
 def test_a_reload_takes_no_key_that_cuts_this_node_off(tmp_path: Path) -> None:
     known = KeyedConfig.load(write_farm(tmp_path, peers=PEERS))
-    farm: Any = object.__new__(LocalFarm)
-    farm._config, farm._configs = known.config, SimpleNamespace(newest=known)
+    farm = reloader_of(known)
     strange = KeyedConfig(known.config, KeyRing.new())
     with pytest.raises(Refused, match="the other nodes still use the old key"):
         farm.check(strange, {0: 0, 1: 0})

@@ -1,0 +1,108 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Brings this server's files into a running farmd: checks them, and offers them to the engine."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+
+from farmd.base.errors import FarmError
+from farmd.cluster.engine.config_store import KeyedConfig
+from farmd.config.farm.values import FarmConfig
+from farmd.daemon.changes import rules
+from farmd.daemon.changes.host_rules import check_node_table, host_faults, new_faults, taken_vips
+from farmd.daemon.changes.mirror_ends import is_removed_by_reload, mirrors_of
+from farmd.daemon.changes.proposal import Proposal, Via
+from farmd.daemon.changes.warnings import warnings, weights_warning
+from farmd.daemon.policy.prediction import Prediction
+from farmd.daemon.runtime.configs import ConfigUndo, LocalConfigs
+from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.model.nodes import SILENT, NodeId
+from farmd.model.view import View
+
+
+class Reloader:
+    """The reloads of a server that is in a farm."""
+
+    def __init__(
+        self,
+        configs: LocalConfigs,
+        config: FarmConfig,
+        engine: EngineSupervisor,
+        write_filter: Callable[[KeyedConfig], None],
+    ) -> None:
+        """farmd runs with `config`. `write_filter` writes the filter's tables for a new configuration."""
+        self._configs, self._config, self._engine, self._write_filter = configs, config, engine, write_filter
+        self._staging = asyncio.Lock()
+
+    def warnings(self, edited: FarmConfig, view: View | None) -> str:
+        """What `farmctl apply` would warn of for the configuration `edited`."""
+        return warnings(self._config, edited) + weights_warning(self._config, edited, view)
+
+    def edit_faults(self, edited: FarmConfig) -> list[FarmError]:
+        """The faults that `edited` adds on this host and its network, as `apply` finds them. Call it in a thread."""
+        now = self._config
+        with suppress(FarmError):
+            check_node_table(edited, now)  # If this fails, `check` says why, with the line in farm.toml.
+            return [*new_faults(host_faults(edited, now), host_faults(now, now))] or [*taken_vips(edited, now)]
+        return []
+
+    def check(self, newest: KeyedConfig, heard: Mapping[NodeId, int], view: View | None = None) -> None:
+        """Refused if the farm cannot change to `newest`, neither by a view nor by a restart.
+
+        `heard` and `view` are given if the files were edited on this server. `heard` has the members that are not
+        silent, and their connections.
+        """
+        now, edited, accepted = self._config, newest.config, self._configs.newest
+        gone = mirrors_of(now) - mirrors_of(edited) if heard else ()
+        may_end = [
+            name for name in gone if name not in mirrors_of(accepted.config) or is_removed_by_reload(edited, name)
+        ]
+        proposal = Proposal(
+            Via.RELOAD if heard else Via.INSTALL,
+            now,
+            edited,
+            serving=None if view is None else Prediction(now, view),
+            heard=heard,
+            key=newest.ring,
+            keys_in_use=[accepted.ring] if len(heard) > 1 else [],  # Who hears nobody may be getting the right key.
+            ordered=accepted.config,
+            is_accepted=newest.id == accepted.id,
+            may_end=may_end,
+        )
+        rules.check(proposal)
+
+    async def stage(self, newest: KeyedConfig) -> bool:
+        """Have a changed farm.toml ready for the view that puts it in force; farmd starts again only then.
+
+        False if farmd has to start again now.
+        """
+        configs = self._configs
+        if not configs.takes(newest):
+            return False
+        try:
+            async with self._staging:
+                if await self._engine.withdraw() != configs.current.id:
+                    return False
+                await asyncio.to_thread(self._write, newest)
+                configs.undo = await asyncio.to_thread(ConfigUndo.read, newest.config)
+                configs.newest = newest
+                await self._engine.offer()
+        except (FarmError, OSError, RuntimeError):
+            return False
+        return True
+
+    def _write(self, newest: KeyedConfig) -> None:
+        self._configs.store.keep(newest)
+        self._write_filter(newest)
+
+    async def is_change_due(self) -> bool:
+        """Whether a view is about to put our new farm.toml in force: the farm serves, and all live members have it."""
+        if self._configs.waits:
+            with suppress(FarmError):
+                report, newest = await self._engine.report(), self._configs.newest.id
+                there = [peer for peer in report.peers if peer.state not in SILENT]
+                serves = report.has_lease or any(peer.leased for peer in there)
+                return serves and all(peer.config_ids[:1] == (newest,) for peer in there)
+        return False

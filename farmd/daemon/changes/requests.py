@@ -1,0 +1,103 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The bodies of the requests below /v1/configuration and /v1/packages."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any, ClassVar
+
+_CHANGES = ("revision", "confirm", "remove", "third_vote", "keys", "module", "farm_toml")
+
+
+class _WithFiles:
+    MOST_BYTES: ClassVar[int] = 1 << 20
+
+
+@dataclass(frozen=True)
+class PackageBody(_WithFiles):
+    """A packed module in base64, under the name `module`."""
+
+    module: str
+    package: str
+    macros: dict[str, Any] | None = None
+
+
+@dataclass(frozen=True)
+class WantedFiles(_WithFiles):
+    """One change. Without any, the files on this server's disk are meant."""
+
+    revision: int | None = None
+    """Go back to this revision."""
+    confirm: bool | None = None
+    remove: str | None = None
+    """A member."""
+    third_vote: str | None = None
+    keys: str | None = None
+    """A `KeyStep`."""
+    module: str | None = None
+    """Its content is `module_toml`, or `package` with `macros`. Without a content it is removed."""
+    module_toml: str | None = None
+    package: str | None = None
+    macros: dict[str, Any] | None = None
+    farm_toml: str | None = None
+    based_on: int | None = None
+    """The revision that the caller saw. If there is a newer one, the change is refused."""
+
+    @property
+    def changes(self) -> list[str]:
+        """The names of the changes that it asks for. More than one is a mistake."""
+        return [name for name in _CHANGES if (value := getattr(self, name)) is not None and value is not False]
+
+    @property
+    def is_edit(self) -> bool:
+        """Whether a person has written the files."""
+        return self.changes in ([], ["farm_toml"])
+
+    @property
+    def is_removal(self) -> bool:
+        """Whether it removes a member or a module."""
+        return (self.remove, self.module) != (None, None) and self.module_toml is None and self.package is None
+
+
+@dataclass(frozen=True)
+class ChangeBody(WantedFiles):
+    """With `confirm_s`, farmd undoes the change unless it is confirmed in time. `alone`: even without a majority."""
+
+    confirm_s: int = 0
+    alone: bool = False
+    data_of: str = ""
+    data_on: str = ""
+    """The new mirror of module `data_of` begins with this server's files. Otherwise a person is asked later."""
+
+
+@dataclass(frozen=True)
+class DifferenceBody(WantedFiles):
+    """With `ask_all`, the other servers check the change, too."""
+
+    ask_all: bool = False
+
+
+@dataclass(frozen=True)
+class LockBody(_WithFiles):
+    """Another server asks for the lock to make the packed `revision`; with `ends`, it releases the lock."""
+
+    revision: str
+    based_on: list[Any]
+    ends: bool
+    new_mirrors: str = ""
+    """The modules that get a new mirror on this server, one a line."""
+
+
+@dataclass(frozen=True)
+class TakeBody(_WithFiles):
+    """`first`: a module whose new mirror begins with this server's files."""
+
+    revision: str
+    first: str = ""
+
+
+@dataclass(frozen=True)
+class NewestBody:
+    """`place`: the rank of the asking server's newest revision."""
+
+    place: list[Any]

@@ -1,0 +1,101 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Puts a revision that is about to be made, and its timed undo, before the `rules`. Call these in a thread."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from contextlib import suppress
+from pathlib import Path
+
+from farmd.base.errors import ConfigError
+from farmd.config.farm.keyring import KeyRing
+from farmd.config.farm.values import FarmConfig
+from farmd.config.module.folder import without_replaced_rules
+from farmd.config.toml_text import tables
+from farmd.daemon.changes import rules
+from farmd.daemon.changes.coordinator import ConfigurationKeeper
+from farmd.daemon.changes.files import parse_here
+from farmd.daemon.changes.mirror_ends import mirrors_of
+from farmd.daemon.changes.proposal import Proposal, Via
+from farmd.daemon.policy.prediction import Prediction
+from farmd.findings.catalogue.changes import (
+    UNDO_INVALID,
+    UNDO_OF_NAMES,
+)
+from farmd.model.nodes import NodeId
+from farmd.revisions.archive import RevisionArchive
+from farmd.revisions.files import FARM_KEY, ClusterFiles
+from farmd.revisions.rekeying import former_members
+from farmd.revisions.revision import Revision
+
+
+def check_revision(
+    via: Via,
+    old: Revision,
+    new: ClusterFiles,
+    keeper: ConfigurationKeeper,
+    serving: Prediction | None = None,
+    *,
+    heard: Collection[NodeId] = (),
+    alone: bool = False,
+    has_undo: bool = False,
+) -> FarmConfig:
+    """Refused if `new` must not follow `old`. Returns `new`, parsed for this server."""
+    after, before = (parse_here(files, keeper.farm_toml) for files in (new, old.files))
+    in_use = (old.files, keeper.archive.used()) if len(before.members) > 1 else ()  # A reload may have brought a key.
+    key, *keys = (KeyRing.parse(files.keys[FARM_KEY], after.key_file) for files in (new, *in_use) if files)
+    undone = _after_timed_undo(old, keeper) if via is Via.ROLLBACK else None
+    proposal = Proposal(
+        via,
+        before,
+        after,
+        serving=serving,
+        heard=dict.fromkeys(heard, 0),
+        key=key,
+        keys_in_use=keys,
+        ordered=undone,
+        may_end=mirrors_of(before) - mirrors_of(undone or before),
+        returning=_returning(old.files, new, keeper.archive) if via is Via.APPLY and not alone else (),
+        has_undo=has_undo,
+    )
+    rules.check(proposal)
+    return after
+
+
+def check_undo(applied: ClusterFiles, new: ClusterFiles, farm_toml: Path) -> None:
+    """Refused if the timed undo from `new` to `applied` could miss a new name, or would be invalid or unsafe."""
+    undone = new.undone_to(applied)
+    old, now = _names(undone), _names(new)
+    if old - now and now - old:
+        raise UNDO_OF_NAMES.error(new=min(now - old), old=min(old - now))
+    if undone.farm_toml != applied.farm_toml:
+        try:
+            parse_here(undone, farm_toml)
+        except ConfigError as error:
+            raise UNDO_INVALID.error(cause=error.cause) from error
+    if undone.modules != new.modules:
+        before, text = parse_here(new, farm_toml), undone.farm_toml
+        after = parse_here(undone, farm_toml)
+        ended = [one for one in before.modules if one.name in mirrors_of(before) - mirrors_of(after)]
+        # The undo may take a new mirror away, unless farm.toml then has a [[rule]] for its port.
+        may_end = [one.name for one in ended if without_replaced_rules(text, ended, one.name) == text]
+        rules.check(Proposal(Via.UNDO, before, after, may_end=may_end))
+
+
+def _after_timed_undo(old: Revision, keeper: ConfigurationKeeper) -> FarmConfig | None:
+    """What farmd goes back to if `old` waits for its confirmation. None if it does not, or the undo is invalid."""
+    if old.confirm_s and (last := keeper.archive.before(keeper.newest())):
+        with suppress(ConfigError):
+            return parse_here(old.files.undone_to(last.files), keeper.farm_toml)
+    return None
+
+
+def _returning(old: ClusterFiles, new: ClusterFiles, archive: RevisionArchive) -> list[str]:
+    """The members that `new` adds, and that an earlier revision has removed."""
+    if added := _names(new) - _names(old):
+        return sorted(added.intersection(former_members((one.revision.files for one in archive.all()), old)))
+    return []
+
+
+def _names(files: ClusterFiles) -> set[str]:
+    return {one["name"] for one in tables(files.farm_toml)["member"]}

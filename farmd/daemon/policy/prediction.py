@@ -1,0 +1,108 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Who would serve after a command, a failure or a change of the configuration. Pure.
+
+The protocol's own functions do the arithmetic. A prediction is more cautious than the next view in two points. When
+nobody else is left, a view gives clients to a node that cannot answer them, or to one that is about to leave. A
+prediction counts on neither.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+
+from farmd.cluster.engine.report import EngineReport
+from farmd.cluster.protocol.asking import fold
+from farmd.cluster.protocol.burden import worse_nodes
+from farmd.cluster.protocol.memory.fitness import FULL_BURDEN, RULE_BURDEN
+from farmd.cluster.protocol.next_view import recast_weights
+from farmd.cluster.protocol.values.messages import Ask
+from farmd.cluster.protocol.values.requests import Request, RequestId
+from farmd.config.farm.values import FarmConfig
+from farmd.model.hindrance import Hindrance
+from farmd.model.nodes import BootId, NodeId
+from farmd.model.rules import Group, Rule
+from farmd.model.view import View, weights_table
+
+_BURDENS = {Hindrance.NONE: 0, Hindrance.RECOVERING: 1, Hindrance.NO_LISTENER: RULE_BURDEN}
+"""The least burden behind each hindrance: a report does not say how many rules lack a listener."""
+
+
+@dataclass(frozen=True, slots=True)
+class Prediction:
+    """A view under `config`, of which only members, drains, weights and hindrances count."""
+
+    config: FarmConfig
+    view: View
+
+    @property
+    def groups(self) -> tuple[Group, ...]:
+        """The groups that the view has. For a moment during a change, farmd may know more."""
+        return self.config.groups[: len(self.view.weights)]
+
+    def weights(self, group: int) -> dict[NodeId, int]:
+        """The nodes that get new clients of `group`, with their weights."""
+        return {node: weight for node in self.view.members if (weight := self.view.weight(group, node))}
+
+    def after(self, *requests: Request) -> Prediction:
+        """Once a view has carried out these requests of this node."""
+        view, me = self.view, self.config.me.id
+        asks = [Ask(RequestId(me, BootId(0), number), request) for number, request in enumerate(requests)]
+        wishes = fold(view, (), asks)
+        drained = wishes.drained | (view.departures.drained & wishes.departures.waiting)
+        departures = replace(wishes.departures, drained=wishes.departures.drained | (drained - wishes.drained))
+        view = replace(view, drained=drained, weights=wishes.weights, departures=departures)
+        return replace(self, view=view).without(*wishes.leaving)
+
+    def without(self, *nodes: NodeId) -> Prediction:
+        """Once these nodes have failed or left."""
+        return replace(self, view=replace(self.view, members=self.view.members.difference(nodes)))
+
+    def under(self, config: FarmConfig) -> Prediction:
+        """Once `config` is in force. A node that gets another number leaves, and joins again."""
+        view, places = self.view, {group.name: group.index for group in self.config.groups}
+        stay, numbers = {node.id for node in config.nodes}, {node.name: node.id for node in config.nodes}
+        renumbered = {one.id: numbers[one.name] for one in self.config.nodes if one.name in numbers}
+
+        def carried(nodes: frozenset[NodeId]) -> frozenset[NodeId]:
+            return frozenset(nodes & stay | {renumbered[node] for node in nodes if node in renumbered})
+
+        tables, hindered = [], []
+        for group in config.groups:
+            table, place = weights_table(config.weights[group.index]), places.get(group.name)
+            if place is not None:
+                table = recast_weights(view.weights[place], weights_table(self.config.weights[place]), table)
+            tables.append(table)
+            hindered.append(carried(view.hindered[place]) if place is not None and view.hindered else frozenset())
+        view = replace(view, members=carried(view.members), drained=view.drained & stay)
+        return Prediction(config, replace(view, weights=tuple(tables), hindered=tuple(hindered)))
+
+    def knowing(self, report: EngineReport) -> Prediction:
+        """With the hindrances of nodes that have no clients in `report`: a view names only nodes that it needs."""
+        view, hindered = self.view, []
+        for group, table in enumerate(view.weights):
+            burdens = {
+                node: _BURDENS.get(report.hindrance(node, group), FULL_BURDEN) for node in view.members if table[node]
+            }
+            named = view.hindered[group] if view.hindered else frozenset()
+            worse = worse_nodes(burdens, frozenset(), named)
+            hindered.append(named | {node for node in worse if not (report.view or view).weight(group, node)})
+        return replace(self, view=replace(view, hindered=tuple(hindered)))
+
+    def loses(self, before: Prediction) -> Group | None:
+        """A group that nobody serves, though it or one of its ports is served `before`.
+
+        Groups whose module sets the weights do not count.
+        """
+        served = {group.index: group.name for group in before.groups if before.weights(group.index)}
+        ports = [rule for rule in before.config.rules if rule.group in served]
+        heirs = {rule.group for rule in self.config.rules if any(_share_a_port(rule, other) for other in ports)}
+        for group in self.groups:
+            had_clients = group.name in served.values() or group.index in heirs
+            if had_clients and group.name not in self.config.single and not self.weights(group.index):
+                return group
+        return None
+
+
+def _share_a_port(one: Rule, other: Rule) -> bool:
+    is_alike = (one.vip, one.protocol) == (other.vip, other.protocol)
+    return is_alike and (one.port in other.ports or other.port in one.ports)

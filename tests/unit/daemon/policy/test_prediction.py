@@ -1,0 +1,56 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Who would serve after a command, a failure or a change."""
+
+import asyncio
+from dataclasses import replace
+from unittest.mock import AsyncMock
+
+import pytest
+
+from farmd.cluster.protocol.values.requests import Drain, Ready
+from farmd.daemon.policy.prediction import Prediction
+from farmd.daemon.policy.snapshot import Snapshot
+from farmd.model.hindrance import Hindrance
+from farmd.model.nodes import MemberChange
+from farmd.model.view import Departures, weights_table
+from tests.unit import farms
+from tests.unit.daemon.membership.test_commands import backend_of
+
+ONE, TWO, THREE = farms.NODES
+FARM = farms.config()
+
+
+def test_a_node_that_is_drained_to_leave_is_not_counted_on() -> None:
+    leaving = frozenset({TWO})
+    view = replace(farms.view(drained=leaving | {THREE}), departures=Departures(leaving, leaving))
+    assert Prediction(FARM, view).after(Drain(ONE)).weights(0) == {}
+
+
+def test_an_undrained_node_gets_no_clients_that_it_could_not_answer() -> None:
+    report = farms.report(farms.view(drained=frozenset({TWO})))
+    peers = tuple(replace(one, hindered=(Hindrance.NOT_WELL,) * (one.id == TWO)) for one in report.peers)
+    then = Snapshot(FARM, replace(report, peers=peers)).predict(Ready(TWO))
+    assert (set(then.weights(0)), set(then.weights(1))) == ({ONE, THREE}, {ONE, TWO, THREE})
+
+
+def test_a_weight_that_a_person_has_set_outlasts_a_new_name_but_not_a_new_number() -> None:
+    now = Prediction(FARM, replace(farms.view(), weights=(weights_table({ONE: 100, TWO: 100, THREE: 7}),) * 2))
+    renamed = replace(FARM, members=(*FARM.members[:2], replace(FARM.members[2], name="web")))
+    members, weights = (*FARM.members[:2], replace(FARM.members[2], id=9)), {ONE: 100, TWO: 100, 9: 100}
+    assert now.under(renamed).weights(0) == {ONE: 100, TWO: 100, THREE: 7}
+    assert now.under(replace(FARM, members=members, weights=(weights,) * 2)).weights(0) == weights
+
+
+@pytest.mark.parametrize(
+    ("member", "change", "weights"),
+    [
+        ("node1", MemberChange.DRAIN, {}),
+        ("node2", MemberChange.UNDRAIN, {"node1": 100, "node2": 100}),
+        ("node1", MemberChange.WEIGHT, {"node1": 50}),
+        ("node1", MemberChange.FAILURE, {"node2": 100, "node3": 100}),
+    ],
+)
+def test_the_api_predicts_and_orders_nothing(member, change, weights) -> None:
+    backend, orders = backend_of(farms.report(farms.view(drained=frozenset({TWO, THREE}))), AsyncMock())
+    assert asyncio.run(backend.predict(member, change, 50))["weights"] == {"default": weights, "heavy": weights}
+    orders.assert_not_called()
