@@ -88,40 +88,6 @@ class Query:
             raise NOT_A_PACKET_KIND.error(text=repr(text), known=PacketKind) from error
 
 
-class Body:
-    """A JSON object from a request's body, checked. An empty body counts as `{}`."""
-
-    def __init__(self, values: dict[str, Any]) -> None:
-        self.values = values
-
-    @classmethod
-    async def read(cls, request: Request, known: set[str], *, most_bytes: int = MAX_BODY_BYTES) -> Body:
-        """Read and parse the body; only the names in `known` may be in it."""
-        values = await read_object(request, most_bytes)
-        for name in values:
-            if name not in known:
-                raise NO_SUCH_FIELD.error(name=name, known=_known("fields", known))
-        return cls(values)
-
-    def value(self, name: str, kind: type[_T], default: _T | None = None) -> _T:
-        """The field `name`, which has to be there unless there is a default."""
-        value = self.values.get(name, default)
-        if value is None:
-            raise VALUE_MISSING.error(name=name, expected=_JSON_WORDS[kind])
-        # In Python a bool is an int; in JSON it is not.
-        if not isinstance(value, kind) or (kind is int and isinstance(value, bool)):
-            raise WRONG_TYPE.error(name=name, value=repr(value), expected=_JSON_WORDS[kind])
-        return value
-
-    def lines(self, name: str) -> tuple[str, ...]:
-        """The lines of the text `name` that are not empty; none if it is not there."""
-        return tuple(filter(None, self.value(name, str, default="").split("\n")))
-
-    def optional(self, name: str, kind: type[_T]) -> _T | None:
-        """The field `name`, None if it is null or not there."""
-        return None if self.values.get(name) is None else self.value(name, kind)
-
-
 class BodyField(NamedTuple):
     """A field of a request's body, as its dataclass declares it."""
 
@@ -144,17 +110,24 @@ def fields_of(shape: type) -> list[BodyField]:
 
 async def read_body(request: Request, shape: type[_T]) -> _T:
     """The request's body as the dataclass `shape`, whose `MOST_BYTES` may raise the limit. Raises BadRequest."""
-    declared, values = fields_of(shape), {}
-    most_bytes = getattr(shape, "MOST_BYTES", MAX_BODY_BYTES)
-    body = await Body.read(request, {one.key for one in declared}, most_bytes=most_bytes)
-    for attribute, key, kind, default in declared:
-        given: Any = (
-            body.optional(key, kind)
-            if default is None
-            else body.value(key, kind, None if default is MISSING else default)
-        )
-        values[attribute] = given
-    return shape(**values)
+    declared = fields_of(shape)
+    known = {one.key for one in declared}
+    given = await read_object(request, getattr(shape, "MOST_BYTES", MAX_BODY_BYTES))
+    for name in given:
+        if name not in known:
+            raise NO_SUCH_FIELD.error(name=name, known=_known("fields", known))
+    return shape(**{one.attribute: _checked(one, given.get(one.key, one.default)) for one in declared})
+
+
+def _checked(field: BodyField, value: object) -> object:
+    if value is None and field.default is None:
+        return None
+    if value is None or value is MISSING:
+        raise VALUE_MISSING.error(name=field.key, expected=_JSON_WORDS[field.kind])
+    # In Python a bool is an int; in JSON it is not.
+    if not isinstance(value, field.kind) or (field.kind is int and isinstance(value, bool)):
+        raise WRONG_TYPE.error(name=field.key, value=repr(value), expected=_JSON_WORDS[field.kind])
+    return value
 
 
 @dataclass(frozen=True, slots=True)
