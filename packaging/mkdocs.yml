@@ -5,7 +5,7 @@ docs_dir: ../docs
 site_dir: ../.build/manual/html
 use_directory_urls: false
 exclude_docs: design/
-theme: {name: mkdocs, highlightjs: false, color_mode: auto}
+theme: {name: mkdocs, highlightjs: false}
 markdown_extensions: [tables, pymdownx.superfences, {pymdownx.highlight: {use_pygments: false}}]
 nav:
   - Home: README.md
