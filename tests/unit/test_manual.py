@@ -1,0 +1,107 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The manual agrees with the code: its generated pages, its commands, its files and its runbooks."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+import tomllib
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import typer.main
+
+from bench import figures
+from farmd.cli.command_line import build
+from farmd.config.farm.schema import FarmFile, known_keys, tables_of
+from farmd.config.module.reader import load_module
+from farmd.config.module.schema import ModuleFile
+from farmd.findings.catalogue import kinds_by_code
+from tests.servers.documents import ROOT, blocks
+
+MANUAL = [page for page in (ROOT / "docs").rglob("*.md") if page.parent.name != "design"]
+WRITTEN = [
+    page
+    for page in (ROOT / "README.md", ROOT / "CHANGELOG.md", *MANUAL, *(ROOT / "examples").rglob("*.md"))
+    if not page.read_text().startswith("<!-- Written by")
+]
+
+
+def manual(*arguments: str | Path) -> None:
+    done = subprocess.run([sys.executable, ROOT / "packaging/manual.py", *arguments], capture_output=True, text=True)
+    assert (done.returncode, done.stderr) == (0, "")
+
+
+def test_the_reference_is_current_and_the_man_pages_and_the_site_build(tmp_path: Path) -> None:
+    manual(tmp_path, "--check", "--site", tmp_path)
+
+    described = set(re.findall(r"(?m)^\.B (\w+)$", (tmp_path / "farm.toml.5").read_text()))
+    assert described == {key for table in tables_of(FarmFile) for key in known_keys(table)}
+    assert "runbooks/no-quorum.html" in (tmp_path / "html/search/search_index.json").read_text()
+
+
+def test_the_figures_are_those_of_the_results() -> None:
+    assert figures.PAGE.read_text() == figures.page(), "Run `make docs`."
+
+
+def command_lines(page: Path) -> Iterator[list[str]]:
+    spans = re.findall(r"`(farmctl [^`]*)`", page.read_text())
+    lines = (re.sub(r" +#.*", "", line) for block in blocks(page, "sh") for line in block.splitlines())
+    for line in (*spans, *lines):
+        yield from (found.split() for found in re.findall(r"farmctl ((?:(?!farmctl )[^|;&>)])*)", line))
+
+
+def test_each_command_in_the_manual_is_listed_and_has_those_options() -> None:
+    root = typer.main.get_command(build())
+    wrong = []
+    for page in WRITTEN:
+        for words in command_lines(page):
+            command, rest = root, iter(words)
+            for word in rest:
+                options = {name for each in (root, command) for one in each.params for name in one.opts}
+                inner = getattr(command, "commands", None)
+                if command.name == "exec":
+                    break
+                if word == "--node":
+                    next(rest, None)
+                elif word.startswith("--"):
+                    wrong += [] if word in {*options, "--help"} else [f"{page.name}: {' '.join(words)}"]
+                elif inner is not None and word in inner and not inner[word].hidden:
+                    command = inner[word]
+                elif inner is not None and word.islower():
+                    wrong.append(f"{page.name}: {' '.join(words)}")
+                    break
+    assert wrong == []
+
+
+def test_each_key_in_the_manuals_examples_exists() -> None:
+    shapes = (FarmFile, ModuleFile)
+    known = {
+        (table, key) for shape in shapes for table in (None, *tables_of(shape)) for key in known_keys(table, shape)
+    }
+    shown = set()
+    for block in (block for page in WRITTEN for block in blocks(page, "toml") if "issuer" not in block):
+        for name, value in tomllib.loads(block).items():
+            shown.add((None, name))
+            if any(table == name for table, _ in known):
+                shown |= {(name, key) for entry in (value if isinstance(value, list) else [value]) for key in entry}
+    assert len(shown) > 10
+    assert shown - known == set()
+
+
+def test_each_runbook_that_the_code_names_exists() -> None:
+    named = {kind.runbook for kinds in kinds_by_code().values() for kind in kinds} - {""}
+    assert named - {page.stem for page in MANUAL} == set()
+
+
+def test_each_page_is_in_an_index() -> None:
+    indexes = [page for page in MANUAL if page.name == "README.md"]
+    linked = {(one.parent / link).resolve() for one in indexes for link in re.findall(r"\((\S+?\.md)", one.read_text())}
+    assert set(MANUAL) - linked == {ROOT / "docs/README.md"}
+
+
+@pytest.mark.parametrize("file", sorted(ROOT.glob("examples/*/*/module.toml")), ids=lambda file: file.parent.name)
+def test_an_example_module_is_valid(file: Path) -> None:
+    assert load_module(file.parent).rules
