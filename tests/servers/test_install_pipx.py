@@ -19,7 +19,7 @@ pytestmark = pytest.mark.lab
 
 ROOT = Path(__file__).parents[2]
 PIPX = "PIP_NO_INDEX=1 PIP_FIND_LINKS=/var/tmp/from/wheels pipx"
-FARMCTL = "/root/.local/bin/farmctl"
+FARMCTL = "~/.local/bin/farmctl"
 
 
 @pytest.fixture(scope="module")
@@ -76,7 +76,7 @@ def test_the_package_takes_the_place_of_the_copy(lab: Lab, package: Path) -> Non
 
     assert_served_by(lab, NODES)
     assert must(lab, "node1", "dpkg --verify farmd") == ""
-    assert "apt-get remove farmd" in lab.server("node1").run([FARMCTL, "uninstall"]).stderr
+    assert "apt-get remove farmd" in lab.server("node1").run(["sh", "-c", f"{FARMCTL} uninstall"]).stderr
 
 
 def test_one_command_hands_over_and_removes_all(lab: Lab) -> None:
