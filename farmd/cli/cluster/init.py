@@ -74,12 +74,12 @@ def init(
         raise BadRequest("--timing", f"there is no timing {timing!r}", f"Use one of {', '.join(TIMINGS)}")
     if _is_member_already(session, address, port):
         return
+    wheel.ensure(note)
     founding.check_new(founding.FOLDER)
     own = founding.address_beside(address)
     founding.check_free(address, own)
     me = farm_text.NewMember(os.uname().nodename, 0, str(own))
     files = ClusterFiles(farm_text.with_timing(_first_text(name, me, address, port), timing), founding.new_keys(name))
-    wheel.ensure(note)
     founding.write(founding.FOLDER, files, me.name, me.address)
     note(f"this server is {me.name} at {me.address}; its files are in {founding.FOLDER}")
     _examine(founding.FOLDER)
@@ -125,8 +125,9 @@ def join(
     """Let this server join the cluster of ADDRESS.
 
     The cluster serves its clients meanwhile. First both servers check that they can work together. Nothing changes
-    before that check has passed, except that farmctl offers to open ports in the firewall. To undo the join, run
-    `farmctl remove NODE` on another server. A cluster of two servers and a witness goes on when either server fails.
+    before that check has passed, except that farmctl offers to open ports in the firewall, and installs its units
+    after pipx. To undo the join, run `farmctl remove NODE` on another server. A cluster of two servers and a witness
+    goes on when either server fails.
     """
     from farmd import __version__
     from farmd.config.farm import reader
@@ -144,6 +145,7 @@ def join(
         there = ip_address(address)
         if _is_member_already(session, there):
             return
+        wheel.ensure(note)
         founding.check_new(founding.FOLDER)
         own = str((founding.address_towards if witness else founding.address_beside)(there))
     except ValueError as error:
@@ -155,7 +157,6 @@ def join(
     name = os.uname().nodename
     about = {"secret": known.secret.hex(), "name": name, "address": own, "version": __version__, "is_witness": witness}
     member = caller.RemoteServer(address, authority)
-    wheel.ensure(note)
     _stop_web()
     heartbeat_port = member.heartbeat_port()
     openings = needs.to_join(ip_address(own), [ip_network(there)], heartbeat_port)
