@@ -7,6 +7,7 @@ under it: compiled modules carry their Python's version in their names, and lie 
 
 from __future__ import annotations
 
+import os
 import shutil
 from enum import StrEnum
 from pathlib import Path
@@ -80,7 +81,7 @@ def write(root: Path, interpreter: Path, pythons: tuple[str, ...] = PYTHONS) -> 
     libraries.mkdir(parents=True, exist_ok=True)
     links = {libraries.parent.with_name(f"python{version}"): Path(libraries.parent.name) for version in pythons}
     links.pop(libraries.parent, None)
-    links[below(root, PYTHON)] = interpreter
+    links[below(root, PYTHON)] = Path(os.path.relpath(interpreter, PYTHON.parent))
     links[below(root, SHARED / "monitoring")] = Path("../..", LIBRARIES.relative_to("/usr"), "farmd/metrics/files")
     for link, destination in links.items():
         link.parent.mkdir(parents=True, exist_ok=True)
