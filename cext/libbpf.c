@@ -75,9 +75,24 @@ static int farm_program_info(int fd, struct bpf_prog_info *info)
 	return info_of(fd, info, sizeof(*info));
 }
 
+// Needs CAP_SYS_ADMIN, which farmd and its engine lack.
 static int farm_program_by_id(uint32_t id)
 {
 	int fd = bpf_prog_get_fd_by_id(id);
+
+	return fd < 0 ? -errno : fd;
+}
+
+// Linux 6.6 has a hook beside the qdiscs: tcx. The headers that we build with may not know it.
+enum {
+	TCX_EGRESS = 47,
+	LINK_TYPE_TCX = 11
+};
+
+// -EINVAL: the kernel has no tcx.
+static int farm_tcx_link_create(int program_fd, int ifindex)
+{
+	int fd = bpf_link_create(program_fd, ifindex, (enum bpf_attach_type)TCX_EGRESS, NULL);
 
 	return fd < 0 ? -errno : fd;
 }
@@ -99,7 +114,8 @@ static int farm_link_info(int fd, uint32_t *program_id, uint32_t *ifindex)
 	if (error)
 		return error;
 	*program_id = info.prog_id;
-	*ifindex = info.type == BPF_LINK_TYPE_XDP ? info.xdp.ifindex : 0;
+	// Both kinds have the index in the same place.
+	*ifindex = info.type == BPF_LINK_TYPE_XDP || info.type == LINK_TYPE_TCX ? info.xdp.ifindex : 0;
 	return 0;
 }
 
@@ -122,13 +138,6 @@ enum {
 	FENCE_PRIORITY = 4804
 };
 
-// The qdisc `ingress` takes the place of `clsact`, but has no hook for what leaves. Linux 6.6 has one beside the
-// qdiscs: tcx. The headers that we build with may not know it.
-enum {
-	TCX_EGRESS = 47,
-	TCX_MOST = 64
-};
-
 // Whether a fence is in the qdisc at this point. `ingress` shows its one list of filters at both points.
 static int is_in_qdisc(int ifindex, enum bpf_tc_attach_point point)
 {
@@ -138,7 +147,7 @@ static int is_in_qdisc(int ifindex, enum bpf_tc_attach_point point)
 	return !bpf_tc_query(&hook, &options);
 }
 
-static int leave_qdisc(int ifindex)
+static int farm_fence_detach(int ifindex)
 {
 	LIBBPF_OPTS(bpf_tc_hook, hook, .ifindex = ifindex, .attach_point = BPF_TC_EGRESS);
 	LIBBPF_OPTS(bpf_tc_opts, options, .handle = FENCE_HANDLE, .priority = FENCE_PRIORITY);
@@ -146,45 +155,8 @@ static int leave_qdisc(int ifindex)
 	return bpf_tc_detach(&hook, &options);
 }
 
-// Counts the fences at tcx. With `detach`, it takes all away but the program with the id `kept`.
-static int fences_at_tcx(int ifindex, int detach, uint32_t kept)
-{
-	uint32_t ids[TCX_MOST], count = TCX_MOST, flags;
-	struct bpf_prog_info info;
-	int found = 0;
-
-	if (bpf_prog_query(ifindex, (enum bpf_attach_type)TCX_EGRESS, 0, &flags, ids, &count))
-		return 0;
-	for (uint32_t i = 0; i < count; i++) {
-		int fd = farm_program_by_id(ids[i]);
-
-		if (fd < 0)
-			continue;
-		if (!farm_program_info(fd, &info) && !strcmp(info.name, "farm_fence")) {
-			found++;
-			if (detach && ids[i] != kept)
-				bpf_prog_detach2(fd, ifindex, (enum bpf_attach_type)TCX_EGRESS);
-		}
-		close(fd);
-	}
-	return found;
-}
-
-static int attach_at_tcx(int program_fd, int ifindex)
-{
-	struct bpf_prog_info info;
-	int error = farm_program_info(program_fd, &info);
-
-	if (error)
-		return error;
-	if (bpf_prog_attach(program_fd, ifindex, (enum bpf_attach_type)TCX_EGRESS, 0) && errno != EEXIST)
-		return errno == EINVAL ? 0 : -errno; // EINVAL: the kernel has no tcx
-	fences_at_tcx(ifindex, 1, info.id);
-	return 0;
-}
-
-// Puts a tc program where packets leave an interface, in place of the one that was there. It is no error if the
-// interface has no such place: see farm_fence_acts().
+// Puts a tc program where packets leave an interface, in place of the one that was there. Returns 1, or 0 if the
+// interface has the qdisc `ingress`: that takes the place of `clsact`, but has no hook for what leaves.
 static int farm_fence_attach(int program_fd, int ifindex)
 {
 	LIBBPF_OPTS(bpf_tc_hook, hook, .ifindex = ifindex, .attach_point = BPF_TC_EGRESS);
@@ -197,25 +169,16 @@ static int farm_fence_attach(int program_fd, int ifindex)
 	error = bpf_tc_attach(&hook, &options);
 	if (error)
 		return error;
-	if (is_in_qdisc(ifindex, BPF_TC_INGRESS)) {
-		leave_qdisc(ifindex);
-		return attach_at_tcx(program_fd, ifindex);
-	}
-	fences_at_tcx(ifindex, 1, 0);
+	if (!is_in_qdisc(ifindex, BPF_TC_INGRESS))
+		return 1;
+	farm_fence_detach(ifindex);
 	return 0;
 }
 
-// Whether a fence sees what leaves the interface.
+// Whether a fence in the qdisc sees what leaves the interface.
 static int farm_fence_acts(int ifindex)
 {
-	return (is_in_qdisc(ifindex, BPF_TC_EGRESS) && !is_in_qdisc(ifindex, BPF_TC_INGRESS)) ||
-	       fences_at_tcx(ifindex, 0, 0);
-}
-
-static int farm_fence_detach(int ifindex)
-{
-	fences_at_tcx(ifindex, 1, 0);
-	return leave_qdisc(ifindex);
+	return is_in_qdisc(ifindex, BPF_TC_EGRESS) && !is_in_qdisc(ifindex, BPF_TC_INGRESS);
 }
 
 // Runs an XDP program on a frame, as if it had come in on `ifindex` (0: on lo).

@@ -223,7 +223,7 @@ class Filter:
         directed = config.delivery is Delivery.DIRECTED
         program = self._loaded.programs["farm_filter"]
         if not waits:
-            fence.put(self._loaded.programs["farm_fence"], facts.ifindex)
+            fence.put(self._loaded.programs["farm_fence"], facts.ifindex, self._pin_dir)
         return links.attach(program, facts, config.attach_mode, self._pin_dir, directed=directed, waits=waits)
 
 

@@ -7,15 +7,17 @@ On lo it is attached only while the farm has such a group, because other program
 
 from __future__ import annotations
 
+import errno
 import socket
 import struct
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv6Address
 from pathlib import Path
 
 from farmd.filter._libbpf import ffi, lib
-from farmd.filter.kernel import Map, Program, kernel_error
+from farmd.filter.kernel import FilterLink, Map, Program, kernel_error
 from farmd.model.rules import Address, ClientConnection, Protocol, RuleBook
 
 _SLOT = struct.Struct("=Q16s16sHHI")
@@ -27,6 +29,7 @@ LOOPBACK = 1
 """The index of lo in every network namespace."""
 _MARK = "fenced-"
 """Dangling symbolic links among the pins name the interfaces that have the fence and no XDP filter."""
+_NOT_ATTACHED = "the filter for outgoing packets cannot be attached"
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,20 +46,48 @@ class LocalPrograms:
     """Groups whose application cannot have buckets yet. Clients on this server reach it under the lease alone."""
 
 
-def put(program: Program, ifindex: int) -> None:
+def put(program: Program, ifindex: int, pin_dir: Path) -> None:
     """Let `program` filter what leaves an interface, in place of an earlier fence. Raises KernelError.
 
     Before Linux 6.6 the qdisc `ingress` leaves no place for it. That is no error here: `absent` tells.
     """
     lib.farm_log_start()
-    if (error := lib.farm_fence_attach(program.fd, ifindex)) < 0:
-        raise kernel_error(f"interface {ifindex}", error, "the filter for outgoing packets cannot be attached")
+    if (in_qdisc := lib.farm_fence_attach(program.fd, ifindex)) < 0:
+        raise kernel_error(f"interface {ifindex}", in_qdisc, _NOT_ATTACHED)
+    if in_qdisc:
+        _leave_tcx(ifindex, pin_dir)
+    elif _is_at_tcx(ifindex, pin_dir):
+        with FilterLink.get(_tcx_pin(ifindex, pin_dir)) as link:
+            link.update(program)
+    elif (fd := lib.farm_tcx_link_create(program.fd, ifindex)) >= 0:
+        with FilterLink(fd) as link:
+            link.pin(_tcx_pin(ifindex, pin_dir))
+    elif -fd not in (errno.EINVAL, errno.EEXIST):  # The kernel has no tcx; the program is there already.
+        raise kernel_error(f"interface {ifindex}", fd, _NOT_ATTACHED)
 
 
-def take_away(ifindex: int) -> None:
+def take_away(ifindex: int, pin_dir: Path) -> None:
     """Detach the fence. No error if there is none, or no such interface."""
+    _leave_tcx(ifindex, pin_dir)
     lib.farm_log_start()
     lib.farm_fence_detach(ifindex)
+
+
+def _tcx_pin(ifindex: int, pin_dir: Path) -> Path:
+    """Without a pinned link, to find a program at tcx again would need CAP_SYS_ADMIN."""
+    return pin_dir / f"tcx-{ifindex}"
+
+
+def _is_at_tcx(ifindex: int, pin_dir: Path) -> bool:
+    with suppress(FileNotFoundError), FilterLink.get(_tcx_pin(ifindex, pin_dir)) as link:
+        return link.target()[1] == ifindex
+    return False
+
+
+def _leave_tcx(ifindex: int, pin_dir: Path) -> None:
+    with suppress(FileNotFoundError), FilterLink.get(pin := _tcx_pin(ifindex, pin_dir)) as link:
+        link.detach()
+        pin.unlink()
 
 
 def marked(pin_dir: Path) -> set[int]:
@@ -68,7 +99,7 @@ def mark(pin_dir: Path, ifindexes: Collection[int]) -> None:
     """Make these the `marked` interfaces, and take the fence away from the former ones."""
     before = marked(pin_dir)
     for ifindex in before.difference(ifindexes):
-        take_away(ifindex)  # First: only the mark tells a later farmd of this interface.
+        take_away(ifindex, pin_dir)  # First: only the mark tells a later farmd of this interface.
         (pin_dir / f"{_MARK}{ifindex}").unlink()
     for ifindex in set(ifindexes) - before:
         (pin_dir / f"{_MARK}{ifindex}").symlink_to("no-filter")
@@ -77,14 +108,18 @@ def mark(pin_dir: Path, ifindexes: Collection[int]) -> None:
 def put_on_marked(program: Program, pin_dir: Path) -> None:
     """`put` for each `marked` interface that still exists. Raises KernelError."""
     for ifindex in marked(pin_dir).intersection(index for index, _ in socket.if_nameindex()):
-        put(program, ifindex)
+        put(program, ifindex, pin_dir)
 
 
 def absent(pin_dir: Path) -> dict[int, str]:
     """The interfaces that should have the fence, and on which it does not act: their names by index."""
     wanted = marked(pin_dir) | {int(pin.name.removeprefix("link-")) for pin in pin_dir.glob("link-*")}
     lib.farm_log_start()
-    return {index: name for index, name in socket.if_nameindex() if index in wanted and not lib.farm_fence_acts(index)}
+    return {
+        index: name
+        for index, name in socket.if_nameindex()
+        if index in wanted and not (lib.farm_fence_acts(index) or _is_at_tcx(index, pin_dir))
+    }
 
 
 def name_programs(table: Map, programs: LocalPrograms) -> None:

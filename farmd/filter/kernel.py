@@ -191,19 +191,19 @@ class FilterLink(Descriptor):
         """The program's number and the interface's index; the index is 0 once the interface is gone."""
         program, ifindex = ffi.new("uint32_t *"), ffi.new("uint32_t *")
         if (error := lib.farm_link_info(self.fd, program, ifindex)) < 0:
-            raise kernel_error("XDP link", error, "cannot be described")
+            raise kernel_error("BPF link", error, "cannot be described")
         return int(program[0]), int(ifindex[0])
 
     def update(self, program: Program) -> None:
         """Put `program` in place of the present one; no frame passes between them unfiltered."""
         lib.farm_log_start()
         if lib.bpf_link_update(self.fd, program.fd, ffi.NULL) < 0:
-            raise kernel_error("XDP link", ffi.errno, "cannot be updated")
+            raise kernel_error("BPF link", ffi.errno, "cannot be updated")
 
     def detach(self) -> None:
         """End the attachment now."""
         if lib.bpf_link_detach(self.fd) < 0 and ffi.errno != errno.ENOLINK:
-            raise kernel_error("XDP link", ffi.errno, "cannot be detached")
+            raise kernel_error("BPF link", ffi.errno, "cannot be detached")
 
 
 @dataclass(frozen=True, slots=True)

@@ -108,7 +108,7 @@ def prune(pin_dir: Path, keep: frozenset[int]) -> None:
     """End the links of interfaces that are gone or no longer ours, and take their fences away."""
     for pin in pin_dir.glob("link-*"):
         if pin.name not in {f"link-{ifindex}" for ifindex in keep}:
-            fence.take_away(ifindex_of(pin))  # First: only the pin tells a later farmd of this interface.
+            fence.take_away(ifindex_of(pin), pin_dir)  # First: only the pin tells a later farmd of this interface.
             end(pin)
 
 

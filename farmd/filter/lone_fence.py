@@ -31,7 +31,7 @@ class LoneFence:
         self.fresh_maps = not mark.is_symlink() or str(mark.readlink()) != image
         """A running engine does not know it, and has to hand over to one that does."""
         if self.fresh_maps:
-            _load(waiting.folder(pin_dir), image)
+            _load(pin_dir, image)
         self._table = open_pin(Map, waiting.newest(pin_dir) / "fenced")
         self.follow(ifindexes)
 
@@ -57,12 +57,13 @@ def acts(pins: Path) -> bool:
     return is_in(pins) and not fence.absent(pins)
 
 
-def _load(folder: Path, image: str) -> None:
+def _load(pin_dir: Path, image: str) -> None:
+    folder = waiting.folder(pin_dir)
     loaded = load(OBJECT, {}, ("farm_fence", "farm_renew"))
     try:
         # A kernel that cannot attach it must say so now: the engine would end at that. The empty fence drops nothing.
-        fence.put(loaded.programs["farm_fence"], fence.LOOPBACK)
-        fence.take_away(fence.LOOPBACK)
+        fence.put(loaded.programs["farm_fence"], fence.LOOPBACK, pin_dir)
+        fence.take_away(fence.LOOPBACK, pin_dir)
         folder.mkdir(mode=0o700)
         for name in ("planes", "fenced"):
             loaded.maps[f"farm_{name}"].pin(folder / name)

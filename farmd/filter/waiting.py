@@ -54,7 +54,7 @@ def put_in_place(pin_dir: Path, number: int) -> None:
             with FilterLink.get(pin) as link, Program.get(folder(pin_dir) / "filter") as program:
                 if ifindex := link.target()[1]:
                     link.update(program)
-                    fence.put(guard, ifindex)
+                    fence.put(guard, ifindex, pin_dir)
         fence.put_on_marked(guard, pin_dir)
     (pin_dir / IMAGE).unlink(missing_ok=True)
     # Move `active` last: it names the maps' layout, so after a crash before that the next farmd makes fresh maps.

@@ -48,6 +48,7 @@ TESTS = (
     "tests/packet/test_sockets.py",
     "tests/packet/test_replay.py",
     "tests/packet/test_fence.py",
+    "tests/packet/test_obstacles.py::test_a_fence_that_a_traffic_shaper_displaces_comes_back_or_is_reported",
     "tests/packet/test_sessions.py::test_a_move",
     "tests/packet/test_neighbours.py::test_arp",
     "tests/packet/test_neighbours.py::test_neighbour_discovery",

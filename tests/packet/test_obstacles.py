@@ -2,9 +2,12 @@
 """What keeps filter or fence from acting without any error: another's qdisc, and drivers that take native XDP."""
 
 import asyncio
+import ctypes
 import os
 import re
+from contextlib import closing
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
@@ -12,18 +15,30 @@ from farmd.config.farm.values import AttachMode
 from farmd.daemon.network.fence_watch import FenceWatch
 from farmd.doctor.link import attach_interrupts
 from farmd.filter import fence
-from farmd.filter.kernel import xdp_presence
+from farmd.filter.control import OBJECT
+from farmd.filter.kernel import FilterLink, Program, load, xdp_presence
 from farmd.host.vips import watch
 from tests.packet.rig import CLIENT4, CLIENT_MAC, KEY, NODE4, VIP4, Rig
 from tests.packet.test_fence import FENCED, MODULE, connection, hears
 
 pytestmark = pytest.mark.root
 HAS_TCX = tuple(map(int, re.findall(r"\d+", os.uname().release)[:2])) >= (6, 6)
+UNIT = Path(__file__).parents[2] / "farmd/install/units/farmd.service"
+CAPABILITIES = {"CAP_NET_ADMIN": 12, "CAP_NET_RAW": 13, "CAP_PERFMON": 38, "CAP_BPF": 39}
+
+
+def keep_only_the_units_capabilities() -> None:
+    """For the calling thread."""
+    (names,) = re.findall(r"^CapabilityBoundingSet=(.*)", UNIT.read_text(), re.MULTILINE)
+    high, low = divmod(sum(1 << CAPABILITIES[name] for name in names.split()), 1 << 32)
+    version_3 = (ctypes.c_uint32 * 2)(0x20080522, 0)
+    assert ctypes.CDLL(None).capset(version_3, (ctypes.c_uint32 * 6)(low, low, 0, high, high, 0)) == 0
 
 
 @pytest.fixture(scope="module")
 def node():
     with Rig("obstacles") as rig:
+        rig.run(keep_only_the_units_capabilities)
         rig.config = replace(rig.config, modules=(MODULE,))
         rig.attach().close()
         rig.node.ip(f"addr add {VIP4}/32 dev lo")
@@ -59,11 +74,43 @@ def test_a_fence_that_a_traffic_shaper_displaces_comes_back_or_is_reported(node:
     assert not (found and HAS_TCX)
     assert "farm_fence" not in node.node.shell("tc filter show dev eth0 ingress")
 
-    node.run(fence.take_away, node.facts.ifindex)
+    with Program.get(node.pin_dir / "fence") as program:  # As at each start of farmd.
+        node.run(fence.put, program, node.facts.ifindex, node.pin_dir)
+    assert answers_without_a_lease(node) == bool(found)
+
+    node.run(fence.take_away, node.facts.ifindex, node.pin_dir)
     assert answers_without_a_lease(node)
     node.node.shell("tc qdisc del dev eth0 ingress")
     assert (look(), answers_without_a_lease(node)) == ([], False)
     assert "eth0 had lost its fence" in told[-1]
+
+
+@pytest.mark.skipif(not HAS_TCX, reason="needs Linux 6.6")
+def test_a_fence_at_tcx_is_replaced_by_a_new_one_and_ends_with_its_interface_or_the_qdisc(node: Rig) -> None:
+    node.node.ip("link add shaped type veth")
+    node.node.shell("tc qdisc add dev shaped handle ffff: ingress")
+    ifindex = node.interface_facts("shaped").ifindex
+    pin = node.pin_dir / f"tcx-{ifindex}"
+
+    def put(program: Program) -> tuple[int, int] | None:
+        node.run(fence.put, program, ifindex, node.pin_dir)
+        if not pin.exists():
+            return None
+        with FilterLink.get(pin) as link:
+            return link.target()
+
+    with Program.get(node.pin_dir / "fence") as old, closing(node.run(load, OBJECT, {}, ("farm_fence",))) as loaded:
+        new = loaded.programs["farm_fence"]
+        assert put(old) == (old.identity()[0], ifindex)
+        assert put(new) == (new.identity()[0], ifindex)
+
+        node.node.ip("link del shaped")
+        node.node.ip(f"link add shaped index {ifindex} type veth")
+        node.node.shell("tc qdisc add dev shaped handle ffff: ingress")
+        assert put(new) == (new.identity()[0], ifindex)
+
+        node.node.shell("tc qdisc del dev shaped ingress")
+        assert put(new) is None
 
 
 @pytest.mark.parametrize(

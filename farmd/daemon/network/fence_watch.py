@@ -40,7 +40,7 @@ class FenceWatch(Part):
         lost = fence.absent(self._pin_dir)
         for ifindex in lost:
             with suppress(KernelError), open_pin(Program, self._pin_dir / "fence") as program:
-                fence.put(program, ifindex)
+                fence.put(program, ifindex, self._pin_dir)
         self._blocked = list(fence.absent(self._pin_dir).values()) if lost else []
         if mended := [f"{name} had lost its fence" for name in lost.values() if name not in self._blocked]:
             self._tell("host.mended", f"something else had changed this host: {'; '.join(mended)}")
