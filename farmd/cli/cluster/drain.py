@@ -121,7 +121,7 @@ def undrain(
     to end (`drain_deadline_s`).
 
     With --alone NODE serves without quorum, until the quorum is back. Use --alone only when the other
-    nodes are lost for good. If they run and only cannot be reached, clients get answers from both sides, and both
+    nodes are switched off. If they run and only cannot be reached, clients get answers from both sides, and both
     sides write to their databases. A database goes on with the replica on NODE. That may lack what was written while
     NODE was away. So the command warns of each mirror module whose replica on NODE is not the primary now. At a
     terminal it then asks whether to go on. If NODE serves nobody when you run it, its open connections are reset.
