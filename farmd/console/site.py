@@ -13,6 +13,7 @@ from base64 import b64decode, b64encode
 from collections.abc import AsyncIterator, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
+from functools import cache
 from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qsl, quote, urlsplit
@@ -79,21 +80,7 @@ class Console:
         """What is sent to open pages, by path, query and role: several browsers may show the same page."""
         self._makes: WeakValueDictionary[_Shown, asyncio.Lock] = WeakValueDictionary()
         """Held while such parts are made: one lock for all would stop all pages while one waits for a dead server."""
-        digest = hashlib.sha256(b"".join(file.read_bytes() for file in sorted(_STATIC.iterdir()))).hexdigest()
-        self._templates = Environment(
-            # An upgrade replaces the files while this process goes on.
-            loader=DictLoader({one.name: one.read_text() for one in _STATIC.with_name("templates").iterdir()}),
-            autoescape=True,
-            trim_blocks=True,
-            lstrip_blocks=True,
-            undefined=StrictUndefined,
-        )
-        self._templates.globals.update(
-            say=say, moment=moment, count=count, quote=lambda text: quote(text, safe=""), assets=digest[:12]
-        )
-        self._templates.globals["manual_href"] = manual_href
-        self._templates.template_class = ProseTemplate
-        self._templates.filters["ended"] = ended
+        self._templates = _templates()
         self._pages = [(Route(path, self._page), make, least) for path, make, least in PAGES]
 
     @property
@@ -456,3 +443,23 @@ def _checked(said: Mapping[str, Any]) -> dict[str, Any]:
 def _to_login(request: Request) -> Response:
     where = request.url.path + (f"?{request.url.query}" if request.url.query else "")
     return RedirectResponse("/login" if where == "/" else f"/login?to={quote(where, safe='/')}", 303)
+
+
+@cache
+def _templates() -> Environment:
+    digest = hashlib.sha256(b"".join(file.read_bytes() for file in sorted(_STATIC.iterdir()))).hexdigest()
+    templates = Environment(
+        # An upgrade replaces the files while this process goes on.
+        loader=DictLoader({one.name: one.read_text() for one in _STATIC.with_name("templates").iterdir()}),
+        autoescape=True,
+        trim_blocks=True,
+        lstrip_blocks=True,
+        undefined=StrictUndefined,
+    )
+    templates.globals.update(
+        say=say, moment=moment, count=count, quote=lambda text: quote(text, safe=""), assets=digest[:12]
+    )
+    templates.globals["manual_href"] = manual_href
+    templates.template_class = ProseTemplate
+    templates.filters["ended"] = ended
+    return templates

@@ -11,6 +11,7 @@ import re
 import time
 from base64 import b64decode
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from functools import cache
 from html import unescape
 from pathlib import Path
 from types import SimpleNamespace
@@ -106,6 +107,12 @@ class AloneNodes:
         return {}
 
 
+@cache
+def _hashed_password():
+    """Hashing is slow by design."""
+    return secrets.of_password(PASSWORD)
+
+
 class Site:
     """The console and what is behind it; `ask` is a browser that keeps its cookie."""
 
@@ -113,7 +120,7 @@ class Site:
         self.guard = guard = Authenticator(KeyRing.new())
         self.farm = FakeFarmd(folder)
         for name in ("admin", "control", "monitor"):
-            new = accounts.changed(guard.accounts, name, AccessRole(name), secrets.of_password(PASSWORD))
+            new = accounts.changed(guard.accounts, name, AccessRole(name), _hashed_password())
             guard.accounts = new
         people = People(folder, guard, AloneNodes(), self.farm.log.append)  # type: ignore[arg-type]
         guard.accounts = guard.accounts or new
