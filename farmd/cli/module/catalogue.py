@@ -18,6 +18,7 @@ from farmd.cli.cluster.firewall import offer_for_mirror
 from farmd.cli.options import agree
 from farmd.cli.output import note, say, table
 from farmd.cli.session import Session
+from farmd.findings.catalogue.module_commands import MIRROR_PORT_CLOSED
 from farmd.model import forecast
 from farmd.model.wishes import ReadyWishes
 
@@ -39,11 +40,17 @@ def add_ready(
     from farmd.config.module.values import MIRROR_PORT
     from farmd.config.toml_text import tables
 
-    plan = _plan(session, source.name, name, wanted)
+    try:
+        plan = _plan(session, source.name, name, wanted)
+    except Refused as error:
+        if not MIRROR_PORT_CLOSED.matches(error):
+            raise
+        offer_for_mirror(session, error.values["nodes"], error.values["mirror_port"], yes=yes)
+        plan = _plan(session, source.name, name, wanted)
     with tempfile.TemporaryDirectory(prefix="farmctl-") as folder, store.named_as(source, Path(folder)):
         (Path(folder) / "module.toml").write_text(plan["text"])
         with store.prepared(config, Path(folder), {}, name):
-            pass  # It raises what `modulestore.add` would raise.
+            pass  # It raises what `store.add` would raise.
         if ask_all and wanted.other:
             # The servers' check needs the mirror's port.
             pair = tables(plan["text"])

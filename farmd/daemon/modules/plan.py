@@ -145,7 +145,7 @@ async def refuse_closed_ports(config: FarmConfig, other: str, mirror_port: int) 
     wanted += [(member, mirror_port) for member in config.members if member.name == other]
     closed = await asyncio.gather(*(_is_closed(member, port) for member, port in wanted if member != config.me))
     if found := [place for place in closed if place]:
-        raise MIRROR_PORT_CLOSED.error(ports=found)
+        raise MIRROR_PORT_CLOSED.error(ports=found, nodes=[config.me.name, other], mirror_port=mirror_port)
 
 
 async def _is_closed(member: Member, port: int) -> str:
