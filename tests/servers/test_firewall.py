@@ -13,6 +13,7 @@ import pytest
 from farmd.lab.lab import Lab
 from farmd.lab.netns import in_namespace
 from farmd.lab.plan import VIP
+from farmd.model.nodes import Power
 from tests.servers.conftest import MakeServers
 
 pytestmark = pytest.mark.lab
@@ -24,7 +25,7 @@ FIREWALLS = {
     "node3": (
         "nftables",
         f"sed -i 's/hook input priority filter;/& policy drop; {_NFT}/' /etc/nftables.conf; "
-        "systemctl enable --now nftables",
+        "systemctl enable --now nftables; sync",
         "systemctl restart nftables",
     ),
 }
@@ -74,6 +75,12 @@ def test_init_join_and_module_add_open_their_ports_for_good(make_servers: MakeSe
     for node in ("node2", "node3"):
         line = sh(lab, "node1", "farmctl invite").strip().splitlines()[-1]
         assert f"opened in {FIREWALLS[node][0]}" in sh(lab, node, f"{line} --yes")
+
+    sh(lab, "node3", "echo >/var/tmp/commit; sync /var/tmp/commit")  # The journal has sizes that the data may lack.
+    lab.power("node3", Power.CUT)
+    lab.power("node3", Power.ON)
+    sh(lab, "node3", "systemctl is-active nftables; farmctl status --wait 120")
+    assert [passes(lab, "node3", port) for port in (80, 81)] == [True, False]
 
     sh(lab, "node2", "systemctl start notes; until ss -ltn | grep -q 8090; do sleep 0.2; done")
     said = sh(lab, "node2", "farmctl module add mirror --service notes --directory /srv/notes --with node3 --yes")

@@ -13,6 +13,7 @@ import shutil
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from stat import S_IMODE
 from typing import Any
 
 from farmd.base.errors import writing
@@ -183,9 +184,10 @@ class Nftables:
             if (main := _boot_file()) is None:
                 lasting = NFT_NOT_LASTING(file=RULES)
                 return f"{lasting.text}. {lasting.remedy}"
-            if _INCLUDE.encode() not in main.read_bytes():
-                with main.open("a") as file:  # In place: its owner, mode and label stay.
-                    file.write(f"\n{_INCLUDE}\n")
+            if _INCLUDE.encode() not in (text := main.read_bytes()):
+                # Not appended: a power cut could leave zeros at its end, and the next boot without any firewall.
+                was = main.stat()
+                replace_file(main, text + f"\n{_INCLUDE}\n".encode(), mode=S_IMODE(was.st_mode), group=was.st_gid)
         return ""
 
 
@@ -194,4 +196,4 @@ def _boot_file() -> Path | None:
     if not succeeds(["systemctl", "is-enabled", "nftables.service"]):
         return None
     found = re.search(r" -f (/\S+)", run(["systemctl", "show", "--property=ExecStart", "nftables.service"]))
-    return Path(found[1]) if found and Path(found[1]).is_file() else None
+    return Path(found[1]).resolve() if found and Path(found[1]).is_file() else None
