@@ -9,8 +9,10 @@ C_FILES := $(wildcard ebpf/*.[ch] cext/*.[ch] cext/*/*.[ch] bench/*.[ch] tests/*
 unexport PYTHONDONTWRITEBYTECODE
 
 # `make test` first runs what no busy machine can fail, then real farms and mirrors.
-FAST := tests/unit tests/released tests/sim tests/packet tests/native tests/checksum tests/metrics/test_promtool.py
-REAL := tests/servers/test_second_python.py tests/lab/test_serving.py tests/lab/test_faults.py
+FAST := tests/unit tests/released tests/sim tests/packet tests/native/test_kernel.py tests/checksum/test_sync.py \
+	tests/metrics/test_promtool.py
+REAL := tests/servers/test_second_python.py tests/lab/test_serving.py tests/lab/test_faults.py::test_link_loss \
+	tests/lab/test_faults.py::test_a_minority_serves_nothing tests/mirror/test_tls.py
 MIRROR := tests/sim/mirror tests/checksum tests/mirror
 # Every file stays in one worker, so that its tests may share a farm.
 TWO_AT_ONCE := -n 2 --dist loadfile --no-loadscope-reorder
@@ -41,7 +43,8 @@ demo: setup
 test: check
 	@$(BIN)/pytest -q $(TWO_AT_ONCE) -m "not long and not real_time" $(FAST)
 	@packaging/build
-	@$(BIN)/python -m farmd.lab.serverdisk
+	@$(BIN)/python -m farmd.lab.serverdisk 13
+	@$(BIN)/pytest -q -m "real_time and not long" tests/unit
 	@$(BIN)/pytest -q $(TWO_AT_ONCE) -m "not long" $(REAL)
 
 test-long: check mirror console servers

@@ -11,6 +11,7 @@ import fcntl
 import hashlib
 import re
 import subprocess
+import sys
 import tempfile
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -144,4 +145,5 @@ def _run(argv: list[str]) -> None:
 
 
 if __name__ == "__main__":
-    disk((), lambda text: print(text, flush=True))  # noqa: T201
+    # An argument names a release of Debian.
+    disk((), lambda text: print(text, flush=True), *map(int, sys.argv[1:]))  # noqa: T201

@@ -167,9 +167,9 @@ def tagged(frame: bytes, tags: int) -> bytes:
 
 
 @pytest.mark.parametrize("version", [4, 6])
-@pytest.mark.parametrize("port", [80, 8080])
+@pytest.mark.parametrize("port", [80, pytest.param(8080, marks=pytest.mark.long)])
 @pytest.mark.parametrize("detour", [False, True], ids=["fast lane", "detour"])
-@pytest.mark.parametrize("tags", [0, 1, 2])
+@pytest.mark.parametrize("tags", [0, *(pytest.param(tags, marks=pytest.mark.long) for tags in (1, 2))])
 @pytest.mark.parametrize(("kind", "state", "reason"), rows(TABLE))
 def test_frames_of_clients(
     directed: DirectedRig, kind: str, state: str, reason: str, version: int, port: int, detour: bool, tags: int

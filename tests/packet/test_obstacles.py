@@ -85,7 +85,6 @@ def test_a_fence_that_a_traffic_shaper_displaces_comes_back_or_is_reported(node:
     assert "eth0 had lost its fence" in told[-1]
 
 
-@pytest.mark.skipif(not HAS_TCX, reason="needs Linux 6.6")
 def test_a_fence_at_tcx_is_replaced_by_a_new_one_and_ends_with_its_interface_or_the_qdisc(node: Rig) -> None:
     node.node.ip("link add shaped type veth")
     node.node.shell("tc qdisc add dev shaped handle ffff: ingress")
@@ -101,13 +100,15 @@ def test_a_fence_at_tcx_is_replaced_by_a_new_one_and_ends_with_its_interface_or_
 
     with Program.get(node.pin_dir / "fence") as old, closing(node.run(load, OBJECT, {}, ("farm_fence",))) as loaded:
         new = loaded.programs["farm_fence"]
-        assert put(old) == (old.identity()[0], ifindex)
-        assert put(new) == (new.identity()[0], ifindex)
+        # Before Linux 6.6 there is no tcx, and so never a link.
+        assert put(old) == ((old.identity()[0], ifindex) if HAS_TCX else None)
+        attached = (new.identity()[0], ifindex) if HAS_TCX else None
+        assert put(new) == attached
 
         node.node.ip("link del shaped")
         node.node.ip(f"link add shaped index {ifindex} type veth")
         node.node.shell("tc qdisc add dev shaped handle ffff: ingress")
-        assert put(new) == (new.identity()[0], ifindex)
+        assert put(new) == attached
 
         node.node.shell("tc qdisc del dev shaped ingress")
         assert put(new) is None

@@ -49,6 +49,7 @@ def test_the_kernel_uses_the_oracles_bucket(
     assert rig.run(rig.filter.probe, frame).reason == "drop-not-owner"
 
 
+@pytest.mark.long
 def test_the_kernel_finds_every_rule_of_a_full_table(rig: Rig) -> None:
     """256 VIPs and 1000 rules, so that some lie three slots from home; and no rule that is not there."""
     vips, rules = full_farm(random.Random(1))

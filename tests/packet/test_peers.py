@@ -10,6 +10,7 @@ from bench import peers
 pytestmark = pytest.mark.root
 
 
+@pytest.mark.long
 def test_every_node_refuses_what_is_not_its_own_and_lets_its_own_through() -> None:
     results = peers.measure(1, 1000)
 
@@ -17,6 +18,7 @@ def test_every_node_refuses_what_is_not_its_own_and_lets_its_own_through() -> No
     assert {load: set(series) for load, series in results.items()} == {load.name: nodes for load in peers.LOADS}
 
 
+@pytest.mark.long
 def test_a_node_that_decides_wrongly_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     right = peers.choose
     monkeypatch.setattr(peers, "choose", lambda owns, *, own: right(owns, own=not own))

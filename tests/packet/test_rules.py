@@ -217,6 +217,7 @@ RANGES = {
 @pytest.mark.parametrize("protocol", list(Protocol))
 @pytest.mark.parametrize("form", ["fast lane", "options", "first fragment", "icmp error"])
 @pytest.mark.parametrize("name", RANGES)
+@pytest.mark.long
 def test_a_rule_names_its_ports_and_no_others(
     rig: Rig, farm: Callable[..., None], name: str, form: str, protocol: Protocol, version: int
 ) -> None:

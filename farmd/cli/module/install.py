@@ -88,7 +88,7 @@ ImageOption = Annotated[
 def check(
     session: Session, source: SourceArgument, settings: SetOption = None, config: ConfigOption = DEFAULT_CONFIG
 ) -> None:
-    """Check whether a module will run, and show each mistake with its place. Needs no farmd.
+    """Check whether a module will run. Shows each mistake with its place, and needs no farmd.
 
     It names the scripts that farmd calls, and each file in bin that will never run. For a package of SafeKit it says,
     line by line, what farmd will do. On a server of a farm it warns if the module does not fit into that farm.

@@ -472,6 +472,7 @@ def test_a_farmd_that_stood_still_does_not_blame_the_application() -> None:
     asyncio.run(run(0.25))
 
 
+@pytest.mark.real_time
 def test_what_hangs_is_found_at_once_also_where_farmd_often_stands_still() -> None:
     class Hangs(ModuleProbe):
         asked = 0

@@ -59,6 +59,7 @@ def test_every_kind_of_error_has_its_exit_code() -> None:
         "FarmError": 1,
         "KernelError": 1,
         "PeerError": 1,
+        "RemoteError": 1,
         "BadRequest": 2,
         "NotFound": 4,
         "NotPermitted": 5,
@@ -69,9 +70,10 @@ def test_every_kind_of_error_has_its_exit_code() -> None:
         "ConfigError": 9,
     }
     kinds = [kind for kind in vars(errors).values() if isinstance(kind, type) and issubclass(kind, FarmError)]
+    arguments = {ConfigError: [(Problem("f", 1, 1, "a", "b"),)], errors.RemoteError: ["unknown", "a", "b", "c"]}
     seen = {}
     for kind in kinds:
-        error = ConfigError((Problem("f", 1, 1, "a", "b"),)) if kind is ConfigError else kind("a", "b", "c")
+        error = kind(*arguments.get(kind, ["a", "b", "c"]))
         seen[kind.__name__] = int(exit_code(error))
     assert seen == expected
 
@@ -455,7 +457,7 @@ def test_json_is_one_answer_in_the_form_of_all(
     arguments = command.split()
     if "edit" in arguments:
         (tmp_path / "modules" / "web").mkdir(parents=True)
-        (tmp_path / "modules" / "web" / "module.toml").touch()
+        (tmp_path / "modules" / "web" / "module.toml").write_text('services = ["web"]\n')
         arguments += ["--config", str(tmp_path / "farm.toml")]
 
     assert run([*arguments, "--json"]) == 0

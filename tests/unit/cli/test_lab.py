@@ -112,7 +112,7 @@ def test_up_makes_the_plan_that_was_asked_for(
     output = capsys.readouterr()
     assert output.err.startswith("farmd on node1\nfarm-web does not run")
     assert output.out.endswith("node1/api.sock status --wait\n")
-    assert run(["lab", "up", "--timing", "slow"]) == 2
+    assert run(["lab", "up", "--timing", "glacial"]) == 2
 
 
 def test_status_of_the_lab(calls: list[tuple[Any, ...]], capsys: pytest.CaptureFixture[str]) -> None:

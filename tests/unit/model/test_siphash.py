@@ -140,6 +140,7 @@ CLIENTS = {
 
 
 @pytest.mark.parametrize("kind", CLIENTS)
+@pytest.mark.long
 def test_clients_spread_over_all_buckets(kind: str) -> None:
     """Chi-square over 4096 buckets at 16 clients each. Its mean is 4095, its deviation 90.5: five of them is never."""
     affinity = Affinity.CLIENT_NETWORK if "by network" in kind else Affinity.CLIENT_IP

@@ -353,7 +353,7 @@ def test_a_server_goes_on_alone_only_without_a_majority(tmp_path: Path, monkeypa
 
     engine = SimpleNamespace(end=lambda: ended.append(True), ask=ask)
     view = SimpleNamespace(ballot=Ballot(7, NodeId(2), BootId(1)))
-    report = SimpleNamespace(deadline_ns=2, at_ns=1, view=view, heard=set(ALL))
+    report = SimpleNamespace(has_lease=True, view=view, heard=set(ALL))
     monkeypatch.setattr(keeper, "_running", lambda: asyncio.sleep(0, engine))
     monkeypatch.setattr(supervisor, "_report", lambda _: asyncio.sleep(0, report))
 
@@ -367,7 +367,7 @@ def test_a_server_goes_on_alone_only_without_a_majority(tmp_path: Path, monkeypa
     assert (ended, told) == ([], {"written": alone}), "who serves by the third vote serves on"
 
     store.write_roll(roll_text(first_roll(ALL)))
-    report.deadline_ns = 0
+    report.has_lease = False
     asyncio.run(keeper.go_on_alone())
     assert ended == [True]
     assert store.roll() == alone
