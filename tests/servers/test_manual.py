@@ -83,7 +83,8 @@ class TestWebsite:
     """One lab for all steps, in order: `init` and `join` succeed on a server that is in the cluster already."""
 
     @pytest.fixture(scope="class")
-    def lab(self, module_servers: MakeServers, package: Path) -> Iterator[Lab]:
+    @classmethod
+    def lab(cls, module_servers: MakeServers, package: Path) -> Iterator[Lab]:
         lab = servers(module_servers, package, "bind9", "prometheus", install=["node3"])
         for node in PAIR:
             sh(lab, node, _AS_INSTALLED)
