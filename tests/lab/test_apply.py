@@ -76,13 +76,13 @@ def test_an_apply_of_unchanged_files_replaces_what_another_node_has_reloaded(far
 
 def test_a_mistake_is_named_and_changes_nothing(farm: Farm) -> None:
     text = file_of(farm, "node1").read_text()
-    rewrite(farm, ["node1"], replaced('timing = "default"', 'timing = "slow"'))
+    rewrite(farm, ["node1"], replaced('timing = "default"', 'timing = "glacial"'))
 
     refused = ctl(farm, "node1", "apply")
 
     assert refused.returncode == 9
     assert "farm.toml:" in refused.stderr
-    assert "slow" in refused.stderr
+    assert "glacial" in refused.stderr
     file_of(farm, "node1").write_text(text)
     assert ctl(farm, "node1", "diff").stdout == "nothing would change\n"
 
