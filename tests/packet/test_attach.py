@@ -368,8 +368,9 @@ def test_without_privilege() -> None:
         "import os\n"
         "from farmd.filter.control import OBJECT\n"
         "from farmd.filter.kernel import load\n"
+        "os.chdir(OBJECT.parent)\n"  # The folders above it may be closed to others.
         "os.setgid(65534); os.setuid(65534)\n"
-        "load(OBJECT, {}, ('farm_filter',))\n"
+        "load(OBJECT.relative_to(OBJECT.parent), {}, ('farm_filter',))\n"
     )
     done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 1
