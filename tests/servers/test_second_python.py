@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.model.nodes import Power
 from tests.servers.conftest import MakeServers
@@ -46,5 +47,9 @@ def test_a_mirror_replicates_and_what_was_flushed_outlives_a_power_cut(lab: Lab)
     assert_served_by(lab, ["node1"])
     lab.power("node2", Power.ON)
 
-    assert must(lab, "node2", "cat /var/lib/farmd/mirrors/db/copy/file") == "written\n"
+    copy = "/var/lib/farmd/mirrors/db/copy"
+    Farm(lab).wait(
+        "the agent is back", lambda: not lab.server("node2").run(["mountpoint", copy]).returncode, seconds=90
+    )
+    assert must(lab, "node2", f"cat {copy}/file") == "written\n"
     assert_served_by(lab, NODES)
