@@ -25,7 +25,7 @@ COMMON = {"model", "base", "config", "findings"}
 """What every other package may import."""
 _DAEMON = COMMON | {
     *("access", "client", "revisions", "registers", "joining", "filter", "host", "install", "metrics", "modules"),
-    *("stories", "cluster.protocol", "cluster.engine", "mirror.connection", "mirror.datapath", "operations"),
+    *("stories", "cluster.protocol", "cluster.engine", "mirror.connection", "mirror.datapath"),
 }
 _RUNTIME = _DAEMON | {"daemon.policy", "daemon.runtime"}
 _BELOW_MODULES = _RUNTIME | {"daemon.changes", "daemon.network", "daemon.mirrors"}
@@ -58,7 +58,6 @@ MAY_IMPORT: dict[str, set[str]] = {
     "registers": COMMON | {"cluster.protocol", "mirror.protocol", "mirror.connection"},
     "joining": COMMON | {"client", "host", "revisions"},
     "install": COMMON | {"host"},
-    "operations": COMMON | {"client", "revisions"},
     "console": COMMON | {"client", "install", "joining"},
     "web": COMMON | {"client", "joining", "revisions", "console"},
     "daemon.policy": _DAEMON,
@@ -77,7 +76,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "trace": COMMON | {"client", "host", "filter"},
     "cli": COMMON
     | {"access", "revisions", "joining", "client", "lab", "doctor", "mirror.connection", "mirror.datapath"}
-    | {"host", "install", "operations"},
+    | {"host", "install"},
 }
 """Which packages a package may import besides itself. `client` is the module that speaks the daemon's API."""
 
@@ -235,6 +234,7 @@ def test_every_package_is_in_the_plan() -> None:
     modules = {_module(path) for path in PACKAGE}
 
     assert {module for module in modules if _package(module) is None and not module.endswith("__init__")} == set()
+    assert set(MAY_IMPORT) - {_package(module) for module in modules} == set()
 
 
 def _types(path: Path) -> Iterator[tuple[str, int]]:
