@@ -65,3 +65,25 @@ def last_line_of(log: Path) -> str:
             return last_line(file.read())
     except OSError:
         return ""
+
+
+def duration(seconds: float) -> str:
+    """A time span in its two largest units: 0.41s, 12s, 3m12s, 2h05m, 4d03h."""
+    if seconds < 10:
+        return f"{max(seconds, 0.0):.3g}s"
+    whole = int(seconds)
+    minutes, hours, days = whole // 60, whole // 3600, whole // 86400
+    if days:
+        return f"{days}d{hours % 24:02}h"
+    if hours:
+        return f"{hours}h{minutes % 60:02}m"
+    return f"{minutes}m{whole % 60:02}s" if minutes else f"{whole}s"
+
+
+def paragraph(subject: str, cause: str, next_step: str) -> str:
+    """Format an error as `subject: cause. Next step.`"""
+    return f"{subject}: {_sentence(cause)} {_sentence(next_step)}".rstrip()
+
+
+def _sentence(text: str) -> str:
+    return text if not text or text[-1] in ".!?" else f"{text}."

@@ -14,8 +14,9 @@ from typer.core import TyperGroup
 from typer.models import CommandInfo
 
 from farmd import __version__
+from farmd.base.phrases import paragraph
 from farmd.cli.command_table import ADDED, EXAMPLES, OLD_NAMES, TASKS
-from farmd.cli.errors import ExitCode, exit_code_table, paragraph
+from farmd.cli.errors import ExitCode, exit_code_table
 from farmd.cli.options import ColourOption, JsonOption, NodeOption, SocketOption, TimeoutOption, add_verb
 from farmd.cli.output import note, say
 from farmd.cli.report.status import spell_out_watch

@@ -7,6 +7,7 @@ import sys
 from enum import IntEnum
 
 from farmd.base.errors import ConfigError, FarmError
+from farmd.base.phrases import paragraph
 from farmd.findings.runbooks import runbook_of
 
 
@@ -76,15 +77,6 @@ def tell(error: FarmError, source: str | None = None) -> None:
     if runbook_of(error.finding):
         text += f" More: `farmctl help {error.finding}`"
     print(f"farmctl: {text}", file=sys.stderr)
-
-
-def paragraph(subject: str, cause: str, next_step: str) -> str:
-    """Format an error as `subject: cause. Next step.`"""
-    return f"{subject}: {_sentence(cause)} {_sentence(next_step)}".rstrip()
-
-
-def _sentence(text: str) -> str:
-    return text if not text or text[-1] in ".!?" else f"{text}."
 
 
 def exit_code_table() -> str:

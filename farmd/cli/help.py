@@ -14,7 +14,8 @@ import typer
 from farmd import __version__
 from farmd.base.errors import DaemonUnreachable, NotFound, NotPermitted
 from farmd.base.manual import linked_topic, manual, title_of, topics
-from farmd.cli.errors import exit_code_table, paragraph
+from farmd.base.phrases import paragraph
+from farmd.cli.errors import exit_code_table
 from farmd.cli.output import say
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue import kinds_by_code

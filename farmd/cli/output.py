@@ -16,6 +16,7 @@ from datetime import datetime
 from typing import Any
 
 from farmd.base.envelope import envelope as envelope  # Verbs say things in the form of the API's answers, too.
+from farmd.base.phrases import duration
 
 _COLOURS = {"red": "31", "green": "32", "yellow": "33", "bold": "1"}
 
@@ -122,19 +123,6 @@ def table(
             parts.append(blank + shown if name in right else shown + blank)
         lines.append("  ".join(parts).rstrip())
     return "\n".join(lines)
-
-
-def duration(seconds: float) -> str:
-    """A time span in its two largest units: 0.41s, 12s, 3m12s, 2h05m, 4d03h."""
-    if seconds < 10:
-        return f"{max(seconds, 0.0):.3g}s"
-    whole = int(seconds)
-    minutes, hours, days = whole // 60, whole // 3600, whole // 86400
-    if days:
-        return f"{days}d{hours % 24:02}h"
-    if hours:
-        return f"{hours}h{minutes % 60:02}m"
-    return f"{minutes}m{whole % 60:02}s" if minutes else f"{whole}s"
 
 
 def age(at: str | None, now: str) -> str:

@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import os
-import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -15,14 +14,15 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from farmd.base.errors import FarmError, NotFound, Refused
 from farmd.base.places import DEFAULT_SOCKET
 from farmd.cli.output import Piece, Style, captured, envelope, note, replay, say, say_json, wants_colour, warn
+from farmd.operations.clients import Clients
+from farmd.operations.progress import Progress, Steps, run, wait_until
 
 if TYPE_CHECKING:
     from farmd.client import Answer, Client
 
+T = TypeVar("T")
 V = TypeVar("V", bound=Callable[..., None])
 
-DEFAULT_TIMEOUT_S = 5.0
-_POLL_S = 0.1
 _START_S = 10.0
 
 ALL = "all"
@@ -33,15 +33,11 @@ VERBS: dict[Callable[..., None], dict[str, Any]] = {}
 
 
 @dataclass(frozen=True, slots=True)
-class Session:
+class Session(Clients):
     """The global options of one run of farmctl."""
 
-    socket: Path
-    node: str | None = None
-    """The node that is to answer, if not the farmd behind `socket`."""
     json: bool = False
     no_color: bool = False
-    timeout_s: float = DEFAULT_TIMEOUT_S
 
     @classmethod
     def from_environment(cls) -> Session:
@@ -73,10 +69,19 @@ class Session:
 
     def client(self) -> Client:
         """A client for this session's socket and node. Waits for a farmd that systemd has just started."""
-        from farmd.client import Client
-
         wait_for_start(self.socket)
-        return Client(self.socket, self.timeout_s, self.node)
+        return Clients.client(self)
+
+    def follow(self, steps: Steps[T], *, stream: bool = False) -> T:
+        """Carry an operation out, and print its progress. `stream`: --json prints several answers, one a line."""
+
+        def show(progress: Progress) -> None:
+            if self.json and progress.answer is not None:
+                say_json(progress.answer, stream=stream)
+            elif not (self.json and (progress.kind == "result" or progress.is_in_answer)):
+                (say if progress.kind == "result" else note)(progress.line)
+
+        return run(steps, show)
 
     def show(self, answer: Answer[Any], text: str, *, stream: bool = False) -> None:
         """Say `text` after the answer's warnings; with --json, the answer as it came."""
@@ -139,7 +144,7 @@ def on_all(session: Session, verb: Callable[[Session], None]) -> None:
     """
     from concurrent.futures import ThreadPoolExecutor
 
-    names = [member["name"] for member in replace(session, node=None).client().status().data["members"]]
+    names = [member["name"] for member in session.on(None).client().status().data["members"]]
     if not names:
         step = "Run it on a server that is in the farm, or name one server with --node"
         raise Refused("--node all", "this server is in no farm, or has left it", step)
@@ -147,7 +152,7 @@ def on_all(session: Session, verb: Callable[[Session], None]) -> None:
     def one(name: str) -> tuple[list[Piece], FarmError | None]:
         with captured() as pieces:
             try:
-                verb(replace(session, node=name))
+                verb(session.on(name))
             except FarmError as error:
                 return pieces, error
             return pieces, None
@@ -175,22 +180,3 @@ def _lacks_module(error: NotFound) -> bool:
 
     # A node of an earlier release sends no code.
     return NO_SUCH_MODULE.matches(error) if error.finding else error.subject.startswith("module ")
-
-
-def wait_until(condition: Callable[[], bool], within_s: float) -> bool:
-    """Poll `condition` for at most `within_s`. Returns whether it became true.
-
-    A FarmError counts as false, because farmd may be restarting. Only NotFound is raised.
-    """
-    deadline = time.monotonic() + within_s
-    while True:
-        try:
-            if condition():
-                return True
-        except NotFound:
-            raise
-        except FarmError:
-            pass
-        if time.monotonic() >= deadline:
-            return False
-        time.sleep(_POLL_S)

@@ -87,7 +87,7 @@ def utc_of_ms(at_ms: int) -> datetime:
 
 
 def span(ms: float) -> str:
-    """A duration in a sentence: 12 ms, 0.48 s, 4 min, 3.5 h. A column of farmctl has `farmd.cli.output.duration`."""
+    """A duration in a sentence: 12 ms, 0.48 s, 4 min, 3.5 h. A column of farmctl has `farmd.base.phrases.duration`."""
     if ms < 100:
         return f"{max(round(ms), 1)} ms"
     if ms < 100_000:

@@ -7,10 +7,10 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from farmd.base.errors import FarmError, Refused, TimedOut
-from farmd.cli.output import duration
-from farmd.cli.session import wait_until
+from farmd.base.phrases import duration
 from farmd.findings.legacy import departing_node
 from farmd.model.nodes import SILENT, MemberState
+from farmd.operations.progress import wait_until
 
 if TYPE_CHECKING:
     from farmd.client import Answer, Client

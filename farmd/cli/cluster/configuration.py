@@ -18,9 +18,10 @@ from farmd.base.errors import AnswerLost, DaemonUnreachable, FarmError, PeerErro
 from farmd.base.phrases import listed
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.cli.output import note, say, say_json, table, warn
-from farmd.cli.session import Session, verb, wait_until
+from farmd.cli.session import Session, verb
 from farmd.model.answers import ProblemData
 from farmd.model.nodes import SILENT
+from farmd.operations.progress import wait_until
 
 if TYPE_CHECKING:
     from farmd.client import Answer, Client

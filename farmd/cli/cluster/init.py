@@ -21,8 +21,9 @@ from farmd.cli.cluster.configuration import AloneOption
 from farmd.cli.cluster.drain import warn_of_old_copies
 from farmd.cli.cluster.firewall import FirewallYes, offer_here
 from farmd.cli.output import note
-from farmd.cli.session import Session, verb, wait_until
+from farmd.cli.session import Session, verb
 from farmd.model.nodes import SILENT
+from farmd.operations.progress import wait_until
 
 if TYPE_CHECKING:
     from farmd.config.farm.values import FarmConfig

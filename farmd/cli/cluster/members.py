@@ -24,10 +24,11 @@ from farmd.cli.cluster.configuration import (
 from farmd.cli.cluster.init import give_up_lost, invitation, tell_missing_vote
 from farmd.cli.options import NodeArgument
 from farmd.cli.output import note
-from farmd.cli.session import Session, verb, wait_until
+from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.member_commands import LAST_NODE, WOULD_LOSE_QUORUM
 from farmd.model.answers import MemberData
 from farmd.model.nodes import SILENT, MemberState, Role
+from farmd.operations.progress import wait_until
 
 if TYPE_CHECKING:
     from farmd.client import Client

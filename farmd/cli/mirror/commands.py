@@ -22,9 +22,10 @@ from farmd.cli.mirror.render import bar, findings, link_warnings, next_steps, st
 from farmd.cli.mirror.state_option import with_state
 from farmd.cli.options import AcceptOption, EmptyOption, YesOption, ask_before_first, family, promotion
 from farmd.cli.output import note, say, say_json, warn
-from farmd.cli.session import Session, verb, wait_until
+from farmd.cli.session import Session, verb
 from farmd.config.mirror.reader import MirrorConfig, as_text, check, load, mirror_names, size
 from farmd.host.progress import LONGEST_S
+from farmd.operations.progress import wait_until
 
 if TYPE_CHECKING:
     from farmd.client import Client

@@ -7,8 +7,7 @@ import shlex
 from pathlib import Path
 from typing import Any
 
-from farmd.base.phrases import counted, in_bytes, listed
-from farmd.cli.output import duration
+from farmd.base.phrases import counted, duration, in_bytes, listed
 from farmd.config.mirror.reader import MirrorConfig
 
 _WIDTH = 24

@@ -21,7 +21,8 @@ import typer
 from farmd.base.errors import FarmError, writing
 from farmd.base.phrases import last_line_of
 from farmd.base.places import DEFAULT_STATE_DIR, EVENTS_FILE
-from farmd.cli.session import VERBS, Session, wait_until
+from farmd.cli.session import VERBS, Session
+from farmd.operations.progress import wait_until
 
 _START_S = 60.0
 _OPTION = Annotated[Path | None, typer.Option("--state", envvar="FARMCTL_MIRRORS", hidden=True)]

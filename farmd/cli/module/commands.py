@@ -18,8 +18,9 @@ from farmd.cli.options import AcceptOption, EmptyOption, YesOption, ask_before_f
 from farmd.cli.output import local_clock, note, say, say_json, table
 from farmd.cli.report.elsewhere import primary_of
 from farmd.cli.report.status import list_modules
-from farmd.cli.session import Session, verb, wait_until
+from farmd.cli.session import Session, verb
 from farmd.config.module.values import BootPolicy
+from farmd.operations.progress import wait_until
 
 if TYPE_CHECKING:
     from farmd.client import Client

@@ -24,9 +24,10 @@ from farmd.cli.module.removal import advice_after_removal, server_with_data
 from farmd.cli.module_text import condition, require_started
 from farmd.cli.options import agree
 from farmd.cli.output import envelope, note, say, say_json, table
-from farmd.cli.session import Session, verb, wait_until
+from farmd.cli.session import Session, verb
 from farmd.model.nodes import SILENT, Role
 from farmd.model.wishes import ReadyWishes
+from farmd.operations.progress import wait_until
 from farmd.revisions.change_lock import has_majority
 
 if TYPE_CHECKING:

@@ -11,10 +11,10 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Annotated
 
 from farmd.base.errors import DaemonUnreachable, FarmError, TimedOut
-from farmd.base.phrases import counted
+from farmd.base.phrases import counted, duration
 from farmd.cli.errors import Unhealthy
 from farmd.cli.module_text import MODULE_HEADS, READINESS_COLOURS, module_cells, modules_table
-from farmd.cli.output import Style, age, duration, note, say, table
+from farmd.cli.output import Style, age, note, say, table
 from farmd.cli.report.elsewhere import ask_pairs, modules_of, with_their_problems
 from farmd.cli.session import Session, verb
 from farmd.findings.verdict import HealthVerdict, is_explained, verdict

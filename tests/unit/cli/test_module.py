@@ -43,7 +43,7 @@ class NodeSays:
 def nodes_say(monkeypatch: pytest.MonkeyPatch, here: list[dict[str, Any]], there: list[dict[str, Any]]) -> None:
     nodes = {None: NodeSays(here), "node2": NodeSays([one | {"peer": "node1"} for one in there])}
     monkeypatch.setattr(Session, "client", lambda session: nodes[session.node])
-    monkeypatch.setattr("farmd.cli.session._POLL_S", 0.001)
+    monkeypatch.setattr("farmd.operations.progress._POLL_S", 0.001)
 
 
 def test_a_start_outlasts_what_it_waits_for(

@@ -13,10 +13,11 @@ from unittest.mock import MagicMock
 import pytest
 
 from farmd.base.errors import DaemonUnreachable, KernelError
+from farmd.base.phrases import duration
 from farmd.cli.main import run
 from farmd.cli.module.commands import why
 from farmd.cli.module_text import condition
-from farmd.cli.output import Style, age, duration, table
+from farmd.cli.output import Style, age, table
 from farmd.cli.report.status import STATE_COLOURS, render, spell_out_watch, unhealthy
 from farmd.client import Answer, Client
 from farmd.model.answers import FarmStatus, GroupShare, MirrorData, ModuleData

@@ -1,0 +1,147 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What an operation yields, how it waits, and how it is run.
+
+    def restart(cluster: Clients, node: str) -> Steps[None]:
+        yield Progress("restart", f"{node} restarts", node)
+        if not (yield from wait(lambda: is_back(cluster, node), 60, what=f"{node} to come back")):
+            raise TimedOut(...)
+
+An operation prints nothing. It fails by raising a FarmError.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Generator, Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Literal, TypeVar
+
+from farmd.base.errors import FarmError, NotFound
+
+T = TypeVar("T")
+
+_POLL_S = 0.1
+_REMIND_S = 10.0
+_PREFIXES = {"remark": "farmctl: ", "warning": "farmctl: warning: "}
+
+
+@dataclass(frozen=True, slots=True)
+class Progress:
+    """One thing that an operation has done, or waits for."""
+
+    step: str
+    """A stable code, such as `drain` or `rekey`. Programs go by it and by `values`, never by `text`."""
+    text: str
+    node: str = ""
+    values: Mapping[str, Any] = field(default_factory=dict)
+    outcome: Literal["", "done", "error"] = ""
+    """Set on the last step."""
+    kind: Literal["progress", "remark", "warning", "result"] = "progress"
+    """farmctl prints a result on stdout, and all else on stderr."""
+    answer: Mapping[str, Any] | None = None
+    """What `farmctl --json` prints in place of a result. A result without one is left out."""
+    is_in_answer: bool = False
+    """`farmctl --json` leaves it out, because an answer has it."""
+
+    @property
+    def line(self) -> str:
+        """The text as a terminal or the console shows it."""
+        return _PREFIXES.get(self.kind, "") + self.text
+
+
+Steps = Generator[Progress, None, T]
+"""An operation, or a part of one, that returns a `T`."""
+
+
+def done(text: str, node: str = "") -> Progress:
+    """The last step of an operation that has nothing to report but its success."""
+    from farmd.base.envelope import envelope
+
+    answer = envelope("Operation", {"accepted": True, "text": text}, node=node)
+    return Progress("done", text, node, outcome="done", kind="result", answer=answer)
+
+
+def warnings_of(step: str, texts: Iterable[str], *, is_in_answer: bool = False) -> Steps[None]:
+    """One warning for each text."""
+    for text in texts:
+        yield Progress(step, text, kind="warning", is_in_answer=is_in_answer)
+
+
+def run(steps: Steps[T], show: Callable[[Progress], object] = lambda _: None) -> T:
+    """Carry an operation out, and pass each step to `show`. Returns what the operation returns."""
+    try:
+        progress = next(steps)
+        while True:
+            try:
+                show(progress)
+            except BaseException as error:  # Such as Ctrl-C. The operation may have to say what it leaves behind.
+                progress = steps.throw(error)
+            else:
+                progress = next(steps)
+    except StopIteration as end:
+        result: T = end.value
+        return result
+
+
+def wait(
+    probe: Callable[[], bool | Steps[bool]],
+    within_s: float,
+    *,
+    what: str = "",
+    why: Callable[[], str] = lambda: "",
+    every_s: float | None = None,
+    ignores: tuple[type[FarmError], ...] = (FarmError,),
+) -> Steps[bool]:
+    """Poll `probe` for at most `within_s`. Returns whether it became true. A probe may yield progress itself.
+
+    The errors in `ignores` count as false, because farmd may be restarting. NotFound is always raised.
+    With `what`, a long wait says now and then that it waits for that; the line ends with what `why` returns.
+    """
+    began_s = reminded_s = time.monotonic()
+    while True:
+        try:
+            found = probe()
+            if (yield from found) if isinstance(found, Generator) else found:
+                return True
+        except NotFound:
+            raise
+        except ignores:
+            pass
+        if (left_s := began_s + within_s - time.monotonic()) <= 0:
+            return False
+        if what and time.monotonic() - reminded_s >= _REMIND_S:
+            reminded_s = time.monotonic()
+            yield _reminder(what, began_s, why())
+        time.sleep(min(every_s or _POLL_S, left_s))
+
+
+def wait_until(condition: Callable[[], bool], within_s: float) -> bool:
+    """`wait` for a caller that shows no progress."""
+    return run(wait(condition, within_s))
+
+
+def slow_call(call: Callable[[], T], what: str) -> Steps[T]:
+    """Return what `call` returns. While it runs, say now and then that the operation waits for `what`."""
+    import threading
+    from concurrent.futures import Future
+
+    result: Future[T] = Future()
+
+    def work() -> None:
+        try:
+            result.set_result(call())
+        except BaseException as error:
+            result.set_exception(error)
+
+    began_s, worker = time.monotonic(), threading.Thread(target=work, daemon=True)  # Ctrl-C must not wait for it.
+    worker.start()
+    worker.join(_REMIND_S)
+    while not result.done():
+        yield _reminder(what, began_s, "")
+        worker.join(_REMIND_S)
+    return result.result()
+
+
+def _reminder(what: str, began_s: float, why: str) -> Progress:
+    waited_s = time.monotonic() - began_s
+    return Progress("waiting", f"waiting for {what} ({waited_s:.0f} s){why}", values={"waited_s": round(waited_s)})
