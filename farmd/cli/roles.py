@@ -13,8 +13,8 @@ from farmd.base.errors import BadRequest, NotFound, Refused
 from farmd.cli.mirror import commands as mirrors
 from farmd.cli.module import commands as modules
 from farmd.cli.options import AcceptOption, EmptyOption, YesOption
-from farmd.cli.report.elsewhere import primary_of
 from farmd.cli.session import Session, verb
+from farmd.operations.pairs import primary_of
 
 NameArgument = Annotated[
     str, typer.Argument(metavar="NAME", autocompletion=modules.module_names, help="A module, or a standalone mirror")

@@ -15,13 +15,13 @@ import typer
 
 from farmd.base.errors import BadRequest, DaemonUnreachable, FarmError, NotFound, PeerError, Refused, TimedOut
 from farmd.base.phrases import counted, duration, listed
-from farmd.cli.cluster.comeback import AWAY, order_ready
 from farmd.cli.cluster.configuration import patient_client
 from farmd.cli.options import NodeArgument, YesOption, agree
 from farmd.cli.output import envelope, note, say, say_json, warn
 from farmd.cli.session import Session, verb
 from farmd.model.nodes import CONNECTIONS_CUT, LEAVE_WITHIN_S, MemberState
 from farmd.operations.progress import wait_until
+from farmd.operations.undrain import AWAY, order_ready
 
 if TYPE_CHECKING:
     from farmd.client import Client

@@ -25,12 +25,12 @@ from farmd.base.errors import (
 )
 from farmd.base.phrases import listed
 from farmd.cli.output import note
-from farmd.cli.report.elsewhere import ask_pairs
 from farmd.cli.report.status import unhealthy
 from farmd.cli.session import Session, verb
 from farmd.install import package
 from farmd.install.layout import Kind
 from farmd.model.nodes import SILENT
+from farmd.operations.pairs import ask_pairs
 
 if TYPE_CHECKING:
     from farmd.client import Client

@@ -16,10 +16,10 @@ from farmd.cli.module.install import PROMOTION_S, add, check, remove
 from farmd.cli.module_text import condition, modules_table, require_started, start_failure
 from farmd.cli.options import AcceptOption, EmptyOption, YesOption, ask_before_first, family, promotion
 from farmd.cli.output import local_clock, note, say, say_json, table
-from farmd.cli.report.elsewhere import primary_of
 from farmd.cli.report.status import list_modules
 from farmd.cli.session import Session, verb
 from farmd.config.module.values import BootPolicy
+from farmd.operations.pairs import primary_of
 from farmd.operations.progress import wait_until
 
 if TYPE_CHECKING:

@@ -20,13 +20,13 @@ from farmd.base.terminal import printable
 from farmd.cli.cluster.configuration import change, patient_client
 from farmd.cli.cluster.firewall import offer_for_module
 from farmd.cli.module.catalogue import add_ready, show_ready
-from farmd.cli.module.removal import advice_after_removal, server_with_data
 from farmd.cli.module_text import condition, require_started
 from farmd.cli.options import agree
 from farmd.cli.output import envelope, note, say, say_json, table
 from farmd.cli.session import Session, verb
 from farmd.model.nodes import SILENT, Role
 from farmd.model.wishes import ReadyWishes
+from farmd.operations.module_advice import advice_after_removal, server_with_data
 from farmd.operations.progress import wait_until
 from farmd.revisions.change_lock import has_majority
 

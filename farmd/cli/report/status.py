@@ -15,17 +15,17 @@ from farmd.base.phrases import counted, duration
 from farmd.cli.errors import Unhealthy
 from farmd.cli.module_text import MODULE_HEADS, READINESS_COLOURS, module_cells, modules_table
 from farmd.cli.output import Style, age, note, say, table
-from farmd.cli.report.elsewhere import ask_pairs, modules_of, with_their_problems
 from farmd.cli.session import Session, verb
 from farmd.findings.verdict import HealthVerdict, is_explained, verdict
 from farmd.model.nodes import Role
+from farmd.operations.pairs import ask_pairs, modules_of, with_their_problems
 
 if TYPE_CHECKING:
     import typer
 
-    from farmd.cli.report.elsewhere import Said
     from farmd.client import Answer
     from farmd.model.answers import FarmStatus, GroupShare, MemberData, MirrorData
+    from farmd.operations.pairs import Said
 
 _DEFAULT_WATCH_S = 2.0
 _POLL_S = 0.25

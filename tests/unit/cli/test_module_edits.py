@@ -14,9 +14,9 @@ import typer
 
 from farmd.base.errors import FarmError, NotFound, Refused, error_of
 from farmd.cli.module.install import put_in_force, refuse_other_edits, refuse_without_majority, remove
-from farmd.cli.module.removal import advice_after_removal
 from farmd.cli.session import Session, on_all
 from farmd.config.module import store
+from farmd.operations.module_advice import advice_after_removal
 from farmd.revisions.files import AUTHORITY, ClusterFiles, StoredFile, edited
 
 BEFORE = ClusterFiles("[farm]\n", {}, {"web/module.toml": StoredFile(b"services = []\n")})
