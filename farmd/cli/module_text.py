@@ -1,13 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How farmctl says what a module does: as a line of a table, as a sentence, or as an error."""
+"""How farmctl says what a module does: as a line of a table."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from farmd.base.errors import FarmError
-from farmd.base.terminal import printable
 from farmd.cli.output import Style, age, table
+from farmd.operations.module_condition import fault_of
 
 if TYPE_CHECKING:
     from farmd.model.answers import ModuleData
@@ -27,36 +26,5 @@ def module_cells(one: ModuleData | str, now: str, *, with_step: bool) -> tuple[s
     if isinstance(one, str):
         return "mirror", "unknown", "", "", "", one
     clients = "yes" if one["serving"] else "no"
-    trouble = _trouble_of(one if with_step else one | {"way_out": ""})
+    trouble = fault_of(one if with_step else one | {"way_out": ""})
     return one["mode"], one["state"], one["readiness"], age(one["since"], now), clients, trouble
-
-
-def _trouble_of(module: ModuleData) -> str:
-    """What is wrong with a module, or nothing."""
-    bad = next((check["text"] for check in module["checks"] if check["state"] == "down"), "")
-    waits_for = ". ".join(filter(None, (module["waits_for"], module.get("way_out", ""))))
-    return printable(module["trouble"] or waits_for or bad)
-
-
-def condition(module: ModuleData) -> str:
-    """A sentence such as `web is UP (Ready)`, with what is wrong. If the module has `trouble`, only that is said."""
-    if module["trouble"]:
-        return f"{module['name']} {_trouble_of(module)}"
-    more = _trouble_of(module)
-    if not more and (module["state"], module["readiness"]) == ("ALONE", "Ready"):
-        more = "it runs on this server"
-        more += ", and its other server has no current copy yet" if module["mode"] == "mirror" else " only"
-    return f"{module['name']} is {module['state']} ({module['readiness']}){f': {more}' if more else ''}"
-
-
-def start_failure(module: ModuleData) -> str:
-    """Why the module's application does not start; "" if it has not failed."""
-    return printable(module["trouble"] or (module["waits_for"] if module.get("fails") else ""))
-
-
-def require_started(module: ModuleData) -> None:
-    """Raises FarmError if the module's application does not start."""
-    if trouble := start_failure(module):
-        name = module["name"]
-        step = f"Fix that, then run `farmctl module start {name}`; see `farmctl module output {name}`"
-        raise FarmError(f"module {name}", trouble, step)

@@ -78,7 +78,7 @@ class Session(Clients):
         def show(progress: Progress) -> None:
             if self.json and progress.answer is not None:
                 say_json(progress.answer, stream=stream)
-            elif not (self.json and (progress.kind == "result" or progress.is_in_answer)):
+            elif progress.text and not (self.json and (progress.kind == "result" or progress.is_in_answer)):
                 (say if progress.kind == "result" else note)(progress.line)
 
         return run(steps, show)

@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING
 from farmd.base.errors import FarmError
 from farmd.base.phrases import with_node_name
 from farmd.findings.catalogue.mirrors import SPLIT_BRAIN
-from farmd.findings.verdict import is_explained
+from farmd.findings.verdict import HealthVerdict, is_explained, verdict
 from farmd.model.nodes import SILENT, MemberState
 
 if TYPE_CHECKING:
-    from farmd.cli.session import Session
     from farmd.model.answers import FarmStatus, ModuleData, ProblemData
+    from farmd.operations.clients import Clients
 
     Said = Mapping[str, FarmStatus | str]
     """By node: its status, or why it gave none."""
@@ -30,7 +30,7 @@ def _state_of(node: str, state: str) -> str:
     return f"{node} has left" if state == MemberState.LEFT else f"{node} is {state}"
 
 
-def ask_pairs(session: Session, status: FarmStatus) -> Said:
+def ask_pairs(cluster: Clients, status: FarmStatus) -> Said:
     """Get the status of each other node that has a mirror module. Nodes without heartbeats are not asked."""
     named = {node for nodes in status.get("pairs", {}).values() for node in nodes}
     others = [one for one in status["members"] if one["name"] in named and not one["self"]]
@@ -40,7 +40,7 @@ def ask_pairs(session: Session, status: FarmStatus) -> Said:
 
     def ask(node: str) -> FarmStatus | str:
         try:
-            return replace(session, node=node, timeout_s=min(session.timeout_s, _ASK_S)).client().status().data
+            return replace(cluster, node=node, timeout_s=min(cluster.timeout_s, _ASK_S)).client().status().data
         except FarmError as error:
             return f"{node} cannot be asked: {error.cause}"
 
@@ -48,6 +48,11 @@ def ask_pairs(session: Session, status: FarmStatus) -> Said:
 
     with ThreadPoolExecutor(len(heard)) as workers:
         return said | dict(zip(heard, workers.map(ask, heard), strict=True))
+
+
+def verdict_with(status: FarmStatus, said: Said) -> HealthVerdict:
+    """Whether the cluster is healthy, by `status` and by what the nodes of its mirror modules have said."""
+    return verdict(status, (there for there in said.values() if not isinstance(there, str)))
 
 
 def modules_of(status: FarmStatus, said: Said) -> Iterator[tuple[str, str, ModuleData | str]]:
@@ -84,10 +89,10 @@ def with_their_problems(me: str, status: FarmStatus, said: Said) -> FarmStatus:
     return {**status, "problems": [*status["problems"], *more]}
 
 
-def primary_of(session: Session, module: str) -> str:
+def primary_of(cluster: Clients, module: str) -> str:
     """The other node that runs a mirror module now; "" if none says so."""
-    status = session.client().status().data
-    for name, node, there in modules_of(status, ask_pairs(session, status)):
+    status = cluster.client().status().data
+    for name, node, there in modules_of(status, ask_pairs(cluster, status)):
         if name == module and not isinstance(there, str) and there["state"] in ("PRIM", "ALONE"):
             return node
     return ""

@@ -14,9 +14,12 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Generator, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 from farmd.base.errors import FarmError, NotFound
+
+if TYPE_CHECKING:
+    from farmd.client import Answer
 
 T = TypeVar("T")
 
@@ -59,6 +62,12 @@ def done(text: str, node: str = "") -> Progress:
 
     answer = envelope("Operation", {"accepted": True, "text": text}, node=node)
     return Progress("done", text, node, outcome="done", kind="result", answer=answer)
+
+
+def answered(step: str, answer: Answer[Any]) -> Steps[None]:
+    """An answer of farmd that has a `text`, as a result after its warnings."""
+    yield from warnings_of(step, answer.warnings, is_in_answer=True)
+    yield Progress(step, answer.data["text"], kind="result", answer=answer.raw)
 
 
 def warnings_of(step: str, texts: Iterable[str], *, is_in_answer: bool = False) -> Steps[None]:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Gives `farmctl undrain` to a node that leaves or has left, and sees it back: a script reboots the next one."""
+"""Ends a drain or a leave, and waits until the node is back: a script reboots the next one then."""
 
 from __future__ import annotations
 
@@ -10,19 +10,66 @@ from farmd.base.errors import FarmError, Refused, TimedOut
 from farmd.base.phrases import duration
 from farmd.findings.legacy import departing_node
 from farmd.model.nodes import SILENT, MemberState
-from farmd.operations.progress import wait_until
+from farmd.operations.clients import Clients
+from farmd.operations.drain import AWAY, not_agreed
+from farmd.operations.progress import Progress, Steps, answered, wait, wait_until
 
 if TYPE_CHECKING:
     from farmd.client import Answer, Client
     from farmd.model.answers import FarmStatus, Operation
 
-AWAY = SILENT | {MemberState.JOINING}
+SERVES_S = 90
+"""How long a node that runs may need to serve. After repeated failures, the farm keeps it out for up to a minute."""
 _JOIN_S = 20.0
 _SHUTDOWN_S = 5.0
-"""A server that shuts down orders its leave again within this time (`farmd/install/scripts/drain-before-shutdown`)."""
+"""A server that shuts down leaves again within this time (`farmd/install/scripts/drain-before-shutdown`)."""
 
 
-def order_ready(client: Client, node: str) -> Answer[Operation]:
+def undrain_node(cluster: Clients, node: str, *, alone: bool = False) -> Steps[None]:
+    """Give `node` new clients again. `alone`: even without quorum."""
+    client = cluster.client()
+    answer = client.ready(node, alone=True) if alone else _ready(client, node)
+    yield from answered("undrain", answer)
+    if not answer.data["accepted"]:
+        raise not_agreed(f"undrain of {node}")
+
+
+def warn_of_old_copies(client: Client, node: str) -> Steps[bool]:
+    """Say which mirror modules may lose writes if `node` goes on alone. Returns whether there are any."""
+    answer = client.status()
+    if answer.node != node:
+        return False  # farmd refuses the command: only that node itself takes it.
+    primary = {each["name"] for each in answer.data.get("mirrors", ()) if each["role"] == "primary"}
+    pairs = {name: pair for name, pair in answer.data.get("pairs", {}).items() if node in pair and name not in primary}
+    for name, pair in pairs.items():
+        other = next(each for each in pair if each != node)
+        text = (
+            f"module {name} may start with an old replica, because {node} is not its primary now. "
+            f"All that {other} wrote without {node} would be lost. If you can, start {other} instead. "
+            f"If the module waits, `farmctl status` says why, and whether it needs `farmctl promote {name}`"
+        )
+        yield Progress("old-replica", text, node, {"module": name}, kind="warning")
+    return bool(pairs)
+
+
+def give_up_lost(cluster: Clients) -> Steps[None]:
+    """For `--alone`: if this node has no quorum, have it serve alone, and wait for its lease.
+
+    Otherwise this node would wait for the lost servers after its next reboot.
+    """
+    client = cluster.client()
+    members = client.status().data["members"]
+    is_silent = [member["state"] in SILENT for member in members if member["voter"]]
+    if 2 * sum(is_silent) < len(is_silent):
+        return  # A majority is there, even if this server has no lease at the moment.
+    me = next(member["name"] for member in members if member["self"])
+    yield from warn_of_old_copies(client, me)
+    with suppress(Refused):  # There is a majority.
+        client.ready(me, alone=True)
+        yield from wait(lambda: client.status().data["lease"]["valid"], SERVES_S)
+
+
+def _ready(client: Client, node: str) -> Answer[Operation]:
     """farmd's answer to `ready`. Raises TimedOut if `node` does not come back, and Refused if it leaves again."""
     has_left = is_leaving = is_joining = False
     with suppress(FarmError):

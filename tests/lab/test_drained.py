@@ -16,7 +16,6 @@ import pytest
 
 from farmd.base.errors import FarmError, Refused
 from farmd.cli.cluster.drain import drain
-from farmd.cli.report.status import unhealthy
 from farmd.cli.session import Session
 from farmd.client import Client
 from farmd.host.net import sockets
@@ -25,6 +24,7 @@ from farmd.lab.connections import Connections
 from farmd.lab.farm import Farm
 from farmd.lab.netns import ProcessRole
 from farmd.lab.plan import PORT_BY_ADDRESS, PORT_BY_CONNECTION, VIP
+from tests.health import unhealthy
 from tests.lab.conftest import MakeFarm
 from tests.lab.reloads import reload, replaced, rewrite, wait_in_force
 from tests.lab.test_faults import NODES, part_pid

@@ -16,13 +16,13 @@ import pytest
 
 from farmd.base.files.handles import scoped
 from farmd.base.files.walk import names_below
-from farmd.cli.report.status import unhealthy
 from farmd.config.mirror.reader import WANTED
 from farmd.mirror.activitylog.extents import Extent, ExtentKind
 from farmd.mirror.activitylog.inode_paths import hides_unreadable
 from farmd.mirror.datapath.beneath import handle_of, remove_tree
 from farmd.mirror.datapath.covers import is_covered
 from tests.checksum.test_long_paths import link_in_the_deepest_directory
+from tests.health import unhealthy
 from tests.mirror.logpair import LogPair
 from tests.mirror.nodes import MirrorNode, TwoNodes, begin, equal, mutated
 from tests.mirror.power import VolatileDisk

@@ -58,6 +58,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "registers": COMMON | {"cluster.protocol", "mirror.protocol", "mirror.connection"},
     "joining": COMMON | {"client", "host", "revisions"},
     "install": COMMON | {"host"},
+    "operations": COMMON | {"client", "install", "joining", "revisions"},
     "console": COMMON | {"client", "install", "joining"},
     "web": COMMON | {"client", "joining", "revisions", "console"},
     "daemon.policy": _DAEMON,
@@ -68,7 +69,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "daemon.mirrors": _RUNTIME,
     "daemon.membership": _RUNTIME | {"daemon.changes"},
     "daemon.modules": _BELOW_MODULES,
-    "daemon.admin": _BELOW_MODULES | {"daemon.modules"},
+    "daemon.admin": _BELOW_MODULES | {"daemon.modules", "operations"},
     "daemon": _BELOW_MODULES | {"daemon.api", "daemon.membership", "daemon.modules", "daemon.admin"},
     # A frozen daemon cannot say how its lease stands, so the lab also looks at what is pinned.
     "lab": COMMON | {"client", "host", "filter", "joining", "revisions"},
@@ -76,7 +77,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "trace": COMMON | {"client", "host", "filter"},
     "cli": COMMON
     | {"access", "revisions", "joining", "client", "lab", "doctor", "mirror.connection", "mirror.datapath"}
-    | {"host", "install"},
+    | {"host", "install", "operations"},
 }
 """Which packages a package may import besides itself. `client` is the module that speaks the daemon's API."""
 

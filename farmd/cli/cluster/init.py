@@ -18,12 +18,12 @@ import typer
 
 from farmd.base.errors import BadRequest, FarmError, Refused
 from farmd.cli.cluster.configuration import AloneOption
-from farmd.cli.cluster.drain import warn_of_old_copies
 from farmd.cli.cluster.firewall import FirewallYes, offer_here
 from farmd.cli.output import note
 from farmd.cli.session import Session, verb
-from farmd.model.nodes import SILENT
+from farmd.operations.members import warn_of_missing_vote
 from farmd.operations.progress import wait_until
+from farmd.operations.undrain import SERVES_S, give_up_lost
 
 if TYPE_CHECKING:
     from farmd.config.farm.values import FarmConfig
@@ -32,8 +32,6 @@ if TYPE_CHECKING:
     from farmd.model.rules import Address
 
 _UNITS_S = 30
-_SERVES_S = 90
-"""How long a node that runs may need to serve. After repeated failures, the farm keeps it out for up to a minute."""
 
 
 @verb()
@@ -103,7 +101,7 @@ def invite(session: Session, alone: AloneOption = False) -> None:
     With --alone this server goes on without the servers that it cannot reach. Make sure that those servers are off.
     """
     if alone:
-        give_up_lost(session)
+        session.follow(give_up_lost(session))
     answer = session.client().invite(alone=alone)
     session.show(answer, invitation(answer.data))
 
@@ -170,7 +168,7 @@ def join(
     note(f"this server is {name} at {own}, and belongs to the cluster {got['farm']} now")
     _offer_ports(yes=yes)
     _start(session, name)
-    tell_missing_vote(session)
+    session.follow(warn_of_missing_vote(session))
     missing = _missing_service(session)
     does = "votes" if witness else f"is in, but {missing}" if missing else "serves"
     session.done(f"{name} {does}. See `farmctl status`; let another server in with `farmctl invite`.", node=name)
@@ -216,31 +214,6 @@ def invitation(data: Mapping[str, str]) -> str:
     """The text that shows the `farmctl join` command for a new server."""
     line = f"farmctl join {data['address']} {data['token']}"
     return f"To let another server join, run this line on it within ten minutes:\n\n    {line}\n"
-
-
-def give_up_lost(session: Session) -> None:
-    """For `--alone`: if this node reaches no majority, order `ready --alone`, and wait for a lease.
-
-    Otherwise this node would wait for the lost servers after its next reboot.
-    """
-    client = session.client()
-    members = client.status().data["members"]
-    is_silent = [member["state"] in SILENT for member in members if member["voter"]]
-    if 2 * sum(is_silent) < len(is_silent):
-        return  # A majority is there, even if this server has no lease at the moment.
-    me = next(member["name"] for member in members if member["self"])
-    warn_of_old_copies(client, me)
-    with suppress(Refused):  # There is a majority.
-        client.ready(me, alone=True)
-        wait_until(lambda: client.status().data["lease"]["valid"], _SERVES_S)
-
-
-def tell_missing_vote(session: Session) -> None:
-    """Warn if, for lack of a vote, the death of one server would stop all servers or prevent a module's failover."""
-    with suppress(FarmError):  # The command has done its work, whatever farmd answers now.
-        for problem in session.client().status().data["problems"]:
-            if problem.get("order") in ("third-vote", "voters"):
-                note(f"farmctl: {problem['text']}. {problem['next_step']}")
 
 
 def _first_text(farm: str, me: NewMember, vip: Address, port: int) -> str:
@@ -336,9 +309,9 @@ def _start(session: Session, name: str) -> None:
     start_units()
     _wait_for_start(("farmd", "farm-engine"), lambda: bool(session.client().status().data["phase"]))
     _wait_for_start(("farm-web",), lambda: _web_listens(str(config.me.addresses[0])))
-    if not wait_until(lambda: session.client().status().data["phase"] == "serving", _SERVES_S * slack):
+    if not wait_until(lambda: session.client().status().data["phase"] == "serving", SERVES_S * slack):
         step = "See `farmctl status`. When it serves, `farmctl invite` prints the line for the next server"
-        raise FarmError(name, f"it does not serve after {_SERVES_S * slack} s", step)
+        raise FarmError(name, f"it does not serve after {SERVES_S * slack} s", step)
 
 
 def announce_changes(config: FarmConfig) -> None:

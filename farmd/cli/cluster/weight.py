@@ -8,12 +8,12 @@ from typing import Annotated
 import typer
 
 from farmd.base.errors import NotFound
-from farmd.cli.cluster.drain import not_agreed
 from farmd.cli.options import NodeArgument
 from farmd.cli.output import table, warn
 from farmd.cli.session import Session, verb
 from farmd.model.answers import GroupShare
 from farmd.model.nodes import MAX_WEIGHT
+from farmd.operations.drain import not_agreed
 
 
 @verb(any_node=True)

@@ -7,6 +7,7 @@ import math
 import secrets
 import sys
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
@@ -25,7 +26,7 @@ from farmd.cli.output import note, say, say_json, warn
 from farmd.cli.session import Session, verb
 from farmd.config.mirror.reader import MirrorConfig, as_text, check, load, mirror_names, size
 from farmd.host.progress import LONGEST_S
-from farmd.operations.progress import wait_until
+from farmd.operations.progress import run, wait, wait_until
 
 if TYPE_CHECKING:
     from farmd.client import Client
@@ -318,38 +319,51 @@ def resync(
         return
     client = _client(session)
     time.sleep(2 * _POLL_S)
-    peer_lost_at_s, told, end_s = 0.0, "", time.monotonic() + wait
-    while not (data := client.mirror(name).data)["in_sync"]:
-        if data["role"] != "primary":
+    data: dict[str, Any] = {}
+    peer_lost_at_s, warned = 0.0, ""
+
+    def is_in_sync() -> bool:
+        nonlocal data, peer_lost_at_s, warned
+        if (data := client.mirror(name).data)["in_sync"]:
+            return True
+        _check_resync(name, data)
+        if data["trouble"] != warned and (warned := data["trouble"]):
             _clear_progress(session)
-            cause = f"this node is not primary any more ({data['why']})"
-            raise FarmError(f"resync of {name}", cause, f"See `farmctl mirror status {name}`")
-        if data.get("resync_halted"):
-            _clear_progress(session)
-            raise Unhealthy(f"resync of {name}", data["trouble"] or "the resync cannot go on", f"Now {data['why']}")
-        if data.get("resync_lacks_room"):
-            _clear_progress(session)
-            step = "Make room there, or remove files here. The resync then goes on by itself"
-            raise Unhealthy(f"resync of {name}", "the other node's disk has no room for this copy", step)
-        if data["trouble"] != told and (told := data["trouble"]):
-            _clear_progress(session)
-            warn([told])
+            warn([warned])
         peer_lost_at_s = 0.0 if data["peer"]["connected"] else peer_lost_at_s or time.monotonic()
         if peer_lost_at_s and time.monotonic() - peer_lost_at_s > _START_S:
-            _clear_progress(session)
             step = "Start the other node: the resync then begins by itself"
             raise TimedOut(f"resync of {name}", data["trouble"] or data["why"], step)
-        if time.monotonic() > end_s:
-            _clear_progress(session)
-            step = f"It goes on: see `farmctl mirror status {name}`"
-            raise TimedOut(f"resync of {name}", f"it has not ended after {wait:g} s", step)
         _progress(session, data)
-        time.sleep(_POLL_S)
-    _clear_progress(session)
-    if data["trouble"] not in ("", told):
+        return False
+
+    if not _wait_with_progress(session, is_in_sync, wait):
+        step = f"It goes on: see `farmctl mirror status {name}`"
+        raise TimedOut(f"resync of {name}", f"it has not ended after {wait:g} s", step)
+    if data["trouble"] not in ("", warned):
         warn([data["trouble"]])
     moved = data["last_resync"] or {}
     session.tell("MirrorResync", moved, f"in sync; {moved.get('bytes_moved', 0) / 1e6:,.1f} MB differed")
+
+
+def _check_resync(name: str, data: dict[str, Any]) -> None:
+    """Raise FarmError if the resync cannot go on."""
+    if data["role"] != "primary":
+        cause = f"this node is not primary any more ({data['why']})"
+        raise FarmError(f"resync of {name}", cause, f"See `farmctl mirror status {name}`")
+    if data.get("resync_halted"):
+        raise Unhealthy(f"resync of {name}", data["trouble"] or "the resync cannot go on", f"Now {data['why']}")
+    if data.get("resync_lacks_room"):
+        step = "Make room there, or remove files here. The resync then goes on by itself"
+        raise Unhealthy(f"resync of {name}", "the other node's disk has no room for this copy", step)
+
+
+def _wait_with_progress(session: Session, probe: Callable[[], bool], within_s: float) -> bool:
+    """Wait for a probe that draws the line of progress, and then clear that line."""
+    try:
+        return run(wait(probe, within_s, every_s=_POLL_S, ignores=()))
+    finally:
+        _clear_progress(session)
 
 
 @verb(any_node=True)
@@ -382,16 +396,20 @@ def diff(session: Session, name: MirrorArgument) -> None:
 def _compare(session: Session, name: str, what: str, body: dict[str, Any] | None = None) -> dict[str, Any]:
     client = _client(session)
     number = client.order_mirror(name, what, body or {}).data["job"]
-    while True:
+    job: dict[str, Any] = {}
+
+    def has_ended() -> bool:
+        nonlocal job
         data = client.mirror(name).data
-        if (job := data.get("job")) is None:
+        if not (job := data.get("job") or {}):
             cause = f"the mirror's agent ended meanwhile ({data['why']})"
             raise FarmError(f"{what} of {name}", cause, f"Run `farmctl mirror start {name}`, then try again")
         if job["number"] != number or job["state"] != "running":
-            break
+            return True
         _progress(session, data)
-        time.sleep(_POLL_S)
-    _clear_progress(session)
+        return False
+
+    _wait_with_progress(session, has_ended, math.inf)
     result: dict[str, Any] = job["result"]
     if job["state"] == "failed" or job["number"] != number:
         cause = result.get("error", f"another {what} began").removeprefix(f"{what}: ")

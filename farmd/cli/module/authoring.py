@@ -21,13 +21,11 @@ from farmd.cli.module.install import (
     ConfigOption,
     SetOption,
     SourceArgument,
-    has_mirror,
-    put_in_force,
-    refuse_other_edits,
     warn_of,
 )
 from farmd.cli.output import note
 from farmd.cli.session import Session, verb
+from farmd.operations.module_change import has_mirror, put_in_force, refuse_other_edits
 
 ModuleNameArgument = Annotated[str, typer.Argument(metavar="MODULE", help="A module's name")]
 _EDITORS = ("sensible-editor", "nano", "vi")
@@ -93,7 +91,9 @@ def edit(
             raise Refused(f"module {module}", "somebody has changed it while your editor was open", step)
         with store.undone_if_refused(config, module):
             store.add(config, draft, macros, module, warn_of)
-            put_in_force(session, config, f"the change of module {module} is in force", module, is_edit=True)
+            session.follow(
+                put_in_force(session, config, f"the change of module {module} is in force", module, is_edit=True)
+            )
 
 
 @verb()
@@ -116,7 +116,7 @@ def undo(session: Session, module: ModuleNameArgument, config: ConfigOption = DE
             raise Refused(f"module {module}", cause, step)
         with store.undone_if_refused(config, module, "refused-undo"):  # Keep an earlier refused edit.
             store.add(config, before, {}, module)
-            put_in_force(session, config, f"module {module} is as it was before", module, is_edit=True)
+            session.follow(put_in_force(session, config, f"module {module} is as it was before", module, is_edit=True))
 
 
 @verb()

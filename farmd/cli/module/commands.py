@@ -13,12 +13,13 @@ from farmd.base.errors import BadRequest, FarmError, NotFound, TimedOut
 from farmd.base.terminal import printable
 from farmd.cli.module.authoring import convert, edit, new, package, undo
 from farmd.cli.module.install import PROMOTION_S, add, check, remove
-from farmd.cli.module_text import condition, modules_table, require_started, start_failure
+from farmd.cli.module_text import modules_table
 from farmd.cli.options import AcceptOption, EmptyOption, YesOption, ask_before_first, family, promotion
 from farmd.cli.output import local_clock, note, say, say_json, table
 from farmd.cli.report.status import list_modules
 from farmd.cli.session import Session, verb
 from farmd.config.module.values import BootPolicy
+from farmd.operations.module_condition import condition, require_started, start_failure
 from farmd.operations.pairs import primary_of
 from farmd.operations.progress import wait_until
 

@@ -16,9 +16,10 @@ from farmd.cli.errors import Unhealthy
 from farmd.cli.module_text import MODULE_HEADS, READINESS_COLOURS, module_cells, modules_table
 from farmd.cli.output import Style, age, note, say, table
 from farmd.cli.session import Session, verb
-from farmd.findings.verdict import HealthVerdict, is_explained, verdict
+from farmd.findings.verdict import is_explained
 from farmd.model.nodes import Role
-from farmd.operations.pairs import ask_pairs, modules_of, with_their_problems
+from farmd.operations.pairs import ask_pairs, modules_of, verdict_with, with_their_problems
+from farmd.operations.progress import Progress, Steps, wait
 
 if TYPE_CHECKING:
     import typer
@@ -90,12 +91,12 @@ def status(
     if watch is not None:
         _watch(session, watch)
     try:
-        answer, said = _wait_until_healthy(session, wait_duration) if wait else _look(session)
+        answer, said = session.follow(_wait_until_healthy(session, wait_duration)) if wait else _poll(session)
     except DaemonUnreachable:
         _print_what_runs(session)
         raise
     _print(session, answer, said)
-    health = _verdict(answer.data, said)
+    health = verdict_with(answer.data, said)
     if not health.is_healthy and (wait or check):
         waited = f" after {duration(wait_duration)}" if wait else ""
         subject = f"farm {answer.data['farm']}" if answer.data["farm"] else answer.node
@@ -109,15 +110,6 @@ def list_modules(session: Session) -> None:
     modules = answer.data["modules"]
     shown = modules_table(modules, answer.generated_at, session.style)
     session.show(answer, shown if modules else "This node has no modules. `farmctl module add` shows ready ones.")
-
-
-def unhealthy(status: FarmStatus, said: Said | None = None) -> list[str]:
-    """Why the cluster is not healthy, seen from the node that answered; empty if it is."""
-    return [one["text"] for one in _verdict(status, said).reasons]
-
-
-def _verdict(status: FarmStatus, said: Said | None) -> HealthVerdict:
-    return verdict(status, (there for there in (said or {}).values() if not isinstance(there, str)))
 
 
 def _modules(answer: Answer[FarmStatus], said: Said, style: Style) -> str:
@@ -162,7 +154,7 @@ def _mirrors(mirrors: Sequence[MirrorData]) -> str:
 
 def _headline(answer: Answer[FarmStatus], style: Style, said: Said | None) -> str:
     status = answer.data
-    health = _verdict(status, said)
+    health = verdict_with(status, said or {})
     words = style("healthy", "green") if health.is_healthy else f"{style('NOT HEALTHY', 'red')}: {health.summary}"
     if status["phase"] == "left":
         return f"{style(answer.node, 'bold')} has left the farm: {words}"
@@ -292,7 +284,7 @@ def _heard(member: MemberData) -> str:
     return "never" if heard is None else duration(round(heard, 2))
 
 
-def _look(session: Session) -> tuple[Answer[FarmStatus], Said]:
+def _poll(session: Session) -> tuple[Answer[FarmStatus], Said]:
     answer = session.client().status()
     said = ask_pairs(session, answer.data)
     return replace(answer, data=with_their_problems(answer.node, answer.data, said)), said
@@ -317,7 +309,7 @@ def _print_what_runs(session: Session) -> None:
 def _watch(session: Session, every_s: float) -> None:
     while True:
         try:
-            answer, said = _look(session)
+            answer, said = _poll(session)
         except (DaemonUnreachable, TimedOut) as error:
             # A daemon that restarts is a thing to watch, not a reason to stop watching.
             if isinstance(error, DaemonUnreachable):
@@ -330,24 +322,25 @@ def _watch(session: Session, every_s: float) -> None:
         time.sleep(every_s)
 
 
-def _wait_until_healthy(session: Session, wait_s: float) -> tuple[Answer[FarmStatus], Said]:
+def _wait_until_healthy(session: Session, wait_s: float) -> Steps[tuple[Answer[FarmStatus], Said]]:
     """The first healthy status, or the last one when the time is up; raises the error if the last request failed."""
-    deadline = time.monotonic() + wait_s
-    told = ""
-    while True:
-        failure: FarmError | None = None
+    last: tuple[Answer[FarmStatus], Said] | FarmError | None = None
+    shown = ""
+
+    def is_healthy() -> Steps[bool]:
+        nonlocal last, shown
         try:
-            answer, said = _look(session)
-            text = _verdict(answer.data, said).summary
+            answer, said = last = _poll(session)
+            text = verdict_with(answer.data, said).summary
         except (DaemonUnreachable, TimedOut) as error:
-            failure, text = error, f"farmd does not answer yet ({error.cause})"
-        if not text:
-            return answer, said
-        if time.monotonic() >= deadline:
-            if failure is not None:
-                raise failure
-            return answer, said
-        if text != told:
-            note(f"waiting: {text}")
-            told = text
-        time.sleep(_POLL_S)
+            last, text = error, f"farmd does not answer yet ({error.cause})"
+        if text not in ("", shown) and wait_s:
+            yield Progress("waiting", f"waiting: {text}")
+        shown = text
+        return not text
+
+    yield from wait(is_healthy, wait_s, every_s=_POLL_S, ignores=())
+    assert last is not None
+    if isinstance(last, FarmError):
+        raise last
+    return last

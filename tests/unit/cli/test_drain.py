@@ -10,16 +10,16 @@ import json
 import signal
 from collections.abc import Iterator
 from pathlib import Path
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from farmd.base.errors import DaemonUnreachable, FarmError, Refused, TimedOut
-from farmd.cli.cluster.drain import DrainProgress
-from farmd.cli.cluster.members import _undrain_if_refused
 from farmd.cli.main import run
 from farmd.cli.session import Session
 from farmd.model.answers import FarmStatus, MirrorData
+from farmd.operations import members
+from farmd.operations.drain import DrainProgress
 from tests.unit.fake_farmd import Served, farm_status, line_of, running_farmctl, serving
 
 
@@ -198,7 +198,7 @@ def test_leave_waits_while_farmd_starts_again_and_fails_if_it_ends_too_early(
         raise DaemonUnreachable("farmd", "it ended", "-")
 
     monkeypatch.setattr(farm.backend, "status", status)
-    monkeypatch.setattr("farmd.cli.cluster.drain._LEAVE_MORE_S", 30 if has_left else 1)
+    monkeypatch.setattr("farmd.operations.drain._LEAVE_MORE_S", 30 if has_left else 1)
     assert (ctl(farm, "leave", "--within", "0") == 0) == has_left
     assert ("may still serve" in capsys.readouterr().err) != has_left
 
@@ -248,13 +248,17 @@ def test_leave_waits_no_longer_when_the_node_stays_and_says_why(
 
 
 @pytest.mark.parametrize("before", ["up", "drained"])
-def test_a_refused_removal_leaves_the_node_as_it_was(farm: Served, before: str) -> None:
+def test_a_refused_removal_leaves_the_node_as_it_was(
+    farm: Served, monkeypatch: pytest.MonkeyPatch, before: str
+) -> None:
     there = farm.backend.current["members"][1]
     there["state"] = before
     member = there.copy()
     there["state"] = "drained"
-    with pytest.raises(Refused), _undrain_if_refused(Session(socket=farm.path), member):
-        raise Refused("the configuration", "somebody else is changing it right now", "Wait")
+    refusal = Refused("the configuration", "somebody else is changing it right now", "Wait")
+    monkeypatch.setattr(members, "commit", Mock(side_effect=refusal))
+    with pytest.raises(Refused):
+        list(members._take_out(Session(socket=farm.path), member, alone=False))
     assert there["state"] == before
 
 

@@ -22,6 +22,8 @@ from farmd.host.frames import claims
 from farmd.host.net import interfaces
 from farmd.joining import farm_text, founding, frames
 from farmd.joining.farm_text import NewMember
+from farmd.operations import change, progress
+from farmd.operations import members as operation
 from farmd.revisions.archive import RevisionArchive
 from farmd.revisions.files import ClusterFiles
 from farmd.revisions.revision import Revision
@@ -67,14 +69,15 @@ class Cluster:
     def drain(self, *_: object, **_how: object) -> None:
         raise AssertionError("it has lost its clients, and stays a member")
 
-    def change(self, _: Session, *, remove: str = "", keys: str = "", **_how: object) -> int:
+    def change(self, _: Session, *, remove: str = "", keys: str = "", **_how: object) -> Any:
+        yield from ()
         if self.cut_at == keys != "":
             raise KeyboardInterrupt
         self.members = [one for one in self.members if one["name"] != remove]
         if keys == "drop":
             self.knowing = {one["name"] for one in self.members}
         self.changes.append(keys or remove)
-        return len(self.changes)
+        return SimpleNamespace(data={"revision": len(self.changes)})
 
 
 @pytest.mark.parametrize("step", ["add", "use", "drop"])
@@ -83,7 +86,7 @@ def test_a_removal_that_was_cut_short_goes_on_when_it_is_typed_again(
 ) -> None:
     cluster = Cluster()
     monkeypatch.setattr(Session, "client", lambda _: cluster)
-    monkeypatch.setattr(members, "change", cluster.change)
+    monkeypatch.setattr(operation, "commit", cluster.change)
     session = Session.from_environment()
     cluster.cut_at = step
     with pytest.raises(KeyboardInterrupt):
@@ -109,7 +112,7 @@ def test_a_witness_leaves_without_a_drain(monkeypatch: pytest.MonkeyPatch) -> No
     cluster = Cluster()
     cluster.members = [member(1), member(2), member(3, role="witness")]
     monkeypatch.setattr(Session, "client", lambda session: cluster.client(session))
-    monkeypatch.setattr(members, "change", cluster.change)
+    monkeypatch.setattr(operation, "commit", cluster.change)
     members.remove(Session.from_environment(), "witness")
     assert cluster.changes == ["witness", "add", "use", "drop"]
 
@@ -119,7 +122,7 @@ def test_a_server_cannot_prevent_its_removal_by_closing_its_port(monkeypatch: py
     cluster.members = [member(1), member(2), member(3), member(4, role="witness")]
     monkeypatch.setattr(cluster, "leave", MagicMock(side_effect=PeerError("witness", "no answer", "See there")))
     monkeypatch.setattr(Session, "client", lambda _: cluster)
-    monkeypatch.setattr(members, "change", cluster.change)
+    monkeypatch.setattr(operation, "commit", cluster.change)
     members.remove(Session.from_environment(), "witness")
     assert cluster.changes == ["witness", "add", "use", "drop"]
 
@@ -134,7 +137,7 @@ def test_a_removal_says_that_two_servers_need_a_third_vote(
         cluster, "status", lambda: SimpleNamespace(data={"members": cluster.members, "problems": problems})
     )
     monkeypatch.setattr(Session, "client", lambda session: cluster.client(session))
-    monkeypatch.setattr(members, "change", cluster.change)
+    monkeypatch.setattr(operation, "commit", cluster.change)
     members.remove(Session.from_environment(), "node3")
     assert "the two servers have no third vote. Choose a store" in capsys.readouterr().err
 
@@ -149,7 +152,7 @@ def test_a_server_whose_vote_is_needed_is_not_made_to_leave(monkeypatch: pytest.
 
     monkeypatch.setattr(cluster, "drain", lambda *_, **_how: None)
     monkeypatch.setattr(Session, "client", lambda session: cluster.client(session))
-    monkeypatch.setattr(members, "change", refuse)
+    monkeypatch.setattr(operation, "commit", refuse)
     with pytest.raises(Refused, match="only 2 of 4"):
         members.remove(Session.from_environment(), "node4", force=True)
     assert cluster.members[3]["state"] == "drained"
@@ -167,7 +170,7 @@ def test_a_server_is_asked_itself_to_let_its_clients_go(monkeypatch: pytest.Monk
 
     monkeypatch.setattr(cluster, "drain", drain)
     monkeypatch.setattr(Session, "client", lambda session: cluster.client(session))
-    monkeypatch.setattr(members, "change", cluster.change)
+    monkeypatch.setattr(operation, "commit", cluster.change)
     members.remove(Session.from_environment(), "node3")
     assert drained == ["node3"]
 
@@ -178,8 +181,8 @@ def test_the_last_server_gets_new_keys_only_when_it_needs_no_vote_of_the_removed
     cluster = Cluster()
     cluster.members, cluster.is_settled = [member(1), member(3, "left")], False
     monkeypatch.setattr(Session, "client", lambda _: cluster)
-    monkeypatch.setattr(members, "change", cluster.change)
-    monkeypatch.setattr(members, "_EVERYWHERE_S", 0)
+    monkeypatch.setattr(operation, "commit", cluster.change)
+    monkeypatch.setattr(operation, "_EVERYWHERE_S", 0)
     with pytest.raises(TimedOut, match="still needs the vote"):
         members.remove(Session.from_environment(), "node3")
     assert cluster.changes == ["node3"]
@@ -196,7 +199,7 @@ def test_a_removal_that_is_not_in_force_names_the_server_that_cannot_write_it(mo
 
     monkeypatch.setattr(cluster, "configuration", stuck)
     monkeypatch.setattr(Session, "client", lambda session: cluster.client(session))
-    monkeypatch.setattr(configuration, "_IN_FORCE_S", 0)
+    monkeypatch.setattr(change, "_IN_FORCE_S", 0)
     with pytest.raises(TimedOut, match=r"s: on node2 it cannot be written\. Fix .* `farmctl remove node3` again"):
         members.remove(Session.from_environment(), "node3")
 
@@ -211,19 +214,19 @@ def test_a_late_revision_names_the_node_whose_farmd_is_stopped(monkeypatch: pyte
 
     monkeypatch.setattr(cluster, "configuration", asked)
     monkeypatch.setattr(Session, "client", lambda session: cluster.client(session))
-    monkeypatch.setattr(configuration, "_IN_FORCE_S", 0)
+    monkeypatch.setattr(change, "_IN_FORCE_S", 0)
     with pytest.raises(TimedOut, match=r"does not answer on node2\. Run `systemctl start farmd` on node2:"):
-        configuration.wait_in_force(Session.from_environment(), 1)
+        list(change.wait_in_force(Session.from_environment(), 1))
 
 
 def test_a_removal_is_not_done_while_the_removed_server_votes(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = Cluster()
-    change = {"severity": "error", "text": "the disk of node2 is full", "next_step": "Make room"}
-    said = {"voter_change": change}
+    late = {"severity": "error", "text": "the disk of node2 is full", "next_step": "Make room"}
+    said = {"voter_change": late}
     monkeypatch.setattr(cluster, "status", lambda: SimpleNamespace(data={"members": cluster.members, **said}))
     monkeypatch.setattr(Session, "client", lambda _: cluster)
-    monkeypatch.setattr(members, "change", cluster.change)
-    monkeypatch.setattr(configuration, "_VOTERS_S", 0)
+    monkeypatch.setattr(operation, "commit", cluster.change)
+    monkeypatch.setattr(change, "_VOTERS_S", 0)
     with pytest.raises(TimedOut, match="node3 is no longer a member, but the disk of node2 is full"):
         members.remove(Session.from_environment(), "node3")
     assert cluster.changes == ["node3", "add", "use", "drop"]
@@ -302,8 +305,8 @@ def test_a_change_that_takes_long_says_what_it_waits_for(monkeypatch: pytest.Mon
         has_said.wait(10)
         raise Refused("the configuration", "too few voters can be reached", "Bring them back")
 
-    monkeypatch.setattr(configuration, "_PROGRESS_S", 0.01)
-    monkeypatch.setattr(configuration, "note", note)
+    monkeypatch.setattr(progress, "_REMIND_S", 0.01)
+    monkeypatch.setattr("farmd.cli.session.note", note)
     monkeypatch.setattr(Session, "client", lambda _: SimpleNamespace(change_configuration=refuse_late))
     with pytest.raises(Refused):
         configuration.rollback(Session.from_environment(), 1)
@@ -316,7 +319,7 @@ def test_a_removal_does_not_advise_a_force_that_would_not_help(monkeypatch: pyte
     client.drain.side_effect.finding = "last-serving-node"
     monkeypatch.setattr(Session, "client", lambda _: client)
     with pytest.raises(Refused) as refusal:
-        members._let_go(Session.from_environment(), member(2), leaves=True)
+        list(operation._let_go(Session.from_environment(), member(2), leaves=True))
     assert refusal.value.cause == "no other node would serve"
     assert "--force" not in refusal.value.next_step
 
@@ -326,7 +329,7 @@ def test_new_keys_name_a_server_that_is_heard_but_does_not_answer(monkeypatch: p
     cluster.members = [member(1), member(2), member(3)]
     mute.configuration.side_effect = PeerError("server node3", "it is silent", "Wait")
     monkeypatch.setattr(Session, "client", lambda session: mute if session.node == "node3" else cluster)
-    monkeypatch.setattr(members, "_ANSWER_S", 0)
+    monkeypatch.setattr(operation, "_ANSWER_S", 0)
     with pytest.raises(Refused, match=r"heartbeats come from node3, .* farm-web there \(TCP port 4807\)"):
         members.rekey(Session.from_environment())
 
@@ -366,7 +369,7 @@ def test_join_says_that_the_two_servers_would_stop_together(
         monkeypatch.setattr(cluster, name, MagicMock())
     monkeypatch.setattr("farmd.joining.founding.address_beside", lambda _: "192.0.2.12")
     problem = {"text": "the two servers have no third vote", "next_step": "Choose a store", "order": "third-vote"}
-    session = MagicMock()
+    session = MagicMock(follow=Session(Path()).follow)
     session.client().status().data = {"phase": "serving", "problems": [problem]}
     cluster.join(session, "192.0.2.11", "token")
     assert "the two servers have no third vote. Choose a store" in capsys.readouterr().err
@@ -379,8 +382,8 @@ def test_a_revision_that_waits_for_a_majority_says_so(
     problem = {"order": "alone", "next_step": "Run `farmctl undrain node1 --alone`"}
     session.client().configuration().data = {"is_in_force": False, "revision": {"number": 6}}
     session.client().status().data = {"members": [member(1), member(2, "failed")], "problems": [problem]}
-    monkeypatch.setattr(configuration, "_PROGRESS_S", 0.01)
-    monkeypatch.setattr(configuration, "_IN_FORCE_S", 0.5)
+    monkeypatch.setattr(progress, "_REMIND_S", 0.01)
+    monkeypatch.setattr(change, "_IN_FORCE_S", 0.5)
     with pytest.raises(TimedOut, match=r"no majority of the voters\. Run `farmctl undrain node1 --alone`"):
-        configuration.wait_in_force(session, 6)
+        Session(Path()).follow(change.wait_in_force(session, 6))
     assert "no majority of the voters; `farmctl status` says" in capsys.readouterr().err

@@ -13,10 +13,12 @@ import pytest
 import typer
 
 from farmd.base.errors import FarmError, NotFound, Refused, error_of
-from farmd.cli.module.install import put_in_force, refuse_other_edits, refuse_without_majority, remove
+from farmd.cli.module.install import remove
 from farmd.cli.session import Session, on_all
 from farmd.config.module import store
 from farmd.operations.module_advice import advice_after_removal
+from farmd.operations.module_change import put_in_force, refuse_other_edits
+from farmd.operations.module_remove import refuse_without_majority
 from farmd.revisions.files import AUTHORITY, ClusterFiles, StoredFile, edited
 
 BEFORE = ClusterFiles("[farm]\n", {}, {"web/module.toml": StoredFile(b"services = []\n")})
@@ -61,11 +63,17 @@ def server_with(name: str, home: Path, monkeypatch: pytest.MonkeyPatch) -> Magic
     """A session on a cluster's server that has this module. Its `change` stands for farmd, which removes it."""
     (home / AUTHORITY).touch()
     (home / "modules" / name).mkdir(parents=True)
-    server = MagicMock()
+    server = MagicMock(follow=Session(home).follow)
     server.client().module().data = DATABASE | {"state": "STOP"}
     server.change.side_effect = lambda *_, module, **__: store.remove(home / "farm.toml", module)
-    monkeypatch.setattr("farmd.cli.module.install.change", server.change)
-    monkeypatch.setattr("farmd.cli.module.install.patient_client", lambda _: server.patient)
+
+    def commit(*arguments: object, **wanted: object) -> Any:
+        yield from ()
+        server.change(*arguments, **wanted)
+
+    monkeypatch.setattr("farmd.operations.module_remove.commit", commit)
+    monkeypatch.setattr("farmd.operations.module_change.commit", commit)
+    monkeypatch.setattr("farmd.operations.module_remove.patient_client", lambda _: server.patient)
     return server
 
 
@@ -101,7 +109,12 @@ def test_who_removes_a_database_reads_on_which_server_it_goes_on(status: dict[st
     ("has_terminal", "yes", "goes_on"), [(True, False, False), (True, True, True), (False, False, True)]
 )
 def test_a_removal_asks_at_a_terminal_and_says_how_to_start_the_application(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, has_terminal: bool, yes: bool, goes_on: bool
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    tmp_path: Path,
+    has_terminal: bool,
+    yes: bool,
+    goes_on: bool,
 ) -> None:
     server = server_with("web", tmp_path, monkeypatch)
     server.client().module().data = {"name": "web", "mode": "farm", "services": ["nginx"], "state": "STOP"}
@@ -114,8 +127,9 @@ def test_a_removal_asks_at_a_terminal_and_says_how_to_start_the_application(
     assert server.client().order_module.called == goes_on
     assert (tmp_path / "modules/web").exists() != goes_on
     if goes_on:
-        assert "is stopped on all servers" in server.tell.call_args.args[2]
-        assert server.tell.call_args.args[2].endswith(": systemctl start nginx")
+        said = capsys.readouterr().out
+        assert "is stopped on all servers" in said
+        assert said.endswith(": systemctl start nginx\n")
 
 
 def test_a_database_is_not_removed_where_nobody_knows_whether_its_copy_is_the_newest() -> None:
@@ -182,7 +196,7 @@ def test_a_full_disk_on_another_server_leaves_no_new_module(monkeypatch: pytest.
 
     def add() -> None:
         (tmp_path / "modules/web").mkdir()
-        put_in_force(server, config, "", "web")
+        list(put_in_force(server, config, "", "web"))
 
     with pytest.raises(FarmError, match="web is not added"), store.undone_if_refused(config, "web"):
         add()
@@ -198,17 +212,22 @@ def test_a_full_disk_on_another_server_leaves_no_new_module(monkeypatch: pytest.
     ],
 )
 def test_a_removal_judges_the_copies_after_the_stop(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, was: str, newer: str | None, where: str
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    tmp_path: Path,
+    was: str,
+    newer: str | None,
+    where: str,
 ) -> None:
     server = server_with("db", tmp_path, monkeypatch)
     server.client().module().node = "this server"
     copies = copy(was, "neither", in_sync=True), copy("waiting", newer)
-    monkeypatch.setattr("farmd.cli.module.install._my_copy", lambda client, _: copies[client.order_module.called])
+    monkeypatch.setattr("farmd.operations.module_remove._my_copy", lambda client, _: copies[client.order_module.called])
     with nullcontext() if where else pytest.raises(Refused, match="may have newer data"):
         remove(server, "db", yes=True, config=tmp_path / "farm.toml")
     assert server.change.called == bool(where)
     if where:
-        assert f"run this on {where} server" in server.tell.call_args.args[2]
+        assert f"run this on {where} server" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize("has_it", ["node1", "node2", ""])

@@ -16,12 +16,13 @@ from farmd.base.errors import DaemonUnreachable, KernelError
 from farmd.base.phrases import duration
 from farmd.cli.main import run
 from farmd.cli.module.commands import why
-from farmd.cli.module_text import condition
 from farmd.cli.output import Style, age, table
-from farmd.cli.report.status import STATE_COLOURS, render, spell_out_watch, unhealthy
+from farmd.cli.report.status import STATE_COLOURS, render, spell_out_watch
 from farmd.client import Answer, Client
 from farmd.model.answers import FarmStatus, GroupShare, MirrorData, ModuleData
 from farmd.model.nodes import MemberState
+from farmd.operations.module_condition import condition
+from tests.health import unhealthy
 from tests.unit.fake_farmd import Served, farm_status, farmctl, line_of, member, running_farmctl, serving
 
 NOW = "2026-08-01T12:03:12.400Z"

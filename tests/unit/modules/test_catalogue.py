@@ -18,15 +18,15 @@ from unittest.mock import AsyncMock, MagicMock
 import pytest
 
 from farmd.base.errors import BadRequest, Refused
-from farmd.cli.module import catalogue as moduleready
 from farmd.cli.module import install
-from farmd.cli.module.catalogue import refuse_lost_vips
 from farmd.cli.session import Session
 from farmd.config.module.reader import parse_module
 from farmd.daemon.modules import routes
 from farmd.host import datafolders, systemd
 from farmd.model.wishes import ReadyWishes
 from farmd.modules import catalogue
+from farmd.operations import module_add
+from farmd.operations.module_add import refuse_lost_vips
 
 
 @pytest.mark.parametrize("entry", catalogue.entries(), ids=lambda entry: entry.name)
@@ -158,7 +158,7 @@ def test_add_says_how_long_clients_will_wait_and_what_it_sets(
     plan = asyncio.run(catalogue.plan(name, wanted, "node1", {}))
     data: Any = {"text": plan.text, "notes": plan.notes, "starts_in_seconds": plan.start_s}
 
-    moduleready._propose(Session(Path()), data, wanted, yes=True)
+    Session(Path()).follow(module_add._propose(data, wanted, MagicMock(yes=True)))
 
     said = " ".join(capsys.readouterr().err.split())
     assert f"clients wait {wait} Its recovery from the crash comes on top" in said
@@ -299,8 +299,11 @@ def test_a_refused_add_shows_no_plan(
     monkeypatch.setattr(Session, "client", lambda _: client)
     monkeypatch.setattr("farmd.config.module.store.prepared", MagicMock())
 
+    monkeypatch.setattr(module_add, "is_managed", lambda _: True)
+    session = Session(Path())
+
     with pytest.raises(Refused, match=why):
-        moduleready.add_ready(Session(Path()), Path("postgresql"), tmp_path, "db", wanted, yes=True, ask_all=True)
+        session.follow(module_add._add_ready(session, tmp_path, Path("postgresql"), "db", wanted, MagicMock(yes=True)))
     assert tuple(capsys.readouterr()) == ("", "")
 
 
@@ -310,7 +313,7 @@ def test_a_module_that_is_replaced_needs_no_first_copy(monkeypatch: pytest.Monke
     text = 'mode = "mirror"\nservices = ["db"]\nnodes = ["node1", "node2"]\ndirectories = ["/srv/db"]\n'
     (folder / "module.toml").write_text(text)
     monkeypatch.setattr("farmd.config.module.store.add", MagicMock())
-    monkeypatch.setattr(install, "put_in_force", put_in_force)
+    monkeypatch.setattr(module_add, "put_in_force", put_in_force)
 
-    install.add(MagicMock(), folder, config=tmp_path / "farm.toml")
+    install.add(Session(Path()), folder, config=tmp_path / "farm.toml")
     assert put_in_force.call_args.args[2] == "module db is replaced: see `farmctl module show db`"

@@ -21,7 +21,6 @@ import pytest
 
 from farmd import __version__
 from farmd.base.errors import BadRequest, ConfigError, FarmError, KernelError, PeerError, Refused, TimedOut
-from farmd.cli.cluster.configuration import _undoing, wait_in_force
 from farmd.cluster.engine.config_store import ConfigStore
 from farmd.cluster.protocol.values.binary import roll_text
 from farmd.config.farm import reader
@@ -44,6 +43,8 @@ from farmd.mirror.protocol.record import MirrorRecord, encode_slot
 from farmd.model.nodes import BootId, NodeId
 from farmd.model.rules import Address
 from farmd.model.view import Ballot, ConfigId, Roll
+from farmd.operations import progress
+from farmd.operations.change import _undoing, wait_in_force
 from farmd.registers.files import FolderStore
 from farmd.revisions import folder
 from farmd.revisions.archive import RevisionArchive
@@ -908,12 +909,12 @@ def test_a_change_that_only_the_ordering_server_cannot_write_is_called_made(clus
 
 
 def test_apply_does_not_call_a_revision_in_force_that_this_server_lacks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("farmd.cli.cluster.configuration._IN_FORCE_S", 0.01)
+    monkeypatch.setattr("farmd.operations.change._IN_FORCE_S", 0.01)
     session = Mock()
     session.client().configuration().data = {"is_in_force": True, "revision": {"number": 4}, "why_behind": "it is full"}
     session.client().status().data = {"members": [{"name": "node0", "self": True, "state": "serving"}]}
     with pytest.raises(TimedOut, match=r"revision 5 is not in force .*: on node0 it is full"):
-        wait_in_force(session, 5)
+        progress.run(wait_in_force(session, 5))
 
 
 def test_a_change_that_no_server_can_write_is_not_called_made(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -13,7 +13,6 @@ from unittest.mock import AsyncMock, MagicMock, Mock, patch
 import pytest
 
 from farmd.base.errors import Refused
-from farmd.cli.cluster.configuration import _before_last_change, _refuse_if_taken_back
 from farmd.cli.module.authoring import undo
 from farmd.cluster.engine.config_store import ConfigStore, KeyedConfig
 from farmd.config.farm.values import Delivery
@@ -24,6 +23,7 @@ from farmd.daemon.changes.requests import ChangeBody
 from farmd.daemon.changes.revision_check import check_undo
 from farmd.daemon.changes.warnings import undo_warning, warnings, weights_warning
 from farmd.model.nodes import NodeId
+from farmd.operations.change import _before_last_change, _refuse_if_taken_back
 from farmd.revisions import folder
 from farmd.revisions.files import ClusterFiles, StoredFile
 from tests.unit import farms

@@ -12,11 +12,12 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from farmd.base.errors import PeerError, Refused
-from farmd.cli.cluster import configuration
 from farmd.config.farm.keyring import KeyRing
 from farmd.daemon.changes.proposal import Via
 from farmd.daemon.changes.requests import ChangeBody, DifferenceBody
 from farmd.daemon.changes.revision_check import check_revision
+from farmd.operations import change as operation
+from farmd.operations import progress
 from farmd.revisions import folder
 from farmd.revisions.change_lock import LOCK_NS
 from farmd.revisions.files import ClusterFiles
@@ -191,21 +192,18 @@ def test_only_a_verdict_follows_a_change_that_waits_for_one(
     ("number", "said"),
     [(1, "in force; it is taken back in 32 s unless"), (2, "revision 2 has followed it already: nobody confirmed")],
 )
-def test_apply_says_how_much_time_is_left(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], number: int, said: str
-) -> None:
+def test_apply_says_how_much_time_is_left(monkeypatch: pytest.MonkeyPatch, number: int, said: str) -> None:
     session = Mock(json=False)
     client, revision = session.client(), {"number": number, "confirm_s": 60, "why": "nobody confirmed"}
     client.change_configuration.return_value = Mock(warnings=(), data={"revision": 1, "difference": "", "text": ""})
     client.configuration().data = {"revision": revision, "is_in_force": True, "confirm_left_s": 32.7}
     client.status().data = {}
-    monkeypatch.setattr(configuration, "patient_client", lambda _: client)
-    configuration.change(session, confirm_s=60)
-    assert said in capsys.readouterr().out
+    monkeypatch.setattr(operation, "patient_client", lambda _: client)
+    steps = []
+    progress.run(operation.apply(session, confirm_s=60), steps.append)
+    assert said in steps[-1].text
 
 
 def test_apply_of_the_same_files_asks_for_no_confirmation() -> None:
     now = {"revision": {"number": 1, "confirm_s": 0}, "confirm_left_s": None}
-    assert (
-        configuration._fate(now, 1, "") == "nothing that the servers share has changed, so there is nothing to confirm"
-    )
+    assert operation._fate(now, 1, "") == "nothing that the servers share has changed, so there is nothing to confirm"

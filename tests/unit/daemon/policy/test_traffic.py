@@ -7,7 +7,6 @@ from dataclasses import replace
 from pathlib import Path
 
 from farmd.base.clock import boot_ns, utc_of_boot_ns
-from farmd.cli.report.status import unhealthy
 from farmd.cluster.engine.report import EngineReport, decode_report, encode_report
 from farmd.config.module.values import ModuleConfig, ModuleMode, PairConfig
 from farmd.daemon.policy.explain import _why
@@ -17,6 +16,7 @@ from farmd.model.answers import FarmStatus
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
 from farmd.model.view import successor, weights_table
+from tests.health import unhealthy
 from tests.unit import farms
 
 N1, N2, N3 = farms.NODES

@@ -12,7 +12,7 @@ import pytest
 
 from farmd.base.errors import TimedOut
 from farmd.cli.cluster import configuration
-from farmd.cli.report.status import _facts, unhealthy
+from farmd.cli.report.status import _facts
 from farmd.cli.session import Session
 from farmd.cluster.engine.report import EngineReport, decode_report, encode_report
 from farmd.cluster.protocol.values.commands import RollStatus
@@ -20,6 +20,7 @@ from farmd.daemon.policy.status import LocalFacts, farm_status
 from farmd.model.answers import FarmStatus
 from farmd.model.nodes import MemberState, NodeId
 from farmd.model.view import Roll
+from tests.health import unhealthy
 from tests.unit import farms
 
 NOW_NS = 10**12 - 4 * 10**8
@@ -82,13 +83,13 @@ def apply(monkeypatch: pytest.MonkeyPatch, *statuses: FarmStatus) -> None:
     waiting = list(statuses)
     client: Any = SimpleNamespace(
         change_configuration=lambda **_: SimpleNamespace(
-            warnings=(), data={"revision": 2, "text": "revision 2 is on all servers", "difference": "- voters"}
+            raw={}, warnings=(), data={"revision": 2, "text": "revision 2 is on all servers", "difference": "- voters"}
         ),
         configuration=lambda: SimpleNamespace(data={"is_in_force": True, "revision": {"number": 2}}),
         status=lambda: SimpleNamespace(data=waiting.pop(0) if waiting[1:] else waiting[0]),
     )
     monkeypatch.setattr(Session, "client", lambda _: client)
-    monkeypatch.setattr(configuration, "_VOTERS_S", 60 if statuses[1:] else 0)
+    monkeypatch.setattr("farmd.operations.change._VOTERS_S", 60 if statuses[1:] else 0)
     configuration.apply(Session.from_environment())
     assert waiting == [statuses[-1]]
 

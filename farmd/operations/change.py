@@ -1,0 +1,261 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Changes the cluster's one configuration, and waits until the change is in force."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+from farmd.base.errors import AnswerLost, BadRequest, DaemonUnreachable, FarmError, PeerError, Refused, TimedOut
+from farmd.base.phrases import duration, listed
+from farmd.base.places import DEFAULT_CONFIG
+from farmd.model.answers import ProblemData
+from farmd.model.nodes import SILENT
+from farmd.operations.clients import Clients
+from farmd.operations.progress import Progress, Steps, answered, slow_call, wait, warnings_of
+
+if TYPE_CHECKING:
+    from farmd.client import Answer, Client
+
+_CHECK_S = 60.0
+"""The timeout for a change. It is long, because the servers check the files before any server takes them."""
+_IN_FORCE_S = 60.0
+_VOTERS_S = 30.0
+_RELOAD_S = 60.0
+"""A reload waits this long for the next farmd."""
+_NO_MAJORITY = "this server has no majority of the voters"
+
+
+def apply(cluster: Clients, **wanted: Any) -> Steps[None]:
+    """Make the next revision, wait until it and its voters are in force, and say so.
+
+    `wanted` are the arguments of `Client.change_configuration`.
+    """
+    answer = yield from commit(cluster, shows_difference=True, **wanted)
+    made, difference = answer.data["revision"], answer.data["difference"]
+    if confirm_s := wanted.get("confirm_s"):
+        achieved = f"revision {made} is taken back soon unless you run `farmctl confirm`"
+        yield from wait_for_voters(cluster, achieved, confirm_s / 4)  # Leave most of the time for `farmctl confirm`.
+        text = _fate((yield from wait_in_force(cluster, made)), made, difference)
+    else:
+        yield from wait_for_voters(cluster, f"the servers use revision {made}")
+        text = "in force" if difference else ""
+    yield Progress("in-force", text, values={"revision": made}, outcome="done", kind="result", answer=answer.raw)
+
+
+def commit(cluster: Clients, *, shows_difference: bool = False, **wanted: Any) -> Steps[Answer[dict[str, Any]]]:
+    """Make the next revision, and wait until it is in force here. Returns farmd's answer."""
+    client = patient_client(cluster)
+    answer = yield from slow_call(lambda: _submit(client, wanted), "the servers to agree")
+    made = answer.data["revision"]
+    if shows_difference:
+        yield from warnings_of("revision", answer.warnings, is_in_answer=True)
+        if answer.data["difference"]:
+            yield Progress("difference", answer.data["difference"], is_in_answer=True)
+        yield Progress("revision", answer.data["text"], values={"revision": made}, kind="result")
+    yield from wait_in_force(cluster, made)
+    return answer
+
+
+def rollback(cluster: Clients, revision: int | None, *, alone: bool = False) -> Steps[None]:
+    """Go back to `revision`; without one, undo the last change that a person made."""
+    if revision is None:  # A request with a number is safe to repeat if its answer gets lost.
+        revision = _before_last_change(now := cluster.client().configuration().data)
+        if not (now.get("is_reloaded") or now["revision"]["confirm_s"]):
+            _refuse_beside_an_edit(cluster.client(), revision)
+        _refuse_if_taken_back(revision, cluster.client().revisions().data["revisions"])
+    yield from apply(cluster, revision=revision, alone=alone)
+
+
+def reload(cluster: Clients) -> Steps[None]:
+    """Have one node read its files again, and wait for its next farmd if it restarts."""
+    client = patient_client(cluster)
+    answer = client.reload()
+    if not (yield from wait(lambda: _has_reloaded(client), _RELOAD_S)):
+        cause = f"farm.toml is valid, but farmd has not started with it after {duration(_RELOAD_S)}"
+        raise TimedOut("reload", cause, "See `farmctl status` and `journalctl -u farmd` on that server")
+    if not answer.data["accepted"]:
+        raise FarmError("reload", answer.data["text"], "")
+    yield from answered("reload", answer)
+
+
+def _has_reloaded(client: Client) -> Steps[bool]:
+    """Whether no restart of farmd is left to wait for. The next farmd inherits the socket, unless that has moved."""
+    try:
+        return client.reloaded().data["accepted"]
+    except BadRequest:
+        return True  # An earlier release does not know the question.
+    except DaemonUnreachable:
+        if client.path.exists():
+            raise
+        text = f"{client.path} is gone. If you have changed `api_socket`, name the new one with --socket"
+        yield Progress("reload", text, kind="remark")
+        return True
+
+
+def patient_client(cluster: Clients) -> Client:
+    """A client of farmd that waits long enough for all servers to check the files."""
+    return cluster.patient(_CHECK_S * _slack()).client()
+
+
+def wait_in_force(cluster: Clients, made: int) -> Steps[Mapping[str, Any]]:
+    """Wait until revision `made` is in force here; farmd starts again meanwhile. Returns farmd's configuration."""
+    now: Mapping[str, Any] = {}
+
+    def is_settled() -> bool:
+        nonlocal now
+        now = cluster.client().configuration().data
+        number = now["revision"]["number"]  # It is lower if only the other servers could write the revision.
+        return bool(number > made or (number == made and now["is_in_force"]))
+
+    def why() -> str:
+        return f": {_NO_MAJORITY}; `farmctl status` says what to do" if _remedy_for_quorum(cluster) else ""
+
+    within_s = _IN_FORCE_S * _slack()
+    if not (yield from wait(is_settled, within_s, what=f"revision {made} to come into force", why=why)):
+        raise not_in_force(cluster, "the configuration", f"revision {made} is not in force after {within_s:.0f} s")
+    return now
+
+
+def wait_for_voters(cluster: Clients, achieved: str, most_s: float = math.inf) -> Steps[None]:
+    """Wait until the voters of farm.toml are in force, unless most of them are away.
+
+    `achieved` says what has succeeded already; the error for a timeout begins with it.
+    """
+    waiting: ProblemData | None = None
+
+    def has_ended() -> bool:
+        nonlocal waiting
+        waiting = cluster.client().status().data.get("voter_change")
+        return waiting is None or waiting["severity"] != "error"
+
+    in_time = yield from wait(has_ended, min(_VOTERS_S, most_s), what="the voters of farm.toml to come into force")
+    if waiting is not None and not in_time:
+        raise TimedOut("the cluster", f"{achieved}, but {waiting['text']}", waiting["next_step"])
+    if waiting is not None:
+        yield Progress("voters", f"{waiting['text']}. {waiting['next_step']}.")
+
+
+def _refuse_beside_an_edit(client: Client, target: int) -> None:
+    """Refuse if this server has an edit that is not in force: the person may mean that edit, and not the revision."""
+    difference = ""
+    with suppress(FarmError):  # A mistake in the files must not prevent a rollback.
+        difference = client.compare_configuration().data["difference"]
+    if difference:
+        step = (
+            "To drop it, take back what `farmctl diff` shows, and run `farmctl reload`. "
+            f"To undo the last change on all servers instead, run `farmctl rollback {target}`"
+        )
+        raise Refused("rollback", "this server has an edit that is not in force", step)
+
+
+def _refuse_if_taken_back(target: int, revisions: Sequence[Mapping[str, Any]]) -> None:
+    """Refuse to return to a change that nobody has confirmed. Two people may both react to its outage."""
+    if any(one["number"] == target and one["confirm_s"] for one in revisions):
+        cause = f"revision {target} was never confirmed, and somebody has taken it back already"
+        raise Refused("rollback", cause, f"See `farmctl history`. To have it again, run `farmctl rollback {target}`")
+
+
+def _before_last_change(now: Mapping[str, Any]) -> int:
+    """The revision from before the last change that a person made. Refused if farmd has undone that change."""
+    from farmd.revisions.revision import confirmation_of
+
+    newest = now["revision"]
+    number = int(newest["number"])
+    # After `farmctl reload` the loaded files differ from the newest revision, so go back to that revision.
+    # Do not if it is unconfirmed: going to it would confirm it.
+    if now.get("is_reloaded") and not newest["confirm_s"]:
+        return number
+    if newest["is_undo"]:
+        step = "To go to another revision, name one that `farmctl history` shows"
+        raise Refused("rollback", f"{newest['why']}, so farmd has undone it already", step)
+    return max(0, number - (2 if newest["why"] == confirmation_of(number - 1) else 1))
+
+
+def _slack() -> int:
+    """The factor for waits that this server's timing asks for. It comes from the file: farmd may be starting again."""
+    from farmd.config.farm import reader
+
+    try:
+        return reader.load(DEFAULT_CONFIG).timing.slack
+    except FarmError:
+        return 1
+
+
+def _submit(client: Client, wanted: Mapping[str, Any]) -> Answer[dict[str, Any]]:
+    """Ask for the change. If a restart of farmd cuts the answer off, ask the new farmd, unless a repeat is unsafe."""
+    try:
+        return client.change_configuration(**wanted)
+    except AnswerLost:
+        # Do not repeat a request that removes a server or changes keys. A person may run the command again.
+        if wanted.keys() & {"remove", "keys"}:
+            raise
+    # If farmd took the first request, it would refuse a second one until the first is confirmed.
+    answer = client.compare_configuration(farm_toml=wanted["farm_toml"]) if wanted.get("confirm_s") else None
+    if answer is None or answer.data["difference"]:
+        answer = client.change_configuration(**wanted)
+    made = answer.data["revision"]
+    if answer.data["difference"] or wanted.get("confirm"):
+        return answer
+    changes = ""
+    with suppress(FarmError):  # Probably the first request made that revision, and the lost answer had its warnings.
+        changes = client.revision(made).data.get("with_warnings", "")
+    text = f"your configuration is stored as revision {made}{'; it made the changes above' if changes else ''}"
+    return replace(answer, data=answer.data | {"text": text, "difference": changes})
+
+
+def _fate(now: Mapping[str, Any], made: int, difference: str) -> str:
+    """Say what has become of revision `made`, and how much time is left to confirm it. `now` is farmd's answer."""
+    if (newest := now["revision"])["number"] > made:
+        return f"revision {newest['number']} has followed it already: {newest['why']}"
+    if not newest["confirm_s"]:
+        return "nothing that the servers share has changed, so there is nothing to confirm"
+    left_s = now.get("confirm_left_s", newest["confirm_s"])  # An older farmd does not send this key.
+    return f"in force; {_undoing(difference, max(0, math.floor(left_s or 0)))}"
+
+
+def _undoing(difference: str, left_s: int) -> str:
+    """The sentence that says what farmd undoes if nobody confirms the change."""
+    from farmd.revisions.files import KEYS, MEMBERS_STAY
+
+    lines = difference.splitlines()
+    stay = [name for name in KEYS if f"{name}: changed" in lines]
+    stay += ["server addresses", "server names"] * (MEMBERS_STAY in lines)
+    what = f"the new {listed(stay)} will stay in any case; any other change" if stay else "it"
+    return f"{what} is taken back in {left_s} s unless you run `farmctl confirm`"
+
+
+def _remedy_for_quorum(cluster: Clients) -> str:
+    """What `farmctl status` advises if this server lacks a majority; otherwise ""."""
+    with suppress(FarmError):
+        problems = cluster.client().status().data["problems"]
+        return next((one["next_step"] for one in problems if one.get("order") == "alone"), "")
+    return ""
+
+
+def not_in_force(cluster: Clients, subject: str, cause: str) -> TimedOut:
+    """The error for a revision that is late. It names the servers that cannot take the revision, and why."""
+    reasons, mute = [], []
+    with suppress(FarmError):
+        for member in cluster.client().status().data["members"]:
+            if member["state"] not in SILENT:
+                there = cluster if member["self"] else cluster.on(member["name"])
+                try:
+                    if why := there.client().configuration().data.get("why_behind"):
+                        reasons.append(f"on {member['name']} {why}")
+                except (DaemonUnreachable, PeerError, TimedOut):
+                    # That server's engine still sends heartbeats, so the farm waits for its farmd.
+                    mute.append(member["name"])
+    if reasons:
+        return TimedOut(
+            subject, f"{cause}: {'; '.join(reasons)}", "Fix that: the node then takes the revision by itself"
+        )
+    if mute:
+        step = f"Run `systemctl start farmd` on {listed(mute)}: it then takes the revision by itself"
+        return TimedOut(subject, f"{cause}: farmd does not answer on {listed(mute)}", step)
+    if step := _remedy_for_quorum(cluster):
+        return TimedOut(subject, f"{cause}: {_NO_MAJORITY}", step)
+    return TimedOut(subject, cause, "See in `farmctl status` which nodes it waits for")

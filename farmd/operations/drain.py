@@ -1,0 +1,279 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Takes the clients from a node without cutting them off: a drain, and a leave."""
+
+from __future__ import annotations
+
+import math
+import time
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from typing import TYPE_CHECKING
+
+from farmd.base.envelope import envelope
+from farmd.base.errors import DaemonUnreachable, FarmError, NotFound, PeerError, Refused, TimedOut
+from farmd.base.phrases import counted, duration, listed
+from farmd.model.nodes import CONNECTIONS_CUT, SILENT, MemberState
+from farmd.operations.clients import Clients
+from farmd.operations.progress import Progress, Steps, answered, done, wait, warnings_of
+
+if TYPE_CHECKING:
+    from farmd.client import Client
+
+AWAY = SILENT | {MemberState.JOINING}
+_POLL_S = 0.5
+_MOVE_S = 120.0
+"""A drain waits this long for another node to start a module that has moved."""
+_LEAVE_MORE_S = 120.0
+"""A leave may take this much longer than `--within`: modules move, and other nodes leave first."""
+_RESTART_S = 20.0
+"""A leave waits this long for a farmd that starts again."""
+_BEGIN_S = 10.0
+"""A drain that was not carried out at once gets this long to begin."""
+
+
+@dataclass(frozen=True, slots=True)
+class DrainProgress:
+    """How far a drain is. `connections` is None when the node has not reported a count."""
+
+    node: str
+    state: str
+    connections: int | None
+
+    @property
+    def done(self) -> bool:
+        """Whether no connection is left, by the node's own count."""
+        return self.state == MemberState.DRAINED
+
+    def is_news(self, last: DrainProgress | None) -> bool:
+        """Whether to print this after `last`. A count must have fallen by over 10%, because counts fluctuate."""
+        if last is None or last.connections is None or self.connections is None or self.state != last.state:
+            return self != last
+        return self.connections < 0.9 * last.connections
+
+    def as_progress(self) -> Progress:
+        """As a step of a drain or a leave."""
+        values = {"node": self.node, "state": self.state, "connections": self.connections}
+        return Progress(
+            "connections", str(self), self.node, values, kind="result", answer=envelope("DrainProgress", values)
+        )
+
+    def __str__(self) -> str:
+        if self.connections is None:
+            return f"{self.node}  {self.state.upper():<8}"
+        left = " left" if self.state in (MemberState.DRAINING, MemberState.DRAINED) else ""
+        return f"{self.node}  {self.state.upper():<8}  {counted(self.connections, 'connection')}{left}"
+
+
+def drain_node(
+    cluster: Clients, node: str, *, force: bool, reason: str | None, waits: bool, timeout_s: float | None
+) -> Steps[None]:
+    """Give `node` no new clients. `waits`: until it has none left, and other nodes serve what it has served."""
+    client = cluster.client()
+    groups = _served(client, by=node) if waits and not force else set()
+    answer = client.drain(node, force=force, reason=reason)
+    yield from answered("drain", answer)
+
+    def has_begun() -> bool:
+        return (now := _progress(client, node)) is not None and now.state in (MemberState.DRAINING, MemberState.DRAINED)
+
+    limit_s = math.inf if timeout_s is None else timeout_s
+    if not answer.data["accepted"] and not (yield from wait(has_begun, min(limit_s, _BEGIN_S))):
+        raise not_agreed(f"drain of {node}")
+    if not waits:
+        return
+    try:
+        yield from _follow_drain(cluster, client, node, limit_s, groups)
+    except KeyboardInterrupt:
+        yield Progress("drain", f"the drain of {node} goes on; `farmctl undrain {node}` ends it", node, kind="remark")
+        raise
+
+
+def _follow_drain(cluster: Clients, client: Client, node: str, limit_s: float, groups: set[str]) -> Steps[None]:
+    """Wait until `node` has no connections, and the `groups` that it served are served again."""
+    began_s = time.monotonic()
+    first: DrainProgress | None = None
+    shown: DrainProgress | None = None
+    current: DrainProgress | None = None
+    has_begun, answers = False, True
+
+    def has_ended() -> Steps[bool]:
+        nonlocal first, shown, current, has_begun, answers
+        now = _progress(client, node)
+        if answers and now is None:
+            text = "farmd does not answer; it may be restarting. The drain goes on, and so does this waiting"
+            yield Progress("waiting", text, kind="remark")
+        current, answers = now or current, now is not None
+        if now is None:
+            return False
+        if now.is_news(shown):
+            if shown is None and not now.done:
+                yield Progress("waiting", "Ctrl-C ends this waiting, and not the drain", kind="remark")
+            yield now.as_progress()
+            shown = now
+        first, has_begun = first or now, has_begun or now.state == MemberState.DRAINING
+        _check_goes_on(now, has_begun=has_begun)
+        return now.done or now.state in AWAY
+
+    if not (yield from wait(has_ended, limit_s, every_s=_POLL_S, ignores=())) or first is None or current is None:
+        raise _not_drained(node, current, limit_s)
+    if not current.done:
+        yield from _went_away(first, current)
+        return
+    waited_s = time.monotonic() - began_s
+    if first != current:
+        yield from warnings_of("cut", _cuts(cluster, node, waited_s))
+    yield from _wait_moved(client, node, groups, _MOVE_S if math.isinf(limit_s) else limit_s - waited_s)
+    yield Progress("done", f"drained in {duration(time.monotonic() - began_s)}", node, outcome="done", kind="result")
+
+
+def _check_goes_on(now: DrainProgress, *, has_begun: bool) -> None:
+    """Raise FarmError if this server will not see the end of the drain."""
+    node = now.node
+    if has_begun and now.state == MemberState.UP:
+        cause = "somebody has ended the drain: the node takes clients again"
+        raise Refused(f"drain of {node}", cause, "See `farmctl events`")
+    if now.state == MemberState.UNHEARD:
+        raise PeerError(
+            f"drain of {node}",
+            f"the drain goes on, but this server does not hear {node} and cannot see when its last connection ends",
+            f"Ask {node} itself: `farmctl --node {node} drain {node}`",
+        )
+
+
+def _not_drained(node: str, last: DrainProgress | None, limit_s: float) -> TimedOut:
+    left = "an unknown number of" if last is None or last.connections is None else last.connections
+    are = "connection is" if left == 1 else "connections are"
+    return TimedOut(
+        f"drain of {node}",
+        f"{left} {are} left after {duration(limit_s)}; the drain goes on",
+        f"Wait with `farmctl drain {node}`, or end it with `farmctl undrain {node}`. "
+        "If their number does not fall, see `farmctl drain --help`",
+    )
+
+
+def _went_away(first: DrainProgress, last: DrainProgress) -> Steps[None]:
+    if first.state not in AWAY:
+        raise PeerError(
+            f"drain of {last.node}",
+            f"the node went away ({last.state}) before its last connection ended",
+            f"It stays drained when it comes back. See `farmctl status`, and `journalctl -u farmd` on {last.node}",
+        )
+    text = f"{last.node} is not in the farm ({last.state}); it stays drained when it comes back"
+    yield Progress("done", text, last.node, outcome="done", kind="remark")
+
+
+def _cuts(cluster: Clients, node: str, waited_s: float) -> list[str]:
+    """What the events say about connections of `node` that the deadline has cut in the last `waited_s` seconds."""
+    with suppress(FarmError):  # Servers of a farm that was set up by hand cannot ask each other.
+        there = cluster if cluster.client().status().node == node else cluster.on(node)
+        answer = there.client().events(after=-100)
+        since = datetime.fromisoformat(answer.generated_at) - timedelta(seconds=waited_s)
+        cuts = (one for one in answer.data["events"] if one["type"] == CONNECTIONS_CUT)
+        return [one["text"] for one in cuts if datetime.fromisoformat(one["at"]) >= since]
+    return []
+
+
+def _wait_moved(client: Client, node: str, groups: set[str], within_s: float) -> Steps[None]:
+    """Wait until all `groups` are served again. Raises TimedOut.
+
+    A person who reads "drained" may switch the node off, so its databases must have moved by then.
+    """
+    if not groups or not (moving := sorted(groups - _served(client))):
+        return
+    text = f"waiting until another node serves {listed(moving)}"
+    yield Progress("move", text, node, {"groups": moving}, kind="remark")
+    if not (yield from wait(lambda: groups <= _served(client), within_s)):
+        cause = f"its connections have ended, but no other node serves {listed(moving)} yet"
+        raise TimedOut(f"drain of {node}", cause, f"Leave {node} switched on, and see `farmctl status`")
+
+
+def leave_farm(cluster: Clients, *, force: bool, within_s: int, wait_s: float = math.inf) -> Steps[None]:
+    """Have the node leave, and cut the connections that are open after `within_s`. Wait `wait_s` at most."""
+    client = cluster.client()
+    seen = max((event["id"] for event in client.events(after=-1).data["events"]), default=0)
+    try:
+        answer = client.leave(force=force, within_s=within_s)
+    except Refused:
+        if (now := client.status()).data["phase"] != "left":
+            raise
+        yield done(f"{now.node} has left the farm already", now.node)
+        return
+    node = answer.node
+    yield from answered("leave", answer)
+    if not wait_s:
+        return
+    try:
+        yield from _follow_leave(client, seen, min(wait_s, within_s + _LEAVE_MORE_S))
+    except KeyboardInterrupt:
+        text = f"the node still leaves. To keep it in the farm, run `farmctl undrain {node}`"
+        yield Progress("leave", text, node, kind="remark")
+        raise
+    text = f"{node} has left the farm. `farmctl undrain {node}` or a reboot brings it back"
+    yield Progress("done", text, node, outcome="done")
+
+
+def _follow_leave(client: Client, seen: int, within_s: float) -> Steps[None]:
+    """Show the connections until the node has left. `seen`: the last event before the command.
+
+    Raises Refused if the node stays, and TimedOut if farmd does not say that it has left: its engine may still serve.
+    """
+    last: DrainProgress | None = None
+    has_begun, answered_s = False, time.monotonic()
+    cause = "farmd does not say that the node has left, so the node may still serve connections"
+    unknown = TimedOut("leave", cause, "See `farmctl status` on another node before you switch this one off")
+
+    def has_left() -> Steps[bool]:
+        nonlocal last, has_begun, answered_s, seen
+        if (asked_s := time.monotonic()) >= answered_s + _RESTART_S:
+            raise unknown
+        try:
+            for event in client.events(after=seen, wait_s=_POLL_S if last else 0).data["events"]:
+                if event["type"] == "leave.failed":
+                    stays = Refused("leave", event["text"], "See `farmctl status`, then run this again")
+                    stays.finding, stays.values = event["data"].get("code", ""), event["data"].get("values", {})
+                    raise stays
+                if event["type"] == CONNECTIONS_CUT:
+                    yield from warnings_of("cut", [event["text"]])
+                seen, has_begun = event["id"], has_begun or event["type"] == "leave.begun"
+            answered_s = time.monotonic()
+            me = next((member for member in client.status().data["members"] if member["self"]), None)
+        except (DaemonUnreachable, PeerError, TimedOut) as error:
+            # Without systemd, farmd ends once its node has left. Before that it may restart, and the leave goes on.
+            return has_begun and answered_s < asked_s and not isinstance(error, TimedOut)
+        if me is None:
+            return True  # The node has left. Its farmd still runs, outside the farm.
+        current = DrainProgress(me["name"], me["state"], me["connections"])
+        # A leaving node is in no view for a moment, so its state is JOINING. Do not show that state.
+        if current != last and not has_begun and current.state != MemberState.JOINING:
+            yield current.as_progress()
+        last = current
+        return False
+
+    # The request for events does the waiting. A pause could miss the last events of a farmd that ends.
+    if not (yield from wait(has_left, within_s, every_s=_POLL_S / 50, ignores=())):
+        raise unknown
+
+
+def not_agreed(command: str) -> TimedOut:
+    """The error for a command that still waits. A script must not take it for done: farmd may drop it."""
+    cause = "this server has not seen the other nodes agree to it; it may be cut off from them"
+    return TimedOut(command, cause, "See `farmctl status`. If other servers serve, run the command on one of them")
+
+
+def _served(client: Client, by: str = "") -> set[str]:
+    """The groups in which the node `by` owns buckets; without `by`, those in which any node does."""
+    members = (one for one in client.status().data["members"] if by in ("", one["name"]))
+    return {share["group"] for one in members for share in one["groups"] if share["buckets"]}
+
+
+def _progress(client: Client, node: str) -> DrainProgress | None:
+    """The progress of the drain. None if farmd does not answer: farmd may restart during a drain."""
+    try:
+        members = client.status().data["members"]
+    except (DaemonUnreachable, TimedOut):
+        return None
+    for member in members:
+        if member["name"] == node:
+            return DrainProgress(node, member["state"], member["connections"])
+    raise NotFound(f"node {node}", "it has left the farm, or was removed", "See `farmctl status`")

@@ -1,0 +1,227 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Removes or replaces a member, and gives the cluster new keys."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from farmd.base.errors import DaemonUnreachable, FarmError, PeerError, Refused, TimedOut
+from farmd.base.phrases import listed
+from farmd.findings.catalogue.member_commands import LAST_NODE, WOULD_LOSE_QUORUM
+from farmd.model.answers import MemberData
+from farmd.model.nodes import SILENT, MemberState, Role
+from farmd.operations.change import commit, not_in_force, patient_client, wait_for_voters, wait_in_force
+from farmd.operations.clients import Clients
+from farmd.operations.progress import Progress, Steps, done, wait_until
+from farmd.operations.undrain import give_up_lost
+
+if TYPE_CHECKING:
+    from farmd.client import Answer, Client
+
+_LEAVE_S = 60
+_EVERYWHERE_S = 60.0
+_ANSWER_S = 15.0
+"""A farmd that starts again answers within this time."""
+_STEPS = ("add", "use", "drop")
+
+
+def remove_member(cluster: Clients, node: str, *, force: bool = False, alone: bool = False) -> Steps[None]:
+    """Drain `node`, take it out of the configuration, and replace the keys that it knows.
+
+    `force`: even if other nodes are away, and do not get the keys. `alone`: even without quorum.
+    """
+    known = patient_client(cluster).configuration().data  # farmd may be restarting for an earlier call.
+    is_out = node in known["former"]
+    if is_out:
+        with _advise_rerun(node):
+            yield from wait_in_force(cluster, known["revision"]["number"])
+    member, others = _members(cluster, "" if is_out else node)
+    if member["self"] and not is_out:
+        raise Refused(f"node {node}", "a server cannot remove itself", "Run this on another one")
+    _check_away(others, force)
+    if not is_out:
+        cluster.client().compare_configuration(remove=node)  # If a module needs the node, fail before the drain.
+        if member["state"] not in SILENT:
+            yield from _let_go(cluster, member, leaves=len(others) > 1)
+        elif alone:
+            yield from give_up_lost(cluster)
+        # With only two servers the change needs no majority: `node` is drained, and no third server can change files.
+        alone_now = alone or (not others and member["state"] not in SILENT)
+        with _advise_rerun(node):
+            yield from _take_out(cluster, member, alone=alone_now)
+    with _advise_rerun(node):
+        yield from _rekey(cluster, others, alone=alone)
+    yield from wait_for_voters(cluster, f"{node} is no longer a member")
+    yield from warn_of_missing_vote(cluster)
+    yield done(f"{node} is no longer a member. To remove farmd from it, run `farmctl uninstall --purge` there.")
+
+
+def replace_member(
+    cluster: Clients, node: str, *, force: bool = False, alone: bool = False
+) -> Steps[Answer[dict[str, Any]]]:
+    """Replace the keys that the lost `node` knows. Returns the invitation for the server that takes its place."""
+    member, others = _members(cluster, node)
+    if member["state"] not in SILENT:
+        step = f"Switch {node} off first, or add a server with `farmctl invite`"
+        raise Refused(f"node {node}", f"it is {member['state']}, not lost", step)
+    if _answers(cluster, node):
+        step = f"Switch {node} off, or run `systemctl disable --now farmd` there"
+        raise Refused(f"node {node}", "its farmd still answers, so it would get the new keys", step)
+    _check_away(others, force)
+    yield from _rekey(cluster, others, alone=alone)
+    return cluster.client().invite(node, alone=alone)
+
+
+def rekey_cluster(cluster: Clients, *, force: bool = False, alone: bool = False) -> Steps[None]:
+    """Give the cluster new keys."""
+    _, others = _members(cluster, "")
+    _check_away(others, force)
+    _check_web(cluster, _present(others))
+    yield from _rekey(cluster, others, alone=alone)
+    yield done("all servers use the new keys")
+
+
+def warn_of_missing_vote(cluster: Clients) -> Steps[None]:
+    """Warn if, for lack of a vote, the death of one server would stop all servers or prevent a module's failover."""
+    with suppress(FarmError):  # The command has done its work, whatever farmd answers now.
+        for problem in cluster.client().status().data["problems"]:
+            if problem.get("order") in ("third-vote", "voters"):
+                yield Progress("voters", f"{problem['text']}. {problem['next_step']}", kind="remark")
+
+
+def _take_out(cluster: Clients, member: MemberData, *, alone: bool) -> Steps[None]:
+    """Remove `member` from the configuration. If that is refused, end its drain. `member` is from before the drain."""
+    node, was_drained_for_it = member["name"], member["state"] == MemberState.UP and member["role"] != Role.WITNESS
+    try:
+        yield from commit(cluster, remove=node, alone=alone)
+    except Refused:
+        if was_drained_for_it:
+            yield Progress("undrain", f"{node} is not removed: {cluster.client().ready(node).data['text']}", node)
+        raise
+    except FarmError:
+        if was_drained_for_it:
+            text = f"{node} stays drained. If it is still a member and should serve, run `farmctl undrain {node}`"
+            yield Progress("drain", text, node)
+        raise
+
+
+def _answers(cluster: Clients, node: str) -> bool:
+    with suppress(FarmError):
+        return bool(cluster.on(node).client().status())
+    return False
+
+
+@contextmanager
+def _advise_rerun(node: str) -> Iterator[None]:
+    """Add to a PeerError or TimedOut that `remove` must be run again: `node` may still know the cluster's keys."""
+    try:
+        yield
+    except (PeerError, TimedOut) as error:
+        step = f"{error.next_step}. Then run `farmctl remove {node}` again: {node} may still know the cluster's keys"
+        raise type(error)(error.subject, error.cause, step) from error
+
+
+def _members(cluster: Clients, node: str) -> tuple[MemberData, Sequence[MemberData]]:
+    """The member `node` (the first member if `node` is ""), and all members except `node` and this server."""
+    members = cluster.client().status().data["members"]
+    found = next((member for member in members if member["name"] == node), members[0])
+    if node and found["name"] != node:
+        names = ", ".join(member["name"] for member in members)
+        raise Refused(f"node {node}", "the cluster has no such member", f"It has {names}")
+    return found, [member for member in members if member["name"] != node and not member["self"]]
+
+
+def _check_away(others: Sequence[MemberData], force: bool) -> None:
+    away = [member["name"] for member in others if member["state"] in SILENT]
+    if away and not force:
+        names = listed(away)
+        step = f"Bring {names} back first; with --force {names} will have to join again (`farmctl replace`)"
+        raise Refused("new keys", f"{names} would not get the keys", step)
+
+
+def _check_web(cluster: Clients, names: Sequence[str]) -> None:
+    """Raise Refused if farm-web or farmd does not answer on one of these members, which all send heartbeats."""
+    from farmd.joining.caller import only_heard
+
+    mute = list(names)
+
+    def all_answer() -> bool:
+        for name in tuple(mute):
+            with suppress(DaemonUnreachable, PeerError, TimedOut):
+                cluster.on(name).client().configuration()
+                mute.remove(name)
+        return not mute
+
+    if not (wait_until(all_answer, _ANSWER_S) or all_answer()):  # `wait_until` hides errors; the last try raises them.
+        raise only_heard("new keys", mute)
+
+
+def _let_go(cluster: Clients, member: MemberData, *, leaves: bool) -> Steps[None]:
+    """Drain `member` for a minute at most, and then have it leave the farm. A witness needs no drain.
+
+    If the others need its vote, or if it does not answer, it stays in the farm until the new configuration is in force.
+    """
+    node = member["name"]
+    there = cluster.on(node).client()
+    if member["role"] != Role.WITNESS:
+        try:
+            there.drain(node, force=False, reason="it is removed")  # That node knows which of its modules can move.
+        except (DaemonUnreachable, PeerError, TimedOut):
+            cluster.client().drain(node, force=False, reason="it is removed")
+        except Refused as error:
+            if not (LAST_NODE.matches(error) or WOULD_LOSE_QUORUM.matches(error)):
+                raise
+            # farmd's remedy offers --force, but the --force of `remove` means something else.
+            step = "First start or undrain another node, and fix what `farmctl status` shows"
+            raise Refused(error.subject, error.cause, step) from error
+        yield Progress("drain", f"{node} gets no new clients; its connections have {_LEAVE_S} s to end", node)
+        _wait_state(cluster, node, (MemberState.DRAINED, *SILENT), _LEAVE_S)
+    if leaves:
+        try:
+            there.leave(force=False, within_s=0)
+        except (Refused, DaemonUnreachable, PeerError, TimedOut):
+            return
+        if not _wait_state(cluster, node, SILENT, _EVERYWHERE_S):
+            raise TimedOut(f"node {node}", "it does not leave the farm", f"Switch {node} off, then run this again")
+
+
+def _wait_state(cluster: Clients, node: str, states: Collection[str], within_s: float) -> bool:
+    return wait_until(lambda: _members(cluster, node)[0]["state"] in states, within_s)
+
+
+def _rekey(cluster: Clients, others: Sequence[MemberData], **how: Any) -> Steps[None]:
+    """Replace the cluster's keys in three revisions: add the new keys, use them, drop the old keys.
+
+    Before each step, the previous revision must be in force on all servers that are not away. That includes the
+    first step, because the previous revision may be a step of an interrupted call.
+    """
+    # The only server left may still need the removed server's vote. With new keys it could no longer get that vote.
+    if not others and not wait_until(lambda: cluster.client().configuration().data["is_settled"], _EVERYWHERE_S):
+        step = "Switch the removed server off. Then run `farmctl undrain NODE --alone` here, with this server's name"
+        raise TimedOut("new keys", "this server still needs the vote of a server that was removed", step)
+    names = _present(others)
+    _wait_everywhere(cluster, names, cluster.client().configuration().data["revision"]["number"])
+    for number, step in enumerate(_STEPS, start=1):
+        made = (yield from commit(cluster, keys=step, **how)).data["revision"]
+        _wait_everywhere(cluster, names, made)
+        yield Progress("rekey", f"new keys: step {number} of {len(_STEPS)} is done", values={"keys": step})
+
+
+def _present(members: Sequence[MemberData]) -> list[str]:
+    return [member["name"] for member in members if member["state"] not in SILENT]
+
+
+def _wait_everywhere(cluster: Clients, names: Sequence[str], revision: int) -> None:
+    for name in names:
+        if not wait_until(partial(_has, cluster.on(name).client(), revision), _EVERYWHERE_S):
+            cause = f"revision {revision} is not in force there after {_EVERYWHERE_S:.0f} s"
+            late = not_in_force(cluster, f"node {name}", cause)
+            raise TimedOut(late.subject, late.cause, f"{late.next_step}. Then run the same command again")
+
+
+def _has(client: Client, revision: int) -> bool:
+    now = client.configuration().data
+    return bool(now["revision"]["number"] >= revision and now["is_in_force"])

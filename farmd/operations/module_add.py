@@ -1,0 +1,157 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Adds a module to all servers, from its files or from a ready module.
+
+A *ready module* is a template that comes with farmd, such as `nginx`: farmd plans it, the servers check it, and a
+person agrees.
+"""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from farmd.base.errors import BadRequest, Refused
+from farmd.base.terminal import printable
+from farmd.findings.catalogue.module_commands import MIRROR_PORT_CLOSED
+from farmd.model import forecast
+from farmd.model.wishes import ReadyWishes
+from farmd.operations.change import patient_client
+from farmd.operations.clients import Clients
+from farmd.operations.module_change import (
+    has_mirror,
+    is_managed,
+    put_in_force,
+    refuse_other_edits,
+)
+from farmd.operations.operator import Operator
+from farmd.operations.progress import Progress, Steps, warnings_of
+
+if TYPE_CHECKING:
+    from farmd.findings.finding import Finding
+    from farmd.model.answers import ModuleData, PlanData
+
+_PLAN_S = 30.0
+"""The timeout for a plan. On a busy server, farmd needs long to find a service's data."""
+
+
+@dataclass(frozen=True, slots=True)
+class NewModule:
+    """What is to be added. `source` is a folder, a package, or the name of a ready module."""
+
+    source: Path
+    name: str = ""
+    """By default that of `source`."""
+    wanted: ReadyWishes = field(default_factory=ReadyWishes)
+    macros: Mapping[str, str] = field(default_factory=dict)
+
+
+def add_module(cluster: Clients, config: Path, new: NewModule, operator: Operator) -> Steps[None]:
+    """Write the module beside `config`, put it in force, and wait for its start. It replaces one of the same name."""
+    from farmd.config.module import store
+    from farmd.config.module.folder import MODULES
+    from farmd.config.module.source import is_source, name_of
+
+    source, wanted, name = new.source, new.wanted, new.name or name_of(new.source)
+    refuse_other_edits(cluster, config, name)
+    folder = config.absolute().parent / MODULES / name
+    result, had_mirror = "replaced" if os.path.isdir(folder) else "added", has_mirror(folder)
+    with store.undone_if_refused(config, name):
+        if not is_source(source):
+            yield from _add_ready(cluster, config, source, name, wanted, operator)
+        elif wanted == ReadyWishes():
+            found: list[Finding] = []
+            try:
+                store.add(config, source.absolute(), new.macros, name, found.append)
+            finally:  # A warning may explain the error.
+                yield from warnings_of("files", (printable(f"{one.text}. {one.remedy}.") for one in found))
+        else:
+            step = (
+                "Leave out --vip and similar options: the module's files set those, and --set fills a package's macros"
+            )
+            raise BadRequest(str(source), "it is not one of the ready modules", step)
+        text = f"module {name} is {result}: see `farmctl module show {name}`"
+        data_here = bool(wanted.other) and is_managed(config)
+        if data_here:
+            text += f"\nWhen {wanted.other} has a copy, see whether it works: farmctl drill {name} --standby"
+        if not data_here and not had_mirror and has_mirror(folder):
+            text += f"\nThen, on the server with the data: farmctl promote {name} --accept first"
+            remark = "a new mirror's application does not start until you say which server has the right files"
+            yield Progress("first-copy", remark, kind="remark")
+        operator.offer_module_ports(config, name)
+        yield from put_in_force(cluster, config, text, name, data_here=data_here)
+
+
+def _add_ready(
+    cluster: Clients, config: Path, source: Path, name: str, wanted: ReadyWishes, operator: Operator
+) -> Steps[None]:
+    """Write the ready module `source` beside `config` as `name`. The person sees only a plan that passed the checks."""
+    from farmd.config.module import store
+    from farmd.config.module.values import MIRROR_PORT
+    from farmd.config.toml_text import tables
+
+    try:
+        plan = _plan(cluster, source.name, name, wanted)
+    except Refused as error:
+        if not MIRROR_PORT_CLOSED.matches(error):
+            raise
+        operator.offer_mirror_port(error.values["nodes"], error.values["mirror_port"])
+        plan = _plan(cluster, source.name, name, wanted)
+    with tempfile.TemporaryDirectory(prefix="farmctl-") as folder, store.named_as(source, Path(folder)):
+        (Path(folder) / "module.toml").write_text(plan["text"])
+        with store.prepared(config, Path(folder), {}, name):
+            pass  # It raises what `store.add` would raise.
+        if is_managed(config) and wanted.other:
+            # The servers' check needs the mirror's port.
+            pair = tables(plan["text"])
+            operator.offer_mirror_port(pair.get("nodes", ()), pair.get("mirror_port", MIRROR_PORT))
+            patient_client(cluster).compare_configuration(module=name, module_toml=plan["text"], ask_all=True)
+        yield from _propose(plan, wanted, operator)
+        store.add(config, Path(folder), {}, name)
+
+
+def refuse_lost_vips(modules: Sequence[ModuleData], name: str, vip: str) -> None:
+    """Raise Refused if a module `name` exists with other VIPs than `vip`: replacing it would drop those VIPs."""
+    if lost := [other for one in modules if one["name"] == name for other in one["vips"] if other != vip]:
+        cause = f"a module of this name exists already, and no node would serve {', '.join(lost)} any more"
+        step = (
+            f"To add {vip} to it run `farmctl module edit {name}`; to start over, `farmctl module remove {name}` first"
+        )
+        raise Refused(f"module {name}", cause, step)
+
+
+def _plan(cluster: Clients, name: str, module: str, wanted: ReadyWishes) -> PlanData:
+    """What farmd would write on this server for the ready module `name`, which is to be called `module`."""
+    client = cluster.patient(_PLAN_S).client()
+    if not wanted.vip:
+        vips = client.status().data["vips"]
+        if len(vips) != 1:
+            cause = "the farm has several virtual IPs" if vips else "the farm has no virtual IP yet"
+            raise BadRequest("--vip", cause, f"Write farmctl module add {name} --vip ADDRESS")
+        wanted = replace(wanted, vip=vips[0])
+    modules = client.modules().data["modules"]
+    refuse_lost_vips(modules, module, wanted.vip)
+    if any(one["name"] == module and one["mode"] == "mirror" for one in modules):  # A plan assumes a new mirror.
+        step = f"To change it run `farmctl module edit {module}`. For another module, add --name NAME"
+        raise Refused(f"module {module}", "it exists already", step)
+    return client.plan_module(name, wanted).data
+
+
+def _propose(plan: PlanData, wanted: ReadyWishes, operator: Operator) -> Steps[None]:
+    """Show the plan. Returns only if the operator wants it."""
+    loses = plan.get("loses", "")
+    if loses and operator.yes:
+        step = f"If {wanted.other} has the right data, run this there. Otherwise run it here without --yes, and confirm"
+        raise Refused(f"--with {wanted.other}", loses, step)
+    yield Progress("plan", plan["text"], kind="result")
+    remarks = list(plan["notes"])
+    if wanted.other:
+        remarks.append(forecast.in_words(plan.get("starts_in_seconds", 0)))
+    for remark in remarks:
+        yield Progress("plan", remark, kind="remark")
+    if not operator.yes:
+        question = f"{loses}. Overwrite the data on {wanted.other}" if loses else "Add this module"
+        operator.agree(f"{question}?", default=not wanted.other)

@@ -1,0 +1,150 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What each change of a module does: it checks for other edits, and puts this server's files in force."""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from farmd.base.envelope import envelope
+from farmd.base.errors import ConfigError, DaemonUnreachable, FarmError, Refused
+from farmd.model.nodes import Role
+from farmd.operations.change import commit
+from farmd.operations.clients import Clients
+from farmd.operations.module_condition import condition, require_started
+from farmd.operations.progress import Progress, Steps, wait
+
+if TYPE_CHECKING:
+    from farmd.client import Client
+    from farmd.model.answers import MemberData, ModuleData
+
+_RETURN_S = 20.0
+_PRIMARY_S = 60.0
+_FIRST_S = 0.1
+"""The pause before the first poll: until farmd restarts for a change, it still answers with the old modules."""
+
+
+def put_in_force(
+    cluster: Clients,
+    config: Path,
+    text: str,
+    name: str,
+    *,
+    is_removed: bool = False,
+    data_here: bool = False,
+    is_edit: bool = False,
+) -> Steps[None]:
+    """Put this server's files in force, wait for the module `name` here, and say `text`.
+
+    In a managed cluster all servers get the files. `is_removed`: wait until the module is gone.
+    `data_here`: if the module's mirror is new, this server's data become its first content.
+    `is_edit`: also show the difference, with its warnings.
+    """
+    others = [] if is_managed(config) else [one["name"] for one in nodes_of(cluster) if not one["self"]]
+    try:
+        if is_managed(config):
+            first = {"data_of": name, "data_on": cluster.client().configuration().node} if data_here else {}
+            yield from commit(cluster, shows_difference=is_edit, **first)
+        else:
+            cluster.client().reload()
+    except DaemonUnreachable as error:
+        cause = f"its files are changed, but farmd does not run and cannot use them ({error.cause})"
+        raise DaemonUnreachable(f"module {name}", cause, error.next_step) from None
+    except FarmError as error:
+        if error.code != FarmError.code:
+            raise
+        # A plain FarmError, as from a full disk, means that no server has taken the change. So report a refusal.
+        raise Refused(error.subject, error.cause, error.next_step) from None
+    if data_here:
+        yield from wait(lambda: is_primary(cluster.client(), name), _PRIMARY_S)
+    data = yield from wait_for_module(cluster, name, is_removed=is_removed, patient=not others)
+    yield Progress("in-force", text, values={"module": name}, kind="result")
+    state = ""
+    if others:
+        state = f"Now run the same command on {', '.join(others)}: the change comes into force when all nodes have it"
+    elif data is not None:
+        require_started(data)
+        state = condition(data)
+    yield module_done(state, data)
+
+
+def module_done(text: str, module: ModuleData | None = None) -> Progress:
+    """The last step of a change of a module."""
+    answer = envelope("ModuleList", {"modules": [module] if module else []})
+    return Progress("done", text, outcome="done", kind="result", answer=answer)
+
+
+def wait_for_module(cluster: Clients, name: str, *, is_removed: bool, patient: bool) -> Steps[ModuleData | None]:
+    """Wait until farmd lists the module, or with `is_removed` no longer does. Returns the module as last seen.
+
+    With `patient`, also wait until the module is ready, has failed, or waits for something. A timeout is no error.
+    """
+    client = cluster.client()
+    data: ModuleData | None = None
+
+    def is_settled() -> bool:
+        nonlocal data
+        data = next((one for one in client.modules().data["modules"] if one["name"] == name), None)
+        if is_removed:  # Wait for the mirror's removal, too: only then are its directories ordinary ones again.
+            return data is None and all(one["name"] != name for one in client.mirrors().data["mirrors"])
+        if data is None:
+            return False
+        waits = data["waits_for"] and data["mode"] != "light"  # In mode light the nodes soon choose who runs it.
+        return bool(not patient or data["readiness"] == "Ready" or data["trouble"] or waits)
+
+    time.sleep(_FIRST_S)
+    yield from wait(is_settled, _RETURN_S)
+    return data
+
+
+def has_mirror(folder: Path) -> bool:
+    """Whether `folder` has a valid module of mode `mirror`."""
+    from farmd.config.module.folder import load_any
+
+    try:
+        return load_any(folder).pair is not None
+    except (FarmError, OSError):
+        return False
+
+
+def is_primary(client: Client, module: str) -> bool:
+    """Whether the node of `client` says that it runs the module."""
+    try:
+        return client.module(module).data["state"] in ("PRIM", "ALONE")
+    except FarmError:
+        return False
+
+
+def refuse_other_edits(cluster: Clients, config: Path, module: str) -> None:
+    """Raise Refused if a file outside of `module` has an edit that is not applied.
+
+    All files of this server come into force together, so a change of the module would apply that edit, too.
+    """
+    if not is_managed(config):
+        return
+    try:
+        edits = cluster.client().compare_configuration().data["files"]
+    except FarmError as error:
+        place = error.subject.partition("modules/")[2]
+        if error.code != ConfigError.code or config.name in error.subject or (place and place.split("/")[0] != module):
+            raise  # `remove` would stop the module on all servers, and only then be refused.
+        return  # The mistake may be in this module, which the caller is about to replace or remove.
+    if others := [file for file in edits if not file.startswith(f"modules/{module}/")]:
+        step = "See `farmctl diff`; then run `farmctl apply`, or take the edit back"
+        raise Refused(", ".join(others), "it has an edit on this server that nobody has applied", step)
+
+
+def is_managed(config: Path) -> bool:
+    """Whether the servers of this cluster take commands from each other. They do if `farmctl init` made the cluster."""
+    from farmd.revisions.files import AUTHORITY
+
+    return (config.parent / AUTHORITY).exists()
+
+
+def nodes_of(cluster: Clients) -> list[MemberData]:
+    """All members except witnesses, whether they are up or not; none if farmd cannot say."""
+    try:
+        return [one for one in cluster.client().status().data["members"] if one["role"] == Role.NODE]
+    except FarmError:
+        return []

@@ -1,0 +1,127 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Stops a module, and removes it from all servers."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from farmd.base.errors import FarmError, Refused, TimedOut
+from farmd.base.phrases import listed
+from farmd.model.nodes import SILENT
+from farmd.operations.change import commit, patient_client
+from farmd.operations.clients import Clients
+from farmd.operations.module_advice import advice_after_removal, server_with_data
+from farmd.operations.module_change import (
+    is_managed,
+    is_primary,
+    module_done,
+    nodes_of,
+    put_in_force,
+    refuse_other_edits,
+    wait_for_module,
+)
+from farmd.operations.operator import Operator
+from farmd.operations.progress import Progress, Steps, wait
+from farmd.revisions.change_lock import has_majority
+
+if TYPE_CHECKING:
+    from farmd.client import Client
+    from farmd.model.answers import MemberData
+
+_STOP_S = 60.0
+
+
+def remove_module(cluster: Clients, config: Path, module: str, operator: Operator) -> Steps[None]:
+    """Stop and remove `module`, whose files lie beside `config`. They are kept."""
+    refuse_other_edits(cluster, config, module)
+    client, is_cluster = cluster.client(), is_managed(config)
+    preview = client.compare_configuration(module=module).data
+    if not preview["difference"]:  # The module was never applied, so there is nothing to stop.
+        yield from _remove_here(cluster, config, module, "")
+        return
+    if not (folder := config.absolute().parent / "modules" / module).is_dir():
+        raise Refused(f"module {module}", f"{folder} is missing", "Copy that folder from another server first")
+    answer = client.module(module)
+    data, where = answer.data, "all servers" if is_cluster else "this server"
+    if operator.is_present and not operator.yes:
+        operator.agree(f"This stops the application of {module} on {where}. Remove the module?")
+    if is_cluster:
+        refuse_without_majority(module, client.status().data["members"])
+        patient_client(cluster).compare_configuration(module=module, ask_all=True)
+    before, then = _my_copy(client, module), ""
+    advice_after_removal(data, before)  # Called only for its check: it raises Refused before the application stops.
+    start = f"farmctl module start {module}{' --node all' if is_cluster else ''}"
+    yield Progress(
+        "stop", f"stopping {module} on {where}. If this command is cut short, repeat it, or go back with `{start}`"
+    )
+    try:
+        yield from _stop(cluster, client, module, config)
+        copy, was = _my_copy(client, module), before.get("role", "")
+        then = advice_after_removal(data, copy, where, was, answer.node)
+        if data["mode"] == "mirror":  # Say it now: the removal deletes the record, and farmctl may be cut off.
+            yield Progress(
+                "data", f"after the removal, use the data on {server_with_data(data, copy, was, answer.node)}"
+            )
+        if not is_cluster:
+            yield from _remove_here(cluster, config, module, then)
+            return
+        yield from commit(cluster, module=module)  # farmd moves the folder, and only if the servers agree.
+    except (FarmError, KeyboardInterrupt):
+        text = f"{module} was told to stop on {where}. If `farmctl module list` has it, start it: {start}"
+        yield Progress("stopped", text, kind="remark")
+        if then:
+            yield Progress("stopped", f"If that list no longer has {module}, the removal has succeeded{then}")
+        raise
+    yield from wait_for_module(cluster, module, is_removed=True, patient=True)
+    yield module_done(_removed(config, module, then, "farm.toml" in preview["files"]))
+
+
+def _remove_here(cluster: Clients, config: Path, module: str, then: str) -> Steps[None]:
+    """Take the module out of this server's files, and put them in force."""
+    from farmd.config.module import store
+
+    with store.undone_if_refused(config, module), store.dropping_replaced_rules(config, module) as had:
+        store.remove(config, module)
+        yield from put_in_force(cluster, config, _removed(config, module, then, had), module, is_removed=True)
+
+
+def _removed(config: Path, module: str, then: str, had_rule: bool) -> str:
+    from farmd.config.module.store import earlier
+
+    if had_rule:
+        then += "\nThe [[rule]] for its port is taken out of farm.toml, so that clients do not reach two databases"
+    return f"module {module} is removed; its settings and scripts are kept in {earlier(config, module)}{then}"
+
+
+def refuse_without_majority(module: str, members: Sequence[MemberData]) -> None:
+    """Raise Refused if too many voters are away: `remove` would stop the module, and then fail to remove it."""
+    voters = {one["name"] for one in members if one["voter"]}
+    away = [one["name"] for one in members if one["voter"] and one["state"] in SILENT]
+    if away and not has_majority(voters, voters.difference(away)):
+        cause = f"a majority of the voters must agree to its removal, and {listed(away)} cannot; it was not stopped"
+        step = "Bring them back. For a server that is lost for good, run `farmctl replace NODE --alone`"
+        raise Refused(f"module {module}", cause, step)
+
+
+def _my_copy(client: Client, module: str) -> Mapping[str, Any]:
+    return next((one for one in client.mirrors().data["mirrors"] if one["name"] == module), {})
+
+
+def _stop(cluster: Clients, client: Client, module: str, config: Path) -> Steps[None]:
+    """Have all servers stop the module, and wait until it has stopped here. Raises FarmError."""
+    servers = [client]
+    if is_managed(config):
+        servers += [cluster.on(one["name"]).client() for one in nodes_of(cluster) if not one["self"]]
+    # The primary last: else another server would take the module over.
+    for server in sorted(servers, key=lambda one: is_primary(one, module)):
+        try:
+            server.order_module(module, "stop")
+        except FarmError:
+            if server is client:
+                raise
+            # A server that is away learns of the removal when it is back.
+    if not (yield from wait(lambda: client.module(module).data["state"] == "STOP", _STOP_S)):
+        step = f"End it with `farmctl module forcestop {module}`, then remove it again"
+        raise TimedOut(f"module {module}", f"it has not stopped within {_STOP_S:g} s", step)

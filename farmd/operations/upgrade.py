@@ -1,0 +1,151 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Installs another version of farmd on all servers, one after the other, under traffic."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from farmd.base.errors import (
+    BadRequest,
+    DaemonUnreachable,
+    FarmError,
+    KernelError,
+    PeerError,
+    Refused,
+    TimedOut,
+    reason,
+)
+from farmd.base.phrases import listed
+from farmd.install import package
+from farmd.install.layout import Kind
+from farmd.model.nodes import SILENT
+from farmd.operations.clients import Clients
+from farmd.operations.pairs import ask_pairs, verdict_with
+from farmd.operations.progress import Progress, Steps, done, run, wait
+
+if TYPE_CHECKING:
+    from farmd.client import Client
+
+_PIECE = 512 << 10
+_SERVER_S = 600.0
+_POLL_S = 0.5
+_START_S = 60.0
+_ANSWER_S = 30.0
+_AWAY = (DaemonUnreachable, KernelError, PeerError, TimedOut)
+_DONE, _FAILURES = "done", ("went back", "failed")
+"""The codes with which `farmd/install/scripts/upgrade-server` ends. Its state is `CODE` or `CODE: reason`."""
+
+
+def upgrade_all(cluster: Clients, files: Sequence[Path], *, force: bool = False) -> Steps[None]:
+    """Give each server that of the packages `files` which fits it, unless it has that version."""
+    offered = _read(files)
+    status = cluster.client().status().data
+    health = verdict_with(status, ask_pairs(cluster, status))
+    if not (health.is_healthy or force):
+        raise Refused(
+            "the upgrade",
+            f"the cluster is not healthy: {health.text}",
+            "Fix that first: `farmctl status` says how. To upgrade without fixing it, use --force",
+        )
+    members = sorted(status["members"], key=lambda member: member["self"])  # This server is the last one.
+    away = [member["name"] for member in members if member["state"] in SILENT]
+    clients = {
+        member["name"]: cluster.on(None if member["self"] else member["name"]).patient(_ANSWER_S).client()
+        for member in members
+        if member["name"] not in away
+    }
+    # Before any server is changed.
+    fitting = {name: _fitting(offered, name, _state_of(client)) for name, client in clients.items()}
+    for name in away:
+        yield Progress("away", f"{name} is away and keeps its version: run this again when it is back", name)
+    for name, client in clients.items():
+        yield from _upgrade_one(client, name, fitting[name], offered[fitting[name]])
+    yield done(f"all servers {f'but {listed(away)} ' if away else ''}run the new version")
+
+
+def _upgrade_one(client: Client, name: str, new: package.Package, data: bytes) -> Steps[None]:
+    now = _state_of(client)
+    if now.get("runs"):
+        yield Progress("busy", f"{name}: another upgrade is under way there", name)
+        yield from _follow(client, name)
+        now = _state_of(client)
+    if (now["version"], now.get("files")) == (new.version, new.files):
+        yield Progress("skipped", f"{name} runs {now['version']} already", name, {"version": now["version"]})
+        return
+    yield Progress("send", f"{name}: gets the package", name)
+    _send(client, data)
+    version = yield from _follow(client, name)
+    yield Progress("upgraded", f"{name} runs {version}", name, {"version": version})
+
+
+def _read(files: Sequence[Path]) -> dict[package.Package, bytes]:
+    """The packages and their bytes. Raises FarmError unless they are one version, for different kinds of server."""
+    offered = {}
+    for file in files:
+        try:
+            data = file.read_bytes()
+        except OSError as error:
+            raise BadRequest(str(file), f"it cannot be read: {reason(error)}", "Name farmd's package") from error
+        offered[package.read(data, str(file))] = data
+    kinds = {(one.kind, one.architecture) for one in offered}
+    if len(kinds) < len(offered) or len({one.version for one in offered}) > 1:
+        raise BadRequest(" ".join(map(str, files)), "these are several packages", "Name only the new package")
+    return offered
+
+
+def _fitting(offered: Iterable[package.Package], name: str, server: Mapping[str, Any]) -> package.Package:
+    """The package for a server that has answered `server`. Raises Refused."""
+    kind, architecture = server.get("kind", Kind.DEB), server.get("architecture", "x86_64")  # An earlier release.
+    if kind not in (Kind.DEB, Kind.RPM):
+        step = package.WITH_PIPX if kind == Kind.WHEEL else "Upgrade it by hand"
+        raise Refused(name, "farmd was not installed from its package there", step)
+    for one in offered:
+        if (one.kind, one.architecture) == (kind, architecture):
+            return one
+    step = "Give `farmctl upgrade` a package for each kind of server"
+    raise Refused(name, f"it needs the .{kind} for {architecture}", step)
+
+
+def _send(client: Client, data: bytes) -> None:
+    for offset in range(0, len(data), _PIECE):
+        client.send_package(offset, base64.b64encode(data[offset : offset + _PIECE]).decode())
+    client.install_package(hashlib.sha256(data).hexdigest())
+
+
+def _state_of(client: Client) -> dict[str, Any]:
+    """A server's upgrade state. Its farmd gets time to start, because an upgrade restarts it."""
+    now: dict[str, Any] = {}
+
+    def answers() -> bool:
+        now.update(client.upgrade_state().data)
+        return True
+
+    if not run(wait(answers, _START_S, every_s=_POLL_S, ignores=_AWAY)):
+        answers()  # It raises why not.
+    return now
+
+
+def _follow(client: Client, name: str) -> Steps[str]:
+    """Wait for a server's upgrade, and return its new version. Raises FarmError if the upgrade fails or is undone."""
+    state = version = ""
+
+    def has_ended() -> Steps[bool]:
+        nonlocal state, version
+        now = client.upgrade_state().data
+        code = now["state"].partition(":")[0]
+        if now["state"] != state:
+            yield Progress("install", f"{name}: {now['state']}", name, {"state": code})
+        state, version = now["state"], now["version"]
+        if code in _FAILURES:
+            step = f"The servers after it keep their version. See `journalctl -u farm-upgrade` on {name}"
+            raise FarmError(f"the upgrade of {name}", f"it {state}", step)
+        return bool(code == _DONE)
+
+    if not (yield from wait(has_ended, _SERVER_S, every_s=_POLL_S, ignores=_AWAY)):
+        step = f"See `journalctl -u farm-upgrade` on {name}"
+        raise TimedOut(f"the upgrade of {name}", f"it takes longer than {_SERVER_S:.0f} s", step)
+    return version
