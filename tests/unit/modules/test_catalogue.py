@@ -50,6 +50,7 @@ def test_what_it_writes_is_a_module(entry: catalogue.ReadyModule, monkeypatch: p
         service="" if entry.units else "shop",
         ports=() if entry.ports else ("8099/tcp",),
         other="node2" if is_mirror else "",
+        image="1G" if entry.name == "nfs" else "",
         directories=("/srv/data",) if is_mirror else (),
     )
     text = asyncio.run(catalogue.plan(entry.name, wanted, "node3", {"other": 7800})).text
