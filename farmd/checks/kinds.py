@@ -17,13 +17,14 @@ from farmd.checks.ping import PingCheck
 from farmd.checks.postgresql import PostgresqlCheck
 from farmd.checks.probe import CheckContext, ModuleProbe
 from farmd.checks.process import ProcessCheck
+from farmd.checks.redis import RedisCheck
 from farmd.checks.script import ScriptCheck
 from farmd.checks.service import ServiceCheck
 from farmd.checks.tcp import DatabaseProbe, TcpCheck
 from farmd.config.module.values import CheckKind, ModuleCheck, host_port
 
 _DNS_PORT = 53
-_SPEAKING: dict[str, type[DatabaseProbe]] = {"mysql": MysqlCheck, "postgresql": PostgresqlCheck}
+_SPEAKING: dict[str, type[DatabaseProbe]] = {"mysql": MysqlCheck, "postgresql": PostgresqlCheck, "redis": RedisCheck}
 
 
 def build(check: ModuleCheck, around: CheckContext) -> ModuleProbe:
