@@ -5,14 +5,14 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 
 from farmd.base.errors import NotFound
 from farmd.config.farm.values import Delivery
 from farmd.config.toml_text import tables
-from farmd.model.rules import Address
+from farmd.model.rules import Address, Protocol, ServicePorts, ports_text
 
 _ADDRESSES = re.compile(r"(?ms)^[ \t]*addresses\s*=\s*\[.*?\]")
 _VOTERS = re.compile(r"(?ms)^[ \t]*voters\s*=\s*\[.*?\][^\n]*\n")
@@ -37,9 +37,10 @@ class NewMember:
     """It votes and serves nothing."""
 
 
-def first(farm: str, me: NewMember, vip: Address, port: int, gateway: Address | None) -> str:
+def first(farm: str, me: NewMember, vip: Address, ports: Sequence[ServicePorts], gateway: Address | None) -> str:
     """The farm.toml of a cluster that has only one server so far."""
     router = f'gateway = "{gateway}"' if gateway is not None else '#gateway = "192.0.2.1"'
+    rules = "".join(_rule(vip, one) for one in ports)
     return f"""\
 # Written by `farmctl init`. Yours to change: `farmctl diff` names mistakes, `farmctl apply` puts it in force.
 # All settings with their defaults: `man farm.toml`.
@@ -54,15 +55,21 @@ profile = "exclusive"              # never two servers for one client; "availabl
 [[vip]]
 address = "{vip}"
 
+{rules}# The servers. A number is a server's identity, 0 to 63: never give it to another one.
+{_table(me)}"""
+
+
+def _rule(vip: Address, service: ServicePorts) -> str:
+    ports = ports_text(service.ports)
+    return f"""\
 [[rule]]
-name = "port-{port}"
+name = "{"port" if service.protocol is Protocol.TCP else "udp"}-{ports}"
 vip = "{vip}"
-protocol = "tcp"
-port = {port}
+protocol = "{service.protocol}"
+port = {ports if ports.isdigit() else json.dumps(ports)}
 affinity = "client-ip"             # a client's connections go to one server; "client-ip-port" spreads them
 
-# The servers. A number is a server's identity, 0 to 63: never give it to another one.
-{_table(me)}"""
+"""
 
 
 def has_member(text: str, name: str) -> bool:

@@ -3,11 +3,13 @@
 
 from __future__ import annotations
 
+import re
 from bisect import bisect_right
 from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import StrEnum
 from ipaddress import IPv4Address, IPv6Address
+from typing import Self
 
 Address = IPv4Address | IPv6Address
 
@@ -54,6 +56,29 @@ class Protocol(StrEnum):
 
 PROTOCOL_NUMBER = {Protocol.TCP: 6, Protocol.UDP: 17}
 """IANA protocol numbers, as they stand in the IP header."""
+
+
+@dataclass(frozen=True, slots=True)
+class ServicePorts:
+    """A port or a range, with its protocol."""
+
+    protocol: Protocol
+    ports: range
+
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        """From `80`, `53/udp` or `30000-30099/tcp`. Raises ValueError."""
+        match = re.fullmatch(r"([0-9]{1,5})(?:-([0-9]{1,5}))?(?:/(tcp|udp))?", text.strip().lower())
+        if match is None or not 0 < int(match[1]) <= int(match[2] or match[1]) < 65536:
+            raise ValueError(f"{text!r} is not a port")
+        return cls(Protocol(match[3] or "tcp"), range(int(match[1]), int(match[2] or match[1]) + 1))
+
+    def __str__(self) -> str:
+        return ports_text(self.ports) + "/udp" * (self.protocol is Protocol.UDP)
+
+    def overlaps(self, other: ServicePorts) -> bool:
+        """Whether both name one port of one protocol."""
+        return self.protocol is other.protocol and (self.ports[0] in other.ports or other.ports[0] in self.ports)
 
 
 @dataclass(frozen=True, slots=True)

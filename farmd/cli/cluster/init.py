@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import ip_address, ip_network
+from itertools import combinations
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -21,6 +22,7 @@ from farmd.cli.cluster.configuration import AloneOption
 from farmd.cli.cluster.firewall import FirewallYes, offer_here
 from farmd.cli.output import note
 from farmd.cli.session import Session, verb
+from farmd.model.rules import RuleBook, ServicePorts
 from farmd.operations.members import warn_of_missing_vote
 from farmd.operations.progress import wait_until
 from farmd.operations.undrain import SERVES_S, give_up_lost
@@ -38,7 +40,14 @@ _UNITS_S = 30
 def init(
     session: Session,
     vip: Annotated[str, typer.Option("--vip", metavar="ADDRESS", help="The address that the servers will share")],
-    port: Annotated[int, typer.Option("--port", min=1, max=65535, help="The TCP port that they serve there")],
+    port: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--port",
+            metavar="PORT",
+            help="A port that they serve there: 80, 53/udp or 30000-30099. Repeat it for more; a module opens its own",
+        ),
+    ] = None,
     name: Annotated[
         str, typer.Option("--name", help="The cluster's name; clusters on one network need different names")
     ] = "web",
@@ -71,22 +80,25 @@ def init(
         raise BadRequest("--vip", f"{vip!r} is not an IP address", "Give an address that no server has yet") from error
     if timing not in TIMINGS:
         raise BadRequest("--timing", f"there is no timing {timing!r}", f"Use one of {', '.join(TIMINGS)}")
-    if _is_member_already(session, address, port):
+    ports = _parse_ports(port or ())
+    if _is_member_already(session, address, ports):
         return
     wheel.ensure(note)
     founding.check_new(founding.FOLDER)
     own = founding.address_beside(address)
     founding.check_free(address, own)
     me = farm_text.NewMember(os.uname().nodename, 0, str(own))
-    files = ClusterFiles(farm_text.with_timing(_first_text(name, me, address, port), timing), founding.new_keys(name))
+    files = ClusterFiles(farm_text.with_timing(_first_text(name, me, address, ports), timing), founding.new_keys(name))
     founding.write(founding.FOLDER, files, me.name, me.address)
     note(f"this server is {me.name} at {me.address}; its files are in {founding.FOLDER}")
     _examine(founding.FOLDER)
     _offer_ports(yes=yes)
     _start(session, me.name)
     invited = session.client().invite().data
-    missing = _missing_service(session)
-    serves = f"{me.name} has {vip}, but {missing}" if missing else f"{me.name} serves {vip}:{port}"
+    missing, served = _missing_service(session), ", ".join(map(str, ports))
+    serves = f"{me.name} has {vip}, but {missing}" if missing else f"{me.name} serves {vip}:{served}"
+    if not ports:
+        serves = f"{me.name} has {vip}; `farmctl module add` opens a port there"
     text = (
         f"{serves}.\n\n"
         f"The console is at https://{own}:{PORT}. Make an account for yourself first: farmctl user add NAME\n\n"
@@ -174,11 +186,23 @@ def join(
     session.done(f"{name} {does}. See `farmctl status`; let another server in with `farmctl invite`.", node=name)
 
 
-def _is_member_already(session: Session, address: Address, port: int | None = None) -> bool:
+def _parse_ports(texts: Iterable[str]) -> list[ServicePorts]:
+    """The values of `--port`, each once. Raises BadRequest."""
+    try:
+        ports = list(dict.fromkeys(map(ServicePorts.parse, texts)))
+    except ValueError as error:
+        raise BadRequest("--port", str(error), "Write for example 80, 53/udp or 30000-30099") from error
+    for one, other in combinations(ports, 2):
+        if one.overlaps(other):
+            raise BadRequest("--port", f"{one} and {other} overlap", "Name each port once")
+    return ports
+
+
+def _is_member_already(session: Session, address: Address, ports: Iterable[ServicePorts] = ()) -> bool:
     """Whether this server is already in the cluster that has `address`, as when a playbook runs again.
 
     An interrupted `init` or `join` may have written the files without starting farmd. Then this function starts farmd.
-    Raises Refused if the cluster does not serve `port`, or has removed this server.
+    Raises Refused if the cluster does not serve `ports`, or has removed this server.
     """
     from farmd.config.farm import reader
     from farmd.joining import founding
@@ -192,7 +216,8 @@ def _is_member_already(session: Session, address: Address, port: int | None = No
     if address not in {*config.vips, *others}:
         return False
     name, farm = config.me.name, config.farm
-    if port is not None and not any(rule.vip == address and port in rule.ports for rule in config.rules):
+    book = RuleBook(config.rules)
+    for port in (one for one in ports if not all(book.find(address, one.protocol, number) for number in one.ports)):
         cause = f"cluster {farm}, which this server is in, serves other ports there"
         step = f"Add a [[rule]] for port {port} to {founding.FOLDER / FARM_TOML}, then run `farmctl apply`"
         raise Refused(f"{address}:{port}", cause, step)
@@ -216,7 +241,7 @@ def invitation(data: Mapping[str, str]) -> str:
     return f"To let another server join, run this line on it within ten minutes:\n\n    {line}\n"
 
 
-def _first_text(farm: str, me: NewMember, vip: Address, port: int) -> str:
+def _first_text(farm: str, me: NewMember, vip: Address, ports: Sequence[ServicePorts]) -> str:
     """The farm.toml of the first server, with a delivery that its network allows."""
     from farmd.config.farm import reader
     from farmd.config.farm.values import Delivery
@@ -230,7 +255,7 @@ def _first_text(farm: str, me: NewMember, vip: Address, port: int) -> str:
             "Before the second server joins, set `gateway` there to your router's address, and run `farmctl apply`. "
             "Or let a third server join"
         )
-    text = farm_text.first(farm, me, vip, port, router)
+    text = farm_text.first(farm, me, vip, ports, router)
     if frames.floods(ip_address(me.address), router, reader.virtual_mac(farm)):
         return text
     note('this network does not bring every client to every server, so farm.toml has delivery = "directed"')

@@ -13,7 +13,7 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from farmd.base.errors import PeerError, Refused, TimedOut
+from farmd.base.errors import BadRequest, PeerError, Refused, TimedOut
 from farmd.cli.cluster import backup, configuration, members
 from farmd.cli.cluster import init as cluster
 from farmd.cli.session import Session
@@ -28,6 +28,7 @@ from farmd.revisions.archive import RevisionArchive
 from farmd.revisions.files import ClusterFiles
 from farmd.revisions.revision import Revision
 from tests.unit.fake_farmd import member
+from tests.unit.joining.ports import ports
 
 
 class Cluster:
@@ -243,7 +244,7 @@ def test_a_playbook_may_run_init_and_join_again(tmp_path: Path, monkeypatch: pyt
     vip, other, own = map(ip_address, ("192.0.2.100", "192.0.2.12", "192.0.2.11"))
     assert not cluster._is_member_already(session, vip)
     first, second = NewMember("node1", 0, str(own)), NewMember("node2", 1, str(other))
-    text = farm_text.with_member(farm_text.first("web", first, vip, 443, None), second)
+    text = farm_text.with_member(farm_text.first("web", first, vip, ports("443"), None), second)
     (tmp_path / "farm.toml").write_text(text + '\n[node]\nname = "node1"\n')
     assert not cluster._is_member_already(session, ip_address("192.0.2.13")), "another cluster's"
     assert cluster._is_member_already(session, vip)
@@ -251,12 +252,12 @@ def test_a_playbook_may_run_init_and_join_again(tmp_path: Path, monkeypatch: pyt
     assert cluster._is_member_already(session, other)
     assert ["nothing to do" in text for text in done] == [False, True]
     with pytest.raises(Refused, match="serves other ports there"):
-        cluster._is_member_already(session, vip, 80)
+        cluster._is_member_already(session, vip, ports("80"))
     status["problems"] = [{"text": "this server is out of the cluster", "next_step": "-", "explains_all": True}]
     with pytest.raises(Refused, match="out of the cluster"):
         cluster._is_member_already(session, vip)
     status["problems"] = []
-    assert cluster._is_member_already(session, vip, 443)
+    assert cluster._is_member_already(session, vip, ports("443"))
 
 
 def test_a_second_cluster_of_the_same_name_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -268,7 +269,7 @@ def test_a_second_cluster_of_the_same_name_is_refused(tmp_path: Path, monkeypatc
     monkeypatch.setattr(interfaces, "facts", lambda _: ("eth0",))
     monkeypatch.setattr(claims, "claims", lambda vips, *_: dict.fromkeys(vips, answering))
     with pytest.raises(Refused, match="a host answers for it already"):
-        cluster.init(Session.from_environment(), "192.0.2.100", 80)
+        cluster.init(Session.from_environment(), "192.0.2.100", ["80"])
     assert not list(tmp_path.iterdir())
 
 
@@ -276,7 +277,7 @@ def test_a_new_server_of_any_name_becomes_the_old_one_whose_address_it_has(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     me, other = NewMember("old1", 0, "192.0.2.11"), NewMember("old2", 1, "192.0.2.12")
-    text = farm_text.with_member(farm_text.first("web", me, ip_address("192.0.2.100"), 80, None), other)
+    text = farm_text.with_member(farm_text.first("web", me, ip_address("192.0.2.100"), ports("80"), None), other)
     saved = Revision(1, "2026-12-24T12:00:00.000Z", "old1", "saved", ClusterFiles(text, founding.new_keys("web")))
     (tmp_path / "saved").write_text(json.dumps(saved.encode()))
     folder = tmp_path / "etc"
@@ -351,7 +352,7 @@ def test_init_says_that_two_servers_without_a_gateway_stop_together(
 ) -> None:
     monkeypatch.setattr(founding, "gateway", lambda: router)
     monkeypatch.setattr(frames, "floods", lambda *_: True)
-    cluster._first_text("web", NewMember("node1", 0, "192.0.2.11"), ip_address(vip), 80)
+    cluster._first_text("web", NewMember("node1", 0, "192.0.2.11"), ip_address(vip), ports("80"))
     assert capsys.readouterr().err.partition(", so farm.toml has no `gateway`: if one of two")[0] == why
 
 
@@ -387,3 +388,9 @@ def test_a_revision_that_waits_for_a_majority_says_so(
     with pytest.raises(TimedOut, match=r"no majority of the voters\. Run `farmctl undrain node1 --alone`"):
         Session(Path()).follow(change.wait_in_force(session, 6))
     assert "no majority of the voters; `farmctl status` says" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("given", [["0"], ["65536"], ["http"], ["90-80"], ["53/sctp"], [""], ["8080", "8000-8099"]])
+def test_init_refuses_what_is_no_port(given: list[str]) -> None:
+    with pytest.raises(BadRequest, match="--port"):
+        cluster._parse_ports(given)

@@ -20,12 +20,13 @@ from farmd.daemon.changes.startup import examine
 from farmd.host.net import interfaces
 from farmd.joining import farm_text, frames
 from farmd.joining.farm_text import NewMember
+from tests.unit.joining.ports import ports
 from tests.unit.namespaces import Namespace
 
 pytestmark = pytest.mark.root
 
 HERE, THERE = IPv4Address("10.1.0.1"), IPv4Address("10.1.0.2")
-TEXT = farm_text.first("web", NewMember("node1", 0, str(HERE)), IPv4Address("10.1.0.9"), 80, None)
+TEXT = farm_text.first("web", NewMember("node1", 0, str(HERE)), IPv4Address("10.1.0.9"), ports("80"), None)
 FLOOD = reader.parse(TEXT, Path("farm.toml"), host_name="node1")
 
 

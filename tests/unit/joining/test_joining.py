@@ -25,6 +25,7 @@ from farmd.joining.farm_text import NewMember
 from farmd.joining.token import JoinToken, fingerprint
 from farmd.model.nodes import Role
 from farmd.revisions.files import ClusterFiles, shared
+from tests.unit.joining.ports import ports
 
 FIRST = NewMember("node1", 0, "192.0.2.11")
 SECOND = NewMember("node2", 1, "192.0.2.12")
@@ -51,18 +52,27 @@ def test_half_a_token_is_refused(text: str) -> None:
 
 
 def test_a_first_farm_toml_is_valid_and_says_what_was_asked() -> None:
-    config = read(farm_text.first("web", FIRST, VIP, 443, None))
+    config = read(farm_text.first("web", FIRST, VIP, ports("443"), None))
 
     assert (config.vips, config.rules[0].port, config.me.name) == ((VIP,), 443, "node1")
     assert config.profile is Profile.EXCLUSIVE
 
 
+@pytest.mark.parametrize(
+    ("given", "served"), [((), []), (("53", "53/UDP", "30000-30099"), ["53/tcp", "53/udp", "30000-30099/tcp"])]
+)
+def test_a_first_farm_toml_has_a_rule_for_each_port(given, served) -> None:
+    config = read(farm_text.first("web", FIRST, VIP, ports(*given), None))
+
+    assert [rule.served_at for rule in config.rules] == [f"{VIP}:{one}" for one in served]
+
+
 def test_two_servers_go_on_alone_if_there_is_a_gateway_to_ask_and_three_never_do() -> None:
-    one = farm_text.first("web", FIRST, VIP, 80, ip_address("192.0.2.1"))
+    one = farm_text.first("web", FIRST, VIP, ports("80"), ip_address("192.0.2.1"))
     two = farm_text.with_member(one, SECOND)
     three = farm_text.with_member(two, THIRD)
     with_witness = farm_text.with_member(one, replace(SECOND, is_witness=True))
-    without_gateway = farm_text.with_member(farm_text.first("web", FIRST, VIP, 80, None), SECOND)
+    without_gateway = farm_text.with_member(farm_text.first("web", FIRST, VIP, ports("80"), None), SECOND)
 
     profiles = [read(text).profile for text in (two, three, with_witness, without_gateway)]
     assert profiles == [Profile.AVAILABLE, *[Profile.EXCLUSIVE] * 3]
@@ -71,7 +81,9 @@ def test_two_servers_go_on_alone_if_there_is_a_gateway_to_ask_and_three_never_do
 
 
 def test_what_people_wrote_stays_and_what_is_one_servers_own_does_not_travel() -> None:
-    text = farm_text.first("web", FIRST, VIP, 80, None) + '\n# ours\n[node]\ninterfaces = ["eth7"]\n\n[metrics]\n'
+    text = (
+        farm_text.first("web", FIRST, VIP, ports("80"), None) + '\n# ours\n[node]\ninterfaces = ["eth7"]\n\n[metrics]\n'
+    )
 
     assert "# ours" in farm_text.with_member(text, SECOND)
     assert "eth7" not in shared(text)
@@ -106,7 +118,7 @@ def test_who_answers_is_heard_and_who_does_not_is_refused() -> None:
 
 
 def test_a_join_that_was_cut_short_can_be_done_again_and_nobody_else_takes_the_name() -> None:
-    one = farm_text.first("web", FIRST, VIP, 80, None)
+    one = farm_text.first("web", FIRST, VIP, ports("80"), None)
     config = read(farm_text.with_member(farm_text.with_member(one, SECOND), THIRD))
 
     assert newcomer(config, replace(SECOND, number=0), None) == SECOND
@@ -140,13 +152,13 @@ def test_another_time_is_told_before_a_certificate_is_not_believed(monkeypatch: 
 
 def test_without_its_last_table_the_file_is_as_it_will_be_read_back() -> None:
     """Else it comes back from the disk as an edit that nobody made, and bars each other change."""
-    one = farm_text.first("web", FIRST, VIP, 80, ip_address("192.0.2.1"))
+    one = farm_text.first("web", FIRST, VIP, ports("80"), ip_address("192.0.2.1"))
     left = farm_text.without_member(farm_text.with_member(farm_text.with_member(one, SECOND), THIRD), "node3")
     assert shared(left) == left
 
 
 def test_servers_come_and_go_and_comments_stay() -> None:
-    one = farm_text.first("web", FIRST, VIP, 80, ip_address("192.0.2.1"))
+    one = farm_text.first("web", FIRST, VIP, ports("80"), ip_address("192.0.2.1"))
     three = farm_text.with_member(farm_text.with_member(one, SECOND), THIRD) + "\n# ours\n[metrics]\n"
 
     two = farm_text.without_member(three, "node3")
@@ -163,7 +175,7 @@ def test_servers_come_and_go_and_comments_stay() -> None:
 
 
 def test_an_older_file_keeps_the_servers_of_now() -> None:
-    one = farm_text.first("web", FIRST, VIP, 80, None)
+    one = farm_text.first("web", FIRST, VIP, ports("80"), None)
     older = farm_text.with_member(one, SECOND).replace("port = 80", "port = 81")
     now = farm_text.with_member(farm_text.with_address(one, "node1", "192.0.2.99"), THIRD)
     weighed = older.replace('name = "node2"', 'name = "node2"\nweight = 50')
@@ -189,7 +201,7 @@ def test_clusters_that_use_one_store_never_meet_there() -> None:
 
 
 def test_the_third_vote_makes_two_servers_exclusive() -> None:
-    one = farm_text.first("web", FIRST, VIP, 80, ip_address("192.0.2.1"))
+    one = farm_text.first("web", FIRST, VIP, ports("80"), ip_address("192.0.2.1"))
     two = farm_text.with_third_vote(farm_text.with_member(one, SECOND), "etcd://192.0.2.5:2379")
 
     assert read(two).profile is Profile.EXCLUSIVE
