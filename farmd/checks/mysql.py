@@ -14,6 +14,11 @@ _TOO_MANY = 1040
 """The error "too many connections". It does not mean that the database is ill."""
 _STRANGER = 1130
 """No account may log in from this address. With `skip-name-resolve` the loopback address gets this error, too."""
+_LONGEST = 512
+_CAPABILITIES = 0x200 | 0x8000 | 0x80000
+"""CLIENT_PROTOCOL_41, CLIENT_SECURE_CONNECTION, CLIENT_PLUGIN_AUTH."""
+_INTRODUCTION = struct.pack("<IIB23x", _CAPABILITIES, 1 << 16, 8) + b"farmd-check\0\0farmd_check\0"
+"""A handshake response without a password. It names a method that no server has, so the server asks for another."""
 
 
 class MysqlCheck(DatabaseProbe):
@@ -21,7 +26,7 @@ class MysqlCheck(DatabaseProbe):
 
     title = "MySQL"
 
-    async def ask(self, reader: asyncio.StreamReader, _: asyncio.StreamWriter) -> None:
+    async def ask(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Wait for its greeting."""
         greeting = await reader.readexactly(5)
         if greeting[4] == _REFUSAL:
@@ -29,3 +34,7 @@ class MysqlCheck(DatabaseProbe):
             if code not in (_TOO_MANY, _STRANGER):
                 said = await reader.read(200)
                 raise CheckFailed(f"MySQL says: {said.decode(errors='replace')}")
+        elif b"MariaDB" in await reader.read(_LONGEST):
+            # MariaDB logs a warning for each client that leaves without naming a user, and for each failed login.
+            writer.write(len(_INTRODUCTION).to_bytes(3, "little") + b"\1" + _INTRODUCTION)
+            await reader.read(_LONGEST)

@@ -4,61 +4,52 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import ssl
 from contextlib import suppress
+from ipaddress import ip_address
 
 from farmd.base.errors import reason
+from farmd.base.net.tcp_probe import refusal
 from farmd.checks.probe import CheckFailed, ModuleProbe
 from farmd.host.net.listeners import listeners
 from farmd.model.rules import Protocol
 
-_BRIEF_S = 0.1
-"""How long a look waits for something that it can do without."""
-_LISTENING_LOOKS = 20
-"""A server that has not greeted in so many looks is no MySQL."""
-_MYSQL_GREETINGS = (b"\0\0\x0a", b"\0\0\xff")
-"""The third to fifth byte: a short packet with number 0, of protocol 10 or with an error."""
-
 
 class TcpCheck(ModuleProbe):
-    """Connects, and closes again without a word.
+    """Sends a SYN, and resets the connection before the service sees it.
 
-    MySQL and MariaDB lock out an address that does so 100 times, and this server connects to a VIP from that VIP. So
-    the first looks listen for their greeting, and then the check comes from the loopback address, which they spare.
+    So the service logs nothing, and MySQL and MariaDB count no connection error against this server's address.
     """
 
     def __init__(self, host: str, port: int, timeout_s: float = 2.0) -> None:
-        self._brief_s = min(_BRIEF_S, timeout_s / 4)
-        self._host = host
-        self._port = port
-        self._is_mysql, self._looks_to_listen = False, _LISTENING_LOOKS
+        self._host, self._port, self._timeout_s = host, port, timeout_s
 
     async def look(self) -> str:
         """Says that the port accepts connections."""
-        reader, writer = await self._connect()
         try:
-            if self._looks_to_listen:
-                await self._listen(reader, writer)
-        finally:
-            writer.close()
-        with suppress(OSError):
-            await writer.wait_closed()
+            await self._knock()
+        except TimeoutError:
+            raise
+        except OSError as error:
+            raise _failure(self._host, self._port, error) from None
         return f"{self._host}:{self._port} accepts connections"
 
-    async def _connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        if self._is_mysql:
-            with suppress(OSError):  # Loopback reaches no other server, and no container behind NAT.
-                async with asyncio.timeout(self._brief_s):
-                    return await asyncio.open_connection(self._host, self._port, local_addr=_loopback(self._host))
-        return await connect(self._host, self._port)
+    async def _knock(self) -> None:
+        """Returns if one of the host's addresses accepts. Raises OSError."""
+        errors = []
+        for address in await _addresses(self._host):
+            if (error := await refusal(address, self._port, self._timeout_s)) is None:
+                return
+            errors.append(error)
+        raise errors[0]
 
-    async def _listen(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._looks_to_listen -= 1
-        with suppress(OSError):  # TimeoutError is an OSError.
-            writer.write_eof()  # A server that waits for a request closes at once.
-            async with asyncio.timeout(self._brief_s):
-                if greeting := await reader.read(5):  # A proxy closes without one while its database is down.
-                    self._is_mysql, self._looks_to_listen = greeting[2:] in _MYSQL_GREETINGS, 0
+
+async def _addresses(host: str) -> list[str]:
+    with suppress(ValueError):  # An address needs no thread for a look-up.
+        return [str(ip_address(host))]
+    found = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    return [str(address[0]) for *_, address in found]
 
 
 class DatabaseProbe(ModuleProbe):
@@ -100,11 +91,15 @@ async def connect(host: str, port: int, **options: object) -> tuple[asyncio.Stre
     """A connection, or CheckFailed with the reason in words."""
     try:
         return await asyncio.open_connection(host, port, **options)  # type: ignore[arg-type]
-    except ConnectionRefusedError:
+    except OSError as error:
+        raise _failure(host, port, error) from None
+
+
+def _failure(host: str, port: int, error: OSError) -> CheckFailed:
+    if isinstance(error, ConnectionRefusedError):
         is_local = any(one.port == port and one.address.is_loopback for one in listeners(Protocol.TCP))
         hint = "; a program on this server listens on that port, but only on a loopback address" if is_local else ""
-        raise CheckFailed(f"nothing listens on {host}:{port}{hint}") from None
-    except ssl.SSLError as error:
-        raise CheckFailed(f"{host}:{port} speaks no TLS: {error.reason}") from None
-    except OSError as error:
-        raise CheckFailed(f"{host}:{port} cannot be reached: {reason(error)}") from None
+        return CheckFailed(f"nothing listens on {host}:{port}{hint}")
+    if isinstance(error, ssl.SSLError):
+        return CheckFailed(f"{host}:{port} speaks no TLS: {error.reason}")
+    return CheckFailed(f"{host}:{port} cannot be reached: {reason(error)}")

@@ -160,6 +160,23 @@ def test_mysql(answer: bytes, expected: str) -> None:
     served(answer, test, greets=True)
 
 
+def test_the_check_names_a_user_to_mariadb_which_logs_each_nameless_client() -> None:
+    async def test() -> bytes:
+        heard = asyncio.Queue()
+
+        async def greet(reader, writer):
+            writer.write(b"\x5a\0\0\0\x0a5.5.5-10.11.6-MariaDB\0")
+            heard.put_nowait(await reader.readexactly(int.from_bytes((await reader.readexactly(4))[:3], "little")))
+            writer.close()
+
+        async with await asyncio.start_server(greet, "127.0.0.1", 0) as server:
+            check = ModuleCheck(CheckKind.TCP, "x", f"127.0.0.1:{server.sockets[0].getsockname()[1]}", speaks="mysql")
+            assert "takes clients" in await said(build(check, CheckContext()))
+            return await heard.get()
+
+    assert asyncio.run(test())[32:].startswith(b"farmd-check\0\0")
+
+
 def test_a_mysql_that_knows_no_account_at_the_callers_address_has_answered() -> None:
     """With `skip-name-resolve` it says that of 127.0.0.1, too."""
 

@@ -14,43 +14,17 @@ from farmd.checks.tcp import TcpCheck
 from tests.unit.namespaces import Namespace
 
 pytestmark = pytest.mark.root
-VIP, MYSQL = "192.0.2.100", b"\x5a\0\0\0\x0a5.5.5-10.11.6-MariaDB\0"
+VIP = "192.0.2.100"
 
 
-def sources(checking: Namespace, serving: Namespace, greeting: bytes) -> list[str]:
-    """From where a server that greets so sees three looks."""
-
-    async def run(listening) -> list[str]:
-        seen = asyncio.Queue()
-
-        def greet(_, writer):
-            seen.put_nowait(writer.get_extra_info("peername")[0])
-            writer.write(greeting)
-            writer.close()
-
-        async with await asyncio.start_server(greet, sock=listening):
-            check = TcpCheck(VIP, 3307)
-            return [await check.look() and await seen.get() for _ in range(3)]
-
-    return checking.run(asyncio.run, run(serving.run(socket.create_server, (VIP, 3307))))
-
-
-@pytest.mark.parametrize(("greeting", "later"), [(MYSQL, "127.0.0.1"), (b"220 mail\r\n", VIP), (b"", VIP)])
-def test_a_plain_check_comes_from_loopback_once_mysql_has_greeted(greeting, later, monkeypatch) -> None:
-    monkeypatch.setattr("farmd.checks.tcp._BRIEF_S", 5)
+def test_a_service_never_sees_a_plain_check() -> None:
     with Namespace() as host:
         host.ip(f"address add {VIP}/32 dev lo scope host")
-
-        assert sources(host, host, greeting) == [VIP, later, later]
-
-
-def test_a_mysql_on_another_server_is_still_reached() -> None:
-    with Namespace() as host, Namespace() as other:
-        host.wire("eth0", other, "eth0")
-        host.ip("address add 192.0.2.1/24 dev eth0")
-        other.ip(f"address add {VIP}/24 dev eth0")
-
-        assert sources(host, other, MYSQL) == ["192.0.2.1"] * 3
+        with host.run(socket.create_server, (VIP, 3307)) as listening:
+            assert "accepts" in host.run(asyncio.run, TcpCheck(VIP, 3307).look())
+            listening.setblocking(False)
+            with pytest.raises(BlockingIOError):
+                listening.accept()
 
 
 @pytest.mark.parametrize("address", [ip_address(VIP), ip_address("fd01::100")])
