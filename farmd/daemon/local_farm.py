@@ -14,10 +14,9 @@ from farmd.cluster.engine.config_store import KeyedConfig
 from farmd.cluster.engine.settings.engine_config import UNWRITTEN, VOTE_WANTED
 from farmd.cluster.protocol.values.commands import EventType
 from farmd.config.farm.values import Delivery, FarmConfig, Profile
-from farmd.daemon.admin.drills import DrillDesk
+from farmd.daemon.admin.drills import DrillDesk, TimedSwaps
 from farmd.daemon.admin.history import ConnectionHistory
 from farmd.daemon.admin.stories import StoryDesk
-from farmd.daemon.admin.timed_switchover import TimedSwaps
 from farmd.daemon.api.health_server import HealthChecks, HealthServer, drop_inherited
 from farmd.daemon.changes.reload import Reloader
 from farmd.daemon.farm_backend import DaemonBackend
@@ -26,19 +25,17 @@ from farmd.daemon.membership.gateway import GatewayWatch
 from farmd.daemon.membership.leave import Departure
 from farmd.daemon.membership.lockout import Lockout
 from farmd.daemon.membership.saved_weights import OrderKeeper
-from farmd.daemon.membership.store_change import StoreChange
-from farmd.daemon.membership.third_vote import VoteKeeper
+from farmd.daemon.membership.third_vote import StoreChange, VoteKeeper
 from farmd.daemon.mirrors.register_monitor import RegisterWatch
 from farmd.daemon.mirrors.registers import Registers, keys_of
 from farmd.daemon.modules import routes as module_routes
 from farmd.daemon.modules.fence import ApplicationFence
 from farmd.daemon.modules.manager import ModuleHost
-from farmd.daemon.network.balancer_fence import BalancerFence
-from farmd.daemon.network.fence_watch import FenceWatch
+from farmd.daemon.network.connections import SocketCensus
+from farmd.daemon.network.fence import BalancerFence, FenceWatch
 from farmd.daemon.network.firewall import PortWatch
 from farmd.daemon.network.host import HostKeeper
 from farmd.daemon.network.setup import write_ahead
-from farmd.daemon.network.socket_census import SocketCensus
 from farmd.daemon.policy.health import ModuleHere
 from farmd.daemon.runtime.configs import LocalConfigs
 from farmd.daemon.runtime.context import DaemonLifetime, Ending

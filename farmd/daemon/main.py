@@ -40,8 +40,8 @@ from farmd.daemon.changes.startup import examine, load_at_start, undo_unfit_edit
 from farmd.daemon.local_farm import LocalFarm
 from farmd.daemon.membership.join import ClusterAdmission
 from farmd.daemon.mirrors.manager import Mirrors
-from farmd.daemon.mirrors.names import ServerNames
 from farmd.daemon.mirrors.orphans import LostFarm
+from farmd.daemon.mirrors.status import ServerNames
 from farmd.daemon.network.setup import clear_host, purge_host, purge_or_log, set_up, set_up_unfiltered
 from farmd.daemon.runtime.configs import LocalConfigs, with_interfaces
 from farmd.daemon.runtime.context import Ending

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from farmd.config.farm.values import AttachMode
-from farmd.daemon.network.fence_watch import FenceWatch
+from farmd.daemon.network.fence import FenceWatch
 from farmd.doctor.link import attach_interrupts
 from farmd.filter import fence
 from farmd.filter.control import OBJECT

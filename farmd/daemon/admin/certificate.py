@@ -15,7 +15,8 @@ from starlette.requests import Request
 
 from farmd.base.errors import writing
 from farmd.config.farm.values import FarmConfig
-from farmd.daemon.runtime.controller import ApiPath, Part, PartStatus, TellEvent
+from farmd.daemon.runtime.controller import Part, PartStatus, TellEvent
+from farmd.daemon.runtime.routes import ApiPath
 from farmd.findings.catalogue.admin import CERTIFICATE_INVALID, CERTIFICATE_KEY_DIFFERS
 from farmd.findings.catalogue.configuration import AUTHORITY_EXPIRES, CONSOLE_CERTIFICATE_EXPIRES
 from farmd.joining import certificates, founding

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A drill: a module of mode mirror goes to its other node and back, for real, and is timed (`timedswap`).
+"""A drill: a module of mode mirror goes to its other node and back, for real, and is timed.
 
-In a standby drill the application only starts on a clone of the secondary's copy (`standbytrial`), unseen by clients.
+In a standby drill the application only starts on a clone of the secondary's copy, unseen by clients.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from typing import Protocol
 from urllib.parse import quote
 
 from starlette.requests import Request
@@ -23,10 +24,14 @@ from farmd.base.errors import FarmError
 from farmd.base.files.durable import replace_file
 from farmd.base.files.writer import PatientWriter
 from farmd.base.phrases import listed
+from farmd.base.tasks import Tasks
 from farmd.client import module_path
+from farmd.config.farm.values import FarmConfig
+from farmd.config.module.values import ModuleCheck, ModuleConfig
 from farmd.daemon.modules.trial import FAILED, PASSED
-from farmd.daemon.runtime.controller import ApiPath, Part, PartStatus, TellEvent
+from farmd.daemon.runtime.controller import Part, PartStatus, TellEvent
 from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.daemon.runtime.routes import ApiPath
 from farmd.findings.catalogue.admin import (
     DRILL_FAILED,
     DRILL_FIREWALL,
@@ -34,12 +39,14 @@ from farmd.findings.catalogue.admin import (
     DRILL_NO_ANSWER,
     DRILL_NO_STANDBY,
     DRILL_NOT_SERVING,
+    DRILL_NOT_TIMED,
     DRILL_RUNNING,
     DRILL_TIMED_OUT,
     STANDBY_HAS_ERROR,
 )
 from farmd.model.answers import DrillData, ModuleData, Operation, TimedSwapData, TrialData
 from farmd.model.callers import AccessRole, Caller
+from farmd.modules.as_client import clients_check, why_unanswered
 
 _POLL_S = 0.1
 _TRIAL_POLL_S = 0.5
@@ -50,6 +57,13 @@ _REACH_S = 15.0
 """How long an application that is healthy on its own node may take until it answers the other node."""
 _SERVES, _FOLLOWS = ("PRIM", "Ready"), ("SECOND", "Ready")
 _DONE, _FAILED = "module.drilled", "module.drill_failed"
+_TIMING_S = 210.0
+"""Seconds after which this node stops asking."""
+_AGAIN_S = 0.02
+"""Seconds between two questions."""
+_ENOUGH = 5
+"""Answers in a row that end the timing. Few, because MySQL blocks an address after 100 connections without a login."""
+_READY, _CHANGES = ("PRIM (Ready)", "ALONE (Ready)"), ("PRIM", "ALONE")
 
 
 @dataclass(frozen=True, slots=True)
@@ -220,3 +234,96 @@ def _states(found: Mapping[str, ModuleData]) -> dict[str, tuple[str, str]]:
 def _said(states: Mapping[str, tuple[str, str]]) -> str:
     said = ", ".join(f"{name} is {state} ({readiness})" for name, (state, readiness) in states.items())
     return said or "no node that has it answers"
+
+
+class ModulesHere(Protocol):
+    """This node's modules."""
+
+    def state_of(self, name: str) -> str:
+        """The module's state on this node, such as `PRIM (Ready)`."""
+
+    async def order(self, name: str, verb: str, cause: str) -> Operation:
+        """Give the module an order. Raises FarmError."""
+
+
+class TimedSwaps(Part):
+    """Times swaps. The node that leads a drill asks the primary for a timed swap, and later for the result.
+
+    The primary hands the module over, and asks it as a client meanwhile. Only the node that gives the module up can do
+    that. As soon as the application has ended there, what it sends to the VIP goes out to the network and through the
+    other node's filter (`local_routes`). The node that takes over would answer itself before any client gets through.
+    """
+
+    def __init__(self, config: FarmConfig, modules: ModulesHere, nodes: ClusterNodes) -> None:
+        self.name = "timed swaps"
+        path = "/v1/drills/{module}/swap"
+        self.endpoints = (
+            ApiPath(path, "Operation", self._begin, "POST", AccessRole.CONTROL),
+            ApiPath(path, "TimedSwap", self._result),
+        )
+        self._config, self._modules, self._nodes = config, modules, nodes
+        self._last: dict[str, TimedSwapData] = {}
+        self._tasks = Tasks()
+
+    async def run(self) -> None:
+        """Wait until cancelled, then cancel the timings that still run."""
+        try:
+            await asyncio.Event().wait()
+        finally:
+            self._tasks.cancel()
+
+    async def _begin(self, request: Request) -> Operation:
+        name = str(request.path_params["module"])
+        done = await self._modules.order(name, "swap", "")
+        module = next(one for one in self._config.modules if one.name == name)
+        # Behind a balancer this node may not be able to reach the VIP as a client does.
+        check = clients_check(module) if self._config.filters else None
+        asked = check.target if check else ""
+        self._last[name] = TimedSwapData(
+            asked=asked, running=True, pause_ms=0, trouble="the module has not left this node yet"
+        )
+        self._tasks.start(self._time(module, check, self._last[name]))
+        return done
+
+    async def _result(self, request: Request) -> TimedSwapData:
+        name = str(request.path_params["module"])
+        if name not in self._last:
+            raise DRILL_NOT_TIMED.error(module=name)
+        return self._last[name]
+
+    async def _ask(self, module: ModuleConfig, check: ModuleCheck | None, *, is_here: bool) -> str:
+        """Why there is no answer; "" if there is one. Without a `check`, the module's state decides."""
+        if check is not None:
+            return await why_unanswered(check, from_afar=not is_here)
+        assert module.pair is not None
+        peer = next(node for node in module.pair.nodes if node != self._config.me.name)
+        try:
+            is_well = is_here or (await self._nodes.call(peer, "GET", module_path(module.name))).data["serving"]
+        except FarmError as error:
+            return error.cause
+        return "" if is_well else f"it is not healthy on {peer}"
+
+    async def _time(self, module: ModuleConfig, check: ModuleCheck | None, result: TimedSwapData) -> None:
+        """Ask until the other node answers. The longest time between two answers is the pause."""
+        answered_s, in_a_row, has_left = time.monotonic(), 0, False
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_TIMING_S):
+                while in_a_row < _ENOUGH:
+                    await asyncio.sleep(_AGAIN_S)
+                    state = self._modules.state_of(module.name)
+                    is_here = state.startswith(_CHANGES)
+                    if is_here and has_left:
+                        result["trouble"] = "the module has come back to this node"
+                        break
+                    if is_here and state not in _READY:
+                        continue  # The application may still answer this node, but no other client gets in.
+                    has_left = not is_here
+                    if trouble := await self._ask(module, check, is_here=is_here):
+                        in_a_row, result["trouble"] = 0, trouble
+                        continue
+                    before_s, answered_s = answered_s, time.monotonic()
+                    result["pause_ms"] = max(result["pause_ms"], round((answered_s - before_s) * 1000))
+                    in_a_row += has_left
+                else:
+                    result["trouble"] = ""
+        result["running"] = False

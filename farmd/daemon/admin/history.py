@@ -18,8 +18,8 @@ from farmd.base.errors import FarmError
 from farmd.base.waiting import to_next
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig
-from farmd.daemon.runtime.controller import ApiPath, Part
-from farmd.daemon.runtime.routes import Query
+from farmd.daemon.runtime.controller import Part
+from farmd.daemon.runtime.routes import ApiPath, Query
 from farmd.model.buckets import BUCKETS
 from farmd.model.nodes import SILENT
 from farmd.model.view import NO_BALLOT, View

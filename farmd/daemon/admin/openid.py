@@ -22,8 +22,9 @@ from farmd.access.tries import LoginTries
 from farmd.base.errors import FarmError, reason, writing
 from farmd.base.files.durable import replace_file
 from farmd.daemon.admin.users import AccountsBody
-from farmd.daemon.runtime.controller import ApiPath, Part, TellEvent
+from farmd.daemon.runtime.controller import Part, TellEvent
 from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.daemon.runtime.routes import ApiPath
 from farmd.findings.catalogue.admin import LOGIN_FROM_ELSEWHERE, NO_OPENID_PROVIDER
 from farmd.findings.catalogue.other_systems import OWNERS_UNREADABLE
 from farmd.model.callers import AccessRole

@@ -12,8 +12,8 @@ from typing import Any
 from starlette.requests import Request
 
 from farmd.config.farm.values import FarmConfig
-from farmd.daemon.runtime.controller import ApiPath, Part
-from farmd.daemon.runtime.routes import NoBody
+from farmd.daemon.runtime.controller import Part
+from farmd.daemon.runtime.routes import ApiPath, NoBody
 from farmd.findings.catalogue.admin import CANNOT_REMOVE_ITSELF, NO_SUCH_OPERATION
 from farmd.findings.catalogue.api import NO_SUCH_MEMBER
 from farmd.host.launch import Launcher

@@ -21,8 +21,9 @@ from farmd.base.clock import seconds_until, utc_of_s
 from farmd.base.errors import FarmError
 from farmd.base.files.durable import replace_file
 from farmd.config.farm.values import FarmConfig
-from farmd.daemon.runtime.controller import ApiPath, Part, PartStatus, TellEvent
+from farmd.daemon.runtime.controller import Part, PartStatus, TellEvent
 from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.daemon.runtime.routes import ApiPath
 from farmd.findings.catalogue.admin import NOT_PLANNED, TOO_MANY_PLANNED
 from farmd.findings.catalogue.api import NOT_A_CALL, NOT_A_TIME
 from farmd.model.answers import Operation, PlannedData

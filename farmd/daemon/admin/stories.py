@@ -21,9 +21,9 @@ from farmd.base.files.durable import replace_file
 from farmd.client import Answer
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.context import DaemonContext
-from farmd.daemon.runtime.controller import ApiPath, Part, PartStatus
+from farmd.daemon.runtime.controller import Part, PartStatus
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.daemon.runtime.routes import NoBody, Query
+from farmd.daemon.runtime.routes import ApiPath, NoBody, Query
 from farmd.findings.catalogue.admin import (
     NO_SUCH_STORY,
     NOTIFICATION_FAILED,

@@ -17,8 +17,9 @@ from starlette.requests import Request
 from farmd.base.clock import utc_text
 from farmd.base.errors import FarmError, KernelError
 from farmd.base.files.bundle import bundle
-from farmd.daemon.runtime.controller import ApiPath, Part
+from farmd.daemon.runtime.controller import Part
 from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.daemon.runtime.routes import ApiPath
 from farmd.host import command
 from farmd.model.callers import AccessRole
 

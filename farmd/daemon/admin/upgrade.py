@@ -20,7 +20,8 @@ from starlette.requests import Request
 from farmd import __version__
 from farmd.base.clock import utc_of_s
 from farmd.base.errors import FarmError, writing
-from farmd.daemon.runtime.controller import ApiPath, Part, TellEvent
+from farmd.daemon.runtime.controller import Part, TellEvent
+from farmd.daemon.runtime.routes import ApiPath
 from farmd.findings.catalogue.admin import (
     NOT_INSTALLED_FROM_PACKAGE,
     PACKAGE_DAMAGED,

@@ -20,8 +20,9 @@ from farmd.access.authenticator import Authenticator, token_text
 from farmd.access.tries import LoginTries
 from farmd.base.errors import BadRequest, FarmError, reason, writing
 from farmd.base.files.durable import replace_file
-from farmd.daemon.runtime.controller import ApiPath, Part, TellEvent
+from farmd.daemon.runtime.controller import Part, TellEvent
 from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.daemon.runtime.routes import ApiPath
 from farmd.findings.catalogue.admin import NO_SESSION, WRONG_PASSWORD
 from farmd.findings.catalogue.api import NOT_A_ROLE, VALUE_MISSING
 from farmd.model.answers import Operation

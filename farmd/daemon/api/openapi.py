@@ -11,8 +11,7 @@ from dataclasses import MISSING
 from typing import Any, NotRequired, get_args, get_origin, get_type_hints, is_typeddict
 
 from farmd import __version__
-from farmd.daemon.runtime.controller import ApiPath
-from farmd.daemon.runtime.routes import fields_of
+from farmd.daemon.runtime.routes import ApiPath, fields_of
 from farmd.findings.catalogue import kinds_by_code
 from farmd.model import answers, explanation, storydata
 

@@ -30,9 +30,9 @@ from farmd.base.envelope import envelope, error_data
 from farmd.base.errors import ConfigError, FarmError
 from farmd.daemon.api.backend import ServerBackend
 from farmd.daemon.api.openapi import describe
-from farmd.daemon.runtime.attribution import given
-from farmd.daemon.runtime.controller import ApiPath, TellEvent
-from farmd.daemon.runtime.routes import NoBody, Query
+from farmd.daemon.runtime.controller import TellEvent
+from farmd.daemon.runtime.events import given
+from farmd.daemon.runtime.routes import ApiPath, NoBody, Query
 from farmd.findings.catalogue.api import (
     ALONE_NEEDS_ADMIN,
     BODY_WITHOUT_LENGTH,

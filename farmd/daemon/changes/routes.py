@@ -37,7 +37,8 @@ from farmd.daemon.changes.revision_check import check_revision, check_undo
 from farmd.daemon.changes.round import LOCK, NEWEST, TAKE
 from farmd.daemon.changes.warnings import node_warning, undo_warning, warnings, weights_warning
 from farmd.daemon.policy.prediction import Prediction
-from farmd.daemon.runtime.controller import ApiPath, Part, PartStatus
+from farmd.daemon.runtime.controller import Part, PartStatus
+from farmd.daemon.runtime.routes import ApiPath
 from farmd.daemon.runtime.store_check import make_store_folder
 from farmd.findings.catalogue.api import CONFIRM_OUT_OF_RANGE, NOT_A_REVISION, REVISION_UNREADABLE, SEVERAL_CHANGES
 from farmd.findings.catalogue.changes import CHANGE_UNDONE, EDIT_NOT_APPLIED, NODE_HAS_REPLICA

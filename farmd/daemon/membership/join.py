@@ -22,7 +22,8 @@ from farmd.base.files.durable import replace_file
 from farmd.config.farm import reader
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.daemon.changes.coordinator import ConfigurationKeeper
-from farmd.daemon.runtime.controller import ApiPath, Part, TellEvent
+from farmd.daemon.runtime.controller import Part, TellEvent
+from farmd.daemon.runtime.routes import ApiPath
 from farmd.findings.catalogue.api import NO_AUTHORITY_KEY, NO_SUCH_MEMBER
 from farmd.findings.catalogue.member_commands import ALREADY_A_MEMBER, CLUSTER_FULL, TOKEN_INVALID, VERSION_DIFFERS
 from farmd.joining import echo, farm_text, frames

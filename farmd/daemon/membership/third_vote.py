@@ -6,28 +6,47 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import json
+import os
 import secrets
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Self
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import BadRequest, FarmError, PeerError, reason_and_file
+from farmd.base.files.durable import replace_file
 from farmd.base.waiting import in_loose_thread, is_set_within
+from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.engine.settings.key_file import read_key_file
-from farmd.cluster.protocol.third_vote import GrantVote, ReadVote, ThirdVote, VoteCommand, VoteRecord, WriteVote
+from farmd.cluster.protocol.third_vote import (
+    GrantVote,
+    ReadVote,
+    StoreAgreement,
+    ThirdVote,
+    VoteCommand,
+    VoteRecord,
+    WriteVote,
+)
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
 from farmd.config.store_url import CREDENTIALS
 from farmd.daemon.membership.lockout import Lockout
-from farmd.daemon.membership.store_change import StoreChange
+from farmd.daemon.runtime.configs import LocalConfigs
 from farmd.daemon.runtime.controller import Part, PartStatus
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.findings.catalogue.member_commands import NO_VOTE_FOR_OLD_KEYS
-from farmd.findings.catalogue.members import TIEBREAKER_DOWN, TIEBREAKER_DOWN_ALONE
+from farmd.findings.catalogue.members import (
+    TIEBREAKER_DOWN,
+    TIEBREAKER_DOWN_ALONE,
+    TIEBREAKER_MOVING,
+    TIEBREAKER_MOVING_ALONE,
+    TIEBREAKER_MOVING_UNCONFIRMED,
+)
+from farmd.findings.finding import Finding
 from farmd.model.answers import ThirdVoteData
 from farmd.model.nodes import MemberState, NodeId
+from farmd.model.view import NO_CONFIG
 from farmd.registers.opening import open_store
 from farmd.registers.store import (
     RegisterStore,
@@ -43,6 +62,64 @@ _POLL_S = 1.0
 _ANSWER_S = 3.0
 _TRY_WRITE_NS = 600 * 10**9
 """How often a server tries a write while it needs no vote. Seldom: S3 bills each write, and etcd keeps each one."""
+_AGREED = "agreed-store"
+"""A file in the state folder. It names the store that both servers are known to ask, and is empty during a change.
+A server without this file has never asked another store."""
+
+
+class StoreChange:
+    """Keeps two servers from asking different stores while their third vote moves.
+
+    Gives `StoreAgreement` what the engine reports, and remembers the agreement over a restart.
+    """
+
+    def __init__(self, configs: LocalConfigs, report: Callable[[], Awaitable[EngineReport]]) -> None:
+        self._configs, self._report = configs, report
+        config = configs.current.config
+        self._me, self._store, self._path = config.me, config.third_vote, config.state_dir / _AGREED
+        self._written = "" if os.path.lexists(self._path) else None
+        with suppress(OSError):
+            self._written = self._path.read_text(errors="replace")
+        if self._is_moving and configs.serving is None:  # An undo may be due, and restart farmd before any engine runs.
+            self._write("")
+        self._agreement = StoreAgreement(configs.current.id, is_agreed=self._written in (None, self._store))
+        self._writing: asyncio.Task[None] | None = None
+
+    @property
+    def _is_moving(self) -> bool:
+        """Whether farm.toml names another store than the one in force, or none."""
+        return self._configs.newest.config.third_vote != self._store
+
+    async def may_ask(self) -> bool:
+        """Whether this server may ask its store for the vote now. Raises FarmError if no engine answers."""
+        may = True
+        if self._is_moving or not self._agreement.is_agreed:
+            report = await self._report()
+            offers = next((peer.config_ids for peer in report.peers if peer.id != self._me.id), ())
+            in_force = NO_CONFIG if report.view is None else report.view.config_id
+            may = self._agreement.may_ask(in_force, offers, is_moving=self._is_moving)
+        text = self._store if self._agreement.is_agreed else ""
+        if text != self._written and (self._writing is None or self._writing.done()):  # No failover waits for a disk.
+            self._writing = asyncio.create_task(in_loose_thread(lambda: self._write(text)))
+        return may
+
+    def _write(self, text: str) -> None:
+        with suppress(OSError):  # The next call of `may_ask` tries again.
+            if self._written:
+                os.truncate(self._path, 0)  # This forgets the old store even on a full disk.
+            replace_file(self._path, text.encode())
+            self._written = text
+
+    async def finding(self) -> Finding | None:
+        """For `status`: why this server may not ask its store, or still needs the old one. None: nothing changes."""
+        try:
+            if await self.may_ask():
+                return TIEBREAKER_MOVING(store=self._store) if self._is_moving else None
+            report = await self._report()
+        except FarmError:
+            return None
+        is_stuck = report.is_cut_off(self._me.id)
+        return (TIEBREAKER_MOVING_ALONE if is_stuck else TIEBREAKER_MOVING_UNCONFIRMED)(me=self._me.name)
 
 
 class VoteKeeper(Part):

@@ -27,16 +27,24 @@ from farmd.base.net.rpc_format import Message
 from farmd.base.waiting import to_next
 from farmd.config.mirror import reader
 from farmd.config.mirror.reader import FILE, IMAGE_FILE, SOCKET, WANTED, MirrorConfig, as_data, clash, load, parse, save
-from farmd.daemon.mirrors import problems as mirrorproblems
 from farmd.daemon.mirrors.first_release import FirstAgent
-from farmd.daemon.mirrors.names import ServerNames
-from farmd.daemon.mirrors.problems import awaits_peer, disk_advice, is_serving, mirror_finding, path_findings, worded
-from farmd.daemon.mirrors.stopped import stopped_status
+from farmd.daemon.mirrors.status import (
+    ServerNames,
+    awaits_peer,
+    disk_advice,
+    is_serving,
+    mirror_finding,
+    path_findings,
+    stopped_status,
+    will_restart_text,
+    with_stopped_module,
+    worded,
+)
 from farmd.daemon.mirrors.symlinks import OutsideData, with_real_paths
-from farmd.daemon.runtime.controller import ApiPath, Part, PartStatus, TellEvent
+from farmd.daemon.runtime.controller import Part, PartStatus, TellEvent
 from farmd.daemon.runtime.events import dated
 from farmd.daemon.runtime.process import MISSED, KeptProcess
-from farmd.daemon.runtime.routes import NoBody, read_body
+from farmd.daemon.runtime.routes import ApiPath, NoBody, read_body
 from farmd.daemon.runtime.store_check import try_arbiter
 from farmd.findings.catalogue.module_commands import (
     MIRROR_HAS_MODULE,
@@ -179,7 +187,7 @@ class Mirrors(Part):
         """Every mirror of this server, and its problems."""
         found = await asyncio.gather(*(self.status(name) for name in self._names()))
         found = await asyncio.gather(*(self._outside.added_to(each, self.nodes) for each in found))
-        found = [mirrorproblems.with_stopped_module(each, self.is_unwanted.get(each["name"])) for each in found]
+        found = [with_stopped_module(each, self.is_unwanted.get(each["name"])) for each in found]
         skipped = {name for name, is_so in self.is_explained.items() if is_so()}
         findings = [one for each in found for one in path_findings(each)]
         findings += [one for each in found if each["name"] not in skipped and (one := self._finding(each))]
@@ -262,7 +270,7 @@ class Mirrors(Part):
             return await self._start(name)
         if verb == "stop":
             answer = await self._stop(name, body)
-            text = mirrorproblems.will_restart_text(name, self.servers.own)
+            text = will_restart_text(name, self.servers.own)
             return {**answer, "text": text} if name in self.nodes else answer
         if verb == "promote" and name in self.nodes:  # Only the module checks whether the other server still serves.
             raise MIRROR_HAS_MODULE.error(mirror=name)

@@ -21,7 +21,7 @@ _WAIT_S = 0.8
 
 
 class OutsideData:
-    """Finds data that links lead to, and that a mirror does not replicate. `pairfitness` does that for modules.
+    """Finds data that links lead to, and that a mirror does not replicate. `modules.readiness` does that for modules.
 
     A search begins only when somebody asks for the status. A mirror has one search at a time, even if that one hangs.
     """

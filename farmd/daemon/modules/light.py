@@ -16,8 +16,8 @@ from farmd.base.phrases import listed
 from farmd.base.waiting import is_set_within, to_next
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig
+from farmd.daemon.modules.services import StraySweep
 from farmd.daemon.modules.shares import own_group
-from farmd.daemon.modules.strays import StraySweep
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId

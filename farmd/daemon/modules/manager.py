@@ -16,15 +16,13 @@ from farmd.config.module.pair import mirror_of
 from farmd.config.module.values import BootPolicy
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.modules import plan as moduleplan
-from farmd.daemon.modules.decision_log import DecisionLog
 from farmd.daemon.modules.light import WILLS, LightModule
 from farmd.daemon.modules.pair import MirrorModule
 from farmd.daemon.modules.pair_clients import clients_here
-from farmd.daemon.modules.problems import module_findings
 from farmd.daemon.modules.remote_resources import FarResources, far_names
 from farmd.daemon.modules.removed import FormerMirrors
 from farmd.daemon.modules.shares import ModuleShares
-from farmd.daemon.modules.status import data_of
+from farmd.daemon.modules.status import DecisionLog, data_of, module_findings
 from farmd.daemon.modules.trial import StandbyTrial
 from farmd.daemon.network.local_routes import Detours
 from farmd.daemon.policy.health import is_in_force

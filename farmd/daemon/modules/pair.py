@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
 
-from farmd.base.errors import DaemonUnreachable, FarmError, Refused
+from farmd.base.errors import DaemonUnreachable, FarmError, Refused, reason_and_file
 from farmd.base.phrases import counted
 from farmd.base.waiting import is_set_within, to_next
 from farmd.client import module_path
@@ -17,8 +17,7 @@ from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig
 from farmd.config.mirror.reader import MirrorConfig
 from farmd.daemon.mirrors.manager import Mirrors
-from farmd.daemon.modules.checkpoint import ApplicationCheckpoint
-from farmd.daemon.modules.mirror_start import MirrorStarter
+from farmd.daemon.mirrors.status import disk_advice
 from farmd.daemon.modules.pair_clients import PairClients
 from farmd.daemon.modules.plan import undecided
 from farmd.daemon.modules.readiness import PairFitness
@@ -31,12 +30,13 @@ from farmd.daemon.modules.replica import (
     seen_of,
     without_register,
 )
-from farmd.daemon.modules.strays import StraySweep
+from farmd.daemon.modules.services import ApplicationCheckpoint, StraySweep
 from farmd.daemon.network.firewall import firewall_problem
 from farmd.daemon.policy.snapshot import Snapshot
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.filter.control import Filter
+from farmd.findings.catalogue.host import START_FAILED
 from farmd.findings.catalogue.module_commands import (
     MIRROR_UNREACHABLE,
     SWITCHOVER_NOT_IN_SYNC,
@@ -76,6 +76,11 @@ _RETRY_ALONE_S = 10.0
 _ASK_S = 1.5
 """A question to the other node's farmd ends after this long: a takeover may be due."""
 _MANUAL = '{peer} was primary last, and the module has takeover = "manual"'
+_START_AGAIN_S = 2.0
+"""Seconds between two attempts."""
+_STARTS = Obstacle("its mirror is still starting")
+_FAILS = "its mirror does not start"
+"""Keep this short: headlines, tables and stories repeat it. The reason goes into the advice, and into an event."""
 
 
 class MirrorModule:
@@ -414,3 +419,53 @@ class MirrorModule:
             return Obstacle(why, give_up if error.subject == "the image" else "")
         self._keeper.first_mark.unlink(missing_ok=True)
         return Obstacle("its files here become the first copy")
+
+
+class MirrorStarter:
+    """Starts one module's mirror, even if somebody has stopped the mirror: the module cannot run without it."""
+
+    def __init__(
+        self,
+        mirror: MirrorConfig,
+        mirrors: Mirrors,
+        keeper: ModuleKeeper,
+        checkpoint: ApplicationCheckpoint,
+        tell: TellWhy,
+    ) -> None:
+        self.obstacle = _STARTS
+        """What the module waits for while its mirror does not run."""
+        self._mirror, self._mirrors, self._keeper = mirror, mirrors, keeper
+        self._checkpoint, self._tell = checkpoint, tell
+        self._due_s = 0.0
+        mirrors.is_explained[mirror.name] = lambda: self.obstacle is not _STARTS and keeper.waits_for == self.obstacle
+
+    async def start(self) -> None:
+        """Make an attempt, if one is due."""
+        if time.monotonic() < self._due_s:
+            return
+        self._due_s = time.monotonic() + _START_AGAIN_S
+        try:
+            # Create the mirror before `stop_strays`: if creating it fails, the application serves on.
+            await self._mirrors.ensure(self._mirror)
+            await self._checkpoint.write()
+            await self._keeper.stop_strays()
+            await self._mirrors.keep_running(self._mirror)
+        except (FarmError, OSError) as error:
+            reason = self._reason(error)
+            before, self.obstacle = self.obstacle, Obstacle(_FAILS, f"Fix this, then it starts by itself: {reason}")
+            if self.obstacle != before:
+                self._tell("module.failed", f"waits, because {_FAILS}: {reason}", _FAILS)
+        else:
+            self.obstacle = _STARTS
+
+    def _reason(self, error: FarmError | OSError) -> str:
+        """What is wrong, and what helps."""
+        if isinstance(error, OSError):
+            cause, step = reason_and_file(error), ""
+        elif START_FAILED.matches(error):
+            cause, step = error.values["said"], error.next_step
+        elif error.subject == f"mirror {self._mirror.name}":
+            cause, step = error.cause, error.next_step
+        else:
+            cause, step = f"{error.subject}: {error.cause}", error.next_step
+        return ". ".join(filter(None, (cause, disk_advice(cause) or step)))

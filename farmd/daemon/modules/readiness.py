@@ -23,7 +23,7 @@ from farmd.client import module_path
 from farmd.config.mirror.reader import address
 from farmd.config.module.values import ModuleConfig
 from farmd.daemon.mirrors.manager import Mirrors
-from farmd.daemon.modules.checkpoint import ApplicationCheckpoint
+from farmd.daemon.modules.services import ApplicationCheckpoint
 from farmd.daemon.network.firewall import is_silence
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.findings.catalogue.module_commands import (

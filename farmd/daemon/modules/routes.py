@@ -11,8 +11,7 @@ from ipaddress import ip_address
 from starlette.requests import Request
 
 from farmd.daemon.modules.manager import ModuleHost
-from farmd.daemon.runtime.controller import ApiPath
-from farmd.daemon.runtime.routes import Query
+from farmd.daemon.runtime.routes import ApiPath, Query
 from farmd.findings.catalogue.api import (
     ACCEPT_NEEDS_ADMIN,
     NOT_A_PORT,

@@ -1,13 +1,39 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the local API says about one module on this node."""
+"""What the local API says about a module on this node: its state, its findings, and the decisions about it."""
 
 from __future__ import annotations
 
+import re
 import time
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
 
-from farmd.model.answers import CheckData, DecisionData, ModuleData
+from farmd.config.module.values import ModuleMode
+from farmd.daemon.runtime.events import KEEP, EventLog
+from farmd.findings.catalogue.modules import (
+    CHECK_FAILS,
+    CHECK_NEVER_PASSED,
+    CHECKS_PAUSED,
+    MODULE_FAILED,
+    MODULE_FAILED_WITH_REMEDY,
+    MODULE_NOT_IN_FORCE,
+    MODULE_NOT_SERVING,
+    MODULE_STARTING,
+    MODULE_WAITS,
+    MODULE_WAITS_TO_RETRY,
+    MODULE_WAITS_WITH_REMEDY,
+    PRIMARY_NOT_SERVING,
+    STANDBY_STOPPED,
+    STANDBY_TEST_FAILED,
+)
+from farmd.findings.finding import Finding
+from farmd.model.answers import CheckData, DecisionData, EventData, ModuleData
 from farmd.modules.keeper import ModuleKeeper
-from farmd.modules.machine import Readiness
+from farmd.modules.machine import ModuleState, Readiness
+from farmd.stories.book import MIRROR_ENDS, TROUBLES
+
+_DECISIONS = 50
+"""How many decisions are kept for each module."""
 
 
 def data_of(keeper: ModuleKeeper, decided: list[DecisionData]) -> ModuleData:
@@ -48,3 +74,83 @@ def data_of(keeper: ModuleKeeper, decided: list[DecisionData]) -> ModuleData:
         at_boot=keeper.at_boot,
         takeover="manual" if config.pair and not config.pair.by_itself else "auto",
     )
+
+
+def module_findings(module: ModuleData, *, is_in_force: bool = True) -> Iterator[Finding]:
+    """`is_in_force`: the farm uses the module's VIPs and rules as this node's files have them."""
+    name = module["name"]
+    if module.get("paused"):
+        yield CHECKS_PAUSED(module=name)
+    if found := _gravest(module, is_in_force=is_in_force):
+        yield found
+    for check in module["checks"]:
+        if check.get("untried") and check["state"] == "down":
+            yield CHECK_NEVER_PASSED(module=name, check=check["resource"], cause=check["text"])
+
+
+def _gravest(module: ModuleData, *, is_in_force: bool) -> Finding | None:
+    name, remedy = module["name"], module.get("way_out", "")
+    if module["trouble"]:
+        return (MODULE_FAILED_WITH_REMEDY if remedy else MODULE_FAILED)(
+            module=name, cause=module["trouble"], remedy=remedy
+        )
+    if not is_in_force:
+        return MODULE_NOT_IN_FORCE(module=name)
+    if module["waits_for"]:
+        kind = MODULE_WAITS_WITH_REMEDY if remedy else MODULE_WAITS_TO_RETRY if module.get("fails") else MODULE_WAITS
+        return kind(module=name, cause=module["waits_for"], remedy=remedy)
+    if module["mode"] == ModuleMode.MIRROR and not module["wanted"]:
+        return STANDBY_STOPPED(module=name)
+    if module["wanted"] and not module["serving"] and module["state"] != ModuleState.SECOND:
+        return _not_serving(module)
+    if "trial" in module and not module["trial"]["good"] and module["state"] == ModuleState.SECOND:
+        return STANDBY_TEST_FAILED(module=name, result=module["trial"]["text"])
+    failing = [check["text"] for check in module["checks"] if check["state"] == "down" and not check.get("untried")]
+    return CHECK_FAILS(module=name, cause=failing[0]) if module["serving"] and failing else None
+
+
+def _not_serving(module: ModuleData) -> Finding:
+    name, state, readiness = module["name"], module["state"], module["readiness"]
+    checks = [check for check in module["checks"] if not check.get("untried")]
+    cause = next((check["text"] for check in checks if check["state"] != "up"), f"{state} ({readiness})")
+    if (state, readiness) == (ModuleState.WAIT, Readiness.TRANSIENT) and module["services"]:
+        return MODULE_STARTING(module=name, cause=cause, unit=module["services"][0])
+    is_started = readiness == Readiness.READY or any(check["state"] == "init" for check in checks)
+    should_serve = state in (ModuleState.PRIM, ModuleState.ALONE) and is_started and module["vips"]
+    return (PRIMARY_NOT_SERVING if should_serve else MODULE_NOT_SERVING)(module=name, cause=cause)
+
+
+class DecisionLog:
+    """Caches the decisions until a new event comes, because `status` and other nodes ask each second."""
+
+    def __init__(self, events: EventLog) -> None:
+        self._events = events
+        self._known: Mapping[str, list[DecisionData]] = {}
+        self._last_id = 0
+
+    def of(self, module: str) -> list[DecisionData]:
+        """The decisions about `module`, oldest first."""
+        if self._last_id != self._events.last_id:
+            self._known, self._last_id = decisions(self._events.since(0, KEEP)), self._events.last_id
+        return self._known.get(module, [])
+
+
+def decisions(events: Iterable[EventData]) -> dict[str, list[DecisionData]]:
+    """By module, what was decided about it, and what its mirror did to it; oldest first, as `events` are."""
+    found: defaultdict[str, list[DecisionData]] = defaultdict(list)
+    for event in events:
+        data, kind = event["data"], event["type"]
+        name = data.get("mirror") if kind in MIRROR_ENDS else data.get("module")
+        is_order = kind.startswith("module.") and kind.endswith("_requested")
+        said = f"{data.get('by', 'somebody')} ordered it" if is_order else event["text"]
+        if name and (kind in (*TROUBLES, *MIRROR_ENDS) or is_order):
+            found[name].append(
+                DecisionData(
+                    at=event["at"],
+                    rule=data.get("failover_rule", ""),
+                    action=re.sub("[._-]", " ", kind.removeprefix("module.").removesuffix("_requested")),
+                    cause=data.get("cause", said),
+                    resources=data.get("resources", {}),
+                )
+            )
+    return {name: each[-_DECISIONS:] for name, each in found.items()}

@@ -30,9 +30,10 @@ from farmd.base.net.tcp_probe import refusal
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.config.module.values import ModuleConfig
-from farmd.daemon.runtime.controller import ApiPath, Part, PartStatus, TellEvent
+from farmd.daemon.runtime.controller import Part, PartStatus, TellEvent
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.daemon.runtime.routes import ApiPath
 from farmd.findings.catalogue.host import MIRROR_PORT_CLOSED, PORT_CLOSED, PORT_REJECTS, PORT_UNTESTED
 from farmd.findings.finding import Finding
 from farmd.host.firewall import control, needs

@@ -10,8 +10,8 @@ from farmd.base.errors import FarmError, KernelError
 from farmd.base.log import log
 from farmd.cluster.engine.config_store import KeyedConfig
 from farmd.config.farm.values import FarmConfig
+from farmd.daemon.network.connections import OldConnections
 from farmd.daemon.network.local_routes import before_vips
-from farmd.daemon.network.old_connections import OldConnections
 from farmd.daemon.runtime.configs import LocalConfigs, with_interfaces
 from farmd.filter.control import Filter, purge
 from farmd.host.frames import reach

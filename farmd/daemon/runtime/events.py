@@ -12,10 +12,13 @@ appears with an older log, the events whose ids that log has already used are ne
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import os
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextvars import ContextVar
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -25,7 +28,6 @@ from farmd.base.errors import reason
 from farmd.base.files.writer import PatientWriter
 from farmd.base.log import log
 from farmd.base.places import EVENTS_FILE
-from farmd.daemon.runtime.attribution import told_by
 from farmd.findings.catalogue import codes_by_event
 from farmd.model.answers import EventData
 
@@ -35,6 +37,40 @@ _PREVIOUS = "events.1.jsonl"
 _LAST_S = 5.0
 """How long farmd waits for a slow disk when it ends."""
 _LATE_S = 2.0
+
+
+@dataclass(slots=True)
+class GivenOrder:
+    """An order that is being carried out. Events after its answer no longer carry the caller's name."""
+
+    by: str
+    is_answered: bool = False
+    is_told: bool = False
+    """Whether the order has logged an event."""
+
+
+_current: ContextVar[GivenOrder | None] = ContextVar("order", default=None)
+
+
+@contextlib.contextmanager
+def given(by: str) -> Iterator[GivenOrder]:
+    """Events that are logged within the block belong to an order given by `by`."""
+    order = GivenOrder(by)
+    token = _current.set(order)
+    try:
+        yield order
+    finally:
+        order.is_answered = True
+        _current.reset(token)
+
+
+def told_by() -> str | None:
+    """The giver's name for an event that is being told now; None if nobody ordered it."""
+    order = _current.get()
+    if order is None or order.is_answered:
+        return None
+    order.is_told = True
+    return order.by
 
 
 def dated(text: str, at: str) -> str:

@@ -25,7 +25,8 @@ from farmd.client import Answer, read_answer
 from farmd.cluster.engine.settings.key_file import read_key_file
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig, Member
-from farmd.daemon.runtime.controller import ApiPath, Part, PartStatus
+from farmd.daemon.runtime.controller import Part, PartStatus
+from farmd.daemon.runtime.routes import ApiPath
 from farmd.findings.catalogue.api import (
     BODY_TOO_LONG,
     NO_AUTHORITY,

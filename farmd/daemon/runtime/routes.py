@@ -1,14 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a request to the local API gives: its query string and its JSON body, checked."""
+"""A route of the local API, and what a request gives: its query string and its JSON body, checked."""
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import MISSING, dataclass, fields
+from functools import cache
 from ipaddress import ip_address
 from math import inf
 from typing import Any, NamedTuple, TypeVar, get_args, get_origin, get_type_hints
 
 from starlette.requests import Request
+from starlette.responses import Response
 
 from farmd.base.net.httpd import read_object
 from farmd.findings.catalogue.api import (
@@ -22,6 +25,7 @@ from farmd.findings.catalogue.api import (
     VALUE_MISSING,
     WRONG_TYPE,
 )
+from farmd.model.callers import AccessRole
 from farmd.model.question import PacketKind
 from farmd.model.rules import Address, Protocol
 
@@ -146,3 +150,41 @@ _JSON_WORDS: dict[type, str] = {
 
 def _known(what: str, names: set[str]) -> str:
     return f"The {what} here are {', '.join(sorted(names))}" if names else f"There are no {what} here"
+
+
+@dataclass(frozen=True, slots=True)
+class ApiPath:
+    """A path of the API: `answer` returns the data for the envelope or raises FarmError."""
+
+    path: str
+    """Such as `/v1/mirrors/{name}`; the request has `path_params["name"]`."""
+    kind: str
+    answer: Callable[..., Awaitable[Mapping[str, Any] | Response]]
+    """Gets the request, whose caller is in `request.state.caller`. If it has a parameter `body`, the dataclass in that
+    annotation declares the JSON body, and it gets that, too. A Response goes out as it is, without an envelope."""
+    method: str = "GET"
+    least: AccessRole | None = None
+    """The least role that may call it; None: `monitor` for a GET, else `admin`."""
+    is_order: bool = True
+    """Whether a call other than GET is logged with its caller. False for frequent calls, such as those of scripts."""
+
+    @property
+    def body(self) -> type | None:
+        """The dataclass that declares the request's body; None if `answer` reads the body itself."""
+        return _body_of(getattr(self.answer, "__func__", self.answer))
+
+    async def call(self, request: Request) -> Mapping[str, Any] | Response:
+        """Check the request's body, and answer."""
+        if self.body is None:
+            return await self.answer(request)
+        return await self.answer(request, await read_body(request, self.body))
+
+    @property
+    def role(self) -> AccessRole:
+        """The least role that may call it."""
+        return self.least or (AccessRole.MONITOR if self.method == "GET" else AccessRole.ADMIN)
+
+
+@cache
+def _body_of(answer: Callable[..., object]) -> type | None:
+    return get_type_hints(answer)["body"] if "body" in getattr(answer, "__annotations__", ()) else None

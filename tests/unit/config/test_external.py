@@ -17,7 +17,7 @@ from farmd.cluster.engine.settings.fingerprint import needing_new_engine
 from farmd.config.farm import reader
 from farmd.config.farm.values import Delivery, FarmConfig, Listen, given_up
 from farmd.config.module.values import ModuleConfig, ModuleMode, PairConfig
-from farmd.daemon.network.balancer_fence import BalancerFence
+from farmd.daemon.network.fence import BalancerFence
 from farmd.daemon.policy.explain import explain
 from farmd.doctor import behind_balancer
 from farmd.doctor.facts import HealthFacts, VipFacts

@@ -23,7 +23,7 @@ from starlette.requests import Request
 from farmd.base.clock import utc_text
 from farmd.base.errors import BadRequest, Refused
 from farmd.base.net.httpd import ClientLimits, HttpServer
-from farmd.daemon.runtime.controller import ApiPath
+from farmd.daemon.runtime.routes import ApiPath
 from farmd.model.answers import (
     CatalogueData,
     CheckData,

@@ -41,7 +41,7 @@ from farmd.daemon.admin.openid import OpenIdDesk
 from farmd.daemon.admin.users import People
 from farmd.daemon.api import server
 from farmd.daemon.changes.routes import ConfigurationApi
-from farmd.daemon.runtime.controller import ApiPath
+from farmd.daemon.runtime.routes import ApiPath
 from farmd.model.answers import MirrorData, ModuleData, ProblemData
 from farmd.model.callers import AccessRole
 from farmd.model.rules import Address

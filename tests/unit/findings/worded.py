@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Findings as a status has them, for tests that start from a module's or a mirror's data."""
 
-from farmd.daemon.mirrors.problems import mirror_finding
-from farmd.daemon.modules.problems import module_findings
+from farmd.daemon.mirrors.status import mirror_finding
+from farmd.daemon.modules.status import module_findings
 
 
 def module_problems(modules):

@@ -23,11 +23,10 @@ from farmd.cluster.engine.report import EngineReport
 from farmd.config.module.reader import parse_module
 from farmd.config.module.values import ModuleConfig, ModuleMode, PairConfig
 from farmd.daemon.modules import manager
-from farmd.daemon.modules.decision_log import decisions
 from farmd.daemon.modules.fence import ApplicationFence
 from farmd.daemon.modules.manager import ModuleHost
 from farmd.daemon.modules.remote_resources import FarResources
-from farmd.daemon.modules.status import data_of
+from farmd.daemon.modules.status import data_of, decisions
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.events import EventLog
 from farmd.daemon.runtime.peers import ClusterNodes

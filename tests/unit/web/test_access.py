@@ -30,8 +30,7 @@ from farmd.client import network_socket
 from farmd.config.farm.keyring import KeyRing
 from farmd.daemon.admin.certificate import ServerCertificate
 from farmd.daemon.api import server as api
-from farmd.daemon.runtime.attribution import given
-from farmd.daemon.runtime.events import EventLog
+from farmd.daemon.runtime.events import EventLog, given
 from farmd.joining import certificates, founding
 from farmd.joining.founding import NAMED, NAMED_KEY
 from farmd.model.callers import AccessRole, Caller

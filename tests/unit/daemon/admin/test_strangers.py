@@ -34,8 +34,8 @@ from farmd.daemon.admin.users import People
 from farmd.daemon.api import server as api
 from farmd.daemon.membership.join import ClusterAdmission
 from farmd.daemon.modules import routes
-from farmd.daemon.runtime.controller import ApiPath
 from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.daemon.runtime.routes import ApiPath
 from farmd.model.callers import AccessRole, Caller
 from tests.unit import farms
 from tests.unit.console.test_site import send

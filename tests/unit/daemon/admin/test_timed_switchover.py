@@ -13,7 +13,7 @@ from typing import Any
 from unittest.mock import AsyncMock
 
 from farmd.config.module.values import CheckKind, CheckPhase, ModuleCheck, ModuleConfig, ModuleMode, PairConfig
-from farmd.daemon.admin.timed_switchover import TimedSwaps
+from farmd.daemon.admin.drills import TimedSwaps
 from farmd.daemon.api import server as api
 from farmd.model.answers import Operation
 from farmd.modules.as_client import clients_check

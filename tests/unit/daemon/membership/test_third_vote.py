@@ -19,8 +19,7 @@ from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.changes.warnings import warnings
 from farmd.daemon.membership import third_vote
-from farmd.daemon.membership.store_change import StoreChange
-from farmd.daemon.membership.third_vote import Marks, VoteKeeper
+from farmd.daemon.membership.third_vote import Marks, StoreChange, VoteKeeper
 from farmd.model.nodes import MemberState, NodeId
 from farmd.model.view import ConfigId
 from farmd.registers.store import StoredValue, no_answer

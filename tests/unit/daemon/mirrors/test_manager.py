@@ -19,7 +19,7 @@ from farmd.config.mirror.reader import WANTED, Directory, MirrorConfig, save
 from farmd.daemon import main
 from farmd.daemon.mirrors import symlinks
 from farmd.daemon.mirrors.manager import Mirrors
-from farmd.daemon.mirrors.names import ServerNames
+from farmd.daemon.mirrors.status import ServerNames
 from farmd.host import datafolders
 from farmd.mirror.protocol import refusals
 from farmd.mirror.protocol.orders import Promote

@@ -20,11 +20,10 @@ from farmd.client import Answer
 from farmd.config.mirror.reader import WANTED, Directory, MirrorConfig, save
 from farmd.config.module.values import ModuleRule
 from farmd.daemon.mirrors.manager import Mirrors
-from farmd.daemon.mirrors.problems import mirror_finding
+from farmd.daemon.mirrors.status import mirror_finding
 from farmd.daemon.modules import routes
 from farmd.daemon.modules.manager import ModuleHost
-from farmd.daemon.modules.mirror_start import MirrorStarter
-from farmd.daemon.modules.pair import MirrorModule
+from farmd.daemon.modules.pair import MirrorModule, MirrorStarter
 from farmd.daemon.modules.pair_clients import PairClients, clients_here
 from farmd.daemon.modules.replica import beside_serving_peer, refusal_seen, seen_of
 from farmd.daemon.modules.shares import owner_weights
@@ -360,7 +359,7 @@ def test_clients_are_served_until_the_database_has_written_its_memory(
     Meanwhile somebody may stop the module on the other node: then it stays.
     """
     written = asyncio.Event()
-    monkeypatch.setattr("farmd.daemon.modules.checkpoint.ApplicationCheckpoint.write", lambda _: written.wait())
+    monkeypatch.setattr("farmd.daemon.modules.services.ApplicationCheckpoint.write", lambda _: written.wait())
     mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), FakeEngine()
     mirrors.status.return_value = STATUS | {"role": "primary", "in_sync": True, "why": ""}
     view = farms.view()

@@ -167,7 +167,7 @@ def test_the_error_about_a_dropped_tablespace_stays_until_a_checkpoint(monkeypat
     fitness = PairFitness(config, AsyncMock(), AsyncMock(), "node2", Mock())
     shown_at_checkpoints: list[bool] = []
     write = AsyncMock(side_effect=lambda: shown_at_checkpoints.append(fitness.finding is not None))
-    monkeypatch.setattr("farmd.daemon.modules.checkpoint.ApplicationCheckpoint.write", write)
+    monkeypatch.setattr("farmd.daemon.modules.services.ApplicationCheckpoint.write", write)
     for held in ([], ["/srv/ts"], ["/srv/ts"], [], []):
         monkeypatch.setattr(datafolders, "ask", AsyncMock(return_value=[held, []]))
         asyncio.run(fitness._look(CopyRole.PRIMARY))

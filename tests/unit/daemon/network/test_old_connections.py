@@ -10,8 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from farmd.daemon.network.connections import take_census
-from farmd.daemon.network.old_connections import OldConnections
+from farmd.daemon.network.connections import OldConnections, take_census
 from farmd.host.net.sockets import Connection, SocketState
 from farmd.model.planes import Planes
 from farmd.model.rules import ClientConnection

@@ -11,8 +11,7 @@ from unittest.mock import AsyncMock, Mock, patch
 import pytest
 
 from farmd.cluster.engine.nat import NatWatch
-from farmd.daemon.network.connections import Census
-from farmd.daemon.network.socket_census import SocketCensus
+from farmd.daemon.network.connections import Census, SocketCensus
 from farmd.filter.hash import bucket_of
 from farmd.host.net.sockets import Connection, SocketState
 from farmd.model.planes import Planes
@@ -80,7 +79,7 @@ def test_a_first_client_behind_nat_does_not_wait_for_the_next_count(fresh: int, 
     census = SocketCensus(farms.config(), farms.KEY, Mock(report=AsyncMock(side_effect=reports)), Mock())
     with (
         patch.object(census, "_count", AsyncMock(return_value=False)),
-        patch("farmd.daemon.network.socket_census.to_next", return_value=0.001),
+        patch("farmd.daemon.network.connections.to_next", return_value=0.001),
         patch.object(NatWatch, "look") as look,
         pytest.raises(asyncio.CancelledError),
     ):

@@ -1,11 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What is wrong with a mirror on this server, in words. Pure."""
+"""What `status` says of a mirror on this server, with or without an agent, and what is wrong with it."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
 
+from farmd.base.errors import FarmError
+from farmd.config.farm.values import Member
+from farmd.config.mirror.reader import MirrorConfig, address, load, load_or_recall
 from farmd.findings.catalogue.mirrors import (
     LINK_LEAVES_MIRROR,
     MIRROR_DISK_FULL,
@@ -27,6 +34,7 @@ from farmd.findings.catalogue.mirrors import (
 )
 from farmd.findings.finding import Finding, Severity
 from farmd.findings.legacy import advises_promotion
+from farmd.mirror.datapath.covers import uncovered
 from farmd.model.agent_status import AgentStatus
 
 _FOR_MODULES = (
@@ -40,6 +48,22 @@ _FOR_MODULES = (
     (r"`farmctl mirror promote ", "`farmctl promote "),
 )
 """Advice for a mirror that people run by hand, and what replaces it if a module runs the mirror."""
+_UNKNOWN = {"mirror": "", "node": 0, "directory": "", "directories": [], "exclude": [], "image_bytes": 0}
+
+
+@dataclass(frozen=True, slots=True)
+class ServerNames:
+    """The name of this server, and the members of its farm if it is in one."""
+
+    own: str = "this server"
+    members: tuple[Member, ...] = ()
+
+    def of(self, config: MirrorConfig) -> tuple[str, str]:
+        """The names of the mirror's nodes 1 and 2. A peer that is not a member is named by its address."""
+        host = address(config.peer)[0]
+        known = (each.name for each in self.members if each.name != self.own and host in map(str, each.addresses))
+        peer = next(known, f"the peer ({host})")
+        return (self.own, peer) if config.node == 1 else (peer, self.own)
 
 
 def worded(name: str, text: str, *, has_module: bool) -> str:
@@ -132,3 +156,20 @@ def is_serving(status: AgentStatus) -> bool:
     if status["role"] == "primary":
         return bool(status["gate"] == "alone" or status["peer"]["connected"])
     return status["role"] in ("secondary", "target")
+
+
+def stopped_status(folder: Path) -> dict[str, Any]:
+    """A mistake in mirror.toml is not raised but goes into `why`, so that `status` still lists the other mirrors."""
+    told: dict[str, Any] = {**_UNKNOWN, "name": folder.name, "role": "stopped", "in_sync": False}
+    with suppress(FarmError):
+        config = load_or_recall(folder)
+        told = config.stopped
+        # A mirror without a record was never started: programs still use its directories.
+        if (folder / "record").exists() and (paths := uncovered(config)):
+            are = f"{', '.join(map(str, paths))} {'are' if paths[1:] else 'is'}"
+            told["cover_trouble"] = f"{are} not covered, so what programs write there is not replicated"
+    try:
+        load(folder)
+    except FarmError as error:
+        told["why"] = f"{error.subject}: {error.cause}. {error.next_step.rstrip('.')}"
+    return told

@@ -1,26 +1,30 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Before a planned move, has the application write its memory to disk while it still serves.
-
-Otherwise a database writes everything when it stops. Its clients wait for that, often much longer than for the move.
-"""
+"""What farmd does to a module's services besides running them: checkpoints, and stopping stray ones."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+import time
+from collections.abc import Callable, Sequence, Set
 from contextlib import suppress
 from pathlib import Path
 
 from farmd.base.errors import FarmError
 from farmd.host import command, systemd
 from farmd.modules import catalogue
+from farmd.modules.keeper import ModuleKeeper
 
 _WITHIN_S = 60.0
 """After this long the module moves anyway: the application may hang."""
+_LOOK_S = 10.0
+"""Seconds between checks whether another program has started the application where it must not run."""
 
 
 class ApplicationCheckpoint:
-    """The checkpoint of one module on this node."""
+    """Before a planned move, has a module's application write its memory to disk while it still serves.
+
+    Otherwise a database writes everything when it stops. Its clients wait for that, often longer than for the move.
+    """
 
     def __init__(self, services: Sequence[str], done: Callable[[], None]) -> None:
         """`done` is called when the application has written everything, or cannot."""
@@ -51,3 +55,23 @@ class ApplicationCheckpoint:
     async def _write_and_tell(self) -> None:
         await self.write()
         self._done()
+
+
+class StraySweep:
+    """Stops a module's services on a node that must not run them: systemd starts enabled services at boot."""
+
+    def __init__(self, keeper: ModuleKeeper) -> None:
+        self._keeper = keeper
+        self._due_s = 0.0
+
+    async def look(self, *, is_forbidden: bool, at_once: bool = False, but: Set[str] = frozenset()) -> None:
+        """While the application `is_forbidden` here, stop its services: now, then every `_LOOK_S`. Raises FarmError.
+
+        Spares the units in `but`. Does nothing while farmd runs the module here, or while its checks are paused.
+        """
+        now_s = time.monotonic()
+        if self._keeper.machine.runs or self._keeper.is_paused or not is_forbidden:
+            self._due_s = now_s
+        elif at_once or now_s >= self._due_s:
+            self._due_s = now_s + _LOOK_S
+            await self._keeper.stop_strays(but)
