@@ -20,8 +20,8 @@ from pathlib import Path
 
 from bench.report import publish, table
 from farmd.config.module.reader import parse_module
-from farmd.modules.keeper import ModuleKeeper
 from farmd.modules.outside import DaemonCalls
+from farmd.modules.supervisor import ModuleKeeper
 
 CPU_GOAL_PERCENT = 3.0
 MEMORY_GOAL_MB = 150.0

@@ -14,7 +14,7 @@ from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.controller import Part
 from farmd.filter.fence import LocalPrograms
 from farmd.host import cgroups, systemd
-from farmd.modules.keeper import ModuleKeeper
+from farmd.modules.supervisor import ModuleKeeper
 
 _LOOK_S = 1.0
 """Seconds between checks. A service gets a new control group at each start, and is unfenced for at most this long.

@@ -21,9 +21,9 @@ from farmd.daemon.modules.shares import own_group
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
-from farmd.modules.keeper import ModuleKeeper
 from farmd.modules.outside import TellWhy
 from farmd.modules.single_owner import OwnerSeen, SingleOwner
+from farmd.modules.supervisor import ModuleKeeper
 
 _LOOK_S = 0.5
 """Seconds between checks of the view, if nothing calls `wake` earlier."""

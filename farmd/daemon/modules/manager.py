@@ -55,9 +55,9 @@ from farmd.model.resources import ResourceState
 from farmd.model.wishes import ReadyWishes
 from farmd.modules import catalogue, memory
 from farmd.modules.application import end_old_settings
-from farmd.modules.keeper import ModuleKeeper
 from farmd.modules.machine import ModuleState, Readiness
 from farmd.modules.outside import DaemonCalls, TellWhy
+from farmd.modules.supervisor import ModuleKeeper
 from farmd.modules.warming import keep_warm
 
 _AGAIN_S = 5.0

@@ -49,10 +49,10 @@ from farmd.findings.finding import Finding
 from farmd.model.agent_status import AgentStatus
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
-from farmd.modules.keeper import ModuleKeeper
 from farmd.modules.machine import ModuleState, Obstacle
 from farmd.modules.outside import TellWhy
 from farmd.modules.pair_state import PairState
+from farmd.modules.supervisor import ModuleKeeper
 from farmd.modules.takeover import (
     AllowApplication,
     AskForHandover,

@@ -16,7 +16,7 @@ from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.model.resources import ResourceState
 from farmd.modules.decisions import failover_rules
-from farmd.modules.keeper import ModuleKeeper
+from farmd.modules.supervisor import ModuleKeeper
 
 _LOOK_S = 2.0
 _ASK_S = 1.5

@@ -12,7 +12,7 @@ from pathlib import Path
 from farmd.base.errors import FarmError
 from farmd.host import command, systemd
 from farmd.modules import catalogue
-from farmd.modules.keeper import ModuleKeeper
+from farmd.modules.supervisor import ModuleKeeper
 
 _WITHIN_S = 60.0
 """After this long the module moves anyway: the application may hang."""

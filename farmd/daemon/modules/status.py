@@ -28,8 +28,8 @@ from farmd.findings.catalogue.modules import (
 )
 from farmd.findings.finding import Finding
 from farmd.model.answers import CheckData, DecisionData, EventData, ModuleData
-from farmd.modules.keeper import ModuleKeeper
 from farmd.modules.machine import ModuleState, Readiness
+from farmd.modules.supervisor import ModuleKeeper
 from farmd.stories.book import MIRROR_ENDS, TROUBLES
 
 _DECISIONS = 50

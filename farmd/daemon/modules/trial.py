@@ -22,9 +22,9 @@ from farmd.findings.catalogue.module_commands import NO_STANDBY_TEST, NOT_A_STAN
 from farmd.host.launch import LastingProcess, Launcher
 from farmd.model.answers import TrialData
 from farmd.modules import catalogue
-from farmd.modules.keeper import ModuleKeeper
 from farmd.modules.machine import ModuleState, Readiness
 from farmd.modules.outside import TellWhy
+from farmd.modules.supervisor import ModuleKeeper
 
 SCRIPT = "trial"
 """The name of the trial's script in the module's folder `bin`. Without that file, the catalogue's script is used."""

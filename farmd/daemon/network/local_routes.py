@@ -20,7 +20,7 @@ from farmd.host.vips import local_routes
 from farmd.host.vips.local_routes import WayOut
 from farmd.model.nodes import Role
 from farmd.model.rules import Rule
-from farmd.modules.keeper import ModuleKeeper
+from farmd.modules.supervisor import ModuleKeeper
 
 _LOOK_S, _AGAIN_S = 1.0, 20.0
 """Seconds between checks whether the VIPs have a different MAC address, and whether our routing rules were removed."""

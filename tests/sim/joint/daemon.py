@@ -25,8 +25,8 @@ from farmd.daemon.runtime.engine_client import EngineClient
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import BootId
 from farmd.model.view import NO_BALLOT
-from farmd.modules.keeper import ModuleKeeper
 from farmd.modules.outside import DaemonCalls
+from farmd.modules.supervisor import ModuleKeeper
 from tests.sim.joint.agent import SimAgent
 from tests.sim.joint.process import Process, call, may_fail, running
 from tests.sim.world import SECOND

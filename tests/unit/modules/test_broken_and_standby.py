@@ -14,12 +14,12 @@ from farmd.daemon.modules.status import data_of
 from farmd.host import systemd
 from farmd.host.cgroups import ControlGroup
 from farmd.modules import memory
-from farmd.modules.keeper import ModuleKeeper
 from farmd.modules.machine import ModuleState, Obstacle, Readiness
 from farmd.modules.outside import DaemonCalls
 from farmd.modules.scripts import ScriptEnd, ScriptRunner
+from farmd.modules.supervisor import ModuleKeeper
 from tests.unit.cluster.engine.test_process import until
-from tests.unit.modules.test_keeper import Units, end, rest
+from tests.unit.modules.test_supervisor import Units, end, rest
 
 BROKEN = 'services = ["web"]\n[[check]]\nscript = "ask"\narguments = "d\'Arc"\naction = "{}"\n'
 RUNNING = memory.ModuleMemory(boot=boot_id(), wanted=True, settled=True, services=("web",))

@@ -18,7 +18,6 @@ from farmd.config.module.values import BootPolicy, ModuleAction, ModuleMode
 from farmd.host.cgroups import ControlGroup
 from farmd.model.resources import ResourceState
 from farmd.modules import memory
-from farmd.modules.keeper import ModuleKeeper
 from farmd.modules.loops import LoopCounter
 from farmd.modules.machine import (
     RUNNING,
@@ -33,6 +32,7 @@ from farmd.modules.machine import (
 )
 from farmd.modules.outside import DaemonCalls
 from farmd.modules.scripts import ScriptEnd, ScriptRunner
+from farmd.modules.supervisor import ModuleKeeper
 
 CLEAN_STOP = ["stop_both", "transition", "stop_both force", "poststop", "transition"]
 

@@ -21,10 +21,10 @@ from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
 from farmd.model.rules import Group
 from farmd.model.view import weights_table
-from farmd.modules.keeper import ModuleKeeper
 from farmd.modules.loops import LoopCounter
 from farmd.modules.machine import ModuleMachine
 from farmd.modules.single_owner import PATIENCE_S, OwnerSeen, SingleOwner
+from farmd.modules.supervisor import ModuleKeeper
 from tests.unit import farms
 from tests.unit.fake_engine import FakeEngine
 

@@ -36,11 +36,11 @@ from farmd.model.answers import DecisionData
 from farmd.model.resources import ResourceState
 from farmd.modules import memory
 from farmd.modules.checking import ModuleChecks
-from farmd.modules.keeper import ModuleKeeper
 from farmd.modules.machine import ModuleState, Readiness
 from farmd.modules.memory import ModuleMemory
 from farmd.modules.outside import DaemonCalls
 from farmd.modules.scripts import ScriptEnd, ScriptRunner
+from farmd.modules.supervisor import ModuleKeeper
 from tests.unit import farms
 from tests.unit.cluster.engine.test_process import until
 from tests.unit.findings.worded import module_problems
@@ -244,7 +244,7 @@ def test_a_restart_of_farmd_does_not_change_since_when_a_module_runs(
 ) -> None:
     Units(monkeypatch)
     times = iter(["09:00", "10:00", "11:00", "12:00"])
-    monkeypatch.setattr("farmd.modules.keeper.utc_text", lambda: next(times))
+    monkeypatch.setattr("farmd.modules.supervisor.utc_text", lambda: next(times))
     seen = []
 
     async def story() -> None:
