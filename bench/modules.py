@@ -21,7 +21,7 @@ from pathlib import Path
 from bench.report import publish, table
 from farmd.config.module.reader import parse_module
 from farmd.modules.outside import DaemonCalls
-from farmd.modules.supervisor import ModuleKeeper
+from farmd.modules.supervisor import ModuleSupervisor
 
 CPU_GOAL_PERCENT = 3.0
 MEMORY_GOAL_MB = 150.0
@@ -70,7 +70,7 @@ async def _keep(count: int, port: int, seconds: float, folder: Path) -> tuple[fl
     for number in range(count):
         path = folder / f"m{number}" / "module.toml"
         path.parent.mkdir()
-        keepers.append(ModuleKeeper(parse_module(_MODULE.format(port=port), path), path.parent / "state", outside))
+        keepers.append(ModuleSupervisor(parse_module(_MODULE.format(port=port), path), path.parent / "state", outside))
     await asyncio.gather(*(keeper.begin() for keeper in keepers))
     await asyncio.sleep(_WARM_UP_S)
     before = _cpu_s()

@@ -302,13 +302,13 @@ def _api() -> Iterator[str]:
 
 
 def routes() -> Iterator[tuple[str, str, str, str]]:
-    """Path, method, role and kind of each `ApiPath(...)` in the daemon's source; only a running daemon has them all."""
+    """Path, method, role and kind of each `ApiRoute(...)` in the source; only a running daemon has them all."""
     for file in sorted((ROOT / "farmd" / "daemon").rglob("*.py")):
-        if "ApiPath(" not in (source := file.read_text()):
+        if "ApiRoute(" not in (source := file.read_text()):
             continue
         module, tree = ".".join(file.relative_to(ROOT).with_suffix("").parts), ast.parse(source)
         for call in ast.walk(tree):
-            if isinstance(call, ast.Call) and ast.unparse(call.func) == "ApiPath":
+            if isinstance(call, ast.Call) and ast.unparse(call.func) == "ApiRoute":
                 given = dict(zip(("path", "kind", "answer", "method", "least"), call.args, strict=False))
                 given |= {str(one.arg): one.value for one in call.keywords}
                 (path,), (kind,) = (_texts(given[name], tree, module) for name in ("path", "kind"))

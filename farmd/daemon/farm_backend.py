@@ -18,7 +18,7 @@ from farmd.base.clock import boot_ns
 from farmd.base.errors import ConfigError, FarmError, Refused
 from farmd.cluster.protocol.values.requests import Drain, Ready, SetWeight
 from farmd.config.farm.values import FarmConfig, Member
-from farmd.daemon.api.backend import ServerBackend, with_parts
+from farmd.daemon.api.backend import ServerBackend, with_controllers
 from farmd.daemon.changes.files import after_undo
 from farmd.daemon.changes.former_ports import two_databases
 from farmd.daemon.membership.leave import Departure
@@ -92,10 +92,10 @@ class DaemonBackend(ServerBackend):
     async def status(self) -> FarmStatus:
         """The farm as this node sees it."""
         report = await self._engine.report()
-        now_ns, shown = boot_ns(), await self._show_parts()
+        now_ns, shown = boot_ns(), await self._show_controllers()
         findings = await asyncio.to_thread(lambda: list(two_databases(self._config)))
-        findings += [one for part in shown.values() for one in part.findings]
-        return with_parts(farm_status(self._config, report, now_ns, self._facts(findings)), shown)
+        findings += [one for controller in shown.values() for one in controller.findings]
+        return with_controllers(farm_status(self._config, report, now_ns, self._facts(findings)), shown)
 
     async def counters(self) -> Counters:
         """Packets by rule and reason; none on a witness."""
@@ -134,7 +134,7 @@ class DaemonBackend(ServerBackend):
                 text += f". If another node can take module {group.name} over, the move ends the module's connections"
         if report.view is not None and target.id in report.view.departures.waiting:
             text += f". Warning: it still leaves soon, and cuts its connections. `farmctl undrain {member}` stops that"
-        done = await self._order(text, Drain(target.id))
+        done = await self._command(text, Drain(target.id))
         if not force and report.view is not None and target.id not in report.view.drained:
             await self._check_again(check, now, [Ready(target.id)])
         return done
@@ -155,9 +155,9 @@ class DaemonBackend(ServerBackend):
                 raise reworded(error, subject=f"{member}: {error.subject}") from error
             raise CANNOT_CALL_BACK.error(node=member, cause=error.cause) from error
 
-    async def _pass_on(self, target: Member, order: str, body: dict[str, Any]) -> Operation:
+    async def _pass_on(self, target: Member, command: str, body: dict[str, Any]) -> Operation:
         """Give an order about `target` to its own farmd. Raises FarmError."""
-        path = f"/v1/members/{quote(target.name, safe='')}/{order}"
+        path = f"/v1/members/{quote(target.name, safe='')}/{command}"
         return cast(Operation, (await self._nodes.call(target.name, "POST", path, body)).data)
 
     async def _end_drain(self, target: Member) -> Operation:
@@ -173,9 +173,9 @@ class DaemonBackend(ServerBackend):
             text = f"{member} is not drained, but has weight 0. For clients run `farmctl weight {member} 100`"
         elif self._config.filters and (deadline_s := self._config.drain_deadline_s) < LEAVE_WITHIN_S:
             text += f". Warning: drain_deadline_s cuts the connections of clients that move, after {deadline_s:g} s"
-        return await self._order(text, Ready(target.id))
+        return await self._command(text, Ready(target.id))
 
-    async def _order(self, text: str, request: MemberRequest) -> Operation:
+    async def _command(self, text: str, request: MemberRequest) -> Operation:
         """Carry a person's order out, and answer with `text`.
 
         The answer says so if the order still waits, or if this server's disk may not keep it.
@@ -233,7 +233,7 @@ class DaemonBackend(ServerBackend):
         )
         said = f"{member} has the weight {weight}{where}"
         each = groups if len(groups) < len(self._config.groups) else [None]  # None: one order sets all groups.
-        done = await asyncio.gather(*(self._order(said, SetWeight(target.id, weight, index)) for index in each))
+        done = await asyncio.gather(*(self._command(said, SetWeight(target.id, weight, index)) for index in each))
         if weight == 0 and (view := now.report.view) is not None:
             undo = [SetWeight(target.id, view.weights[index][target.id], index) for index in groups]
             await self._check_again(check, now, undo)

@@ -14,27 +14,27 @@ from farmd.cluster.engine.config_store import KeyedConfig
 from farmd.cluster.engine.settings.engine_config import UNWRITTEN, VOTE_WANTED
 from farmd.cluster.protocol.values.commands import EventType
 from farmd.config.farm.values import Delivery, FarmConfig, Profile
-from farmd.daemon.admin.drills import DrillDesk, TimedSwaps
+from farmd.daemon.admin.drills import Drills, TimedSwaps
 from farmd.daemon.admin.history import ConnectionHistory
-from farmd.daemon.admin.stories import StoryDesk
+from farmd.daemon.admin.stories import Stories
 from farmd.daemon.api.health_server import HealthChecks, HealthServer, drop_inherited
 from farmd.daemon.changes.reload import Reloader
 from farmd.daemon.farm_backend import DaemonBackend
-from farmd.daemon.membership.clones import CloneWatch
-from farmd.daemon.membership.gateway import GatewayWatch
+from farmd.daemon.membership.clones import CloneMonitor
+from farmd.daemon.membership.gateway import GatewayMonitor
 from farmd.daemon.membership.leave import Departure
 from farmd.daemon.membership.lockout import Lockout
-from farmd.daemon.membership.saved_weights import OrderKeeper
-from farmd.daemon.membership.third_vote import StoreChange, VoteKeeper
-from farmd.daemon.mirrors.register_monitor import RegisterWatch
+from farmd.daemon.membership.saved_weights import SavedWeights
+from farmd.daemon.membership.third_vote import StoreChange, ThirdVoteController
+from farmd.daemon.mirrors.register_monitor import RegisterMonitor
 from farmd.daemon.mirrors.registers import Registers, keys_of
 from farmd.daemon.modules import routes as module_routes
 from farmd.daemon.modules.fence import ApplicationFence
-from farmd.daemon.modules.manager import ModuleHost
+from farmd.daemon.modules.manager import ModuleManager
 from farmd.daemon.network.connections import SocketCensus
-from farmd.daemon.network.fence import BalancerFence, FenceWatch
-from farmd.daemon.network.firewall import PortWatch
-from farmd.daemon.network.host import HostKeeper
+from farmd.daemon.network.fence import BalancerFence, FenceMonitor
+from farmd.daemon.network.firewall import FirewallMonitor
+from farmd.daemon.network.host import HostController
 from farmd.daemon.network.setup import write_ahead
 from farmd.daemon.policy.health import ModuleHere
 from farmd.daemon.runtime.configs import LocalConfigs
@@ -86,87 +86,89 @@ class LocalFarm:
         """The interfaces as they are now: one may get another MAC address, or be made again."""
         self._findings: list[Finding] = []
         self._on_in_force: Callable[[], None] = lambda: None
-        self._events, self._tell = daemon.events, daemon.tell
+        self._events, self._emit = daemon.events, daemon.emit
         fence = filter_ or self._lone_fence()
         is_new = fence is not None and fence.fresh_maps
         self._engine = EngineSupervisor(
-            configs, reach.recall(config), self._on_event, self._tell, daemon.launcher, maps_are_new=is_new
+            configs, reach.recall(config), self._on_event, self._emit, daemon.launcher, maps_are_new=is_new
         )
-        self._census = SocketCensus(config, self._hash_key, self._engine, daemon.tell)
+        self._census = SocketCensus(config, self._hash_key, self._engine, daemon.emit)
         self._telling_filter: asyncio.Task[None] | None = None
         if config.me.role is Role.NODE:
             self._add_serving_parts(facts, nodes)
-        daemon.add(CloneWatch(configs, daemon.tell))
-        daemon.add(lockout := Lockout(config, self._engine, daemon.tell))
+        daemon.add(CloneMonitor(configs, daemon.emit))
+        daemon.add(lockout := Lockout(config, self._engine, daemon.emit))
         gateway = None
         if config.profile is Profile.AVAILABLE and config.gateway is not None:
-            gateway = GatewayWatch(config.gateway, lambda: self._interfaces()[0], config, self._engine, lockout)
+            gateway = GatewayMonitor(config.gateway, lambda: self._interfaces()[0], config, self._engine, lockout)
             daemon.add(gateway)
         keys = keys_of(config, configs.current.ring)
-        self._modules = ModuleHost(config, self._engine, daemon, nodes, filter_, keys)
-        self._modules.endpoints = module_routes.paths(self._modules)
+        self._modules = ModuleManager(config, self._engine, daemon, nodes, filter_, keys)
+        self._modules.routes = module_routes.paths(self._modules)
         daemon.add(self._modules)
         if Registers.are_here(config):
-            registers = Registers(config, keys, daemon.launcher, daemon.tell)
+            registers = Registers(config, keys, daemon.launcher, daemon.emit)
             self._engine.before_roll = registers.before_roll
             daemon.add(registers)
-            daemon.add(RegisterWatch(config, keys, self._engine.report, daemon.tell))
+            daemon.add(RegisterMonitor(config, keys, self._engine.report, daemon.emit))
         if fence is not None:
-            daemon.add(ApplicationFence(config, self._modules.keepers.values(), fence.fence_applications))
+            daemon.add(ApplicationFence(config, self._modules.supervisors.values(), fence.fence_applications))
             if config.has_database:
-                daemon.add(FenceWatch(config, daemon.tell))
+                daemon.add(FenceMonitor(config, daemon.emit))
         self._add_desks(nodes)
         daemon.add(ConnectionHistory(config, self._engine.report))
-        self._orders = OrderKeeper(config, self._engine, configs.store, lambda: self.backend.departure.is_wanted)
+        self._orders = SavedWeights(config, self._engine, configs.store, lambda: self.backend.departure.is_wanted)
         daemon.add(self._orders)
-        self._votes: VoteKeeper | None = None
+        self._votes: ThirdVoteController | None = None
         if configs.current.engine_config.settings.third_vote and config.me.role is Role.NODE:
             change = StoreChange(configs, self._engine.report)
-            self._votes = VoteKeeper(config, self._engine, lockout, change, self._modules.belong_elsewhere)
+            self._votes = ThirdVoteController(config, self._engine, lockout, change, self._modules.belong_elsewhere)
             daemon.add(self._votes)
         departure = self._departure(nodes, gateway)
         self.backend = DaemonBackend(daemon, configs, config, self._engine, filter_, self._findings, departure, nodes)
         self.reloader = Reloader(configs, config, self._engine, self._write_filter)
         self._health: HealthServer | None = None
         self._metrics: MetricsServer | None = None
-        self._tell_start()
+        self._emit_start()
 
-    def _departure(self, nodes: ClusterNodes, gateway: GatewayWatch | None) -> Departure:
+    def _departure(self, nodes: ClusterNodes, gateway: GatewayMonitor | None) -> Departure:
         missed = watch.unreachable if (watch := self._votes or gateway) else lambda: ""
         refuses_writes = self._votes.refuses_writes if self._votes else None
-        return Departure(self._engine, self._config, self._tell, self._modules.movable, nodes, missed, refuses_writes)
+        return Departure(self._engine, self._config, self._emit, self._modules.movable, nodes, missed, refuses_writes)
 
     def _lone_fence(self) -> LoneFence | None:
         if self._config.me.role is not Role.NODE:
             return None
-        self._daemon.add(part := BalancerFence(self._config))
-        return part.fence
+        self._daemon.add(controller := BalancerFence(self._config))
+        return controller.fence
 
     def _add_serving_parts(self, facts: Sequence[InterfaceFacts], nodes: ClusterNodes) -> None:
         """The parts that a witness does not have, because it serves no clients."""
         config, daemon = self._config, self._daemon
-        keeper = HostKeeper(config, self._hash_key, self._filter, facts, self._engine, self._listeners, daemon.tell)
-        keeper.follow = None if self._configs.current.config.interfaces else daemon.start_again
-        self._interfaces = keeper.interfaces
-        daemon.parts.insert(0, keeper)  # Problems that clients feel are shown first.
+        supervisor = HostController(
+            config, self._hash_key, self._filter, facts, self._engine, self._listeners, daemon.emit
+        )
+        supervisor.follow = None if self._configs.current.config.interfaces else daemon.start_again
+        self._interfaces = supervisor.interfaces
+        daemon.controllers.insert(0, supervisor)  # Problems that clients feel are shown first.
         daemon.add(self._census)
-        daemon.add(PortWatch(config, self._engine, nodes, daemon.tell, keeper.served_by_nat))
+        daemon.add(FirewallMonitor(config, self._engine, nodes, daemon.emit, supervisor.served_by_nat))
 
     def _add_desks(self, nodes: ClusterNodes) -> None:
         """The parts that tell of failovers, and that rehearse them."""
         config, daemon = self._config, self._daemon
-        daemon.add(StoryDesk(config, daemon, nodes))
-        daemon.add(DrillDesk(nodes, daemon.tell, config.state_dir / "drills.json"))
+        daemon.add(Stories(config, daemon, nodes))
+        daemon.add(Drills(nodes, daemon.emit, config.state_dir / "drills.json"))
         daemon.add(TimedSwaps(config, self._modules, nodes))
 
-    def _tell_start(self) -> None:
+    def _emit_start(self) -> None:
         """Tell what happened while no farmd ran, and where the filter is attached."""
         for event in self._configs.missed:
             if event["type"] != UNWRITTEN:
                 self._on_event(event)
         for one in () if self._filter is None else self._filter.attachments:
             how = "reattached" if one.reattached else "attached"
-            self._tell("filter.attached", f"{how} to {one.interface} in {one.mode} mode: {one.reason}")
+            self._emit("filter.attached", f"{how} to {one.interface} in {one.mode} mode: {one.reason}")
 
     @property
     def is_leaving(self) -> bool:
@@ -242,7 +244,7 @@ class LocalFarm:
             except FarmError as error:
                 findings.append(kind(**parts_of(error)))
                 if findings[-1] not in self._findings:
-                    self._tell(kind.events[0], str(error))
+                    self._emit(kind.events[0], str(error))
         self._findings[:] = findings  # The backend shows this very list.
 
     async def _retry_ports(self) -> None:
@@ -266,15 +268,15 @@ class LocalFarm:
             self._health = server
 
     def _module_here(self, name: str) -> ModuleHere | None:
-        keeper = self._modules.keepers.get(name)
-        return None if keeper is None else ModuleHere(*keeper.standing, keeper.serving)
+        supervisor = self._modules.supervisors.get(name)
+        return None if supervisor is None else ModuleHere(*supervisor.standing, supervisor.serving)
 
     def _listeners(self) -> list[listeners.Listener]:
         return listeners.listeners(*{rule.protocol for rule in self._config.rules})
 
     def _served(self) -> list[listeners.Listener]:
-        keepers = (part for part in self._daemon.parts if isinstance(part, HostKeeper))
-        return self._listeners() + [one for keeper in keepers for one in keeper.served_by_nat()]
+        supervisors = (controller for controller in self._daemon.controllers if isinstance(controller, HostController))
+        return self._listeners() + [one for supervisor in supervisors for one in supervisor.served_by_nat()]
 
     def _on_event(self, event: dict[str, Any]) -> None:
         if event["type"] == VOTE_WANTED:
@@ -284,7 +286,6 @@ class LocalFarm:
         if event["type"] == "view.started":
             self._census.wake()
             self._modules.farm_changed()
-            self._orders.wake()
         elif event["type"] == EventType.SHARE_DOUBTED:
             self._modules.shares.wake()
         elif event["type"] == EventType.LEASE_LOST:

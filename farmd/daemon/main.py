@@ -26,21 +26,21 @@ from farmd.config.farm import reader
 from farmd.config.farm.values import FarmConfig, Member, ServerConfig
 from farmd.daemon.admin.certificate import ServerCertificate
 from farmd.daemon.admin.load import ServerLoad
-from farmd.daemon.admin.openid import OpenIdDesk
+from farmd.daemon.admin.openid import OpenIdRoutes
 from farmd.daemon.admin.operations import Errands
-from farmd.daemon.admin.scheduler import PlannedOrders
-from farmd.daemon.admin.support import SupportDesk
+from farmd.daemon.admin.scheduler import Scheduler
+from farmd.daemon.admin.support import SupportRoutes
 from farmd.daemon.admin.upgrade import PackageUpgrade
-from farmd.daemon.admin.users import People
-from farmd.daemon.changes.coordinator import ConfigurationKeeper
+from farmd.daemon.admin.users import Users
+from farmd.daemon.changes.coordinator import ChangeCoordinator
 from farmd.daemon.changes.files import reloaded
 from farmd.daemon.changes.former_ports import note_ports
-from farmd.daemon.changes.routes import ConfigurationApi
+from farmd.daemon.changes.routes import ConfigurationRoutes
 from farmd.daemon.changes.startup import examine, load_at_start, undo_unfit_edit
 from farmd.daemon.local_farm import LocalFarm
 from farmd.daemon.membership.join import ClusterAdmission
 from farmd.daemon.mirrors.manager import Mirrors
-from farmd.daemon.mirrors.orphans import LostFarm
+from farmd.daemon.mirrors.orphans import OrphanedMirrors
 from farmd.daemon.mirrors.status import ServerNames
 from farmd.daemon.network.setup import clear_host, purge_host, purge_or_log, set_up, set_up_unfiltered
 from farmd.daemon.runtime.configs import LocalConfigs, with_interfaces
@@ -132,22 +132,22 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
     nodes = ClusterNodes(config, newest.ring)
     daemon = _daemon(arguments, config.server, nodes, config.members)
     if told:
-        daemon.tell("configuration.edited", told)
+        daemon.emit("configuration.edited", told)
     daemon.guard = Authenticator(newest.ring)
     daemon.guard.may_administer = nodes.may_administer
     daemon.add(nodes)
-    daemon.add(People(config.state_dir, daemon.guard, nodes, daemon.tell))
-    daemon.add(OpenIdDesk(arguments.config.parent, config.state_dir, daemon.guard, nodes, daemon.tell))
+    daemon.add(Users(config.state_dir, daemon.guard, nodes, daemon.emit))
+    daemon.add(OpenIdRoutes(arguments.config.parent, config.state_dir, daemon.guard, nodes, daemon.emit))
     reload, faults = daemon.reload_revision, partial(examine, now=config)
-    keeper = ConfigurationKeeper(arguments.config, config.state_dir, daemon.tell, reload, nodes.post, faults)
-    _add_cluster_parts(daemon, config, keeper, nodes)
+    coordinator = ChangeCoordinator(arguments.config, config.state_dir, daemon.emit, reload, nodes.post, faults)
+    _add_cluster_parts(daemon, config, coordinator, nodes)
     waits = False
     if arguments.has_left_the_farm:
         daemon.left = config
         if arguments.as_ordered:
             folder.note_used(config, files)  # Else the next start would take these files for an unapplied edit.
         # Only now: `load_at_start` must first judge an edit from before the leave. Each reboot begins with a leave.
-        keeper.archive.note_left()
+        coordinator.archive.note_left()
     else:
         configs = LocalConfigs.make(newest)
         waits, config = configs.waits, configs.current.config
@@ -161,24 +161,26 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
                 purge_or_log(config)  # This witness may have been a node.
         except FarmError:
             # Another server may have a revision that fixes this. Fetch it for the next farmd.
-            asyncio.run(keeper.catch_up([member for member in config.members if member != config.me]))
-            if edit := undo_unfit_edit(newest.config, keeper.archive):
-                daemon.tell("configuration.edited", edit)
+            asyncio.run(coordinator.catch_up([member for member in config.members if member != config.me]))
+            if edit := undo_unfit_edit(newest.config, coordinator.archive):
+                daemon.emit("configuration.edited", edit)
             raise
         daemon.farm = LocalFarm(configs, config, filter_, facts, daemon, nodes)
         folder.note_used(newest.config, files)
         note_ports(newest.config)
-        daemon.farm.when_in_force(partial(keeper.reloaded.update, reloaded(configs, keeper.archive, files)))
-        keeper.heard = daemon.farm.heard
-    daemon.add(ConfigurationApi(keeper, newest.config, daemon.why_held_up, is_in_force=not waits, view=daemon.view))
+        daemon.farm.when_in_force(partial(coordinator.reloaded.update, reloaded(configs, coordinator.archive, files)))
+        coordinator.heard = daemon.farm.heard
+    daemon.add(
+        ConfigurationRoutes(coordinator, newest.config, daemon.why_held_up, is_in_force=not waits, view=daemon.view)
+    )
     _run(daemon, lambda: clear_host(newest.config))
 
 
-def _add_cluster_parts(daemon: Daemon, config: FarmConfig, keeper: ConfigurationKeeper, nodes: ClusterNodes) -> None:
-    daemon.add(ClusterAdmission(keeper, config, daemon.tell))
-    daemon.add(ServerCertificate(config, daemon.tell))
+def _add_cluster_parts(daemon: Daemon, config: FarmConfig, coordinator: ChangeCoordinator, nodes: ClusterNodes) -> None:
+    daemon.add(ClusterAdmission(coordinator, config, daemon.emit))
+    daemon.add(ServerCertificate(config, daemon.emit))
     daemon.add(Errands(config, daemon.launcher))
-    daemon.add(PlannedOrders(config, nodes, lambda: daemon.guard.accounts, daemon.tell))
+    daemon.add(Scheduler(config, nodes, lambda: daemon.guard.accounts, daemon.emit))
 
 
 def _daemon(
@@ -189,16 +191,16 @@ def _daemon(
 ) -> Daemon:
     """The daemon with everything that it runs on any server."""
     daemon = Daemon(server, arguments.config, SystemdUnits() if arguments.systemd else PlainProcesses())
-    daemon.add(PackageUpgrade(server.state_dir, daemon.launcher, daemon.tell))
-    daemon.add(SupportDesk(server.api_socket, arguments.config, server.name, nodes))
+    daemon.add(PackageUpgrade(server.state_dir, daemon.launcher, daemon.emit))
+    daemon.add(SupportRoutes(server.api_socket, arguments.config, server.name, nodes))
     daemon.add(ServerLoad(server.state_dir))
-    mirrors = Mirrors(server.state_dir / "mirrors", daemon.launcher, daemon.tell)
+    mirrors = Mirrors(server.state_dir / "mirrors", daemon.launcher, daemon.emit)
     mirrors.servers = ServerNames(server.name, members)
     mirrors.slack = server.slack
-    mirrors.tells_found = not arguments.has_left_the_farm  # After a leave, farmd has only restarted itself.
+    mirrors.emits_found = not arguments.has_left_the_farm  # After a leave, farmd has only restarted itself.
     daemon.add(mirrors)
     if nodes is None:
-        daemon.add(LostFarm(server, mirrors))
+        daemon.add(OrphanedMirrors(server, mirrors))
     return daemon
 
 

@@ -1,11 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The daemon process: runs this server's part in the farm and the other parts, and lets each of them fail alone."""
+"""The daemon process: runs this server's part in the farm and the controllers, and lets each of them fail alone."""
 
 from __future__ import annotations
 
 import asyncio
 import os
-import time
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -28,7 +27,7 @@ from farmd.daemon.changes.files import load_files
 from farmd.daemon.changes.host_rules import check_node_table
 from farmd.daemon.local_farm import LocalFarm
 from farmd.daemon.runtime.context import Ending
-from farmd.daemon.runtime.controller import Part
+from farmd.daemon.runtime.controller import Controller, keep_running
 from farmd.daemon.runtime.events import EventLog
 from farmd.findings.catalogue.changes import FARM_REMOVED_FROM_FILE, RUN_DIRECTORY_READ_ONLY
 from farmd.findings.finding import event_of
@@ -42,23 +41,19 @@ _ANSWER_FIRST_S = 0.1
 """Seconds from accepting a reload to stopping the API, so that the caller still gets the answer."""
 _LEAVE_S = 10.0
 """An engine that has begun to leave the farm ends within this time."""
-_PART_PAUSE_S = 1.0
-"""Seconds before a part that failed runs again."""
 _WRITABLE_S = 1.0
 """Seconds between two checks of a read-only folder that holds up a revision."""
-_TOLD_AGAIN_S = 600.0
-"""Least seconds between two events about the same failure of a part."""
 
 
 class Daemon:
-    """One server's daemon. `add` its parts and set its `farm`, if it is in one; then `run` it once."""
+    """One server's daemon. `add` its controllers and set its `farm`, if it is in one; then `run` it once."""
 
     def __init__(self, server: ServerConfig, config_path: Path, launcher: Launcher) -> None:
         self.server = server
         self.launcher = launcher
         """Starts what outlives this process."""
-        self.events = EventLog(server.state_dir)
-        self.parts: list[Part] = []
+        self.events = EventLog(server.state_dir, on_event=self.notify)
+        self.controllers: list[Controller] = []
         self.farm: LocalFarm | None = None
         self.guard = Authenticator()
         """Identifies callers from the network."""
@@ -78,14 +73,19 @@ class Daemon:
         self._reload: asyncio.Task[None] | None = None
         self._held_up: asyncio.Task[None] | None = None
 
-    def add(self, part: Part) -> None:
-        """Run `part` too, show it in `status`, serve its paths of the API."""
-        self.parts.append(part)
+    def add(self, controller: Controller) -> None:
+        """Run `controller` too, show it in `status`, serve its routes."""
+        self.controllers.append(controller)
 
-    def tell(self, kind: str, text: str, data: Mapping[str, Any] | None = None) -> None:
+    def emit(self, kind: str, text: str, data: Mapping[str, Any] | None = None) -> None:
         """Record an event, for the log and the API."""
         log(self.server.name, kind, text)
         self.events.append(kind, text, data)
+
+    def notify(self, kind: str, data: Mapping[str, Any]) -> None:
+        """Pass an event on to the controllers. Every event that is recorded comes here."""
+        for controller in self.controllers:
+            controller.on_event(kind, data)
 
     def stop(self) -> None:
         """End this process; filter, VIPs, engine and mirrors stay as they are."""
@@ -106,7 +106,7 @@ class Daemon:
                 view = await self.view()
                 warned = await asyncio.to_thread(self.farm.reloader.warnings, edited, view)
         if faults:
-            self.tell("config.rejected", str(faults[0]), event_of(faults[0]))
+            self.emit("config.rejected", str(faults[0]), event_of(faults[0]))
             raise faults[0]
         self.reload(None if self.farm is None else await self.farm.peers(), view)
         self.is_applied = False
@@ -124,7 +124,7 @@ class Daemon:
         if self._is_read_only():
             self._held_up = asyncio.create_task(self._reload_when_writable(self._files()), name="held-up reload")
             refusal = self._read_only("Make it writable: farmd then goes on with the new revision by itself")
-            self.tell("config.rejected", str(refusal), event_of(refusal))
+            self.emit("config.rejected", str(refusal), event_of(refusal))
             raise refusal
         self.reload()
 
@@ -172,10 +172,10 @@ class Daemon:
             if self._is_read_only():
                 raise self._read_only("Make it writable, then reload again")
         except FarmError as error:
-            self.tell("config.rejected", str(error), event_of(error))
+            self.emit("config.rejected", str(error), event_of(error))
             raise
         self.checked = files
-        self.tell("config.accepted", "farm.toml is valid. Shared settings come into force when every node has them")
+        self.emit("config.accepted", "farm.toml is valid. Shared settings come into force when every node has them")
         self._reload = asyncio.create_task(self._go_over(newest), name="reload")
 
     async def _go_over(self, newest: KeyedConfig | None) -> None:
@@ -202,17 +202,17 @@ class Daemon:
             FarmError: the API's socket cannot be opened.
         """
         backend = ServerBackend(self) if self.farm is None else self.farm.backend
-        app = api.build(
-            backend, [endpoint for part in self.parts for endpoint in part.endpoints], self.guard, self.tell
-        )
+        app = api.build(backend, [route for one in self.controllers for route in one.routes], self.guard, self.emit)
         served = asyncio.create_task(self._serve(app), name="api")
-        tasks = [asyncio.create_task(self._keep(part), name=part.name) for part in self.parts]
+        tasks = [asyncio.create_task(keep_running(one, self.emit), name=one.name) for one in self.controllers]
         ends = [served, asyncio.create_task(self._stop.wait(), name="stop")]
         tasks.append(asyncio.create_task(show_life(self.server.slack), name="watchdog"))
         if self.farm is not None:
             ends.append(asyncio.create_task(self.farm.run(), name="farm"))
         await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
-        if self._stop.is_set():  # Open requests need the parts and the line to the engine, so they end first.
+        if (
+            self._stop.is_set()
+        ):  # Open requests need the controllers and the connection to the engine, so they end first.
             self.events.wake()
             await asyncio.wait([served])
         if self.farm is not None:
@@ -247,7 +247,9 @@ class Daemon:
     def has_successor(self) -> bool:
         """Whether this process becomes the next daemon when `run` has returned."""
         if self._ending is Ending.LEFT:  # If farmd ended, systemd would restart it, and it would join again.
-            return isinstance(self.launcher, SystemdUnits) or any(part.is_needed for part in self.parts)
+            return isinstance(self.launcher, SystemdUnits) or any(
+                controller.is_needed for controller in self.controllers
+            )
         return self._ending is Ending.RELOAD
 
     def _passes_sockets_on(self) -> bool:
@@ -259,15 +261,3 @@ class Daemon:
         except FarmError:
             return True  # The next daemon restores the files that this one has used.
         return next_one.api_socket == self.server.api_socket
-
-    async def _keep(self, part: Part) -> None:
-        told, told_s = "", 0.0
-        while True:
-            try:
-                await part.run()
-            except Exception as error:
-                # Log a repeated failure rarely: a full disk fails a part each second, which would flood the events.
-                if repr(error) != told or time.monotonic() - told_s > _TOLD_AGAIN_S:
-                    told, told_s = repr(error), time.monotonic()
-                    self.tell(f"{part.name}.failed", f"{part.name} failed inside farmd and begins again: {error!r}")
-            await asyncio.sleep(_PART_PAUSE_S)

@@ -54,6 +54,12 @@ class FindingKind:
     """It hides every other finding."""
     events: tuple[str, ...] = ()
     """The types of events that tell of it. They get its code."""
+    logged_as: str = ""
+    """The type of the event that is logged once, when a controller begins to show it."""
+    after_s: float = 0.0
+    """A controller shows it only when its steps have found it for this long."""
+    varying: tuple[str, ...] = ("cause",)
+    """The values that may change while it stays the same finding, for `logged_as` and `after_s`."""
     about: str = ""
     """The subject of its error, which stands before the text."""
     raises: type[FarmError] = Refused

@@ -17,7 +17,7 @@ from farmd.config.module.folder import load_any
 from farmd.config.module.values import ModuleConfig, ModuleMode
 from farmd.host import datafolders, systemd
 from farmd.modules import catalogue
-from farmd.modules.machine import RUNNING, Obstacle, ScriptCall, Transition
+from farmd.modules.machine import RUNNING, ScriptCall, Transition, WaitReason
 from farmd.modules.scripts import ScriptRunner
 
 _START, _STOP = "start_both", "stop_both"
@@ -37,10 +37,10 @@ _SLOW_S = 5.0
 class ApplicationRunner:
     """Carries out one transition at a time."""
 
-    def __init__(self, config: ModuleConfig, scripts: ScriptRunner, tell: Callable[[str, str, str], None]) -> None:
+    def __init__(self, config: ModuleConfig, scripts: ScriptRunner, emit: Callable[[str, str, str], None]) -> None:
         self._config = config
         self._scripts = scripts
-        self._tell = tell
+        self._emit = emit
         self._databases = {unit for unit in config.services if catalogue.is_database(unit)}
         self._stopping: tuple[float, str] | None = None
         """When the running stop of a service began, and what to tell people about it."""
@@ -48,12 +48,12 @@ class ApplicationRunner:
         """Called before the whole application starts; not before a restart of only some of its services."""
 
     @property
-    def slow_stop(self) -> Obstacle | None:
+    def slow_stop(self) -> WaitReason | None:
         """Mode `mirror`: the service that takes long to stop, if any. No server has the clients meanwhile."""
         if self._stopping is None or time.monotonic() - self._stopping[0] < _SLOW_S:
             return None
         step = f"Wait, or run `farmctl module forcestop {self._config.name}`: the service then ends as in a crash"
-        return Obstacle(self._stopping[1], step)
+        return WaitReason(self._stopping[1], step)
 
     async def carry_out(self, row: Transition, only: Sequence[str], *, ill: bool) -> str:
         """Run all steps of `row`; what went wrong with one that had to succeed, or "".
@@ -72,7 +72,7 @@ class ApplicationRunner:
                 trouble = _words(error)
             if not trouble:
                 continue
-            self._tell("module.script_failed", trouble, trouble)
+            self._emit("module.script_failed", trouble, trouble)
             if _is_start(call, row) and self._config.strict_scripts:
                 failure = trouble
                 break
@@ -140,7 +140,7 @@ class ApplicationRunner:
                     with suppress(TimedOut):  # The second stop, by force, kills the service.
                         await self._stop(unit, ill=ill)
             if call.force and (left := await self._scripts.group.kill()):
-                self._tell(
+                self._emit(
                     "module.ended", f"had to end {left} process{'' if left == 1 else 'es'} that did not stop", ""
                 )
         return trouble

@@ -41,7 +41,7 @@ class Readiness(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Obstacle:
+class WaitReason:
     """Why a node cannot serve the module now, and what people can do about that.
 
     `way_out` is "" if the obstacle passes by itself.

@@ -8,17 +8,17 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
-from farmd.modules.machine import ModuleState, Obstacle, Readiness
+from farmd.modules.machine import ModuleState, Readiness, WaitReason
 
 
-class TellAbout(Protocol):
+class EmitAbout(Protocol):
     """Records an event about a module: its name, a type and a text."""
 
     def __call__(self, name: str, kind: str, text: str) -> None:
         """Never raises."""
 
 
-class TellWhy(Protocol):
+class EmitWithCause(Protocol):
     """Records an event: its type, a text, and what stands after "because"."""
 
     def __call__(self, kind: str, text: str, cause: str = "", more: Mapping[str, object] | None = None) -> None:
@@ -36,7 +36,7 @@ class OtherNodes(Protocol):
     """Decides which node runs a module that runs on one node at a time."""
 
     @property
-    def obstacle(self) -> Obstacle:
+    def wait_reason(self) -> WaitReason:
         """What keeps the module from running here."""
 
     def standing(self, state: ModuleState, readiness: Readiness) -> tuple[ModuleState, Readiness]:
@@ -47,7 +47,7 @@ class OtherNodes(Protocol):
 class DaemonCalls:
     """What a keeper needs of the daemon."""
 
-    tell: TellWhy
+    emit: EmitWithCause
     note: Callable[[str, str], None]
     """Remembers a detail, type and text, for the story of a failover that may follow."""
     serve: GiveClients

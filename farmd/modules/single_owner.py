@@ -11,7 +11,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from farmd.model.nodes import NodeId
-from farmd.modules.machine import ModuleState, Obstacle, Readiness
+from farmd.modules.machine import ModuleState, Readiness, WaitReason
 
 PATIENCE_S = 5.0
 """How long a node that has lost the others keeps the application running. Its clients go at once, with its lease."""
@@ -46,9 +46,9 @@ class SingleOwner:
     """When this node last had a lease. Before its first lease: when `look` was first called."""
 
     @property
-    def obstacle(self) -> Obstacle:
+    def wait_reason(self) -> WaitReason:
         """What keeps the application from running here."""
-        return Obstacle(self.why)
+        return WaitReason(self.why)
 
     def standing(self, state: ModuleState, readiness: Readiness) -> tuple[ModuleState, Readiness]:
         """The module's state for people: SECOND if this node could run the module, but another node is chosen."""

@@ -17,7 +17,7 @@ from farmd.config.module.scripts import STANDBY
 from farmd.config.module.values import ModuleConfig, ModuleMode
 from farmd.modules.machine import ModuleState
 from farmd.modules.memory import MemoryFile
-from farmd.modules.outside import TellWhy
+from farmd.modules.outside import EmitWithCause
 from farmd.modules.scripts import ScriptRunner
 
 START, STOP = STANDBY
@@ -28,9 +28,9 @@ _KILLS, _KILL_S = 20, 0.1
 class StandbyScripts:
     """The two scripts of one module. What they start outlives farmd, as the application does."""
 
-    def __init__(self, config: ModuleConfig, scripts: ScriptRunner, file: MemoryFile, tell: TellWhy) -> None:
+    def __init__(self, config: ModuleConfig, scripts: ScriptRunner, file: MemoryFile, emit: EmitWithCause) -> None:
         """`scripts` has a control group that nothing else uses."""
-        self._config, self._scripts, self._file, self._tell = config, scripts, file, tell
+        self._config, self._scripts, self._file, self._emit = config, scripts, file, emit
         self._is_used = config.mode is ModuleMode.MIRROR and any(map(scripts.has, STANDBY))
         self._starting: asyncio.Task[None] | None = None
         self._ending = asyncio.Lock()
@@ -81,4 +81,4 @@ class StandbyScripts:
             trouble = f"{script} cannot be run: {reason(error)}"
         is_cut_off = script == START and self._starting is None
         if trouble and not is_cut_off:
-            self._tell("module.script_failed", trouble, trouble)
+            self._emit("module.script_failed", trouble, trouble)

@@ -32,11 +32,11 @@ from farmd.modules.machine import (
     ModuleCommand,
     ModuleMachine,
     ModuleState,
-    Obstacle,
     Readiness,
     Report,
     Rest,
     RunScripts,
+    WaitReason,
 )
 from farmd.modules.outside import DaemonCalls, OtherNodes
 from farmd.modules.scripts import ScriptRunner
@@ -51,7 +51,7 @@ clients, and the application accepts the last of its own.
 """
 
 
-class ModuleKeeper:
+class ModuleSupervisor:
     """One module on this node, from farmd's start to its end. The application outlives it."""
 
     def __init__(self, config: ModuleConfig, folder: Path, outside: DaemonCalls) -> None:
@@ -68,14 +68,14 @@ class ModuleKeeper:
         """Begins to hand the module over to its other node. Returns False if that node cannot take it now."""
         self.has_begun = False
         """`begin` has ended: the keeper knows whether the application runs, and whether it should run."""
-        self.obstacle = ""
+        self.wait_reason = ""
         """What keeps farmd from looking after the module."""
         self.unconfigured = ""
         """How `config` or `postconfig` of this version has failed; "" again when somebody starts or stops it."""
         self._far: Mapping[str, ResourceState] = {}
         """What failover rules ask about other nodes."""
         self._outside = outside
-        self._file = memory.MemoryFile(folder, lambda text: outside.tell("module.forgetful", text))
+        self._file = memory.MemoryFile(folder, lambda text: outside.emit("module.forgetful", text))
         is_known = self._file.now.since and self._file.is_of_this_boot
         self.since = self._file.now.since if is_known else utc_text()
         """When the module's scripts last started or stopped the application."""
@@ -83,9 +83,9 @@ class ModuleKeeper:
         self.scripts = ScriptRunner(config, ControlGroup(group), folder, outside.socket)
         untried = UntriedChecks(config, self._file)
         self.checks = ModuleChecks(config, self.scripts, outside, f"{group}-checks", untried, self._judge)
-        self._application = ApplicationRunner(config, self.scripts, outside.tell)
+        self._application = ApplicationRunner(config, self.scripts, outside.emit)
         standby_scripts = ScriptRunner(config, ControlGroup(f"{group}-standby"), folder, outside.socket)
-        self._standby = StandbyScripts(config, standby_scripts, self._file, outside.tell)
+        self._standby = StandbyScripts(config, standby_scripts, self._file, outside.emit)
         self._is_prepared = False
         self._rules = failover_rules(config)
         loops = LoopCounter(config.guard.max_loop, config.guard.loop_interval_s)
@@ -147,7 +147,7 @@ class ModuleKeeper:
             if before.services != self.config.services:
                 await self._application.start_services()
             self.machine.adopt()
-            self._outside.tell("module.adopted", "is left as it is, and its checks go on")
+            self._outside.emit("module.adopted", "is left as it is, and its checks go on")
             self._settle()
             return
         if may_run:
@@ -179,7 +179,7 @@ class ModuleKeeper:
                 end = await self.scripts.run(script, [], self.config.guard.script_s)
                 if end.trouble:
                     self._file.write(replace(self._file.now, configured="failed"))  # An undo is a new version, too.
-                    self._outside.tell("module.failed", text := f"is not configured: {end.trouble}", end.trouble)
+                    self._outside.emit("module.failed", text := f"is not configured: {end.trouble}", end.trouble)
                     return text
         before = self._file.now
         if before.configured and before.trouble:  # The new version may fix it: begin as if it had just been added.
@@ -241,7 +241,7 @@ class ModuleKeeper:
             self._judge()
             self._end_rest()
 
-    def tell_far(self, resources: Mapping[str, ResourceState]) -> None:
+    def set_remote(self, resources: Mapping[str, ResourceState]) -> None:
         """Take the states of the resources on other nodes that failover rules ask about."""
         if resources != self._far:
             self._far = resources
@@ -279,7 +279,7 @@ class ModuleKeeper:
         if self.has_begun and self.state != self._told_state:
             self._told_state = self.state
             if self.standing[0] is ModuleState.SECOND:
-                self._outside.tell("module.standby", f"is {self.state}")
+                self._outside.emit("module.standby", f"is {self.state}")
 
     def last_will(self) -> str:
         """A shell script that ends the application where no farmd runs any more; "" if it does not run."""
@@ -289,7 +289,7 @@ class ModuleKeeper:
         """Stop services that run though they must not: the server started them, or a person. Raises FarmError."""
         units = (one for one in self.config.services if one not in but)
         for unit in await self._application.end_services(units, self._file.note_displaced):
-            self._outside.tell("module.stray", f"had to stop {unit}: it runs on one server at a time, by farmd's order")
+            self._outside.emit("module.stray", f"had to stop {unit}: it runs on one server at a time, by farmd's order")
 
     # -- what others see --------------------------------------------------------------------------------------------
 
@@ -306,23 +306,23 @@ class ModuleKeeper:
     @property
     def standing(self) -> tuple[ModuleState, Readiness]:
         """The module's state on this node, as people know it."""
-        if self.obstacle and self._orders:  # STOP would say that an order to stop has been carried out.
+        if self.wait_reason and self._orders:  # STOP would say that an order to stop has been carried out.
             return ModuleState.WAIT, Readiness.TRANSIENT
         state, readiness = self.machine.state, self.machine.readiness
         return (state, readiness) if self.elsewhere is None else self.elsewhere.standing(state, readiness)
 
     @property
-    def waits_for(self) -> Obstacle:
+    def waits_for(self) -> WaitReason:
         """What is missing until the module can serve, here or on its other node."""
         if slow := self._application.slow_stop:
             return slow
         if self.is_paused and self.machine.rests_for:
             step = f"When its files are in order, run `farmctl module resume {self.config.name}`"
-            return Obstacle("it has failed, and farmd does not start it again during the pause", step)
-        missing = self.obstacle or (self.machine.waits_for and self._due().waits_for) or self.machine.rests_for
+            return WaitReason("it has failed, and farmd does not start it again during the pause", step)
+        missing = self.wait_reason or (self.machine.waits_for and self._due().waits_for) or self.machine.rests_for
         if missing or self.elsewhere is None or self.standing[0] is not ModuleState.WAIT:
-            return Obstacle(missing)
-        return self.elsewhere.obstacle
+            return WaitReason(missing)
+        return self.elsewhere.wait_reason
 
     @property
     def state(self) -> str:
@@ -337,7 +337,7 @@ class ModuleKeeper:
         for command in commands:
             match command:
                 case Report(kind, text, cause):
-                    self._outside.tell(kind, text, cause, why)
+                    self._outside.emit(kind, text, cause, why)
                 case Rest(seconds):
                     if self._rest is not None:
                         self._rest.cancel()
@@ -375,7 +375,7 @@ class ModuleKeeper:
             failure, lacks = await self._application.carry_out(transition, only, ill=ill), False
         except Exception as error:  # A fault of ours is the module's failure, and never leaves it between two states.
             failure, lacks = f"farmd could not carry out its scripts: {type(error).__name__}: {error}", is_lack(error)
-            self._outside.tell("module.failed", f"has failed: {failure}", failure)
+            self._outside.emit("module.failed", f"has failed: {failure}", failure)
         if lacks and transition.target in RUNNING:
             self.hand_over()  # This node retries forever after a lack, so the other node would never get its turn.
         self._started = True
@@ -383,7 +383,7 @@ class ModuleKeeper:
         commands = self.machine.finished(failure, time.monotonic(), is_lack=lacks)
         if self.machine.busy is None and not failure:
             self._told_state = self.state
-            self._outside.tell("module.state", f"is {self.state}", "", {"runs": self.machine.serves})
+            self._outside.emit("module.state", f"is {self.state}", "", {"runs": self.machine.serves})
         self._execute(commands)
 
     def _settle(self) -> None:

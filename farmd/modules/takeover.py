@@ -16,7 +16,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import StrEnum
 
-from farmd.modules.machine import ModuleState, Obstacle, Readiness
+from farmd.modules.machine import ModuleState, Readiness, WaitReason
 from farmd.modules.pair_state import PairState
 
 BOOT_PATIENCE_S = 3.0
@@ -60,7 +60,7 @@ class CopySeen:
 
     role: CopyRole
     in_sync: bool = False
-    obstacle: Obstacle | None = None
+    wait_reason: WaitReason | None = None
     """Why this copy cannot serve before somebody does something; None if it can."""
     hangs: bool = False
     """The agent is silent, and farmd expects no answer from it any more."""
@@ -154,9 +154,9 @@ class TakeoverMachine:
         self,
         peer: str,
         *,
-        manual: Obstacle | None = None,
+        manual: WaitReason | None = None,
         peer_is_default: bool = False,
-        only_person: Obstacle | None = None,
+        only_person: WaitReason | None = None,
         is_fenced: bool = True,
     ) -> None:
         """`peer` is what people call the other node.
@@ -186,17 +186,19 @@ class TakeoverMachine:
         """Since when the other node is primary but is out of the view, or does not want the module."""
         self._has_asked = False
         self._retry_at_s = 0.0
-        self._refusal: Obstacle | None = None
+        self._refusal: WaitReason | None = None
         self._handing = False
         self._went = False
         """A swap was carried out or refused. It is not repeated for the same reason: each try stops the application."""
 
     @property
-    def obstacle(self) -> Obstacle:
+    def wait_reason(self) -> WaitReason:
         """What keeps the module from running here."""
         if self.state is PairState.TAKING:  # After a refusal the promotion is only tried again.
-            return self._refusal or Obstacle(f"{self.why}, so this node asks the mirror's arbiter to let it take over")
-        return Obstacle(self.why, self._way_out if self.state is PairState.WAIT else "")
+            return self._refusal or WaitReason(
+                f"{self.why}, so this node asks the mirror's arbiter to let it take over"
+            )
+        return WaitReason(self.why, self._way_out if self.state is PairState.WAIT else "")
 
     def hand_over(self) -> None:
         """A person or a failover rule wants the other node to be primary."""
@@ -210,7 +212,7 @@ class TakeoverMachine:
             if not (seen.copy.hangs and seen.runs and seen.peer_in_view):
                 return []
             # The other node may serve soon, and the application would go on answering with old data beside it.
-            self._wait(Obstacle("its mirror does not answer"))
+            self._wait(WaitReason("its mirror does not answer"))
             return [AllowApplication(False, at_once=True)]
         if self._asked is not None:
             return []
@@ -230,11 +232,11 @@ class TakeoverMachine:
         self._handing = False
         if seen.runs:
             # End the application first: it could open files by name that the next promotion mounts.
-            self._wait(Obstacle("its application ends: this node is not primary any more"))
+            self._wait(WaitReason("its application ends: this node is not primary any more"))
             return [AllowApplication(False, at_once=True)]
         return self._as_other(now_s, seen)
 
-    def answered(self, now_s: float, refusal: Obstacle | None = None) -> list[PairCommand]:
+    def answered(self, now_s: float, refusal: WaitReason | None = None) -> list[PairCommand]:
         """The mirror has carried out the last order, or refused it."""
         verb, self._asked = self._asked, None
         if verb in (MirrorVerb.SWAP, MirrorVerb.DEMOTE):
@@ -337,7 +339,7 @@ class TakeoverMachine:
     def _as_other(self, now_s: float, seen: PairSeen) -> list[PairCommand]:
         copy = seen.copy
         if copy.role is CopyRole.AWAY:
-            self._wait(copy.obstacle or Obstacle("its mirror does not run"))
+            self._wait(copy.wait_reason or WaitReason("its mirror does not run"))
             return []
         if copy.role is CopyRole.TARGET or (copy.connected and copy.peer_serves and not copy.is_split):
             self._nobody_since_s = self._refusal = None
@@ -348,11 +350,11 @@ class TakeoverMachine:
             return self._ask_a_fenced_primary(now_s, seen)
         if self._nobody_since_s is None:
             self._nobody_since_s = now_s
-        if obstacle := self._obstacle(seen):
-            self._wait(obstacle)
+        if wait_reason := self._obstacle(seen):
+            self._wait(wait_reason)
             return []
         if now_s - self._nobody_since_s < self._patience_s(seen) or now_s < self._retry_at_s:
-            self._wait(self._refusal or Obstacle(f"{self._peer} may serve it, or may have newer data"))
+            self._wait(self._refusal or WaitReason(f"{self._peer} may serve it, or may have newer data"))
             return []
         reason = "nobody serves it" if copy.connected else f"the mirror on {self._peer} does not answer"
         reason = reason if seen.peer_in_view else f"{self._peer} is gone"
@@ -376,14 +378,14 @@ class TakeoverMachine:
         self._fenced_since_s, self._has_asked = now_s + RETRY_S, True
         return [*news, AskForHandover(if_idle=seen.peer_in_view)]
 
-    def _obstacle(self, seen: PairSeen) -> Obstacle | None:
+    def _obstacle(self, seen: PairSeen) -> WaitReason | None:
         """Why this node must not take over now, however long nobody serves."""
-        if seen.copy.obstacle:
-            return seen.copy.obstacle
+        if seen.copy.wait_reason:
+            return seen.copy.wait_reason
         if not (seen.wanted or self._is_needed(seen)):
-            return Obstacle("it is stopped on this node")
+            return WaitReason("it is stopped on this node")
         if not seen.in_view:
-            return Obstacle("this node is not in the farm: it hears no majority", "`farmctl status` says what helps")
+            return WaitReason("this node is not in the farm: it hears no majority", "`farmctl status` says what helps")
         if not (self._by_itself or seen.copy.served_last):
             return self._manual
         if self._only_person and not (seen.copy.connected or seen.copy.served_last):
@@ -403,8 +405,8 @@ class TakeoverMachine:
             return IDLE_PATIENCE_S if seen.copy.served_last else OTHER_PATIENCE_S
         return SILENT_PATIENCE_S
 
-    def _wait(self, obstacle: Obstacle) -> None:
-        self.state, self.why, self._way_out = PairState.WAIT, obstacle.why, obstacle.way_out
+    def _wait(self, wait_reason: WaitReason) -> None:
+        self.state, self.why, self._way_out = PairState.WAIT, wait_reason.why, wait_reason.way_out
 
     def _direct(self, verb: MirrorVerb) -> DirectMirror:
         self._asked = verb

@@ -15,7 +15,7 @@ from typing import IO, Any
 
 from farmd.base.errors import NotFound, Refused
 from farmd.base.net import httpd
-from farmd.daemon.admin.support import SupportDesk
+from farmd.daemon.admin.support import SupportRoutes
 from farmd.daemon.api.backend import ServerBackend
 from farmd.daemon.api.server import build
 from farmd.daemon.mirrors.manager import Mirrors
@@ -249,8 +249,8 @@ class Served:
 
     def _run(self) -> None:
         mirrors = Mirrors(self.mirrors, PlainProcesses(), _tell_nobody)
-        support = SupportDesk(self.path, self.path.with_name("farm.toml"), "node1", None)
-        app = build(self.backend, [*mirrors.endpoints, *support.endpoints])
+        support = SupportRoutes(self.path, self.path.with_name("farm.toml"), "node1", None)
+        app = build(self.backend, [*mirrors.routes, *support.routes])
         self.loop.run_until_complete(httpd.serve(app, self.path, self._stop))
 
 

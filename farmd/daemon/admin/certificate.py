@@ -15,15 +15,15 @@ from starlette.requests import Request
 
 from farmd.base.errors import writing
 from farmd.config.farm.values import FarmConfig
-from farmd.daemon.runtime.controller import Part, PartStatus, TellEvent
-from farmd.daemon.runtime.routes import ApiPath
+from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent
+from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue.admin import CERTIFICATE_INVALID, CERTIFICATE_KEY_DIFFERS
 from farmd.findings.catalogue.configuration import AUTHORITY_EXPIRES, CONSOLE_CERTIFICATE_EXPIRES
 from farmd.joining import certificates, founding
 from farmd.model.answers import Operation
 from farmd.revisions.files import AUTHORITY, AUTHORITY_KEY
 
-_LOOK_S = 3600.0
+_POLL_S = 3600.0
 _WARNED_DAYS = 30
 _ENDING = {AUTHORITY: AUTHORITY_EXPIRES, founding.NAMED: CONSOLE_CERTIFICATE_EXPIRES}
 """The files of certificates that no server can renew by itself."""
@@ -37,23 +37,23 @@ class CertificateBody:
     key: str
 
 
-class ServerCertificate(Part):
+class ServerCertificate(Controller):
     """Keeps this server's certificate valid. Does nothing in a cluster made by hand, which has no authority."""
 
-    def __init__(self, config: FarmConfig, tell: TellEvent) -> None:
+    def __init__(self, config: FarmConfig, emit: EmitEvent) -> None:
+        super().__init__(emit)
         self.name = "certificate"
-        self.endpoints = (ApiPath("/v1/certificate", "Operation", self._take_named, "POST"),)
+        self.routes = (ApiRoute("/v1/certificate", "Operation", self._take_named, "POST"),)
         self._config = config
         self._folder = config.path.absolute().parent
-        self._tell = tell
 
     async def run(self) -> None:
         """Check the certificate once an hour, until cancelled."""
         while True:
             await asyncio.to_thread(self._look)
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_S)
 
-    async def show(self) -> PartStatus:
+    async def show(self) -> ControllerStatus:
         """Warn of certificates that expire soon and that only a person can renew."""
         findings = []
         for file, kind in _ENDING.items():
@@ -61,7 +61,7 @@ class ServerCertificate(Part):
                 left = certificates.days_left((self._folder / file).read_text())
                 if left <= _WARNED_DAYS:
                     findings.append(kind(days=max(round(left), 1) if left > 0 else 0, has_ended=left <= 0))
-        return PartStatus(findings=findings)
+        return ControllerStatus(findings=findings)
 
     async def _take_named(self, request: Request, body: CertificateBody) -> Operation:
         """Store the certificate that the console shows to browsers that ask for a host name."""
@@ -87,4 +87,4 @@ class ServerCertificate(Part):
             if certificates.is_good(own, keys[AUTHORITY], address) and certificates.belong_together(own, key):
                 return
         founding.certify(self._folder, keys, self._config.me.name, address)
-        self._tell("certificate.renewed", f"this server has a new certificate for {address}")
+        self._emit("certificate.renewed", f"this server has a new certificate for {address}")

@@ -29,9 +29,9 @@ from farmd.client import module_path
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.values import ModuleCheck, ModuleConfig
 from farmd.daemon.modules.trial import FAILED, PASSED
-from farmd.daemon.runtime.controller import Part, PartStatus, TellEvent
+from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.daemon.runtime.routes import ApiPath
+from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue.admin import (
     DRILL_FAILED,
     DRILL_FIREWALL,
@@ -73,22 +73,22 @@ class DrillBody:
     standby: bool = False
 
 
-class DrillDesk(Part):
+class Drills(Controller):
     """Runs one drill at a time, and logs its result as an event.
 
     Keeps how each module's last failover drill went, or why a drill broke off.
     """
 
-    def __init__(self, nodes: ClusterNodes, tell: TellEvent, file: Path) -> None:
+    def __init__(self, nodes: ClusterNodes, emit: EmitEvent, file: Path) -> None:
         """`file` keeps each module's last result, also after the event log has dropped the event."""
+        super().__init__(emit)
         self.name = "drills"
         self._file, self._disk = file, PatientWriter()
         self._last: dict[str, DrillData] = {}
         with suppress(OSError, ValueError):
             self._last = json.loads(file.read_text())
-        self.endpoints = (ApiPath("/v1/drills/{module}", "Operation", self._begin, "POST", AccessRole.CONTROL),)
+        self.routes = (ApiRoute("/v1/drills/{module}", "Operation", self._begin, "POST", AccessRole.CONTROL),)
         self._nodes = nodes
-        self._tell = tell
         self._asked: asyncio.Queue[tuple[str, str, str, bool, Caller]] = asyncio.Queue(1)
         self._running = ""
 
@@ -146,14 +146,14 @@ class DrillDesk(Part):
         text = f"{module} went from {first} to {second} and back in a drill: {seen}"
         self._end(module, pauses_ms, text)
 
-    async def show(self) -> PartStatus:
+    async def show(self) -> ControllerStatus:
         """The last drill of each module."""
-        return PartStatus(tuple(self._last.values()))
+        return ControllerStatus(tuple(self._last.values()))
 
     def _end(self, module: str, pauses_ms: Sequence[int], text: str) -> None:
         """Log and store the result of a drill. An empty `pauses_ms` means that the drill has failed."""
         good = bool(pauses_ms)
-        self._tell(_DONE if good else _FAILED, text, {"module": module} | ({"pauses_ms": pauses_ms} if good else {}))
+        self._emit(_DONE if good else _FAILED, text, {"module": module} | ({"pauses_ms": pauses_ms} if good else {}))
         self._last[module] = DrillData(module=module, at=utc_text(), good=good, text=text)
         with suppress(OSError):  # The event has the result, even if the file lacks it.
             self._disk.do(partial(replace_file, self._file, json.dumps(self._last).encode()))
@@ -186,7 +186,7 @@ class DrillDesk(Part):
             if not trial["running"]:
                 break
         if node in self._nodes.others:  # A trial on this node has logged its own event.
-            self._tell(PASSED if trial["good"] else FAILED, trial["text"], {"module": module})
+            self._emit(PASSED if trial["good"] else FAILED, trial["text"], {"module": module})
 
     async def _pair(self, module: str) -> tuple[str, str]:
         """The names of the primary and the secondary. Raises Refused unless both are Ready and the module serves."""
@@ -246,7 +246,7 @@ class ModulesHere(Protocol):
         """Give the module an order. Raises FarmError."""
 
 
-class TimedSwaps(Part):
+class TimedSwaps(Controller):
     """Times swaps. The node that leads a drill asks the primary for a timed swap, and later for the result.
 
     The primary hands the module over, and asks it as a client meanwhile. Only the node that gives the module up can do
@@ -255,11 +255,12 @@ class TimedSwaps(Part):
     """
 
     def __init__(self, config: FarmConfig, modules: ModulesHere, nodes: ClusterNodes) -> None:
+        super().__init__()
         self.name = "timed swaps"
         path = "/v1/drills/{module}/swap"
-        self.endpoints = (
-            ApiPath(path, "Operation", self._begin, "POST", AccessRole.CONTROL),
-            ApiPath(path, "TimedSwap", self._result),
+        self.routes = (
+            ApiRoute(path, "Operation", self._begin, "POST", AccessRole.CONTROL),
+            ApiRoute(path, "TimedSwap", self._result),
         )
         self._config, self._modules, self._nodes = config, modules, nodes
         self._last: dict[str, TimedSwapData] = {}

@@ -18,8 +18,8 @@ from farmd.base.errors import FarmError
 from farmd.base.waiting import to_next
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig
-from farmd.daemon.runtime.controller import Part
-from farmd.daemon.runtime.routes import ApiPath, Query
+from farmd.daemon.runtime.controller import Controller
+from farmd.daemon.runtime.routes import ApiRoute, Query
 from farmd.model.buckets import BUCKETS
 from farmd.model.nodes import SILENT
 from farmd.model.view import NO_BALLOT, View
@@ -74,12 +74,13 @@ def _greatest(moments: list[NodeNumbers]) -> NodeNumbers:
     return {name: max(moment.get(name, 0) for moment in moments) for name in sorted(names)}
 
 
-class ConnectionHistory(Part):
+class ConnectionHistory(Controller):
     """Notes the connections and shares of each node every second."""
 
     def __init__(self, config: FarmConfig, report: Callable[[], Awaitable[EngineReport]]) -> None:
+        super().__init__()
         self.name = "history"
-        self.endpoints = (ApiPath("/v1/history", "ConnectionHistory", self._answer),)
+        self.routes = (ApiRoute("/v1/history", "ConnectionHistory", self._answer),)
         self._names = {member.id: member.name for member in config.nodes}
         self._report = report
         self._groups = config.groups

@@ -9,23 +9,24 @@ from pathlib import Path
 
 from farmd import __version__
 from farmd.base.clock import utc_of_boot_ns
-from farmd.daemon.runtime.controller import Part, PartStatus
+from farmd.daemon.runtime.controller import Controller, ControllerStatus
 from farmd.model.answers import MachineData
 
 _MEMORY = Path("/proc/meminfo")
 
 
-class ServerLoad(Part):
+class ServerLoad(Controller):
     """Figures of the whole server, for people who look at its page."""
 
     def __init__(self, state_dir: Path) -> None:
         """The figures of the disk are those of the file system that holds `state_dir`."""
+        super().__init__()
         self.name = "machine"
         self._state_dir = state_dir
 
-    async def show(self) -> PartStatus:
+    async def show(self) -> ControllerStatus:
         """This server's figures, as a list with one entry."""
-        return PartStatus([self._figures()])
+        return ControllerStatus([self._figures()])
 
     def _figures(self) -> MachineData:
         memory = dict(line.split(":", 1) for line in _MEMORY.read_text().splitlines())

@@ -22,9 +22,9 @@ from farmd.access.tries import LoginTries
 from farmd.base.errors import FarmError, reason, writing
 from farmd.base.files.durable import replace_file
 from farmd.daemon.admin.users import AccountsBody
-from farmd.daemon.runtime.controller import Part, TellEvent
+from farmd.daemon.runtime.controller import Controller, EmitEvent
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.daemon.runtime.routes import ApiPath
+from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue.admin import LOGIN_FROM_ELSEWHERE, NO_OPENID_PROVIDER
 from farmd.findings.catalogue.other_systems import OWNERS_UNREADABLE
 from farmd.model.callers import AccessRole
@@ -52,26 +52,26 @@ class OpenIdEndBody:
     redirect: str
 
 
-class OpenIdDesk(Part):
+class OpenIdRoutes(Controller):
     """Answers the API for OpenID logins. The console keeps the browser's secret, the `verifier`, in a cookie."""
 
     def __init__(
-        self, folder: Path, state_dir: Path, guard: Authenticator, nodes: ClusterNodes, tell: TellEvent
+        self, folder: Path, state_dir: Path, guard: Authenticator, nodes: ClusterNodes, emit: EmitEvent
     ) -> None:
         """`folder` has the provider's file; it is read each time."""
+        super().__init__(emit)
         self.name = "openid"
         nobody = AccessRole.NOBODY
-        self.endpoints = (
-            ApiPath("/v1/openid", "OpenId", self._show, least=nobody),
-            ApiPath("/v1/openid", "OpenId", self._begin, "POST", nobody, is_order=False),
-            ApiPath("/v1/openid/session", "Session", self._end, "POST", nobody, is_order=False),
-            ApiPath("/v1/openid/owners", "Accounts", self._take, "POST", AccessRole.ADMIN, is_order=False),
+        self.routes = (
+            ApiRoute("/v1/openid", "OpenId", self._show, least=nobody),
+            ApiRoute("/v1/openid", "OpenId", self._begin, "POST", nobody, is_command=False),
+            ApiRoute("/v1/openid/session", "Session", self._end, "POST", nobody, is_command=False),
+            ApiRoute("/v1/openid/owners", "Accounts", self._take, "POST", AccessRole.ADMIN, is_command=False),
         )
         self._file, self._nodes = state_dir / OWNERS, nodes
         self._saving, self._one_at_a_time = asyncio.Lock(), asyncio.Lock()
         self._folder = folder
         self._guard = guard
-        self._tell = tell
         self._tries = LoginTries()
 
     async def _show(self, _: Request) -> Mapping[str, Any]:
@@ -96,7 +96,7 @@ class OpenIdDesk(Part):
         except FarmError:
             self._tries.wrong(address, time.monotonic())
             raise
-        self._tell("user.logged_in", f"{name} has logged in", {"by": name, "from": address})
+        self._emit("user.logged_in", f"{name} has logged in", {"by": name, "from": address})
         return {"name": name, "role": account.role, "session": session}
 
     async def _account_of(self, person: Person) -> str:

@@ -12,8 +12,8 @@ from typing import Any
 from starlette.requests import Request
 
 from farmd.config.farm.values import FarmConfig
-from farmd.daemon.runtime.controller import Part
-from farmd.daemon.runtime.routes import ApiPath, NoBody
+from farmd.daemon.runtime.controller import Controller
+from farmd.daemon.runtime.routes import ApiRoute, NoBody
 from farmd.findings.catalogue.admin import CANNOT_REMOVE_ITSELF, NO_SUCH_OPERATION
 from farmd.findings.catalogue.api import NO_SUCH_MEMBER
 from farmd.host.launch import Launcher
@@ -31,15 +31,16 @@ class RemoveBody:
     alone: bool = False
 
 
-class Errands(Part):
+class Errands(Controller):
     """Starts errands as separate processes, because farmd may restart meanwhile, and shows their output."""
 
     def __init__(self, config: FarmConfig, launcher: Launcher) -> None:
+        super().__init__()
         self.name = "errands"
-        self.endpoints = (
-            ApiPath("/v1/errands/{errand}", "Errand", self._show),
-            ApiPath("/v1/checkup", "Operation", self._examine, "POST", AccessRole.CONTROL),
-            ApiPath("/v1/members/{member}/remove", "Operation", self._remove, "POST"),
+        self.routes = (
+            ApiRoute("/v1/errands/{errand}", "Errand", self._show),
+            ApiRoute("/v1/checkup", "Operation", self._examine, "POST", AccessRole.CONTROL),
+            ApiRoute("/v1/members/{member}/remove", "Operation", self._remove, "POST"),
         )
         self._config = config
         self._launcher = launcher

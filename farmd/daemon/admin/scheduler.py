@@ -19,11 +19,11 @@ from starlette.requests import Request
 from farmd.access.accounts import Accounts
 from farmd.base.clock import seconds_until, utc_of_s
 from farmd.base.errors import FarmError
-from farmd.base.files.durable import replace_file
 from farmd.config.farm.values import FarmConfig
-from farmd.daemon.runtime.controller import Part, PartStatus, TellEvent
+from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.daemon.runtime.routes import ApiPath
+from farmd.daemon.runtime.routes import ApiRoute
+from farmd.daemon.runtime.state_file import StateFile
 from farmd.findings.catalogue.admin import NOT_PLANNED, TOO_MANY_PLANNED
 from farmd.findings.catalogue.api import NOT_A_CALL, NOT_A_TIME
 from farmd.model.answers import Operation, PlannedData
@@ -31,7 +31,7 @@ from farmd.model.callers import AccessRole, Caller
 
 _CLOCK = re.compile(r"([01]\d|2[0-3]):[0-5]\d")
 _PATH = re.compile(r"/v1/[!-~]+")
-_LOOK_S = 30.0
+_POLL_S = 30.0
 """Longest sleep, because the wall clock may be set meanwhile."""
 _LATE_S = 900.0
 """An order that is overdue by more than this is dropped: the server was off at its time."""
@@ -40,7 +40,7 @@ _MOST = 50
 
 
 @dataclass(frozen=True, slots=True)
-class PlannedOrder:
+class ScheduledCommand:
     """What somebody wants at `at_s` (seconds since 1970): requests to the API, in their order."""
 
     id: str
@@ -60,24 +60,24 @@ class ScheduleBody:
     calls: list[Any]
 
 
-class PlannedOrders(Part):
+class Scheduler(Controller):
     """Keeps this server's planned orders, and gives each at its time."""
 
     def __init__(
-        self, config: FarmConfig, nodes: ClusterNodes, accounts: Callable[[], Accounts], tell: TellEvent
+        self, config: FarmConfig, nodes: ClusterNodes, accounts: Callable[[], Accounts], emit: EmitEvent
     ) -> None:
+        super().__init__(emit)
         self.name = "planned"
         control = AccessRole.CONTROL
-        self.endpoints = (
-            ApiPath("/v1/planned", "Operation", self._plan, "POST", control),
-            ApiPath("/v1/planned/{order}", "Operation", self._forget, "DELETE", control),
+        self.routes = (
+            ApiRoute("/v1/planned", "Operation", self._plan, "POST", control),
+            ApiRoute("/v1/planned/{command}", "Operation", self._forget, "DELETE", control),
         )
         self._me = config.me.name
-        self._file = config.state_dir / "planned.json"
+        self._file = StateFile(config.state_dir / "planned.json", [], _decode, _encode)
         self._nodes = nodes
         self._accounts = accounts
-        self._tell = tell
-        self._orders = self._read()
+        self._commands = self._file.read()
         self._changed = asyncio.Event()
         self._writing = asyncio.Lock()
 
@@ -85,77 +85,80 @@ class PlannedOrders(Part):
         """Give each order at its time, and never twice."""
         while True:
             now_s = time.time()
-            for order in [one for one in self._orders if one.at_s <= now_s]:
-                if await self._keep(done=order):
-                    await self._give(order, now_s)
+            for command in [one for one in self._commands if one.at_s <= now_s]:
+                if await self._keep(done=command):
+                    await self._give(command, now_s)
             self._changed.clear()
-            left_s = min((one.at_s - time.time() for one in self._orders), default=_LOOK_S)
+            left_s = min((one.at_s - time.time() for one in self._commands), default=_POLL_S)
             with suppress(TimeoutError):
-                async with asyncio.timeout(min(max(left_s, 0.0), _LOOK_S)):
+                async with asyncio.timeout(min(max(left_s, 0.0), _POLL_S)):
                     await self._changed.wait()
 
-    async def show(self) -> PartStatus:
+    async def show(self) -> ControllerStatus:
         """What is to come, the next one first."""
-        orders = sorted(self._orders, key=lambda one: one.at_s)
-        return PartStatus([PlannedData(id=one.id, at=utc_of_s(one.at_s), what=one.what, by=one.by) for one in orders])
+        commands = sorted(self._commands, key=lambda one: one.at_s)
+        return ControllerStatus(
+            [PlannedData(id=one.id, at=utc_of_s(one.at_s), what=one.what, by=one.by) for one in commands]
+        )
 
-    async def _give(self, order: PlannedOrder, now_s: float) -> None:
-        about = {"by": order.by}
-        if now_s - order.at_s > _LATE_S:
-            self._tell(
+    async def _give(self, command: ScheduledCommand, now_s: float) -> None:
+        about = {"by": command.by}
+        if now_s - command.at_s > _LATE_S:
+            self._emit(
                 "planned.missed",
-                f"{order.what}: this planned order was not given, as farmd did not run here then",
+                f"{command.what}: this planned order was not given, as farmd did not run here then",
                 about,
             )
             return
         # Use the planner's present role: the account may have been removed or demoted. Root has no account. "ops on
         # node1" is the account ops, who asked through node1.
-        account = self._accounts().get(order.by.partition(" on ")[0])
-        caller = Caller(order.by, AccessRole(order.role) if account is None else account.role)
+        account = self._accounts().get(command.by.partition(" on ")[0])
+        caller = Caller(command.by, AccessRole(command.role) if account is None else account.role)
         try:
-            for call in order.calls:
+            for call in command.calls:
                 await self._nodes.call(
                     self._me, call["method"], call["path"], call["body"], within_s=_ANSWER_S, caller=caller
                 )
         except FarmError as error:
-            self._tell("planned.failed", f"{order.what}: this planned order failed: {error}", about)
+            self._emit("planned.failed", f"{command.what}: this planned order failed: {error}", about)
 
     async def _plan(self, request: Request, body: ScheduleBody) -> Operation:
         at, what, calls = body.at, body.what[:200], body.calls
         if not _CLOCK.fullmatch(at):
             raise NOT_A_TIME.error(at=repr(at[:20]))
-        if len(self._orders) >= _MOST:
+        if len(self._commands) >= _MOST:
             raise TOO_MANY_PLANNED.error(most=_MOST)
         if not all(map(_is_call, calls)):
             raise NOT_A_CALL.error()
         caller, now = request.state.caller, datetime.now().astimezone()
         at_s = round(now.timestamp() + seconds_until(at, now))
-        order = PlannedOrder(secrets.token_hex(8), at_s, what, caller.name, str(caller.role), calls)
-        await self._keep(new=order)
+        command = ScheduledCommand(secrets.token_hex(8), at_s, what, caller.name, str(caller.role), calls)
+        await self._keep(new=command)
         return Operation(accepted=True, text=f"planned for {at}: {what}")
 
     async def _forget(self, request: Request) -> Operation:
-        order = next((one for one in self._orders if one.id == request.path_params["order"]), None)
-        if order is None or not await self._keep(done=order):
+        command = next((one for one in self._commands if one.id == request.path_params["order"]), None)
+        if command is None or not await self._keep(done=command):
             raise NOT_PLANNED.error()
-        return Operation(accepted=True, text=f"not planned any more: {order.what}")
+        return Operation(accepted=True, text=f"not planned any more: {command.what}")
 
-    def _read(self) -> list[PlannedOrder]:
-        try:
-            return [PlannedOrder(**one) for one in json.loads(self._file.read_text())]
-        except (OSError, ValueError, TypeError):
-            return []
-
-    async def _keep(self, *, new: PlannedOrder | None = None, done: PlannedOrder | None = None) -> bool:
+    async def _keep(self, *, new: ScheduledCommand | None = None, done: ScheduledCommand | None = None) -> bool:
         """Add `new` and remove `done`, first on the disk. Returns whether `done` was still planned."""
         async with self._writing:  # Else the later of two writes would bring back what the earlier one removed.
-            was_planned = done in self._orders
-            orders = [one for one in (*self._orders, new) if one is not None and one != done]
-            text = json.dumps([asdict(one) for one in orders])
-            await asyncio.to_thread(replace_file, self._file, text.encode())
-            self._orders = orders
+            was_planned = done in self._commands
+            commands = [one for one in (*self._commands, new) if one is not None and one != done]
+            await self._file.write(commands)
+            self._commands = commands
         self._changed.set()
         return was_planned
+
+
+def _decode(text: str) -> list[ScheduledCommand]:
+    return [ScheduledCommand(**one) for one in json.loads(text)]
+
+
+def _encode(commands: list[ScheduledCommand]) -> str:
+    return json.dumps([asdict(one) for one in commands])
 
 
 def _is_call(call: Any) -> bool:

@@ -21,9 +21,9 @@ from farmd.base.files.durable import replace_file
 from farmd.client import Answer
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.context import DaemonContext
-from farmd.daemon.runtime.controller import Part, PartStatus
+from farmd.daemon.runtime.controller import Controller, ControllerStatus
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.daemon.runtime.routes import ApiPath, NoBody, Query
+from farmd.daemon.runtime.routes import ApiRoute, NoBody, Query
 from farmd.findings.catalogue.admin import (
     NO_SUCH_STORY,
     NOTIFICATION_FAILED,
@@ -40,7 +40,7 @@ from farmd.stories.notice import send
 from farmd.stories.sentence import LEFT, after_start, codes_of, news, tell
 from farmd.stories.timeline import silence, timeline
 
-_LOOK_S = 0.5
+_POLL_S = 0.5
 """Seconds between checks while a story is open."""
 _IDLE_S = 60.0
 _ANSWER_S = 2.0
@@ -56,16 +56,17 @@ _CAUGHT_UP = "mirror.secondary"
 """A copy is up to date again. That may come long after its story is over."""
 
 
-class StoryDesk(Part):
+class Stories(Controller):
     """Follows this node's events, makes stories of them, and answers the API's questions about stories."""
 
     def __init__(self, config: FarmConfig, daemon: DaemonContext, nodes: ClusterNodes) -> None:
+        super().__init__()
         self.name = "stories"
-        self.endpoints = (
-            ApiPath("/v1/stories", "StoryList", self._list),
-            ApiPath("/v1/stories/test", "Operation", self._test, "POST"),
-            ApiPath("/v1/stories/{story}", "Story", self._show),
-            ApiPath("/v1/testimony", "Testimony", self._testify),
+        self.routes = (
+            ApiRoute("/v1/stories", "StoryList", self._list),
+            ApiRoute("/v1/stories/test", "Operation", self._test, "POST"),
+            ApiRoute("/v1/stories/{story}", "Story", self._show),
+            ApiRoute("/v1/testimony", "Testimony", self._testify),
         )
         self._config = config
         self._daemon = daemon
@@ -112,7 +113,7 @@ class StoryDesk(Part):
     async def _follow(self) -> None:
         events = self._daemon.events
         while True:
-            found = await events.wait(self._after, _MOST_EVENTS, _LOOK_S if self._book.drafts else _IDLE_S)
+            found = await events.wait(self._after, _MOST_EVENTS, _POLL_S if self._book.drafts else _IDLE_S)
             for event, moment in zip(found, moments_of(self._config.me.name, found, self._names), strict=True):
                 self._after = event["id"]
                 self._book.hear(event["id"], moment)
@@ -123,11 +124,11 @@ class StoryDesk(Part):
             for draft in self._book.due(_now_ms()):
                 await self._write(draft)
 
-    async def show(self) -> PartStatus:
+    async def show(self) -> ControllerStatus:
         """This node's newest stories, without the ordered ones: many planned moves must not hide a failure."""
         findings = [NOTIFICATION_FAILED(cause=self._unsent)] if self._unsent else []
         unwanted = [story for story in self._kept() if not story["ordered"]]
-        return PartStatus([_brief(story) for story in unwanted[-_SHOWN:]], findings=findings)
+        return ControllerStatus([_brief(story) for story in unwanted[-_SHOWN:]], findings=findings)
 
     # -- telling ----------------------------------------------------------------------------------------------------
 
@@ -138,7 +139,7 @@ class StoryDesk(Part):
         new = "" if story["ordered"] else news(draft, story["text"])
         if not new or (story["about"] == self._config.me.name and story not in await self._all([story])):
             return
-        self._daemon.tell("story.told", new, {"story": story["id"]})
+        self._daemon.emit("story.told", new, {"story": story["id"]})
         if await self._send({**story, "text": new}):
             draft.known = story["text"]
 
@@ -208,8 +209,8 @@ class StoryDesk(Part):
         for story in self._kept():
             began_ms = utc_ms(story["at"])
             is_new = _now_ms() - began_ms < LONGEST_MS
-            is_mended = story["about"] == mirror and story["needs_help"] and story["is_over"]
-            if node in story["silent"] or (is_new and (is_mended or story["cause"] == f"{node} {LEFT}")):
+            is_repaired = story["about"] == mirror and story["needs_help"] and story["is_over"]
+            if node in story["silent"] or (is_new and (is_repaired or story["cause"] == f"{node} {LEFT}")):
                 module = "" if story["about"] == ", ".join(story["nodes"]) else story["about"]
                 last_ms = began_ms + max((row["at_ms"] for row in story["rows"]), default=0)
                 number = int(story["id"].rpartition("-")[2])
@@ -231,7 +232,7 @@ class StoryDesk(Part):
         failed = await asyncio.to_thread(lambda: list(send(notify, self._config.farm, story)))
         self._unsent = "; ".join(f"{error.subject}: {error.cause}" for error in failed)
         if failed:
-            self._daemon.tell("story.unsent", self._unsent, {"story": story["id"]})
+            self._daemon.emit("story.unsent", self._unsent, {"story": story["id"]})
         return sum(not RECIPIENTS_REFUSED.matches(error) for error in failed) < bool(notify.mail) + len(notify.webhooks)
 
     async def _ask_others(self, path: str) -> dict[str, Mapping[str, Any]]:

@@ -17,9 +17,9 @@ from starlette.requests import Request
 from farmd.base.clock import utc_text
 from farmd.base.errors import FarmError, KernelError
 from farmd.base.files.bundle import bundle
-from farmd.daemon.runtime.controller import Part
+from farmd.daemon.runtime.controller import Controller
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.daemon.runtime.routes import ApiPath
+from farmd.daemon.runtime.routes import ApiRoute
 from farmd.host import command
 from farmd.model.callers import AccessRole
 
@@ -60,15 +60,16 @@ _SYSTEM = {
 """Nothing here shows keys, passwords, or what clients send."""
 
 
-class SupportDesk(Part):
+class SupportRoutes(Controller):
     """Runs a list of commands on every server for an administrator who asks."""
 
     def __init__(self, api_socket: Path, farm_toml: Path, server: str, nodes: ClusterNodes | None) -> None:
         """`server` is this server's name. `nodes` is None if this server is in no farm."""
+        super().__init__()
         self.name = "support"
-        self.endpoints = (
-            ApiPath("/v1/support", "SupportFile", self._pack, least=AccessRole.ADMIN),
-            ApiPath("/v1/support/here", "SupportTexts", self._collect, least=AccessRole.ADMIN),
+        self.routes = (
+            ApiRoute("/v1/support", "SupportFile", self._pack, least=AccessRole.ADMIN),
+            ApiRoute("/v1/support/here", "SupportTexts", self._collect, least=AccessRole.ADMIN),
         )
         self._server = server
         self._nodes = nodes

@@ -20,8 +20,8 @@ from starlette.requests import Request
 from farmd import __version__
 from farmd.base.clock import utc_of_s
 from farmd.base.errors import FarmError, writing
-from farmd.daemon.runtime.controller import Part, TellEvent
-from farmd.daemon.runtime.routes import ApiPath
+from farmd.daemon.runtime.controller import Controller, EmitEvent
+from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue.admin import (
     NOT_INSTALLED_FROM_PACKAGE,
     PACKAGE_DAMAGED,
@@ -45,7 +45,7 @@ UNIT_OF_ALL = "farm-upgrade-all"
 """The unit that runs `farmctl upgrade` for a person at the console. It survives restarts of farmd."""
 _ALL, _PROGRESS = "all.package", "progress"
 """The package that `UNIT_OF_ALL` installs, and the file with its output."""
-_LOOK_S = 5.0
+_POLL_S = 5.0
 _COMING = "coming.package"
 """The file for an upload. It is not the file being installed, because two administrators may upgrade at once."""
 
@@ -67,30 +67,30 @@ class UpgradeBody:
     everywhere: bool = False
 
 
-class PackageUpgrade(Part):
+class PackageUpgrade(Controller):
     """Installs a package that an administrator sends."""
 
-    def __init__(self, state_dir: Path, launcher: Launcher, tell: TellEvent) -> None:
+    def __init__(self, state_dir: Path, launcher: Launcher, emit: EmitEvent) -> None:
+        super().__init__(emit)
         self.name = "upgrade"
-        self.endpoints = (
-            ApiPath("/v1/upgrade", "Upgrade", self._show),
-            ApiPath("/v1/upgrade", "Upgrade", self._begin, "POST"),
-            ApiPath("/v1/upgrade/package", "Upgrade", self._take, "POST", is_order=False),
+        self.routes = (
+            ApiRoute("/v1/upgrade", "Upgrade", self._show),
+            ApiRoute("/v1/upgrade", "Upgrade", self._begin, "POST"),
+            ApiRoute("/v1/upgrade/package", "Upgrade", self._take, "POST", is_command=False),
         )
         self._folder = state_dir / "upgrade"
         self._launcher = launcher
-        self._tell = tell
 
     async def run(self) -> None:
         """Log the end of each upgrade of all servers that was ordered at this server's console."""
         seen = self._progress_changed_at()
         while True:
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_S)
             with suppress(FarmError):  # systemd does not answer now: ask again.
                 if self._progress_changed_at() != seen and not (await systemd.show(UNIT_OF_ALL)).runs:
                     seen = self._progress_changed_at()
                     if said := self._said(_PROGRESS):
-                        self._tell("upgrade.ended", said.splitlines()[-1])
+                        self._emit("upgrade.ended", said.splitlines()[-1])
 
     async def _show(self, _: Request) -> Mapping[str, Any]:
         """Which version is installed here, how its upgrade goes, and that of all servers if it was ordered here.
@@ -150,7 +150,7 @@ class PackageUpgrade(Part):
             about = "--description=farmd: another version is installed"
             await _run("systemd-run", "--collect", "--quiet", f"--unit={UNIT}", about, "--", *words)
         where = " on all servers" if everywhere else ""
-        self._tell("upgrade.begun", f"another version of farmd is being installed{where} (SHA-256 {digest[:12]}...)")
+        self._emit("upgrade.begun", f"another version of farmd is being installed{where} (SHA-256 {digest[:12]}...)")
         return {"version": (await _installed())[0], "state": "starting"}
 
     def _prepare_all(self, sha256: str) -> list[str]:

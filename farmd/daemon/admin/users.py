@@ -20,9 +20,9 @@ from farmd.access.authenticator import Authenticator, token_text
 from farmd.access.tries import LoginTries
 from farmd.base.errors import BadRequest, FarmError, reason, writing
 from farmd.base.files.durable import replace_file
-from farmd.daemon.runtime.controller import Part, TellEvent
+from farmd.daemon.runtime.controller import Controller, EmitEvent
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.daemon.runtime.routes import ApiPath
+from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue.admin import NO_SESSION, WRONG_PASSWORD
 from farmd.findings.catalogue.api import NOT_A_ROLE, VALUE_MISSING
 from farmd.model.answers import Operation
@@ -62,26 +62,26 @@ class LoginBody:
     ticket: str | None = field(default=None, repr=False)
 
 
-class People(Part):
+class Users(Controller):
     """Answers logins and manages accounts. A change is on disk before the caller or a peer learns of it."""
 
-    def __init__(self, folder: Path, guard: Authenticator, nodes: ClusterNodes, tell: TellEvent) -> None:
+    def __init__(self, folder: Path, guard: Authenticator, nodes: ClusterNodes, emit: EmitEvent) -> None:
+        super().__init__(emit)
         self.name = "people"
         nobody, admin = AccessRole.NOBODY, AccessRole.ADMIN
-        self.endpoints = (
-            ApiPath("/v1/sessions", "Session", self._log_in, "POST", nobody, is_order=False),
-            ApiPath("/v1/session", "Session", self._who),
-            ApiPath("/v1/ticket", "Ticket", self._ticket),
-            ApiPath("/v1/users", "UserList", self._list, "GET", admin),
-            ApiPath("/v1/users/{user}", "User", self._change, "PUT", admin),
-            ApiPath("/v1/users/{user}", "Operation", self._remove, "DELETE", admin),
-            ApiPath("/v1/accounts", "Accounts", self._give, "GET", admin),
-            ApiPath("/v1/accounts", "Operation", self._take, "POST", admin, is_order=False),
+        self.routes = (
+            ApiRoute("/v1/sessions", "Session", self._log_in, "POST", nobody, is_command=False),
+            ApiRoute("/v1/session", "Session", self._who),
+            ApiRoute("/v1/ticket", "Ticket", self._ticket),
+            ApiRoute("/v1/users", "UserList", self._list, "GET", admin),
+            ApiRoute("/v1/users/{user}", "User", self._change, "PUT", admin),
+            ApiRoute("/v1/users/{user}", "Operation", self._remove, "DELETE", admin),
+            ApiRoute("/v1/accounts", "Accounts", self._give, "GET", admin),
+            ApiRoute("/v1/accounts", "Operation", self._take, "POST", admin, is_command=False),
         )
         self._file = folder / FILE
         self._guard = guard
         self._nodes = nodes
-        self._tell = tell
         self._tries, self._saving = LoginTries(), asyncio.Lock()
         self._one_at_a_time = asyncio.Lock()
         try:
@@ -93,7 +93,7 @@ class People(Part):
             ValueError,
             BadRequest,
         ) as error:  # The node still serves clients, and fetches the list from a peer.
-            self._tell("users.unreadable", f"{self._file} cannot be read: {reason(error)}")
+            self._emit("users.unreadable", f"{self._file} cannot be read: {reason(error)}")
 
     async def run(self) -> None:
         """Ask a random peer now and then for changes that this node has missed."""
@@ -123,7 +123,7 @@ class People(Part):
             await asyncio.sleep(_WRONG_S)  # Outside of the lock, so that other logins do not wait.
             raise WRONG_PASSWORD.error()
         account = self._guard.accounts[name]
-        self._tell("user.logged_in", f"{name} has logged in", {"by": name, "from": address})
+        self._emit("user.logged_in", f"{name} has logged in", {"by": name, "from": address})
         return {"name": name, "role": account.role, "session": session}
 
     async def _who(self, request: Request) -> Mapping[str, Any]:
@@ -159,13 +159,13 @@ class People(Part):
             token, secret = secrets.new_token()
         await self._spread(accounts.changed(self._guard.accounts, name, role, secret))
         now = self._guard.accounts[name]
-        self._tell("user.changed", f"{name} may use the cluster, with the role {now.role}", {"user": name})
+        self._emit("user.changed", f"{name} may use the cluster, with the role {now.role}", {"user": name})
         return {"name": name, "role": now.role, "token": token_text(name, token) if token else ""}
 
     async def _remove(self, request: Request) -> Operation:
         name = str(request.path_params["user"])
         await self._spread(accounts.removed(self._guard.accounts, name))
-        self._tell("user.removed", f"{name} may not use the cluster any more", {"user": name})
+        self._emit("user.removed", f"{name} may not use the cluster any more", {"user": name})
         return Operation(accepted=True, text=f"{name} may not log in any more; open sessions have ended")
 
     async def _give(self, _: Request) -> Mapping[str, Any]:

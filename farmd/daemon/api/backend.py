@@ -9,7 +9,7 @@ from typing import cast
 
 from farmd.base.errors import FarmError
 from farmd.daemon.runtime.context import DaemonLifetime
-from farmd.daemon.runtime.controller import PartStatus
+from farmd.daemon.runtime.controller import ControllerStatus
 from farmd.findings.catalogue.member_commands import HAS_LEFT, NOT_IN_A_CLUSTER
 from farmd.findings.catalogue.members import SELF_LEFT
 from farmd.model.answers import Counters, EventList, FarmStatus, LeaseData, Operation, PredictionData
@@ -68,8 +68,8 @@ class ServerBackend:
 
     async def status(self) -> FarmStatus:
         """The status of a server without a farm: only its parts."""
-        shown = await self._show_parts()
-        problems = [problem for part in shown.values() for problem in part.problems]
+        shown = await self._show_controllers()
+        problems = [problem for controller in shown.values() for problem in controller.problems]
         if self._daemon.left:
             problems.append(SELF_LEFT(me=self.name).as_problem())
         nothing = FarmStatus(
@@ -87,12 +87,12 @@ class ServerBackend:
             rules=[],
             problems=problems,
         )
-        return with_parts(nothing, shown)
+        return with_controllers(nothing, shown)
 
-    async def _show_parts(self) -> dict[str, PartStatus]:
-        parts = tuple(self._daemon.parts)
-        shown = await asyncio.gather(*(part.show() for part in parts))
-        return {part.name: each for part, each in zip(parts, shown, strict=True)}
+    async def _show_controllers(self) -> dict[str, ControllerStatus]:
+        controllers = tuple(self._daemon.controllers)
+        shown = await asyncio.gather(*(controller.show() for controller in controllers))
+        return {controller.name: each for controller, each in zip(controllers, shown, strict=True)}
 
     async def counters(self) -> Counters:
         """There is no filter."""
@@ -133,7 +133,7 @@ class ServerBackend:
         return NOT_IN_A_CLUSTER.error(me=self.name)
 
 
-def with_parts(status: FarmStatus, shown: Mapping[str, PartStatus]) -> FarmStatus:
+def with_controllers(status: FarmStatus, shown: Mapping[str, ControllerStatus]) -> FarmStatus:
     """`status` with the data of each part, under the part's name."""
-    more = {name: list(part.data) for name, part in shown.items()}
+    more = {name: list(controller.data) for name, controller in shown.items()}
     return cast(FarmStatus, {**status, **more})

@@ -11,7 +11,7 @@ from dataclasses import MISSING
 from typing import Any, NotRequired, get_args, get_origin, get_type_hints, is_typeddict
 
 from farmd import __version__
-from farmd.daemon.runtime.routes import ApiPath, fields_of
+from farmd.daemon.runtime.routes import ApiRoute, fields_of
 from farmd.findings.catalogue import kinds_by_code
 from farmd.model import answers, explanation, storydata
 
@@ -20,7 +20,7 @@ _PLAIN = {str: "string", int: "integer", float: "number", bool: "boolean", type(
 _PARAMETER = re.compile(r"\{(\w+)(?::\w+)?\}")
 
 
-def describe(paths: Sequence[ApiPath]) -> dict[str, Any]:
+def describe(paths: Sequence[ApiRoute]) -> dict[str, Any]:
     """The document for these paths. Shapes of answers are those of `farmd.model`."""
     schemas: dict[str, Any] = {}
     shapes = vars(answers) | vars(explanation) | vars(storydata)
@@ -73,7 +73,7 @@ def _schema(hint: Any, schemas: dict[str, Any]) -> dict[str, Any]:
     return {}
 
 
-def _operation(each: ApiPath) -> dict[str, Any]:
+def _operation(each: ApiRoute) -> dict[str, Any]:
     names = _PARAMETER.findall(each.path)
     operation: dict[str, Any] = {
         "operationId": re.sub(r"\W+", "-", each.method.lower() + _PARAMETER.sub(r"\1", each.path)),

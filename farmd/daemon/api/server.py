@@ -30,9 +30,9 @@ from farmd.base.envelope import envelope, error_data
 from farmd.base.errors import ConfigError, FarmError
 from farmd.daemon.api.backend import ServerBackend
 from farmd.daemon.api.openapi import describe
-from farmd.daemon.runtime.controller import TellEvent
+from farmd.daemon.runtime.controller import EmitEvent
 from farmd.daemon.runtime.events import given
-from farmd.daemon.runtime.routes import ApiPath, NoBody, Query
+from farmd.daemon.runtime.routes import ApiRoute, NoBody, Query
 from farmd.findings.catalogue.api import (
     ALONE_NEEDS_ADMIN,
     BODY_WITHOUT_LENGTH,
@@ -115,15 +115,15 @@ class LeaveBody:
 
 def build(
     backend: ServerBackend,
-    more: Sequence[ApiPath] = (),
+    more: Sequence[ApiRoute] = (),
     guard: Authenticator | None = None,
-    tell: TellEvent | None = None,
+    emit: EmitEvent | None = None,
 ) -> Starlette:
     """The API as an ASGI application in front of `backend`, with `more` paths of the daemon's parts.
 
-    `guard` identifies callers. An order that logs no event of its own is logged through `tell`.
+    `guard` identifies callers. An order that logs no event of its own is logged through `emit`.
     """
-    api = _Api(backend, guard or Authenticator(), tell)
+    api = _Api(backend, guard or Authenticator(), emit)
     handlers: Mapping[Any, Any] = {
         FarmError: api.on_farm_error,
         HTTPException: api.on_http_error,
@@ -131,17 +131,17 @@ def build(
     }
     control = AccessRole.CONTROL
     paths = [
-        ApiPath("/v1/status", "FarmStatus", lambda _: backend.status()),
-        ApiPath("/v1/counters", "Counters", lambda _: backend.counters()),
-        ApiPath("/v1/events", "EventList", api.events),
-        ApiPath("/v1/explain", "Explanation", api.explain),
-        ApiPath("/v1/members/{member}/drain", "Operation", api.drain, "POST", control),
-        ApiPath("/v1/members/{member}/ready", "Operation", api.ready, "POST", control),
-        ApiPath("/v1/members/{member}/weight", "Operation", api.set_weight, "POST", control),
-        ApiPath("/v1/members/{member}/prediction", "Prediction", api.predict),
-        ApiPath("/v1/reload", "Operation", api.reload, "POST"),
-        ApiPath("/v1/reload", "Operation", lambda _: backend.reloaded()),
-        ApiPath("/v1/leave", "Operation", api.leave, "POST"),
+        ApiRoute("/v1/status", "FarmStatus", lambda _: backend.status()),
+        ApiRoute("/v1/counters", "Counters", lambda _: backend.counters()),
+        ApiRoute("/v1/events", "EventList", api.events),
+        ApiRoute("/v1/explain", "Explanation", api.explain),
+        ApiRoute("/v1/members/{member}/drain", "Operation", api.drain, "POST", control),
+        ApiRoute("/v1/members/{member}/ready", "Operation", api.ready, "POST", control),
+        ApiRoute("/v1/members/{member}/weight", "Operation", api.set_weight, "POST", control),
+        ApiRoute("/v1/members/{member}/prediction", "Prediction", api.predict),
+        ApiRoute("/v1/reload", "Operation", api.reload, "POST"),
+        ApiRoute("/v1/reload", "Operation", lambda _: backend.reloaded()),
+        ApiRoute("/v1/leave", "Operation", api.leave, "POST"),
         *more,
     ]
 
@@ -152,7 +152,7 @@ def build(
     async def described(_: Request) -> Response:
         return Response(description(), media_type="application/json")
 
-    paths.append(ApiPath("/v1/openapi", "", described, least=AccessRole.NOBODY))
+    paths.append(ApiRoute("/v1/openapi", "", described, least=AccessRole.NOBODY))
     routes = [Route(each.path, api.endpoint(each), methods=[each.method]) for each in paths]
     return Starlette(routes=routes, exception_handlers=handlers)
 
@@ -169,12 +169,12 @@ def from_network(app: ASGIApp) -> ASGIApp:
 class _Api:
     """Turns requests into calls of the backend, and wraps the results in envelopes."""
 
-    def __init__(self, backend: ServerBackend, guard: Authenticator, tell: TellEvent | None) -> None:
+    def __init__(self, backend: ServerBackend, guard: Authenticator, emit: EmitEvent | None) -> None:
         self._backend = backend
         self._guard = guard
-        self._tell = tell
+        self._emit = emit
 
-    def endpoint(self, path: ApiPath) -> Callable[[Request], Awaitable[Response]]:
+    def endpoint(self, path: ApiRoute) -> Callable[[Request], Awaitable[Response]]:
         """The handler of `path`: checks the caller's role, and wraps the answer in an envelope."""
 
         async def answer(request: Request) -> Response:
@@ -196,14 +196,14 @@ class _Api:
             if not caller.role.may(path.role):
                 raise ROLE_TOO_LOW.error(method=request.method, path=request.url.path, caller=caller.name, remedy=step)
             request.state.caller = caller
-            if path.method == "GET" or not path.is_order:
+            if path.method == "GET" or not path.is_command:
                 data = await path.call(request)
             else:
-                with given(caller.name) as order:
+                with given(caller.name) as command:
                     data = await path.call(request)
-                    if self._tell is not None and not order.is_told:
+                    if self._emit is not None and not command.has_event:
                         text = f"{path.method} {request.url.path}" if isinstance(data, Response) else data.get("text")
-                        self._tell("order.given", str(text or f"{path.method} {request.url.path}"))
+                        self._emit("order.given", str(text or f"{path.method} {request.url.path}"))
             return data if isinstance(data, Response) else self._envelope(path.kind, data)
 
         return answer

@@ -32,7 +32,7 @@ from farmd.daemon.changes.files import install, parse_here
 from farmd.daemon.changes.host_rules import new_faults, refuse_former_mirrors
 from farmd.daemon.changes.initial_data import NO_CONTENT, MirrorContent, check_content, check_new_pairs, new_mirrors
 from farmd.daemon.changes.round import NEWEST, AskServer, ChangeRound
-from farmd.daemon.runtime.controller import TellEvent
+from farmd.daemon.runtime.controller import EmitEvent
 from farmd.daemon.runtime.store_check import try_store
 from farmd.findings.catalogue.changes import CONFIRMED_TOO_LATE
 from farmd.joining import farm_text
@@ -73,7 +73,7 @@ class Changed(NamedTuple):
     """Why servers that had agreed did not take the revision."""
 
 
-class ConfigurationKeeper:
+class ChangeCoordinator:
     """Makes and takes revisions on this server.
 
     After a FarmError a revision may be archived all the same, here or elsewhere. It then still comes into force.
@@ -83,7 +83,7 @@ class ConfigurationKeeper:
         self,
         farm_toml: Path,
         state_dir: Path,
-        tell: TellEvent,
+        emit: EmitEvent,
         reload: Callable[[], None],
         ask: AskServer,
         examine: Callable[[FarmConfig, bool], Collection[FarmError]],
@@ -95,7 +95,7 @@ class ConfigurationKeeper:
         self.farm_toml = farm_toml
         self.archive = RevisionArchive(state_dir)
         self._state_dir = state_dir
-        self._tell = tell
+        self._emit = emit
         self._reload = reload
         self._examine = examine
         self.ask = ask
@@ -333,7 +333,7 @@ class ConfigurationKeeper:
         """Set `unfit`. The event is told once, though this server tries the revision again and again."""
         if self.unfit != (revision.rank, why):
             self.unfit = revision.rank, why
-            self._tell("configuration.rejected", event_text)
+            self._emit("configuration.rejected", event_text)
 
     # -- how it is done -------------------------------------------------------------------------------------------
 
@@ -384,8 +384,8 @@ class ConfigurationKeeper:
 
     def _install(self) -> bool:
         """Install the files of the newest revision. Returns False if they were installed already."""
-        tell = partial(self._tell, "configuration.edited")
-        return install(self.farm_toml, self.archive, tell, self.reloaded.values())
+        emit = partial(self._emit, "configuration.edited")
+        return install(self.farm_toml, self.archive, emit, self.reloaded.values())
 
     def _take(self, new: Revision, begins: str = "") -> None:
         """Archive `new`, then install its files. After a power cut in between, `folder.finish` installs them."""
@@ -400,4 +400,4 @@ class ConfigurationKeeper:
                 replace_file(mark, b"")
         self._lock.release(new.rank)
         text = f"revision {new.number} of the configuration, by {new.made_by}: {new.why}"
-        self._tell("configuration.changed", text, {"revision": new.number, "by": new.made_by})
+        self._emit("configuration.changed", text, {"revision": new.number, "by": new.made_by})

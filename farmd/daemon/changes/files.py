@@ -77,14 +77,14 @@ def parse_here(files: ClusterFiles, farm_toml: Path) -> FarmConfig:
 def install(
     farm_toml: Path,
     archive: RevisionArchive,
-    tell: Callable[[str], None] = lambda _: None,
+    emit: Callable[[str], None] = lambda _: None,
     in_force: Iterable[ClusterFiles] = (),
 ) -> bool:
     """`folder.finish`, which also puts an edit of the `[node]` table aside if `_table_to_keep` says so."""
     newest = archive.newest()
     if newest is None or archive.is_installed(newest.revision):
         return False
-    return folder.finish(farm_toml, archive, tell, _table_to_keep(newest.revision.files, farm_toml, archive), in_force)
+    return folder.finish(farm_toml, archive, emit, _table_to_keep(newest.revision.files, farm_toml, archive), in_force)
 
 
 def _table_to_keep(files: ClusterFiles, farm_toml: Path, archive: RevisionArchive) -> str | None:

@@ -13,7 +13,7 @@ from farmd.config.farm.values import FarmConfig
 from farmd.config.module.folder import without_replaced_rules
 from farmd.config.toml_text import tables
 from farmd.daemon.changes import rules
-from farmd.daemon.changes.coordinator import ConfigurationKeeper
+from farmd.daemon.changes.coordinator import ChangeCoordinator
 from farmd.daemon.changes.files import parse_here
 from farmd.daemon.changes.mirror_ends import mirrors_of
 from farmd.daemon.changes.proposal import Proposal, Via
@@ -33,7 +33,7 @@ def check_revision(
     via: Via,
     old: Revision,
     new: ClusterFiles,
-    keeper: ConfigurationKeeper,
+    coordinator: ChangeCoordinator,
     serving: Prediction | None = None,
     *,
     heard: Collection[NodeId] = (),
@@ -41,10 +41,12 @@ def check_revision(
     has_undo: bool = False,
 ) -> FarmConfig:
     """Refused if `new` must not follow `old`. Returns `new`, parsed for this server."""
-    after, before = (parse_here(files, keeper.farm_toml) for files in (new, old.files))
-    in_use = (old.files, keeper.archive.used()) if len(before.members) > 1 else ()  # A reload may have brought a key.
+    after, before = (parse_here(files, coordinator.farm_toml) for files in (new, old.files))
+    in_use = (
+        (old.files, coordinator.archive.used()) if len(before.members) > 1 else ()
+    )  # A reload may have brought a key.
     key, *keys = (KeyRing.parse(files.keys[FARM_KEY], after.key_file) for files in (new, *in_use) if files)
-    undone = _after_timed_undo(old, keeper) if via is Via.ROLLBACK else None
+    undone = _after_timed_undo(old, coordinator) if via is Via.ROLLBACK else None
     proposal = Proposal(
         via,
         before,
@@ -55,7 +57,7 @@ def check_revision(
         keys_in_use=keys,
         ordered=undone,
         may_end=mirrors_of(before) - mirrors_of(undone or before),
-        returning=_returning(old.files, new, keeper.archive) if via is Via.APPLY and not alone else (),
+        returning=_returning(old.files, new, coordinator.archive) if via is Via.APPLY and not alone else (),
         has_undo=has_undo,
     )
     rules.check(proposal)
@@ -82,11 +84,11 @@ def check_undo(applied: ClusterFiles, new: ClusterFiles, farm_toml: Path) -> Non
         rules.check(Proposal(Via.UNDO, before, after, may_end=may_end))
 
 
-def _after_timed_undo(old: Revision, keeper: ConfigurationKeeper) -> FarmConfig | None:
+def _after_timed_undo(old: Revision, coordinator: ChangeCoordinator) -> FarmConfig | None:
     """What farmd goes back to if `old` waits for its confirmation. None if it does not, or the undo is invalid."""
-    if old.confirm_s and (last := keeper.archive.before(keeper.newest())):
+    if old.confirm_s and (last := coordinator.archive.before(coordinator.newest())):
         with suppress(ConfigError):
-            return parse_here(old.files.undone_to(last.files), keeper.farm_toml)
+            return parse_here(old.files.undone_to(last.files), coordinator.farm_toml)
     return None
 
 

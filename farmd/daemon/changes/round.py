@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """What the server that makes a revision asks of the other servers: first their locks, then to take the revision.
 
-`farmd.revisions.change_lock` says why the locks are needed. `ConfigurationKeeper` answers on the other servers.
+`farmd.revisions.change_lock` says why the locks are needed. `ChangeCoordinator` answers on the other servers.
 """
 
 from __future__ import annotations

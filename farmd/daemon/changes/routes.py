@@ -18,7 +18,7 @@ from farmd.cluster.protocol.values.binary import read_roll
 from farmd.config.farm.values import FarmConfig
 from farmd.config.store_url import part_of
 from farmd.daemon.changes import packages
-from farmd.daemon.changes.coordinator import ConfigurationKeeper
+from farmd.daemon.changes.coordinator import ChangeCoordinator
 from farmd.daemon.changes.edits import MODULE_TOML, back_to, with_module, without_member
 from farmd.daemon.changes.files import parse_here
 from farmd.daemon.changes.host_rules import check_attachment, check_node_table
@@ -37,8 +37,8 @@ from farmd.daemon.changes.revision_check import check_revision, check_undo
 from farmd.daemon.changes.round import LOCK, NEWEST, TAKE
 from farmd.daemon.changes.warnings import node_warning, undo_warning, warnings, weights_warning
 from farmd.daemon.policy.prediction import Prediction
-from farmd.daemon.runtime.controller import Part, PartStatus
-from farmd.daemon.runtime.routes import ApiPath
+from farmd.daemon.runtime.controller import Controller, ControllerStatus
+from farmd.daemon.runtime.routes import ApiRoute
 from farmd.daemon.runtime.store_check import make_store_folder
 from farmd.findings.catalogue.api import CONFIRM_OUT_OF_RANGE, NOT_A_REVISION, REVISION_UNREADABLE, SEVERAL_CHANGES
 from farmd.findings.catalogue.changes import CHANGE_UNDONE, EDIT_NOT_APPLIED, NODE_HAS_REPLICA
@@ -72,12 +72,12 @@ async def _no_view() -> None:
     return None
 
 
-class ConfigurationApi(Part):
+class ConfigurationRoutes(Controller):
     """Answers people who see or change the configuration, and the other servers."""
 
     def __init__(
         self,
-        keeper: ConfigurationKeeper,
+        coordinator: ChangeCoordinator,
         config: FarmConfig,
         held_up: Callable[[], str] = str,
         *,
@@ -85,66 +85,69 @@ class ConfigurationApi(Part):
         view: Callable[[], Awaitable[View | None]] = _no_view,
     ) -> None:
         """`held_up`: see `Daemon.why_held_up`."""
+        super().__init__()
         self.name = "configuration"
         admin = AccessRole.ADMIN
-        self.endpoints = (
-            ApiPath("/v1/configuration", "Configuration", self._current, least=admin),
-            ApiPath("/v1/configuration", "Change", self._change, "POST"),
-            ApiPath("/v1/configuration/difference", "Change", self._compare, "POST", is_order=False),
-            ApiPath("/v1/packages", "Package", self._examine, "POST", is_order=False),
-            ApiPath("/v1/configuration/revisions", "RevisionList", self._all, least=admin),
-            ApiPath("/v1/configuration/revisions/{number:int}", "Revision", self._one, least=admin),
-            ApiPath(LOCK, "Operation", self._lock, "POST", is_order=False),
-            ApiPath(TAKE, "Operation", self._take, "POST", is_order=False),
-            ApiPath(NEWEST, "NewestRevision", self._newest, "POST", is_order=False),
+        self.routes = (
+            ApiRoute("/v1/configuration", "Configuration", self._current, least=admin),
+            ApiRoute("/v1/configuration", "Change", self._change, "POST"),
+            ApiRoute("/v1/configuration/difference", "Change", self._compare, "POST", is_command=False),
+            ApiRoute("/v1/packages", "Package", self._examine, "POST", is_command=False),
+            ApiRoute("/v1/configuration/revisions", "RevisionList", self._all, least=admin),
+            ApiRoute("/v1/configuration/revisions/{number:int}", "Revision", self._one, least=admin),
+            ApiRoute(LOCK, "Operation", self._lock, "POST", is_command=False),
+            ApiRoute(TAKE, "Operation", self._take, "POST", is_command=False),
+            ApiRoute(NEWEST, "NewestRevision", self._newest, "POST", is_command=False),
         )
-        self._keeper, self._held_up = keeper, held_up
+        self._coordinator, self._held_up = coordinator, held_up
         self._config = config
         self._is_in_force = is_in_force
         self._view = view if is_in_force else _no_view  # Otherwise the view's groups are not those of `config`.
         self._former: list[str] = []
         """Former members that still know the keys: farm.toml was edited, or `farmctl remove` was cut short."""
-        self._began_with = keeper.newest().rank
+        self._began_with = coordinator.newest().rank
 
     async def run(self) -> None:
         """Keep up with the other servers."""
         self._former = await asyncio.to_thread(self._find_former)
         others = [member for member in self._config.members if member != self._config.me]
-        await self._keeper.watch(others, is_in_force=self._is_in_force)
+        await self._coordinator.watch(others, is_in_force=self._is_in_force)
 
-    async def show(self) -> PartStatus:
+    async def show(self) -> ControllerStatus:
         """Problems with other servers, former members, edits that were put aside, and unconfirmed changes."""
-        keeper = self._keeper
-        findings = [KEYS_DIFFER(cause=keeper.exclusion)] if keeper.exclusion else []
-        findings += [CERTIFICATE_MISMATCH(peer=name) for name, times in sorted(keeper.misnamed.items()) if times > 1]
-        behind = {self._config.me: await asyncio.to_thread(self._why_unfit)} | keeper.behind
+        coordinator = self._coordinator
+        findings = [KEYS_DIFFER(cause=coordinator.exclusion)] if coordinator.exclusion else []
+        findings += [
+            CERTIFICATE_MISMATCH(peer=name) for name, times in sorted(coordinator.misnamed.items()) if times > 1
+        ]
+        behind = {self._config.me: await asyncio.to_thread(self._why_unfit)} | coordinator.behind
         findings += [REVISION_NOT_TAKEN(peer=member.name, cause=why) for member, why in behind.items() if why]
         if self._former:
             findings.append(KEYS_EXPOSED(former=self._former))
-        for kept in await asyncio.to_thread(folder.edits_aside, keeper.farm_toml):
+        for kept in await asyncio.to_thread(folder.edits_aside, coordinator.farm_toml):
             findings.append(EDIT_PUT_ASIDE(file=kept, verb="apply"))
-        if (left_s := await asyncio.to_thread(keeper.confirm_left_s)) is not None:
-            findings.append(_unconfirmed(left_s, await asyncio.to_thread(keeper.is_undo_empty)))
-        return PartStatus(findings=findings)
+        if (left_s := await asyncio.to_thread(coordinator.confirm_left_s)) is not None:
+            findings.append(_unconfirmed(left_s, await asyncio.to_thread(coordinator.is_undo_empty)))
+        return ControllerStatus(findings=findings)
 
     def _find_former(self) -> list[str]:
         with suppress(FarmError, LookupError, ValueError):  # No revision, or one of another version.
-            known = [one.revision.files for one in self._keeper.archive.all()]
-            still_out = rekeying.former_members(known, self._keeper.basis().files)  # A reload makes no revision.
+            known = [one.revision.files for one in self._coordinator.archive.all()]
+            still_out = rekeying.former_members(known, self._coordinator.basis().files)  # A reload makes no revision.
             return [name for name in rekeying.former_members(known, known[-1]) if name in still_out]
         return []
 
     # -- for people -----------------------------------------------------------------------------------------------
 
     async def _current(self, _: Request) -> Mapping[str, Any]:
-        newest = await asyncio.to_thread(self._keeper.newest)
+        newest = await asyncio.to_thread(self._coordinator.newest)
         # Only the daemon that starts after a change knows whether that change is in force.
         is_in_force = newest.rank == self._began_with and self._is_in_force
-        files = (await asyncio.to_thread(self._keeper.basis)).files
-        about = await asyncio.to_thread(self._keeper.archive.summary, newest)
+        files = (await asyncio.to_thread(self._coordinator.basis)).files
+        about = await asyncio.to_thread(self._coordinator.archive.summary, newest)
         known = {"revision": about, "farm_toml": files.farm_toml, "is_in_force": is_in_force}
         known["is_reloaded"] = files != newest.files
-        known["confirm_left_s"] = await asyncio.to_thread(self._keeper.confirm_left_s)
+        known["confirm_left_s"] = await asyncio.to_thread(self._coordinator.confirm_left_s)
         texts = {path.rpartition("/")[0]: file for path, file in files.modules.items() if path.endswith(MODULE_TOML)}
         modules = {name: file.data.decode(errors="replace") for name, file in texts.items() if "/" not in name}
         is_settled = await asyncio.to_thread(self._is_settled)
@@ -155,19 +158,21 @@ class ConfigurationApi(Part):
 
     def _why_behind(self, newest: Revision) -> str:
         """Why this server does not use the cluster's newest revision; "" if it knows of no reason."""
-        is_placed = not newest.number or self._keeper.archive.is_installed(newest)
+        is_placed = not newest.number or self._coordinator.archive.is_installed(newest)
         late = "its files are not in their place yet: the disk may be full or read-only"
         return self._why_unfit() or ("" if is_placed else late)
 
     def _why_unfit(self) -> str:
         """Why this server could not take a newer revision than it uses; "" if there is none."""
-        unfit = self._keeper.unfit
-        if unfit is None or self._keeper.exclusion:
+        unfit = self._coordinator.unfit
+        if unfit is None or self._coordinator.exclusion:
             return self._held_up()
-        known = self._keeper.archive.newest()
+        known = self._coordinator.archive.newest()
         if known is None or unfit[0] > known.revision.rank:
             return unfit[1]
-        is_only_archived = unfit[0] == known.revision.rank and not self._keeper.archive.is_installed(known.revision)
+        is_only_archived = unfit[0] == known.revision.rank and not self._coordinator.archive.is_installed(
+            known.revision
+        )
         return unfit[1] if is_only_archived else self._held_up()
 
     def _is_settled(self) -> bool:
@@ -176,19 +181,19 @@ class ConfigurationApi(Part):
         return roll is None or read_roll(roll).voters <= self._config.voters
 
     async def _all(self, _: Request) -> Mapping[str, Any]:
-        archive = self._keeper.archive
+        archive = self._coordinator.archive
         return {"revisions": await asyncio.to_thread(lambda: [archive.summary(one.revision) for one in archive.all()])}
 
     async def _one(self, request: Request) -> Mapping[str, Any]:
-        known = await asyncio.to_thread(self._keeper.archive.all)
-        one = await asyncio.to_thread(self._keeper.archive.find, request.path_params["number"])
+        known = await asyncio.to_thread(self._coordinator.archive.all)
+        one = await asyncio.to_thread(self._coordinator.archive.find, request.path_params["number"])
         before = next((old.revision.files for old in known if old.revision.rank.digest == one.follows), one.files)
         changes = told = difference(before, one.files)
         if changes and one.rank == known[-1].revision.rank:  # `farmctl apply` asks this if its answer was lost.
             with suppress(FarmError):  # The previous revision's files may no longer be valid.
                 told = await asyncio.to_thread(self._changes, before, one.files)
         return {
-            "revision": await asyncio.to_thread(self._keeper.archive.summary, one),
+            "revision": await asyncio.to_thread(self._coordinator.archive.summary, one),
             "farm_toml": one.files.farm_toml,
             "difference": changes,
             "with_warnings": told,
@@ -196,32 +201,36 @@ class ConfigurationApi(Part):
 
     async def _change(self, request: Request, body: ChangeBody) -> Mapping[str, Any]:
         """Make the next revision: of the files on this server, with another farm.toml, or of an earlier revision."""
-        confirm_s, alone, keeper = body.confirm_s, body.alone, self._keeper
+        confirm_s, alone, coordinator = body.confirm_s, body.alone, self._coordinator
         if not 0 <= confirm_s <= _LONGEST_CONFIRM_S:
             raise CONFIRM_OUT_OF_RANGE.error(confirm_s=confirm_s)
         caller = request.state.caller.name
         by = caller if " on " in caller else f"{caller} on {self._config.me.name}"
         via = Via.APPLY if body.is_edit else Via.ROLLBACK if body.changes == ["revision"] else Via.COMMAND
         changes, after, view = "", self._config, await self._view()
-        heard = await keeper.heard() if via is Via.ROLLBACK else {}
+        heard = await coordinator.heard() if via is Via.ROLLBACK else {}
 
         def make(old: Revision) -> tuple[ClusterFiles, str]:
             # Compute the difference now: farmd restarts right after the change, which could cut off a slow answer.
             nonlocal changes, after
             files, why = self._proposed(body, old)
             serving = None if view is None else Prediction(self._config, view)
-            after = check_revision(via, old, files, keeper, serving, heard=heard, alone=alone, has_undo=confirm_s > 0)
-            if files == old.files and not body.changes and (aside := folder.edits_aside(keeper.farm_toml)):
+            after = check_revision(
+                via, old, files, coordinator, serving, heard=heard, alone=alone, has_undo=confirm_s > 0
+            )
+            if files == old.files and not body.changes and (aside := folder.edits_aside(coordinator.farm_toml)):
                 raise EDIT_NOT_APPLIED.error(stem=aside[0].stem, aside=aside[0], verb="apply")
             changes = self._changes(old.files, files, view) if files != old.files else ""
             if confirm_s:
-                check_undo(keeper.newest().files, files, keeper.farm_toml)
-                changes += undo_warning(keeper.newest().files, old.files, files)
+                check_undo(coordinator.newest().files, files, coordinator.farm_toml)
+                changes += undo_warning(coordinator.newest().files, old.files, files)
             return files, why
 
         is_verdict = bool(body.confirm) or body.revision is not None
         content = MirrorContent(body.data_of, body.data_on)
-        made = await keeper.change(make, by, alone=alone, is_verdict=is_verdict, confirm_s=confirm_s, content=content)
+        made = await coordinator.change(
+            make, by, alone=alone, is_verdict=is_verdict, confirm_s=confirm_s, content=content
+        )
         own = node_warning(self._config, after, is_applied=made.new != made.old)
         if made.new == made.old:
             lead = "no change waits for a confirmation here; " if body.confirm else ""
@@ -241,15 +250,15 @@ class ConfigurationApi(Part):
 
     async def _compare(self, _: Request, body: DifferenceBody) -> Mapping[str, Any]:
         """Check what `_change` would make, and say what it changes. With `ask_all` the other servers check it, too."""
-        newest = await asyncio.to_thread(self._keeper.basis)
+        newest = await asyncio.to_thread(self._coordinator.basis)
         if body.is_removal:
             check_confirmed(newest)  # farmctl asks this before it drains the node, or stops the module.
         view = await self._view()
         files, why = await asyncio.to_thread(self._proposed, body, newest)
         serving = None if view is None else Prediction(self._config, view)
-        after = await asyncio.to_thread(check_revision, Via.DIFF, newest, files, self._keeper, serving)
+        after = await asyncio.to_thread(check_revision, Via.DIFF, newest, files, self._coordinator, serving)
         if body.ask_all:
-            await self._keeper.change(lambda _: (files, why), self._config.me.name, is_trial=True)
+            await self._coordinator.change(lambda _: (files, why), self._config.me.name, is_trial=True)
         changes = await asyncio.to_thread(self._changes, newest.files, files, view)
         more = {"files": edited(newest.files, files), "differing": await self._differing()}
         own = node_warning(self._config, after, is_applied=bool(changes)).strip()
@@ -257,26 +266,26 @@ class ConfigurationApi(Part):
 
     async def _differing(self) -> list[str]:
         """The other servers that have loaded a configuration that is neither in force nor this server's."""
-        loaded = await self._keeper.heard()
+        loaded = await self._coordinator.heard()
         in_force = await asyncio.to_thread(ConfigStore(self._config.state_dir).in_force)
         known = (None, in_force, loaded.get(self._config.me.id))
         return [member.name for member in self._config.members if loaded.get(member.id) not in known]
 
     async def _examine(self, _: Request, body: PackageBody) -> Mapping[str, Any]:
         """What a packed module would do here."""
-        return await asyncio.to_thread(packages.examine, body, self._keeper.farm_toml)
+        return await asyncio.to_thread(packages.examine, body, self._coordinator.farm_toml)
 
     def _changes(self, old: ClusterFiles, new: ClusterFiles, view: View | None = None) -> str:
         """The difference from `old` to `new`, with warnings. Raises ConfigError if this server cannot use `new`."""
-        after, before = (parse_here(files, self._keeper.farm_toml) for files in (new, old))
+        after, before = (parse_here(files, self._coordinator.farm_toml) for files in (new, old))
         return difference(old, new) + warnings(before, after) + weights_warning(self._config, after, view)
 
     def _proposed(self, body: WantedFiles, newest: Revision) -> tuple[ClusterFiles, str]:
         """`_wanted`, with a review of the modules that a person has written. A rollback brings back what has run."""
         files, why = self._wanted(body, newest)
         if body.is_edit or body.module is not None:
-            parse_here(files, self._keeper.farm_toml)  # It names a mistake with its place.
-            folder.review_changes(newest.files, files, self._keeper.farm_toml)
+            parse_here(files, self._coordinator.farm_toml)  # It names a mistake with its place.
+            folder.review_changes(newest.files, files, self._coordinator.farm_toml)
         return files, why
 
     def _wanted(self, body: WantedFiles, newest: Revision) -> tuple[ClusterFiles, str]:
@@ -288,14 +297,14 @@ class ConfigurationApi(Part):
         files = newest.files
         match body:
             case WantedFiles(revision=int(number)):
-                since = [one.revision.files for one in self._keeper.archive.all() if one.revision.number > number]
-                return back_to(number, self._keeper.archive.find(number).files, files, since)
+                since = [one.revision.files for one in self._coordinator.archive.all() if one.revision.number > number]
+                return back_to(number, self._coordinator.archive.find(number).files, files, since)
             case WantedFiles(confirm=True) if newest.is_undo:
                 raise CHANGE_UNDONE.error(cause=newest.why, number=newest.number - 1)
             case WantedFiles(confirm=True):
                 return files, confirmation_of(newest.number) if newest.confirm_s else "the files in force are kept"
             case WantedFiles(remove=str(member)):
-                for module in parse_here(files, self._keeper.farm_toml).modules:
+                for module in parse_here(files, self._coordinator.farm_toml).modules:
                     if module.pair is not None and member in module.pair.nodes:
                         raise NODE_HAS_REPLICA.error(node=member, module=module.name)
                 return without_member(files, member), f"{member} is removed"
@@ -310,12 +319,14 @@ class ConfigurationApi(Part):
                 return rekeying.after(KeyStep(step), files, self._make_authority), f"new keys: {step}"
             case WantedFiles(module=str(name), package=package):
                 sent = None if package is None else PackageBody(name, package, body.macros)
-                packed = None if sent is None else packages.files_of(sent, self._keeper.farm_toml)
-                return with_module(files, parse_here(files, self._keeper.farm_toml), name, body.module_toml, packed)
+                packed = None if sent is None else packages.files_of(sent, self._coordinator.farm_toml)
+                return with_module(
+                    files, parse_here(files, self._coordinator.farm_toml), name, body.module_toml, packed
+                )
             case WantedFiles(farm_toml=str(text)):  # farm.toml on disk may have a mistake that this text corrects.
                 changed = replace(folder.read(self._config), farm_toml=shared(text))
             case _:
-                edited, changed = self._keeper.here()
+                edited, changed = self._coordinator.here()
                 check_node_table(edited, self._config)
                 check_attachment(edited, self._config)
         return changed, summary(files, changed) or "the files that are in force already"
@@ -325,7 +336,7 @@ class ConfigurationApi(Part):
 
     def _nothing_new(self, newest: Revision) -> str:
         text = f"revision {newest.number} has the same files already"
-        edited = self._keeper.farm_toml.with_name(folder.EDITED)
+        edited = self._coordinator.farm_toml.with_name(folder.EDITED)
         if edited.exists():
             text += f"; farmd did NOT apply an edit that is kept in {edited}: `farmctl events` says when and why"
         return text
@@ -334,17 +345,17 @@ class ConfigurationApi(Part):
 
     async def _lock(self, _: Request, body: LockBody) -> Operation:
         based_on, mirrors = _rank(body.based_on), tuple(filter(None, body.new_mirrors.split("\n")))
-        await self._keeper.lock(_revision(body.revision), based_on, ends=body.ends, mirrors=mirrors)
+        await self._coordinator.lock(_revision(body.revision), based_on, ends=body.ends, mirrors=mirrors)
         return Operation(accepted=True, text="go on")
 
     async def _take(self, _: Request, body: TakeBody) -> Operation:
         new = _revision(body.revision)
-        await self._keeper.take(new, needs_lock=True, begins=body.first)
+        await self._coordinator.take(new, needs_lock=True, begins=body.first)
         return Operation(accepted=True, text=f"this server uses revision {new.number}")
 
     async def _newest(self, _: Request, body: NewestBody) -> Mapping[str, Any]:
         """This server's newest revision, if the asking server has an older one; and why it cannot take a newer one."""
-        newest = await asyncio.to_thread(self._keeper.newest)
+        newest = await asyncio.to_thread(self._coordinator.newest)
         packed = newest.pack() if newest.rank > _rank(body.place) else ""
         return {"revision": packed, "why_unfit": await asyncio.to_thread(self._why_unfit)}
 

@@ -17,14 +17,14 @@ from farmd.base.clock import boot_ns
 from farmd.cluster.engine.net.source_filter import accept_strangers
 from farmd.cluster.engine.net.wire import Channel, Dropped, DropReason, sender_of
 from farmd.daemon.runtime.configs import LocalConfigs
-from farmd.daemon.runtime.controller import Part, PartStatus, TellEvent
+from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent
 from farmd.daemon.runtime.offenders import Offenders
 from farmd.findings.catalogue.members import NODE_CLONED
 from farmd.findings.finding import Finding
 from farmd.model.nodes import BootId
 
-_LOOK_S = 1.0
-_LOOKS = 3
+_POLL_S = 1.0
+_IN_A_ROW = 3
 """A sender counts as a clone after this many checks in a row: a member may use a new address not yet known here."""
 _SHOWN_S = 10.0
 _AT_ONCE = 64
@@ -32,13 +32,14 @@ _PACKET_BYTES = 2048
 _UDP_BYTES = 8
 
 
-class CloneWatch(Part):
+class CloneMonitor(Controller):
     """Listens at this server's own addresses."""
 
     name = "clones"
 
-    def __init__(self, configs: LocalConfigs, tell: TellEvent) -> None:
-        self._configs, self._tell = configs, tell
+    def __init__(self, configs: LocalConfigs, emit: EmitEvent) -> None:
+        super().__init__(emit)
+        self._configs = configs
         config = self._config = configs.current.config
         self._members = {member.id: member for member in config.members}
         boot = BootId(secrets.randbits(64))
@@ -49,23 +50,23 @@ class CloneWatch(Part):
         """Listen until cancelled."""
         with ExitStack() as stack:
             ears = [stack.enter_context(ear) for ear in self._open()]
-            looks: dict[Finding, int] = {}
+            counts: dict[Finding, int] = {}
             while True:
-                await asyncio.sleep(_LOOK_S)
-                looks = {clone: looks.get(clone, 0) + 1 for ear in ears for clone in self._heard(ear)}
-                for clone, count in looks.items():
-                    if count >= _LOOKS and self._clones.see(clone):
-                        self._tell("member.cloned", clone.text)
+                await asyncio.sleep(_POLL_S)
+                counts = {clone: counts.get(clone, 0) + 1 for ear in ears for clone in self._heard(ear)}
+                for clone, count in counts.items():
+                    if count >= _IN_A_ROW and self._clones.see(clone):
+                        self._emit("member.cloned", clone.text)
 
-    async def show(self) -> PartStatus:
+    async def show(self) -> ControllerStatus:
         """A warning for each clone."""
-        return PartStatus(findings=self._clones.now())
+        return ControllerStatus(findings=self._clones.now())
 
     def _open(self) -> Iterator[socket.socket]:
         members = [str(address) for member in self._config.members for address in member.addresses]
         for address in self._config.me.addresses:
             family = socket.AF_INET if address.version == 4 else socket.AF_INET6
-            with suppress(OSError), ExitStack() as undo:  # `HostKeeper` reports an address that this server lacks.
+            with suppress(OSError), ExitStack() as undo:  # `HostController` reports an address that this server lacks.
                 ear = socket.socket(family, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.IPPROTO_UDP)
                 undo.enter_context(ear)
                 accept_strangers(ear, members, self._config.port)

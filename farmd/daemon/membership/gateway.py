@@ -11,7 +11,7 @@ from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.membership.lockout import Lockout
-from farmd.daemon.runtime.controller import Part, PartStatus
+from farmd.daemon.runtime.controller import Controller, ControllerStatus
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.findings.catalogue.members import GATEWAY_UNREACHABLE, GATEWAY_UNREACHABLE_ALONE
 from farmd.host.frames.gateway import reachable
@@ -23,7 +23,7 @@ _MISSES = 3
 """`status` names the gateway after this many questions in a row without an answer."""
 
 
-class GatewayWatch(Part):
+class GatewayMonitor(Controller):
     """Runs in profile `available`."""
 
     def __init__(
@@ -35,6 +35,7 @@ class GatewayWatch(Part):
         lockout: Lockout,
     ) -> None:
         """`facts` returns the interface through which the gateway is asked. Its MAC address may change."""
+        super().__init__()
         self.name = "gateway"
         self._facts = facts
         self._question = _EVERY_S, config.me.addresses[0], config.shared_mac
@@ -46,14 +47,14 @@ class GatewayWatch(Part):
         """Names the gateway if it does not answer; else ""."""
         return f"the gateway {self._gateway}" if self._misses >= _MISSES else ""
 
-    async def show(self) -> PartStatus:
+    async def show(self) -> ControllerStatus:
         """A gateway that does not answer: a warning, or an error if this node serves nobody because of that."""
         if not self.unreachable():
-            return PartStatus()
-        kind = GATEWAY_UNREACHABLE_ALONE if await self._is_dark() else GATEWAY_UNREACHABLE
-        return PartStatus(findings=[kind(me=self._me.name, gateway=self._gateway, interface=self._interface)])
+            return ControllerStatus()
+        kind = GATEWAY_UNREACHABLE_ALONE if await self._is_unserved() else GATEWAY_UNREACHABLE
+        return ControllerStatus(findings=[kind(me=self._me.name, gateway=self._gateway, interface=self._interface)])
 
-    async def _is_dark(self) -> bool:
+    async def _is_unserved(self) -> bool:
         """Whether this node has neither a lease nor its peer, in a farm that has served."""
         with suppress(FarmError):
             report = await self._engine.report()

@@ -21,9 +21,9 @@ from farmd.base.errors import Refused, writing
 from farmd.base.files.durable import replace_file
 from farmd.config.farm import reader
 from farmd.config.farm.values import FarmConfig, Member
-from farmd.daemon.changes.coordinator import ConfigurationKeeper
-from farmd.daemon.runtime.controller import Part, TellEvent
-from farmd.daemon.runtime.routes import ApiPath
+from farmd.daemon.changes.coordinator import ChangeCoordinator
+from farmd.daemon.runtime.controller import Controller, EmitEvent
+from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue.api import NO_AUTHORITY_KEY, NO_SUCH_MEMBER
 from farmd.findings.catalogue.member_commands import ALREADY_A_MEMBER, CLUSTER_FULL, TOKEN_INVALID, VERSION_DIFFERS
 from farmd.joining import echo, farm_text, frames
@@ -76,34 +76,34 @@ class JoinBody:
     is_witness: bool = False
 
 
-class ClusterAdmission(Part):
+class ClusterAdmission(Controller):
     """Invites new servers and lets them in."""
 
-    def __init__(self, keeper: ConfigurationKeeper, config: FarmConfig, tell: TellEvent) -> None:
+    def __init__(self, coordinator: ChangeCoordinator, config: FarmConfig, emit: EmitEvent) -> None:
+        super().__init__(emit)
         self.name = "admission"
-        self.endpoints = (
-            ApiPath("/v1/invitations", "Invitation", self._invite, "POST"),
-            ApiPath("/v1/join", "MeetingPoint", self._meet, least=AccessRole.NOBODY),
-            ApiPath("/v1/join", "Admission", self._join, "POST", AccessRole.NOBODY, is_order=False),
-            ApiPath(_REACH, "Operation", self._reach, "POST", is_order=False),
+        self.routes = (
+            ApiRoute("/v1/invitations", "Invitation", self._invite, "POST"),
+            ApiRoute("/v1/join", "MeetingPoint", self._meet, least=AccessRole.NOBODY),
+            ApiRoute("/v1/join", "Admission", self._join, "POST", AccessRole.NOBODY, is_command=False),
+            ApiRoute(_REACH, "Operation", self._reach, "POST", is_command=False),
         )
-        self._keeper = keeper
-        self._path = keeper.farm_toml
-        self._tell = tell
+        self._coordinator = coordinator
+        self._path = coordinator.farm_toml
         self._own, self._port = str(config.me.addresses[0]), config.port
         self._invitations = config.run_dir / "invitations"
         self._one_at_a_time = asyncio.Lock()
 
     async def _invite(self, request: Request, body: InviteBody) -> Mapping[str, Any]:
         replaced, alone = body.replaced, body.alone
-        config, files = await asyncio.to_thread(self._keeper.newest_config), self._keeper.newest().files
+        config, files = await asyncio.to_thread(self._coordinator.newest_config), self._coordinator.newest().files
         if AUTHORITY_KEY not in files.keys:
             raise NO_AUTHORITY_KEY.error(file=self._path.with_name(AUTHORITY_KEY))
         if replaced and config.member(replaced) is None:
             raise NO_SUCH_MEMBER.error(name=replaced)
         token = JoinToken.new(files.keys[AUTHORITY])
         self._write({**self._read(), _hash(token.secret): Invitation(boot_ns() + VALID_S * 10**9, replaced, alone)})
-        self._tell("cluster.invited", f"a server may join within {VALID_S // 60} minutes")
+        self._emit("cluster.invited", f"a server may join within {VALID_S // 60} minutes")
         return {"address": str(config.me.addresses[0]), "token": token.render(), "valid_s": VALID_S}
 
     async def _meet(self, _: Request) -> Mapping[str, Any]:
@@ -122,7 +122,7 @@ class ClusterAdmission(Part):
     async def _call_from_all(self, others: Sequence[Member], address: str) -> None:
         """Have all members call the new server: a firewall may let only some through. Silent members are skipped."""
         await self._call(address)
-        asked = [self._keeper.ask(member, _REACH, {"address": address}) for member in others]
+        asked = [self._coordinator.ask(member, _REACH, {"address": address}) for member in others]
         for answer in await asyncio.gather(*asked, return_exceptions=True):
             if isinstance(answer, Refused):
                 raise answer
@@ -132,7 +132,7 @@ class ClusterAdmission(Part):
             invitation = self._invited(body.secret)
             if body.version != __version__:
                 raise VERSION_DIFFERS.error(theirs=body.version, ours=__version__)
-            config = await asyncio.to_thread(self._keeper.newest_config)
+            config = await asyncio.to_thread(self._coordinator.newest_config)
             invited = self._read()[self._invited(body.secret)]  # The token may have expired.
             replaced = config.member(invited.replaced)
             name, address = body.name, body.address
@@ -156,7 +156,7 @@ class ClusterAdmission(Part):
                     text = farm_text.with_delivery(text, delivery)
                 return replace(newest.files, farm_toml=text), f"{new.name} ({new.address}) joins"
 
-            made = (await self._keeper.change(make, config.me.name, alone=invited.alone, is_join=True)).new
+            made = (await self._coordinator.change(make, config.me.name, alone=invited.alone, is_join=True)).new
             self._write({each: until for each, until in self._read().items() if each != invitation})
         return {"farm": config.farm, "name": new.name, "revision": made.pack()}
 

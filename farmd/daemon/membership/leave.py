@@ -20,7 +20,7 @@ from farmd.daemon.changes.files import after_undo
 from farmd.daemon.policy.health import shared_groups
 from farmd.daemon.policy.preflight import check_leave
 from farmd.daemon.policy.snapshot import Snapshot
-from farmd.daemon.runtime.controller import TellEvent
+from farmd.daemon.runtime.controller import EmitEvent
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.findings.catalogue.members import GATEWAY_UNREACHABLE, SELF_LEAVING
@@ -29,7 +29,7 @@ from farmd.findings.legacy import is_unreachable_gateway
 from farmd.model.nodes import MemberState
 from farmd.model.view import View
 
-_LOOK_S = 0.25
+_POLL_S = 0.25
 _MARK = "departs"
 """A file in the state folder. It exists while this node waits to leave. It holds the server's boot id, the deadline in
 CLOCK_BOOTTIME nanoseconds, and `_FORCED` if the order had `force`.
@@ -81,7 +81,7 @@ class Departure:
         self,
         engine: EngineSupervisor,
         config: FarmConfig,
-        tell: TellEvent,
+        emit: EmitEvent,
         movable: Callable[[], frozenset[str]] = frozenset,
         nodes: ClusterNodes | None = None,
         missed_here: Callable[[], str] = lambda: "",
@@ -90,14 +90,14 @@ class Departure:
         """`movable` returns the modules that run here, and move to another node when this node is drained.
 
         `missed_here` names the store or gateway if it does not answer this server.
-        `refuses_writes`: see `VoteKeeper`.
+        `refuses_writes`: see `ThirdVoteController`.
         """
         self._nodes, self._missed_here, self._refuses_writes = nodes, missed_here, refuses_writes
         self._engine = engine
         self.movable = movable
         self._me = config.me.id
         self._config, self._mark = config, config.state_dir / _MARK
-        self._tell = tell
+        self._emit = emit
         self._task: asyncio.Task[None] | None = None
         self._until_ns = self._handed_over_ns = 0
         """Two deadlines: for the node's connections to end, and for its modules to move away."""
@@ -105,7 +105,7 @@ class Departure:
         self._is_agreed = False
         """Whether a view has named this departure."""
         self._is_drained = False
-        self._has_looked = asyncio.Event()
+        self._has_polled = asyncio.Event()
         self._written = ""
         """The text that this process has written into the file `_MARK`."""
 
@@ -116,13 +116,13 @@ class Departure:
         self._until_ns = boot_ns() + round(within_s * 1e9)
         self._handed_over_ns = max(self._until_ns, boot_ns() + _HANDOVER_NS)
         self._is_agreed, self._is_drained, self._is_forced = False, False, force
-        looked = self._has_looked = asyncio.Event()
+        polled = self._has_polled = asyncio.Event()
         self._task = asyncio.create_task(self._drain_and_leave(), name="departure")
-        self._task.add_done_callback(lambda _: looked.set())
+        self._task.add_done_callback(lambda _: polled.set())
 
     async def has_drained(self) -> bool | None:
         """Whether the view that names the departure drains this node. None: no view names it after the first try."""
-        await self._has_looked.wait()
+        await self._has_polled.wait()
         return self._is_drained if self._is_agreed else None
 
     async def unreachable(self) -> str:
@@ -184,15 +184,15 @@ class Departure:
                     return
                 if await self._is_free(report) and not self.movable():
                     break
-                self._has_looked.set()
+                self._has_polled.set()
             except FarmError:
                 # Try again. Either the engine has died, and the supervisor replaces it. Or a `ready` has replaced the
                 # request at once; then the departure counts as the later order.
                 pass
             if self._left_ns() <= 0:
                 break
-            await asyncio.sleep(_LOOK_S)
-        self._has_looked.set()
+            await asyncio.sleep(_POLL_S)
+        self._has_polled.set()
         if not self._is_forced and (why := await self._why_needed()):
             if why != _WHY_READY:
                 with suppress(FarmError):
@@ -203,10 +203,10 @@ class Departure:
         try:
             await self._engine.request(Leave())
             self._forget()
-            self._tell("leave.begun", f"{self._config.me.name} leaves the farm now")
+            self._emit("leave.begun", f"{self._config.me.name} leaves the farm now")
         except FarmError as error:
             self._engine.leaving = False
-            self._tell("leave.failed", str(error))
+            self._emit("leave.failed", str(error))
 
     async def _why_needed(self) -> str:
         """Why this node must stay now; "" if it may go."""
@@ -231,7 +231,7 @@ class Departure:
 
     def _stay(self, why: str) -> None:
         self._forget()
-        self._tell("leave.failed", f"{self._config.me.name} stays in the farm: {why}")
+        self._emit("leave.failed", f"{self._config.me.name} stays in the farm: {why}")
 
     def _forget(self) -> None:
         self._written = ""

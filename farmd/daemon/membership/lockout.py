@@ -15,7 +15,7 @@ from contextlib import suppress
 from farmd.base.errors import FarmError
 from farmd.base.waiting import to_next
 from farmd.config.farm.values import FarmConfig, Member
-from farmd.daemon.runtime.controller import Part, PartStatus, TellEvent
+from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.findings.catalogue.members import NODE_REMOVED
 from farmd.joining import caller
@@ -23,18 +23,19 @@ from farmd.joining.certificates import is_later_authority
 from farmd.model.nodes import SILENT
 from farmd.revisions.files import AUTHORITY
 
-_LOOK_S = 1.0
+_POLL_S = 1.0
 _CALM_S = 5.0
 _ANSWER_S = 1.5
 _ASKED = 2
 
 
-class Lockout(Part):
+class Lockout(Controller):
     """Finds out whether this server was removed from the cluster."""
 
-    def __init__(self, config: FarmConfig, engine: EngineSupervisor, tell: TellEvent) -> None:
+    def __init__(self, config: FarmConfig, engine: EngineSupervisor, emit: EmitEvent) -> None:
+        super().__init__(emit)
         self.name = "lockout"
-        self._config, self._engine, self._tell = config, engine, tell
+        self._config, self._engine = config, engine
         self._is_out = False
         self._known = asyncio.Event()
 
@@ -43,13 +44,13 @@ class Lockout(Part):
         await self._known.wait()
         return not self._is_out
 
-    async def show(self) -> PartStatus:
+    async def show(self) -> ControllerStatus:
         """What a person has to know on a server that is out."""
-        return PartStatus(findings=[NODE_REMOVED()] if self._is_out else [])
+        return ControllerStatus(findings=[NODE_REMOVED()] if self._is_out else [])
 
     async def run(self) -> None:
         """Check until cancelled. With three or more members no server goes on alone, so checks are less frequent."""
-        every_s = _LOOK_S if len(self._config.members) == 2 else _CALM_S
+        every_s = _POLL_S if len(self._config.members) == 2 else _CALM_S
         while len(self._config.members) > 1:
             with suppress(FarmError):  # Without an engine nothing is served either.
                 await self._look()
@@ -68,7 +69,7 @@ class Lockout(Part):
         said = await asyncio.gather(*(asyncio.to_thread(self._is_out_for, member) for member in others))
         is_out = self._is_out if set(said) == {None} else True in said
         if is_out and not self._is_out:
-            self._tell("cluster.locked-out", NODE_REMOVED().text)
+            self._emit("cluster.locked-out", NODE_REMOVED().text)
         self._is_out = is_out
 
     def _is_out_for(self, member: Member) -> bool | None:

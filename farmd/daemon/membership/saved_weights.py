@@ -5,53 +5,44 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
 
 from farmd.base.errors import FarmError
-from farmd.base.waiting import is_set_within
 from farmd.cluster.engine.config_store import ConfigStore
 from farmd.cluster.engine.report import EngineReport
+from farmd.cluster.protocol.values.commands import EventType
 from farmd.cluster.protocol.values.requests import Depart
 from farmd.cluster.protocol.values.settings import Orders
 from farmd.config.farm.values import FarmConfig
-from farmd.daemon.runtime.controller import Part
+from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.model.view import View, weights_table
 
-_AGAIN_S = 1.0
 
-
-class OrderKeeper(Part):
+class SavedWeights(Controller):
     """Saves the drains and weights of each started view. The next engine begins with them.
 
     A departure is not saved: if the last servers shut down together, no view ends it. If a view still names a departure
-    that this node no longer wants, as after a power cut, the keeper ends it.
+    that this node no longer wants, as after a power cut, this controller ends it.
     """
+
+    name = "orders"
+    every_s = 1.0
+    wakes_on = (EventType.VIEW_STARTED,)
+    tolerates = (FarmError, OSError, RuntimeError)  # The disk is full, or no thread can be started.
 
     def __init__(
         self, config: FarmConfig, engine: EngineSupervisor, store: ConfigStore, wants_to_leave: Callable[[], bool]
     ) -> None:
-        self.name = "orders"
+        super().__init__()
         self._config, self._engine, self._store = config, engine, store
         self._wants_to_leave = wants_to_leave
         self._kept: Orders | None = None
-        self._news = asyncio.Event()
 
-    def wake(self) -> None:
-        """Another view has started."""
-        self._news.set()
+    async def step(self) -> StepResult:
+        """Save what the present view says. Until that has worked, try again each second."""
+        return StepResult(again_s=UNTIL_WOKEN if await self._save(await self._engine.report()) else None)
 
-    async def run(self) -> None:
-        """Save the orders whenever a view has started, until cancelled."""
-        while True:
-            self._news.clear()
-            is_done = False
-            # OSError: the disk is full. RuntimeError: no thread can be started.
-            with suppress(FarmError, OSError, RuntimeError):
-                is_done = await self._look(await self._engine.report())
-            await is_set_within(self._news, None if is_done else _AGAIN_S)
-
-    async def _look(self, report: EngineReport) -> bool:
+    async def _save(self, report: EngineReport) -> bool:
         view, me = report.view, self._config.me.id
         if view is None or not report.started or not self._engine.goes_by_our_config(report):
             return False

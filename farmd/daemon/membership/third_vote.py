@@ -33,7 +33,7 @@ from farmd.config.farm.values import FarmConfig
 from farmd.config.store_url import CREDENTIALS
 from farmd.daemon.membership.lockout import Lockout
 from farmd.daemon.runtime.configs import LocalConfigs
-from farmd.daemon.runtime.controller import Part, PartStatus
+from farmd.daemon.runtime.controller import Controller, ControllerStatus
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.findings.catalogue.member_commands import NO_VOTE_FOR_OLD_KEYS
 from farmd.findings.catalogue.members import (
@@ -122,7 +122,7 @@ class StoreChange:
         return (TIEBREAKER_MOVING_ALONE if is_stuck else TIEBREAKER_MOVING_UNCONFIRMED)(me=self._me.name)
 
 
-class VoteKeeper(Part):
+class ThirdVoteController(Controller):
     """Gets the third vote for this node's engine. Runs on both servers of a farm of two."""
 
     def __init__(
@@ -134,6 +134,7 @@ class VoteKeeper(Part):
         gives_way: Callable[[], bool],
     ) -> None:
         """`gives_way` says whether this server serves alone although the peer should."""
+        super().__init__()
         self.name = "third_vote"
         self._gives_way = gives_way
         self._config = config
@@ -142,7 +143,7 @@ class VoteKeeper(Part):
         self._held = StoredValue()
         self._marks = Marks()
         self._news = asyncio.Event()
-        self._trouble = self._write_trouble = ""
+        self._error = self._write_error = ""
         self._is_needed = False
         """The engine has lost its peer."""
         self._next_write_ns = 0
@@ -154,23 +155,23 @@ class VoteKeeper(Part):
 
     def unreachable(self) -> str:
         """Names the store if it does not answer; else ""."""
-        return "the store of the third vote" if self._trouble or self._write_trouble else ""
+        return "the store of the third vote" if self._error or self._write_error else ""
 
     def refuses_writes(self) -> bool:
         """Try a write now; call it in a thread. Raises FarmError or OSError if the store cannot even be read."""
         self._try_write(self._open())
-        return bool(self._write_trouble)
+        return bool(self._write_error)
 
     def _open(self) -> RegisterStore:
         return open_store(self._config.third_vote, read_credentials(self._config.path.with_name(CREDENTIALS)))
 
-    async def show(self) -> PartStatus:
+    async def show(self) -> ControllerStatus:
         """Whether the store answers. People must know that before a failover needs it."""
-        trouble = self._trouble or self._write_trouble
+        trouble = self._error or self._write_error
         findings = [moving] if (moving := await self._change.finding()) else []
         if trouble:
             findings.append((TIEBREAKER_DOWN_ALONE if self._is_needed else TIEBREAKER_DOWN)(cause=trouble))
-        return PartStatus((ThirdVoteData(store=self._config.third_vote, answers=not trouble),), findings=findings)
+        return ControllerStatus((ThirdVoteData(store=self._config.third_vote, answers=not trouble),), findings=findings)
 
     async def run(self) -> None:
         """Keep the vote until cancelled. Raises BadRequest or OSError if the credentials' file is not in order."""
@@ -178,7 +179,7 @@ class VoteKeeper(Part):
             store = self._open()
             self._marks = await asyncio.to_thread(Marks.read, self._config)
         except (BadRequest, OSError) as error:
-            self._trouble = reason_and_file(error)
+            self._error = reason_and_file(error)
             raise
         while True:
             with suppress(FarmError):  # No engine runs now.
@@ -188,7 +189,7 @@ class VoteKeeper(Part):
     async def _serve(self, store: RegisterStore) -> None:
         """Get the vote for one engine. Returns when another engine has started."""
         voice = ThirdVote(self._config.me.id, self._config.timing.clock_error)
-        first = await self._engine.vote_wish()
+        first = await self._engine.vote_intent()
         wanted = await self._asks(is_wanted=first.is_wanted)
         commands = voice.want(boot_ns(), wanted)
         while True:
@@ -200,7 +201,7 @@ class VoteKeeper(Part):
             wait_s = min(max(voice.next_ns() - boot_ns(), 0) / 1e9, _POLL_S)
             await is_set_within(self._news, wait_s)
             self._news.clear()
-            now = await self._engine.vote_wish()
+            now = await self._engine.vote_intent()
             if now.boot != first.boot:
                 return
             wanted = await self._asks(is_wanted=now.is_wanted)
@@ -224,9 +225,9 @@ class VoteKeeper(Part):
         try:
             answer = await self._answer(store, command)
         except (FarmError, ValueError) as error:
-            self._trouble, self._next_write_ns = str(error), 0
+            self._error, self._next_write_ns = str(error), 0
             return voice.failed(boot_ns())
-        self._trouble = ""
+        self._error = ""
         return voice.read(boot_ns(), answer) if isinstance(answer, VoteRecord) else voice.wrote(boot_ns(), answer)
 
     async def _answer(self, store: RegisterStore, command: ReadVote | WriteVote) -> VoteRecord | bool:
@@ -255,14 +256,14 @@ class VoteKeeper(Part):
         held = store.read(name := f"{self._config.farm}-probe-{self._config.me.id}")
         try:
             store.swap(name, held, secrets.token_hex().encode())
-            self._write_trouble, self._next_write_ns = "", boot_ns() + _TRY_WRITE_NS
+            self._write_error, self._next_write_ns = "", boot_ns() + _TRY_WRITE_NS
         except PeerError as error:  # The next look tries again. A failed read would be repeated at once.
-            self._write_trouble, self._next_write_ns = f"It can read but not write {error}", 0
+            self._write_error, self._next_write_ns = f"It can read but not write {error}", 0
 
     def _swap(self, store: RegisterStore, new: VoteRecord) -> bool:
         text = json.dumps({"holder": new.holder, "count": new.count, "keys": self._marks.now})
         held = store.swap(self._register, self._held, text.encode())
-        self._held, self._write_trouble = held or self._held, ""
+        self._held, self._write_error = held or self._held, ""
         return held is not None
 
 

@@ -41,10 +41,10 @@ from farmd.daemon.mirrors.status import (
     worded,
 )
 from farmd.daemon.mirrors.symlinks import OutsideData, with_real_paths
-from farmd.daemon.runtime.controller import Part, PartStatus, TellEvent
+from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent
 from farmd.daemon.runtime.events import dated
 from farmd.daemon.runtime.process import MISSED, KeptProcess
-from farmd.daemon.runtime.routes import ApiPath, NoBody, read_body
+from farmd.daemon.runtime.routes import ApiRoute, NoBody, read_body
 from farmd.daemon.runtime.store_check import try_arbiter
 from farmd.findings.catalogue.module_commands import (
     MIRROR_HAS_MODULE,
@@ -66,7 +66,7 @@ from farmd.stories.book import UNWATCHED
 
 _REGISTER_S = 2.5
 """Seconds to wait for an agent that reads its register: longer than a store may take to answer."""
-_ORDER_S = 45.0
+_COMMAND_S = 45.0
 """Seconds to wait for an order: longer than the agent's own limit (`farmd.mirror.node.calls.ORDER_S`)."""
 _STATUS_S = 1.0
 """Seconds to wait for an agent's status. It is short, so that a hanging mirror does not delay `farmctl status`."""
@@ -74,7 +74,7 @@ _SINGLE_STATUS_S = 10.0
 _START_S = 20.0
 _PEER_S = 1.5
 _STOP_S = 20.0
-_LOOK_S = 0.05
+_POLL_S = 0.05
 _END_S = 1.0
 """Seconds that a removal waits for the last processes of a mirror that has just been stopped."""
 _RESCAN_S = 1.0
@@ -127,20 +127,21 @@ _BODIES: dict[str, type[Any]] = {
 """The body of each command that has one. The agent gets only the fields that were given."""
 
 
-class Mirrors(Part):
+class Mirrors(Controller):
     """This server's mirrors: keeps their processes, passes orders on to them."""
 
-    def __init__(self, folder: Path, launcher: Launcher, tell: TellEvent) -> None:
+    def __init__(self, folder: Path, launcher: Launcher, emit: EmitEvent) -> None:
         """`folder` has a subfolder for each mirror; it may be missing until the first one is created."""
+        super().__init__(emit)
         self.name = "mirrors"
-        self.endpoints = (
-            ApiPath("/v1/mirrors", "MirrorList", self._list),
-            ApiPath("/v1/mirrors", "Mirror", self._create, "POST"),
-            ApiPath("/v1/mirrors/{name}", "MirrorStatus", self._get_status),
-            ApiPath("/v1/mirrors/{name}/{verb}", "Operation", self._post_order, "POST"),
+        self.routes = (
+            ApiRoute("/v1/mirrors", "MirrorList", self._list),
+            ApiRoute("/v1/mirrors", "Mirror", self._create, "POST"),
+            ApiRoute("/v1/mirrors/{name}", "MirrorStatus", self._get_status),
+            ApiRoute("/v1/mirrors/{name}/{verb}", "Operation", self._post_command, "POST"),
         )
         self._folder = folder.resolve() if folder.is_symlink() else folder  # Agents may outlive the link.
-        self._launcher, self._tell = launcher, tell
+        self._launcher = launcher
         self._outside = OutsideData()
         self._processes: dict[str, KeptProcess] = {}
         self._advice: dict[str, Callable[[], None]] = {}
@@ -153,7 +154,7 @@ class Mirrors(Part):
         self.servers = ServerNames()
         self.slack = 1
         """See `Timing.slack`."""
-        self.tells_found = True
+        self.emits_found = True
         """Whether to publish `mirror.process.found` for an agent that ran already when this farmd started."""
         self.is_unwanted: dict[str, Callable[[], bool]] = {}
         """By mirror: whether its module is stopped on both servers."""
@@ -183,7 +184,7 @@ class Mirrors(Part):
                 task.cancel()
             await asyncio.gather(*watching.values(), return_exceptions=True)
 
-    async def show(self) -> PartStatus:
+    async def show(self) -> ControllerStatus:
         """Every mirror of this server, and its problems."""
         found = await asyncio.gather(*(self.status(name) for name in self._names()))
         found = await asyncio.gather(*(self._outside.added_to(each, self.nodes) for each in found))
@@ -192,7 +193,7 @@ class Mirrors(Part):
         findings = [one for each in found for one in path_findings(each)]
         findings += [one for each in found if each["name"] not in skipped and (one := self._finding(each))]
         brief = [{**each, "why": "it does not start"} if each["name"] in skipped else each for each in found]
-        return PartStatus(brief, findings=findings)
+        return ControllerStatus(brief, findings=findings)
 
     # ---- for modules ----
 
@@ -239,7 +240,7 @@ class Mirrors(Part):
         await try_arbiter(config)
         with writing(self._folder, "See whether that disk is full or read-only"):
             await asyncio.to_thread(self._make, config)
-        self._tell("mirror.created", f"mirror {config.name} is created", {"mirror": config.name})
+        self._emit("mirror.created", f"mirror {config.name} is created", {"mirror": config.name})
         return as_data(config)
 
     def _make(self, config: MirrorConfig) -> None:
@@ -262,7 +263,7 @@ class Mirrors(Part):
             raise MIRROR_TIMED_OUT.error(mirror=name, cause=status["why"])
         return await self._outside.added_to(status, self.nodes)
 
-    async def _post_order(self, request: Request) -> Mapping[str, Any]:
+    async def _post_command(self, request: Request) -> Mapping[str, Any]:
         name, verb = self._name_in(request), str(request.path_params["verb"])
         given = asdict(await read_body(request, _BODIES.get(verb, NoBody)))
         body = {key: value for key, value in given.items() if value is not None}
@@ -289,14 +290,14 @@ class Mirrors(Part):
 
     async def _ready(self, name: str) -> AgentStatus:
         """Wait until the agent knows its role, and return its status. A person also waits `_PEER_S` for the peer."""
-        for _ in range(round(_START_S * self.slack / _LOOK_S)):
+        for _ in range(round(_START_S * self.slack / _POLL_S)):
             if (status := await self.status(name))["role"] not in ("starting", "silent"):
                 end_s = time.monotonic() + _PEER_S
                 while name not in self.nodes and awaits_peer(status) and time.monotonic() < end_s:
-                    await asyncio.sleep(_LOOK_S)
+                    await asyncio.sleep(_POLL_S)
                     status = await self.status(name)
                 return status
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_S)
         raise MIRROR_NOT_READY.error(mirror=name, within_s=_START_S * self.slack)
 
     async def _stop(self, name: str, body: Message) -> Mapping[str, Any]:
@@ -335,10 +336,10 @@ class Mirrors(Part):
                 if not await self._launcher.runs(program) and await self._launcher.last_words(program) is None:
                     raise
         # Moving the files out of an image may take any time, so then there is no limit.
-        for _ in count() if config.image_bytes else range(round(_STOP_S / _LOOK_S)):
+        for _ in count() if config.image_bytes else range(round(_STOP_S / _POLL_S)):
             if (said := await self._launcher.last_words(program)) is not None:
                 break
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_S)
         log.unlink(missing_ok=True)
         if (folder / FILE).exists():
             for each in config.directories:  # If a moved cover was the reason, say so here, not only in systemd's log.
@@ -351,21 +352,21 @@ class Mirrors(Part):
             text = f"mirror {name} is forgotten here, but {str(said).rstrip('.')}. "
             text += f"Its files are still in the image: `{mount}`"
         text += warnings
-        self._tell("mirror.removed", text, {"mirror": name})
+        self._emit("mirror.removed", text, {"mirror": name})
         return {"accepted": True, "text": text, "mirror": config.mirror, "keeps_image": keeps_image}
 
     async def order(self, name: str, verb: str, body: Message) -> Mapping[str, Any]:
         """Give an order and wait until it is carried out. Raises FarmError with the reason of a refusal."""
         if verb == "promote" and not body.get("by_itself"):  # A module tries again by itself.
             for _ in range(
-                round(_START_S * self.slack / _LOOK_S)
+                round(_START_S * self.slack / _POLL_S)
             ):  # After a boot or a crash, `run` is about to start the agent.
                 role = (await self.status(name))["role"]
                 if role not in ("stopped", "starting") or not self._is_wanted(name) or self._process(name).trouble:
                     break
-                await asyncio.sleep(_LOOK_S)
+                await asyncio.sleep(_POLL_S)
         try:
-            answer = await self._process(name).ask("order", within_s=_ORDER_S, verb=verb, body=body)
+            answer = await self._process(name).ask("order", within_s=_COMMAND_S, verb=verb, body=body)
         except FarmError as error:
             cause, step = self._named(name, error.cause), self._named(name, error.next_step)
             raise reworded(error, cause=cause, next_step=step) from error
@@ -425,11 +426,11 @@ class Mirrors(Part):
         if "cause" in data:
             data["cause"] = self._named(name, str(data["cause"]))
         text = dated(self._named(name, event["text"]), event["at"])
-        tell = partial(self._tell, event["type"], f"{name}: {text}", data)
+        emit = partial(self._emit, event["type"], f"{name}: {text}", data)
         if event["type"] == "mirror.signalled":
-            self._advice[name] = tell
+            self._advice[name] = emit
         else:
-            tell()
+            emit()
         if name in self.on_news:
             self.on_news[name]()
 
@@ -438,9 +439,9 @@ class Mirrors(Part):
             self._advice.pop(name)()
         data = {"mirror": name, "cause": text.partition(";")[0]}
         if kind == MISSED:
-            self._tell("mirror.process.lost", text, {**data, UNWATCHED: True})
-        elif kind != "found" or self.tells_found:
-            self._tell(f"mirror.process.{kind}", text, data)
+            self._emit("mirror.process.lost", text, {**data, UNWATCHED: True})
+        elif kind != "found" or self.emits_found:
+            self._emit(f"mirror.process.{kind}", text, data)
 
     def _named(self, name: str, text: str) -> str:
         """An agent's text for people: with advice that fits this mirror, and with a server's name for "node 1"."""

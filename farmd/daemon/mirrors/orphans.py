@@ -6,19 +6,20 @@ from __future__ import annotations
 from farmd.config.farm.values import ServerConfig
 from farmd.config.mirror.reader import MODULE_KEYS
 from farmd.daemon.mirrors.manager import Mirrors
-from farmd.daemon.runtime.controller import Part, PartStatus
+from farmd.daemon.runtime.controller import Controller, ControllerStatus
 from farmd.findings.catalogue.modules import MODULE_WITHOUT_FARM
 
 
-class LostFarm(Part):
+class OrphanedMirrors(Controller):
     """Runs only on a server that is in no farm."""
 
     name = "lost_farm"
 
     def __init__(self, server: ServerConfig, mirrors: Mirrors) -> None:
+        super().__init__()
         self._server, self._mirrors = server, mirrors
 
-    async def show(self) -> PartStatus:
+    async def show(self) -> ControllerStatus:
         """An error for each mirror that was made for a module."""
         names = self._mirrors.of_modules(self._server.state_dir / MODULE_KEYS)
-        return PartStatus(findings=[MODULE_WITHOUT_FARM(module=name) for name in names])
+        return ControllerStatus(findings=[MODULE_WITHOUT_FARM(module=name) for name in names])

@@ -20,7 +20,7 @@ from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
 from farmd.config.mirror.reader import MODULE_KEYS, address
 from farmd.config.module.pair import REGISTER_PORT, place_of, register_places
-from farmd.daemon.runtime.controller import Part, PartStatus, TellEvent
+from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent
 from farmd.findings.catalogue.mirrors import REGISTERS_DOWN, REGISTERS_NOT_COPIED, VOTER_IS_NEW
 from farmd.findings.finding import Finding, FindingKind
 from farmd.host.launch import LastingProcess, Launcher, launch
@@ -34,16 +34,17 @@ from farmd.registers.voters import VoterConnections, random_bits
 UNIT = "farm-registers.service"
 PLACE = "place"
 """The file with `LISTEN=HOST:PORT` for the unit."""
-_LOOK_S = 5.0
+_POLL_S = 5.0
 _COPY_S = 5.0
 _NEW_DISK_S = 10.0
 """A new disk counts only after this long. By then every change that relied on the lost disk has ended."""
 
 
-class Registers(Part):
+class Registers(Controller):
     """Keeps the register service running, and copies the registers to this server's disk if that is new."""
 
-    def __init__(self, config: FarmConfig, keys: Path, launcher: Launcher, tell: TellEvent) -> None:
+    def __init__(self, config: FarmConfig, keys: Path, launcher: Launcher, emit: EmitEvent) -> None:
+        super().__init__(emit)
         self.name = "registers"
         self._me = config.me.id
         self._address = str(config.me.addresses[0])
@@ -53,7 +54,7 @@ class Registers(Part):
         self._keys = Keys(keys / "witness")
         words = ("--listen", self._place, "--folder", str(folder), "--keys", str(keys / "witness"))
         self._program = LastingProcess(UNIT, "farmd.registers.server", words, folder / "log")
-        self._launcher, self._tell = launcher, tell
+        self._launcher = launcher
         self._disk = VoterDisk(folder)
         self._uncopied = folder / "uncopied"
         """This file exists from a change of voters without a copy until a copy has succeeded."""
@@ -80,20 +81,20 @@ class Registers(Part):
                         self._open.pop(REGISTERS_DOWN, None)
                     except FarmError as error:
                         self._note(REGISTERS_DOWN(cause=error, unit=UNIT))
-                await asyncio.sleep(_LOOK_S)
+                await asyncio.sleep(_POLL_S)
         finally:
             filling.cancel()
 
     async def _listens(self) -> bool | None:
-        return await refusal(self._address, REGISTER_PORT, _LOOK_S) is None or None
+        return await refusal(self._address, REGISTER_PORT, _POLL_S) is None or None
 
-    async def show(self) -> PartStatus:
+    async def show(self) -> ControllerStatus:
         """What does not work. The farm serves meanwhile, but may not survive the loss of another server."""
         findings = list(self._open.values())
         with suppress(OSError, ValueError):
             if await asyncio.to_thread(self._disk.forgot):
                 findings.append(VOTER_IS_NEW(wait_s=_NEW_DISK_S))
-        return PartStatus(findings=findings)
+        return ControllerStatus(findings=findings)
 
     async def before_roll(self, old: str | None, new: str) -> bool:
         """Prepare to replace the roll (list of voters) `old` by `new`. False: not yet, the registers are not copied."""
@@ -130,7 +131,7 @@ class Registers(Part):
                 await asyncio.sleep(_NEW_DISK_S)
                 if await self._copied(CopyRegisters(random_bits, needed=frozenset({self._me}))):
                     await asyncio.to_thread(self._disk.forget, frozenset())
-                    self._tell(
+                    self._emit(
                         "registers.filled", "this server has copied the registers of all mirrors to its new disk"
                     )
 
@@ -152,7 +153,7 @@ class Registers(Part):
     def _note(self, finding: Finding) -> None:
         """Show `finding` from now on. It is logged only when it changes."""
         if finding != self._open.get(finding.kind):
-            self._tell("registers.failed", finding.text, finding.as_event())
+            self._emit("registers.failed", finding.text, finding.as_event())
         self._open[finding.kind] = finding
 
     def _write_places(self) -> bool:

@@ -11,75 +11,79 @@ from pathlib import Path
 from farmd.base.errors import FarmError
 from farmd.base.waiting import to_next
 from farmd.config.farm.values import FarmConfig
-from farmd.daemon.runtime.controller import Part
+from farmd.daemon.runtime.controller import Controller
 from farmd.filter.fence import LocalPrograms
 from farmd.host import cgroups, systemd
-from farmd.modules.supervisor import ModuleKeeper
+from farmd.modules.supervisor import ModuleSupervisor
 
-_LOOK_S = 1.0
+_POLL_S = 1.0
 """Seconds between checks. A service gets a new control group at each start, and is unfenced for at most this long.
 
 The exception is the first start under this farmd: the group is looked up only when that start has ended.
 """
 
 
-class ApplicationFence(Part):
+class ApplicationFence(Controller):
     """Runs on every node whose kernel has the fence."""
 
     def __init__(
-        self, config: FarmConfig, keepers: Iterable[ModuleKeeper], tell: Callable[[LocalPrograms], None]
+        self, config: FarmConfig, supervisors: Iterable[ModuleSupervisor], write: Callable[[LocalPrograms], None]
     ) -> None:
-        """`tell` writes into the kernel."""
+        """`write` writes into the kernel."""
+        super().__init__()
         self.name = "fence"
-        self._keepers = [keeper for keeper in keepers if keeper.config.pair is not None]
+        self._supervisors = [supervisor for supervisor in supervisors if supervisor.config.pair is not None]
         groups = {group.name: group.index for group in config.groups}
-        self._by_group = {groups[one.config.name]: one for one in self._keepers if one.config.name in groups}
-        self._tell = tell
+        self._by_group = {groups[one.config.name]: one for one in self._supervisors if one.config.name in groups}
+        self._write = write
         self._folders: dict[str, Path] = {}
-        self._asked: dict[ModuleKeeper, tuple[str, bool | None]] = {}
+        self._asked: dict[ModuleSupervisor, tuple[str, bool | None]] = {}
 
     async def run(self) -> None:
         """Tell the kernel's fence each change of `programs`, until cancelled."""
-        self._tell(told := await self.programs())
-        while self._keepers:
-            await asyncio.sleep(to_next(_LOOK_S))
+        self._write(told := await self.programs())
+        while self._supervisors:
+            await asyncio.sleep(to_next(_POLL_S))
             if (now := await self.programs()) != told:
-                self._tell(told := now)
+                self._write(told := now)
         await super().run()
 
     async def programs(self) -> LocalPrograms:
         """What the kernel has to know now."""
-        for keeper in self._keepers:
-            if self._asked.get(keeper) != (keeper.since, keeper.serving):  # Once for each start: systemd is slow.
-                self._asked[keeper] = keeper.since, keeper.serving
-                await self._find_folders(keeper)
+        for supervisor in self._supervisors:
+            if self._asked.get(supervisor) != (
+                supervisor.since,
+                supervisor.serving,
+            ):  # Once for each start: systemd is slow.
+                self._asked[supervisor] = supervisor.since, supervisor.serving
+                await self._find_folders(supervisor)
         with suppress(FarmError):  # Without control groups no script runs, and a check looks like any client.
-            folders = (*self._folders.values(), *(keeper.scripts.group.path for keeper in self._keepers))
+            folders = (*self._folders.values(), *(supervisor.scripts.group.path for supervisor in self._supervisors))
             return LocalPrograms(
                 frozenset(map(_id_of, folders)) - {0},
-                _id_of(cgroups.mount() / cgroups.group_of("self").lstrip("/")) if self._keepers else 0,
-                {group: _id_of(keeper.checks.group.path) for group, keeper in self._by_group.items()},
-                frozenset(group for group, keeper in self._by_group.items() if _may_start(keeper)),
+                _id_of(cgroups.mount() / cgroups.group_of("self").lstrip("/")) if self._supervisors else 0,
+                {group: _id_of(supervisor.checks.group.path) for group, supervisor in self._by_group.items()},
+                frozenset(group for group, supervisor in self._by_group.items() if _may_start(supervisor)),
             )
         return LocalPrograms()
 
-    async def _find_folders(self, keeper: ModuleKeeper) -> None:
+    async def _find_folders(self, supervisor: ModuleSupervisor) -> None:
         """Note the control groups of the module's units that run. If systemd fails, the next look asks again."""
-        for unit in set(keeper.config.units) - self._folders.keys():
+        for unit in set(supervisor.config.units) - self._folders.keys():
             try:
                 if group := (await systemd.show(unit)).cgroup.strip("/"):
                     self._folders[unit] = cgroups.mount() / group
             except FarmError:
-                self._asked.pop(keeper, None)
+                self._asked.pop(supervisor, None)
 
 
-def _may_start(keeper: ModuleKeeper) -> bool:
+def _may_start(supervisor: ModuleSupervisor) -> bool:
     """Whether the application is starting here, or may start at any moment. It gets its buckets only once healthy.
 
     False for an application that still runs after this node has ceased to be primary.
     """
-    machine = keeper.machine
-    return keeper.has_begun and (not machine.runs or (machine.allowed and keeper.serving is False))
+    machine = supervisor.machine
+    return supervisor.has_begun and (not machine.runs or (machine.allowed and supervisor.serving is False))
 
 
 def _id_of(folder: Path) -> int:

@@ -21,11 +21,11 @@ from farmd.daemon.modules.shares import own_group
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
-from farmd.modules.outside import TellWhy
+from farmd.modules.outside import EmitWithCause
 from farmd.modules.single_owner import OwnerSeen, SingleOwner
-from farmd.modules.supervisor import ModuleKeeper
+from farmd.modules.supervisor import ModuleSupervisor
 
-_LOOK_S = 0.5
+_POLL_S = 0.5
 """Seconds between checks of the view, if nothing calls `wake` earlier."""
 WILLS = "light"
 """A folder beside the engine's socket. Its files say how to end this node's jobs while farmd does not run."""
@@ -36,23 +36,25 @@ _BEGINS_S = 3.0
 class LightModule:
     """Tells a module's keeper whether the view lets it run here, and tells the engine how the module is here."""
 
-    def __init__(self, config: FarmConfig, keeper: ModuleKeeper, engine: EngineSupervisor, tell: TellWhy) -> None:
-        self._config, self._keeper, self._engine, self._tell = config, keeper, engine, tell
+    def __init__(
+        self, config: FarmConfig, supervisor: ModuleSupervisor, engine: EngineSupervisor, emit: EmitWithCause
+    ) -> None:
+        self._config, self._supervisor, self._engine, self._emit = config, supervisor, engine, emit
         self._before: frozenset[NodeId] = frozenset()
         """The nodes that had the module's clients last."""
-        self._group = next(group.index for group in config.groups if group.name == keeper.config.name)
-        self._others = {unit for one in config.modules if one.name != keeper.config.name for unit in one.services}
+        self._group = next(group.index for group in config.groups if group.name == supervisor.config.name)
+        self._others = {unit for one in config.modules if one.name != supervisor.config.name for unit in one.services}
         """Units that other modules run."""
         self._names = {member.id: member.name for member in config.nodes}
         self._owner = SingleOwner()
         self._news = asyncio.Event()
         self._seen = OwnerSeen(config.me.id, allowed=False, has_lease=False)
-        self._will = config.engine_socket.with_name(WILLS) / keeper.config.name
-        self._strays = StraySweep(keeper)
+        self._will = config.engine_socket.with_name(WILLS) / supervisor.config.name
+        self._strays = StraySweep(supervisor)
         self._waits_until_s = time.monotonic() + _BEGINS_S
-        keeper.machine.allowed = False
-        keeper.elsewhere = self._owner
-        keeper.on_change = self.wake
+        supervisor.machine.allowed = False
+        supervisor.elsewhere = self._owner
+        supervisor.on_change = self.wake
 
     @property
     def can_move(self) -> bool:
@@ -69,11 +71,11 @@ class LightModule:
             self._news.clear()
             with suppress(FarmError):  # Without an engine there is nothing new to act on.
                 await self._step(await self._engine.glance())
-            await is_set_within(self._news, to_next(_LOOK_S))
+            await is_set_within(self._news, to_next(_POLL_S))
 
     async def _step(self, report: EngineReport) -> None:
-        self._seen = seen = self._look(report, allowed=self._keeper.machine.allowed)
-        if not self._keeper.has_begun:
+        self._seen = seen = self._observe(report, allowed=self._supervisor.machine.allowed)
+        if not self._supervisor.has_begun:
             if time.monotonic() > self._waits_until_s and seen.me in seen.able - seen.owners:
                 # So that other nodes do not wait for this node.
                 await self._engine.set_health(self._group, is_healthy=False)
@@ -82,12 +84,12 @@ class LightModule:
         if allowed and not seen.allowed and self._before - {seen.me}:
             who = listed([self._names[node] for node in sorted(self._before)])
             cause = f"{who} is gone" if report.view and not self._before & report.view.members else f"{who} gave it up"
-            self._tell("module.takes_over", f"takes over: {cause}", cause)
+            self._emit("module.takes_over", f"takes over: {cause}", cause)
         self._before = seen.owners or self._before
-        self._keeper.allow(allowed, at_once=False)
-        self._keeper.note_standby()
-        self._leave_will(self._keeper.last_will())
-        machine = self._keeper.machine
+        self._supervisor.allow(allowed, at_once=False)
+        self._supervisor.note_standby()
+        self._leave_will(self._supervisor.last_will())
+        machine = self._supervisor.machine
         steps_back = machine.rests_for and seen.able - {seen.me}  # farmd lacks the means to start it here.
         able = machine.wanted and not machine.waits_for and not steps_back
         if (seen.me in seen.able) is not able:
@@ -96,10 +98,10 @@ class LightModule:
             # The owner keeps its weight while its job runs. Otherwise: 1. The owner is told to stop and gives up the
             # weight, but its job needs a minute to end. 2. Another node starts the job beside it. A module without
             # rules takes the weight as soon as its job starts, because no clients can come too early.
-            begins = allowed and not seen.owners and not self._keeper.config.rules
+            begins = allowed and not seen.owners and not self._supervisor.config.rules
             keeps = machine.runs and (seen.owners == {seen.me} or begins)
             keeps = keeps or (seen.me in seen.owners and able and allowed)
-            await own_group(self._engine, self._config, report, self._group, bool(self._keeper.serving) or keeps)
+            await own_group(self._engine, self._config, report, self._group, bool(self._supervisor.serving) or keeps)
         await self._strays.look(is_forbidden=self._owner.is_elsewhere, but=self._others)
 
     def _leave_will(self, text: str) -> None:
@@ -115,7 +117,7 @@ class LightModule:
                 self._will.parent.mkdir(mode=0o700, exist_ok=True)
                 self._will.write_text(text)
 
-    def _look(self, report: EngineReport, *, allowed: bool) -> OwnerSeen:
+    def _observe(self, report: EngineReport, *, allowed: bool) -> OwnerSeen:
         me, view = self._config.me.id, report.view
         if view is None or not self._engine.goes_by_our_config(report) or me not in view.members:
             return OwnerSeen(me, allowed, has_lease=False)

@@ -19,15 +19,15 @@ from farmd.daemon.modules import plan as moduleplan
 from farmd.daemon.modules.light import WILLS, LightModule
 from farmd.daemon.modules.pair import MirrorModule
 from farmd.daemon.modules.pair_clients import clients_here
-from farmd.daemon.modules.remote_resources import FarResources, far_names
-from farmd.daemon.modules.removed import FormerMirrors
+from farmd.daemon.modules.remote_resources import RemoteResources, remote_names
+from farmd.daemon.modules.removed import RemovedMirrors
 from farmd.daemon.modules.shares import ModuleShares
 from farmd.daemon.modules.status import DecisionLog, data_of, module_findings
 from farmd.daemon.modules.trial import StandbyTrial
-from farmd.daemon.network.local_routes import Detours
+from farmd.daemon.network.local_routes import LocalRoutes
 from farmd.daemon.policy.health import is_in_force
 from farmd.daemon.runtime.context import DaemonContext
-from farmd.daemon.runtime.controller import Part, PartStatus
+from farmd.daemon.runtime.controller import Controller, ControllerStatus
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.filter.control import Filter
@@ -56,17 +56,17 @@ from farmd.model.wishes import ReadyWishes
 from farmd.modules import catalogue, memory
 from farmd.modules.application import end_old_settings
 from farmd.modules.machine import ModuleState, Readiness
-from farmd.modules.outside import DaemonCalls, TellWhy
-from farmd.modules.supervisor import ModuleKeeper
+from farmd.modules.outside import DaemonCalls, EmitWithCause
+from farmd.modules.supervisor import ModuleSupervisor
 from farmd.modules.warming import keep_warm
 
 _AGAIN_S = 5.0
 """Seconds between two attempts to manage a module."""
-_FIRST_S, _FIRST_LOOK_S = 4.0, 0.02
+_FIRST_S, _FIRST_POLL_S = 4.0, 0.02
 """For this long after farmd's start, questions wait until the modules' roles are known. The engine may need 3 s."""
 _TRIM_S = 60.0
 """Seconds between two trims of the scripts' logs."""
-_ORDERS = {
+_COMMANDS = {
     "start": "starts",
     "stop": "stops",
     "restart": "restarts its application",
@@ -80,14 +80,14 @@ _SWITCHES = {
     "boot-off": "does not start when this server does",
     "boot-auto": "starts when this server does, if it ran before",
 }
-_PAIR_ORDERS = {
+_PAIR_COMMANDS = {
     "swap": "is handed over to its other node",
     "prim": "becomes primary here",
     "trial": "starts on a clone of its copy",
 }
 
 
-class ModuleHost(Part):
+class ModuleManager(Controller):
     """This node's modules."""
 
     def __init__(
@@ -100,21 +100,22 @@ class ModuleHost(Part):
         keys: Path,
     ) -> None:
         """`keys` is the folder with the keys of the farm's mirrors."""
+        super().__init__()
         self.name = "modules"
         self._daemon, self._decisions = daemon, DecisionLog(daemon.events)
         self._config, self._engine, self._nodes = config, engine, nodes
         self._me, self._waits_until_s = config.me.name, time.monotonic() + _FIRST_S
         self.shares = ModuleShares(
-            config, engine, self._tell, lambda name, can: self._keepers[name].note_others(can=can)
+            config, engine, self._emit_about, lambda name, can: self._supervisors[name].note_others(can=can)
         )
         self._folder = folder = config.state_dir / "modules"
         self._wills = config.engine_socket.with_name(WILLS)
-        self._keepers = {
-            module.name: ModuleKeeper(
+        self._supervisors = {
+            module.name: ModuleSupervisor(
                 module,
                 folder / module.name,
                 DaemonCalls(
-                    tell=self._teller(module.name),
+                    emit=self._emitter(module.name),
                     note=self._noter(module.name),
                     serve=partial(self.shares.want, module),
                     module_state=self.state_of,
@@ -126,52 +127,54 @@ class ModuleHost(Part):
             if config.me.role is Role.NODE and (module.pair is None or config.me.name in module.pair.nodes)
         }
         pairs = {module.name: module.pair.nodes for module in config.modules if module.pair is not None}
-        self._others = {name: nodes for name, nodes in pairs.items() if name not in self._keepers}
+        self._others = {name: nodes for name, nodes in pairs.items() if name not in self._supervisors}
         self._early = {module.name for module in config.modules if not is_in_force(config, module)}
         """Modules whose VIPs or rules are not in force yet. farmd neither starts nor stops them by itself."""
-        self._mirrors = next((part for part in daemon.parts if isinstance(part, Mirrors)), None)
+        self._mirrors = next((controller for controller in daemon.controllers if isinstance(controller, Mirrors)), None)
         self._trials: dict[str, StandbyTrial] = {}
         self._pairs = dict(self._join_mirrors(config, engine, nodes, filter_, keys))
-        self._former: FormerMirrors | None = None
+        self._former: RemovedMirrors | None = None
         if self._mirrors is not None:
             known = self._pairs.keys()
-            self._former = FormerMirrors(self._mirrors, keys, known, config.path, folder, self._tell)
+            self._former = RemovedMirrors(self._mirrors, keys, known, config.path, folder, self._emit_about)
         self._lights = {
-            name: LightModule(config, keeper, engine, self._teller(name))
-            for name, keeper in self._keepers.items()
-            if keeper.config.has_one_owner and name not in self._early and name not in self._pairs
+            name: LightModule(config, supervisor, engine, self._emitter(name))
+            for name, supervisor in self._supervisors.items()
+            if supervisor.config.has_one_owner and name not in self._early and name not in self._pairs
         }
         self._far = [
-            FarResources(config, one, engine, nodes) for one in self._keepers.values() if far_names(one.config)
+            RemoteResources(config, one, engine, nodes)
+            for one in self._supervisors.values()
+            if remote_names(one.config)
         ]
-        self._detours = Detours(config, config.single, engine, filter_, daemon.tell)
+        self._local_routes = LocalRoutes(config, config.single, engine, filter_, daemon.emit)
         for name in config.single - self._early:
-            self._detours.watch(name, self._keepers.get(name))
+            self._local_routes.watch(name, self._supervisors.get(name))
 
     def _join_mirrors(
         self, config: FarmConfig, engine: EngineSupervisor, nodes: ClusterNodes, filter_: Filter | None, keys: Path
     ) -> Iterator[tuple[str, MirrorModule]]:
-        for name, keeper in self._keepers.items():
-            mirror = mirror_of(config, keeper.config, keys)
+        for name, supervisor in self._supervisors.items():
+            mirror = mirror_of(config, supervisor.config, keys)
             if mirror is not None and self._mirrors is not None:
                 self._trials[name] = StandbyTrial(
-                    keeper, self._mirrors.folder(name), self._daemon.launcher, self._teller(name)
+                    supervisor, self._mirrors.folder(name), self._daemon.launcher, self._emitter(name)
                 )
-                tell = self._teller(name)
-                pair = MirrorModule(config, keeper, mirror, engine, self._mirrors, nodes, tell, filter_)
-                self.shares.is_replaced[name] = pair.fitness.is_replaced
+                emit = self._emitter(name)
+                pair = MirrorModule(config, supervisor, mirror, engine, self._mirrors, nodes, emit, filter_)
+                self.shares.is_replaced[name] = pair.readiness.is_replaced
                 if mirror.arbiter == "operator":
-                    self.shares.has_rival[name] = pair.fitness.has_rival
+                    self.shares.has_rival[name] = pair.readiness.has_rival
                 yield name, pair
 
     @property
-    def keepers(self) -> Mapping[str, ModuleKeeper]:
+    def supervisors(self) -> Mapping[str, ModuleSupervisor]:
         """By name, the modules that may run on this node."""
-        return self._keepers
+        return self._supervisors
 
     def farm_changed(self) -> None:
         """Another view has started, or this node's lease has come or gone."""
-        self._detours.wake()
+        self._local_routes.wake()
         for pair in self._pairs.values():
             pair.wake()
         for light in self._lights.values():
@@ -191,57 +194,59 @@ class ModuleHost(Part):
         """Keep all modules until cancelled; the applications go on."""
         former = self._former.names() if self._former is not None else []
         for folder in self._folder.glob("*/"):
-            if folder.name not in self._keepers:
+            if folder.name not in self._supervisors:
                 memory.forget(folder, is_left=folder.name in former)
-        known = {folder.name for folder in self._folder.glob("*/")}.difference(former)  # See `FormerMirrors`.
-        await end_old_settings(self._config.path, known, [keeper.config for keeper in self._keepers.values()])
+        known = {folder.name for folder in self._folder.glob("*/")}.difference(former)  # See `RemovedMirrors`.
+        await end_old_settings(
+            self._config.path, known, [supervisor.config for supervisor in self._supervisors.values()]
+        )
         for will in self._wills.glob("*"):
-            if will.name not in self._keepers:
+            if will.name not in self._supervisors:
                 will.unlink(missing_ok=True)
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self.shares.run(), name="module shares")
-                tasks.create_task(self._detours.run(), name="detours")
+                tasks.create_task(self._local_routes.run(), name="detours")
                 tasks.create_task(self._trim(), name="module logs")
                 if self._former is not None:
                     tasks.create_task(self._former.drop(), name="mirrors of former modules")
-                for name, keeper in self._keepers.items():
-                    tasks.create_task(self._begin(keeper), name=f"module {name}")
+                for name, supervisor in self._supervisors.items():
+                    tasks.create_task(self._begin(supervisor), name=f"module {name}")
                 for name, light in self._lights.items():
-                    tasks.create_task(self._insist(self._keepers[name], light.run), name=f"owner of {name}")
+                    tasks.create_task(self._insist(self._supervisors[name], light.run), name=f"owner of {name}")
                 for far in self._far:
                     tasks.create_task(far.run(), name="what rules ask about other nodes")
                 for name, pair in self._pairs.items():
-                    services = self._keepers[name].config.services
+                    services = self._supervisors[name].config.services
                     tasks.create_task(keep_warm(services, pair.is_standby), name=f"programs of {name}")
                 for name, trial in self._trials.items():
                     tasks.create_task(trial.run(), name=f"trials of {name}")
         finally:
-            for keeper in self._keepers.values():
-                keeper.end()
+            for supervisor in self._supervisors.values():
+                supervisor.end()
 
     async def _trim(self) -> None:
         while True:
             await asyncio.sleep(_TRIM_S)
-            for keeper in self._keepers.values():
+            for supervisor in self._supervisors.values():
                 with suppress(OSError):
-                    keeper.scripts.trim()
+                    supervisor.scripts.trim()
 
-    async def _begin(self, keeper: ModuleKeeper) -> None:
-        name = keeper.config.name
+    async def _begin(self, supervisor: ModuleSupervisor) -> None:
+        name = supervisor.config.name
         if name in self._early:
             return  # farmd restarts when the configuration comes into force, and begins the module then.
-        await self._insist(keeper, keeper.begin)
+        await self._insist(supervisor, supervisor.begin)
         if name in self._pairs:
-            await self._insist(keeper, self._pairs[name].run)
+            await self._insist(supervisor, self._pairs[name].run)
 
-    async def _insist(self, keeper: ModuleKeeper, action: Callable[[], Awaitable[None]]) -> None:
+    async def _insist(self, supervisor: ModuleSupervisor, action: Callable[[], Awaitable[None]]) -> None:
         """Repeat `action` until it succeeds. An error may pass, and must not stop the other modules."""
         told = ""
         while True:
             try:
                 await action()
-                keeper.obstacle = ""
+                supervisor.wait_reason = ""
                 return
             except Exception as error:
                 text = brief = f"{type(error).__name__}: {error}"
@@ -249,31 +254,33 @@ class ModuleHost(Part):
                     text, brief = str(error), f"{error.subject}: {error.cause}"
             if text != told:
                 cause = f"farmd cannot manage it: {brief}"
-                self._tell(keeper.config.name, "module.failed", f"cannot be managed by farmd: {text}", cause=cause)
-            keeper.obstacle = told = text
+                self._emit_about(
+                    supervisor.config.name, "module.failed", f"cannot be managed by farmd: {text}", cause=cause
+                )
+            supervisor.wait_reason = told = text
             await asyncio.sleep(_AGAIN_S)
-            if keeper.has_begun:
-                keeper.obstacle = ""  # `action` may never return, so clear this before the next attempt.
+            if supervisor.has_begun:
+                supervisor.wait_reason = ""  # `action` may never return, so clear this before the next attempt.
 
     def state_of(self, name: str) -> str:
         """A module's state on this node, as people read it."""
-        keeper = self._keepers.get(name)
-        return "not a module of this node" if keeper is None else keeper.state
+        supervisor = self._supervisors.get(name)
+        return "not a module of this node" if supervisor is None else supervisor.state
 
     def every(self) -> list[ModuleData]:
         """All modules on this node."""
-        return [self._data(keeper) for keeper in self._keepers.values()]
+        return [self._data(supervisor) for supervisor in self._supervisors.values()]
 
     async def _roles_known(self) -> None:
         """Just after farmd's start, wait until the mirrors have answered. Else a serving primary shows as waiting."""
         for name in self._pairs.keys() - self._early:
-            keeper, pair = self._keepers[name], self._pairs[name]
+            supervisor, pair = self._supervisors[name], self._pairs[name]
             while time.monotonic() < self._waits_until_s:
-                if keeper.has_begun and not pair.doubts(keeper.standing[0]):
+                if supervisor.has_begun and not pair.doubts(supervisor.standing[0]):
                     break
-                await asyncio.sleep(_FIRST_LOOK_S)
+                await asyncio.sleep(_FIRST_POLL_S)
 
-    async def show(self) -> PartStatus:
+    async def show(self) -> ControllerStatus:
         """All modules on this node, and what is wrong with them."""
         await self._roles_known()
         modules = self.every()
@@ -282,7 +289,7 @@ class ModuleHost(Part):
             one for each in modules for one in module_findings(each, is_in_force=each["name"] not in self._early)
         ]
         findings += [one for pair in self._pairs.values() for one in pair.findings()]
-        return PartStatus(await self._under_lease(modules), findings=findings)
+        return ControllerStatus(await self._under_lease(modules), findings=findings)
 
     async def modules(self) -> ModuleList:
         """All modules on this node."""
@@ -292,7 +299,7 @@ class ModuleHost(Part):
     async def module(self, name: str) -> ModuleData:
         """One module."""
         await self._roles_known()
-        data = self._data(self._keeper(name))
+        data = self._data(self._supervisor(name))
         await self._under_lease([data])
         if name in self._pairs:
             data["peer"], data["first_on"] = self._pairs[name].peer, self._pairs[name].first_on
@@ -311,29 +318,29 @@ class ModuleHost(Part):
 
     async def clients(self, name: str) -> ModuleClients:
         """The clients that have a connection to the module on this node, or that this node would wake."""
-        pair = self._pairs.get(self._keeper(name).config.name)
+        pair = self._pairs.get(self._supervisor(name).config.name)
         return await clients_here(self._config, name, None if pair is None else pair.clients)
 
     async def order(self, name: str, verb: str, cause: str, accept: str = "", *, force: bool = False) -> Operation:
         """Carry out any order for a module. A stop or restart with a `cause` counts as a failure of the module."""
-        keeper = self._keeper(name)
-        if verb in _PAIR_ORDERS:
-            return await self._order_pair(name, verb, cause, accept, force=force)
+        supervisor = self._supervisor(name)
+        if verb in _PAIR_COMMANDS:
+            return await self._command_pair(name, verb, cause, accept, force=force)
         if verb in _SWITCHES:
-            self._tell(name, f"module.{verb}", _SWITCHES[verb])
+            self._emit_about(name, f"module.{verb}", _SWITCHES[verb])
             what, _, policy = verb.partition("-")
-            keeper.set_at_boot(BootPolicy(policy)) if policy else keeper.pause(what == "pause")
+            supervisor.set_at_boot(BootPolicy(policy)) if policy else supervisor.pause(what == "pause")
             return Operation(accepted=True, text=f"{name} {_SWITCHES[verb]}")
-        if verb not in _ORDERS:
-            raise NO_SUCH_MODULE_COMMAND.error(verb=verb, known=(*_ORDERS, *_SWITCHES, *_PAIR_ORDERS))
+        if verb not in _COMMANDS:
+            raise NO_SUCH_MODULE_COMMAND.error(verb=verb, known=(*_COMMANDS, *_SWITCHES, *_PAIR_COMMANDS))
         if name in self._early and verb not in ("stop", "forcestop"):
             raise MODULE_NOT_APPLIED.error(module=name)
         if not cause:
-            self._tell(name, f"module.{verb}_requested", f"{_ORDERS[verb]}: somebody ordered it")
-        keeper.order(verb, cause)
-        if name in self._early and verb == "stop" and not keeper.has_begun:
-            await keeper.begin()  # The keeper then stops what an earlier version of the module left running.
-        return Operation(accepted=True, text=f"{name} {_ORDERS[verb]}")
+            self._emit_about(name, f"module.{verb}_requested", f"{_COMMANDS[verb]}: somebody ordered it")
+        supervisor.order(verb, cause)
+        if name in self._early and verb == "stop" and not supervisor.has_begun:
+            await supervisor.begin()  # The keeper then stops what an earlier version of the module left running.
+        return Operation(accepted=True, text=f"{name} {_COMMANDS[verb]}")
 
     def pair(self, name: str) -> MirrorModule:
         """A module of mode mirror. Raises Refused."""
@@ -341,44 +348,44 @@ class ModuleHost(Part):
             raise NOT_A_MIRROR_MODULE.error(module=name)
         return self._pairs[name]
 
-    async def _order_pair(self, name: str, verb: str, cause: str, accept: str, *, force: bool) -> Operation:
-        pair, keeper = self.pair(name), self._keeper(name)
-        if verb == "prim" and keeper.has_begun and not keeper.machine.wanted:
+    async def _command_pair(self, name: str, verb: str, cause: str, accept: str, *, force: bool) -> Operation:
+        pair, supervisor = self.pair(name), self._supervisor(name)
+        if verb == "prim" and supervisor.has_begun and not supervisor.machine.wanted:
             raise MODULE_IS_STOPPED.error(module=name, me=self._me)
         if verb == "prim" and accept != "first":  # A new mirror has no primary, and its register may still be starting.
             report = await self._engine.report()
             has_lease = report.has_lease
-            await pair.fitness.refuse_second_primary(has_lease=has_lease, peer_has_clients=pair.peer_has_clients)
+            await pair.readiness.refuse_second_primary(has_lease=has_lease, peer_has_clients=pair.peer_has_clients)
         if verb == "trial":
             self._trials[name].begin()
         else:
             await (pair.swap() if verb == "swap" else pair.promote(accept, force=force))
-        text = f"{_PAIR_ORDERS[verb]}: {cause or 'somebody ordered it'}" + f" with --accept {accept}" * bool(accept)
-        self._teller(name)(f"module.{verb}_requested", text, cause, {"accept": accept} if accept else None)
-        return Operation(accepted=True, text=f"{name} {_PAIR_ORDERS[verb]}")
+        text = f"{_PAIR_COMMANDS[verb]}: {cause or 'somebody ordered it'}" + f" with --accept {accept}" * bool(accept)
+        self._emitter(name)(f"module.{verb}_requested", text, cause, {"accept": accept} if accept else None)
+        return Operation(accepted=True, text=f"{name} {_PAIR_COMMANDS[verb]}")
 
     async def set_resource(self, name: str, resource: str, state: ResourceState) -> Operation:
         """Set the state of a resource, as a script of the module asks."""
-        self._keeper(name).checks.set(resource, state)
+        self._supervisor(name).checks.set(resource, state)
         return Operation(accepted=True, text=f"{resource} is {state}")
 
     async def say(self, name: str, severity: str, text: str) -> Operation:
         """Record a message from a script of the module as an event."""
-        keeper = self._keeper(name)
+        supervisor = self._supervisor(name)
         if severity == "error":
-            keeper.scripts.complain(text)
-        self._tell(name, f"module.script_{severity}", f"says: {text}")
+            supervisor.scripts.complain(text)
+        self._emit_about(name, f"module.script_{severity}", f"says: {text}")
         return Operation(accepted=True, text="recorded")
 
     async def output(self, name: str, run: str, offset: int) -> OutputData:
         """The output of one run of the module's scripts."""
-        found = self._keeper(name).scripts.output(run, offset)
+        found = self._supervisor(name).scripts.output(run, offset)
         return OutputData(runs=list(found.runs), run=found.run, text=found.text, end=found.end)
 
     async def catalogue(self) -> CatalogueData:
         """The ready modules, and which of their applications run here without a module."""
         entries = catalogue.entries()
-        taken = {unit for keeper in self._keepers.values() for unit in keeper.config.services}
+        taken = {unit for supervisor in self._supervisors.values() for unit in supervisor.config.services}
         here = await catalogue.found_here(taken)
         modes = {one.name: one.mode for one in entries}
         return CatalogueData(modules={one.name: one.title for one in entries}, modes=modes, here=here)
@@ -391,37 +398,37 @@ class ModuleHost(Part):
         """What `directories` hold here, for the plan of another server."""
         return await moduleplan.weigh(directories, self._config.path)
 
-    def _data(self, keeper: ModuleKeeper) -> ModuleData:
-        data = data_of(keeper, self._decisions.of(keeper.config.name))
-        if keeper.config.name in self._early:
+    def _data(self, supervisor: ModuleSupervisor) -> ModuleData:
+        data = data_of(supervisor, self._decisions.of(supervisor.config.name))
+        if supervisor.config.name in self._early:
             data["waits_for"] = NOT_IN_FORCE
-        if (trial := self._trials.get(keeper.config.name)) is not None:
+        if (trial := self._trials.get(supervisor.config.name)) is not None:
             data["trial"] = trial.last
-        pair, name = self._pairs.get(keeper.config.name), keeper.config.name
-        if pair is not None and pair.doubts(keeper.standing[0]):  # For display only: other modules must go on.
+        pair, name = self._pairs.get(supervisor.config.name), supervisor.config.name
+        if pair is not None and pair.doubts(supervisor.standing[0]):  # For display only: other modules must go on.
             data["state"], data["readiness"] = ModuleState.WAIT, Readiness.TRANSIENT
         if data["trouble"] and pair is not None and pair.is_standby():
             where = f"on this server. If it is in a replicated file, fix it on {pair.peer}"
             data["way_out"] = f"Fix that {where}. Then run `farmctl module start {name}` here"
         return data
 
-    def _keeper(self, name: str) -> ModuleKeeper:
-        keeper = self._keepers.get(name)
-        if keeper is None and (nodes := self._others.get(name)):
+    def _supervisor(self, name: str) -> ModuleSupervisor:
+        supervisor = self._supervisors.get(name)
+        if supervisor is None and (nodes := self._others.get(name)):
             raise MODULE_IS_ELSEWHERE.error(module=name, nodes=nodes, me=self._me)
-        if keeper is None:
-            known = ", ".join(self._keepers) or "none yet: see `farmctl module add --help`"
+        if supervisor is None:
+            known = ", ".join(self._supervisors) or "none yet: see `farmctl module add --help`"
             raise NO_SUCH_MODULE.error(module=name, known=known)
-        return keeper
+        return supervisor
 
-    def _teller(self, name: str) -> TellWhy:
-        def tell(kind: str, text: str, cause: str = "", more: Mapping[str, object] | None = None) -> None:
-            self._tell(name, kind, text, **({"cause": cause} if cause else {}), **(more or {}))
+    def _emitter(self, name: str) -> EmitWithCause:
+        def emit(kind: str, text: str, cause: str = "", more: Mapping[str, object] | None = None) -> None:
+            self._emit_about(name, kind, text, **({"cause": cause} if cause else {}), **(more or {}))
 
-        return tell
+        return emit
 
     def _noter(self, name: str) -> Callable[[str, str], None]:
         return lambda kind, text: self._daemon.events.note(kind, f"{name}: {text}", {"module": name})
 
-    def _tell(self, name: str, kind: str, text: str, **more: object) -> None:
-        self._daemon.tell(kind, f"{name} {text}", {"module": name, **more})
+    def _emit_about(self, name: str, kind: str, text: str, **more: object) -> None:
+        self._daemon.emit(kind, f"{name} {text}", {"module": name, **more})

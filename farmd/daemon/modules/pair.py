@@ -20,12 +20,12 @@ from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.mirrors.status import disk_advice
 from farmd.daemon.modules.pair_clients import PairClients
 from farmd.daemon.modules.plan import undecided
-from farmd.daemon.modules.readiness import PairFitness
+from farmd.daemon.modules.readiness import PairReadiness
 from farmd.daemon.modules.replica import (
     BLANK,
     REPLACED,
     beside_serving_peer,
-    promote_order,
+    promote_command,
     refusal_seen,
     seen_of,
     without_register,
@@ -49,10 +49,10 @@ from farmd.findings.finding import Finding
 from farmd.model.agent_status import AgentStatus
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
-from farmd.modules.machine import ModuleState, Obstacle
-from farmd.modules.outside import TellWhy
+from farmd.modules.machine import ModuleState, WaitReason
+from farmd.modules.outside import EmitWithCause
 from farmd.modules.pair_state import PairState
-from farmd.modules.supervisor import ModuleKeeper
+from farmd.modules.supervisor import ModuleSupervisor
 from farmd.modules.takeover import (
     AllowApplication,
     AskForHandover,
@@ -67,7 +67,7 @@ from farmd.modules.takeover import (
 )
 from farmd.stories.book import TAKEOVER, UNSERVED_MS
 
-_LOOK_S = 0.5
+_POLL_S = 0.5
 """Seconds between two steps, unless an event wakes the loop earlier."""
 _SOON_S = 0.03
 """The same while this node waits for the module's clients: no event says when the filter begins to accept them."""
@@ -78,7 +78,7 @@ _ASK_S = 1.5
 _MANUAL = '{peer} was primary last, and the module has takeover = "manual"'
 _START_AGAIN_S = 2.0
 """Seconds between two attempts."""
-_STARTS = Obstacle("its mirror is still starting")
+_STARTS = WaitReason("its mirror is still starting")
 _FAILS = "its mirror does not start"
 """Keep this short: headlines, tables and stories repeat it. The reason goes into the advice, and into an event."""
 
@@ -89,38 +89,38 @@ class MirrorModule:
     def __init__(
         self,
         config: FarmConfig,
-        keeper: ModuleKeeper,
+        supervisor: ModuleSupervisor,
         mirror: MirrorConfig,
         engine: EngineSupervisor,
         mirrors: Mirrors,
         nodes: ClusterNodes,
-        tell: TellWhy,
+        emit: EmitWithCause,
         filter_: Filter | None,
     ) -> None:
         """`filter_` has noted which clients had connections to the other node."""
         self._config, self._mirror, self._nodes, self._filter = config, mirror, nodes, filter_
-        self._keeper, self._engine, self._mirrors, self._tell = keeper, engine, mirrors, tell
-        pair = keeper.config.pair
+        self._supervisor, self._engine, self._mirrors, self._emit = supervisor, engine, mirrors, emit
+        pair = supervisor.config.pair
         assert pair is not None
         self._peer = next(each for each in config.nodes if each.name in pair.nodes and each.id != config.me.id)
         self._machine = TakeoverMachine(
             self._peer.name,
             manual=None
             if pair.by_itself
-            else Obstacle(_MANUAL.format(peer=self._peer.name), f"Run {promote_order(mirror.name)} on this server"),
+            else WaitReason(_MANUAL.format(peer=self._peer.name), f"Run {promote_command(mirror.name)} on this server"),
             peer_is_default=pair.default_primary == self._peer.name,
             only_person=without_register(self._peer.name, mirror),
             is_fenced=config.filters,
         )
-        self.fitness = PairFitness(keeper.config, mirrors, nodes, self._peer.name, tell)
-        self.clients = PairClients(config, keeper.config.name, self._peer.name, nodes, filter_)
+        self.readiness = PairReadiness(supervisor.config, mirrors, nodes, self._peer.name, emit)
+        self.clients = PairClients(config, supervisor.config.name, self._peer.name, nodes, filter_)
         self._news = asyncio.Event()
-        self._checkpoint = ApplicationCheckpoint(keeper.config.services, self.wake)
+        self._checkpoint = ApplicationCheckpoint(supervisor.config.services, self.wake)
         self._shall_leave = False
         """A person wants the other node to be primary, and the application has not written everything yet."""
-        self._group = next((group.index for group in config.groups if group.name == keeper.config.name), None)
-        self._strays = StraySweep(keeper)
-        self._starter = MirrorStarter(mirror, mirrors, keeper, self._checkpoint, tell)
+        self._group = next((group.index for group in config.groups if group.name == supervisor.config.name), None)
+        self._strays = StraySweep(supervisor)
+        self._starter = MirrorStarter(mirror, mirrors, supervisor, self._checkpoint, emit)
         self._alone_since_s = time.monotonic()
         self._unanswered_requests = 0
         self._peer_said = Hindrance.NONE
@@ -132,9 +132,9 @@ class MirrorModule:
         self._peer_is_first = False
         """This copy is new, and the other node has said that its files become the first copy."""
         self._seen = PairSeen(CopySeen(CopyRole.AWAY), in_view=False, peer_in_view=False, wanted=False, runs=False)
-        keeper.elsewhere = self._machine
-        keeper.on_change, keeper.hand_over = self.wake, self._hand_over
-        keeper.call_before_start(self.clients.before_start)
+        supervisor.elsewhere = self._machine
+        supervisor.on_change, supervisor.hand_over = self.wake, self._hand_over
+        supervisor.call_before_start(self.clients.before_start)
         mirrors.on_news[mirror.name] = self.wake
         mirrors.nodes[mirror.name] = pair.nodes
         mirrors.is_unwanted[mirror.name] = lambda: not self._seen.wanted and self._peer_said is Hindrance.NOT_WELL
@@ -147,23 +147,23 @@ class MirrorModule:
     @property
     def first_on(self) -> str:
         """The node whose files become the first copy; "" if the mirror has begun, or nobody was named."""
-        if self._keeper.first_mark.exists():
+        if self._supervisor.first_mark.exists():
             return self._config.me.name
         return self._peer.name if self._peer_is_first else ""
 
     @property
     def can_move(self) -> bool:
         """Whether the module runs here, and would move to the other node if this node were drained."""
-        pair = self._keeper.config.pair
+        pair = self._supervisor.config.pair
         return self.is_primary and can_hand_over(self._seen) and pair is not None and pair.by_itself
 
     def findings(self) -> Iterator[Finding]:
         """What would keep the other node from taking the module over, even if everything is fine here."""
-        if self.fitness.finding is not None:
-            yield self.fitness.finding
+        if self.readiness.finding is not None:
+            yield self.readiness.finding
         if self._seen.copy.role is CopyRole.PRIMARY and not self._seen.peer_wanted:
-            yield self.fitness.unwilling_peer(self._peer_said, is_paused=self._keeper.is_paused)
-        name, pair = self._keeper.config.name, self._keeper.config.pair
+            yield self.readiness.unwilling_peer(self._peer_said, is_paused=self._supervisor.is_paused)
+        name, pair = self._supervisor.config.name, self._supervisor.config.pair
         if pair is not None and pair.by_itself and (manual := undecided(self._config, name, pair.nodes)):
             yield manual
 
@@ -195,31 +195,34 @@ class MirrorModule:
 
     async def run(self) -> None:
         """Take steps until cancelled. Cancelling stops neither the application nor the mirror."""
-        if self._keeper.machine.runs and self._copy_of(await self._mirrors.status(self._mirror.name)).role in REPLACED:
-            self._keeper.allow(False, at_once=True)  # The application has lost its files. A step may come too late.
+        if (
+            self._supervisor.machine.runs
+            and self._copy_of(await self._mirrors.status(self._mirror.name)).role in REPLACED
+        ):
+            self._supervisor.allow(False, at_once=True)  # The application has lost its files. A step may come too late.
         with suppress(FarmError, OSError):  # The starter reports what is wrong.
             await self._mirrors.update(self._mirror)
-        name = self._keeper.config.name
-        beside = [asyncio.create_task(self.fitness.run(lambda: self._seen.copy.role), name=f"fitness of {name}")]
+        name = self._supervisor.config.name
+        beside = [asyncio.create_task(self.readiness.run(lambda: self._seen.copy.role), name=f"fitness of {name}")]
         if self._filter is not None:
             beside.append(asyncio.create_task(self.clients.run(self.is_standby), name=f"clients of {name}"))
         try:
             while True:
                 self._news.clear()
                 if not await self._step():
-                    await is_set_within(self._news, _SOON_S if self._expects_clients() else to_next(_LOOK_S))
+                    await is_set_within(self._news, _SOON_S if self._expects_clients() else to_next(_POLL_S))
         finally:
             for task in beside:
                 task.cancel()
 
     def _expects_clients(self) -> bool:
         lacks_them = self._group is not None and self.clients.are_here is False
-        return self.is_primary and self._seen.in_view and bool(self._keeper.serving) and lacks_them
+        return self.is_primary and self._seen.in_view and bool(self._supervisor.serving) and lacks_them
 
     async def swap(self) -> None:
         """Begin to hand the module over to the other node. Raises Refused if that node is not ready for it."""
         copy = self._copy_of(await self._mirrors.status(self._mirror.name))
-        module, peer = self._keeper.config.name, self._peer.name
+        module, peer = self._supervisor.config.name, self._peer.name
         if copy.role is not CopyRole.PRIMARY:
             raise SWITCHOVER_NOT_PRIMARY.error(module=module, me=self._config.me.name, peer=peer)
         if not copy.connected:
@@ -231,7 +234,9 @@ class MirrorModule:
         if not self._seen.peer_wanted:
             raise SWITCHOVER_STANDBY_STOPPED.error(module=module, peer=peer)
         if self._seen.in_view and self._seen.peer_in_view:  # Else the peer itself asks, and cannot wait for a check.
-            await self.fitness.refuse_unfit_peer(await firewall_problem(self._config, self._keeper.config, self._peer))
+            await self.readiness.refuse_unfit_peer(
+                await firewall_problem(self._config, self._supervisor.config, self._peer)
+            )
         self._shall_leave = True
         self.wake()
 
@@ -254,20 +259,20 @@ class MirrorModule:
             body = {"accept": accept, "force": force} if accept else {}
             await self._mirrors.order(self._mirror.name, MirrorVerb.PROMOTE, body)
         except DaemonUnreachable as error:
-            raise MIRROR_UNREACHABLE.error(module=self._keeper.config.name, cause=error.cause) from error
+            raise MIRROR_UNREACHABLE.error(module=self._supervisor.config.name, cause=error.cause) from error
         self.wake()
 
     async def _step(self) -> bool:
         """Ask the machine once, and carry out its commands. Returns whether one of them was a `DirectMirror`."""
-        commands = self._machine.look(time.monotonic(), self._after_checkpoint(await self._look()))
-        self._keeper.note_others(can=can_hand_over(self._seen))
+        commands = self._machine.look(time.monotonic(), self._after_checkpoint(await self._observe()))
+        self._supervisor.note_others(can=can_hand_over(self._seen))
         for command in commands:
             match command:
                 case AllowApplication(allowed, at_once):
-                    self._keeper.allow(allowed, at_once=at_once)
+                    self._supervisor.allow(allowed, at_once=at_once)
                 case TellPair(kind, _, cause, refused) as news:
                     data = None if refused is None else {"verb": refused.name.lower()}
-                    self._tell(kind, news.text, cause, self._gap() if kind == TAKEOVER else data)
+                    self._emit(kind, news.text, cause, self._gap() if kind == TAKEOVER else data)
                 case DirectMirror(verb):
                     await self._direct(verb)
                 case AskForHandover(if_idle=True):
@@ -293,7 +298,7 @@ class MirrorModule:
                 self._machine.hand_over()
             else:
                 why = f"{self._peer.name} was drained, or the module was stopped there, before the handover"
-                self._tell("module.refused", f"cannot hand over: {why}", why)
+                self._emit("module.refused", f"cannot hand over: {why}", why)
         return seen
 
     async def _ask_for_handover(self) -> None:
@@ -302,7 +307,7 @@ class MirrorModule:
         """
         self._unanswered_requests += 1
         try:
-            path, cause = f"{module_path(self._keeper.config.name)}/swap", f"{self._peer.name} was not in the farm"
+            path, cause = f"{module_path(self._supervisor.config.name)}/swap", f"{self._peer.name} was not in the farm"
             await self._nodes.call(self._peer.name, "POST", path, {"cause": cause}, within_s=_ASK_S)
             self._unanswered_requests = 0
         except Refused:
@@ -324,9 +329,9 @@ class MirrorModule:
             refusal = refusal_seen(error, self._seen.copy, self.peer if self.peer_has_clients else "", self._mirror)
         for news in self._machine.answered(time.monotonic(), refusal):
             if isinstance(news, TellPair):
-                self._tell(news.kind, news.text)
+                self._emit(news.kind, news.text)
 
-    async def _look(self) -> PairSeen:
+    async def _observe(self) -> PairSeen:
         in_view, peer_in_view, peer_wanted, drained = False, False, True, frozenset[NodeId]()
         has_clients = peer_has_clients = False
         with suppress(FarmError):
@@ -341,12 +346,12 @@ class MirrorModule:
             if self._group is not None and self._group < len(report.planes):
                 has_clients = bool(report.planes[self._group].own)
         if count := await self.clients.follow(are_here=has_clients, has_lease=in_view, has_peer=peer_in_view):
-            self._tell("module.clients_woken", f"asks {counted(count, 'waiting client')} to connect again")
-        machine = self._keeper.machine
+            self._emit("module.clients_woken", f"asks {counted(count, 'waiting client')} to connect again")
+        machine = self._supervisor.machine
         if peer_in_view or not in_view:
             self._alone_since_s = time.monotonic()
         elif machine.gave_up and time.monotonic() - self._alone_since_s >= _RETRY_ALONE_S:
-            self._keeper.order("start")  # Restarts did not help before, but no other node is left.
+            self._supervisor.order("start")  # Restarts did not help before, but no other node is left.
         copy, drains = await self._tend_mirror(), (self._config.me.id in drained, self._peer.id in drained)
         self.peer_has_clients = peer_has_clients
         if peer_has_clients:
@@ -359,7 +364,7 @@ class MirrorModule:
 
     async def _exchange_wanted(self, report: EngineReport) -> bool:
         """Say in heartbeats whether the module should run here. Returns the same for the peer; True if unknown."""
-        group, wanted = self._group, self._keeper.machine.wanted
+        group, wanted = self._group, self._supervisor.machine.wanted
         if group is None or not self._engine.goes_by_our_config(report):
             return True
         if (report.hindrance(self._config.me.id, group) is Hindrance.NOT_WELL) is wanted:
@@ -376,49 +381,51 @@ class MirrorModule:
         """Start the mirror if it does not run, and give a new mirror its first content. Returns the copy's state."""
         status = await self._mirrors.status(self._mirror.name)
         if status["role"] == "stopped":
-            if not self._keeper.machine.runs:  # Else the application has lost its files, and must end first.
+            if not self._supervisor.machine.runs:  # Else the application has lost its files, and must end first.
                 await self._starter.start()
-            return CopySeen(CopyRole.AWAY, obstacle=self._starter.obstacle)
+            return CopySeen(CopyRole.AWAY, wait_reason=self._starter.wait_reason)
         seen, is_barred = self._copy_of(status), bool(status.get("barred"))
         # Barred: the agent takes no connection, as after somebody has unmounted a cover.
         with suppress(FarmError):  # The application may then run in the backing directory.
             await self._strays.look(is_forbidden=is_barred or seen.role in REPLACED, at_once=is_barred)
-            if status.get("old_application") and not self._keeper.machine.runs:
+            if status.get("old_application") and not self._supervisor.machine.runs:
                 await self._mirrors.order(self._mirror.name, "application-ended", {})
         if not (is_new := status.get("generation", BLANK) == BLANK):
             with suppress(OSError):  # A mark left over would promote this copy after `resync --give-up`.
-                self._keeper.first_mark.unlink(missing_ok=True)
-        elif seen.role is CopyRole.IDLE and self._keeper.first_mark.exists():
-            return CopySeen(CopyRole.AWAY, obstacle=await self._promote_first(is_image=bool(status.get("image_bytes"))))
+                self._supervisor.first_mark.unlink(missing_ok=True)
+        elif seen.role is CopyRole.IDLE and self._supervisor.first_mark.exists():
+            return CopySeen(
+                CopyRole.AWAY, wait_reason=await self._promote_first(is_image=bool(status.get("image_bytes")))
+            )
         self._peer_is_first = is_new and seen.role is CopyRole.IDLE and seen.connected and await self._ask_if_first()
         if self._peer_is_first:  # The advice to choose a first copy would be wrong: somebody has chosen.
             step = f"Wait for that; `farmctl --node {self._peer.name} status` says how it goes"
-            return replace(seen, obstacle=Obstacle(f"the files of {self._peer.name} become the first copy", step))
+            return replace(seen, wait_reason=WaitReason(f"the files of {self._peer.name} become the first copy", step))
         return seen
 
     async def _ask_if_first(self) -> bool:
         """Whether the other node is about to make its files the first copy. If it is silent, its last answer holds."""
         with suppress(FarmError):
             said = await self._nodes.call(
-                self._peer.name, "GET", module_path(self._keeper.config.name), within_s=_ASK_S
+                self._peer.name, "GET", module_path(self._supervisor.config.name), within_s=_ASK_S
             )
             return bool(said.data.get("first_on") == self._peer.name)
         return self._peer_is_first
 
-    async def _promote_first(self, *, is_image: bool) -> Obstacle:
+    async def _promote_first(self, *, is_image: bool) -> WaitReason:
         """Make this server's files the first copy, as `module add` has ordered. Returns what the module waits for."""
         if is_image and not self._has_said_packing:  # The promotion takes long, so first let the status say why.
             self._has_said_packing = True
             self.wake()
-            return Obstacle("its files are copied into the image")
+            return WaitReason("its files are copied into the image")
         try:
             await self.promote("first", force=True)  # The person has agreed to the plan of `module add`.
         except FarmError as error:
-            give_up = f"{error.next_step}. To give up, run `farmctl module remove {self._keeper.config.name}`"
+            give_up = f"{error.next_step}. To give up, run `farmctl module remove {self._supervisor.config.name}`"
             why = f"its files here cannot be the first copy yet: {error.cause}"
-            return Obstacle(why, give_up if error.subject == "the image" else "")
-        self._keeper.first_mark.unlink(missing_ok=True)
-        return Obstacle("its files here become the first copy")
+            return WaitReason(why, give_up if error.subject == "the image" else "")
+        self._supervisor.first_mark.unlink(missing_ok=True)
+        return WaitReason("its files here become the first copy")
 
 
 class MirrorStarter:
@@ -428,16 +435,18 @@ class MirrorStarter:
         self,
         mirror: MirrorConfig,
         mirrors: Mirrors,
-        keeper: ModuleKeeper,
+        supervisor: ModuleSupervisor,
         checkpoint: ApplicationCheckpoint,
-        tell: TellWhy,
+        emit: EmitWithCause,
     ) -> None:
-        self.obstacle = _STARTS
+        self.wait_reason = _STARTS
         """What the module waits for while its mirror does not run."""
-        self._mirror, self._mirrors, self._keeper = mirror, mirrors, keeper
-        self._checkpoint, self._tell = checkpoint, tell
+        self._mirror, self._mirrors, self._supervisor = mirror, mirrors, supervisor
+        self._checkpoint, self._emit = checkpoint, emit
         self._due_s = 0.0
-        mirrors.is_explained[mirror.name] = lambda: self.obstacle is not _STARTS and keeper.waits_for == self.obstacle
+        mirrors.is_explained[mirror.name] = lambda: (
+            self.wait_reason is not _STARTS and supervisor.waits_for == self.wait_reason
+        )
 
     async def start(self) -> None:
         """Make an attempt, if one is due."""
@@ -448,15 +457,18 @@ class MirrorStarter:
             # Create the mirror before `stop_strays`: if creating it fails, the application serves on.
             await self._mirrors.ensure(self._mirror)
             await self._checkpoint.write()
-            await self._keeper.stop_strays()
+            await self._supervisor.stop_strays()
             await self._mirrors.keep_running(self._mirror)
         except (FarmError, OSError) as error:
             reason = self._reason(error)
-            before, self.obstacle = self.obstacle, Obstacle(_FAILS, f"Fix this, then it starts by itself: {reason}")
-            if self.obstacle != before:
-                self._tell("module.failed", f"waits, because {_FAILS}: {reason}", _FAILS)
+            before, self.wait_reason = (
+                self.wait_reason,
+                WaitReason(_FAILS, f"Fix this, then it starts by itself: {reason}"),
+            )
+            if self.wait_reason != before:
+                self._emit("module.failed", f"waits, because {_FAILS}: {reason}", _FAILS)
         else:
-            self.obstacle = _STARTS
+            self.wait_reason = _STARTS
 
     def _reason(self, error: FarmError | OSError) -> str:
         """What is wrong, and what helps."""

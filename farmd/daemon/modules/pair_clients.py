@@ -17,12 +17,11 @@ from contextlib import suppress
 from ipaddress import ip_address
 
 from farmd.base.errors import FarmError
-from farmd.base.files.durable import replace_file
-from farmd.base.files.writer import PatientWriter
 from farmd.base.waiting import to_next
 from farmd.client import module_path
 from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.daemon.runtime.state_file import StateFile
 from farmd.filter.control import Filter
 from farmd.host.frames.waking import wake_each
 from farmd.host.net import conntrack, sockets
@@ -41,7 +40,7 @@ class PairClients:
         self._path = f"{module_path(module)}/clients"
         self._peer, self._nodes = peer, nodes
         self._config, self._book, self._filter = config, rule_book(config, module), filter_
-        self._file = config.state_dir / f"clients-of-{module}"
+        self._file = StateFile(config.state_dir / f"clients-of-{module}", frozenset(), _decode, _encode)
         self._known: frozenset[ClientConnection] = frozenset()
         """Clients from before the start of this farmd, or from before this node was fenced."""
         self._of_peer: frozenset[ClientConnection] = frozenset()
@@ -54,9 +53,8 @@ class PairClients:
 
     async def run(self, is_standby: Callable[[], bool]) -> None:
         """Keep the clients in mind until cancelled, and then save them."""
-        with suppress(OSError, ValueError):
-            self._known = frozenset(map(_parse, self._file.read_text().splitlines()))
-            PatientWriter().do(self._file.unlink)
+        self._known = self._file.read()
+        self._file.try_remove()
         self._known |= self._open_here()  # A new module restarts its application, which may have clients already.
         try:
             while True:
@@ -72,8 +70,8 @@ class PairClients:
 
     def _save(self) -> None:
         here = _here(self._config, self._book)
-        if text := "\n".join(map(_text, here if here and self.are_here else self._take().union(here))):
-            PatientWriter().do(lambda: replace_file(self._file, text.encode()))
+        if clients := frozenset(here) if here and self.are_here else self._take().union(here):
+            self._file.try_write(clients)
 
     async def ask(self) -> None:
         """Ask the peer once. Raises FarmError."""
@@ -176,6 +174,14 @@ def _here(config: FarmConfig, book: RuleBook, *, only_established: bool = False)
 
 def _of_book(found: Collection[ClientConnection], book: RuleBook) -> list[ClientConnection]:
     return [one for one in found if book.find(one.vip, Protocol.TCP, one.vip_port) is not None]
+
+
+def _decode(text: str) -> frozenset[ClientConnection]:
+    return frozenset(map(_parse, text.splitlines()))
+
+
+def _encode(clients: frozenset[ClientConnection]) -> str:
+    return "\n".join(map(_text, clients))
 
 
 def _text(one: ClientConnection) -> str:

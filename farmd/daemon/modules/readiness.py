@@ -60,10 +60,10 @@ from farmd.model.answers import ProblemData
 from farmd.model.hindrance import Hindrance
 from farmd.modules import catalogue
 from farmd.modules.machine import ModuleState
-from farmd.modules.outside import TellWhy
+from farmd.modules.outside import EmitWithCause
 from farmd.modules.takeover import CopyRole
 
-_LOOK_S = 3.0
+_POLL_S = 3.0
 _ASK_S = 3.0
 _MISTAKES_S = 10
 """Seconds for the search for mistakes in the application's settings. A swap waits equally long for its look."""
@@ -72,16 +72,18 @@ _STANDBY_S = 2.5
 _KNOCK_S = 1.5
 _FOLLOWS_S = 1.0
 """Seconds to wait for the role of the peer's copy. Shorter than `_ASK_S`, because clients wait meanwhile."""
-_AGAIN_S, _MENDED_S = 300.0, 60.0
+_AGAIN_S, _OPEN_S = 300.0, 60.0
 """Seconds between checks; shorter while a problem is open."""
 _REPLACED = " (deleted)"
 """The kernel appends this to the path of a running program whose file was replaced."""
 
 
-class PairFitness:
+class PairReadiness:
     """Checks one module on this server, which is one of the module's two servers."""
 
-    def __init__(self, config: ModuleConfig, mirrors: Mirrors, nodes: ClusterNodes, peer: str, tell: TellWhy) -> None:
+    def __init__(
+        self, config: ModuleConfig, mirrors: Mirrors, nodes: ClusterNodes, peer: str, emit: EmitWithCause
+    ) -> None:
         self.finding: Finding | None = None
         self._held: list[str] = []
         """The folders outside of the mirror in which this server had data at the last look."""
@@ -89,19 +91,19 @@ class PairFitness:
         """What was wrong with the application's settings at the last look."""
         self._needs_links = bool(config.pair and config.pair.works_in) or any(one.speaks for one in config.checks)
         """A database needs what its links lead to. In a file share or a volume, any user may make a link."""
-        self._config, self._mirrors, self._nodes, self._peer, self._tell = config, mirrors, nodes, peer, tell
+        self._config, self._mirrors, self._nodes, self._peer, self._emit = config, mirrors, nodes, peer, emit
 
     async def run(self, role: Callable[[], CopyRole]) -> None:
         """Check whenever this server's role has changed, and every few minutes."""
-        seen, looked_s = CopyRole.AWAY, 0.0
+        seen, checked_s = CopyRole.AWAY, 0.0
         while True:
             now_s = time.monotonic()
-            is_due = now_s >= looked_s + (_AGAIN_S if self.finding is None else _MENDED_S)
+            is_due = now_s >= checked_s + (_AGAIN_S if self.finding is None else _OPEN_S)
             if role() in (CopyRole.PRIMARY, CopyRole.SECONDARY) and (role() is not seen or is_due):
-                seen, looked_s = role(), now_s
+                seen, checked_s = role(), now_s
                 with suppress(FarmError, OSError):  # The next look is soon enough.
-                    await self._look(seen)
-            await asyncio.sleep(to_next(_LOOK_S))
+                    await self._check(seen)
+            await asyncio.sleep(to_next(_POLL_S))
 
     def unwilling_peer(self, said: Hindrance, *, is_paused: bool = False) -> Finding:
         """The problem that the primary shows while the peer would not run the module. Its heartbeats `said` why."""
@@ -170,7 +172,7 @@ class PairFitness:
         """Look again why the application could not start on this secondary. "" if nothing is found in time."""
         with suppress(FarmError, OSError):
             async with asyncio.timeout(_STANDBY_S):
-                return await self._look_as_secondary()
+                return await self._check_as_secondary()
         return ""
 
     async def blocked_mirror(self) -> str:
@@ -188,7 +190,7 @@ class PairFitness:
             raise SWITCHOVER_FIREWALL.error(module=name, cause=firewall["text"], remedy=firewall["next_step"])
         with suppress(FarmError, OSError):  # Then the last look counts: a disk that hangs is a reason to swap.
             async with asyncio.timeout(_MISTAKES_S):
-                await self._look(CopyRole.PRIMARY)
+                await self._check(CopyRole.PRIMARY)
         if self._held and self._needs_links:
             raise self._not_copied().variant(about="module {module}", text=f"it {DATA_NOT_MIRRORED.text}").as_error()
         if self._mistake:
@@ -205,11 +207,11 @@ class PairFitness:
         if place := said.data.get("blocked"):
             raise SWITCHOVER_MIRROR_PORT.error(module=name, peer=peer, place=place)
 
-    async def _look(self, role: CopyRole) -> None:
+    async def _check(self, role: CopyRole) -> None:
         """Renew what `status` shows and what a swap goes by."""
-        await (self._look_as_secondary() if role is CopyRole.SECONDARY else self._look_as_primary())
+        await (self._check_as_secondary() if role is CopyRole.SECONDARY else self._check_as_primary())
 
-    async def _look_as_secondary(self) -> str:
+    async def _check_as_secondary(self) -> str:
         """Returns why the application could not start on this server, or ""."""
         if found := await self._unfit():
             self._show(found, "could not start on this server: ")
@@ -217,7 +219,7 @@ class PairFitness:
             self._show(found := await self._other_settings(), "might not start on this server: ")
         return found.text if found else ""
 
-    async def _look_as_primary(self) -> None:
+    async def _check_as_primary(self) -> None:
         before = self._held
         self._held, lacking = await datafolders.ask("outside", *self._directories())
         if before and not self._held:
@@ -234,7 +236,7 @@ class PairFitness:
             kind = found.kind.variant(text=f"module {{module}} {lead}{found.kind.text}")
             self.finding = Finding(kind, {**found.values, "module": self._config.name})
             if self.finding != before:
-                self._tell("module.unfit", lead + found.text, f"it {lead}{found.text}", found.as_event())
+                self._emit("module.unfit", lead + found.text, f"it {lead}{found.text}", found.as_event())
 
     def _not_here(self, lacking: list[str]) -> Finding | None:
         """Whether links lead to data that this server did not get."""

@@ -16,34 +16,36 @@ from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.model.resources import ResourceState
 from farmd.modules.decisions import failover_rules
-from farmd.modules.supervisor import ModuleKeeper
+from farmd.modules.supervisor import ModuleSupervisor
 
-_LOOK_S = 2.0
+_POLL_S = 2.0
 _ASK_S = 1.5
 
 
-def far_names(module: ModuleConfig) -> frozenset[str]:
+def remote_names(module: ModuleConfig) -> frozenset[str]:
     """The resources of other nodes that the module's failover rules name, patterns included."""
     named = (name for rule in failover_rules(module) for name in resources_of(rule.condition))
     return frozenset(name for name in named if name == CLUSTER or name.startswith(REMOTE))
 
 
-class FarResources:
+class RemoteResources:
     """Collects the states of the far resources of one module, and tells them to its keeper."""
 
-    def __init__(self, config: FarmConfig, keeper: ModuleKeeper, engine: EngineSupervisor, nodes: ClusterNodes) -> None:
-        self._config, self._keeper, self._engine, self._nodes = config, keeper, engine, nodes
-        self._names = far_names(keeper.config)
+    def __init__(
+        self, config: FarmConfig, supervisor: ModuleSupervisor, engine: EngineSupervisor, nodes: ClusterNodes
+    ) -> None:
+        self._config, self._supervisor, self._engine, self._nodes = config, supervisor, engine, nodes
+        self._names = remote_names(supervisor.config)
         self._known: frozenset[str] = frozenset(name for name in self._names if not name.endswith(("*", "?")))
         """Resources that are named or were seen before. They are `unknown` while the other node is silent."""
 
     async def run(self) -> None:
-        """Tell the keeper the states every `_LOOK_S` seconds, until cancelled."""
+        """Tell the keeper the states every `_POLL_S` seconds, until cancelled."""
         while True:
             found = await self.look()
-            if self._keeper.has_begun:  # A keeper that has not found its application yet would give up the clients.
-                self._keeper.tell_far(found)
-            await asyncio.sleep(to_next(_LOOK_S))
+            if self._supervisor.has_begun:  # A keeper that has not found its application yet would give up the clients.
+                self._supervisor.set_remote(found)
+            await asyncio.sleep(to_next(_POLL_S))
 
     async def look(self) -> dict[str, ResourceState]:
         """The present state of each resource."""
@@ -61,7 +63,7 @@ class FarResources:
         return ResourceState.DOWN if view is None or not view.members - {me} else ResourceState.UP
 
     async def _remote(self) -> dict[str, ResourceState]:
-        module = self._keeper.config
+        module = self._supervisor.config
         peer = next(node for node in (module.pair.nodes if module.pair else ()) if node != self._config.me.name)
         answer = await self._nodes.call(peer, "GET", module_path(module.name), within_s=_ASK_S)
         states = {

@@ -24,7 +24,7 @@ from farmd.daemon.mirrors.manager import Mirrors
 from farmd.host import systemd
 from farmd.mirror.datapath.copy_state import has_generation, read_record
 from farmd.modules import memory
-from farmd.modules.outside import TellAbout
+from farmd.modules.outside import EmitAbout
 from farmd.revisions.files import AUTHORITY
 from farmd.revisions.folder import archive_of
 
@@ -37,15 +37,15 @@ _UNDECIDED = (
 )
 
 
-class FormerMirrors:
+class RemovedMirrors:
     """Ends the former mirrors on this server."""
 
     def __init__(
-        self, mirrors: Mirrors, keys: Path, known: Collection[str], farm_toml: Path, folder: Path, tell: TellAbout
+        self, mirrors: Mirrors, keys: Path, known: Collection[str], farm_toml: Path, folder: Path, emit: EmitAbout
     ) -> None:
         """`known` names the configured modules with a mirror. `folder` holds what farmd remembers of each module."""
         self._mirrors, self._keys, self._known = mirrors, keys, known
-        self._farm_toml, self._folder, self._tell = farm_toml, folder, tell
+        self._farm_toml, self._folder, self._emit = farm_toml, folder, emit
         self._told: set[str] = set()
         self._tried: set[str] = set()
         """An application is stopped for the first attempt only: its mirror may stay for days."""
@@ -72,7 +72,7 @@ class FormerMirrors:
                         text = f"is no longer a module, but its mirror stays: {error}"
                         if name not in self._tried:
                             text += _UNDECIDED.format(name)
-                        self._tell(name, "module.mirror_stays", text)
+                        self._emit(name, "module.mirror_stays", text)
                     self._told.add(name)
             await asyncio.sleep(_DROP_S)
 
@@ -145,4 +145,4 @@ class FormerMirrors:
         if failure is not None:
             raise failure
         if units:
-            self._tell(name, "module.let_go", f"is no longer a module: systemd runs {', '.join(units)} as before")
+            self._emit(name, "module.let_go", f"is no longer a module: systemd runs {', '.join(units)} as before")

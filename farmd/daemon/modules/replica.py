@@ -10,7 +10,7 @@ from farmd.config.mirror.reader import MirrorConfig
 from farmd.findings.catalogue.mirrors import MODULE_SPLIT_BRAIN
 from farmd.findings.legacy import remedy_of
 from farmd.model.agent_status import AgentStatus
-from farmd.modules.machine import Obstacle
+from farmd.modules.machine import WaitReason
 from farmd.modules.takeover import CopyRole, CopySeen
 
 BLANK = "0"
@@ -26,67 +26,69 @@ _ROLES = {
 }
 
 
-def promote_order(name: str, accept: str = "") -> str:
+def promote_command(name: str, accept: str = "") -> str:
     """The farmctl command that promotes this mirror."""
     return f"`farmctl promote {name}{f' --accept {accept}' if accept else ''}`"
 
 
-def without_register(peer: str, mirror: MirrorConfig) -> Obstacle | None:
+def without_register(peer: str, mirror: MirrorConfig) -> WaitReason | None:
     """What people read when the other node is silent and no third vote knows whether it serves."""
     if mirror.arbiter != "operator":
         return None
     why = f"{peer} does not answer, and without a third vote nobody knows whether it serves"
-    return Obstacle(why, f"Make sure that it is switched off, then take over: run {promote_order(mirror.name)}")
+    return WaitReason(why, f"Make sure that it is switched off, then take over: run {promote_command(mirror.name)}")
 
 
 def beside_serving_peer(copy: CopySeen, peer: str, mirror: MirrorConfig) -> CopySeen:
     """`copy` while the view gives the module's clients to `peer`. Without a third vote only that shows who serves."""
     # With a third vote a promotable copy gets no obstacle: it must take over if only the peer's mirror has died.
-    is_kept_back = mirror.arbiter == "operator" or copy.obstacle is not None
+    is_kept_back = mirror.arbiter == "operator" or copy.wait_reason is not None
     if not is_kept_back or copy.role is not CopyRole.IDLE or copy.connected or copy.needs_repair:
         return copy
-    return replace(copy, obstacle=_unconnected(peer, mirror))
+    return replace(copy, wait_reason=_unconnected(peer, mirror))
 
 
-def refusal_seen(refusal: FarmError, copy: CopySeen, serving_peer: str, mirror: MirrorConfig) -> Obstacle:
+def refusal_seen(refusal: FarmError, copy: CopySeen, serving_peer: str, mirror: MirrorConfig) -> WaitReason:
     """What people read when the mirror refuses an order. `serving_peer`: the peer if it has the clients; else ""."""
     if serving_peer and refusal.accept and not copy.connected:  # The mirror would advise to start that peer.
         return _unconnected(serving_peer, mirror)
-    return Obstacle(refusal.cause, step_after_refusal(mirror.name, refusal))
+    return WaitReason(refusal.cause, step_after_refusal(mirror.name, refusal))
 
 
-def _unconnected(peer: str, mirror: MirrorConfig) -> Obstacle:
+def _unconnected(peer: str, mirror: MirrorConfig) -> WaitReason:
     why = f"{peer} serves it, but the two copies have no connection, so this one falls behind"
     step = f"Open TCP port {mirror.peer.rpartition(':')[2]} between the servers, and see `farmctl status` on {peer}"
-    return Obstacle(why, step)
+    return WaitReason(why, step)
 
 
 def step_after_refusal(name: str, refusal: FarmError) -> str:
     """The next step that promotes this mirror despite `refusal`; "" if the refusal cannot be overridden."""
-    return f"{remedy_of(refusal)}: run {promote_order(name, refusal.accept)}" if refusal.accept else ""
+    return f"{remedy_of(refusal)}: run {promote_command(name, refusal.accept)}" if refusal.accept else ""
 
 
 def seen_of(status: AgentStatus, why: str) -> CopySeen:
     """What the takeover machine needs of a mirror's status."""
     role = _ROLES.get(status["role"], CopyRole.AWAY)
     if role in (CopyRole.AWAY, CopyRole.SILENT):
-        return CopySeen(role, obstacle=Obstacle(why), hangs=status.get("hangs") is True)
-    obstacle = None
+        return CopySeen(role, wait_reason=WaitReason(why), hangs=status.get("hangs") is True)
+    wait_reason = None
     if role is CopyRole.IDLE and status["generation"] == BLANK:
-        order = f"{promote_order(status['name'], 'first')} on the server that has the right files"
-        obstacle = Obstacle("it does not start until you say which server has the right files", f"Run {order}")
+        order = f"{promote_command(status['name'], 'first')} on the server that has the right files"
+        wait_reason = WaitReason("it does not start until you say which server has the right files", f"Run {order}")
         if status["peer"].get("generation") != BLANK:
             first = "See `farmctl status` on the other server; if it is off, start it. Only if its copy is lost or new,"
-            obstacle = Obstacle("this copy is new or was given up, so its files do not count", f"{first} run {order}")
+            wait_reason = WaitReason(
+                "this copy is new or was given up, so its files do not count", f"{first} run {order}"
+            )
     elif role is CopyRole.IDLE and (status["split"] or status["half_synced"] or not status["consistent"]):
-        obstacle = Obstacle(why, _way_out(status))
+        wait_reason = WaitReason(why, _remedy(status))
     elif role is CopyRole.IDLE and status.get("disk_hangs"):
-        obstacle = Obstacle(why)
+        wait_reason = WaitReason(why)
     peer, history = status["peer"], status["history"]
     return CopySeen(
         role,
         in_sync=status["in_sync"],
-        obstacle=obstacle,
+        wait_reason=wait_reason,
         connected=peer["connected"],
         peer_serves=peer["connected"] and peer["primary"] is True,
         served_last=bool(history) and history[-1]["node"] == status["node"],
@@ -99,7 +101,7 @@ def seen_of(status: AgentStatus, why: str) -> CopySeen:
     )
 
 
-def _way_out(status: AgentStatus) -> str:
+def _remedy(status: AgentStatus) -> str:
     """What a person can order if nothing else makes this copy serve again."""
     if status["split"]:
         return MODULE_SPLIT_BRAIN(mirror=status["name"]).remedy
@@ -109,7 +111,7 @@ def _way_out(status: AgentStatus) -> str:
         return ""
     mixture = ", though the files here are a mixture of old and new"
     accept, loss = ("stale", "") if status.get("has_snapshot") else ("inconsistent", mixture)
-    last = f"run {promote_order(status['name'], accept)}{loss}"
+    last = f"run {promote_command(status['name'], accept)}{loss}"
     if status["peer"]["connected"]:
         return f"See on the other server why it does not serve. Only if you give up its copy, {last}"
     return f"Start the other server: this copy waits for it. Only if that server is lost for good, {last}"

@@ -10,8 +10,8 @@ from ipaddress import ip_address
 
 from starlette.requests import Request
 
-from farmd.daemon.modules.manager import ModuleHost
-from farmd.daemon.runtime.routes import ApiPath, Query
+from farmd.daemon.modules.manager import ModuleManager
+from farmd.daemon.runtime.routes import ApiRoute, Query
 from farmd.findings.catalogue.api import (
     ACCEPT_NEEDS_ADMIN,
     NOT_A_PORT,
@@ -73,7 +73,7 @@ class DirectoriesBody:
     directories: str = ""
 
 
-def paths(host: ModuleHost) -> tuple[ApiPath, ...]:
+def paths(host: ModuleManager) -> tuple[ApiRoute, ...]:
     """All paths of modules."""
 
     async def order(request: Request, body: CommandBody) -> Operation:
@@ -109,24 +109,24 @@ def paths(host: ModuleHost) -> tuple[ApiPath, ...]:
         )
 
     return (
-        ApiPath("/v1/modules/{module}/output", "ModuleOutput", output),
-        ApiPath("/v1/catalogue", "ModuleCatalogue", lambda _: host.catalogue()),
-        ApiPath("/v1/catalogue/{module}", "ModulePlan", plan, "POST", is_order=False),
-        ApiPath("/v1/directories", "Directories", weigh, "POST", ADMIN, is_order=False),
-        ApiPath("/v1/modules", "ModuleList", lambda _: host.modules()),
-        ApiPath("/v1/modules/{module}", "Module", lambda request: host.module(_name(request))),
-        ApiPath("/v1/modules/{module}/clients", "ModuleClients", lambda ask: host.clients(_name(ask)), least=ADMIN),
-        ApiPath("/v1/modules/{module}/fitness", "ModuleFitness", lambda request: _fitness(host, request)),
-        ApiPath("/v1/modules/{module}/resources", "Operation", set_resource, "POST", is_order=False),
-        ApiPath("/v1/modules/{module}/say", "Operation", say, "POST", is_order=False),
-        ApiPath("/v1/modules/{module}/{verb}", "Operation", order, "POST", AccessRole.CONTROL),
+        ApiRoute("/v1/modules/{module}/output", "ModuleOutput", output),
+        ApiRoute("/v1/catalogue", "ModuleCatalogue", lambda _: host.catalogue()),
+        ApiRoute("/v1/catalogue/{module}", "ModulePlan", plan, "POST", is_command=False),
+        ApiRoute("/v1/directories", "Directories", weigh, "POST", ADMIN, is_command=False),
+        ApiRoute("/v1/modules", "ModuleList", lambda _: host.modules()),
+        ApiRoute("/v1/modules/{module}", "Module", lambda request: host.module(_name(request))),
+        ApiRoute("/v1/modules/{module}/clients", "ModuleClients", lambda ask: host.clients(_name(ask)), least=ADMIN),
+        ApiRoute("/v1/modules/{module}/fitness", "ModuleFitness", lambda request: _fitness(host, request)),
+        ApiRoute("/v1/modules/{module}/resources", "Operation", set_resource, "POST", is_command=False),
+        ApiRoute("/v1/modules/{module}/say", "Operation", say, "POST", is_command=False),
+        ApiRoute("/v1/modules/{module}/{verb}", "Operation", order, "POST", AccessRole.CONTROL),
     )
 
 
-async def _fitness(host: ModuleHost, request: Request) -> ModuleFitnessData:
+async def _fitness(host: ModuleManager, request: Request) -> ModuleFitnessData:
     pair = host.pair(_name(request))
-    look = pair.fitness.as_standby() if pair.is_standby() else pair.fitness.missing()
-    missing, blocked = await asyncio.gather(look, pair.fitness.blocked_mirror())
+    look = pair.readiness.as_standby() if pair.is_standby() else pair.readiness.missing()
+    missing, blocked = await asyncio.gather(look, pair.readiness.blocked_mirror())
     return ModuleFitnessData(missing=missing, blocked=blocked)
 
 

@@ -12,11 +12,11 @@ from pathlib import Path
 from farmd.base.errors import FarmError
 from farmd.host import command, systemd
 from farmd.modules import catalogue
-from farmd.modules.supervisor import ModuleKeeper
+from farmd.modules.supervisor import ModuleSupervisor
 
 _WITHIN_S = 60.0
 """After this long the module moves anyway: the application may hang."""
-_LOOK_S = 10.0
+_POLL_S = 10.0
 """Seconds between checks whether another program has started the application where it must not run."""
 
 
@@ -34,7 +34,7 @@ class ApplicationCheckpoint:
     def is_over(self) -> bool:
         """Whether the checkpoint has ended, with or without success. The first call starts the checkpoint."""
         if self._writing is None:
-            self._writing = asyncio.create_task(self._write_and_tell(), name="checkpoint")
+            self._writing = asyncio.create_task(self._write_and_report(), name="checkpoint")
         return self._writing.done()
 
     def forget(self) -> None:
@@ -52,7 +52,7 @@ class ApplicationCheckpoint:
             with suppress(FarmError, TimeoutError):
                 await command.run(argv, "See `journalctl`", _WITHIN_S)
 
-    async def _write_and_tell(self) -> None:
+    async def _write_and_report(self) -> None:
         await self.write()
         self._done()
 
@@ -60,18 +60,18 @@ class ApplicationCheckpoint:
 class StraySweep:
     """Stops a module's services on a node that must not run them: systemd starts enabled services at boot."""
 
-    def __init__(self, keeper: ModuleKeeper) -> None:
-        self._keeper = keeper
+    def __init__(self, supervisor: ModuleSupervisor) -> None:
+        self._supervisor = supervisor
         self._due_s = 0.0
 
     async def look(self, *, is_forbidden: bool, at_once: bool = False, but: Set[str] = frozenset()) -> None:
-        """While the application `is_forbidden` here, stop its services: now, then every `_LOOK_S`. Raises FarmError.
+        """While the application `is_forbidden` here, stop its services: now, then every `_POLL_S`. Raises FarmError.
 
         Spares the units in `but`. Does nothing while farmd runs the module here, or while its checks are paused.
         """
         now_s = time.monotonic()
-        if self._keeper.machine.runs or self._keeper.is_paused or not is_forbidden:
+        if self._supervisor.machine.runs or self._supervisor.is_paused or not is_forbidden:
             self._due_s = now_s
         elif at_once or now_s >= self._due_s:
-            self._due_s = now_s + _LOOK_S
-            await self._keeper.stop_strays(but)
+            self._due_s = now_s + _POLL_S
+            await self._supervisor.stop_strays(but)

@@ -28,14 +28,14 @@ from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
 
-_LOOK_S = 1.0
+_POLL_S = 1.0
 _STEPS = 4
 """A slow start gives a node its share back in this many steps."""
 _WHOLE = 100
 """The weight of a group's only owner. Any number above 0 would do."""
 
 
-class TellModule(Protocol):
+class EmitForModule(Protocol):
     """Records an event about a module: its name, type and text, and more data."""
 
     def __call__(self, name: str, kind: str, text: str, **more: object) -> None:
@@ -43,7 +43,7 @@ class TellModule(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class _Wish:
+class _Intent:
     """What a module of this node wants."""
 
     module: ModuleConfig
@@ -68,7 +68,11 @@ class ModuleShares:
     """Tracks whether each module of this node wants clients, and tells the engine."""
 
     def __init__(
-        self, config: FarmConfig, engine: EngineSupervisor, tell: TellModule, note_others: Callable[[str, bool], None]
+        self,
+        config: FarmConfig,
+        engine: EngineSupervisor,
+        emit: EmitForModule,
+        note_others: Callable[[str, bool], None],
     ) -> None:
         """`note_others` is told whether another node serves the clients of a module that runs on all."""
         self._config, self._note_others = config, note_others
@@ -79,12 +83,12 @@ class ModuleShares:
         """By module of mode `mirror` that has no shared register: whether the other node is primary, too."""
         self.yielded: set[str] = set()
         """The modules whose clients this node leaves to such a primary."""
-        self._tell = tell
+        self._emit = emit
         self._groups = {group.name: group.index for group in config.groups}
         self._tasks = Tasks()
         self._taking: set[int] = set()
         """Groups for which a `_take` task runs now."""
-        self._wishes: dict[str, _Wish] = {}
+        self._intents: dict[str, _Intent] = {}
         self._begun: set[str] = set()
         self._news = asyncio.Event()
         self._path = config.state_dir / "lowered.json"
@@ -96,12 +100,12 @@ class ModuleShares:
         """Note whether this node should have clients of `module`."""
         if module.name in self._groups:
             if module.name in self._begun:  # Else farmd has just begun, and no clients have moved.
-                self._tell(module.name, "module.share", _words(serves, reason), cause=reason, serves=serves)
-            since_s = asyncio.get_running_loop().time() if module.name in self._wishes and serves else None
-            self._wishes[module.name] = _Wish(module, serves, reason, since_s, is_ordered)
+                self._emit(module.name, "module.share", _words(serves, reason), cause=reason, serves=serves)
+            since_s = asyncio.get_running_loop().time() if module.name in self._intents and serves else None
+            self._intents[module.name] = _Intent(module, serves, reason, since_s, is_ordered)
             self._news.set()
         elif serves and module.name in self._begun:  # No share to take, but the failure's story needs an end.
-            self._tell(module.name, "module.share", "is healthy", cause=reason, serves=True)
+            self._emit(module.name, "module.share", "is healthy", cause=reason, serves=True)
         self._begun.add(module.name)
 
     def wake(self) -> None:
@@ -119,33 +123,33 @@ class ModuleShares:
         while True:
             self._news.clear()
             with suppress(FarmError):
-                report = await self._engine.report() if self._wishes else None
+                report = await self._engine.report() if self._intents else None
                 if report is not None and self._engine.goes_by_our_config(report):
-                    for name, wish in tuple(self._wishes.items()):  # More modules may begin meanwhile.
-                        await self._bring(self._groups[name], wish, report)
-            await is_set_within(self._news, to_next(_LOOK_S) if self._wishes else None)
+                    for name, intent in tuple(self._intents.items()):  # More modules may begin meanwhile.
+                        await self._bring(self._groups[name], intent, report)
+            await is_set_within(self._news, to_next(_POLL_S) if self._intents else None)
 
-    async def _bring(self, group: int, wish: _Wish, report: EngineReport) -> None:
-        if wish.module.has_one_owner:
-            if wish.module.pair is not None:
-                await self._bring_pair(group, wish, report)
+    async def _bring(self, group: int, intent: _Intent, report: EngineReport) -> None:
+        if intent.module.has_one_owner:
+            if intent.module.pair is not None:
+                await self._bring_pair(group, intent, report)
             return
-        self._note_others(wish.module.name, Snapshot(self._config, report).others_serve(group))
+        self._note_others(intent.module.name, Snapshot(self._config, report).others_serve(group))
         me = self._config.me.id
-        if (report.hindrance(me, group) is Hindrance.NOT_WELL) is wish.serves:
-            await self._engine.set_health(group, is_healthy=wish.serves, is_ordered=wish.is_ordered)
+        if (report.hindrance(me, group) is Hindrance.NOT_WELL) is intent.serves:
+            await self._engine.set_health(group, is_healthy=intent.serves, is_ordered=intent.is_ordered)
         if report.view is not None:
-            await self._weigh(group, wish, report, report.view.weights[group][me])
+            await self._weigh(group, intent, report, report.view.weights[group][me])
 
-    async def _bring_pair(self, group: int, wish: _Wish, report: EngineReport) -> None:
+    async def _bring_pair(self, group: int, intent: _Intent, report: EngineReport) -> None:
         """Give up or take a mirror's clients. Taking runs as a task: it asks the register, which may be slow."""
-        if not wish.serves or not owner_weights(self._config, report, group, serves=True):
-            self.yielded.discard(wish.module.name)
-        if not wish.serves:
+        if not intent.serves or not owner_weights(self._config, report, group, serves=True):
+            self.yielded.discard(intent.module.name)
+        if not intent.serves:
             await own_group(self._engine, self._config, report, group, False)
         elif group not in self._taking and owner_weights(self._config, report, group, serves=True):
             self._taking.add(group)
-            task = self._tasks.start(self._take(group, wish.module.name))
+            task = self._tasks.start(self._take(group, intent.module.name))
             task.add_done_callback(lambda _: self._taking.remove(group))
 
     async def _take(self, group: int, name: str) -> None:
@@ -166,9 +170,9 @@ class ModuleShares:
                     self._config, report, group
                 )
             is_replaced = is_replaced or await self._yields(group, name, report)
-            if not is_replaced and self._wishes[name].serves:
+            if not is_replaced and self._intents[name].serves:
                 await own_group(self._engine, self._config, report, group, True)
-                if not self._wishes[name].serves:  # The module failed meanwhile: give the clients back at once.
+                if not self._intents[name].serves:  # The module failed meanwhile: give the clients back at once.
                     self._news.set()
 
     async def _yields(self, group: int, name: str, report: EngineReport) -> bool:
@@ -181,24 +185,24 @@ class ModuleShares:
         if has_none and are_served and name in self.yielded:
             return True  # Do not ask again: the other node's farmd may be restarting.
         are_there = has_none and (name in self.yielded or are_served)
-        if are_there and name in self.has_rival and await self.has_rival[name]() and self._wishes[name].serves:
+        if are_there and name in self.has_rival and await self.has_rival[name]() and self._intents[name].serves:
             self.yielded.add(name)
         else:
             self.yielded.discard(name)
         return name in self.yielded
 
-    async def _weigh(self, group: int, wish: _Wish, report: EngineReport, now: int) -> None:
+    async def _weigh(self, group: int, intent: _Intent, report: EngineReport, now: int) -> None:
         """Lower this node's weight while its application warms up, or to 0 where nobody should have its clients.
 
         Only what farmd has lowered is raised again: a weight that a person has set meanwhile stays.
         """
-        module, lowered = wish.module, self._lowered.get(wish.module.name)
+        module, lowered = intent.module, self._lowered.get(intent.module.name)
         if lowered is not None and now not in (lowered.before, lowered.weight):
             lowered = None
         full = now if lowered is None else lowered.full
         wanted = now
-        if wish.serves:
-            well_s = inf if wish.since_s is None else asyncio.get_running_loop().time() - wish.since_s
+        if intent.serves:
+            well_s = inf if intent.since_s is None else asyncio.get_running_loop().time() - intent.since_s
             wanted = _warm_weight(full, well_s, module.slow_start_s) if well_s < module.slow_start_s else full
         elif module.when_all_fail is AllFail.REFUSE and report.view is not None:
             # If all nodes are hindered, clients stay where they are. Weight 0 sends them away even then.

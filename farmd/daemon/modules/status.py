@@ -29,32 +29,32 @@ from farmd.findings.catalogue.modules import (
 from farmd.findings.finding import Finding
 from farmd.model.answers import CheckData, DecisionData, EventData, ModuleData
 from farmd.modules.machine import ModuleState, Readiness
-from farmd.modules.supervisor import ModuleKeeper
+from farmd.modules.supervisor import ModuleSupervisor
 from farmd.stories.book import MIRROR_ENDS, TROUBLES
 
 _DECISIONS = 50
 """How many decisions are kept for each module."""
 
 
-def data_of(keeper: ModuleKeeper, decided: list[DecisionData]) -> ModuleData:
+def data_of(supervisor: ModuleSupervisor, decided: list[DecisionData]) -> ModuleData:
     """The module as its keeper sees it now."""
-    machine, config = keeper.machine, keeper.config
-    state, readiness = keeper.standing
-    checks, seen = keeper.checks, keeper.checks.seen()
-    if keeper.serving is False and checks.awaits_answer():  # None: a new farmd has adopted a running application.
+    machine, config = supervisor.machine, supervisor.config
+    state, readiness = supervisor.standing
+    checks, seen = supervisor.checks, supervisor.checks.seen()
+    if supervisor.serving is False and checks.awaits_answer():  # None: a new farmd has adopted a running application.
         readiness = Readiness.TRANSIENT
-    missing = keeper.waits_for
+    missing = supervisor.waits_for
     return ModuleData(
         name=config.name,
         mode=config.mode,
         state=state,
         readiness=readiness,
-        since=keeper.since,
+        since=supervisor.since,
         wanted=machine.wanted,
-        serving=bool(keeper.serving),
+        serving=bool(supervisor.serving),
         waits_for=missing.why,
         way_out=missing.way_out,
-        trouble=machine.trouble or keeper.unconfigured,
+        trouble=machine.trouble or supervisor.unconfigured,
         fails=bool(machine.rests_for),
         restarts=machine.loops.count(time.monotonic()),
         services=list(config.services),
@@ -70,8 +70,8 @@ def data_of(keeper: ModuleKeeper, decided: list[DecisionData]) -> ModuleData:
             for name, state in sorted(checks.states().items())
         ],
         decisions=decided,
-        paused=keeper.is_paused,
-        at_boot=keeper.at_boot,
+        paused=supervisor.is_paused,
+        at_boot=supervisor.at_boot,
         takeover="manual" if config.pair and not config.pair.by_itself else "auto",
     )
 
@@ -141,9 +141,9 @@ def decisions(events: Iterable[EventData]) -> dict[str, list[DecisionData]]:
     for event in events:
         data, kind = event["data"], event["type"]
         name = data.get("mirror") if kind in MIRROR_ENDS else data.get("module")
-        is_order = kind.startswith("module.") and kind.endswith("_requested")
-        said = f"{data.get('by', 'somebody')} ordered it" if is_order else event["text"]
-        if name and (kind in (*TROUBLES, *MIRROR_ENDS) or is_order):
+        is_command = kind.startswith("module.") and kind.endswith("_requested")
+        said = f"{data.get('by', 'somebody')} ordered it" if is_command else event["text"]
+        if name and (kind in (*TROUBLES, *MIRROR_ENDS) or is_command):
             found[name].append(
                 DecisionData(
                     at=event["at"],

@@ -23,13 +23,13 @@ from farmd.host.launch import LastingProcess, Launcher
 from farmd.model.answers import TrialData
 from farmd.modules import catalogue
 from farmd.modules.machine import ModuleState, Readiness
-from farmd.modules.outside import TellWhy
-from farmd.modules.supervisor import ModuleKeeper
+from farmd.modules.outside import EmitWithCause
+from farmd.modules.supervisor import ModuleSupervisor
 
 SCRIPT = "trial"
 """The name of the trial's script in the module's folder `bin`. Without that file, the catalogue's script is used."""
 PASSED, FAILED = "module.trial_passed", "module.trial_failed"
-_LOOK_S = 0.25
+_POLL_S = 0.25
 _AGAIN_S = 5.0
 _STANDBY = (ModuleState.SECOND, Readiness.READY)
 
@@ -37,11 +37,11 @@ _STANDBY = (ModuleState.SECOND, Readiness.READY)
 class StandbyTrial:
     """The trials of one module on this node."""
 
-    def __init__(self, keeper: ModuleKeeper, folder: Path, launcher: Launcher, tell: TellWhy) -> None:
+    def __init__(self, supervisor: ModuleSupervisor, folder: Path, launcher: Launcher, emit: EmitWithCause) -> None:
         """`folder` is the folder of the module's mirror."""
-        self._keeper, self._folder, self._launcher, self._tell = keeper, folder, launcher, tell
+        self._supervisor, self._folder, self._launcher, self._emit = supervisor, folder, launcher, emit
         self._asked = asyncio.Event()
-        name = keeper.config.name
+        name = supervisor.config.name
         unit = f"farm-trial@{name}.service"
         self._program = LastingProcess(unit, "farmd.mirror.node.trial", (str(folder),), folder / "trial.errors")
         self._outcome = ""
@@ -55,23 +55,27 @@ class StandbyTrial:
 
     def begin(self) -> None:
         """Start a trial. Raises FarmError if this node is not a ready standby, a trial runs, or there is no script."""
-        config = self._keeper.config
-        if self._keeper.standing != _STANDBY:
-            raise NOT_A_STANDBY.error(module=config.name, state=self._keeper.state)
+        config = self._supervisor.config
+        if self._supervisor.standing != _STANDBY:
+            raise NOT_A_STANDBY.error(module=config.name, state=self._supervisor.state)
         if self._running:
             raise STANDBY_TEST_RUNNING.error(module=config.name)
         own = config.scripts / SCRIPT
-        script = own.read_text() if self._keeper.scripts.has(SCRIPT) else catalogue.trial_script(config.services)
+        script = own.read_text() if self._supervisor.scripts.has(SCRIPT) else catalogue.trial_script(config.services)
         if not script:
             raise NO_STANDBY_TEST.error(module=config.name, script=own)
-        wanted = {"script": script, "within_s": config.guard.script_s, "environment": self._keeper.scripts.environment}
+        wanted = {
+            "script": script,
+            "within_s": config.guard.script_s,
+            "environment": self._supervisor.scripts.environment,
+        }
         replace_file(self._folder / TRIAL_WANTED, request_line("trial", 1, wanted))
         self._running = True
         self._asked.set()
 
     async def run(self) -> None:
         """Run the trials that people ask for, and the nightly trial. First finish a trial that a crash has left."""
-        pair = self._keeper.config.pair
+        pair = self._supervisor.config.pair
         at = "" if pair is None else pair.trial_at
         while True:
             while self._goes_on():
@@ -83,11 +87,11 @@ class StandbyTrial:
             except TimeoutError:
                 await asyncio.sleep(1.0)  # The timer may fire early: make sure that the planned minute has begun.
                 try:
-                    if self._keeper.standing == _STANDBY:
+                    if self._supervisor.standing == _STANDBY:
                         self.begin()
                 except (FarmError, OSError) as error:
                     why = reason_and_file(error)
-                    self._tell(FAILED, f"cannot be tried on its standby: {why}", why)
+                    self._emit(FAILED, f"cannot be tried on its standby: {why}", why)
 
     async def _finish(self) -> None:
         """Start the trial's process, wait for it, and tell the result. After a kill, a start only removes the clone."""
@@ -95,7 +99,7 @@ class StandbyTrial:
         try:
             await self._launcher.start(self._program)
             while True:
-                await asyncio.sleep(_LOOK_S)
+                await asyncio.sleep(_POLL_S)
                 if not self._goes_on() or await self._launcher.last_words(self._program) is not None:
                     break
         except FarmError as error:
@@ -109,9 +113,9 @@ class StandbyTrial:
         self._last, self._running = failed or self._read(), False
         text = self._outcome
         if self._last["good"]:
-            self._tell(PASSED, text)
+            self._emit(PASSED, text)
         else:
-            self._tell(FAILED, text, f"it {text}")
+            self._emit(FAILED, text, f"it {text}")
 
     def _goes_on(self) -> bool:
         return any((self._folder / name).exists() for name in (TRIAL_WANTED, TRIAL_RUNNING))
@@ -125,7 +129,7 @@ class StandbyTrial:
         return TrialData(at="", good=True, text="", running=False)
 
     def _result(self, found: Message | FarmError, at: str) -> TrialData:
-        name = self._keeper.config.name
+        name = self._supervisor.config.name
         if isinstance(found, FarmError):
             found = {"good": False, "said": f"{found.subject}: {found.cause}"}
         self._outcome = f"did not start on a clone of its standby's copy: {found['said']}"

@@ -14,7 +14,7 @@ from farmd.base.errors import FarmError, KernelError
 from farmd.base.waiting import readable
 from farmd.cluster.engine.kernel.announcer import Whereabouts, announcements, open_wire
 from farmd.config.farm.values import Delivery, FarmConfig
-from farmd.daemon.runtime.controller import TellEvent
+from farmd.daemon.runtime.controller import EmitEvent
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.offenders import Offenders
 from farmd.filter.routes import peer_macs
@@ -35,11 +35,11 @@ _BELIEVED_S = 60.0
 """Seconds for which a rival stays a problem after its last claim. Neighbours believe a claim about this long."""
 
 
-class Rivals:
+class AddressConflicts:
     """Hosts that say that they have a VIP."""
 
     def __init__(
-        self, config: FarmConfig, links: Iterable[InterfaceFacts], engine: EngineSupervisor, tell: TellEvent
+        self, config: FarmConfig, links: Iterable[InterfaceFacts], engine: EngineSupervisor, emit: EmitEvent
     ) -> None:
         """`config` has the usual virtual MAC."""
         self.config = config
@@ -47,7 +47,7 @@ class Rivals:
         self._spare_mac = config.spare_mac
         self._links = tuple(links)
         self._engine = engine
-        self._tell = tell
+        self._emit = emit
         self._claim_ears: list[socket.socket] = []
         self._claims = select.epoll()
         """Readable when one of `_claim_ears` is. The kernel drops closed sockets from it."""
@@ -131,7 +131,7 @@ class Rivals:
         """Announce this server's own address again: another host claims it and gets its packets, heartbeats too."""
         for claim in sorted(stolen, key=str):
             if self.seen.see(claim):
-                self._tell("address.claimed", self.finding(claim).text)
+                self._emit("address.claimed", self.finding(claim).text)
             address, _ = claim
             with suppress(OSError, KernelError), open_wire() as wire:
                 for name, frame in announcements(Whereabouts((address,), (interface_of(address),), None)):
@@ -158,7 +158,7 @@ class Rivals:
                 for claim in sorted(found, key=str):
                     # The VIPs may have moved to the claim's MAC while this node waited for the engine.
                     if claim[1] != self.config.virtual_mac and self.seen.see(claim):
-                        self._tell("vip.claimed", self.finding(claim).text)
+                        self._emit("vip.claimed", self.finding(claim).text)
 
     def finding(self, claim: claims.AddressClaim) -> Finding:
         """What people are told about `claim`."""

@@ -16,7 +16,7 @@ from farmd.base.waiting import is_set_within, to_next
 from farmd.cluster.engine.nat import NatWatch
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import Delivery, FarmConfig
-from farmd.daemon.runtime.controller import Part, TellEvent
+from farmd.daemon.runtime.controller import Controller, EmitEvent
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.filter.hash import bucket_of
 from farmd.filter.sessions import sessions_since
@@ -223,19 +223,20 @@ class OldConnections:
         return len(ours)
 
 
-class SocketCensus(Part):
+class SocketCensus(Controller):
     """Tells the engine how many connections live here, and which held buckets nobody needs any more."""
 
-    def __init__(self, config: FarmConfig, hash_key: bytes, engine: EngineSupervisor, tell: TellEvent) -> None:
+    def __init__(self, config: FarmConfig, hash_key: bytes, engine: EngineSupervisor, emit: EmitEvent) -> None:
+        super().__init__(emit)
         self.name = "census"
         self._config = config
         self._rules = config.placing_rules()
         self._hash_key = hash_key
-        self._engine, self._tell = engine, tell
+        self._engine = engine
         self._nat = NatWatch(config, hash_key)
         self._old = OldConnections(config)
         self._moved = asyncio.Event()
-        self._looking = asyncio.Lock()
+        self._counting = asyncio.Lock()
 
     def wake(self) -> None:
         """Buckets have moved: time to count again."""
@@ -269,12 +270,12 @@ class SocketCensus(Part):
                 return
             if report.view is not None and self._config.delivery is not Delivery.EXTERNAL:
                 with suppress(FarmError, OSError, RuntimeError):
-                    async with self._looking:
+                    async with self._counting:
                         await asyncio.to_thread(self._nat.look, report.view.ballot, boot_ns())
 
     async def take(self, report: EngineReport) -> Census:
         """Count now. `report` must be under our configuration. Raises FarmError, OSError, RuntimeError."""
-        async with self._looking:
+        async with self._counting:
             return await asyncio.to_thread(self._look, report)
 
     async def tell_filter(self, config: FarmConfig, hash_key: bytes) -> None:
@@ -283,7 +284,7 @@ class SocketCensus(Part):
         Otherwise they would stall until the next farmd has started and counted.
         """
         with suppress(FarmError, OSError, RuntimeError):
-            async with self._looking:
+            async with self._counting:
                 watch = self._nat.under(config, hash_key)
                 await asyncio.to_thread(watch.look, None, boot_ns())
                 if watch.finds:  # The filter now notes new connections itself, but some began during the first look.
@@ -314,7 +315,7 @@ class SocketCensus(Part):
             if count := await asyncio.to_thread(self._old.end_overdue, report, census):
                 name, deadline_s = self._config.me.name, self._config.drain_deadline_s
                 why = f"their clients had moved to other nodes, and drain_deadline_s = {deadline_s:g} is over"
-                self._tell(CONNECTIONS_CUT, f"{name} has cut {counted(count, 'connection')}: {why}", {"count": count})
+                self._emit(CONNECTIONS_CUT, f"{name} has cut {counted(count, 'connection')}: {why}", {"count": count})
 
     def _look(self, report: EngineReport) -> Census:
         config = self._config

@@ -11,7 +11,7 @@ from farmd.base.clock import refuse_time_namespace
 from farmd.base.errors import FarmError, KernelError
 from farmd.base.waiting import to_next
 from farmd.config.farm.values import FarmConfig
-from farmd.daemon.runtime.controller import Part, PartStatus, TellEvent
+from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent
 from farmd.filter import fence, waiting
 from farmd.filter.control import purge
 from farmd.filter.kernel import Program, open_pin
@@ -20,11 +20,11 @@ from farmd.findings.catalogue.attaching import FENCE_BLOCKED
 from farmd.findings.catalogue.network import NO_KERNEL_FENCE
 from farmd.findings.finding import Finding
 
-_LOOK_S = 2.0
+_POLL_S = 2.0
 """Seconds between checks whether an interface was made again."""
 
 
-class BalancerFence(Part):
+class BalancerFence(Controller):
     """Delivery `external` has no filter: loads the fence on a node that has a database, and on no other.
 
     A node whose kernel refuses the fence serves without it, and `status` says so.
@@ -32,6 +32,7 @@ class BalancerFence(Part):
 
     def __init__(self, config: FarmConfig) -> None:
         """Loads the fence, or removes what an earlier farmd has left in the kernel."""
+        super().__init__()
         self.name = "balancer fence"
         self._config = config
         self._ifindexes = self._present()
@@ -55,32 +56,33 @@ class BalancerFence(Part):
             if (now := self._present()) != self._ifindexes:
                 self.fence.follow(now)
                 self._ifindexes = now
-            await asyncio.sleep(to_next(_LOOK_S))
+            await asyncio.sleep(to_next(_POLL_S))
         await super().run()
 
-    async def show(self) -> PartStatus:
+    async def show(self) -> ControllerStatus:
         """A warning if the fence could not be loaded."""
-        return PartStatus(findings=self._findings)
+        return ControllerStatus(findings=self._findings)
 
     def _present(self) -> set[int]:
         return {index for index, name in socket.if_nameindex() if name in self._config.interfaces}
 
 
-class FenceWatch(Part):
+class FenceMonitor(Controller):
     """Puts the fence back: a traffic shaper that deletes or replaces an interface's qdisc takes it away."""
 
     name = "fence watch"
 
-    def __init__(self, config: FarmConfig, tell: TellEvent) -> None:
-        self._pin_dir, self._me, self._tell = config.pin_dir, config.me.name, tell
+    def __init__(self, config: FarmConfig, emit: EmitEvent) -> None:
+        super().__init__(emit)
+        self._pin_dir, self._me = config.pin_dir, config.me.name
         self._blocked: list[str] = []
 
     async def run(self) -> None:
         """Look until cancelled."""
         while True:
-            with suppress(KernelError, OSError):  # Lost pins are `HostKeeper`'s to mend.
+            with suppress(KernelError, OSError):  # Lost pins are `HostController`'s to mend.
                 self.look()
-            await asyncio.sleep(to_next(_LOOK_S))
+            await asyncio.sleep(to_next(_POLL_S))
 
     def look(self) -> None:
         """Put the fence back where it is absent, and note where that does not help. Raises KernelError, OSError."""
@@ -91,9 +93,9 @@ class FenceWatch(Part):
             with suppress(KernelError), open_pin(Program, self._pin_dir / "fence") as program:
                 fence.put(program, ifindex, self._pin_dir)
         self._blocked = list(fence.absent(self._pin_dir).values()) if lost else []
-        if mended := [f"{name} had lost its fence" for name in lost.values() if name not in self._blocked]:
-            self._tell("host.mended", f"something else had changed this host: {'; '.join(mended)}")
+        if repaired := [f"{name} had lost its fence" for name in lost.values() if name not in self._blocked]:
+            self._emit("host.mended", f"something else had changed this host: {'; '.join(repaired)}")
 
-    async def show(self) -> PartStatus:
+    async def show(self) -> ControllerStatus:
         """An error for each interface without the fence."""
-        return PartStatus(findings=[FENCE_BLOCKED(me=self._me, interface=name) for name in self._blocked])
+        return ControllerStatus(findings=[FENCE_BLOCKED(me=self._me, interface=name) for name in self._blocked])

@@ -30,10 +30,10 @@ from farmd.base.net.tcp_probe import refusal
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.config.module.values import ModuleConfig
-from farmd.daemon.runtime.controller import Part, PartStatus, TellEvent
+from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.daemon.runtime.routes import ApiPath
+from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue.host import MIRROR_PORT_CLOSED, PORT_CLOSED, PORT_REJECTS, PORT_UNTESTED
 from farmd.findings.finding import Finding
 from farmd.host.firewall import control, needs
@@ -43,7 +43,7 @@ from farmd.model.answers import ProblemData, ServiceData
 from farmd.model.hindrance import Hindrance
 from farmd.model.rules import Protocol
 
-_LOOK_S = 30.0
+_POLL_S = 30.0
 _FIRST_S = 3.0
 """The first check comes early: farmd restarts at each change of the configuration, which may have a new port."""
 _AGAIN_S = 5.0
@@ -79,7 +79,7 @@ class _Refusal(ServiceData):
     at_ns: int
 
 
-class PortWatch(Part):
+class FirewallMonitor(Controller):
     """Runs on each serving node, and looks at the next one in the view."""
 
     def __init__(
@@ -87,16 +87,17 @@ class PortWatch(Part):
         config: FarmConfig,
         engine: EngineSupervisor,
         nodes: ClusterNodes,
-        tell: TellEvent,
+        emit: EmitEvent,
         by_nat: Callable[[], Sequence[Listener]] = tuple,
     ) -> None:
         """`by_nat` returns the ports that only NAT serves on this server."""
+        super().__init__(emit)
         self.name = "ports"
-        self.endpoints = (ApiPath("/v1/firewall", "Firewall", self._examine_firewall, "POST", is_order=False),)
+        self.routes = (ApiRoute("/v1/firewall", "Firewall", self._examine_firewall, "POST", is_command=False),)
         self._by_nat = by_nat
         self._untested: list[int] = []
         """Ports that NAT passes on for the VIP, but not for this server's own address, which its peer tries."""
-        self._config, self._engine, self._nodes, self._tell = config, engine, nodes, tell
+        self._config, self._engine, self._nodes = config, engine, nodes
         self._closed: frozenset[int] = frozenset()
         """Ports of the next server that do not answer."""
         self._found: list[_ClosedPort] = []
@@ -114,13 +115,15 @@ class PortWatch(Part):
             with suppress(FarmError):
                 await self._look()
                 self._mirror_ports = [one for module in self._config.modules if (one := await self._try_mirror(module))]
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_S)
 
-    async def show(self) -> PartStatus:
+    async def show(self) -> ControllerStatus:
         """Ports that clients may not reach, here and on the next server."""
         found, me = [*self._found, *self._heard], self._config.me
         untested = (PORT_UNTESTED(me=me.name, port=port, address=me.addresses[0]) for port in self._untested)
-        return PartStatus([*found, *self._refusals], findings=[*map(_finding, found), *untested, *self._mirror_ports])
+        return ControllerStatus(
+            [*found, *self._refusals], findings=[*map(_finding, found), *untested, *self._mirror_ports]
+        )
 
     async def _examine_firewall(self, request: Request, body: FirewallBody) -> Mapping[str, Any]:
         """Which of the ports this server's firewall closes to clients, or to `peer`. With `open`, open those."""
@@ -128,7 +131,7 @@ class PortWatch(Part):
         data = await control.ask(openings, opens=body.open)
         if data["opened"]:
             text = f"{request.state.caller.name} opened in {data['firewall']}: {', '.join(data['closed'])}"
-            self._tell("port.opened", text)
+            self._emit("port.opened", text)
         return data
 
     async def _look(self) -> None:
@@ -138,7 +141,7 @@ class PortWatch(Part):
         self._found = [_closed_port(ring[0].name, port) for port in closed]
         for port, found in zip(closed, self._found, strict=True):
             if port not in self._closed:
-                self._tell("port.closed", found["why"], {"member": ring[0].name, "port": port})
+                self._emit("port.closed", found["why"], {"member": ring[0].name, "port": port})
         self._closed = frozenset(closed)
         own = self._config.me.addresses[0]
         ports = sorted({one.port for one in self._by_nat() if ring and one.address.version == own.version})
@@ -188,7 +191,7 @@ class PortWatch(Part):
 
 
 async def firewall_problem(config: FarmConfig, module: ModuleConfig, member: Member) -> ProblemData | None:
-    """Try the ports of `module` on `member` now. What `PortWatch` has found may be a minute old."""
+    """Try the ports of `module` on `member` now. What `FirewallMonitor` has found may be a minute old."""
     rules = module.rules if config.filters else ()
     ports = sorted({one.ports.start for one in rules if one.protocol is Protocol.TCP and len(one.ports) == 1})
     for port in ports[:_MOST_PORTS]:

@@ -57,7 +57,7 @@ class LoneProbes:
         return {peer for peer, rounds in self._alone.items() if len(rounds) == _ALONE}
 
 
-class MarkProbes:
+class ForwardingProbes:
     """Sends and hears the probes on the interfaces for clients."""
 
     def __init__(self, config: FarmConfig, key: bytes) -> None:

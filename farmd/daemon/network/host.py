@@ -19,11 +19,11 @@ from typing import TYPE_CHECKING
 from farmd.base.errors import FarmError, KernelError
 from farmd.base.waiting import readable, to_next
 from farmd.config.farm.values import Delivery, FarmConfig
-from farmd.daemon.network.address_conflicts import Rivals
-from farmd.daemon.network.forwarding import MarkProbes
+from farmd.daemon.network.address_conflicts import AddressConflicts
+from farmd.daemon.network.forwarding import ForwardingProbes
 from farmd.daemon.network.listeners import UnservedRules
 from farmd.daemon.policy.health import named
-from farmd.daemon.runtime.controller import Part, PartStatus, TellEvent
+from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.offenders import Offenders
 from farmd.filter.control import Filter
@@ -56,14 +56,14 @@ from farmd.model.rules import Rule
 if TYPE_CHECKING:
     import socket
 
-_LOOK_S = 1.0
+_POLL_S = 1.0
 _TRIES = 3
 """Repairs in one check: a program that removes one VIP removes the next VIP a moment later."""
 _SHOWN_S = 300.0
 """Seconds for which a host that sent from the virtual MAC stays a problem. An idle host sends only this rarely."""
 
 
-class HostKeeper(Part):
+class HostController(Controller):
     """Runs on every node that serves."""
 
     name = "services"
@@ -76,35 +76,35 @@ class HostKeeper(Part):
         facts: Sequence[InterfaceFacts],
         engine: EngineSupervisor,
         listeners: Callable[[], Collection[Listener]],
-        tell: TellEvent,
+        emit: EmitEvent,
     ) -> None:
         """`facts` describe the interfaces that the filter is attached to; without a filter, those that exist."""
-        tell_unreadable = partial(tell, "host.unreadable")
-        self._config = reach.recall(config, tell_unreadable)
+        super().__init__(emit)
+        emit_unreadable = partial(emit, "host.unreadable")
+        self._config = reach.recall(config, emit_unreadable)
         self._hash_key = hash_key
         self._filter = filter_
         self._facts = {one.name: one for one in facts}
         self._engine = engine
-        self._rivals = Rivals(config, facts, engine, tell)
-        self._rivals.config = self._config
-        self._unserved = UnservedRules(config, filter_, engine, listeners, tell)
-        self._tell = tell
+        self._conflicts = AddressConflicts(config, facts, engine, emit)
+        self._conflicts.config = self._config
+        self._unserved = UnservedRules(config, filter_, engine, listeners, emit)
         self.follow: Callable[[], None] | None = None
         """Called when the interface is gone and another has its address. None if farm.toml names the interface."""
         self._groups: socket.socket | None = None
         self._ears: list[socket.socket] = []
         self._usual_mac = config.virtual_mac
         self._is_deaf = False
-        self._probes = MarkProbes(config, hash_key)
+        self._probes = ForwardingProbes(config, hash_key)
         self._reach = None
         if config.spare_mac is not None:
             self._reach = Reach(config.virtual_mac, config.spare_mac, hash_key, self._config.virtual_mac)
         self._good: HostPicture | None = None
         """The host in its last good state; None: it has to be set up, as at the start and after a failure."""
-        self._trouble: FarmError | None = None
+        self._error: FarmError | None = None
         self._isolation = self._remedy = ""
         self._bridges: Sequence[tuple[str, str]] = ()
-        self._answers = AnswerWatch(config.run_dir, tell_unreadable)
+        self._answers = AnswerWatch(config.run_dir, emit_unreadable)
         self._is_needed = False
         """No other node could take this node's clients.
 
@@ -119,7 +119,7 @@ class HostKeeper(Part):
     async def run(self) -> None:
         """Check and repair this host until cancelled."""
         news = watch.subscribe()
-        rivals = asyncio.create_task(self._rivals.run(), name="rivals")
+        rivals = asyncio.create_task(self._conflicts.run(), name="rivals")
         try:
             while True:
                 if rivals.done():
@@ -127,7 +127,7 @@ class HostKeeper(Part):
                 with suppress(FarmError):
                     await self._look()
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(to_next(_LOOK_S)):
+                    async with asyncio.timeout(to_next(_POLL_S)):
                         await readable(news)
                 watch.forget(news)
         finally:
@@ -136,9 +136,9 @@ class HostKeeper(Part):
             self._stop_listening()
             self._good = None  # The next run must open those sockets again.
 
-    async def show(self) -> PartStatus:
+    async def show(self) -> ControllerStatus:
         """Every rule and whether its clients are served here; all that is wrong with this host."""
-        return PartStatus([self._service(rule) for rule in self._config.rules], findings=list(self._findings()))
+        return ControllerStatus([self._service(rule) for rule in self._config.rules], findings=list(self._findings()))
 
     def _service(self, rule: Rule) -> ServiceData:
         if rule in self._unserved.silent:
@@ -147,7 +147,7 @@ class HostKeeper(Part):
             found = [self._deafness()]
         else:
             found = [] if self._has_moved else self._thefts()
-            found += [self._rivals.finding(one) for one in self._rivals.seen.now() if one[0] == rule.vip]
+            found += [self._conflicts.finding(one) for one in self._conflicts.seen.now() if one[0] == rule.vip]
         return ServiceData(rule=rule.name, served=not found, why=found[0].text if found else "")
 
     def _findings(self) -> Iterator[Finding]:
@@ -156,11 +156,11 @@ class HostKeeper(Part):
         for mac, nodes in duplicate_macs(self._config, {name: one.mac for name, one in self._facts.items()}).items():
             yield DUPLICATE_MAC(nodes=nodes, mac=mac.hex(":"))
         yield from (HOST_CANNOT_ANSWER(cause=fault.text, remedy=fault.remedy) for fault in self._answers.faults)
-        yield from map(self._rivals.finding, self._rivals.seen.now())
+        yield from map(self._conflicts.finding, self._conflicts.seen.now())
         if self._unserved.untold:
             yield self._nothing_on(self._unserved.untold)
-        if self._trouble is not None:
-            yield HOST_SETUP_FAILED(**parts_of(self._trouble))
+        if self._error is not None:
+            yield HOST_SETUP_FAILED(**parts_of(self._error))
         yield from self._thefts()
         if self._is_deaf:
             yield self._deafness()
@@ -195,7 +195,7 @@ class HostKeeper(Part):
             self._reach.begin_anew()  # No peer could be heard anyway, so the silence proves nothing.
         self._is_deaf = self._reach.is_lost
         if self._is_deaf and self._moves.see(VIRTUAL_MAC_UNHEARD.code):
-            self._tell("virtual-mac.lost", self._deafness().text)
+            self._emit("virtual-mac.lost", self._deafness().text)
         if mac == self._config.virtual_mac:
             return
         config = replace(self._config, virtual_mac=mac)
@@ -203,13 +203,13 @@ class HostKeeper(Part):
             await asyncio.to_thread(self._filter.follow, config, self._hash_key, tuple(self._facts.values()))
         await self._engine.move(mac)
         self._config = config
-        self._rivals.move(config)
+        self._conflicts.move(config)
         if not self._has_moved:  # The switches flood again, so they have forgotten those hosts.
             self._impostors = Offenders[str](_SHOWN_S)
         reach.note(config)
         text = next((one.text for one in self._thefts()), "VIPs are at the usual virtual MAC again")
         if self._moves.see(text):  # Log each text once: a forger can make the farm move every few seconds.
-            self._tell("virtual-mac.moved", text)
+            self._emit("virtual-mac.moved", text)
 
     async def _others_live(self) -> bool:
         """Whether the engine hears two or more peers that have a farmd: only a farmd sends the frames.
@@ -243,12 +243,12 @@ class HostKeeper(Part):
         for who in {str(sender) for ear in self._ears for sender in impostor.senders(ear)}:
             self._impostors.see(who)
             if self._told_impostors.see(who):
-                self._tell("virtual-mac.abused", f"{who} sends from the farm's virtual MAC")
+                self._emit("virtual-mac.abused", f"{who} sends from the farm's virtual MAC")
         for _ in range(_TRIES):
             picture = await asyncio.to_thread(self._picture)
             if self._filter is not None and self._filter.forget_lost({ifindex for _, ifindex, _ in picture.links}):
                 self._good = None
-            if picture == self._good or not await self._mend(picture):
+            if picture == self._good or not await self._repair(picture):
                 break
         with suppress(KernelError):  # A fault whose repair was refused shows in `status`.
             await self._keep_answering()
@@ -258,12 +258,12 @@ class HostKeeper(Part):
     async def _keep_answering(self) -> None:
         before = self._answers.faults
         if changes := await asyncio.to_thread(self._answers.look, self._config, monotonic()):
-            self._tell("host.mended", f"something else had changed this host: {'; '.join(changes)}")
+            self._emit("host.mended", f"something else had changed this host: {'; '.join(changes)}")
         for fault in self._answers.faults:
             if fault not in before:
-                self._tell("host.trouble", fault.text, {"code": HOST_CANNOT_ANSWER.code})
+                self._emit("host.trouble", fault.text, {"code": HOST_CANNOT_ANSWER.code})
         if before and not self._answers.faults:
-            self._tell("host.mended", "this host can answer its clients again")
+            self._emit("host.mended", "this host can answer its clients again")
 
     def _picture(self) -> HostPicture:
         config, me = self._config, self._config.me
@@ -273,22 +273,22 @@ class HostKeeper(Part):
         # Where a balancer outside decides, a VIP may be on any interface.
         return found if self._config.filters else replace(found, astray=frozenset())
 
-    async def _mend(self, picture: HostPicture) -> bool:
+    async def _repair(self, picture: HostPicture) -> bool:
         """Set the host up again; whether that went well."""
         before = self._facts
         try:
             changes = await asyncio.to_thread(self._set_up, picture)
         except FarmError as error:
-            if str(error) != str(self._trouble):
-                self._tell("host.trouble", str(error), {"code": HOST_SETUP_FAILED.code})
+            if str(error) != str(self._error):
+                self._emit("host.trouble", str(error), {"code": HOST_SETUP_FAILED.code})
             if self.follow is not None and await asyncio.to_thread(self._is_elsewhere):
                 self.follow()
-            self._good, self._trouble = None, error
+            self._good, self._error = None, error
             return False
-        if changes or self._trouble is not None:
+        if changes or self._error is not None:
             done = "; ".join(changes) or "everything is fine again"
-            self._tell("host.mended", f"something else had changed this host: {done}")
-        self._trouble = None
+            self._emit("host.mended", f"something else had changed this host: {done}")
+        self._error = None
         # An interface that has appeared just now is handled by the next check.
         self._good = _as_wanted(self._facts[name] for name in self._config.interfaces if name in self._facts)
         if self._config.delivery is Delivery.DIRECTED and self._facts != before:
@@ -327,7 +327,7 @@ class HostKeeper(Part):
         """Tell the engine whether this host can serve. A fault that clients do not feel does not count."""
         present = {ifindex for _, ifindex, _ in picture.links if ifindex}
         filtered = self._filter is None or present <= {one.ifindex for one in self._filter.attachments}
-        serves = self._trouble is None or (picture.serves and filtered)
+        serves = self._error is None or (picture.serves and filtered)
         serves = serves and not await self._gives_way()
         if serves and self._engine_knows:
             return
@@ -356,7 +356,7 @@ class HostKeeper(Part):
         if not config.filters:
             return
         self._groups = solicited.join(config.vips, [self._facts[name] for name in names])
-        self._rivals.listen(names, self._facts.values())
+        self._conflicts.listen(names, self._facts.values())
         if config.delivery is Delivery.DIRECTED:
             self._probes.listen(self._facts[name] for name in names)
         if config.delivery is Delivery.FLOOD:
@@ -371,7 +371,7 @@ class HostKeeper(Part):
             if one is not None:
                 one.close()
         self._groups, self._ears = None, []
-        self._rivals.close()
+        self._conflicts.close()
         self._probes.close()
         if self._reach is not None:
             self._reach.close()

@@ -16,7 +16,7 @@ from farmd.base.net.tcp_probe import refusal
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.policy.health import silence, unserved
-from farmd.daemon.runtime.controller import TellEvent
+from farmd.daemon.runtime.controller import EmitEvent
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.filter.control import Filter
 from farmd.host.net.listeners import Listener
@@ -92,12 +92,12 @@ class UnservedRules:
         filter_: Filter | None,
         engine: EngineSupervisor,
         listeners: Callable[[], Collection[Listener]],
-        tell: TellEvent,
+        emit: EmitEvent,
     ) -> None:
         self._config = config
         self._engine = engine
         self._listeners = listeners
-        self._tell = tell
+        self._emit = emit
         self.silent: tuple[Rule, ...] = ()
         """Rules that have clients on this node, but no service."""
         self.untold: tuple[Rule, ...] = ()
@@ -139,10 +139,10 @@ class UnservedRules:
         self.untold = tuple(rule for rule in self.silent if rule.index not in missing)
         for rule in self.untold:
             if rule not in self._missed:
-                self._tell("service.silent", silence(self._config, rule), {"rule": rule.name})
+                self._emit("service.silent", silence(self._config, rule), {"rule": rule.name})
         for rule in self._missed:
             if rule not in empty:
-                self._tell("service.heard", f"rule {rule.name}: a node serves it again", {"rule": rule.name})
+                self._emit("service.heard", f"rule {rule.name}: a node serves it again", {"rule": rule.name})
         self._missed = tuple(rule for rule in empty if rule in self._missed or rule in self.untold)
 
     def _gets_clients_soon(self, report: EngineReport, rule: Rule) -> bool:

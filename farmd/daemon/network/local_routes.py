@@ -12,7 +12,7 @@ from farmd.base.errors import FarmError, KernelError
 from farmd.base.waiting import is_set_within, to_next
 from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.daemon.policy.health import is_in_force
-from farmd.daemon.runtime.controller import TellEvent
+from farmd.daemon.runtime.controller import EmitEvent
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.filter.control import Filter
 from farmd.host.net.addresses import places
@@ -20,9 +20,9 @@ from farmd.host.vips import local_routes
 from farmd.host.vips.local_routes import WayOut
 from farmd.model.nodes import Role
 from farmd.model.rules import Rule
-from farmd.modules.supervisor import ModuleKeeper
+from farmd.modules.supervisor import ModuleSupervisor
 
-_LOOK_S, _AGAIN_S = 1.0, 20.0
+_POLL_S, _AGAIN_S = 1.0, 20.0
 """Seconds between checks whether the VIPs have a different MAC address, and whether our routing rules were removed."""
 
 
@@ -30,11 +30,11 @@ def before_vips(config: FarmConfig) -> None:
     """For modules' VIPs that are not on this host yet, as after a boot, route local programs' packets to the network.
 
     No module serves here at such a VIP. Once the VIP is on lo, Linux would otherwise refuse these programs and reset
-    their connections, until `Detours` knows where the module runs.
+    their connections, until `LocalRoutes` knows where the module runs.
     """
     rules = _rules_of(config, config.single)
     in_force = {module.name for module in config.modules if is_in_force(config, module)}
-    with suppress(KernelError):  # `Detours` tries again, and reports a failure.
+    with suppress(KernelError):  # `LocalRoutes` tries again, and reports a failure.
         present = places()
         if new := {rule for rule, name in rules.items() if name in in_force and rule.vip not in present}:
             way = WayOut(config.interfaces, config.me.addresses, config.shared_mac if config.filters else None)
@@ -51,7 +51,7 @@ def _rules_of(config: FarmConfig, names: Collection[str]) -> dict[Rule, str]:
     }
 
 
-class Detours:
+class LocalRoutes:
     """Tracks which modules run on other servers, and sets the kernel's routes to them."""
 
     def __init__(
@@ -60,14 +60,14 @@ class Detours:
         names: Collection[str],
         engine: EngineSupervisor,
         filter_: Filter | None,
-        tell: TellEvent,
+        emit: EmitEvent,
     ) -> None:
         """`names`: modules that run on one server at a time. A module's routes stay until its place is known."""
-        self._config, self._engine, self._filter, self._tell = config, engine, filter_, tell
+        self._config, self._engine, self._filter, self._emit = config, engine, filter_, emit
         self._rules = _rules_of(config, names)
         self._is_here: dict[str, bool] = {}
         self._news = asyncio.Event()
-        self._trouble = ""
+        self._error = ""
 
     def place(self, name: str, is_here: bool) -> None:
         """Note whether a module runs on this node, or is about to."""
@@ -75,18 +75,18 @@ class Detours:
             self._is_here[name] = is_here
             self._news.set()
 
-    def watch(self, name: str, keeper: ModuleKeeper | None) -> None:
+    def watch(self, name: str, supervisor: ModuleSupervisor | None) -> None:
         """Follow a module's keeper to learn whether the module runs here. Without a keeper it never does."""
-        if keeper is None:
+        if supervisor is None:
             self.place(name, False)
             return
-        tell = keeper.on_change
+        emit = supervisor.on_change
 
         def changed() -> None:
-            tell()
-            self.place(name, keeper.machine.runs)
+            emit()
+            self.place(name, supervisor.machine.runs)
 
-        keeper.on_change = changed
+        supervisor.on_change = changed
 
     def wake(self) -> None:
         """Have `run` check the routes now, because another view has started."""
@@ -102,7 +102,7 @@ class Detours:
             if wanted != done or time.monotonic() >= again_s:
                 await self._follow(*wanted)
                 done, again_s = wanted, time.monotonic() + _AGAIN_S
-            await is_set_within(self._news, to_next(_LOOK_S))
+            await is_set_within(self._news, to_next(_POLL_S))
 
     async def _follow(self, is_here: Mapping[str, bool], way: WayOut) -> None:
         elsewhere = [rule for rule, name in self._rules.items() if is_here.get(name) is False]
@@ -112,9 +112,9 @@ class Detours:
             await asyncio.to_thread(local_routes.follow, elsewhere, way, unsure)
         except KernelError as error:
             trouble = f"programs on this server do not reach modules on other servers: {error}"
-        if trouble and trouble != self._trouble:
-            self._tell("host.trouble", trouble)
-        self._trouble = trouble
+        if trouble and trouble != self._error:
+            self._emit("host.trouble", trouble)
+        self._error = trouble
 
     async def _mac(self) -> bytes | None:
         """The MAC address to which packets for VIPs are sent. In a directed farm any peer's will do: it forwards."""

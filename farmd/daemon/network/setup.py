@@ -42,7 +42,7 @@ def set_up(config: FarmConfig, configs: LocalConfigs) -> tuple[Filter, tuple[Int
         text = f"clients can bypass the filter through interfaces other than {', '.join(config.interfaces)}"
         log(config.me.name, "host.open", f"{text}: {trouble}. Install nftables")
     before_vips(now)
-    with suppress(KernelError):  # `HostKeeper` tries again each second, and reports a failure.
+    with suppress(KernelError):  # `HostController` tries again each second, and reports a failure.
         setup.apply(now, facts)
     return filter_, facts
 
@@ -55,7 +55,7 @@ def set_up_unfiltered(config: FarmConfig) -> tuple[None, tuple[InterfaceFacts, .
     facts = interfaces.present(config.interfaces)
     setup.retire(config)
     before_vips(config)
-    with suppress(KernelError):  # `HostKeeper` tries again.
+    with suppress(KernelError):  # `HostController` tries again.
         setup.apply(config, facts)
     other_interfaces.open_again()
     return None, facts

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from farmd.config.farm.values import FarmConfig, ServerConfig
-from farmd.daemon.runtime.controller import Part
+from farmd.daemon.runtime.controller import Controller
 from farmd.daemon.runtime.events import EventLog
 from farmd.host.launch import Launcher
 
@@ -29,13 +29,16 @@ class DaemonContext(Protocol):
     launcher: Launcher
     """Starts what outlives this process."""
     events: EventLog
-    parts: list[Part]
+    controllers: list[Controller]
 
-    def add(self, part: Part) -> None:
-        """Run `part` too, show it in `status`, serve its paths of the API."""
+    def add(self, controller: Controller) -> None:
+        """Run `controller` too, show it in `status`, serve its routes."""
 
-    def tell(self, kind: str, text: str, data: Mapping[str, Any] | None = None) -> None:
+    def emit(self, kind: str, text: str, data: Mapping[str, Any] | None = None) -> None:
         """Record an event, for the log and the API."""
+
+    def notify(self, kind: str, data: Mapping[str, Any]) -> None:
+        """Pass an event on to the controllers, without recording it."""
 
 
 class DaemonLifetime(DaemonContext, Protocol):

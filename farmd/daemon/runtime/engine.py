@@ -31,7 +31,7 @@ from farmd.cluster.engine.succession import LOAD_S
 from farmd.cluster.protocol.values.binary import read_roll, roll_text
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.configs import LocalConfigs
-from farmd.daemon.runtime.controller import TellEvent
+from farmd.daemon.runtime.controller import EmitEvent
 from farmd.daemon.runtime.engine_client import EngineClient
 from farmd.daemon.runtime.process import KeptProcess
 from farmd.findings.catalogue.members import BALLOTS_NOT_RAISED, QUORUM_IS_THERE
@@ -63,7 +63,7 @@ class EngineSupervisor(EngineClient):
         configs: LocalConfigs,
         config: FarmConfig,
         on_event: Callable[[dict[str, Any]], None],
-        tell: TellEvent,
+        emit: EmitEvent,
         launcher: Launcher,
         *,
         maps_are_new: bool = False,
@@ -77,12 +77,12 @@ class EngineSupervisor(EngineClient):
             LastingProcess(UNIT, "farmd.cluster.engine.process", ("--config", str(self._config.path))),
             launcher,
             self._hear,
-            self._tell_process,
+            self._emit_process,
             "Try again in a second; if this persists, see `journalctl -u farm-engine`",
             slack=config.timing.slack,
         )
         self._on_event = on_event
-        self._tell = tell
+        self._emit = emit
         self._maps_are_new = maps_are_new
         self._is_first_engine = True
         """False once this farmd has replaced an engine. The next reads farm.toml itself, and may find a later edit."""
@@ -98,7 +98,7 @@ class EngineSupervisor(EngineClient):
         """`report`, with one answer shared by simultaneous callers: dozens of modules ask twice a second."""
         self.before_roll: Callable[[str | None, str], Awaitable[bool]] | None = None
         """Called with the old and the new roll before the new roll is written. False: do not write it yet."""
-        self._ended_by_order: Line | None = None
+        self._ended_by_command: Line | None = None
         self.leaving = False
         """Set before asking for a planned leave, so that the engine is not started again when it ends."""
 
@@ -106,7 +106,7 @@ class EngineSupervisor(EngineClient):
         """Keep an engine until it leaves the farm on request."""
         try:
             with suppress(FarmError):  # `try_to_start` reports a socket that cannot be used.
-                await self._process.tell_if_missed()
+                await self._process.emit_if_missed()
             tries_s = deque[float](maxlen=_QUICK_TRIES)
             while not self.leaving:
                 tries_s.append(time.monotonic())
@@ -121,11 +121,11 @@ class EngineSupervisor(EngineClient):
                     await link.lost.wait()
                     self._link = None
                     await reap(link.pid)
-                    if link is self._ended_by_order:
+                    if link is self._ended_by_command:
                         order = f"somebody ran `farmctl undrain {self._config.me.name} --alone`"
-                        self._tell("engine.ordered", f"{order}, so a new engine starts, and open connections are reset")
+                        self._emit("engine.ordered", f"{order}, so a new engine starts, and open connections are reset")
                     elif not self.leaving:
-                        self._tell("engine.lost", "the membership engine ended; starting another")
+                        self._emit("engine.lost", "the membership engine ended; starting another")
                 if len(tries_s) == _QUICK_TRIES and not self.leaving:
                     await asyncio.sleep(tries_s[0] + _QUICK_TRIES * _RESTART_PAUSE_S - time.monotonic())
         finally:
@@ -154,10 +154,10 @@ class EngineSupervisor(EngineClient):
         """Whether the view uses our configuration, so that its group numbers are ours. True without a view."""
         return report.view is None or report.view.config_id == self._configs.current.id
 
-    def _tell_process(self, what: str, text: str) -> None:
+    def _emit_process(self, what: str, text: str) -> None:
         if what == "started":
             self._maps_are_new = False  # A new engine has opened the present maps.
-        self._tell(f"engine.{what}", text)
+        self._emit(f"engine.{what}", text)
 
     def _hear(self, event: dict[str, Any]) -> None:
         if event["type"] == UNWRITTEN:
@@ -186,11 +186,11 @@ class EngineSupervisor(EngineClient):
                 cause = f"the new list of voters cannot be written, so this node keeps the old one: {reason(error)}"
                 if cause != self._not_kept:
                     self._not_kept = cause
-                    self._tell("voters.not-kept", cause)
+                    self._emit("voters.not-kept", cause)
                 await asyncio.sleep(_RESTART_PAUSE_S)
                 return
             # No older roll is on disk, so a restart would begin as this start did. Serving matters more than saving.
-            self._tell("voters.not-kept", f"the list of voters is kept in memory only: {reason(error)}")
+            self._emit("voters.not-kept", f"the list of voters is kept in memory only: {reason(error)}")
         self._not_kept = ""
         await self.ask("written", roll=text)
 
@@ -221,7 +221,7 @@ class EngineSupervisor(EngineClient):
             if serves:
                 await link.ask("written", roll=text)
                 return
-        self._ended_by_order = link
+        self._ended_by_command = link
         link.end()
 
     async def _running(self) -> Line:
@@ -236,7 +236,7 @@ class EngineSupervisor(EngineClient):
         try:
             await link.ask("offer", **self._configs.offer())
         except KernelError as error:
-            self._tell("config.refused", f"farm.toml cannot come into force: {error}")
+            self._emit("config.refused", f"farm.toml cannot come into force: {error}")
             await link.ask("offer", **self._configs.offer(newest=False))
 
     def _go_back(self) -> None:
@@ -247,7 +247,7 @@ class EngineSupervisor(EngineClient):
                 return  # No edit keeps the engine from starting.
         with suppress(FarmError, OSError):  # The engine may have failed for want of descriptors, or of a disk.
             if edit := folder.go_back(self._config.path, RevisionArchive(self._config.state_dir)):
-                self._tell("configuration.edited", f"the engine cannot start with the edited farm.toml: {edit}")
+                self._emit("configuration.edited", f"the engine cannot start with the edited farm.toml: {edit}")
 
     async def _take_over(self, link: Line) -> bool:
         """Use this engine if it runs with our configuration. Else have it replaced, and return False: look again."""
@@ -272,7 +272,7 @@ class EngineSupervisor(EngineClient):
             reason = f"farmd cannot talk to this version of the engine ({error})"
         self._maps_are_new = False  # The next engine opens the present maps.
         self._is_first_engine = False
-        self._tell("engine.replaced", f"{reason}: this engine leaves the farm, and a new engine joins")
+        self._emit("engine.replaced", f"{reason}: this engine leaves the farm, and a new engine joins")
         with suppress(FarmError):
             await link.ask("request", kind="leave")
         if not await is_set_within(link.lost, _REPLACE_TIMEOUT_S * self._config.timing.slack):
@@ -307,11 +307,11 @@ class EngineSupervisor(EngineClient):
         except DaemonUnreachable:
             await reap(link.pid)
             self._maps_are_new = False
-            self._tell("engine.succeeded", "another engine has taken the place of the one that ran")
+            self._emit("engine.succeeded", "another engine has taken the place of the one that ran")
             await self._process.find(_HEIR_S * self._config.timing.slack)
             return True
         except FarmError as error:
-            self._tell("engine.failed", str(error))
+            self._emit("engine.failed", str(error))
         finally:
             self._link = None
         return False

@@ -23,7 +23,7 @@ MemberRequest = Drain | Ready | Depart | SetWeight
 _POLL_S = 0.01
 
 
-class VoteWish(NamedTuple):
+class VoteIntent(NamedTuple):
     """Whether the engine wants the tiebreaker's vote. `boot` changes when another engine has started."""
 
     boot: int
@@ -97,10 +97,10 @@ class EngineClient(ABC):
         """`announce`, because another host has claimed a VIP."""
         await self.ask("announce", claimed=True, spokesman_only=spokesman_only)
 
-    async def vote_wish(self) -> VoteWish:
+    async def vote_intent(self) -> VoteIntent:
         """Whether the engine wants the tiebreaker's vote."""
         said = await self.ask("vote")
-        return VoteWish(said["boot"], said["wanted"])
+        return VoteIntent(said["boot"], said["wanted"])
 
     async def grant_vote(self, until_ns: int, store: str) -> None:
         """Give the engine the vote of the tiebreaker `store`."""

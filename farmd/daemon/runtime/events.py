@@ -40,37 +40,37 @@ _LATE_S = 2.0
 
 
 @dataclass(slots=True)
-class GivenOrder:
-    """An order that is being carried out. Events after its answer no longer carry the caller's name."""
+class GivenCommand:
+    """A command that is being carried out. Events after its answer no longer carry the caller's name."""
 
     by: str
     is_answered: bool = False
-    is_told: bool = False
-    """Whether the order has logged an event."""
+    has_event: bool = False
+    """Whether the command has logged an event."""
 
 
-_current: ContextVar[GivenOrder | None] = ContextVar("order", default=None)
+_current: ContextVar[GivenCommand | None] = ContextVar("order", default=None)
 
 
 @contextlib.contextmanager
-def given(by: str) -> Iterator[GivenOrder]:
-    """Events that are logged within the block belong to an order given by `by`."""
-    order = GivenOrder(by)
-    token = _current.set(order)
+def given(by: str) -> Iterator[GivenCommand]:
+    """Events that are logged within the block belong to a command given by `by`."""
+    command = GivenCommand(by)
+    token = _current.set(command)
     try:
-        yield order
+        yield command
     finally:
-        order.is_answered = True
+        command.is_answered = True
         _current.reset(token)
 
 
-def told_by() -> str | None:
+def commanded_by() -> str | None:
     """The giver's name for an event that is being told now; None if nobody ordered it."""
-    order = _current.get()
-    if order is None or order.is_answered:
+    command = _current.get()
+    if command is None or command.is_answered:
         return None
-    order.is_told = True
-    return order.by
+    command.has_event = True
+    return command.by
 
 
 def dated(text: str, at: str) -> str:
@@ -88,8 +88,19 @@ class EventLog:
     An event is on disk before it is seen, unless the disk refuses it or hangs.
     """
 
-    def __init__(self, folder: Path, *, keep: int = KEEP, now: Callable[[], datetime] | None = None) -> None:
-        """Read back what `folder` holds and go on from there; the folder is made if it is missing."""
+    def __init__(
+        self,
+        folder: Path,
+        *,
+        keep: int = KEEP,
+        now: Callable[[], datetime] | None = None,
+        on_event: Callable[[str, Mapping[str, Any]], None] | None = None,
+    ) -> None:
+        """Read back what `folder` holds and go on from there; the folder is made if it is missing.
+
+        `on_event` gets the type and the data of each new event.
+        """
+        self._on_event = on_event
         self._path = folder / EVENTS_FILE
         self._previous = folder / _PREVIOUS
         self._keep = keep
@@ -121,13 +132,13 @@ class EventLog:
     def append(self, kind: str, text: str, data: Mapping[str, Any] | None = None) -> EventData:
         """Log an event of type `kind` and wake all callers that wait for one. `data` holds plain JSON values.
 
-        An event that an order causes directly gets the name of the order's caller in `data`, as `by`. One that
+        An event that a command causes directly gets the name of its caller in `data`, as `by`. One that
         tells of a finding gets its `code`.
         """
         if self._stored_id is None:
             self._store()  # The disk may know higher ids.
         at = utc_text(self._now())
-        by = told_by()
+        by = commanded_by()
         values = dict(data or {}) if by is None else {"by": by, **(data or {})}
         if code := codes_by_event().get(kind):
             values.setdefault("code", code)
@@ -135,6 +146,8 @@ class EventLog:
         self._ring.append(event)
         self._store()
         self.wake()
+        if self._on_event is not None:
+            self._on_event(kind, values)
         return event
 
     def note(self, kind: str, text: str, data: Mapping[str, Any] | None = None) -> None:

@@ -25,8 +25,8 @@ from farmd.client import Answer, read_answer
 from farmd.cluster.engine.settings.key_file import read_key_file
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig, Member
-from farmd.daemon.runtime.controller import Part, PartStatus
-from farmd.daemon.runtime.routes import ApiPath
+from farmd.daemon.runtime.controller import Controller, ControllerStatus
+from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue.api import (
     BODY_TOO_LONG,
     NO_AUTHORITY,
@@ -44,7 +44,7 @@ from farmd.revisions.files import AUTHORITY
 
 ANSWER_S = 5.0
 _MOST_S = 90.0
-_ORDER_S = 30.0
+_COMMAND_S = 30.0
 _MOST_BYTES = 1 << 20
 """Largest body of a request; farm-web has the same limit."""
 _CONNECT_S = 1.5
@@ -54,13 +54,14 @@ _KEPT, _KEPT_S = 4, 4.0
 """How many idle connections to a node are kept, and for how many seconds. farm-web closes them after 5 s."""
 
 
-class ClusterNodes(Part):
+class ClusterNodes(Controller):
     """Orders go to a node's farm-web with a pass that says who gives them."""
 
     def __init__(self, config: FarmConfig, ring: KeyRing) -> None:
+        super().__init__()
         self.name = "nodes"
-        self.endpoints = tuple(
-            ApiPath("/v1/nodes/{node}/{path:path}", "", self._forward, method, AccessRole.MONITOR, is_order=False)
+        self.routes = tuple(
+            ApiRoute("/v1/nodes/{node}/{path:path}", "", self._forward, method, AccessRole.MONITOR, is_command=False)
             for method in ("GET", "POST", "PUT", "DELETE")
         )
         self._config = config
@@ -88,12 +89,12 @@ class ClusterNodes(Part):
             return any(place in member.addresses for member in self._config.members)
         return False
 
-    async def show(self) -> PartStatus:
+    async def show(self) -> ControllerStatus:
         """Warnings: a change of keys is unfinished; the key file is lost, so farmd uses the keys that it has read."""
         findings = [REKEY_UNFINISHED()] if len(self._ring.keys) > 1 else []
         if not await asyncio.to_thread(os.path.exists, self._config.key_file):
             findings.append(KEY_FILE_MISSING(file=self._config.key_file, me=self._config.me.name))
-        return PartStatus(findings=findings)
+        return ControllerStatus(findings=findings)
 
     async def call(
         self,
@@ -116,7 +117,7 @@ class ClusterNodes(Part):
 
         `member` may have joined since this farmd has read its configuration.
         """
-        data: Mapping[str, Any] = (await self._call(member, "POST", path, body, _ORDER_S)).data
+        data: Mapping[str, Any] = (await self._call(member, "POST", path, body, _COMMAND_S)).data
         return data
 
     async def _call(

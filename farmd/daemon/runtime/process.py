@@ -23,7 +23,7 @@ from farmd.host.processes import is_ending, state_of, up_since_ms
 
 MISSED = "missed"
 """Told instead of `lost` if farmd finds at its own start that the process has ended, at an unknown time."""
-_LOOK_S = 0.02
+_POLL_S = 0.02
 _PAUSE_S = 1.0
 """The pause between two looks for a process that is not wanted, and before another try to start one."""
 _LONGEST_PAUSE_S = 30.0
@@ -45,7 +45,7 @@ class KeptProcess:
         program: LastingProcess,
         launcher: Launcher,
         on_event: Callable[[Message], None],
-        tell: Callable[[str, str], None],
+        emit: Callable[[str, str], None],
         next_step: str,
         check: Callable[[], None] = lambda: None,
         why_slow: Callable[[], str] = lambda: "",
@@ -53,7 +53,7 @@ class KeptProcess:
     ) -> None:
         """`name` is the process's name in messages. `next_step` says what people can do when it does not run.
 
-        `tell` gets `found`, `started`, `lost`, `hangs`, `failed` or `MISSED`, and a sentence. `check` runs before each
+        `emit` gets `found`, `started`, `lost`, `hangs`, `failed` or `MISSED`, and a sentence. `check` runs before each
         start, and raises FarmError if the process could not work. `why_slow` names what may have delayed a start.
         `slack`: see `Timing.slack`.
         """
@@ -66,7 +66,7 @@ class KeptProcess:
         self._program = program
         self._launcher = launcher
         self._on_event = on_event
-        self._tell = tell
+        self._emit = emit
         self._next_step = next_step
         self._check = check
         self._why_slow = why_slow
@@ -74,21 +74,21 @@ class KeptProcess:
         self._tasks: list[asyncio.Task[None]] = []
         self._is_new = asyncio.Event()
         """A process has appeared that `run` does not watch yet. A module starts its mirror without `run`'s pause."""
-        self._looking = asyncio.Lock()
+        self._connecting = asyncio.Lock()
         self._starting = asyncio.Lock()
         self._most_misses = _MISSES * slack
         self._is_launching = False
-        """`start` waits for its new process. Any other caller of `_look` may see that process first."""
+        """`start` waits for its new process. Any other caller of `_connect` may see that process first."""
 
     async def run(self, is_wanted: Callable[[], bool]) -> None:
         """Watch the process until cancelled, and start it whenever it is wanted. Cancelling leaves it running."""
         now_s, pause_s = asyncio.get_running_loop().time, _PAUSE_S
         try:
             if is_wanted():
-                await self.tell_if_missed()
+                await self.emit_if_missed()
             while True:
                 began_s = now_s()
-                line = await self._look()
+                line = await self._connect()
                 if line is None and is_wanted():
                     line = await self.try_to_start()
                 self._is_new.clear()
@@ -98,7 +98,7 @@ class KeptProcess:
                 if not is_wanted():
                     pause_s = _PAUSE_S
                 elif line is not None:
-                    self._tell("lost", f"the process of {self._name} ended; starting another")
+                    self._emit("lost", f"the process of {self._name} ended; starting another")
                     if now_s() - began_s > _STEADY_S:
                         pause_s = _PAUSE_S
                         continue
@@ -107,10 +107,10 @@ class KeptProcess:
         finally:
             self.hang_up()
 
-    async def tell_if_missed(self) -> None:
+    async def emit_if_missed(self) -> None:
         """Tell `MISSED` if the last process did not end in order. Call this before the first start."""
-        if self._has_run_since_boot() and await self._look() is None:
-            self._tell(MISSED, f"the process of {self._name} ended while no farmd watched it; starting another")
+        if self._has_run_since_boot() and await self._connect() is None:
+            self._emit(MISSED, f"the process of {self._name} ended while no farmd watched it; starting another")
 
     def _has_run_since_boot(self) -> bool:
         """Whether a process has made the socket since the boot. One that ends in order removes its socket."""
@@ -131,14 +131,14 @@ class KeptProcess:
             return await self.start()
         except FarmError as error:
             if self.trouble != error.cause:
-                self._tell("failed", str(error))
+                self._emit("failed", str(error))
             self.trouble = error.cause
             return None
 
     async def start(self) -> Line:
         """The line to the process, which is started if need be. Raises FarmError if the process ends at once."""
         async with self._starting:
-            if (line := await self._look()) is not None:
+            if (line := await self._connect()) is not None:
                 return line
             try:
                 self._check()
@@ -158,7 +158,7 @@ class KeptProcess:
 
     async def _launch(self) -> Line:
         try:
-            return await launch(self._launcher, self._program, self._name, self._look)
+            return await launch(self._launcher, self._program, self._name, self._connect)
         except TimedOut as error:
             if why := await asyncio.to_thread(self._why_slow):
                 raise reworded(error, cause=f"{error.cause}. {why}") from error
@@ -166,7 +166,7 @@ class KeptProcess:
 
     async def ask(self, what: str, *, within_s: float, **arguments: object) -> Message:
         """As `Line.ask`. Raises DaemonUnreachable if the process does not run."""
-        line = await self._look()
+        line = await self._connect()
         if line is None:
             raise self.absence()
         return await line.ask(what, within_s=within_s, **arguments)
@@ -181,14 +181,14 @@ class KeptProcess:
 
     async def find(self, within_s: float) -> None:
         """Wait for a process that somebody else starts."""
-        for _ in range(round(within_s / _LOOK_S)):
-            if await self._look() is not None:
+        for _ in range(round(within_s / _POLL_S)):
+            if await self._connect() is not None:
                 return
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_S)
 
-    async def _look(self) -> Line | None:
+    async def _connect(self) -> Line | None:
         """The line to the process, if one runs."""
-        async with self._looking:
+        async with self._connecting:
             if self._line is None or self._line.lost.is_set():
                 line = await Line.connect(self._socket, self._name)
                 # The kernel may close a killed process's connections before it closes its listening socket.
@@ -202,7 +202,7 @@ class KeptProcess:
                     self.trouble = ""
                     self._is_new.set()
                     how = "started" if self._is_launching else "found"
-                    self._tell(how, f"{self._name} runs" + (" already: taking it over" if how == "found" else ""))
+                    self._emit(how, f"{self._name} runs" + (" already: taking it over" if how == "found" else ""))
             return self._line
 
     async def _end_if_it_hangs(self, line: Line) -> None:
@@ -215,7 +215,7 @@ class KeptProcess:
             self.hangs = missed >= self._most_misses and not line.lost.is_set()
             # A process that waits for its disk cannot be killed, and goes on when the disk answers.
             if self.hangs and state_of(line.pid) != "D":
-                self._tell("hangs", f"{self._name} does not answer; ending its process {line.pid}")
+                self._emit("hangs", f"{self._name} does not answer; ending its process {line.pid}")
                 line.end()
                 await line.lost.wait()
         self.hangs = False

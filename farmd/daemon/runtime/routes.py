@@ -153,7 +153,7 @@ def _known(what: str, names: set[str]) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class ApiPath:
+class ApiRoute:
     """A path of the API: `answer` returns the data for the envelope or raises FarmError."""
 
     path: str
@@ -165,7 +165,7 @@ class ApiPath:
     method: str = "GET"
     least: AccessRole | None = None
     """The least role that may call it; None: `monitor` for a GET, else `admin`."""
-    is_order: bool = True
+    is_command: bool = True
     """Whether a call other than GET is logged with its caller. False for frequent calls, such as those of scripts."""
 
     @property

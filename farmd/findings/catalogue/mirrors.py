@@ -108,16 +108,22 @@ LINK_LEAVES_MIRROR = warning(
 # ---- the voters' registers ----
 
 _MAY_STOP = "module {module} may stop if a server fails: "
+_VOTER_BOOTS_S = 30.0
+"""A voter that boots or is upgraded sends heartbeats before its registers listen."""
 VOTER_UNREACHABLE = error(
     "voter-unreachable",
     _MAY_STOP + "{me} does not reach TCP port {port} of {peer}, where {peer} votes on whose copy counts",
     "Open that port in the firewalls between {me} and {peer}. If it is open, see `journalctl -u {unit}` on {peer}",
+    logged_as="registers.failed",
+    after_s=_VOTER_BOOTS_S,
     runbook="tiebreaker-down",
 )
 VOTER_UNUSABLE = error(
     "voter-unusable",
     _MAY_STOP + "{peer} cannot vote on whose copy counts: {cause}",
     "Check the disk of {peer}, and see `journalctl -u {unit}` on {peer}. Switch no other server off until then",
+    logged_as="registers.failed",
+    after_s=_VOTER_BOOTS_S,
     runbook="tiebreaker-down",
 )
 REGISTERS_DOWN = warning(

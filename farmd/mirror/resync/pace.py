@@ -95,7 +95,7 @@ class Latency:
 
 
 @dataclass(frozen=True, slots=True)
-class Controller:
+class RateController:
     """The controller's state. Each sample gives a new one."""
 
     pace: Pace
@@ -109,11 +109,11 @@ class Controller:
     why: str = "this work has just begun"
 
     @classmethod
-    def start(cls, pace: Pace, changes_ns: float | None, syncs_ns: float | None) -> Controller:
+    def start(cls, pace: Pace, changes_ns: float | None, syncs_ns: float | None) -> RateController:
         """A resync begins. `changes_ns` and `syncs_ns` are the latencies before the resync; None: no such operation."""
         return cls(pace, _within(pace, START_BYTES_S), Latency(changes_ns), Latency(syncs_ns))
 
-    def sampled(self, changes_ns: float | None, syncs_ns: float | None) -> Controller:
+    def sampled(self, changes_ns: float | None, syncs_ns: float | None) -> RateController:
         """Add a sample: the present average latencies, in nanoseconds; None if there was no such operation."""
         if self.to_ignore:
             return replace(self, to_ignore=self.to_ignore - 1)
@@ -134,9 +134,9 @@ class Controller:
             rate, why = self.rate_bytes_s * rise, "writes are within the allowed slowdown"
         rate = _within(self.pace, rate)
         low = self.low + 1 if rate <= LOW_TIMES_FLOOR * _floor(self.pace) else 0
-        return Controller(self.pace, rate, changes, syncs, low, to_ignore, why)
+        return RateController(self.pace, rate, changes, syncs, low, to_ignore, why)
 
-    def limited(self, ceiling_bytes_s: int) -> Controller:
+    def limited(self, ceiling_bytes_s: int) -> RateController:
         """Apply the administrator's present ceiling; 0: none."""
         pace = replace(self.pace, ceiling_bytes_s=ceiling_bytes_s)
         return replace(self, pace=pace, rate_bytes_s=_within(pace, self.rate_bytes_s))

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""farmd in the joint simulator: its shipped parts, wired as `ModuleHost` wires them, and the ends of their lines."""
+"""farmd in the joint simulator: its shipped parts, wired as `ModuleManager` wires them, and the ends of their lines."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from farmd.cluster.engine.orders import request_of
 from farmd.cluster.engine.report import EngineReport, PeerReport
 from farmd.cluster.protocol.core import Node
 from farmd.config.mirror.reader import MirrorConfig
-from farmd.daemon.membership.third_vote import VoteKeeper
+from farmd.daemon.membership.third_vote import ThirdVoteController
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.modules.pair import MirrorModule
 from farmd.daemon.modules.shares import ModuleShares
@@ -26,7 +26,7 @@ from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import BootId
 from farmd.model.view import NO_BALLOT
 from farmd.modules.outside import DaemonCalls
-from farmd.modules.supervisor import ModuleKeeper
+from farmd.modules.supervisor import ModuleSupervisor
 from tests.sim.joint.agent import SimAgent
 from tests.sim.joint.process import Process, call, may_fail, running
 from tests.sim.world import SECOND
@@ -48,12 +48,12 @@ class SimDaemon:
         self.mirrors = mirrors = _Mirrors(server)
         self.shares = shares = ModuleShares(config, engine, lambda *_, **__: None, lambda *_: None)
         calls = DaemonCalls(tell, lambda *_: None, partial(shares.want, module), str, str, _FOLDER)
-        self.keeper = ModuleKeeper(module, _FOLDER, calls)
+        self.keeper = ModuleSupervisor(module, _FOLDER, calls)
         self.module = MirrorModule(config, self.keeper, server.mirror, engine, mirrors, nodes, tell, None)
-        shares.is_replaced[NAME] = self.module.fitness.is_replaced
+        shares.is_replaced[NAME] = self.module.readiness.is_replaced
         lockout = cast(Any, SimpleNamespace(may_be_alone=partial(asyncio.sleep, 0, True)))
         change = cast(Any, SimpleNamespace(may_ask=partial(asyncio.sleep, 0, True)))
-        self.votes = VoteKeeper(config, engine, lockout, change, lambda: self.module.is_for_peer)
+        self.votes = ThirdVoteController(config, engine, lockout, change, lambda: self.module.is_for_peer)
         for work in (self._begin, shares.run, mirrors.run, *([self.votes.run] if config.third_vote else [])):
             process.start(work())
 

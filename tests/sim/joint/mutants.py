@@ -18,7 +18,7 @@ from farmd.cluster.protocol.third_vote import ThirdVote, VoteRecord
 from farmd.cluster.protocol.values.settings import NEVER_NS, Settings
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.modules import replica
-from farmd.daemon.modules.readiness import PairFitness
+from farmd.daemon.modules.readiness import PairReadiness
 from farmd.mirror.node.arbitration import arbiters
 from farmd.mirror.node.calls import AgentCalls
 from farmd.mirror.node.monitors.old_application import OldApplication
@@ -102,7 +102,7 @@ async def _never(*_: object) -> bool:
     return False
 
 
-async def _hopes(self: PairFitness) -> bool:
+async def _hopes(self: PairReadiness) -> bool:
     with suppress(FarmError):
         return await self._mirrors.is_replaced(NAME)
     return False
@@ -177,10 +177,10 @@ HUNTS: dict[JointMutant, Hunt] = {
     ),
     _M.NOT_ASKED: Hunt(_with((Mirrors, "is_replaced", _never)), aimed.daemons_hang, Third.WITNESS, "with old data"),
     _M.VOUCHES_BLINDLY: Hunt(
-        _with((PairFitness, "is_replaced", _hopes)), aimed.view_is_forgotten, Third.WITNESS, "with old data"
+        _with((PairReadiness, "is_replaced", _hopes)), aimed.view_is_forgotten, Third.WITNESS, "with old data"
     ),
     _M.ONLY_REGISTER: Hunt(
-        _with((PairFitness, "is_replaced", lambda self: self._mirrors.is_replaced(NAME))),
+        _with((PairReadiness, "is_replaced", lambda self: self._mirrors.is_replaced(NAME))),
         aimed.engine_restarts_without_register,
         Third.STORE,
         _STUCK,

@@ -13,7 +13,7 @@ from farmd.base import waiting
 from farmd.base.files.writer import PatientWriter
 from farmd.checks import watch
 from farmd.daemon.membership import third_vote
-from farmd.daemon.modules.readiness import PairFitness
+from farmd.daemon.modules.readiness import PairReadiness
 from farmd.daemon.network import firewall
 from farmd.daemon.runtime import process
 from farmd.host import systemd
@@ -90,7 +90,7 @@ def surroundings(rng: random.Random) -> list[Patch]:
         (ScriptRunner, "has", lambda *_: False),
         (catalogue, "checkpoint_script", lambda _: ""),
         (catalogue, "is_database", lambda _: False),
-        (PairFitness, "run", _nothing),
-        (PairFitness, "_look", _nothing),
+        (PairReadiness, "run", _nothing),
+        (PairReadiness, "_check", _nothing),
         (firewall, "refusal", _nothing),
     ]

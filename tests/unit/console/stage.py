@@ -23,7 +23,7 @@ from starlette.requests import Request
 from farmd.base.clock import utc_text
 from farmd.base.errors import BadRequest, Refused
 from farmd.base.net.httpd import ClientLimits, HttpServer
-from farmd.daemon.runtime.routes import ApiPath
+from farmd.daemon.runtime.routes import ApiRoute
 from farmd.model.answers import (
     CatalogueData,
     CheckData,
@@ -235,21 +235,21 @@ class Stage(Site):
 
     def __init__(self, folder: Path, scene: str) -> None:
         paths = (
-            ApiPath("/v1/nodes/{node}/status", "FarmStatus", self._of_node),
-            ApiPath("/v1/nodes/{node}/events", "EventList", self._no_events),
-            ApiPath("/v1/modules/{module}/{verb}", "Operation", self._order, "POST", AccessRole.CONTROL),
-            ApiPath("/v1/nodes/{node}/modules/{module}/{verb}", "Operation", self._order, "POST", AccessRole.CONTROL),
-            ApiPath("/v1/nodes/{node}/members/{member}/{verb}", "Operation", self._order, "POST", AccessRole.CONTROL),
-            ApiPath("/v1/nodes/{node}/mirrors/{mirror}/{verb}", "Operation", self._order, "POST"),
-            ApiPath("/v1/members/{member}/remove", "Operation", self._order, "POST"),
-            ApiPath("/v1/nodes/{node}/modules/{module}/output", "ModuleOutput", self._output),
-            ApiPath("/v1/stories/{id}", "Story", self._story),
-            ApiPath("/v1/upgrade", "Upgrade", self._upgrade),
-            ApiPath("/v1/nodes/{node}/upgrade", "Upgrade", self._upgrade),
-            ApiPath("/v1/history", "ConnectionHistory", self._history),
-            ApiPath("/v1/catalogue", "ModuleCatalogue", self._catalogue),
-            ApiPath("/v1/nodes/{node}/catalogue", "ModuleCatalogue", self._catalogue),
-            ApiPath("/v1/nodes/{node}/catalogue/{module}", "ModulePlan", self._plan, "POST", is_order=False),
+            ApiRoute("/v1/nodes/{node}/status", "FarmStatus", self._of_node),
+            ApiRoute("/v1/nodes/{node}/events", "EventList", self._no_events),
+            ApiRoute("/v1/modules/{module}/{verb}", "Operation", self._order, "POST", AccessRole.CONTROL),
+            ApiRoute("/v1/nodes/{node}/modules/{module}/{verb}", "Operation", self._order, "POST", AccessRole.CONTROL),
+            ApiRoute("/v1/nodes/{node}/members/{member}/{verb}", "Operation", self._order, "POST", AccessRole.CONTROL),
+            ApiRoute("/v1/nodes/{node}/mirrors/{mirror}/{verb}", "Operation", self._order, "POST"),
+            ApiRoute("/v1/members/{member}/remove", "Operation", self._order, "POST"),
+            ApiRoute("/v1/nodes/{node}/modules/{module}/output", "ModuleOutput", self._output),
+            ApiRoute("/v1/stories/{id}", "Story", self._story),
+            ApiRoute("/v1/upgrade", "Upgrade", self._upgrade),
+            ApiRoute("/v1/nodes/{node}/upgrade", "Upgrade", self._upgrade),
+            ApiRoute("/v1/history", "ConnectionHistory", self._history),
+            ApiRoute("/v1/catalogue", "ModuleCatalogue", self._catalogue),
+            ApiRoute("/v1/nodes/{node}/catalogue", "ModuleCatalogue", self._catalogue),
+            ApiRoute("/v1/nodes/{node}/catalogue/{module}", "ModulePlan", self._plan, "POST", is_command=False),
         )
         super().__init__(folder, paths)
         self.loss = "stale"

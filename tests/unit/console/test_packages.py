@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from farmd.daemon.changes.routes import ConfigurationApi
+from farmd.daemon.changes.routes import ConfigurationRoutes
 from tests.unit.config.test_safekit import SHOP, package
 from tests.unit.console.test_site import OURS, Site, send, words
 from tests.unit.daemon.changes.test_coordinator import Cluster
@@ -21,7 +21,7 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Site:
     monkeypatch.setattr("farmd.host.net.interfaces.facts", lambda _: ())
     monkeypatch.setattr("farmd.host.frames.claims.rivals", lambda *_: {})
     keeper = Cluster(tmp_path, 1).keepers["node0"]
-    return Site(tmp_path, ConfigurationApi(keeper, keeper.here()[0], is_in_force=True).endpoints)
+    return Site(tmp_path, ConfigurationRoutes(keeper, keeper.here()[0], is_in_force=True).routes)
 
 
 async def upload(site: Site, data: bytes) -> tuple[int, str]:

@@ -37,11 +37,11 @@ from farmd.console.texts import TEXTS, ended
 from farmd.console.views.charts import curve, numbers
 from farmd.console.visit import FormFile
 from farmd.daemon.admin.history import ConnectionHistory, NodeSeries
-from farmd.daemon.admin.openid import OpenIdDesk
-from farmd.daemon.admin.users import People
+from farmd.daemon.admin.openid import OpenIdRoutes
+from farmd.daemon.admin.users import Users
 from farmd.daemon.api import server
-from farmd.daemon.changes.routes import ConfigurationApi
-from farmd.daemon.runtime.routes import ApiPath
+from farmd.daemon.changes.routes import ConfigurationRoutes
+from farmd.daemon.runtime.routes import ApiRoute
 from farmd.model.answers import MirrorData, ModuleData, ProblemData
 from farmd.model.callers import AccessRole
 from farmd.model.rules import Address
@@ -116,15 +116,15 @@ def _hashed_password():
 class Site:
     """The console and what is behind it; `ask` is a browser that keeps its cookie."""
 
-    def __init__(self, folder: Path, more: Sequence[ApiPath] = ()) -> None:
+    def __init__(self, folder: Path, more: Sequence[ApiRoute] = ()) -> None:
         self.guard = guard = Authenticator(KeyRing.new())
         self.farm = FakeFarmd(folder)
         for name in ("admin", "control", "monitor"):
             new = accounts.changed(guard.accounts, name, AccessRole(name), _hashed_password())
             guard.accounts = new
-        people = People(folder, guard, AloneNodes(), self.farm.log.append)  # type: ignore[arg-type]
+        people = Users(folder, guard, AloneNodes(), self.farm.log.append)  # type: ignore[arg-type]
         guard.accounts = guard.accounts or new
-        company = OpenIdDesk(folder, folder, guard, AloneNodes(), self.farm.log.append)  # type: ignore[arg-type]
+        company = OpenIdRoutes(folder, folder, guard, AloneNodes(), self.farm.log.append)  # type: ignore[arg-type]
         self.orders: list[dict[str, Any]] = []
         """What was asked of the paths below."""
         revision = {
@@ -137,13 +137,13 @@ class Site:
         known = {"revision": revision, "farm_toml": "# ours\n", "is_in_force": True}
         known["modules"] = {"shop": 'services = ["nginx"]\n'}
         usual = (
-            ApiPath("/v1/configuration", "Configuration", self._say(known)),
-            ApiPath("/v1/configuration/revisions", "RevisionList", self._say({"revisions": [revision]})),
-            ApiPath("/v1/configuration/difference", "Change", self._difference, "POST"),
-            ApiPath("/v1/configuration", "Change", self._take, "POST"),
+            ApiRoute("/v1/configuration", "Configuration", self._say(known)),
+            ApiRoute("/v1/configuration/revisions", "RevisionList", self._say({"revisions": [revision]})),
+            ApiRoute("/v1/configuration/difference", "Change", self._difference, "POST"),
+            ApiRoute("/v1/configuration", "Change", self._take, "POST"),
         )
         self._api = server.from_network(
-            server.build(self.farm, [*people.endpoints, *company.endpoints, *more, *usual], guard)
+            server.build(self.farm, [*people.routes, *company.routes, *more, *usual], guard)
         )
         self.app = Starlette(routes=Console(self).routes)
         self.cookies: dict[str, str] = {}
@@ -473,7 +473,7 @@ def test_a_page_that_waits_for_a_dead_server_holds_up_no_other_page(tmp_path: Pa
         return {}
 
     async def story() -> None:
-        site = Site(tmp_path, [ApiPath("/v1/nodes/{node}/errands/{errand}", "Errand", silent)])
+        site = Site(tmp_path, [ApiRoute("/v1/nodes/{node}/errands/{errand}", "Errand", silent)])
         await site.sign_in("monitor")
         waits = asyncio.create_task(site.browse("GET", "/live?at=/nodes/node2/errands/checkup"))
         await is_asked.wait()
@@ -529,8 +529,8 @@ def test_a_package_goes_to_farmd_whole_and_is_installed_everywhere(tmp_path: Pat
         begun.extend([await request.json()] if request.method == "POST" else [])
         return {"version": "7.1", "state": "", "of_all": "node2: installing\nnode2 runs 7.2" if begun else ""}
 
-    paths = [ApiPath("/v1/upgrade", "Upgrade", upgrade, method) for method in ("GET", "POST")]
-    site = Site(tmp_path, [*paths, ApiPath("/v1/upgrade/package", "Upgrade", take, "POST")])
+    paths = [ApiRoute("/v1/upgrade", "Upgrade", upgrade, method) for method in ("GET", "POST")]
+    site = Site(tmp_path, [*paths, ApiRoute("/v1/upgrade/package", "Upgrade", take, "POST")])
     head = b'--xy\r\nContent-Disposition: form-data; name="package"; filename="farmd.deb"\r\n\r\n'
     form = {**OURS, "content-type": "multipart/form-data; boundary=xy"}
 
@@ -592,7 +592,7 @@ def test_a_test_message_is_one_button(tmp_path: Path) -> None:
         asked.append(request.url.path)
         return {"accepted": True, "text": "sent"}
 
-    site = Site(tmp_path, [ApiPath("/v1/stories/test", "Operation", answer, "POST")])
+    site = Site(tmp_path, [ApiRoute("/v1/stories/test", "Operation", answer, "POST")])
 
     async def story() -> None:
         await site.sign_in("admin")
@@ -677,7 +677,7 @@ def test_an_open_page_is_told_its_parts(site: Site) -> None:
 
 def test_nobody_overwrites_what_he_has_not_seen(tmp_path: Path) -> None:
     keeper = Cluster(tmp_path, 1).keepers["node0"]
-    site = Site(tmp_path, ConfigurationApi(keeper, keeper.here()[0], is_in_force=True).endpoints)
+    site = Site(tmp_path, ConfigurationRoutes(keeper, keeper.here()[0], is_in_force=True).routes)
 
     async def story() -> None:
         await site.sign_in("admin")
@@ -706,7 +706,7 @@ def test_nobody_overwrites_what_he_has_not_seen(tmp_path: Path) -> None:
 
 def test_a_change_says_before_which_servers_lose_their_connections(tmp_path: Path) -> None:
     keeper = Cluster(tmp_path, 1).keepers["node0"]
-    site = Site(tmp_path, ConfigurationApi(keeper, keeper.here()[0], is_in_force=True).endpoints)
+    site = Site(tmp_path, ConfigurationRoutes(keeper, keeper.here()[0], is_in_force=True).routes)
     text = keeper.newest().files.farm_toml
 
     async def story() -> None:
@@ -722,7 +722,7 @@ def test_a_change_says_before_which_servers_lose_their_connections(tmp_path: Pat
 
 def test_a_vip_that_another_host_has_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     keeper = Cluster(tmp_path, 1).keepers["node0"]
-    endpoints = ConfigurationApi(keeper, keeper.here()[0], is_in_force=True).endpoints
+    endpoints = ConfigurationRoutes(keeper, keeper.here()[0], is_in_force=True).routes
     asked: list[Address] = []
 
     def rivals(config: FarmConfig, _: object) -> dict[Address, set[bytes]]:
@@ -815,7 +815,7 @@ def test_charts_go_on_when_farmd_starts_again(tmp_path: Path) -> None:
         running = asyncio.create_task(history.run())
         await seen.wait()
         scope = {"type": "http", "query_string": f"group={group}".encode() if group else b""}
-        found = await history.endpoints[0].answer(Request(scope))
+        found = await history.routes[0].answer(Request(scope))
         running.cancel()
         await asyncio.gather(running, return_exceptions=True)
         return cast(list[Mapping[str, int]], cast(Mapping[str, Any], found)["points"])

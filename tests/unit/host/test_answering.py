@@ -17,7 +17,7 @@ import pytest
 from farmd.base.errors import KernelError
 from farmd.config.farm import reader
 from farmd.daemon.network import host as hostkeeper
-from farmd.daemon.network.host import HostKeeper
+from farmd.daemon.network.host import HostController
 from farmd.host.net import interfaces
 from farmd.host.vips import setup
 from farmd.model.nodes import MemberState
@@ -55,7 +55,7 @@ class KeptHost:
 
     def _make_keeper(self) -> None:
         facts = self.host.run(interfaces.facts, self.config.interfaces)
-        self.keeper = HostKeeper(self.config, bytes(16), None, facts, self.engine, list, self.tell)
+        self.keeper = HostController(self.config, bytes(16), None, facts, self.engine, list, self.tell)
         self.keeper._reach = None
         self.keeper._unserved = AsyncMock(silent=(), untold=())
 

@@ -98,7 +98,9 @@ def test_a_directed_farm_contradicts_strangers_only_and_also_while_it_asks_the_n
     monkeypatch.setattr(address_conflicts, "peer_macs", lambda _: {b"\2peer1"})
     monkeypatch.setattr(address_conflicts, "_HEAR_S", 0.0)
     engine, links = FakeEngine(), [MagicMock(mac=b"\2mine1")]
-    watch = address_conflicts.Rivals(replace(farms.config(), delivery=Delivery.DIRECTED), links, engine, MagicMock())
+    watch = address_conflicts.AddressConflicts(
+        replace(farms.config(), delivery=Delivery.DIRECTED), links, engine, MagicMock()
+    )
     watch.listen(["eth0"], links)
     asking, may_end = threading.Event(), threading.Event()
 
@@ -124,7 +126,9 @@ def test_a_directed_farm_contradicts_strangers_only_and_also_while_it_asks_the_n
 def test_a_peers_former_mac_address_is_a_rival_only_if_it_goes_on_answering(monkeypatch: pytest.MonkeyPatch) -> None:
     peers, named = {b"former"}, []
     engine = MagicMock(report=AsyncMock())
-    watch = address_conflicts.Rivals(replace(farms.config(), delivery=Delivery.DIRECTED), [], engine, MagicMock())
+    watch = address_conflicts.AddressConflicts(
+        replace(farms.config(), delivery=Delivery.DIRECTED), [], engine, MagicMock()
+    )
 
     def ask(*_: object) -> dict[Address, set[bytes]]:
         nonlocal peers
@@ -151,7 +155,7 @@ def test_no_message_breaks_the_reader(following: int, message: bytes) -> None:
 def test_the_farms_own_mac_is_no_longer_a_rival_once_this_node_has_moved_there() -> None:
     config = farms.config()
     assert config.spare_mac
-    watch = address_conflicts.Rivals(config, [], MagicMock(), MagicMock())
+    watch = address_conflicts.AddressConflicts(config, [], MagicMock(), MagicMock())
     for mac in (config.spare_mac, b"rival!"):
         watch.seen.see((farms.VIP6, mac))
     watch.move(replace(config, virtual_mac=config.spare_mac))
@@ -165,7 +169,7 @@ def test_a_claim_that_a_move_makes_true_meanwhile_names_no_rival(
     config, engine = farms.config(), FakeEngine()
     assert config.spare_mac
     moved = replace(config, virtual_mac=config.spare_mac)
-    watch = address_conflicts.Rivals(config, [], engine, MagicMock())
+    watch = address_conflicts.AddressConflicts(config, [], engine, MagicMock())
     getattr(engine, waits_for).side_effect = lambda *_, **__: watch.move(moved)
     found = {(farms.VIP4, config.spare_mac), (farms.VIP4, b"rival!")}
     monkeypatch.setattr(claims, "heard", lambda *_: (found, set()))

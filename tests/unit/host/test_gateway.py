@@ -20,7 +20,7 @@ from scapy.layers.l2 import ARP, Ether
 
 from farmd.base.errors import KernelError
 from farmd.config.farm.values import Delivery, Profile
-from farmd.daemon.membership.gateway import GatewayWatch
+from farmd.daemon.membership.gateway import GatewayMonitor
 from farmd.doctor import examine
 from farmd.host.frames import neighbour
 from farmd.host.frames.gateway import reachable
@@ -219,7 +219,7 @@ def test_status_names_a_gateway_while_it_does_not_answer(wire: Wire) -> None:
     node, router, facts = wire
     engine, well = FakeEngine(), farms.report(farms.view())
     dark = replace(well, deadline_ns=0, peers=(well.peers[0], replace(well.peers[1], state=MemberState.FAILED)))
-    watch = GatewayWatch(TYPO, lambda: facts, AVAILABLE, engine, AsyncMock())
+    watch = GatewayMonitor(TYPO, lambda: facts, AVAILABLE, engine, AsyncMock())
 
     def shown_after(questions: int) -> list[str]:
         engine.ask.side_effect = [None] * (questions - 1) + [EOFError]
@@ -253,7 +253,7 @@ def test_the_gateway_is_asked_from_the_mac_address_that_the_interface_has_now(wi
     node, _, facts = wire
     engine = FakeEngine()
     engine.ask.side_effect = [None] * 4 + [EOFError]
-    watch = GatewayWatch(GW4, lambda: facts, replace(AVAILABLE, delivery=Delivery.DIRECTED), engine, AsyncMock())
+    watch = GatewayMonitor(GW4, lambda: facts, replace(AVAILABLE, delivery=Delivery.DIRECTED), engine, AsyncMock())
     node.ip("link set eth0 address 02:fa:00:01:00:77")
     (facts,) = node.run(interfaces.facts, ["eth0"])
     with patch("farmd.daemon.membership.gateway.reachable", wraps=reachable) as asked, pytest.raises(EOFError):

@@ -14,10 +14,10 @@ from farmd.daemon.modules.status import data_of
 from farmd.host import systemd
 from farmd.host.cgroups import ControlGroup
 from farmd.modules import memory
-from farmd.modules.machine import ModuleState, Obstacle, Readiness
+from farmd.modules.machine import ModuleState, Readiness, WaitReason
 from farmd.modules.outside import DaemonCalls
 from farmd.modules.scripts import ScriptEnd, ScriptRunner
-from farmd.modules.supervisor import ModuleKeeper
+from farmd.modules.supervisor import ModuleSupervisor
 from tests.unit.cluster.engine.test_process import until
 from tests.unit.modules.test_supervisor import Units, end, rest
 
@@ -29,7 +29,7 @@ def keeper_of(home, text):
     (home / "web" / "bin").mkdir(parents=True, exist_ok=True)
     quiet = lambda *_, **__: None  # noqa: E731
     outside = DaemonCalls(quiet, quiet, quiet, str, str, home / "api.sock")
-    return ModuleKeeper(parse_module(text, home / "web" / "module.toml"), home, outside)
+    return ModuleSupervisor(parse_module(text, home / "web" / "module.toml"), home, outside)
 
 
 def ask(keeper):
@@ -79,7 +79,7 @@ def test_a_module_that_farmd_cannot_take_up_is_stopped_all_the_same(tmp_path, mo
         keeper = keeper_of(tmp_path, 'services = ["web"]\n[settings.web]\nNice = "x"')
         with pytest.raises(KernelError):
             await keeper.begin()
-        keeper.obstacle = "it refuses the setting"
+        keeper.wait_reason = "it refuses the setting"
         keeper.order("stop")
         assert keeper.standing[0] is not ModuleState.STOP
         await keeper.begin()
@@ -112,7 +112,7 @@ class Standby:
         keeper = keeper_of(self.home, 'mode = "mirror"\ndirectories = ["/srv/web"]')
         second = ModuleState.SECOND, Readiness.READY
         keeper.elsewhere = SimpleNamespace(
-            obstacle=Obstacle(""), standing=lambda *own: second if own[0] is ModuleState.WAIT else own
+            wait_reason=WaitReason(""), standing=lambda *own: second if own[0] is ModuleState.WAIT else own
         )
         await keeper.begin()
         await rest(keeper)

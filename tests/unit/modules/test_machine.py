@@ -32,7 +32,7 @@ from farmd.modules.machine import (
 )
 from farmd.modules.outside import DaemonCalls
 from farmd.modules.scripts import ScriptEnd, ScriptRunner
-from farmd.modules.supervisor import ModuleKeeper
+from farmd.modules.supervisor import ModuleSupervisor
 
 CLEAN_STOP = ["stop_both", "transition", "stop_both force", "poststop", "transition"]
 
@@ -319,7 +319,7 @@ def test_why_a_module_was_stopped_for_good_outlives_farmd(tmp_path: Path) -> Non
         lambda *_: None, lambda *_: None, lambda *_, **__: None, lambda _: "", str, tmp_path / "api.sock"
     )
 
-    keeper = ModuleKeeper(parse_module("", tmp_path / "web" / "module.toml"), tmp_path, outside)
+    keeper = ModuleSupervisor(parse_module("", tmp_path / "web" / "module.toml"), tmp_path, outside)
 
     assert keeper.machine.trouble == "the disk is full"
 
@@ -343,7 +343,7 @@ def test_the_scripts_of_a_new_version_run_once_also_while_the_module_is_stopped(
         lambda *_: None, lambda *_: None, lambda *_, **__: None, lambda _: "", str, tmp_path / "api.sock"
     )
     for _ in range(2):  # farmd starts twice
-        asyncio.run(ModuleKeeper(parse_module("", tmp_path / "web" / "module.toml"), tmp_path, outside).begin())
+        asyncio.run(ModuleSupervisor(parse_module("", tmp_path / "web" / "module.toml"), tmp_path, outside).begin())
     assert ran == ["postconfig"]
 
 
@@ -357,8 +357,8 @@ def test_a_restart_of_farmd_stops_nothing_where_nothing_ran(tmp_path: Path) -> N
         lambda *_: None, lambda *_: None, lambda *_, **__: None, lambda _: "", str, tmp_path / "api.sock"
     )
 
-    async def run() -> ModuleKeeper:
-        keeper, changed = ModuleKeeper(module, tmp_path / "state", outside), asyncio.Event()
+    async def run() -> ModuleSupervisor:
+        keeper, changed = ModuleSupervisor(module, tmp_path / "state", outside), asyncio.Event()
         keeper.on_change = changed.set
         await keeper.begin()
         while keeper.machine.busy is not None:
@@ -384,8 +384,8 @@ def test_an_application_that_starts_at_the_third_try_runs(tmp_path: Path, monkey
         lambda kind, *_: told.append(kind), lambda *_: None, lambda *_, **__: None, lambda _: "", str, tmp_path / "api"
     )
 
-    async def run() -> ModuleKeeper:
-        keeper = ModuleKeeper(parse_module(text, tmp_path / "db/module.toml"), tmp_path / "state", outside)
+    async def run() -> ModuleSupervisor:
+        keeper = ModuleSupervisor(parse_module(text, tmp_path / "db/module.toml"), tmp_path / "state", outside)
         changed = asyncio.Event()
         keeper.on_change = changed.set
         await keeper.begin()
@@ -417,8 +417,8 @@ def test_nothing_follows_from_paused_checks_until_they_go_on(tmp_path: Path, mon
         tmp_path / "api.sock",
     )
 
-    async def settled() -> ModuleKeeper:
-        keeper, changed = ModuleKeeper(module, tmp_path / "state", outside), asyncio.Event()
+    async def settled() -> ModuleSupervisor:
+        keeper, changed = ModuleSupervisor(module, tmp_path / "state", outside), asyncio.Event()
         keeper.on_change = changed.set
         await keeper.begin()
         while keeper.machine.busy is not None:

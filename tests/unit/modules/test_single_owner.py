@@ -24,7 +24,7 @@ from farmd.model.view import weights_table
 from farmd.modules.loops import LoopCounter
 from farmd.modules.machine import ModuleMachine
 from farmd.modules.single_owner import PATIENCE_S, OwnerSeen, SingleOwner
-from farmd.modules.supervisor import ModuleKeeper
+from farmd.modules.supervisor import ModuleSupervisor
 from tests.unit import farms
 from tests.unit.fake_engine import FakeEngine
 
@@ -59,11 +59,11 @@ def test_a_drained_node_runs_it_only_if_nobody_else_can() -> None:
     config = replace(farms.config(), groups=(Group(0, "job"),))
     keeper = SimpleNamespace(config=SimpleNamespace(name="job"), machine=SimpleNamespace())
     engine = SimpleNamespace(goes_by_our_config=lambda _: True)
-    module = LightModule(config, cast(ModuleKeeper, keeper), cast(EngineSupervisor, engine), lambda *_: None)
+    module = LightModule(config, cast(ModuleSupervisor, keeper), cast(EngineSupervisor, engine), lambda *_: None)
 
     def able(*members: int) -> frozenset[NodeId]:
         view = farms.view(nodes(*members), drained=nodes(0))
-        return module._look(farms.report(view), allowed=False).able
+        return module._observe(farms.report(view), allowed=False).able
 
     assert able(0, 1, 2) == nodes(1, 2)
     assert able(0) == nodes(0)
@@ -97,7 +97,7 @@ class Job:
             last_will=lambda: "end it" if self.machine.runs else "",
         )
         engine = FakeEngine(ask=self._ask)
-        keeper, supervisor = cast(ModuleKeeper, self.keeper), cast(EngineSupervisor, engine)
+        keeper, supervisor = cast(ModuleSupervisor, self.keeper), cast(EngineSupervisor, engine)
         self.module = LightModule(config, keeper, supervisor, lambda *_: None)
         self.weights = dict.fromkeys(farms.NODES, 0)
         self.hinders = False

@@ -24,8 +24,8 @@ from farmd.config.module.reader import parse_module
 from farmd.config.module.values import ModuleConfig, ModuleMode, PairConfig
 from farmd.daemon.modules import manager
 from farmd.daemon.modules.fence import ApplicationFence
-from farmd.daemon.modules.manager import ModuleHost
-from farmd.daemon.modules.remote_resources import FarResources
+from farmd.daemon.modules.manager import ModuleManager
+from farmd.daemon.modules.remote_resources import RemoteResources
 from farmd.daemon.modules.status import data_of, decisions
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.events import EventLog
@@ -40,7 +40,7 @@ from farmd.modules.machine import ModuleState, Readiness
 from farmd.modules.memory import ModuleMemory
 from farmd.modules.outside import DaemonCalls
 from farmd.modules.scripts import ScriptEnd, ScriptRunner
-from farmd.modules.supervisor import ModuleKeeper
+from farmd.modules.supervisor import ModuleSupervisor
 from tests.unit import farms
 from tests.unit.cluster.engine.test_process import until
 from tests.unit.findings.worded import module_problems
@@ -74,7 +74,7 @@ class Units:
 
 
 @pytest.fixture
-def make(tmp_path: Path) -> Callable[[str], ModuleKeeper]:
+def make(tmp_path: Path) -> Callable[[str], ModuleSupervisor]:
     """A keeper of the module `web`, as each farmd makes one."""
 
     def tell(kind: str, text: str, cause: str = "", more: Mapping[str, object] | None = None) -> None:
@@ -82,7 +82,7 @@ def make(tmp_path: Path) -> Callable[[str], ModuleKeeper]:
 
     outside = DaemonCalls(tell, lambda *_: None, lambda *_, **__: None, lambda _: "", str, tmp_path / "api.sock")
     (tmp_path / "web").mkdir()
-    return lambda text: ModuleKeeper(parse_module(text, tmp_path / "web" / "module.toml"), tmp_path, outside)
+    return lambda text: ModuleSupervisor(parse_module(text, tmp_path / "web" / "module.toml"), tmp_path, outside)
 
 
 def decided(folder: Path) -> list[DecisionData]:
@@ -90,7 +90,7 @@ def decided(folder: Path) -> list[DecisionData]:
     return decisions(EventLog(folder).since(0, 100)).get("web", [])
 
 
-async def rest(keeper: ModuleKeeper) -> None:
+async def rest(keeper: ModuleSupervisor) -> None:
     """Until no script runs."""
     changed = asyncio.Event()
     keeper.on_change = changed.set
@@ -99,13 +99,13 @@ async def rest(keeper: ModuleKeeper) -> None:
         await changed.wait()
 
 
-async def end(keeper: ModuleKeeper) -> None:
+async def end(keeper: ModuleSupervisor) -> None:
     await rest(keeper)
     keeper.end()
 
 
 def test_a_stop_that_the_end_of_farmd_cut_off_goes_on(
-    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     units = Units(monkeypatch, "cache")  # nginx has ended.
     memory.save(tmp_path, ModuleMemory(boot=boot_id(), wanted=False, trouble="the disk is full"))
@@ -121,7 +121,7 @@ def test_a_stop_that_the_end_of_farmd_cut_off_goes_on(
 
 
 def test_farmd_does_not_say_that_an_application_runs_which_has_ended_meanwhile(
-    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     units = Units(monkeypatch)
 
@@ -138,7 +138,7 @@ def test_farmd_does_not_say_that_an_application_runs_which_has_ended_meanwhile(
 
 
 def test_another_service_takes_the_place_of_the_one_before(
-    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch
+    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Else both want one port, and farmd restarts the new one until it gives up."""
     units = Units(monkeypatch)
@@ -155,7 +155,7 @@ def test_another_service_takes_the_place_of_the_one_before(
 
 @pytest.mark.parametrize(("trouble", "runs"), [("stopped: start of httpd failed", True), ("", False)])
 def test_a_corrected_module_starts_unless_a_person_has_stopped_it(
-    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch, tmp_path: Path, trouble: str, runs: bool
+    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch, tmp_path: Path, trouble: str, runs: bool
 ) -> None:
     units = Units(monkeypatch)
     stopped = ModuleMemory(boot=boot_id(), wanted=False, rests=True, configured="the version before")
@@ -178,7 +178,7 @@ MODES = {"farm": "", "light": 'mode = "light"', "mirror": 'mode = "mirror"\nnode
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("was", ["running", "rebooted", "stopped"])
 def test_after_the_undo_of_a_version_whose_config_fails_the_module_is_as_before(
-    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch, tmp_path: Path, mode: str, was: str
+    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch, tmp_path: Path, mode: str, was: str
 ) -> None:
     units, script, ran = Units(monkeypatch), tmp_path / "web" / "bin" / "config", list[str]()
     script.parent.mkdir()
@@ -187,7 +187,7 @@ def test_after_the_undo_of_a_version_whose_config_fails_the_module_is_as_before(
         ran.append(script.read_text())
         return ScriptEnd(name, int(ran[-1] == "bad"), 0.0, tmp_path / "log")
 
-    async def begin(version: str) -> ModuleKeeper:
+    async def begin(version: str) -> ModuleSupervisor:
         script.write_text(version)
         keeper = make(f'{MODES[mode]}\nservices = ["db"]')
         await keeper.begin()
@@ -222,7 +222,7 @@ def test_after_the_undo_of_a_version_whose_config_fails_the_module_is_as_before(
 
 @pytest.mark.parametrize("running", [(), ("db",)])
 def test_farmd_remembers_in_which_boot_the_application_ran_here(
-    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch, tmp_path: Path, running: tuple[str, ...]
+    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch, tmp_path: Path, running: tuple[str, ...]
 ) -> None:
     Units(monkeypatch, *running)
 
@@ -240,7 +240,7 @@ def test_farmd_remembers_in_which_boot_the_application_ran_here(
 
 
 def test_a_restart_of_farmd_does_not_change_since_when_a_module_runs(
-    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch
+    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     Units(monkeypatch)
     times = iter(["09:00", "10:00", "11:00", "12:00"])
@@ -261,7 +261,11 @@ def test_a_restart_of_farmd_does_not_change_since_when_a_module_runs(
 
 @pytest.mark.parametrize(("order", "state"), [("stop", ModuleState.STOP), ("start", ModuleState.UP)])
 def test_an_order_counts_while_the_module_waits_after_a_boot(
-    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch, tmp_path: Path, order: str, state: ModuleState
+    make: Callable[[str], ModuleSupervisor],
+    monkeypatch: pytest.MonkeyPatch,
+    tmp_path: Path,
+    order: str,
+    state: ModuleState,
 ) -> None:
     units = Units(monkeypatch)
     memory.save(tmp_path, ModuleMemory(boot="the one before", wanted=True, rests=True))
@@ -280,7 +284,7 @@ def test_an_order_counts_while_the_module_waits_after_a_boot(
 
 
 def test_a_file_that_only_scripts_may_read_hinders_nothing(
-    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """Scripts are started with all rights, and farmd itself has few."""
     Units(monkeypatch)
@@ -303,23 +307,25 @@ def test_a_file_that_only_scripts_may_read_hinders_nothing(
 def test_a_module_that_could_not_be_looked_after_is_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(manager, "_AGAIN_S", 0.0)
     tries = [ValueError("a fault"), FarmError("systemd", "it is busy", "Wait"), None]
-    keeper = cast(ModuleKeeper, SimpleNamespace(config=SimpleNamespace(name="web"), has_begun=False, obstacle=""))
+    keeper = cast(
+        ModuleSupervisor, SimpleNamespace(config=SimpleNamespace(name="web"), has_begun=False, wait_reason="")
+    )
     told: list[str] = []
     obstacles: list[str] = []
 
     async def begin() -> None:
-        obstacles.append(keeper.obstacle)
+        obstacles.append(keeper.wait_reason)
         if (error := tries.pop(0)) is not None:
             raise error
 
-    host = cast(ModuleHost, SimpleNamespace(_tell=lambda name, kind, text, **_: told.append(text)))
-    asyncio.run(ModuleHost._insist(host, keeper, begin))
-    assert (tries, len(told), keeper.obstacle) == ([], 2, "")
+    host = cast(ModuleManager, SimpleNamespace(_emit_about=lambda name, kind, text, **_: told.append(text)))
+    asyncio.run(ModuleManager._insist(host, keeper, begin))
+    assert (tries, len(told), keeper.wait_reason) == ([], 2, "")
     assert ["a fault" in text for text in obstacles] == [False, True, False]
 
 
 def test_an_application_is_stopped_also_where_the_disk_takes_no_new_file(
-    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """First a script's log cannot be made; then no process can be started, either."""
     units = Units(monkeypatch, "nginx")
@@ -350,7 +356,7 @@ def test_an_application_is_stopped_also_where_the_disk_takes_no_new_file(
 
 
 def test_what_a_restart_starts_without_its_files_is_killed(
-    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch
+    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A virtual machine without its disk does not go by its power button."""
     units, hung = Units(monkeypatch), list[str]()
@@ -381,7 +387,7 @@ def test_what_a_restart_starts_without_its_files_is_killed(
 
 
 def test_status_names_a_slow_stop_with_its_deadline_and_the_way_out(
-    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch
+    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     Units(monkeypatch)
 
@@ -412,7 +418,7 @@ def test_status_names_a_slow_stop_with_its_deadline_and_the_way_out(
 
 
 def test_an_application_that_loses_its_files_during_an_orderly_stop_is_killed_once(
-    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch
+    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Else it may take minutes to end, and nobody serves meanwhile."""
     Units(monkeypatch)
@@ -441,7 +447,7 @@ def test_an_application_that_loses_its_files_during_an_orderly_stop_is_killed_on
 
 
 def test_what_a_person_has_started_since_a_forced_stop_is_not_killed(
-    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch
+    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     units, killed = Units(monkeypatch), list[str]()
 
@@ -465,7 +471,7 @@ def test_what_a_person_has_started_since_a_forced_stop_is_not_killed(
     assert killed == []
 
 
-def test_the_last_word_of_a_checker_that_was_ended_is_forgotten(make: Callable[[str], ModuleKeeper]) -> None:
+def test_the_last_word_of_a_checker_that_was_ended_is_forgotten(make: Callable[[str], ModuleSupervisor]) -> None:
     """It says that the application is down, as that was stopped. The next one would be restarted at once."""
     config = make('[[check]]\nscript = "watch"').config
     (check,) = config.checks
@@ -479,7 +485,7 @@ def test_the_last_word_of_a_checker_that_was_ended_is_forgotten(make: Callable[[
 
 
 def test_waits_and_failed_starts_are_decisions_that_the_next_farmd_knows(
-    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     units = Units(monkeypatch)
 
@@ -506,7 +512,7 @@ def test_waits_and_failed_starts_are_decisions_that_the_next_farmd_knows(
 
 
 def test_what_a_module_waits_for_is_told_as_it_is(
-    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch
+    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     Units(monkeypatch)
     states = iter(["UP (Transient)"] * 5 + ["STOP (NotReady)"])
@@ -531,7 +537,7 @@ def test_what_a_module_waits_for_is_told_as_it_is(
 
 @pytest.mark.parametrize("is_ready", [True, False])
 def test_a_rule_hands_a_module_over_if_its_other_node_is_ready(
-    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch, tmp_path: Path, is_ready: bool
+    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch, tmp_path: Path, is_ready: bool
 ) -> None:
     units = Units(monkeypatch)
 
@@ -542,7 +548,7 @@ def test_a_rule_hands_a_module_over_if_its_other_node_is_ready(
         keeper.checks.set("custom.a", ResourceState.DOWN)
         await rest(keeper)
         assert not decided(tmp_path)
-        keeper.tell_far({"cluster()": ResourceState.UP})
+        keeper.set_remote({"cluster()": ResourceState.UP})
         (decision,) = decided(tmp_path)
         assert (decision["action"], decision["rule"]) == ("hands over" if is_ready else "stopstart", "x")
         assert decision["resources"] == {"custom.a": "down", "cluster()": "up"}
@@ -570,9 +576,9 @@ def test_rules_see_the_other_node() -> None:
     async def report() -> EngineReport:
         return next(reports)
 
-    far = FarResources(
+    far = RemoteResources(
         farms.config(),
-        cast(ModuleKeeper, SimpleNamespace(config=module)),
+        cast(ModuleSupervisor, SimpleNamespace(config=module)),
         cast(EngineSupervisor, SimpleNamespace(report=report)),
         cast(ClusterNodes, SimpleNamespace(call=call)),
     )
@@ -586,7 +592,7 @@ def test_rules_see_the_other_node() -> None:
     assert asyncio.run(far.look()) == known | lost
 
 
-def test_a_standby_says_once_what_it_has_become(make: Callable[[str], ModuleKeeper], tmp_path: Path) -> None:
+def test_a_standby_says_once_what_it_has_become(make: Callable[[str], ModuleSupervisor], tmp_path: Path) -> None:
     keeper, others = make('services = ["nginx"]'), MagicMock()
     keeper.elsewhere, keeper.has_begun = others, True
     catching_up, ready = ((ModuleState.SECOND, one) for one in (Readiness.TRANSIENT, Readiness.READY))
@@ -598,7 +604,7 @@ def test_a_standby_says_once_what_it_has_become(make: Callable[[str], ModuleKeep
 
 
 def test_the_fence_asks_again_if_systemd_has_failed(
-    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch
+    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Behind a balancer the kernel knows a database only by its control group."""
     show = AsyncMock(side_effect=[FarmError("systemd", "no answer", "Wait"), MagicMock(cgroup=""), AssertionError])
@@ -615,7 +621,7 @@ def test_the_fence_asks_again_if_systemd_has_failed(
 
 
 def test_the_fence_knows_farmd_and_when_a_database_starts(
-    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch
+    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A database gets its buckets only when it is well. Until then its own server's programs must reach it without."""
     Units(monkeypatch)
@@ -652,7 +658,11 @@ def test_the_fence_knows_farmd_and_when_a_database_starts(
     [(OSError(errno.EAGAIN, "fork"), False), (OSError(errno.EMFILE, "pipe"), False), (OSError(errno.EIO, "I/O"), True)],
 )
 def test_starts_that_a_lack_prevents_do_not_count(
-    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch, tmp_path: Path, error: OSError, gives_up: bool
+    make: Callable[[str], ModuleSupervisor],
+    monkeypatch: pytest.MonkeyPatch,
+    tmp_path: Path,
+    error: OSError,
+    gives_up: bool,
 ) -> None:
     Units(monkeypatch)
     (tmp_path / "web" / "bin").mkdir()
@@ -683,7 +693,7 @@ def test_systemd_does_not_end_the_programs_of_checks_before_farmd() -> None:
 CACHE_CHECK = 'services = ["nginx"]\n[[check]]\nname = "cache"\nservice = "{}"\ninterval = "100ms"\nfall = 1\n'
 
 
-async def cache_is(keeper: ModuleKeeper, state: ResourceState) -> None:
+async def cache_is(keeper: ModuleSupervisor, state: ResourceState) -> None:
     await until(lambda: keeper.checks.states() == {"service.nginx": ResourceState.UP, "service.cache": state})
 
 
@@ -691,7 +701,7 @@ async def cache_is(keeper: ModuleKeeper, state: ResourceState) -> None:
 @pytest.mark.parametrize("more", ["", 'when = "before"\naction = "wait"'], ids=["restart", "wait"])
 @pytest.mark.parametrize("is_standby", [False, True])
 def test_a_new_check_is_only_reported_until_it_has_passed_once(
-    make: Callable[[str], ModuleKeeper],
+    make: Callable[[str], ModuleSupervisor],
     monkeypatch: pytest.MonkeyPatch,
     tmp_path: Path,
     first: str,
@@ -700,7 +710,7 @@ def test_a_new_check_is_only_reported_until_it_has_passed_once(
 ) -> None:
     units, mistaken = Units(monkeypatch, "redis"), CACHE_CHECK.format("rebis") + more
 
-    async def begun(text: str) -> ModuleKeeper:
+    async def begun(text: str) -> ModuleSupervisor:
         keeper = make(text)
         keeper.machine.allowed = not is_standby
         await keeper.begin()
@@ -728,7 +738,7 @@ def test_a_new_check_is_only_reported_until_it_has_passed_once(
 
 
 def test_a_slow_application_gets_through_its_start_if_no_other_node_can_run_it(
-    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch
+    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     class Slow(ModuleProbe):
         def __init__(self, *_: object) -> None:
@@ -755,7 +765,7 @@ def test_a_slow_application_gets_through_its_start_if_no_other_node_can_run_it(
 
 
 @pytest.mark.parametrize("takeover", ["auto", "manual"])
-def test_the_api_says_whether_a_takeover_needs_a_person(make: Callable[[str], ModuleKeeper], takeover: str) -> None:
+def test_the_api_says_whether_a_takeover_needs_a_person(make: Callable[[str], ModuleSupervisor], takeover: str) -> None:
     async def story() -> None:
         keeper = make(f'mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]\ntakeover = "{takeover}"')
         assert data_of(keeper, [])["takeover"] == takeover
@@ -764,7 +774,7 @@ def test_the_api_says_whether_a_takeover_needs_a_person(make: Callable[[str], Mo
 
 
 def test_a_started_application_is_shown_as_ready_only_when_it_answers(
-    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch
+    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     probe = AsyncMock(look=AsyncMock(side_effect=CheckFailed("nothing listens"), return_value="it answers"))
     monkeypatch.setattr("farmd.modules.checking.build", lambda *_: probe)
@@ -791,7 +801,7 @@ def test_a_started_application_is_shown_as_ready_only_when_it_answers(
 
 
 def test_a_failed_start_is_not_tried_again_during_a_pause(
-    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch
+    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     units = Units(monkeypatch)
     monkeypatch.setattr(

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from farmd.daemon.runtime import process
-from farmd.modules.machine import ModuleState, Obstacle, Readiness
+from farmd.modules.machine import ModuleState, Readiness, WaitReason
 from farmd.modules.pair_state import PairState
 from farmd.modules.takeover import (
     BOOT_PATIENCE_S,
@@ -64,11 +64,11 @@ class Node:
 
 def test_a_copy_in_a_split_brain_is_no_standby() -> None:
     """Else people read that the primary brings it up to date, and wait for that for ever."""
-    choose = Obstacle("split brain", "Give one up")
+    choose = WaitReason("split brain", "Give one up")
     node = Node()
     for _ in range(2):
-        assert node.after(60, replace(IDLE, connected=True, peer_serves=True, is_split=True, obstacle=choose)) == []
-        assert (node.does(), node.machine.obstacle) == (PairState.WAIT, choose)
+        assert node.after(60, replace(IDLE, connected=True, peer_serves=True, is_split=True, wait_reason=choose)) == []
+        assert (node.does(), node.machine.wait_reason) == (PairState.WAIT, choose)
 
 
 def test_a_lost_primary_is_replaced_at_once() -> None:
@@ -139,7 +139,7 @@ def test_a_primary_in_the_view_whose_copy_is_silent_is_asked_for_by_the_register
 def test_a_primary_whose_mirror_answers_late_keeps_its_application() -> None:
     node = Node()
     assert node.look(SERVES, runs=True) == [True]
-    assert node.after(1.0, CopySeen(CopyRole.SILENT, obstacle=Obstacle("it did not answer within 1 s"))) == []
+    assert node.after(1.0, CopySeen(CopyRole.SILENT, wait_reason=WaitReason("it did not answer within 1 s"))) == []
     assert node.does() is PairState.PRIM
     assert node.after(1.0, IDLE) == [False], "it is not primary any more"
 
@@ -188,7 +188,7 @@ def test_a_primary_without_farmd_is_asked_for_data_that_no_program_uses() -> Non
 
 def test_without_a_third_vote_a_person_decides_about_a_silent_primary() -> None:
     """Else a cut cable makes both servers primary: each would take its own word for a person's order."""
-    node = Node(TakeoverMachine("node2", only_person=Obstacle("node2 may serve")))
+    node = Node(TakeoverMachine("node2", only_person=WaitReason("node2 may serve")))
     node.look()
     gone = replace(IDLE, connected=False)
     assert node.look(gone, peer_in_view=False) == []
@@ -202,22 +202,22 @@ def test_a_refusal_is_told_once_and_tried_again() -> None:
     node.look(IDLE, peer_in_view=False)
     assert node.after(BOOT_PATIENCE_S) == [MirrorVerb.PROMOTE]
 
-    assert [type(news) for news in node.machine.answered(node.now_s, Obstacle("this copy is stale"))] == [TellPair]
+    assert [type(news) for news in node.machine.answered(node.now_s, WaitReason("this copy is stale"))] == [TellPair]
     assert node.machine.why == "this copy is stale"
     assert node.after(RETRY_S / 2) == []
     assert node.machine.why == "this copy is stale"
     assert node.after(RETRY_S) == [MirrorVerb.PROMOTE]
-    assert node.machine.obstacle == Obstacle("this copy is stale"), "also while it is tried again"
-    assert node.machine.answered(node.now_s, Obstacle("this copy is stale")) == []
+    assert node.machine.wait_reason == WaitReason("this copy is stale"), "also while it is tried again"
+    assert node.machine.answered(node.now_s, WaitReason("this copy is stale")) == []
 
 
 def test_what_only_a_person_can_decide_is_left_to_them() -> None:
-    for obstacle in ("this copy is half-synced", "split brain"):
+    for wait_reason in ("this copy is half-synced", "split brain"):
         node = Node()
-        node.look(replace(IDLE, obstacle=Obstacle(obstacle, "Help it")), peer_in_view=False)
+        node.look(replace(IDLE, wait_reason=WaitReason(wait_reason, "Help it")), peer_in_view=False)
         assert node.after(1000.0) == []
-        assert node.machine.obstacle == Obstacle(obstacle, "Help it")
-    manual = Node(TakeoverMachine("node2", manual=Obstacle("its takeover is manual")))
+        assert node.machine.wait_reason == WaitReason(wait_reason, "Help it")
+    manual = Node(TakeoverMachine("node2", manual=WaitReason("its takeover is manual")))
     manual.look()
     manual.look(IDLE, peer_in_view=False)
     assert manual.after(1000.0) == []
@@ -254,9 +254,9 @@ def test_a_node_that_serves_alone_without_the_data_should_let_the_other_one_serv
     node.look()
     assert node.look(IDLE, peer_in_view=False) == [MirrorVerb.PROMOTE]
     assert not node.machine.is_for_peer(node.seen)
-    node.machine.answered(node.now_s, Obstacle("its register does not answer"))
+    node.machine.answered(node.now_s, WaitReason("its register does not answer"))
     assert not node.machine.is_for_peer(node.seen)
-    node.machine.answered(node.now_s, Obstacle("this copy is stale", "Start node2 instead"))
+    node.machine.answered(node.now_s, WaitReason("this copy is stale", "Start node2 instead"))
     assert node.machine.is_for_peer(node.seen)
     for other in (replace(node.seen, in_view=False), replace(node.seen, peer_in_view=True)):
         assert not node.machine.is_for_peer(other)
@@ -267,7 +267,7 @@ def test_a_swap_that_is_refused_leaves_the_module_here() -> None:
     node.look(SERVES)
     node.machine.hand_over()
     assert node.look() == [MirrorVerb.SWAP]
-    node.machine.answered(node.now_s, Obstacle("no"))
+    node.machine.answered(node.now_s, WaitReason("no"))
 
     assert node.look() == [True]
 
@@ -432,7 +432,7 @@ def test_a_drain_waits_while_the_arbiter_would_not_promote_the_other_node() -> N
     assert node.look(SERVES) == [False]
     assert node.look(runs=False) == [MirrorVerb.SWAP]
 
-    node.machine.answered(node.now_s, Obstacle("the arbiter has failed again"))
+    node.machine.answered(node.now_s, WaitReason("the arbiter has failed again"))
     assert node.look(lacking) == [True]
     assert node.after(RETRY_S, SERVES, runs=True) == [False]
 
@@ -440,4 +440,4 @@ def test_a_drain_waits_while_the_arbiter_would_not_promote_the_other_node() -> N
 def test_a_standby_that_is_cut_off_from_the_primary_does_not_claim_that_nobody_serves() -> None:
     node = Node()
     assert (node.look(), node.look(IDLE)) == ([], [])
-    assert node.machine.obstacle.why == "node2 may serve it, or may have newer data"
+    assert node.machine.wait_reason.why == "node2 may serve it, or may have newer data"

@@ -17,7 +17,7 @@ from farmd.base.phrases import listed
 from farmd.client import Answer
 from farmd.config.farm.values import Notify
 from farmd.daemon.admin import stories
-from farmd.daemon.admin.stories import StoryDesk, without_last_words
+from farmd.daemon.admin.stories import Stories, without_last_words
 from farmd.model.answers import EventData
 from farmd.model.storydata import StoryData
 from farmd.stories.book import QUIET_MS, Draft, StoryBook
@@ -142,7 +142,7 @@ def test_what_a_module_did_minutes_later_is_not_in_a_story_that_is_told_anew(tmp
     )
     daemon.events.during.return_value = own
     draft = Draft("node1-7", "web", ("node1",), began_ms, began_ms + 900, False, "module.restart", is_over=True)
-    story = asyncio.run(StoryDesk(farms.config(tmp_path), daemon, nodes)._compose(draft))
+    story = asyncio.run(Stories(farms.config(tmp_path), daemon, nodes)._compose(draft))
     assert story["text"].endswith("It was healthy again after 0.9 s.")
 
 
@@ -445,7 +445,7 @@ def test_a_story_is_told_anew_when_the_copy_is_up_to_date_long_after(
     monkeypatch.setattr(stories, "_now_ms", lambda: utc_ms(follows["at"]))
     daemon = MagicMock()
     daemon.events.during.return_value = daemon.events.since.return_value = events
-    desk = StoryDesk(farms.config(tmp_path), daemon, MagicMock(call_all=AsyncMock(return_value={})))
+    desk = Stories(farms.config(tmp_path), daemon, MagicMock(call_all=AsyncMock(return_value={})))
 
     def after(new: list[EventData]) -> tuple[str, bool]:
         daemon.events.wait = AsyncMock(side_effect=[new, EOFError])
@@ -649,7 +649,7 @@ def test_a_node_that_failed_twice_is_not_silent_about_both() -> None:
 def test_orders_do_not_push_a_failure_out_of_the_status(tmp_path: Path) -> None:
     daemon = MagicMock()
     daemon.events.last_id = 0
-    desk = StoryDesk(farms.config(tmp_path), daemon, MagicMock())
+    desk = Stories(farms.config(tmp_path), daemon, MagicMock())
     for number in range(1, 8):
         desk._keep({**STORY, "id": f"node1-{number}", "ordered": number > 1})
     assert [one["id"] for one in asyncio.run(desk.show()).data] == ["node1-1"]
@@ -669,7 +669,7 @@ def test_a_story_that_goes_on_is_sent_again_only_with_what_is_new(
     config = replace(farms.config(tmp_path), notify=Notify(mail=("ops@example.com",), smtp=("", 25), webhooks=()))
     daemon, nodes = MagicMock(), MagicMock(call_all=AsyncMock(return_value={}))
     daemon.events.last_id = 0
-    desk = StoryDesk(config, daemon, nodes)
+    desk = Stories(config, daemon, nodes)
 
     async def write(about: str, texts: Sequence[str]) -> list[str]:
         sent.clear()
@@ -695,7 +695,7 @@ def test_a_story_whose_events_are_gone_stays_as_it_was_told(tmp_path: Path, monk
     daemon, nodes = MagicMock(), MagicMock(call_all=AsyncMock(return_value={}))
     daemon.events.last_id = 9000
     daemon.events.during.return_value = []
-    desk = StoryDesk(farms.config(tmp_path), daemon, nodes)
+    desk = Stories(farms.config(tmp_path), daemon, nodes)
     told = {**STORY, "about": "node2", "nodes": ["node2"], "silent": ["node2"], "ordered": False, "cause": ""}
     desk._keep(cast(StoryData, told))
     for oldest in ([], [event(4904, 0, "member.failed", member=1)]):
@@ -710,7 +710,7 @@ def test_a_story_whose_events_are_gone_stays_as_it_was_told(tmp_path: Path, monk
 def test_a_story_that_a_power_cut_has_broken_off_is_past(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, end: str
 ) -> None:
-    desk = StoryDesk(farms.config(tmp_path), MagicMock(), MagicMock())
+    desk = Stories(farms.config(tmp_path), MagicMock(), MagicMock())
     desk._keep({**STORY, "text": f"web moved. {end}", "is_over": False, "ordered": False})
 
     def shown(started_ms: int) -> tuple[str, bool]:
@@ -726,7 +726,7 @@ def test_a_node_that_becomes_a_standby_is_in_no_story(tmp_path: Path) -> None:
     standby, daemon = event(30, 3000, "module.standby", module="web"), MagicMock()
     assert hear("node1", [*KILLED, standby])[0].drafts == hear("node1", KILLED)[0].drafts
     daemon.events.during.return_value = [*KILLED, standby]
-    assert StoryDesk(farms.config(tmp_path), daemon, MagicMock())._during(0, 1) == KILLED
+    assert Stories(farms.config(tmp_path), daemon, MagicMock())._during(0, 1) == KILLED
 
 
 def test_a_story_goes_on_after_the_reboot_that_it_is_about(tmp_path: Path) -> None:
@@ -738,10 +738,10 @@ def test_a_story_goes_on_after_the_reboot_that_it_is_about(tmp_path: Path) -> No
     ]
     draft = hear("node1", before)[0].drafts[0]
 
-    def desk() -> StoryDesk:
-        return StoryDesk(farms.config(tmp_path), MagicMock(), MagicMock())
+    def desk() -> Stories:
+        return Stories(farms.config(tmp_path), MagicMock(), MagicMock())
 
-    async def follow(one: StoryDesk) -> None:
+    async def follow(one: Stories) -> None:
         one._follow = AsyncMock()  # type: ignore[method-assign]
         await one.run()
 
@@ -914,7 +914,7 @@ def test_a_later_reboot_does_not_rewrite_a_story(tmp_path: Path, went: str, came
     events = [event(n, n * 9000, kind, member=1) for n, kind in enumerate([went, came, "member.left", "member.joined"])]
     daemon = MagicMock()
     daemon.events.since.return_value = events[:1]
-    desk = StoryDesk(farms.config(tmp_path), daemon, MagicMock())
+    desk = Stories(farms.config(tmp_path), daemon, MagicMock())
     told: StoryData = {**STORY, "id": "node1-0", "about": "node2", "nodes": ["node2"], "silent": ["node2"]}
     told["ordered"] = False
     desk._keep(told)

@@ -232,7 +232,7 @@ def test_who_comes_by_name_sees_the_other_certificate_and_nodes_do_not(tmp_path:
 
 def test_another_certificate_for_the_console_needs_its_own_key(tmp_path: Path) -> None:
     part = ServerCertificate(config(tmp_path), lambda *_: None)
-    app = api.build(FakeFarmd(tmp_path), part.endpoints, Authenticator())
+    app = api.build(FakeFarmd(tmp_path), part.routes, Authenticator())
     authority = certificates.make_authority("known to browsers")
     (pem, key), (_, other) = (certificates.make_server(*authority, name, "203.0.113.9") for name in "ab")
 

@@ -14,7 +14,7 @@ from typing import Any
 from farmd.base.net.rpc_format import Message
 from farmd.config.mirror.reader import MirrorConfig
 from farmd.mirror.node.replication.resync import Resync
-from farmd.mirror.resync.pace import Controller, Pace
+from farmd.mirror.resync.pace import Pace, RateController
 
 TICK_S = 0.25
 IDLE_S = 1.0
@@ -29,7 +29,7 @@ class Throttle:
         self._before: Message = {}
         self._usual: dict[str, float | None] = {}
         """The latencies of the last second before the work; None for a kind of operation that did not occur in it."""
-        self._controller: Controller | None = None
+        self._controller: RateController | None = None
 
     async def run(self) -> None:
         """Adjust the rate four times a second while there is work. Returns only if `slowdown` is 0."""
@@ -49,7 +49,7 @@ class Throttle:
             return
         if self._controller is None:
             usual = [self._usual.get(kind) for kind in _KINDS]
-            self._controller = Controller.start(Pace(slowdown=self._slowdown), *usual)
+            self._controller = RateController.start(Pace(slowdown=self._slowdown), *usual)
         limited = self._controller.limited(self._resync.ceiling_bytes_s)
         self._controller = limited.sampled(*(now.get(kind) for kind in _KINDS))
         await self._resync.pace(self._controller.limit_bytes_s)

@@ -15,7 +15,7 @@ import pytest
 from farmd.base.errors import FarmError, NotFound, Refused
 from farmd.client import Answer
 from farmd.daemon.admin import drills
-from farmd.daemon.admin.drills import DrillDesk
+from farmd.daemon.admin.drills import Drills
 from farmd.daemon.api import server
 from farmd.model.callers import STRANGER, Caller
 from tests.unit.console.test_site import send
@@ -66,11 +66,11 @@ def test_a_drill_goes_there_and_back_and_tells_both_pauses(tmp_path: Path) -> No
     told: asyncio.Queue[tuple[str, Any]] = asyncio.Queue()
     file = tmp_path / "drills.json"
 
-    def made() -> DrillDesk:
-        return DrillDesk(cluster, lambda kind, _, data=None: told.put_nowait((kind, data)), file)  # type: ignore[arg-type]
+    def made() -> Drills:
+        return Drills(cluster, lambda kind, _, data=None: told.put_nowait((kind, data)), file)  # type: ignore[arg-type]
 
     desk = made()
-    app = server.build(FakeFarmd(tmp_path / "farmd"), desk.endpoints)
+    app = server.build(FakeFarmd(tmp_path / "farmd"), desk.routes)
 
     async def story() -> None:
         assert (await send(app, "POST", "/v1/drills/db", {}))[0] == 200
@@ -135,10 +135,10 @@ def test_a_drill_that_cannot_move_the_module_back_names_the_command(tmp_path: Pa
 def failure(cluster: ClusterOfThree, tmp_path: Path) -> str:
     """Run a drill that must fail, and return what it says."""
     told: asyncio.Queue[tuple[str, str]] = asyncio.Queue()
-    desk = DrillDesk(cluster, lambda kind, text, _=None: told.put_nowait((kind, text)), tmp_path / "drills.json")  # type: ignore[arg-type]
+    desk = Drills(cluster, lambda kind, text, _=None: told.put_nowait((kind, text)), tmp_path / "drills.json")  # type: ignore[arg-type]
 
     async def story() -> tuple[str, str]:
-        await send(server.build(FakeFarmd(tmp_path / "farmd"), desk.endpoints), "POST", "/v1/drills/db", {})
+        await send(server.build(FakeFarmd(tmp_path / "farmd"), desk.routes), "POST", "/v1/drills/db", {})
         runs = asyncio.create_task(desk.run())
         try:
             return await told.get()
@@ -156,5 +156,5 @@ def failure(cluster: ClusterOfThree, tmp_path: Path) -> str:
 def test_a_standby_with_a_known_error_passes_no_drill(tmp_path: Path, module: str, severity: str, code: int) -> None:
     cluster: Any = ClusterOfThree()
     cluster.problems["node2"] = [{"module": module, "severity": severity, "text": "port taken", "next_step": "Free it"}]
-    app = server.build(FakeFarmd(tmp_path / "farmd"), DrillDesk(cluster, Mock(), tmp_path / "drills.json").endpoints)
+    app = server.build(FakeFarmd(tmp_path / "farmd"), Drills(cluster, Mock(), tmp_path / "drills.json").routes)
     assert asyncio.run(send(app, "POST", "/v1/drills/db", {}, b'{"standby": true}'))[0] == code

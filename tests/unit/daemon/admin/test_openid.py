@@ -28,7 +28,7 @@ from farmd.access import accounts, openid, owners
 from farmd.access.authenticator import Authenticator
 from farmd.base.errors import ConfigError, NotFound, NotPermitted
 from farmd.base.net.httpd import HttpServer
-from farmd.daemon.admin.openid import OpenIdDesk
+from farmd.daemon.admin.openid import OpenIdRoutes
 from farmd.daemon.admin.users import AccountsBody
 from farmd.joining import certificates
 from farmd.model.callers import AccessRole
@@ -181,7 +181,7 @@ def test_a_node_that_was_away_asks_the_others_whose_account_it_is(tmp_path: Path
             return {"old": NotFound(path, "", "")} | {n: SimpleNamespace(data=one) for n, one in enumerate(answers)}
 
     async def story() -> None:
-        one, two = (OpenIdDesk(tmp_path, Path(mkdtemp(dir=tmp_path)), guard, Nodes(), print) for _ in range(2))
+        one, two = (OpenIdRoutes(tmp_path, Path(mkdtemp(dir=tmp_path)), guard, Nodes(), print) for _ in range(2))
         ada = openid.Person("https://id.example", "farmd", "1", "ada")
         assert await one._account_of(ada) == "ada"
         reachable.extend((one, two))

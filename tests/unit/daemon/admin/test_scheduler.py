@@ -16,7 +16,7 @@ import pytest
 
 from farmd.access.accounts import Account
 from farmd.base.errors import Refused
-from farmd.daemon.admin.scheduler import PlannedOrders
+from farmd.daemon.admin.scheduler import Scheduler
 from farmd.model.callers import AccessRole, Caller
 from tests.unit.console.test_site import Site, words
 
@@ -32,7 +32,7 @@ class Night:
         self.refuses = False
         config: Any = SimpleNamespace(me=SimpleNamespace(name="node1"), state_dir=folder)
         self.accounts: dict[str, Account] = {}
-        self.plans = PlannedOrders(
+        self.plans = Scheduler(
             config,
             self,  # type: ignore[arg-type]
             lambda: self.accounts,
@@ -94,7 +94,7 @@ def test_an_order_is_given_at_its_time(
     ],
 )
 def test_nobody_smuggles_a_request_of_roots_into_a_plan(tmp_path: Path, wrong: dict[str, Any]) -> None:
-    site = Site(tmp_path, Night(tmp_path).plans.endpoints)
+    site = Site(tmp_path, Night(tmp_path).plans.routes)
 
     async def story() -> None:
         await site.sign_in("control")
@@ -108,7 +108,7 @@ def test_nobody_smuggles_a_request_of_roots_into_a_plan(tmp_path: Path, wrong: d
 
 def test_the_console_plans_an_order_and_forgets_it(tmp_path: Path) -> None:
     night = Night(tmp_path)
-    site = Site(tmp_path, night.plans.endpoints)
+    site = Site(tmp_path, night.plans.routes)
 
     async def story() -> None:
         await site.sign_in("monitor")
@@ -152,7 +152,7 @@ def test_who_was_removed_by_the_evening_has_no_rights_at_night(tmp_path: Path, b
 def test_an_order_that_is_given_while_another_one_is_planned_stays_given(tmp_path: Path) -> None:
     plan(tmp_path, 1)
     night = Night(tmp_path)
-    later = replace(night.plans._orders[0], id="2", at_s=time.time() + 3600)
+    later = replace(night.plans._commands[0], id="2", at_s=time.time() + 3600)
 
     async def story() -> None:
         running = asyncio.create_task(night.plans.run())

@@ -30,12 +30,12 @@ from farmd.access.tries import FREE, LoginTries
 from farmd.base.errors import BadRequest, NotPermitted
 from farmd.base.net.httpd import ClientLimits, HttpServer, listening_at
 from farmd.config.farm.keyring import KeyRing
-from farmd.daemon.admin.users import People
+from farmd.daemon.admin.users import Users
 from farmd.daemon.api import server as api
 from farmd.daemon.membership.join import ClusterAdmission
 from farmd.daemon.modules import routes
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.daemon.runtime.routes import ApiPath
+from farmd.daemon.runtime.routes import ApiRoute
 from farmd.model.callers import AccessRole, Caller
 from tests.unit import farms
 from tests.unit.console.test_site import send
@@ -47,13 +47,13 @@ def tell(kind: str, text: str, data: Mapping[str, Any] | None = None) -> None:
     """Nobody hears it."""
 
 
-def api_of(folder: Path, more: Sequence[ApiPath] = (), known: Authenticator | None = None) -> Any:
+def api_of(folder: Path, more: Sequence[ApiRoute] = (), known: Authenticator | None = None) -> Any:
     """The API for the network, with the paths where strangers may give more than a name: log in, and join."""
     known = known or Authenticator(KeyRing.new())
-    people = People(folder, known, None, tell)  # type: ignore[arg-type]
+    people = Users(folder, known, None, tell)  # type: ignore[arg-type]
     keeper: Any = SimpleNamespace(farm_toml=folder / "farm.toml")
     config: Any = SimpleNamespace(run_dir=folder, port=4804, me=farms.config().me)
-    paths = [*people.endpoints, *ClusterAdmission(keeper, config, tell).endpoints, *more]
+    paths = [*people.routes, *ClusterAdmission(keeper, config, tell).routes, *more]
     return api.from_network(api.build(FakeFarmd(folder), paths, known))
 
 

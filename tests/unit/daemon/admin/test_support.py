@@ -17,7 +17,7 @@ from farmd.base.errors import FarmError
 from farmd.cli.main import run
 from farmd.client import Answer
 from farmd.daemon.admin import support
-from farmd.daemon.admin.support import SupportDesk
+from farmd.daemon.admin.support import SupportRoutes
 from farmd.daemon.api.server import build
 from farmd.daemon.runtime.peers import ClusterNodes
 from tests.unit.console.test_site import OURS, Site, send
@@ -55,8 +55,8 @@ def test_a_server_that_does_not_answer_has_the_reason_in_its_place(tmp_path: Pat
             node1: Answer[Any] = Answer({"status.txt": "everything is fine\n"}, "node1", "", (), {})
             return {"node1": node1, "node2": FarmError("node2", "it is silent", "Look there")}
 
-    desk = SupportDesk(tmp_path / "api.sock", tmp_path / "farm.toml", "node1", cast(ClusterNodes, Nodes()))
-    api = build(FakeFarmd(tmp_path), desk.endpoints)
+    desk = SupportRoutes(tmp_path / "api.sock", tmp_path / "farm.toml", "node1", cast(ClusterNodes, Nodes()))
+    api = build(FakeFarmd(tmp_path), desk.routes)
     made = json.loads(asyncio.run(send(api, "GET", "/v1/support", {}, b""))[2])["data"]
     assert made["nodes"] == ["node1", "node2"]
     assert made["silent"] == ["node2: it is silent. Look there"]
@@ -68,9 +68,9 @@ def test_a_slow_server_tells_what_it_can_in_time(tmp_path: Path, monkeypatch: py
     monkeypatch.setattr(support, "_FARMCTL", {})
     monkeypatch.setattr(support, "_SYSTEM", {"1": "echo quick", "2": "sleep 60", "3": "echo late"})
     monkeypatch.setattr(support, "_SERVER_S", support._SPARE_S + 1.5)
-    desk = SupportDesk(tmp_path / "api.sock", tmp_path / "farm.toml", "node1", None)
+    desk = SupportRoutes(tmp_path / "api.sock", tmp_path / "farm.toml", "node1", None)
     desk._commands.pop("doctor.txt")
-    made = json.loads(asyncio.run(send(build(FakeFarmd(tmp_path), desk.endpoints), "GET", "/v1/support", {}, b""))[2])
+    made = json.loads(asyncio.run(send(build(FakeFarmd(tmp_path), desk.routes), "GET", "/v1/support", {}, b""))[2])
     found = texts(b64decode(made["data"]["file"]))
     assert found["node1/1"] == "quick\n"
     assert "did not end within" in found["node1/2"]
@@ -78,7 +78,7 @@ def test_a_slow_server_tells_what_it_can_in_time(tmp_path: Path, monkeypatch: py
 
 
 def test_the_console_gives_it_to_administrators_only(tmp_path: Path) -> None:
-    site = Site(tmp_path, SupportDesk(tmp_path / "api.sock", tmp_path / "farm.toml", "node1", None).endpoints)
+    site = Site(tmp_path, SupportRoutes(tmp_path / "api.sock", tmp_path / "farm.toml", "node1", None).routes)
 
     async def story() -> None:
         await site.sign_in("control")

@@ -54,7 +54,7 @@ class Moving:
             config = replace(farms.config(), modules=(replace(DATABASE, checks=(check,) * has_check),))
             nodes = AsyncMock()
             nodes.call.side_effect = lambda *_: SimpleNamespace(data={"serving": self.says == GREETING})
-            app = api.build(FakeFarmd(folder), TimedSwaps(config, self, nodes).endpoints)
+            app = api.build(FakeFarmd(folder), TimedSwaps(config, self, nodes).routes)
             assert (await send(app, "POST", PATH, {}))[0] == 200
             for self.state, self.says in self._steps:  # noqa: B020
                 await asyncio.sleep(STEP_S)

@@ -6,7 +6,6 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import selectors
 from datetime import datetime, timedelta
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -26,6 +25,7 @@ from farmd.daemon.modules.trial import StandbyTrial
 from farmd.host.launch import LastingProcess, PlainProcesses
 from farmd.mirror.node.local.clone import DirectoryClone, ImageClone, check_room
 from farmd.modules.machine import ModuleState, Readiness
+from tests.unit.hurried_loop import HurriedLoop
 
 MODULE = """\
 mode = "mirror"
@@ -69,23 +69,6 @@ class TrialStage(PlainProcesses):
 
     async def last_words(self, _: LastingProcess) -> str | None:
         return "it was killed"
-
-
-class HurriedLoop(asyncio.SelectorEventLoop):
-    """Its clock begins at 0, and jumps where another loop would wait."""
-
-    def __init__(self) -> None:
-        self._now_s = 0.0
-        selector: Any = selectors.DefaultSelector()
-        selector.select = self._jump
-        super().__init__(selector)
-
-    def _jump(self, seconds: float | None) -> list[object]:
-        self._now_s += seconds or 0.0
-        return []
-
-    def time(self) -> float:
-        return self._now_s
 
 
 def test_a_trial_is_told_and_kept(tmp_path: Path) -> None:

@@ -39,7 +39,7 @@ def test_a_package_that_is_being_installed_is_not_written_over(tmp_path: Path, m
     monkeypatch.setattr(systemd, "show", show)
     (tmp_path / "upgrade").mkdir()
     (tmp_path / "upgrade" / "new.deb").write_bytes(b"the first one")
-    app = api.build(FakeFarmd(tmp_path), upgrade.PackageUpgrade(tmp_path, SystemdUnits(), lambda *_: None).endpoints)
+    app = api.build(FakeFarmd(tmp_path), upgrade.PackageUpgrade(tmp_path, SystemdUnits(), lambda *_: None).routes)
 
     async def check() -> list[int]:
         package = json.dumps({"offset": 0, "data": base64.b64encode(b"other").decode()}).encode()
@@ -64,9 +64,7 @@ def test_a_package_that_comes_while_another_one_is_looked_at_is_not_installed_fo
     part = upgrade.PackageUpgrade(tmp_path, SystemdUnits(), lambda *_: None)
     order = json.dumps({"sha256": hashlib.sha256(b"mine").hexdigest()}).encode()
 
-    status, _, answer = asyncio.run(
-        send(api.build(FakeFarmd(tmp_path), part.endpoints), "POST", "/v1/upgrade", {}, order)
-    )
+    status, _, answer = asyncio.run(send(api.build(FakeFarmd(tmp_path), part.routes), "POST", "/v1/upgrade", {}, order))
 
     assert (status, json.loads(answer)["data"]["cause"]) == (409, "it arrived incomplete or damaged")
     assert coming.read_bytes() == b"theirs"
@@ -75,7 +73,7 @@ def test_a_package_that_comes_while_another_one_is_looked_at_is_not_installed_fo
 def test_who_ordered_an_upgrade_at_the_console_is_told_how_it_ended(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(upgrade, "_LOOK_S", 0.01)
+    monkeypatch.setattr(upgrade, "_POLL_S", 0.01)
     told: list[tuple[object, ...]] = []
     unit = SimpleNamespace(runs=False)
     monkeypatch.setattr(upgrade.systemd, "show", AsyncMock(return_value=unit))

@@ -17,7 +17,7 @@ from starlette.types import ASGIApp
 from farmd.access.authenticator import Authenticator
 from farmd.base.envelope import Envelope
 from farmd.config.farm.keyring import KeyRing
-from farmd.daemon.admin.users import People
+from farmd.daemon.admin.users import Users
 from farmd.daemon.api import server
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.host.launch import PlainProcesses
@@ -36,9 +36,9 @@ BODIES = some.one_of(some.dictionaries(some.sampled_from(WORDS), some.recursive(
 def app(tmp_path_factory: pytest.TempPathFactory) -> ASGIApp:
     folder = tmp_path_factory.mktemp("api")
     farm, guard = FakeFarmd(folder), Authenticator(KeyRing.new())
-    people = People(folder, guard, AloneNodes(), farm.log.append)  # type: ignore[arg-type]
+    people = Users(folder, guard, AloneNodes(), farm.log.append)  # type: ignore[arg-type]
     mirrors = Mirrors(folder / "mirrors", PlainProcesses(), farm.log.append)  # type: ignore[arg-type]
-    return server.build(farm, [*people.endpoints, *mirrors.endpoints], guard, farm.log.append)  # type: ignore[arg-type]
+    return server.build(farm, [*people.routes, *mirrors.routes], guard, farm.log.append)  # type: ignore[arg-type]
 
 
 def described(app: ASGIApp) -> dict[str, Any]:
@@ -62,7 +62,7 @@ def test_a_damaged_list_of_users_is_told_and_stops_nothing(tmp_path: Path) -> No
     (tmp_path / "accounts.json").write_text('[{"name": ')
     told: list[str] = []
 
-    People(tmp_path, Authenticator(), AloneNodes(), lambda kind, *_: told.append(kind))  # type: ignore[arg-type]
+    Users(tmp_path, Authenticator(), AloneNodes(), lambda kind, *_: told.append(kind))  # type: ignore[arg-type]
 
     assert told == ["users.unreadable"]
 

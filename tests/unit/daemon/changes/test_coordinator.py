@@ -27,13 +27,13 @@ from farmd.config.farm import reader
 from farmd.config.farm.config_id import config_id
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig, Member
-from farmd.daemon.changes.coordinator import ConfigurationKeeper
+from farmd.daemon.changes.coordinator import ChangeCoordinator
 from farmd.daemon.changes.edits import back_to
 from farmd.daemon.changes.former_ports import two_databases
 from farmd.daemon.changes.initial_data import MirrorContent
 from farmd.daemon.changes.requests import ChangeBody, DifferenceBody, NewestBody
 from farmd.daemon.changes.round import LOCK, NEWEST, TAKE, AskServer
-from farmd.daemon.changes.routes import ConfigurationApi
+from farmd.daemon.changes.routes import ConfigurationRoutes
 from farmd.daemon.membership.join import ClusterAdmission, InviteBody, JoinBody
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.joining import farm_text
@@ -89,9 +89,9 @@ class Cluster:
         self.loss = random.Random(0)
         self.lost_share = 0.0
         self.events: list[tuple[str, str]] = []
-        self.keepers = {f"node{n}": self._keeper(home / f"node{n}", count) for n in range(count)}
+        self.keepers = {f"node{n}": self._coordinator(home / f"node{n}", count) for n in range(count)}
 
-    def _keeper(self, home: Path, count: int) -> ConfigurationKeeper:
+    def _coordinator(self, home: Path, count: int) -> ChangeCoordinator:
         home.mkdir()
         farm_toml = home / "farm.toml"
         farm_toml.write_text(f'{FARM_TOML}{members(count)}[node]\nname = "{home.name}"\n')
@@ -116,7 +116,7 @@ class Cluster:
             )
             return [*rules, *(KernelError(what, "no interface has it", "Correct farm.toml") for what in lacks)]
 
-        return ConfigurationKeeper(farm_toml, home / "state", tell, lambda: None, ask, examine)
+        return ChangeCoordinator(farm_toml, home / "state", tell, lambda: None, ask, examine)
 
     async def deliver(self, source: str, target: str, path: str, body: Mapping[str, Any]) -> Mapping[str, Any]:
         """As the API does it; the question or the answer may get lost."""
@@ -156,8 +156,8 @@ class Cluster:
             await keeper.catch_up([one for one in config.members if one != config.me])
 
 
-def api_of(keeper: ConfigurationKeeper) -> ConfigurationApi:
-    return ConfigurationApi(keeper, keeper.here()[0], is_in_force=True)
+def api_of(keeper: ChangeCoordinator) -> ConfigurationRoutes:
+    return ConfigurationRoutes(keeper, keeper.here()[0], is_in_force=True)
 
 
 @pytest.fixture(autouse=True)
@@ -626,13 +626,17 @@ def test_a_start_takes_edited_files_as_revision_0_only_if_they_are_in_force(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, is_in_force: bool
 ) -> None:
     """Or `diff` would not show the edit, and no undo would take it back."""
-    keeper, before, edit = cluster.keepers["node0"], cluster.files("node0"), cluster.with_vip("node0", "192.0.2.102")
+    keeper, before, edit = (
+        cluster.keepers["node0"],
+        cluster.files("node0"),
+        cluster.with_vip("node0", "192.0.2.102"),
+    )
     folder.put(edit, keeper.farm_toml)
     keeper.archive.set_used(folder.snapshot(keeper.here()[0]))
     folder.put(later := cluster.with_vip("node0", "192.0.2.103"), keeper.farm_toml)  # While farmd starts.
     monkeypatch.setattr(keeper, "take_back_unconfirmed", AsyncMock(side_effect=EOFError))  # The start's last step.
     with pytest.raises(EOFError):
-        asyncio.run(ConfigurationApi(keeper, keeper.here()[0], is_in_force=is_in_force).run())
+        asyncio.run(ConfigurationRoutes(keeper, keeper.here()[0], is_in_force=is_in_force).run())
     assert (keeper.basis().files, cluster.files("node0")) == (edit if is_in_force else before, later)
 
 
@@ -877,7 +881,7 @@ def test_a_server_is_not_removed_while_it_is_the_only_voter_in_force(cluster: Cl
     assert asyncio.run(cluster.change("node0", without, "ops", "a test"))[0].number == 1
 
 
-def fill_disk(monkeypatch: pytest.MonkeyPatch, keeper: ConfigurationKeeper) -> None:
+def fill_disk(monkeypatch: pytest.MonkeyPatch, keeper: ChangeCoordinator) -> None:
     def add(_: Revision) -> None:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
@@ -1083,7 +1087,7 @@ def test_a_change_says_where_to_start_farmd_if_a_node_serves_without_one(
 ) -> None:
     keeper, request = cluster.keepers["node0"], AsyncMock()
     view = farms.view(frozenset(farms.NODES if serves else farms.NODES[:2]))
-    api = ConfigurationApi(keeper, keeper.here()[0], is_in_force=True, view=AsyncMock(return_value=view))
+    api = ConfigurationRoutes(keeper, keeper.here()[0], is_in_force=True, view=AsyncMock(return_value=view))
     text = keeper.farm_toml.read_text().replace("192.0.2.100", "192.0.2.102")
     cluster.away.add("node2")
     said = asyncio.run(api._change(request, ChangeBody(farm_toml=text)))["text"]

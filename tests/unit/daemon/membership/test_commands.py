@@ -43,7 +43,7 @@ def test_only_the_drain_of_its_owner_says_that_a_modules_connections_end(
     view = farms.view()
     view = replace(view, weights=(view.weights[0], weights_table({TWO: 100})))
     backend, _ = backend_of(farms.report(view), AsyncMock())
-    monkeypatch.setattr(backend, "_order", AsyncMock(side_effect=lambda text, _: {"text": text}))
+    monkeypatch.setattr(backend, "_command", AsyncMock(side_effect=lambda text, _: {"text": text}))
     text = asyncio.run(backend.drain(node, force=True, reason=None))["text"]
     assert ("module heavy over, the move ends the module's connections" in text) == (node == "node2")
 

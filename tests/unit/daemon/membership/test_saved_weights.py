@@ -23,7 +23,7 @@ from farmd.cluster.protocol.values.settings import Orders
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.values import ModuleConfig, ModuleMode, PairConfig
 from farmd.daemon.membership.leave import Departure
-from farmd.daemon.membership.saved_weights import OrderKeeper
+from farmd.daemon.membership.saved_weights import SavedWeights
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.engine_client import EngineClient
 from farmd.model.nodes import BootId, MemberState, NodeId
@@ -71,8 +71,8 @@ class ObedientEngine(EngineClient):
         self.said = replace(self.said, view=replace(self.view, drained=wishes.drained, departures=wishes.departures))
 
 
-def keeper_of(config: FarmConfig, engine: ObedientEngine, wants_to_leave: Callable[[], bool] = bool) -> OrderKeeper:
-    return OrderKeeper(config, cast(EngineSupervisor, engine), ConfigStore(config.state_dir), wants_to_leave)
+def keeper_of(config: FarmConfig, engine: ObedientEngine, wants_to_leave: Callable[[], bool] = bool) -> SavedWeights:
+    return SavedWeights(config, cast(EngineSupervisor, engine), ConfigStore(config.state_dir), wants_to_leave)
 
 
 def test_drains_and_weights_are_on_the_disk_but_not_who_has_a_database(tmp_path: Path) -> None:
@@ -82,7 +82,7 @@ def test_drains_and_weights_are_on_the_disk_but_not_who_has_a_database(tmp_path:
     store = ConfigStore(config.state_dir)
     engine.elsewhere(kind="depart", member=THREE)
     assert engine.view.drained == {TWO, THREE}, "but node3 may be about to shut down, as all others"
-    assert asyncio.run(keeper_of(config, engine)._look(engine.said))
+    assert asyncio.run(keeper_of(config, engine)._save(engine.said))
     configured = weights_table(config.weights[1])
     assert store.orders(farms.FILE) == Orders(frozenset({TWO}), (SET, configured))
     assert store.orders(ConfigId(1)) == Orders(frozenset({TWO})), "another configuration has other groups"
@@ -102,7 +102,7 @@ def test_a_leave_goes_on_after_a_restart_of_farmd(tmp_path: Path) -> None:
         before._task.cancel()
         keeper = keeper_of(config, engine, lambda: after.is_wanted)
         after.resume()
-        await keeper._look(engine.said)
+        await keeper._save(engine.said)
         assert after._task is not None
         await after._task
 
@@ -120,8 +120,8 @@ def test_after_a_power_cut_during_a_leave_only_the_drain_of_a_person_is_left(tmp
     if is_drained:
         engine.elsewhere(kind="drain")
     keeper = keeper_of(config, engine)
-    assert not asyncio.run(keeper._look(engine.said))
-    assert asyncio.run(keeper._look(engine.said))
+    assert not asyncio.run(keeper._save(engine.said))
+    assert asyncio.run(keeper._save(engine.said))
     assert (ONE in engine.view.drained, engine.view.departures.waiting) == (is_drained, frozenset())
 
 

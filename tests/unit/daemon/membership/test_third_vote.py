@@ -19,7 +19,7 @@ from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.changes.warnings import warnings
 from farmd.daemon.membership import third_vote
-from farmd.daemon.membership.third_vote import Marks, StoreChange, VoteKeeper
+from farmd.daemon.membership.third_vote import Marks, StoreChange, ThirdVoteController
 from farmd.model.nodes import MemberState, NodeId
 from farmd.model.view import ConfigId
 from farmd.registers.store import StoredValue, no_answer
@@ -59,8 +59,8 @@ class Member:
         return True
 
 
-def keeper_of(farm: FarmConfig) -> VoteKeeper:
-    return VoteKeeper(
+def keeper_of(farm: FarmConfig) -> ThirdVoteController:
+    return ThirdVoteController(
         farm, FakeEngine(ask=AsyncMock(return_value={"boot": 1, "wanted": False})), Member(), Member(), lambda: False
     )  # type: ignore[arg-type]
 
@@ -125,7 +125,7 @@ def test_who_has_only_former_keys_gets_no_vote() -> None:
     old, new = Marks("old", frozenset({"old"})), Marks("new", frozenset({"new"}), frozenset({"old"}))
     store: Any = Cupboard()
 
-    def server(marks: Marks) -> VoteKeeper:
+    def server(marks: Marks) -> ThirdVoteController:
         keeper = keeper_of(config())
         keeper._marks, keeper._is_needed = marks, True
         return keeper
@@ -211,7 +211,7 @@ def test_a_server_does_not_give_way_to_a_peer_that_has_left(state: MemberState, 
         return {} if grant else {"boot": next(boots), "wanted": True}
 
     engine = FakeEngine(MagicMock(peers=[MagicMock(state=state)]), ask)
-    keeper = VoteKeeper(config(), engine, AsyncMock(), AsyncMock(), lambda: True)
+    keeper = ThirdVoteController(config(), engine, AsyncMock(), AsyncMock(), lambda: True)
     asyncio.run(keeper._serve(Cupboard()))
     assert (grants[0] > 0, grants[-1] > 0) == (True, keeps_vote)
 

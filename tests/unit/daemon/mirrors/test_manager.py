@@ -138,13 +138,13 @@ def test_who_stops_a_modules_mirror_is_told_that_it_starts_again(tmp_path: Path,
     scope = {"type": "http", "headers": [], "path_params": {"name": "m", "verb": "stop"}}
     request = Request(scope, AsyncMock(return_value={"type": "http.request", "body": b"{}"}))
 
-    text = asyncio.run(mirrors._post_order(request))["text"]
+    text = asyncio.run(mirrors._post_command(request))["text"]
 
     assert ("starts it again" in text, "`farmctl module stop m`" in text) == (has_module, has_module)
     request = Request(scope | {"path_params": {"name": "m", "verb": "promote"}}, request.receive)
     if has_module:
         with pytest.raises(Refused, match="farmctl promote m"):
-            asyncio.run(mirrors._post_order(request))
+            asyncio.run(mirrors._post_command(request))
 
 
 def test_a_signal_is_told_only_when_farmd_has_started_the_agent_again(tmp_path: Path) -> None:
@@ -153,7 +153,7 @@ def test_a_signal_is_told_only_when_farmd_has_started_the_agent_again(tmp_path: 
     process = Mirrors(tmp_path, MagicMock(), told)._process("m")
     process._on_event({"type": "mirror.signalled", "text": "a signal", "data": {}, "at": utc_text()})
     for kind in ("lost", "failed", "started", "started"):
-        process._tell(kind, "")
+        process._emit(kind, "")
     kinds = [call.args[0].rpartition(".")[2] for call in told.call_args_list]
     assert kinds == ["lost", "failed", "signalled", "started", "started"]
 
@@ -185,7 +185,9 @@ def test_a_mirror_without_a_module_names_servers_and_no_numbers(tmp_path: Path, 
 def test_farmd_takes_no_mirror_over_when_it_has_only_left_the_farm(tmp_path: Path, has_left: bool) -> None:
     arguments = main._parse(["--config", str(tmp_path / "farm.toml"), *[main._LEFT] * has_left])
     daemon = main._daemon(arguments, ServerConfig("node1", tmp_path / "api.sock", tmp_path))
-    next(part for part in daemon.parts if isinstance(part, Mirrors))._process("m")._tell("found", "it runs already")
+    next(part for part in daemon.controllers if isinstance(part, Mirrors))._process("m")._emit(
+        "found", "it runs already"
+    )
     assert len(daemon.events.since(0, 100)) == (not has_left)
 
 

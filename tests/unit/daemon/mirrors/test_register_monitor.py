@@ -17,7 +17,7 @@ from farmd.daemon.mirrors import register_monitor
 from farmd.model.nodes import MemberState
 from farmd.registers.voters import VoterConnections
 from tests.unit import farms
-from tests.unit.daemon.admin.test_trials import HurriedLoop
+from tests.unit.hurried_loop import HurriedLoop, turn_with_the_loop
 
 
 @pytest.mark.parametrize(
@@ -46,7 +46,7 @@ def test_only_a_port_that_stays_closed_while_heartbeats_come_is_an_error(
         return replace(well, peers=(*well.peers[:2], replace(well.peers[2], state=state)))
 
     async def story() -> None:
-        watch = register_monitor.RegisterWatch(config, Path(), report, tell)
+        watch = register_monitor.RegisterMonitor(config, Path(), report, tell)
         running = asyncio.create_task(watch.run())
         await asyncio.sleep(0.5)
         for second in range(100):
@@ -56,6 +56,7 @@ def test_only_a_port_that_stays_closed_while_heartbeats_come_is_an_error(
             await asyncio.sleep(1)
         assert running.cancel()
 
+    turn_with_the_loop(monkeypatch)
     monkeypatch.setattr(register_monitor, "refusal", refusal)
     monkeypatch.setattr(VoterConnections, "trouble_of", AsyncMock(return_value=""))
     with asyncio.Runner(loop_factory=lambda: loop) as runner:
@@ -70,7 +71,7 @@ def test_a_voter_and_the_servers_of_the_module_name_its_bad_disk(monkeypatch: py
     troubles = {config.members[2].id: "bad disk"}
 
     async def story() -> None:
-        watch = register_monitor.RegisterWatch(
+        watch = register_monitor.RegisterMonitor(
             config, Path(), AsyncMock(return_value=farms.report(farms.view())), Mock()
         )
         running = asyncio.create_task(watch.run())
@@ -83,6 +84,7 @@ def test_a_voter_and_the_servers_of_the_module_name_its_bad_disk(monkeypatch: py
         assert (await watch.show()).problems == []
         assert running.cancel()
 
+    turn_with_the_loop(monkeypatch)
     monkeypatch.setattr(register_monitor, "refusal", AsyncMock(return_value=None))
     monkeypatch.setattr(VoterConnections, "trouble_of", AsyncMock(side_effect=lambda one, _: troubles.get(one, "")))
     with asyncio.Runner(loop_factory=HurriedLoop) as runner:

@@ -22,20 +22,20 @@ from farmd.config.module.values import ModuleRule
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.mirrors.status import mirror_finding
 from farmd.daemon.modules import routes
-from farmd.daemon.modules.manager import ModuleHost
+from farmd.daemon.modules.manager import ModuleManager
 from farmd.daemon.modules.pair import MirrorModule, MirrorStarter
 from farmd.daemon.modules.pair_clients import PairClients, clients_here
 from farmd.daemon.modules.replica import beside_serving_peer, refusal_seen, seen_of
 from farmd.daemon.modules.shares import owner_weights
 from farmd.daemon.network import firewall
-from farmd.daemon.runtime.controller import PartStatus
+from farmd.daemon.runtime.controller import ControllerStatus
 from farmd.findings.catalogue.modules import STANDBY_SETTINGS_DIFFER
 from farmd.host.net.sockets import Connection, SocketState
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
 from farmd.model.rules import ClientConnection, Protocol
 from farmd.model.view import weights_table
-from farmd.modules.machine import ModuleState, Obstacle, Readiness
+from farmd.modules.machine import ModuleState, Readiness, WaitReason
 from farmd.modules.pair_state import PairState
 from farmd.modules.takeover import CopyRole
 from tests.unit import fake_farmd, farms
@@ -85,7 +85,7 @@ STATUS: dict[str, Any] = {
 def test_a_whole_copy_has_no_obstacle_and_knows_who_was_primary_last() -> None:
     seen = seen_of(STATUS, "nobody is primary")
 
-    assert (seen.role, seen.obstacle, seen.connected, seen.peer_serves) == (CopyRole.IDLE, None, True, False)
+    assert (seen.role, seen.wait_reason, seen.connected, seen.peer_serves) == (CopyRole.IDLE, None, True, False)
     assert seen.served_last
 
 
@@ -105,12 +105,12 @@ def test_a_whole_copy_has_no_obstacle_and_knows_who_was_primary_last() -> None:
     ],
 )
 def test_a_copy_that_cannot_serve_says_what_helps(changes: dict[str, Any], way_out: str) -> None:
-    obstacle = seen_of(STATUS | changes, "why").obstacle
-    assert obstacle is not None
-    assert way_out in obstacle.way_out
-    assert way_out or not obstacle.way_out
+    wait_reason = seen_of(STATUS | changes, "why").wait_reason
+    assert wait_reason is not None
+    assert way_out in wait_reason.way_out
+    assert way_out or not wait_reason.way_out
     # Who reads the beginning only must not lose data by it.
-    assert obstacle.way_out.startswith("See on the other server") is ("half_synced" in changes)
+    assert wait_reason.way_out.startswith("See on the other server") is ("half_synced" in changes)
 
 
 def test_a_mirror_that_answers_late_is_not_taken_for_one_that_has_ended() -> None:
@@ -140,11 +140,11 @@ def test_the_two_nodes_know_of_each_other_where_the_module_is_stopped(here: Hind
     module = module_with(mirrors, keeper, engine)
 
     keeper.machine.wanted = here is not Hindrance.NONE
-    asyncio.run(module._look())
+    asyncio.run(module._observe())
 
     engine.ask.assert_called_once_with("hinder", group=GROUP, there=not keeper.machine.wanted, ordered=True)
     assert module._seen.peer_wanted is (there is Hindrance.NONE)
-    module.fitness.finding = None
+    module.readiness.finding = None
     told = [(one.kind.code, one.kind.severity, one.values["peer"]) for one in module.findings()]
     assert told == [("standby-stopped", "error", "node2")] * bool(there)
     if there:
@@ -216,13 +216,13 @@ def test_the_last_server_tries_a_database_that_it_once_gave_up(monkeypatch: pyte
     for members in (frozenset(farms.NODES), frozenset((ME, THIRD))):
         keeper.order.assert_not_called()
         engine.report.return_value = farms.report(farms.view(members))
-        asyncio.run(module._look())
+        asyncio.run(module._observe())
     keeper.order.assert_called_once_with("start")
 
 
 def test_two_servers_without_a_third_vote_are_told_that_a_person_has_to_decide() -> None:
     module = module_with(AsyncMock(on_news={}), MagicMock(), AsyncMock())
-    module.fitness.finding = None
+    module.readiness.finding = None
     assert list(module.findings()) == []
     two = replace(farms.config(), members=farms.config().members[:2], voters=frozenset((ME, OTHER)))
     for config, problems in ((two, 1), (replace(two, third_vote="file:/srv/votes"), 0)):
@@ -393,9 +393,9 @@ def test_clients_are_served_until_the_database_has_written_its_memory(
 
 @pytest.mark.parametrize("changes", [{"barred": True}, {"peer": {"connected": True, "primary": True}}])
 def test_nobody_is_told_to_start_a_server_that_may_run(changes: dict[str, Any]) -> None:
-    obstacle = seen_of(STATUS | {"half_synced": True} | changes, "a resync was cut").obstacle
-    assert obstacle is not None
-    assert "Start the other server" not in obstacle.way_out
+    wait_reason = seen_of(STATUS | {"half_synced": True} | changes, "a resync was cut").wait_reason
+    assert wait_reason is not None
+    assert "Start the other server" not in wait_reason.way_out
 
 
 @pytest.mark.parametrize(("role", "looks"), [("secondary", 1), ("waiting", 1), ("primary", 0)])
@@ -423,7 +423,7 @@ def test_both_nodes_say_how_the_first_copy_gets_into_its_image(tmp_path: Path) -
     for first_on in ("", "node2"):
         nodes.call.return_value.data = {"first_on": first_on}
         asyncio.run(module._step())
-        assert ("--accept first" in module._machine.obstacle.way_out) is (not first_on)
+        assert ("--accept first" in module._machine.wait_reason.way_out) is (not first_on)
         assert module.first_on == first_on
 
     keeper.first_mark.touch()
@@ -431,7 +431,7 @@ def test_both_nodes_say_how_the_first_copy_gets_into_its_image(tmp_path: Path) -
     assert (module._machine.why, module.first_on) == ("its files are copied into the image", "node1")
     mirrors.order.side_effect = Refused("the image", "its files need more", "Make room")
     asyncio.run(module._step())
-    assert module._machine.obstacle.way_out == "Make room. To give up, run `farmctl module remove heavy`"
+    assert module._machine.wait_reason.way_out == "Make room. To give up, run `farmctl module remove heavy`"
 
 
 def test_only_module_add_begins_with_an_empty_copy_unasked(tmp_path: Path) -> None:
@@ -455,7 +455,7 @@ def test_a_swap_to_a_server_that_is_off_says_so() -> None:
 @pytest.mark.parametrize("is_wanted", [True, False])
 def test_status_says_once_why_a_mirror_does_not_start(tmp_path: Path, *, is_wanted: bool) -> None:
     """`is_wanted`: the mirror has run before."""
-    reason, tell, keeper = "/srv: these use it: sh. Stop them", MagicMock(), AsyncMock(waits_for=Obstacle(""))
+    reason, tell, keeper = "/srv: these use it: sh. Stop them", MagicMock(), AsyncMock(waits_for=WaitReason(""))
     config = MirrorConfig("db", "0" * 32, 1, (Directory("/srv"),), "192.0.2.1:7800", "192.0.2.2:7800")
     save(tmp_path / "db", config)
     if is_wanted:
@@ -464,15 +464,19 @@ def test_status_says_once_why_a_mirror_does_not_start(tmp_path: Path, *, is_want
     mirrors = Mirrors(tmp_path, launcher, MagicMock())
     starter = MirrorStarter(config, mirrors, keeper, AsyncMock(), tell)
 
-    async def story() -> PartStatus:
+    async def story() -> ControllerStatus:
         await mirrors._process("db").try_to_start()
         await starter.start()
         assert (reason in str((await mirrors.show()).problems)) is is_wanted, "a stopped module does not say it"
-        keeper.waits_for = starter.obstacle
+        keeper.waits_for = starter.wait_reason
         return await mirrors.show()
 
     shown = asyncio.run(story())
-    module: Any = SECOND | {"state": "WAIT", "waits_for": starter.obstacle.why, "way_out": starter.obstacle.way_out}
+    module: Any = SECOND | {
+        "state": "WAIT",
+        "waits_for": starter.wait_reason.why,
+        "way_out": starter.wait_reason.way_out,
+    }
     problems = [*shown.problems, *module_problems([module])]
     status: Any = fake_farmd.farm_status() | {"modules": [module], "mirrors": shown.data, "problems": problems}
     text = render(Answer(status, "node1", NOW, (), {}), Style(False))
@@ -499,7 +503,7 @@ def test_a_module_is_not_called_stopped_where_only_farmd_is(there: Hindrance, te
     engine.report.return_value = replace(report, peers=(me, replace(other, hindered=(there, there)), third))
     module = module_with(mirrors, MagicMock(), engine)
 
-    asyncio.run(module._look())
+    asyncio.run(module._observe())
 
     assert [one.text for one in module.findings()] == [text]
 
@@ -514,16 +518,16 @@ def test_an_adopted_application_is_shown_as_prim_only_if_its_copy_is_primary(rol
     module = module_with(mirrors, keeper, engine)
     host = MagicMock(_pairs={"heavy": module}, _early=(), _trials={})
 
-    assert ModuleHost._data(host, keeper)["state"] == "WAIT"
+    assert ModuleManager._data(host, keeper)["state"] == "WAIT"
     asyncio.run(module._step())
-    assert ModuleHost._data(host, keeper)["state"] == shown
+    assert ModuleManager._data(host, keeper)["state"] == shown
 
 
 def test_a_farmd_that_has_not_asked_the_mirror_yet_does_not_say_that_the_mirror_starts() -> None:
     """The mirror outlives a restart of farmd."""
     keeper = MagicMock()
     module_with(AsyncMock(on_news={}), keeper, AsyncMock())
-    assert keeper.elsewhere.obstacle.why == "farmd has just begun to manage it, and does not know its role yet"
+    assert keeper.elsewhere.wait_reason.why == "farmd has just begun to manage it, and does not know its role yet"
 
 
 @pytest.mark.parametrize("was_led", [True, False])
@@ -533,7 +537,7 @@ def test_a_takeover_says_when_its_node_last_saw_a_primary(monkeypatch: pytest.Mo
     mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), FakeEngine()
     engine.report.return_value, keeper.machine.runs = farms.report(farms.view()), False
     module = module_with(mirrors, keeper, engine)
-    module._tell = tell = MagicMock()
+    module._emit = tell = MagicMock()
     for now_s in (0, 1, 7):
         clock.monotonic.return_value = now_s
         peer = {"connected": True, "primary": was_led and not now_s}
@@ -548,8 +552,8 @@ def test_a_farmd_that_has_just_started_answers_when_it_knows_that_its_primary_se
     engine.report.return_value = engine.glance.return_value = farms.report(farms.view())
     keeper.standing, keeper.machine.trouble = (ModuleState.PRIM, Readiness.READY), ""
     module = module_with(mirrors, keeper, engine)
-    host = ModuleHost(farms.config(), engine, MagicMock(), AsyncMock(), None, Path())
-    host._keepers, host._pairs, host._decisions = {"heavy": keeper}, {"heavy": module}, MagicMock()
+    host = ModuleManager(farms.config(), engine, MagicMock(), AsyncMock(), None, Path())
+    host._supervisors, host._pairs, host._decisions = {"heavy": keeper}, {"heavy": module}, MagicMock()
 
     async def ask_early() -> str:
         listed, _ = await asyncio.gather(host.modules(), module._step())
@@ -561,12 +565,12 @@ def test_a_farmd_that_has_just_started_answers_when_it_knows_that_its_primary_se
 def test_a_node_that_asks_for_a_handover_gives_a_cause_so_that_it_is_no_order() -> None:
     nodes, keeper, daemon = AsyncMock(), MagicMock(), MagicMock()
     asyncio.run(module_with(AsyncMock(on_news={}), keeper, AsyncMock(), nodes)._ask_for_handover())
-    host = ModuleHost(farms.config(), AsyncMock(), daemon, AsyncMock(), None, Path())
-    host._keepers, host._pairs = {"heavy": keeper}, {"heavy": AsyncMock()}
+    host = ModuleManager(farms.config(), AsyncMock(), daemon, AsyncMock(), None, Path())
+    host._supervisors, host._pairs = {"heavy": keeper}, {"heavy": AsyncMock()}
 
     asyncio.run(host.order("heavy", "swap", nodes.call.call_args.args[3]["cause"]))
 
-    assert daemon.tell.call_args.args[2] == {"module": "heavy", "cause": "node2 was not in the farm"}
+    assert daemon.emit.call_args.args[2] == {"module": "heavy", "cause": "node2 was not in the farm"}
 
 
 @pytest.mark.parametrize("reason", ["a firewall may drop clients, too", "my.cnf is not as on node1"])
@@ -584,11 +588,11 @@ def test_a_swap_is_refused_only_while_the_standby_could_not_serve(monkeypatch: p
         knock = TimeoutError() if "firewall" in fault else ConnectionRefusedError()
         wrong = STANDBY_SETTINGS_DIFFER(files=["my.cnf"], primary="node1") if "my.cnf" in fault else None
         monkeypatch.setattr(firewall, "refusal", AsyncMock(return_value=knock))
-        monkeypatch.setattr(standby.fitness, "_unfit", AsyncMock(return_value=wrong))
+        monkeypatch.setattr(standby.readiness, "_unfit", AsyncMock(return_value=wrong))
 
     module = module_with(mirrors, keeper, AsyncMock(), AsyncMock(call=call))
     module._seen = replace(module._seen, in_view=True, peer_in_view=True)
-    monkeypatch.setattr(module.fitness, "_look", AsyncMock())
+    monkeypatch.setattr(module.readiness, "_check", AsyncMock())
     set_fault(reason)
     with pytest.raises(Refused, match=f"node2.*: {reason}. The module stays here"):
         asyncio.run(module.swap())
@@ -599,19 +603,19 @@ def test_a_swap_is_refused_only_while_the_standby_could_not_serve(monkeypatch: p
         asyncio.run(module.swap())
     knock.return_value = None
     asyncio.run(module.swap())
-    assert (module._shall_leave, standby.fitness.finding) == (True, None)
+    assert (module._shall_leave, standby.readiness.finding) == (True, None)
 
 
 def test_prim_is_refused_while_the_module_is_stopped() -> None:
     keeper, pair = MagicMock(), AsyncMock()
-    host = ModuleHost(farms.config(), AsyncMock(), MagicMock(), AsyncMock(), None, Path())
-    host._keepers, host._pairs, keeper.machine.wanted = {"db": keeper}, {"db": pair}, False
+    host = ModuleManager(farms.config(), AsyncMock(), MagicMock(), AsyncMock(), None, Path())
+    host._supervisors, host._pairs, keeper.machine.wanted = {"db": keeper}, {"db": pair}, False
     with pytest.raises(Refused, match=r"stopped on node1.*module start db"):
         asyncio.run(host.order("db", "prim", ""))
     keeper.machine.wanted = True
     host._engine = AsyncMock(report=AsyncMock(return_value=farms.report(farms.view())))
     asyncio.run(host.order("db", "prim", ""))
-    pair.fitness.refuse_second_primary.assert_called_once_with(has_lease=True, peer_has_clients=pair.peer_has_clients)
+    pair.readiness.refuse_second_primary.assert_called_once_with(has_lease=True, peer_has_clients=pair.peer_has_clients)
     pair.promote.assert_called_once()
 
 
@@ -637,12 +641,12 @@ def test_prim_is_refused_on_a_server_that_is_cut_off(has_lease: bool, cause: str
     mirrors = AsyncMock(on_news={})
     mirrors.is_replaced.side_effect = Refused("the voters", "they are silent", "Wait")
     with pytest.raises(Refused, match=cause):
-        asyncio.run(module_with(mirrors, MagicMock(), AsyncMock()).fitness.refuse_second_primary(has_lease=has_lease))
+        asyncio.run(module_with(mirrors, MagicMock(), AsyncMock()).readiness.refuse_second_primary(has_lease=has_lease))
 
 
 def test_prim_is_refused_beside_a_silent_peer_that_has_the_clients() -> None:
     nodes = AsyncMock(call=AsyncMock(side_effect=Refused("node2", "it is silent", "Wait")))
-    fitness = module_with(AsyncMock(on_news={}), MagicMock(), AsyncMock(), nodes).fitness
+    fitness = module_with(AsyncMock(on_news={}), MagicMock(), AsyncMock(), nodes).readiness
     asyncio.run(fitness.refuse_second_primary(has_lease=True))
     with pytest.raises(Refused, match="has the module's clients"):
         asyncio.run(fitness.refuse_second_primary(has_lease=True, peer_has_clients=True))
@@ -654,7 +658,7 @@ def test_a_copy_without_a_connection_to_the_serving_peer_names_the_port() -> Non
     whole, new = seen_of(apart, "why"), seen_of(apart | {"generation": "0", "consistent": False}, "why")
     stale = Refused("promote", "this copy is stale", "Start node 2", "stale")
 
-    assert beside_serving_peer(whole, "node2", mirror).obstacle is None, "it must be able to take over"
-    assert "port 4810" in str(beside_serving_peer(new, "node2", mirror).obstacle)
+    assert beside_serving_peer(whole, "node2", mirror).wait_reason is None, "it must be able to take over"
+    assert "port 4810" in str(beside_serving_peer(new, "node2", mirror).wait_reason)
     assert "port 4810" in refusal_seen(stale, whole, "node2", mirror).way_out
     assert "--accept stale" in refusal_seen(stale, whole, "", mirror).way_out

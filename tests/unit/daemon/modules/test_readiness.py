@@ -20,7 +20,7 @@ import pytest
 
 from farmd.base.errors import Refused
 from farmd.config.module.values import ModuleConfig, ModuleMode, ModuleRule, PairConfig
-from farmd.daemon.modules.readiness import PairFitness, whose
+from farmd.daemon.modules.readiness import PairReadiness, whose
 from farmd.findings.catalogue.modules import STANDBY_LACKS_OWNER, STANDBY_LACKS_USER, STANDBY_USER_DIFFERS
 from farmd.host import datafolders, systemd
 from farmd.model.rules import Protocol
@@ -70,10 +70,10 @@ def test_each_server_looks_at_its_own_part(tmp_path: Path, monkeypatch: pytest.M
     nodes: Any = SimpleNamespace(call=AsyncMock(return_value=SimpleNamespace(data={"settings": theirs})))
     told: list[str] = []
 
-    fitness = PairFitness(config, mirrors, nodes, "node2", lambda _, text, *__: told.append(text))
+    fitness = PairReadiness(config, mirrors, nodes, "node2", lambda _, text, *__: told.append(text))
 
     def look(role: CopyRole) -> str:
-        asyncio.run(fitness._look(role))
+        asyncio.run(fitness._check(role))
         return fitness.finding.text if fitness.finding else ""
 
     assert look(CopyRole.PRIMARY) == ""
@@ -105,13 +105,13 @@ def test_a_database_that_runs_on_after_an_update_is_told(tmp_path: Path, monkeyp
         monkeypatch.setattr(datafolders, "ask", AsyncMock(return_value=[[], []]))
         config = ModuleConfig("db", Path("db"), ModuleMode.MIRROR, services=("postgresql@15-main",))
         told: list[str] = []
-        fitness = PairFitness(config, AsyncMock(), AsyncMock(), "node2", lambda _, text, *__: told.append(text))
-        asyncio.run(fitness._look(CopyRole.PRIMARY))
+        fitness = PairReadiness(config, AsyncMock(), AsyncMock(), "node2", lambda _, text, *__: told.append(text))
+        asyncio.run(fitness._check(CopyRole.PRIMARY))
         assert told == []
 
         program.unlink()
         shutil.copy("/bin/sleep", program)
-        asyncio.run(fitness._look(CopyRole.PRIMARY))
+        asyncio.run(fitness._check(CopyRole.PRIMARY))
         running.kill()
     assert told == [f"still runs {program} as it was before an update"]
 
@@ -123,7 +123,7 @@ def test_the_checks_go_on_after_the_mirror_has_not_answered() -> None:
 
     async def run() -> None:
         checks = asyncio.create_task(
-            PairFitness(config, mirrors, AsyncMock(), "node2", Mock()).run(lambda: CopyRole.SECONDARY)
+            PairReadiness(config, mirrors, AsyncMock(), "node2", Mock()).run(lambda: CopyRole.SECONDARY)
         )
         await asyncio.wait([checks], timeout=0.1)
         mirrors.status.assert_awaited()
@@ -145,7 +145,7 @@ def test_data_outside_of_the_mirror_are_an_error_and_keep_the_module_where_they_
     pair = PairConfig(("node1", "node2"), (f"{tmp_path}/data",), works_in=f"{tmp_path}/data")
     config = ModuleConfig("db", Path("db"), ModuleMode.MIRROR, services=("postgresql@15-main",), pair=pair)
     nodes = AsyncMock(call=AsyncMock(return_value=Mock(data={"missing": ""})))
-    fitness = PairFitness(config, AsyncMock(), nodes, "node2", Mock())
+    fitness = PairReadiness(config, AsyncMock(), nodes, "node2", Mock())
 
     with pytest.raises(Refused, match="node2 gets no copy") if has_data else nullcontext():
         asyncio.run(fitness.refuse_unfit_peer())
@@ -156,7 +156,7 @@ def test_data_outside_of_the_mirror_are_an_error_and_keep_the_module_where_they_
     step = f"`--directory {tmp_path}/data --directory {tmp_path}/ts`" if has_data else "`farmctl switchover db`"
     assert step in fitness.finding.remedy
 
-    share = PairFitness(replace(config, pair=replace(pair, works_in="")), AsyncMock(), nodes, "node2", Mock())
+    share = PairReadiness(replace(config, pair=replace(pair, works_in="")), AsyncMock(), nodes, "node2", Mock())
     monkeypatch.setattr(share, "_outdated", AsyncMock(return_value=None))
     asyncio.run(share.refuse_unfit_peer())
     assert (share.finding and share.finding.kind.severity) == ("warning" if has_data else None)
@@ -164,13 +164,13 @@ def test_data_outside_of_the_mirror_are_an_error_and_keep_the_module_where_they_
 
 def test_the_error_about_a_dropped_tablespace_stays_until_a_checkpoint(monkeypatch: pytest.MonkeyPatch) -> None:
     config = ModuleConfig("db", Path("db"), ModuleMode.MIRROR)
-    fitness = PairFitness(config, AsyncMock(), AsyncMock(), "node2", Mock())
+    fitness = PairReadiness(config, AsyncMock(), AsyncMock(), "node2", Mock())
     shown_at_checkpoints: list[bool] = []
     write = AsyncMock(side_effect=lambda: shown_at_checkpoints.append(fitness.finding is not None))
     monkeypatch.setattr("farmd.daemon.modules.services.ApplicationCheckpoint.write", write)
     for held in ([], ["/srv/ts"], ["/srv/ts"], [], []):
         monkeypatch.setattr(datafolders, "ask", AsyncMock(return_value=[held, []]))
-        asyncio.run(fitness._look(CopyRole.PRIMARY))
+        asyncio.run(fitness._check(CopyRole.PRIMARY))
     assert (shown_at_checkpoints, fitness.finding) == ([True], None)
 
 
@@ -182,7 +182,7 @@ def test_a_mistake_in_the_settings_is_an_error_and_refuses_a_swap(monkeypatch: p
     monkeypatch.setattr(systemd, "unconfined", lambda argv, *_: argv)
     monkeypatch.setattr(catalogue, "mistakes_script", Mock(side_effect=[late, "echo away >&2; exit 2"]))
     nodes = AsyncMock(call=AsyncMock(return_value=Mock(data={"missing": ""})))
-    fitness = PairFitness(ModuleConfig("db", Path("db"), ModuleMode.MIRROR), AsyncMock(), nodes, "node2", Mock())
+    fitness = PairReadiness(ModuleConfig("db", Path("db"), ModuleMode.MIRROR), AsyncMock(), nodes, "node2", Mock())
 
     with pytest.raises(Refused, match="would not start again: line 9"):
         asyncio.run(fitness.refuse_unfit_peer())

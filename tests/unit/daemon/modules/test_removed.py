@@ -22,7 +22,7 @@ from farmd.modules import memory
 from farmd.revisions import folder
 from farmd.revisions.files import AUTHORITY
 from farmd.revisions.revision import Revision
-from tests.unit.daemon.runtime.test_controller import with_mirror
+from tests.unit.daemon.test_lifetime import with_mirror
 
 WAITED = memory.ModuleMemory(boot=boot_id(), wanted=True)
 RAN = replace(WAITED, ran_in=boot_id())
@@ -57,7 +57,7 @@ def _mirrors(tmp_path: Path, record: MirrorRecord | None) -> AsyncMock:
 def _run_farmd(mirrors: AsyncMock, tmp_path: Path) -> Mock:
     """Returns what has got the events."""
     tell = Mock()
-    former = removed.FormerMirrors(mirrors, tmp_path, (), tmp_path / "farm.toml", tmp_path / "state", tell)
+    former = removed.RemovedMirrors(mirrors, tmp_path, (), tmp_path / "farm.toml", tmp_path / "state", tell)
     asyncio.run(former.drop())
     return tell
 
@@ -122,7 +122,7 @@ def test_an_application_that_nobody_has_stopped_goes_on_without_its_mirror(
     mirrors.drop.side_effect = drop
     tell = MagicMock()
 
-    asyncio.run(removed.FormerMirrors(mirrors, tmp_path, (), tmp_path / "farm.toml", tmp_path / "state", tell).drop())
+    asyncio.run(removed.RemovedMirrors(mirrors, tmp_path, (), tmp_path / "farm.toml", tmp_path / "state", tell).drop())
 
     # It is stopped once only: whatever keeps the mirror there may do so for days.
     attempt = ["end_override", "drop"]  # Its units get their own settings back, also where they do not run.
@@ -136,7 +136,7 @@ def test_an_application_is_not_started_while_its_files_are_in_an_image(
 ) -> None:
     monkeypatch.setattr(removed, "systemd", units := AsyncMock())
     mirrors = AsyncMock(drop=AsyncMock(return_value=has_files))
-    former = removed.FormerMirrors(mirrors, tmp_path, (), tmp_path / "farm.toml", tmp_path, MagicMock())
+    former = removed.RemovedMirrors(mirrors, tmp_path, (), tmp_path / "farm.toml", tmp_path, MagicMock())
     asyncio.run(former._drop("db", ["redis"]))
     assert units.start.called == has_files
 

@@ -68,7 +68,7 @@ class Weights(EngineClient):
     async def look(self) -> int:
         """This node's weight after two looks."""
         for _ in range(2):
-            await self.shares._bring(GROUP, self.shares._wishes["heavy"], self.said)
+            await self.shares._bring(GROUP, self.shares._intents["heavy"], self.said)
         assert self.said.view is not None
         return self.said.view.weights[GROUP][ME]
 
@@ -183,7 +183,7 @@ def test_a_primary_takes_the_clients_only_if_the_other_node_has_not_taken_over(
         shares.is_replaced["heavy"] = AsyncMock(side_effect=[register])
         shares.has_rival["heavy"] = AsyncMock(return_value=has_rival)
         shares.want(DATABASE, True, "", is_ordered=False)
-        await shares._bring(GROUP, shares._wishes["heavy"], report)
+        await shares._bring(GROUP, shares._intents["heavy"], report)
         await shares._tasks.wait()
         return [call.kwargs["member"] for call in asked.call_args_list if call.kwargs["weight"]]
 

@@ -19,7 +19,7 @@ from farmd.base.net.tcp_probe import refusal
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.module.values import ModuleConfig, ModuleMode, PairConfig
 from farmd.daemon.network import firewall
-from farmd.daemon.network.firewall import PortWatch, others_in_turn, served_ports
+from farmd.daemon.network.firewall import FirewallMonitor, others_in_turn, served_ports
 from farmd.doctor import ask_farm, examine
 from farmd.doctor.finding import Diagnosis, Level
 from tests.unit import farms
@@ -45,7 +45,7 @@ class Engine:
 def problems_with(port: int, monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """What a server says after some looks at the next one, which serves `port` of this host."""
     monkeypatch.setattr(firewall, "_FIRST_S", 0.0)
-    monkeypatch.setattr(firewall, "_LOOK_S", 0.01)
+    monkeypatch.setattr(firewall, "_POLL_S", 0.01)
     monkeypatch.setattr(firewall, "_AGAIN_S", 0.0)
     monkeypatch.setattr(firewall, "_ANSWER_S", 0.2)
     whole = farms.config()
@@ -54,7 +54,7 @@ def problems_with(port: int, monkeypatch: pytest.MonkeyPatch) -> list[str]:
     told: list[str] = []
 
     async def look() -> list[str]:
-        watch = PortWatch(config, Engine(), Nodes(), lambda kind, *_: told.append(kind))  # type: ignore[arg-type]
+        watch = FirewallMonitor(config, Engine(), Nodes(), lambda kind, *_: told.append(kind))  # type: ignore[arg-type]
         running = asyncio.create_task(watch.run())
         await asyncio.sleep(1.0)
         running.cancel()
@@ -134,7 +134,7 @@ def test_a_port_that_nat_passes_on_only_for_the_vip_is_named_as_untested() -> No
     config = replace(whole, me=replace(whole.me, addresses=(ip_address("127.0.0.1"),)), rules=())
 
     async def warnings(port: int) -> list[str]:
-        watch = PortWatch(config, Engine(), Nodes(), Mock(), lambda: [Mock(address=farms.VIP4, port=port)])  # type: ignore[arg-type]
+        watch = FirewallMonitor(config, Engine(), Nodes(), Mock(), lambda: [Mock(address=farms.VIP4, port=port)])  # type: ignore[arg-type]
         await watch._look()
         return [one.text for one in (await watch.show()).findings if one.kind.severity == "warning"]
 
@@ -150,9 +150,9 @@ def test_a_port_that_twice_refuses_only_the_other_server_has_a_firewall(
     accepts_itself: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     config = replace(farms.config(), rules=farms.config().rules[:1])
-    outside = PortWatch(config, Engine(), Nodes(), Mock())  # type: ignore[arg-type]
+    outside = FirewallMonitor(config, Engine(), Nodes(), Mock())  # type: ignore[arg-type]
     nodes = Mock()
-    inside = PortWatch(replace(config, me=config.members[1]), Engine(), nodes, Mock())  # type: ignore[arg-type]
+    inside = FirewallMonitor(replace(config, me=config.members[1]), Engine(), nodes, Mock())  # type: ignore[arg-type]
 
     async def look(*, is_new: bool) -> list[str]:
         monkeypatch.setattr(firewall, "refusal", knock := AsyncMock(return_value=ConnectionRefusedError()))
@@ -171,7 +171,7 @@ def test_a_port_that_twice_refuses_only_the_other_server_has_a_firewall(
 def test_a_mirrors_port_that_is_silent_twice_is_named(monkeypatch: pytest.MonkeyPatch, second: bool) -> None:
     module = ModuleConfig("heavy", Path("heavy"), ModuleMode.MIRROR, pair=PairConfig(NAMES, ("/srv/db",)))
     monkeypatch.setattr(firewall, "_is_dropped", AsyncMock(side_effect=[True, second]))
-    watch = PortWatch(farms.config(), Engine(), Nodes(), Mock())  # type: ignore[arg-type]
+    watch = FirewallMonitor(farms.config(), Engine(), Nodes(), Mock())  # type: ignore[arg-type]
 
     found = asyncio.run(watch._try_mirror(module))
     assert (found is not None and "TCP port 7800 of node3" in found.text) is second

@@ -28,7 +28,7 @@ class Rig:
         monkeypatch.setattr(forwarding, "monotonic", lambda: self.now_s)
         link = MagicMock(mac=mac_of(config.me.id))
         link.name = config.interfaces[0]
-        self.probes = forwarding.MarkProbes(config, b"key")
+        self.probes = forwarding.ForwardingProbes(config, b"key")
         self.probes.listen([link])
         self.peer = next(node.id for node in config.nodes if node != config.me)
         seals, plain, marked = Seals(b"key"), mac_of(self.peer), marker(config.farm) + bytes((self.peer, 1))

@@ -15,8 +15,8 @@ import pytest
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import Delivery
 from farmd.daemon.network import address_conflicts, listeners
-from farmd.daemon.network.address_conflicts import Rivals
-from farmd.daemon.network.host import HostKeeper
+from farmd.daemon.network.address_conflicts import AddressConflicts
+from farmd.daemon.network.host import HostController
 from farmd.daemon.network.listeners import UnservedRules
 from farmd.daemon.runtime import offenders
 from farmd.daemon.runtime.engine import EngineSupervisor
@@ -130,7 +130,7 @@ def test_who_says_that_vips_are_at_the_farms_other_virtual_mac_is_named_unless_t
     config = farms.config()
     assert config.spare_mac is not None
     engine = cast(EngineSupervisor, SilentEngine(farms.view()))
-    found = Rivals(config, (), engine, lambda *_: None)
+    found = AddressConflicts(config, (), engine, lambda *_: None)
     foreign, doubtful = (farms.VIP4, b"foreign"), (farms.VIP4, config.spare_mac)
 
     assert found._believe({foreign, doubtful}) == {foreign}
@@ -146,7 +146,7 @@ def test_the_farms_own_virtual_mac_is_not_called_another_host() -> None:
     """The VIPs have moved to the spare MAC. The engine of a node whose farmd is dead still announces the usual one."""
     config = farms.config()
     assert config.spare_mac is not None
-    found = Rivals(config, (), MagicMock(), lambda *_: None)
+    found = AddressConflicts(config, (), MagicMock(), lambda *_: None)
     found.config = replace(config, virtual_mac=config.spare_mac)
     assert "another host" not in found.finding((farms.VIP4, config.virtual_mac)).text
     assert "farmd runs on every node" in found.finding((farms.VIP4, config.virtual_mac)).remedy
@@ -157,9 +157,9 @@ def test_the_switch_is_not_blamed_for_frames_that_nobody_sent(monkeypatch: pytes
     """A server that was left alone keeps the view in which the others were members."""
     now_s = 0.0
     monkeypatch.setattr("farmd.host.frames.reach.time.monotonic", lambda: now_s)
-    keeper: Any = object.__new__(HostKeeper)
+    keeper: Any = object.__new__(HostController)
     keeper._config, keeper._engine, keeper._isolation = farms.config(), SilentEngine(farms.view()), ""
-    keeper._moves, keeper._tell, keeper._bridges = Offenders(1.0), MagicMock(), ()
+    keeper._moves, keeper._emit, keeper._bridges = Offenders(1.0), MagicMock(), ()
     keeper._usual_mac = keeper._config.virtual_mac
     keeper._reach = reach.Reach(keeper._config.virtual_mac, b"spare!", b"key")
     keeper._reach._wires = wires = [(MagicMock(recv=MagicMock(side_effect=BlockingIOError)), b"node 1")]
@@ -205,10 +205,10 @@ def test_a_keeper_that_begins_again_after_a_surprise_listens_again(
     monkeypatch: pytest.MonkeyPatch, failing: str
 ) -> None:
     """Its sockets hold the VIPs' multicast groups. Without them a switch that snoops brings no IPv6 client here."""
-    keeper = HostKeeper(farms.config(), farms.KEY, None, (), MagicMock(), list, MagicMock())
+    keeper = HostController(farms.config(), farms.KEY, None, (), MagicMock(), list, MagicMock())
     keeper._good, surprise = MagicMock(), OSError("no descriptor")
     monkeypatch.setattr(keeper, "_look", AsyncMock(side_effect=surprise if failing == "look" else None))
-    monkeypatch.setattr(keeper._rivals, "run", AsyncMock(side_effect=surprise))
+    monkeypatch.setattr(keeper._conflicts, "run", AsyncMock(side_effect=surprise))
 
     with pytest.raises(OSError, match="no descriptor"):
         asyncio.run(asyncio.wait_for(keeper.run(), 30))
@@ -217,7 +217,7 @@ def test_a_keeper_that_begins_again_after_a_surprise_listens_again(
 
 
 def test_a_deaf_node_names_every_way_out() -> None:
-    keeper = HostKeeper(farms.config(), farms.KEY, None, (), MagicMock(), list, MagicMock())
+    keeper = HostController(farms.config(), farms.KEY, None, (), MagicMock(), list, MagicMock())
     keeper._is_deaf = True
 
     (problem,) = asyncio.run(keeper.show()).problems
@@ -231,26 +231,26 @@ def test_a_farm_that_has_moved_back_blames_nobody(monkeypatch: pytest.MonkeyPatc
     for module in (address_conflicts, offenders):
         monkeypatch.setattr(module, "monotonic", lambda: now_s)
     assert config.spare_mac is not None
-    keeper = HostKeeper(config, bytes(16), None, (), AsyncMock(), list, MagicMock())
+    keeper = HostController(config, bytes(16), None, (), AsyncMock(), list, MagicMock())
     keeper._reach = wire = MagicMock(is_quiet=False, is_lost=False)
     claim = {(farms.VIP4, config.spare_mac)}
     keeper._impostors.see("10.0.0.9")
-    keeper._rivals._believe({*claim})  # A peer moves first.
+    keeper._conflicts._believe({*claim})  # A peer moves first.
     for mac, problems in ((config.spare_mac, 1), (config.virtual_mac, 0)):
         wire.look.return_value = mac
         asyncio.run(keeper._stay_reachable())
         assert len(asyncio.run(keeper.show()).problems) == problems
-    keeper._rivals._believe({*claim})  # A peer moves back last.
+    keeper._conflicts._believe({*claim})  # A peer moves back last.
     now_s += 6
-    assert keeper._rivals._believe({*claim}) == set()
+    assert keeper._conflicts._believe({*claim}) == set()
     now_s += 6
-    assert keeper._rivals._believe(set()) == claim, "a claim long after the move counts"
+    assert keeper._conflicts._believe(set()) == claim, "a claim long after the move counts"
 
 
 def test_nodes_with_the_same_mac_are_named(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     config, routes = replace(farms.config(tmp_path), delivery=Delivery.DIRECTED), MagicMock()
     monkeypatch.setattr("farmd.filter.routes.KernelRoutes", lambda _: routes)
-    keeper = HostKeeper(config, bytes(16), None, (), AsyncMock(), list, MagicMock())
+    keeper = HostController(config, bytes(16), None, (), AsyncMock(), list, MagicMock())
     routes.mac_at.return_value = bytes(6)
     assert not asyncio.run(keeper.show()).problems, "unknown addresses are not the same"
     routes.mac_at.return_value = bytes.fromhex("020000000007")

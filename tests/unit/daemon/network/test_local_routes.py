@@ -12,7 +12,7 @@ from typing import cast
 
 import pytest
 
-from farmd.daemon.network.local_routes import Detours
+from farmd.daemon.network.local_routes import LocalRoutes
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.host.vips import local_routes
 from farmd.host.vips.local_routes import WayOut
@@ -39,7 +39,7 @@ def test_only_a_module_that_is_known_to_run_elsewhere_is_led_out(monkeypatch: py
     engine = Engine()
 
     async def look() -> None:
-        modules = Detours(config, {"db"}, cast(EngineSupervisor, engine), None, lambda *_: None)
+        modules = LocalRoutes(config, {"db"}, cast(EngineSupervisor, engine), None, lambda *_: None)
         running = asyncio.create_task(modules.run())
 
         async def told() -> tuple[list[str], list[str], bytes | None]:

@@ -20,7 +20,7 @@ from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig, Profile
 from farmd.config.store_url import CREDENTIALS
 from farmd.daemon.changes.host_rules import host_faults
-from farmd.daemon.membership.gateway import GatewayWatch
+from farmd.daemon.membership.gateway import GatewayMonitor
 from farmd.daemon.policy.preflight import check_drain
 from farmd.daemon.policy.snapshot import Snapshot
 from farmd.joining import farm_text
@@ -83,7 +83,7 @@ def test_new_credentials_are_tried(tmp_path: Path, monkeypatch: pytest.MonkeyPat
 @pytest.mark.parametrize("config", [AVAILABLE, replace(PAIR, third_vote="etcd://store:2379")], ids=["gateway", "store"])
 def test_one_of_two_stays_if_the_other_says_that_it_could_not_go_on(config: FarmConfig) -> None:
     report = replace(seen({}), peers=seen({}).peers[:2])
-    watch = GatewayWatch(GATEWAY, MagicMock(), config, AsyncMock(report=AsyncMock(return_value=report)), MagicMock())
+    watch = GatewayMonitor(GATEWAY, MagicMock(), config, AsyncMock(report=AsyncMock(return_value=report)), MagicMock())
     watch._misses = 3
     troubled: dict[str, object] = {"problems": asyncio.run(watch.show()).problems}
     if config.third_vote:

@@ -1,418 +1,139 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A part of the daemon that fails begins again, and says so once."""
-
-from __future__ import annotations
+"""The runner: timers, wake-ups, failures, and the findings' delays and events."""
 
 import asyncio
-import shutil
-import signal
-from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import Mock
 
 import pytest
 
-from farmd.base.errors import ConfigError, KernelError, Refused
-from farmd.cluster.engine.config_store import ConfigStore, KeyedConfig
-from farmd.config.farm.keyring import KeyRing
-from farmd.config.farm.values import ServerConfig
-from farmd.config.mirror.reader import Directory, MirrorConfig, save
-from farmd.config.module import store
-from farmd.daemon import main, server
-from farmd.daemon.changes.reload import Reloader
-from farmd.daemon.changes.startup import examine, load_at_start
-from farmd.daemon.local_farm import LocalFarm
-from farmd.daemon.mirrors.manager import Mirrors
-from farmd.daemon.mirrors.orphans import LostFarm
-from farmd.daemon.modules.removed import FormerMirrors
-from farmd.daemon.runtime.controller import Part
-from farmd.joining import founding
-from farmd.model.nodes import MemberState
-from farmd.revisions import folder
-from farmd.revisions.files import AUTHORITY
-from farmd.revisions.revision import Revision
-from tests.unit import farms
-from tests.unit.alone import write_farm
-
-
-def test_a_part_that_fails_again_and_again_does_not_fill_the_events(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(server, "_PART_PAUSE_S", 0.0)
-    here: Any = SimpleNamespace(name="node1", state_dir=tmp_path)
-    daemon = server.Daemon(here, tmp_path / "farm.toml", SimpleNamespace())
-    failures = iter([OSError(28, "full")] * 5 + [OSError(5, "broken")] * 5)
-
-    class Disk(Part):
-        name = "disk"
-
-        async def run(self) -> None:
-            await asyncio.sleep(0)
-            if (failure := next(failures, None)) is None:
-                await asyncio.Event().wait()
-            raise failure or AssertionError
-
-    async def check() -> None:
-        task = asyncio.create_task(daemon._keep(Disk()))
-        for already in range(2):
-            await daemon.events.wait(already, 10, 10)
-        task.cancel()
-
-    asyncio.run(check())
-    assert ["full" in event["text"] for event in daemon.events.since(0, 100)] == [True, False]
-
-
-def test_a_daemon_that_becomes_the_next_one_can_be_stopped_meanwhile(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Else a server that has left its farm to be switched off waits for farmd for a minute and a half."""
-    handlers: list[object] = []
-    monkeypatch.setattr(main, "log", lambda *_: handlers.append(signal.getsignal(signal.SIGTERM)))
-    ended: Any = SimpleNamespace(
-        run=AsyncMock(return_value=server.Ending.LEFT), stop=None, server=SimpleNamespace(name="node1")
-    )
-    asyncio.run(main._serve(ended))
-    assert handlers == [signal.SIG_DFL]
-
-    ended.has_successor, ended.left = True, None
-    monkeypatch.setattr("sys.argv", ["farmd", "--systemd"])
-    monkeypatch.setattr("os.execv", lambda *_: handlers.append("the next one"))
-    for ended.is_stopped in (True, False):  # The signal came while it ended, or not at all.
-        main._run(ended)
-    assert handlers[1:] == [signal.SIG_DFL, signal.SIG_DFL, "the next one"]
-
-
-def test_a_file_that_was_cut_off_takes_no_server_out_of_its_farm(tmp_path: Path) -> None:
-    here: Any = SimpleNamespace(name="node1", state_dir=tmp_path)
-    daemon: Any = server.Daemon(here, tmp_path / "farm.toml", SimpleNamespace())
-    daemon.farm = SimpleNamespace()
-    (tmp_path / "farm.toml").write_text('[node]\nname = "node1"\n')
-    with pytest.raises(Refused, match="it names no farm any more"):
-        daemon.reload()
-
-
-PEERS = ("10.77.0.12", "10.77.0.13")
-
-
-def without(path: Path, *numbers: int) -> None:
-    """Write the farm.toml at `path` without these members, as a template does that knows some hosts only."""
-    gone = [f"number = {number}\n" for number in numbers]
-    parts = path.read_text().split("[[member]]")
-    path.write_text("[[member]]".join(part for part in parts if not any(line in part for line in gone)))
-
-
-def test_a_reload_throws_out_nobody_who_is_there(tmp_path: Path) -> None:
-    path = write_farm(tmp_path, peers=PEERS)
-    known = KeyedConfig.load(path)
-    states = {0: MemberState.UP, 1: MemberState.UP, 2: MemberState.UP}
-
-    async def report() -> Any:
-        return SimpleNamespace(
-            peers=[SimpleNamespace(id=node, state=state, connections=0) for node, state in states.items()]
-        )
-
-    farm: Any = object.__new__(LocalFarm)
-    farm._config, farm.reloader = known.config, reloader_of(known)
-    farm._engine = SimpleNamespace(goes_by_our_config=lambda _: False, report=report)
-    daemon: Any = server.Daemon(known.config.server, path, SimpleNamespace())
-    daemon.farm, daemon._go_over = farm, lambda _: asyncio.sleep(0)
-    asyncio.run(daemon.reload_edit())
-    without(path, 2)
-    with pytest.raises(Refused, match="it does not name node3, which would be out"):
-        asyncio.run(daemon.reload_edit())
-    states[2] = MemberState.LEFT
-    asyncio.run(daemon.reload_edit())
-    states[2] = MemberState.UP
-
-    async def apply() -> None:
-        daemon.reload()
-
-    asyncio.run(apply())
-
-
-def reloader_of(known: KeyedConfig) -> Any:
-    return Reloader(SimpleNamespace(newest=known), known.config, None, None)
-
-
-UNMIRRORED = 'services = ["db"]\n[[vip]]\naddress = "192.0.2.100"\n[[rule]]\nport = 5432\n'
-MIRRORED = f'mode = "mirror"\nnodes = ["node2", "node3"]\ndirectories = ["/srv/db"]\n{UNMIRRORED}'
-
-
-def with_mirror(home: Path) -> tuple[Path, Path]:
-    """farm.toml and the folder of a mirror module. farmd has come up with them."""
-    path, module = write_farm(home, peers=PEERS), home / "modules/db"
-    module.mkdir(parents=True)
-    (module / "module.toml").write_text(MIRRORED)
-    folder.note_used(KeyedConfig.load(path).config)
-    return path, module
-
-
-def test_a_mirror_ends_only_when_a_revision_has_removed_its_module(tmp_path: Path) -> None:
-    path, module = with_mirror(tmp_path)
-    (tmp_path / AUTHORITY).touch()
-    former = FormerMirrors(Mock(of_modules=lambda _: ["db"]), tmp_path, (), path, tmp_path, Mock())
-
-    def apply(number: int) -> None:
-        files = folder.read(KeyedConfig.load(path).config)
-        folder.archive_of(path).add(Revision(number, f"2026-01-0{number}T00:00:00.000Z", "ops", "a change", files))
-
-    (module / "module.toml").write_text(MIRRORED.replace("node3", "node1"))
-    apply(1)
-    store.remove(path, "db")
-    assert former.names() == []
-    apply(2)
-    assert former.names() == ["db"]
-    module.mkdir()
-    (module / "module.toml").write_text(MIRRORED)
-    apply(3)
-    assert former.names() == ["db"], "the module of this name runs on two other servers now"
-
-
-@pytest.mark.parametrize("edit", ["deleted", "moved aside", "another mode"])
-def test_a_restart_ends_no_mirror_by_an_edit_that_was_not_applied(tmp_path: Path, edit: str) -> None:
-    """A module that was ever changed has an earlier version, as after "moved aside". `FormerMirrors` would end it."""
-    path, module = with_mirror(tmp_path)
-    if edit == "deleted":
-        shutil.rmtree(module)
-    elif edit == "another mode":
-        (module / "module.toml").write_text(UNMIRRORED)
-    else:
-        (tmp_path / AUTHORITY).touch()
-        files = folder.read(KeyedConfig.load(path).config)
-        folder.archive_of(path).add(Revision(1, "2026-01-01T00:00:00.000Z", "ops", "module db is changed", files))
-        load_at_start(path, as_ordered=False)
-        store.remove(path, "db")
-
-    newest, _, told = load_at_start(path, as_ordered=False)
-
-    assert [one.name for one in newest.config.modules if one.pair] == ["db"]
-    assert (module / "module.toml").read_text() == MIRRORED
-    assert ("would end the mirror of module db" in told, "farmd has restored" in told) == (True, True)
-
-
-@pytest.mark.parametrize("is_applied", [False, True])
-def test_a_restart_takes_other_directories_of_a_mirror_only_from_a_revision(tmp_path: Path, is_applied: bool) -> None:
-    """Else the edit is what later changes are compared with, and its undo is refused."""
-    path, module = with_mirror(tmp_path)
-    (module / "module.toml").write_text(edit := MIRRORED.replace("/srv/db", "/srv/other"))
-    if is_applied:
-        files = folder.read(KeyedConfig.load(path).config)
-        folder.archive_of(path).add(Revision(2, "2026-01-01T00:00:00.000Z", "ops", "module db is added", files))
-
-    load_at_start(path, as_ordered=False)
-
-    assert (module / "module.toml").read_text() == (edit if is_applied else MIRRORED)
-
-
-@pytest.mark.parametrize("is_applied", [False, True])
-def test_a_restart_brings_no_removed_mirror_module_back(tmp_path: Path, is_applied: bool) -> None:
-    """farmd ended before the removal was in force, and somebody has made a harmless edit since."""
-    path, module = with_mirror(tmp_path)
-    if is_applied:
-        (tmp_path / AUTHORITY).touch()
-        files = replace(folder.read(KeyedConfig.load(path).config), modules={})
-        folder.archive_of(path).add(Revision(1, "2026-01-01T00:00:00.000Z", "ops", "module db is removed", files))
-        folder.finish(path, folder.archive_of(path))
-    else:
-        store.remove(path, "db")
-    path.write_text(f"# edited\n{path.read_text()}")
-
-    newest, _, told = load_at_start(path, as_ordered=False)
-
-    assert (newest.config.modules, module.exists(), told) == ((), False, "")
-
-
-def test_a_reload_ends_a_mirror_only_for_module_remove(tmp_path: Path) -> None:
-    (path, module), there = with_mirror(tmp_path), {0: 0, 1: 0}
-    farm = reloader_of(KeyedConfig.load(path))
-
-    def assert_refused() -> None:
-        with pytest.raises(Refused, match="farmctl module remove db"):
-            farm.check(KeyedConfig.load(path), there)
-
-    (module / "module.toml").write_text(UNMIRRORED)
-    assert_refused()
-    store.remove(path, "db")
-    farm.check(KeyedConfig.load(path), there)
-    (tmp_path / AUTHORITY).touch()  # In such a cluster, `module remove` makes a revision.
-    assert_refused()
-    farm.check(KeyedConfig.load(path), {})
-    (tmp_path / AUTHORITY).unlink()
-    shutil.rmtree(tmp_path / "modules")
-    assert_refused()
-
-
-def test_a_reload_gives_new_engines_no_untested_port(tmp_path: Path) -> None:
-    farm, there = reloader_of(KeyedConfig.load(write_farm(tmp_path, peers=PEERS))), {0: 0, 1: 0, 2: 0}
-    known = farm._configs.newest
-    port = replace(known, config=replace(known.config, port=4900))
-    both = replace(known, config=replace(port.config, pin_dir=tmp_path / "other"))
-    farm.check(port, there)
-    for accepted in (known, port):
-        farm._configs.newest = accepted
-        with pytest.raises(Refused, match="the new heartbeat port"):
-            farm.check(both, there)
-
-
-def test_a_reload_does_not_bring_a_node_back_that_is_just_leaving(tmp_path: Path) -> None:
-    path = write_farm(tmp_path, peers=PEERS)
-    daemon: Any = server.Daemon(KeyedConfig.load(path).config.server, path, SimpleNamespace())
-    daemon.farm = SimpleNamespace(is_leaving=True)
-    daemon.start_again()
-    assert not daemon.has_successor
-
-
-def test_a_reload_takes_no_interface_that_this_server_lacks(tmp_path: Path) -> None:
-    path = write_farm(tmp_path, peers=PEERS)
-    known = KeyedConfig.load(path)
-    farm = reloader_of(known)
-    text = path.read_text().replace("interfaces = [", 'interfaces = ["eth99", ')
-    path.write_text(text)
-    line = text[: text.index('"eth99"')].count("\n") + 1
-
-    with pytest.raises(ConfigError, match=rf'farm.toml:{line}:\d+: this server has no interface "eth99"\. There are:'):
-        farm.check(KeyedConfig.load(path), {0: 0})
-
-    farm._config = KeyedConfig.load(path).config
-    farm.check(KeyedConfig.load(path), {0: 0})  # It is gone since: that keeps nobody from changing something else.
-
-
-def test_a_reload_takes_neither_the_name_of_another_server_nor_a_new_engine_under_connections(tmp_path: Path) -> None:
-    path = write_farm(tmp_path, peers=PEERS)
-    known, text = KeyedConfig.load(path), path.read_text()
-    farm = reloader_of(known)
-    path.write_text(text.replace('name = "node1"', 'name = "node2"', 1))
-    with pytest.raises(ConfigError, match=r"farm.toml:\d+:\d+: this server is node1, and has no address of node2"):
-        farm.check(KeyedConfig.load(path), {0: 0})
-
-    path.write_text(text)
-    elsewhere = KeyedConfig(replace(known.config, pin_dir=tmp_path / "other"), known.ring)
-    with pytest.raises(Refused, match="resets its connections"):
-        farm.check(elsewhere, {0: 1, 1: 0, 2: 0})
-    farm.check(elsewhere, {0: 0, 1: 1, 2: 0})
-    with pytest.raises(Refused, match="without node3 nobody would serve"):
-        farm.check(elsewhere, {0: 0, 1: 1})
-    farm.check(elsewhere, {0: 0})  # Nobody serves before it, either.
-
-
-def test_a_reload_makes_no_other_node_a_witness_that_may_have_connections(tmp_path: Path) -> None:
-    path = write_farm(tmp_path, peers=PEERS)
-    known = KeyedConfig.load(path)
-    farm = reloader_of(known)
-    path.write_text(path.read_text().replace("number = 2\n", 'number = 2\nrole = "witness"\n'))
-    edited, drained = KeyedConfig.load(path), farms.view(drained=frozenset(farms.NODES[2:]))
-    for connections, view in ((0, farms.view()), (1, drained)):
-        with pytest.raises(Refused, match="it makes node3 a witness"):
-            farm.check(edited, {0: 0, 1: 0, 2: connections}, view)
-    farm.check(edited, {0: 1, 1: 1, 2: 0}, drained)
-    farm.check(edited, {0: 1, 1: 1}, farms.view())
-
-
-def test_a_server_objects_to_an_address_that_it_does_not_have(tmp_path: Path) -> None:
-    path = write_farm(tmp_path, peers=PEERS)
-    known = KeyedConfig.load(path)
-    farm = reloader_of(known)
-    path.write_text(path.read_text().replace(f'"{known.config.me.addresses[0]}"', '"10.77.0.31"'))
-    mistyped = KeyedConfig.load(path)
-    with pytest.raises(KernelError, match=r"address 10\.77\.0\.31: node1 does not have it"):
-        farm.check(mistyped, {0: 0})
-    assert "address 10.77.0.31" in [one.subject for one in examine(mistyped.config, keeps_farmd_out=False)]
-
-
-def test_a_reload_takes_no_key_that_cuts_this_node_off(tmp_path: Path) -> None:
-    known = KeyedConfig.load(write_farm(tmp_path, peers=PEERS))
-    farm = reloader_of(known)
-    strange = KeyedConfig(known.config, KeyRing.new())
-    with pytest.raises(Refused, match="the other nodes still use the old key"):
-        farm.check(strange, {0: 0, 1: 0})
-    farm.check(strange, {0: 0})  # A node that hears nobody may be getting the right key.
-
-    added = replace(known.ring, keys={**known.ring.keys, 9: bytes(32)})
-    for ring in (added, replace(added, active=9), replace(added, keys={9: bytes(32)}, active=9)):
-        farm.check(step := KeyedConfig(known.config, ring), {0: 1, 1: 1})
-        farm._configs.newest = step
-
-
-def test_a_start_takes_an_applied_removal_that_a_power_cut_has_kept_from_coming_into_force(tmp_path: Path) -> None:
-    path = write_farm(tmp_path, peers=PEERS)
-    folder.note_used(KeyedConfig.load(path).config)
-    text = path.read_text()
-    without(path, 2)
-    files = folder.read(KeyedConfig.load(path).config)
-    path.write_text(text)
-    folder.archive_of(path).add(Revision(1, "2026-01-01T00:00:00.000Z", "ops", "remove node3", files))
-
-    newest, _, told = load_at_start(path, as_ordered=False)
-
-    assert (len(newest.config.members), told) == (2, "")
-
-
-def test_the_event_after_a_typo_ends_its_question_with_one_mark(tmp_path: Path) -> None:
-    path = write_farm(tmp_path, peers=PEERS)
-    folder.note_used(KeyedConfig.load(path).config)
-    path.write_text(path.read_text().replace("[farm]\n", '[farm]\ngatewya = "192.0.2.1"\n'))
-
-    _, _, told = load_at_start(path, as_ordered=False)
-
-    assert 'Did you mean "gateway"? farmd has restored' in told
-
-
-def test_a_restart_makes_no_witness_by_an_edit_that_was_not_applied(tmp_path: Path) -> None:
-    path = write_farm(tmp_path, peers=PEERS)
-    before = KeyedConfig.load(path)
-    folder.note_used(before.config)
-    path.write_text(path.read_text().replace('name = "node3"', 'name = "node3"\nrole = "witness"'))
-
-    newest, _, told = load_at_start(path, as_ordered=False)
-
-    assert newest.id == before.id
-    assert "would make a witness of node3" in told
-
-
-@pytest.mark.parametrize(("numbers", "names"), [((1, 2), "node2 and node3"), ((2,), "node3")])
-def test_a_restart_throws_out_nobody_by_an_edit_that_was_not_applied(
-    tmp_path: Path, numbers: tuple[int, ...], names: str
-) -> None:
-    path = write_farm(tmp_path, peers=PEERS)
-    before = KeyedConfig.load(path)
-    folder.note_used(before.config)
-    without(path, *numbers)
-    edited = path.read_text()
-
-    newest, _, told = load_at_start(path, as_ordered=False)
-
-    assert (newest.id, path.with_name(folder.EDITED).read_text()) == (before.id, edited)
-    assert f"would put {names} out of the farm" in told
-    path.write_text(edited)
-    ConfigStore(before.config.state_dir).keep(KeyedConfig.load(path))
-    assert len(load_at_start(path, as_ordered=False)[0].config.members) == 3 - len(numbers), (
-        "it was reloaded, and farmd ended then"
+from farmd.base.errors import DaemonUnreachable
+from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, OpenFindings, StepResult, keep_running
+from farmd.daemon.server import Daemon
+from farmd.findings.finding import warning
+from tests.unit.hurried_loop import HurriedLoop, turn_with_the_loop
+
+SLOW = warning("slow", "{disk} is slow: {cause}", "", after_s=30, logged_as="disk.slow")
+FULL = warning("full", "{disk} is full", "", logged_as="disk.full")
+NO_ENGINE = DaemonUnreachable("the engine", "it does not run", "Wait")
+
+
+class Scripted(Controller):
+    """Each step takes `takes_s`, and returns or raises the next of `results`. The last one is repeated."""
+
+    name, takes_s = "disk", 0.0
+
+    def __init__(self, *results, **settings):
+        self.emitted, self.steps_s, self.results = Mock(), [], [*results] or [StepResult()]
+        super().__init__(self.emitted)
+        vars(self).update(settings)
+
+    async def step(self):
+        self.steps_s.append(round(asyncio.get_running_loop().time(), 2))
+        await asyncio.sleep(self.takes_s)
+        result = self.results.pop(0) if self.results[1:] else self.results[0]
+        if isinstance(result, Exception):
+            raise result
+        return result
+
+    @property
+    def events(self):
+        return [call.args[0] for call in self.emitted.mock_calls]
+
+
+@pytest.fixture(autouse=True)
+def _turns_begin_at_zero(monkeypatch):
+    turn_with_the_loop(monkeypatch)
+
+
+def run(controller, for_s, *happenings):
+    """Each of `happenings` is a time and what is called then. Returns what the controller shows at the end."""
+
+    async def story():
+        for at_s, action in happenings:
+            asyncio.get_running_loop().call_later(at_s, action)
+        task = asyncio.create_task(keep_running(controller, controller.emitted))
+        await asyncio.sleep(for_s)
+        assert task.cancel()
+        return await controller.show()
+
+    with asyncio.Runner(loop_factory=HurriedLoop) as runner:
+        return runner.run(story())
+
+
+@pytest.mark.parametrize(
+    ("results", "settings", "steps_s"),
+    [
+        ((), {}, [0]),
+        ((), {"every_s": 2}, [0, 2, 4]),
+        ((), {"every_s": 2, "first_s": 3}, [3, 4]),
+        ((StepResult(again_s=0.5), StepResult(again_s=0), StepResult()), {"every_s": 2}, [0, 0.5, 0.5, 2, 4]),
+        ((StepResult(), StepResult(again_s=UNTIL_WOKEN)), {"every_s": 1}, [0, 1]),
+        ((NO_ENGINE, NO_ENGINE, StepResult()), {}, [0, 1, 2]),
+    ],
+)
+def test_when_steps_are_taken(results, settings, steps_s):
+    run(controller := Scripted(*results, **settings), 5)
+
+    assert controller.steps_s == steps_s
+
+
+def test_wakes_during_a_step_lead_to_one_more_step():
+    controller = Scripted(takes_s=1)
+    run(controller, 9, (0.2, controller.wake), (0.4, controller.wake), (5, controller.wake))
+
+    assert controller.steps_s == [0, 1, 5]
+
+
+def test_the_daemons_events_wake_a_controller_and_its_children(tmp_path: Path):
+    daemon = Daemon(SimpleNamespace(name="node1", state_dir=tmp_path), tmp_path / "farm.toml", Mock())
+    child = Scripted(wakes_on=("view.started", "vote.wanted"))
+    daemon.add(Scripted(children=[child]))
+    run(
+        child,
+        9,
+        (1, lambda: daemon.emit("mirror.lost", "")),
+        (2, lambda: daemon.emit("view.started", "")),
+        (3, lambda: daemon.notify("vote.wanted", {})),
     )
 
-
-@pytest.mark.parametrize("farm", [None, "a farm"])
-def test_only_a_daemon_with_an_engine_says_that_it_serves_on(monkeypatch: pytest.MonkeyPatch, farm: object) -> None:
-    said: list[str] = []
-    monkeypatch.setattr(main, "log", lambda *words: said.append(words[-1]))
-    run = AsyncMock(return_value=server.Ending.STOPPED)
-    ended: Any = SimpleNamespace(run=run, stop=None, farm=farm, server=SimpleNamespace(name="node1"))
-    asyncio.run(main._serve(ended))
-    assert ["engine" in text for text in said] == [farm is not None]
+    assert child.steps_s == [0, 2, 3]
+    assert [event["type"] for event in daemon.events.since(0, 9)] == ["mirror.lost", "view.started"]
 
 
-@pytest.mark.parametrize("keys", ["mirror-keys", "keys of a person"])
-def test_a_server_without_a_farm_is_not_healthy_while_it_has_a_modules_data(tmp_path: Path, keys: str) -> None:
-    places = ("192.0.2.1:7800", "192.0.2.2:7800")
-    mirror = MirrorConfig("db", "0" * 32, 1, (Directory("/srv"),), *places, keys=f"{tmp_path}/{keys}/node-1")
-    save(tmp_path / "mirrors/db", mirror)
-    lost = LostFarm(ServerConfig("node1", tmp_path / "api", tmp_path), Mirrors(tmp_path / "mirrors", Mock(), Mock()))
+@pytest.mark.parametrize(("failure", "events"), [(NO_ENGINE, []), (KeyError("bug"), ["disk.failed"])])
+def test_a_failed_step_keeps_the_last_findings(failure, events):
+    controller = Scripted(StepResult([FULL(disk="sda")], [{"free": 0}]), failure, every_s=1)
+    shown = run(controller, 9)
 
-    problems = asyncio.run(lost.show()).problems
-
-    assert [one["severity"] for one in problems] == (["error"] if keys == "mirror-keys" else [])
+    assert (shown.findings, shown.data) == ([FULL(disk="sda")], [{"free": 0}])
+    assert controller.events == ["disk.full", *events]
+    assert len(controller.steps_s) > 5
 
 
-def test_no_token_is_spent_on_a_server_without_farmds_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("os.geteuid", lambda: 0)
-    with pytest.raises(Refused, match="systemd-tmpfiles"):
-        founding.check_new(tmp_path / "gone")
+def test_each_new_failure_is_logged():
+    run(controller := Scripted(*[OSError(28, "full")] * 3, OSError(5, "broken")), 9)
+
+    assert controller.events == ["disk.failed"] * 2
+
+
+def test_a_finding_is_logged_with_its_code_each_time_that_it_opens():
+    full = StepResult([FULL(disk="sda")])
+    shown = run(controller := Scripted(full, full, StepResult(), full, StepResult(), every_s=1), 9)
+
+    assert [call.args for call in controller.emitted.mock_calls] == [
+        ("disk.full", "sda is full", {"code": "full", "values": {"disk": "sda"}})
+    ] * 2
+    assert shown.findings == []
+
+
+def test_each_finding_waits_for_its_own_delay_whatever_its_cause():
+    findings, sdb = OpenFindings(), SLOW(disk="sdb", cause="")
+
+    assert findings.update([SLOW(disk="sda", cause="reads")], 0) == []
+    assert findings.update([SLOW(disk="sda", cause="writes"), sdb], 29) == findings.shown == []
+    assert findings.update([first := SLOW(disk="sda", cause="both"), sdb], 30) == findings.shown == [first]
+    assert findings.update([later := SLOW(disk="sda", cause="reads")], 58) == []
+    assert findings.update([later, sdb], 60) == []
+    assert findings.shown == [later]

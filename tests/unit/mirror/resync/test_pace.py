@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from farmd.mirror.resync.pace import LEARN_AFTER, START_BYTES_S, Controller, Pace, RateLimiter
+from farmd.mirror.resync.pace import LEARN_AFTER, START_BYTES_S, Pace, RateController, RateLimiter
 
 MIB = 1 << 20
 
@@ -16,7 +16,7 @@ MIB = 1 << 20
 class Server:
     """A disk in virtual time: an application's writes take `rest_ns` and more with what a resync does; in rounds."""
 
-    controller: Controller
+    controller: RateController
     rest_ns: float = 1e6
     full_bytes_s: float = 200 * MIB
     """At this rate of a resync a write takes twice as long."""
@@ -39,7 +39,7 @@ class Server:
 
 
 def test_a_resync_that_nobody_notices_goes_up_to_its_ceiling() -> None:
-    controller = Controller.start(Pace(ceiling_bytes_s=200 * MIB), 1e6, 2e6)
+    controller = RateController.start(Pace(ceiling_bytes_s=200 * MIB), 1e6, 2e6)
     for _ in range(50):
         controller = controller.sampled(1.05e6, 2.1e6)
 
@@ -50,7 +50,7 @@ def test_a_resync_that_nobody_notices_goes_up_to_its_ceiling() -> None:
 def test_a_resync_that_slows_applications_down_gives_way_and_never_stops(
     slow: tuple[float | None, float | None],
 ) -> None:
-    controller = Controller.start(Pace(), 1e6, 2e6)
+    controller = RateController.start(Pace(), 1e6, 2e6)
     rates = []
     for _ in range(LEARN_AFTER):
         controller = controller.sampled(*slow)
@@ -63,7 +63,7 @@ def test_a_resync_that_slows_applications_down_gives_way_and_never_stops(
 
 @pytest.mark.parametrize("slowdown", [1.5, 2.0, 3.0])
 def test_a_resync_settles_where_applications_are_at_their_limit(slowdown: float) -> None:
-    server = Server(Controller.start(Pace(slowdown=slowdown), 1e6, None))
+    server = Server(RateController.start(Pace(slowdown=slowdown), 1e6, None))
     server.run(100)
     seen = []
     for _ in range(200):
@@ -76,7 +76,7 @@ def test_a_resync_settles_where_applications_are_at_their_limit(slowdown: float)
 
 def test_what_is_usual_is_learnt_before_anything_is_fast() -> None:
     """Nobody wrote before the resync, so nobody knows what a write takes without it."""
-    server = Server(Controller.start(Pace(), None, None))
+    server = Server(RateController.start(Pace(), None, None))
 
     rates = server.run(LEARN_AFTER)
     assert set(rates[1:]) == {Pace().floor_bytes_s}
@@ -86,7 +86,7 @@ def test_what_is_usual_is_learnt_before_anything_is_fast() -> None:
 
 
 def test_applications_that_became_slow_by_themselves_do_not_hold_a_resync_up_for_ever() -> None:
-    server = Server(Controller.start(Pace(), 1e6, None))
+    server = Server(RateController.start(Pace(), 1e6, None))
     server.run(100)
     server.rest_ns = 10e6
 
@@ -99,7 +99,7 @@ def test_applications_that_became_slow_by_themselves_do_not_hold_a_resync_up_for
 @pytest.mark.parametrize("usual_ns", [None, 1e6])
 def test_an_application_that_writes_now_and_then_does_not_hold_a_resync_up(usual_ns: float | None) -> None:
     """It writes in every second sample, and ten times as slowly as was known, or nobody knows how fast."""
-    controller = Controller.start(Pace(), usual_ns, None)
+    controller = RateController.start(Pace(), usual_ns, None)
     for _ in range(2 * LEARN_AFTER):
         controller = controller.sampled(10e6, None).sampled(None, None)
     rates = []
@@ -112,7 +112,7 @@ def test_an_application_that_writes_now_and_then_does_not_hold_a_resync_up(usual
 
 def test_a_queue_that_empties_slowly_costs_one_fall() -> None:
     """A hiccup of the disk: the next samples still tell of what was queued before the rate fell."""
-    controller = Controller.start(Pace(), 1e6, None)
+    controller = RateController.start(Pace(), 1e6, None)
     for write_ns in (4e6, 4e6, 1e6, 1e6):
         controller = controller.sampled(write_ns, None)
 
@@ -120,7 +120,7 @@ def test_a_queue_that_empties_slowly_costs_one_fall() -> None:
 
 
 def test_a_disk_that_hiccups_by_itself_every_few_seconds_does_not_hold_a_resync_up() -> None:
-    server, rates = Server(Controller.start(Pace(), 1e6, None)), []
+    server, rates = Server(RateController.start(Pace(), 1e6, None)), []
     for _ in range(20):
         server.controller = server.controller.sampled(20e6, None)
         rates += server.run(15)
@@ -130,7 +130,7 @@ def test_a_disk_that_hiccups_by_itself_every_few_seconds_does_not_hold_a_resync_
 
 def test_a_moment_at_the_floor_teaches_nothing() -> None:
     """What was queued at a higher rate must not be taken for usual."""
-    controller = Controller.start(Pace(), 1e6, None)
+    controller = RateController.start(Pace(), 1e6, None)
     for _ in range(LEARN_AFTER):
         controller = controller.sampled(50e6, None)
 
@@ -138,7 +138,7 @@ def test_a_moment_at_the_floor_teaches_nothing() -> None:
 
 
 def test_nobody_notices_microseconds() -> None:
-    controller = Controller.start(Pace(), 20e3, None)
+    controller = RateController.start(Pace(), 20e3, None)
     for _ in range(50):
         controller = controller.sampled(150e3, None)
 
@@ -147,7 +147,7 @@ def test_nobody_notices_microseconds() -> None:
 
 
 def test_without_applications_there_is_nothing_to_spare() -> None:
-    controller = Controller.start(Pace(ceiling_bytes_s=100 * MIB), None, None)
+    controller = RateController.start(Pace(ceiling_bytes_s=100 * MIB), None, None)
     for _ in range(20):
         controller = controller.sampled(None, None)
 
@@ -156,7 +156,7 @@ def test_without_applications_there_is_nothing_to_spare() -> None:
 
 
 def test_an_administrators_limit_holds_below_the_floor_too() -> None:
-    controller = Controller.start(Pace(), 1e6, None).limited(MIB)
+    controller = RateController.start(Pace(), 1e6, None).limited(MIB)
     assert controller.limit_bytes_s == MIB
     for _ in range(20):
         controller = controller.sampled(9e6, None)
