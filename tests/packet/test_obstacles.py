@@ -10,9 +10,9 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from farmd.daemon.network.fence_watch import FenceWatch
 
 from farmd.config.farm.values import AttachMode
+from farmd.daemon.network.fence_watch import FenceWatch
 from farmd.doctor.link import attach_interrupts
 from farmd.filter import fence
 from farmd.filter.control import OBJECT

@@ -10,7 +10,6 @@ from pathlib import Path
 from unittest.mock import AsyncMock, MagicMock
 
 import pytest
-from farmd.daemon.modules.decision_log import DecisionLog, decisions
 from scapy.layers.inet import ICMP, IP, TCP, UDP, IPerror
 from scapy.layers.inet6 import ICMPv6EchoRequest, IPerror6, IPv6, IPv6ExtHdrFragment
 from scapy.layers.l2 import Ether
@@ -22,6 +21,7 @@ from farmd.config.module.values import ModuleConfig, ModuleMode, PairConfig
 from farmd.console.seen import Seen
 from farmd.console.views.overview import way_out
 from farmd.daemon.admin.history import ConnectionHistory
+from farmd.daemon.modules.decision_log import DecisionLog, decisions
 from farmd.daemon.modules.plan import undecided
 from farmd.daemon.network.connections import take_census
 from farmd.daemon.policy.explain import explain

@@ -12,11 +12,11 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from farmd.daemon.network.listener_memory import ListenerMemory
 
 from farmd.cluster.engine.kernel import listener_guard
 from farmd.cluster.engine.kernel.listener_guard import ListenerGuard
 from farmd.cluster.protocol.values.commands import Event, GuardClients
+from farmd.daemon.network.listener_memory import ListenerMemory
 from farmd.filter.guard import KernelGuard
 from farmd.host.net.listeners import Listener
 from farmd.model.hindrance import Hindrance
