@@ -74,7 +74,7 @@ class Scheduler(Controller):
             ApiRoute("/v1/planned/{command}", "Operation", self._forget, "DELETE", control),
         )
         self._me = config.me.name
-        self._file = StateFile(config.state_dir / "planned.json", [], _decode, _encode)
+        self._file = StateFile[list[ScheduledCommand]](config.state_dir / "planned.json", [], _decode, _encode)
         self._nodes = nodes
         self._accounts = accounts
         self._commands = self._file.read()

@@ -40,7 +40,9 @@ class PairClients:
         self._path = f"{module_path(module)}/clients"
         self._peer, self._nodes = peer, nodes
         self._config, self._book, self._filter = config, rule_book(config, module), filter_
-        self._file = StateFile(config.state_dir / f"clients-of-{module}", frozenset(), _decode, _encode)
+        self._file = StateFile[frozenset[ClientConnection]](
+            config.state_dir / f"clients-of-{module}", frozenset(), _decode, _encode
+        )
         self._known: frozenset[ClientConnection] = frozenset()
         """Clients from before the start of this farmd, or from before this node was fenced."""
         self._of_peer: frozenset[ClientConnection] = frozenset()
