@@ -12,7 +12,7 @@ from urllib.parse import quote, urlencode
 
 from farmd.base.errors import BadRequest, FarmError, NotFound
 from farmd.base.phrases import with_node_name
-from farmd.console.orders import OrderQuestion, is_stopped, question, with_prediction
+from farmd.console.commands import OrderQuestion, is_stopped, question, with_prediction
 from farmd.console.seen import Seen
 from farmd.console.texts import say
 from farmd.console.views import add, overview
@@ -202,7 +202,7 @@ async def order(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Page:
     """The question before an order."""
     seen = await lookout.look(visit)
     asked = await previewed(visit, seen, question(seen, wanted.path["what"], wanted.query))
-    return Page("order.html", asked.title, seen, values={"question": asked, "trouble": None, "loss": ""})
+    return Page("command.html", asked.title, seen, values={"question": asked, "trouble": None, "loss": ""})
 
 
 async def previewed(visit: Visit, seen: Seen, asked: OrderQuestion) -> OrderQuestion:
@@ -345,7 +345,7 @@ async def errand(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Page:
     seen, name, node = await lookout.look(visit), wanted.path["errand"], wanted.path["name"]
     text = (await visit.get(f"{seen.api(node)}/errands/{quote(name, safe='')}", within_s=_WATCHED_S)).data["text"]
     values = {"errand": name, "node": node, "text": text}
-    return Page("errand.html", say(f"errand.{name}", node=node), seen, values=values)
+    return Page("operation.html", say(f"errand.{name}", node=node), seen, values=values)
 
 
 PAGES: tuple[tuple[str, MakePage, AccessRole], ...] = (

@@ -27,8 +27,8 @@ from starlette.routing import Match, Route
 from farmd import __version__
 from farmd.base.clock import utc_text
 from farmd.base.errors import BadRequest, ConfigError, FarmError, NotFound, NotPermitted, Refused
+from farmd.console.commands import FOR_ADMINS, Call, loss_of, planned, question
 from farmd.console.markup import ProseTemplate, manual_href, manual_page
-from farmd.console.orders import FOR_ADMINS, Call, loss_of, planned, question
 from farmd.console.pages import PAGES, Page, PageAddress, plan_page, previewed
 from farmd.console.signin import SignIn
 from farmd.console.texts import count, ended, moment, say
@@ -214,7 +214,7 @@ class Console:
                 await visit.order(call.method, call.path, {**call.body, **forced})
         except FarmError as error:
             loss, told = loss_of(error, pair(seen, asked.may_lose)) if asked.may_lose else ("", error)
-            page = Page("order.html", asked.title, seen)
+            page = Page("command.html", asked.title, seen)
             return self._html(page, visit, 409, question=await previewed(visit, seen, asked), trouble=told, loss=loss)
         return RedirectResponse("/" if later else asked.back, 303)
 
