@@ -66,7 +66,7 @@ def exit_code(error: FarmError) -> ExitCode:
     return _BY_CODE.get(error.code, ExitCode.FAILED)
 
 
-def tell(error: FarmError, source: str | None = None) -> None:
+def print_error(error: FarmError, source: str | None = None) -> None:
     """Write `error` to stderr. For a ConfigError also quote the wrong lines, from `source` or else from its file."""
     if isinstance(error, ConfigError):
         from farmd.config import excerpt

@@ -67,7 +67,7 @@ def up(
     networks: Annotated[int, typer.Option("--networks", help="2 adds a second heartbeat network")] = 1,
     witness: Annotated[bool, typer.Option("--witness", help="Add a witness")] = False,
     console: Annotated[
-        bool, typer.Option("--console", help="Run farm-web on every node: for the console, and orders between nodes")
+        bool, typer.Option("--console", help="Run farm-web on every node: for the console, and commands between nodes")
     ] = False,
     profile: ProfileOption = Profile.EXCLUSIVE,
     timing: Annotated[

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import NoReturn
 
 from farmd.base.errors import FarmError
-from farmd.cli.errors import ExitCode, exit_code, tell
+from farmd.cli.errors import ExitCode, exit_code, print_error
 from farmd.cli.output import ReaderGone
 from farmd.cli.session import ALL, Session, on_all
 
@@ -40,7 +40,7 @@ def run(arguments: Sequence[str]) -> int:
             code = carry_out(arguments)
         sys.stdout.flush()
     except FarmError as error:
-        tell(error)
+        print_error(error)
         return exit_code(error)
     except (ReaderGone, BrokenPipeError):
         # Python flushes stdout at exit, and would print an error about the closed pipe. So let it write to /dev/null.

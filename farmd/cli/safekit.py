@@ -18,7 +18,7 @@ from farmd.base.terminal import printable
 from farmd.client import Client
 
 _SEVERITIES = {"printi": "info", "printw": "warning", "printe": "error"}
-_ORDERS = ("start", "stop", "restart", "stopstart", "forcestop")
+_COMMANDS = ("start", "stop", "restart", "stopstart", "forcestop")
 _STATUS = {"STOP": 0, "WAIT": 1, "ALONE": 2, "UP": 2, "PRIM": 3, "SECOND": 4}
 """Exit status of `state -lq`."""
 _WITHOUT_VALUE = ("-n", "-l", "-v", "-lq", "-q")
@@ -67,7 +67,7 @@ def run(arguments: Sequence[str]) -> int:
         text = printable(" ".join(call.words[1:]))
         _client().order_module(call.module, "say", {"severity": _SEVERITIES[verb], "text": text})
         return 0
-    if verb in _ORDERS:
+    if verb in _COMMANDS:
         cause = f"{call.options['-i']} ordered it" if "-i" in call.options else ""
         _client().order_module(call.module, verb, {"cause": cause})
         return 0

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Questions before an order: each says what the order costs, and shows the servers before and after it. Pure."""
+"""Questions before a command: each says what the command costs, and shows the servers before and after it. Pure."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ from farmd.model.answers import MemberData, PredictionData
 from farmd.model.nodes import MAX_WEIGHT, MemberChange, Role
 
 _ON_ONE = ("start", "stop", "restart", "swap", "prim", "first", "pause", "resume", "boot-off", "boot-auto")
-"""Orders about a module on one server."""
+"""Commands about a module on one server."""
 _ON_MIRROR: Mapping[str, tuple[str, Mapping[str, Any]]] = {
     "first": ("promote", {"accept": "first"}),
     "prim": ("promote", {}),
     "swap": ("swap", {"force": False}),
 }
-"""Orders about a mirror without a module, as the API has them."""
+"""Commands about a mirror without a module, as the API has them."""
 FOR_ADMINS = frozenset(
     (
         "alone",
@@ -41,12 +41,12 @@ FOR_ADMINS = frozenset(
         "prim",
     )
 )
-"""Orders that only administrators may give."""
+"""Commands that only administrators may give."""
 
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """What the order does: one request to the API."""
+    """What the command does: one request to the API."""
 
     method: str
     path: str
@@ -54,8 +54,8 @@ class Call:
 
 
 @dataclass(frozen=True, slots=True)
-class OrderField:
-    """A value that a person types before the order. With `most` it is a number, up to that."""
+class CommandField:
+    """A value that a person types before the command. With `most` it is a number, up to that."""
 
     name: str
     label: str
@@ -81,8 +81,8 @@ class Preview:
 
 
 @dataclass(frozen=True, slots=True)
-class OrderQuestion:
-    """Asked before an order. `back` is the page that it came from, and goes to."""
+class CommandQuestion:
+    """Asked before a command. `back` is the page that it came from, and goes to."""
 
     title: str
     detail: str
@@ -91,19 +91,19 @@ class OrderQuestion:
     calls: tuple[Call, ...]
     now: tuple[Slab, ...] = ()
     then: tuple[Slab, ...] = ()
-    asks: OrderField | None = None
+    asks: CommandField | None = None
     also: tuple[str, ...] = ()
     """What follows for single modules."""
     can_force: bool = False
     can_wait: bool = True
     """Whether it can be planned for another time."""
     may_lose: str = ""
-    """A module: if the order is refused because its data would be lost, a person may accept that."""
+    """A module: if the command is refused because its data would be lost, a person may accept that."""
     preview: Preview | None = None
     """If given, `now` and `then` come from farmd's prediction: see `with_prediction`."""
 
 
-def question(seen: Seen, what: str, given: Mapping[str, str]) -> OrderQuestion:
+def question(seen: Seen, what: str, given: Mapping[str, str]) -> CommandQuestion:
     """The question before `what`; `given` says on which node, of which module. Raises BadRequest, NotFound."""
     if what in _ABOUT_NODES:
         member = seen.member(given.get("node", ""))
@@ -120,7 +120,7 @@ def question(seen: Seen, what: str, given: Mapping[str, str]) -> OrderQuestion:
         name = given.get("modules", "")
         call = Call("POST", f"/v1/drills/{quote(name, safe='')}", {"standby": what == "trial"})
         title, detail = say(f"order.{what}_title", module=name), say(f"order.{what}_detail")
-        return OrderQuestion(title, detail, say(f"order.{what}"), f"/modules/{quote(name, safe='')}", (call,))
+        return CommandQuestion(title, detail, say(f"order.{what}"), f"/modules/{quote(name, safe='')}", (call,))
     if what in ("compare", "mend"):
         return _compare(seen, what, next((given[kind] for kind in ("modules", "mirrors") if kind in given), ""), given)
     if what == "rollback" and given.get("revision", "").isdecimal():
@@ -129,7 +129,7 @@ def question(seen: Seen, what: str, given: Mapping[str, str]) -> OrderQuestion:
         seen_then = given.get("seen", "")
         base = {"based_on": int(seen_then)} if seen_then.isdecimal() else {}
         back = Call("POST", "/v1/configuration", {"revision": number, **base})
-        return OrderQuestion(title, detail, say("config.go_back"), "/configuration", (back,))
+        return CommandQuestion(title, detail, say("config.go_back"), "/configuration", (back,))
     if what == "remove-module":
         name = given.get("modules", "")
         if not is_stopped(seen, name):
@@ -137,31 +137,31 @@ def question(seen: Seen, what: str, given: Mapping[str, str]) -> OrderQuestion:
             raise Refused(f"module {name}", "it runs", "Stop it everywhere, then remove it")
         title, detail = say("order.remove_title", module=name), say("order.remove_detail")
         call = Call("POST", "/v1/configuration", {"module": name})
-        return OrderQuestion(title, detail, say("order.remove"), "/", (call,))
+        return CommandQuestion(title, detail, say("order.remove"), "/", (call,))
     if what == "notice":
         title, detail = say("order.notice_title"), say("order.notice_detail")
         call = Call("POST", "/v1/stories/test")
-        return OrderQuestion(title, detail, say("order.notice"), "/configuration", (call,))
+        return CommandQuestion(title, detail, say("order.notice"), "/configuration", (call,))
     if what == "unplan":
         path = f"{seen.api(given.get('node', ''))}/planned/{quote(given.get('id', ''), safe='')}"
         title, detail = say("planned.unplan_title"), given.get("what", "")
-        return OrderQuestion(title, detail, say("planned.unplan"), "/", (Call("DELETE", path),), can_wait=False)
+        return CommandQuestion(title, detail, say("planned.unplan"), "/", (Call("DELETE", path),), can_wait=False)
     if what == "remove-user":
         name = given.get("user", "")
         call = Call("DELETE", f"/v1/users/{quote(name, safe='')}")
         title, detail = say("user.remove_title", name=name), say("user.remove_detail", name=name)
-        return OrderQuestion(title, detail, say("user.remove"), "/users", (call,))
+        return CommandQuestion(title, detail, say("user.remove"), "/users", (call,))
     raise NotFound(f"order {what}", "there is no such command", "Go back to the overview")
 
 
-def _drain(seen: Seen, member: MemberData, _: Mapping[str, str]) -> OrderQuestion:
+def _drain(seen: Seen, member: MemberData, _: Mapping[str, str]) -> CommandQuestion:
     name = member["name"]
     way = seen.api(name if name in seen.others else seen.asked)  # It knows what it can hand over.
     detail = say("order.drain_detail", connections=count("connection", member["connections"] or 0))
     then_off = say("order.drain_then_off" if seen.may_lose_one or not member["voter"] else "nodepage.leave_on_detail")
     if only_here := [one.name for one in pairs(seen) if one.primary == name and not one.in_sync]:
         then_off = say("order.drain_only_copy", modules=", ".join(only_here))
-    return OrderQuestion(
+    return CommandQuestion(
         say("order.drain_title", node=name),
         f"{detail} {then_off}",
         say("order.drain"),
@@ -186,23 +186,23 @@ def _moves(seen: Seen, node: str) -> Iterator[str]:
             yield say("order.drain_alone", module=copies.name, node=node)
 
 
-def _ready(seen: Seen, member: MemberData, _: Mapping[str, str]) -> OrderQuestion:
+def _ready(seen: Seen, member: MemberData, _: Mapping[str, str]) -> CommandQuestion:
     name = member["name"]
     title, detail = say("order.ready_title", node=name), say("order.ready_detail")
     call = Call("POST", f"/v1/members/{quote(name, safe='')}/ready")
     preview = Preview(name, MemberChange.UNDRAIN)
-    return OrderQuestion(title, detail, say("order.ready"), node_href(name), (call,), preview=preview)
+    return CommandQuestion(title, detail, say("order.ready"), node_href(name), (call,), preview=preview)
 
 
-def _go_on_alone(seen: Seen, member: MemberData, __: Mapping[str, str]) -> OrderQuestion:
+def _go_on_alone(seen: Seen, member: MemberData, __: Mapping[str, str]) -> CommandQuestion:
     name = member["name"]
     title, detail = say("order.alone_title", node=name), say("order.alone_detail")
     # It has to say so itself.
     call = Call("POST", f"{seen.api(name)}/members/{quote(name, safe='')}/ready", {"alone": True})
-    return OrderQuestion(title, detail, say("order.alone"), node_href(name), (call,), can_wait=False)
+    return CommandQuestion(title, detail, say("order.alone"), node_href(name), (call,), can_wait=False)
 
 
-def _weight(seen: Seen, member: MemberData, given: Mapping[str, str]) -> OrderQuestion:
+def _weight(seen: Seen, member: MemberData, given: Mapping[str, str]) -> CommandQuestion:
     name = member["name"]
     old = max((part["weight"] for part in member["groups"]), default=100)
     text = given.get("weight", str(old))
@@ -211,22 +211,22 @@ def _weight(seen: Seen, member: MemberData, given: Mapping[str, str]) -> OrderQu
     call = Call("POST", f"/v1/members/{quote(name, safe='')}/weight", {"weight": int(text)})
     title, detail = say("order.weight_title", node=name), say("order.weight_detail")
     preview = Preview(name, MemberChange.WEIGHT, int(text))
-    asks = OrderField("weight", say("order.weight_label"), str(int(text)), MAX_WEIGHT, name)
-    return OrderQuestion(title, detail, say("order.weight"), node_href(name), (call,), asks=asks, preview=preview)
+    asks = CommandField("weight", say("order.weight_label"), str(int(text)), MAX_WEIGHT, name)
+    return CommandQuestion(title, detail, say("order.weight"), node_href(name), (call,), asks=asks, preview=preview)
 
 
-def _examine(seen: Seen, member: MemberData, _: Mapping[str, str]) -> OrderQuestion:
+def _examine(seen: Seen, member: MemberData, _: Mapping[str, str]) -> CommandQuestion:
     name = member["name"]
     call = Call("POST", f"{seen.api(name)}/checkup")
     title, detail = say("nodepage.examine_title", node=name), say("nodepage.examine_detail")
-    return OrderQuestion(title, detail, say("nodepage.examine"), _errand(name, "checkup"), (call,))
+    return CommandQuestion(title, detail, say("nodepage.examine"), _operation_href(name, "checkup"), (call,))
 
 
-def _errand(node: str, name: str) -> str:
+def _operation_href(node: str, name: str) -> str:
     return f"{node_href(node)}/errands/{name}"
 
 
-def _remove_node(seen: Seen, member: MemberData, _: Mapping[str, str]) -> OrderQuestion:
+def _remove_node(seen: Seen, member: MemberData, _: Mapping[str, str]) -> CommandQuestion:
     """For good. The first call finds out whether the others could go on without it, before anything ends."""
     name, others = member["name"], [one for one in seen.status["members"] if one["name"] != member["name"]]
     if name == seen.asked:
@@ -248,23 +248,23 @@ def _remove_node(seen: Seen, member: MemberData, _: Mapping[str, str]) -> OrderQ
         Call("POST", f"/v1/members/{place}/remove", {"force": bool(away), "alone": alone}),
     )
     preview = Preview(name, MemberChange.FAILURE, own=Slab("", say("removal.out")))
-    return OrderQuestion(
+    return CommandQuestion(
         say("removal.title", node=name),
         detail,
         say("removal.order"),
-        _errand(seen.asked, "removal"),
+        _operation_href(seen.asked, "removal"),
         calls,
         preview=preview if member["role"] == Role.NODE else None,
         also=tuple(also),
     )
 
 
-def _third_vote(seen: Seen, given: Mapping[str, str]) -> OrderQuestion:
+def _third_vote(seen: Seen, given: Mapping[str, str]) -> CommandQuestion:
     place = given.get("store", seen.third_vote["store"] if seen.third_vote else "").strip()
     call = Call("POST", "/v1/configuration", {"third_vote": place})
     title, detail = say("order.third_title"), say("order.third_detail", node=seen.asked)
-    asks = OrderField("store", say("order.third_label"), place)
-    return OrderQuestion(title, detail, say("order.third"), "/", (call,), asks=asks)
+    asks = CommandField("store", say("order.third_label"), place)
+    return CommandQuestion(title, detail, say("order.third"), "/", (call,), asks=asks)
 
 
 def is_stopped(seen: Seen, module: str) -> bool:
@@ -272,7 +272,7 @@ def is_stopped(seen: Seen, module: str) -> bool:
     return all(data["state"] == "STOP" for one in seen.nodes if (data := seen.module(module, one["name"])))
 
 
-def _module(seen: Seen, what: str, module: str, node: str, then: str) -> OrderQuestion:
+def _module(seen: Seen, what: str, module: str, node: str, then: str) -> CommandQuestion:
     told = {one["name"]: data for one in seen.nodes if (data := seen.module(module, one["name"]))}
     # The primary last: else another server would take the module over.
     have = sorted(told, key=lambda name: told[name]["state"] in ("PRIM", "ALONE"))
@@ -285,11 +285,11 @@ def _module(seen: Seen, what: str, module: str, node: str, then: str) -> OrderQu
     if node == "all":
         title, detail = say(f"order.{what}_all_title", module=module), say(f"order.{what}_all_detail")
         also = (say("order.remove_later"),) if then == "remove" else ()
-        return OrderQuestion(title, detail, say(f"order.{what}_all"), path, calls, also=also)
+        return CommandQuestion(title, detail, say(f"order.{what}_all"), path, calls, also=also)
     title, detail = say(f"order.{what}_title", module=module, node=node), say(f"order.{what}_detail")
     both = _swapped(seen, module, node) if what == "swap" else ((), ())
     may_lose = module if what == "prim" else ""
-    return OrderQuestion(title, detail, say(f"order.{what}"), path, calls, *both, may_lose=may_lose)
+    return CommandQuestion(title, detail, say(f"order.{what}"), path, calls, *both, may_lose=may_lose)
 
 
 def _swapped(seen: Seen, name: str, node: str) -> tuple[tuple[Slab, ...], tuple[Slab, ...]]:
@@ -304,7 +304,7 @@ def _swapped(seen: Seen, name: str, node: str) -> tuple[tuple[Slab, ...], tuple[
     return tuple(now), tuple(then)
 
 
-def _mirror(seen: Seen, what: str, name: str, node: str) -> OrderQuestion:
+def _mirror(seen: Seen, what: str, name: str, node: str) -> CommandQuestion:
     """A mirror without a module."""
     path = f"/mirrors/{quote(name, safe='')}"
     if what not in _ON_MIRROR:
@@ -315,10 +315,10 @@ def _mirror(seen: Seen, what: str, name: str, node: str) -> OrderQuestion:
     detail = say("order.prim_by_hand" if what == "prim" else f"order.{what}_detail")
     both = _swapped(seen, name, node) if what == "swap" else ((), ())
     may_lose = name if what == "prim" else ""
-    return OrderQuestion(title, detail, say(f"order.{what}"), path, (call,), *both, may_lose=may_lose)
+    return CommandQuestion(title, detail, say(f"order.{what}"), path, (call,), *both, may_lose=may_lose)
 
 
-def _compare(seen: Seen, what: str, name: str, given: Mapping[str, str]) -> OrderQuestion:
+def _compare(seen: Seen, what: str, name: str, given: Mapping[str, str]) -> CommandQuestion:
     """Whether the two copies of a mirror are equal; `mend` makes them so."""
     copies = pair(seen, name)
     if copies is None or not copies.in_sync:
@@ -329,7 +329,9 @@ def _compare(seen: Seen, what: str, name: str, given: Mapping[str, str]) -> Orde
     title = say(f"compare.{what}_title", module=name, node=copies.primary, other=copies.second)
     detail = say(f"compare.{what}_detail", node=copies.primary, other=copies.second)
     back = f"/{'mirrors' if 'mirrors' in given else 'modules'}/{quote(name, safe='')}"
-    return OrderQuestion(title, detail, say(f"compare.{what}"), back, (Call("POST", path, {"repair": what == "mend"}),))
+    return CommandQuestion(
+        title, detail, say(f"compare.{what}"), back, (Call("POST", path, {"repair": what == "mend"}),)
+    )
 
 
 def planned(title: str, calls: Sequence[Call], at: str) -> Call:
@@ -348,8 +350,8 @@ def loss_of(error: FarmError, copies: CopyPair | None) -> tuple[str, FarmError]:
     return error.accept, told
 
 
-def with_prediction(seen: Seen, asked: OrderQuestion, preview: Preview, predicted: PredictionData) -> OrderQuestion:
-    """`asked` with each server's share of clients in the first group, before and after the order."""
+def with_prediction(seen: Seen, asked: CommandQuestion, preview: Preview, predicted: PredictionData) -> CommandQuestion:
+    """`asked` with each server's share of clients in the first group, before and after the command."""
     group = next((group for group in seen.status["groups"] if seen.rules(group)), "")
     now = {one["name"]: part["effective_weight"] for one in seen.living if (part := share(one, group))}
     after = zip(seen.nodes, _shares(seen, predicted["weights"].get(group, {})), strict=True)

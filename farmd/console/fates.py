@@ -58,13 +58,13 @@ def at_risk(seen: Seen) -> dict[str, list[str]]:
 
 
 def moves_by_itself(seen: Seen, name: str, to: str) -> bool:
-    """Whether farmd moves the mirror `name` to the server `to` without an order."""
+    """Whether farmd moves the mirror `name` to the server `to` without a command."""
     module = seen.module(name, to)
     return module is not None and module["wanted"] and module.get("takeover") != "manual"
 
 
 def _of_pair(seen: Seen, service: Service, copies: CopyPair, node: str, standby: str) -> ServiceFate:
-    is_doubtful = _has_trouble(seen, service, copies)
+    is_doubtful = _is_doubtful(seen, service, copies)
     if node == standby:
         if is_doubtful or not copies.primary:
             return ServiceFate(say("nodepage.may_stop"))
@@ -79,7 +79,7 @@ def _of_pair(seen: Seen, service: Service, copies: CopyPair, node: str, standby:
     return ServiceFate(say("nodepage.other_takes", node=standby), goes_on=True)
 
 
-def _has_trouble(seen: Seen, service: Service, copies: CopyPair) -> bool:
+def _is_doubtful(seen: Seen, service: Service, copies: CopyPair) -> bool:
     """Whether a server knows of something that may keep one copy from going on without the other."""
     if any(copy.get("has_failover_trouble") or copy.get("has_disk_trouble") for copy in copies.told.values()):
         return True

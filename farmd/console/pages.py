@@ -12,7 +12,7 @@ from urllib.parse import quote, urlencode
 
 from farmd.base.errors import BadRequest, FarmError, NotFound
 from farmd.base.phrases import with_node_name
-from farmd.console.commands import OrderQuestion, is_stopped, question, with_prediction
+from farmd.console.commands import CommandQuestion, is_stopped, question, with_prediction
 from farmd.console.seen import Seen
 from farmd.console.texts import say
 from farmd.console.views import add, overview
@@ -26,7 +26,7 @@ from farmd.console.views.comparison import comparison
 from farmd.console.views.copies import pair
 from farmd.console.views.editor import mistakes
 from farmd.console.views.timeline import MOST_LINES, SPANS_S, NodeHistory, chart
-from farmd.console.visit import Lookout, Visit, with_old_events
+from farmd.console.visit import ClusterPoller, Visit, with_old_events
 from farmd.model.answers import PlanData
 from farmd.model.callers import AccessRole
 from farmd.model.storydata import StoryData
@@ -61,12 +61,12 @@ class PageAddress:
     query: Mapping[str, str]
 
 
-MakePage = Callable[[Lookout, Visit, PageAddress], Awaitable[Page]]
+MakePage = Callable[[ClusterPoller, Visit, PageAddress], Awaitable[Page]]
 
 
-async def overview_page(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Page:
+async def overview_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
     """The overview."""
-    seen = await lookout.look(visit)
+    seen = await poller.poll(visit)
     answers = overview.answers(seen)
     values = {
         "board": overview.board(seen),
@@ -81,9 +81,9 @@ async def overview_page(lookout: Lookout, visit: Visit, wanted: PageAddress) -> 
     return Page("overview.html", seen.farm, seen, values=values, answers=tuple(answers))
 
 
-async def node(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Page:
+async def node(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
     """One server."""
-    seen = await lookout.look(visit)
+    seen = await poller.poll(visit)
     member = seen.member(wanted.path["name"])
     if member is None:
         raise NotFound(f"node {wanted.path['name']}", "the cluster has no such node", "Go back to the overview")
@@ -99,9 +99,9 @@ async def node(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Page:
     return Page("node.html", f"{answers[0].says}: {seen.farm}", seen, values=values, answers=tuple(answers))
 
 
-async def service(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Page:
+async def service(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
     """A module, rules without one, or a mirror; with `?client=ADDRESS` also who answers that client."""
-    seen = await lookout.look(visit)
+    seen = await poller.poll(visit)
     kind, name = ServiceKind(wanted.path["kind"]), wanted.path["name"]
     one = next((one for one in services(seen) if one.kind is kind and one.name == name), None)
     if one is None:
@@ -129,7 +129,7 @@ async def service(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Page:
         "decisions": servicepage.decisions(seen, one),
         "client": client,
         "who": None,
-        "trouble": None,
+        "failure": None,
     }
     if client and rules:
         asked = {"client": client, "vip": rules[0]["vip"], "vport": rules[0]["port"]}
@@ -137,14 +137,14 @@ async def service(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Page:
             explained = (await visit.get(f"/v1/explain?{urlencode(asked)}")).data
             values["who"] = servicepage.who_answers(seen, explained)
         except FarmError as error:
-            values["trouble"] = error
+            values["failure"] = error
     title = f"{one.title}: {answers[0].says}"
     return Page("service.html", title, seen, values=values, answers=tuple(answers))
 
 
-async def output(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Page:
+async def output(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
     """What the last script of a module wrote on a node, as it writes it."""
-    seen = await lookout.look(visit)
+    seen = await poller.poll(visit)
     module, place = wanted.path["name"], wanted.path["node"]
     path = f"{seen.api(place)}/modules/{quote(module, safe='')}/output?offset=-{_OUTPUT_BYTES}"
     values = {"module": module, "node": place, "output": (await visit.get(path, within_s=_WATCHED_S)).data}
@@ -174,9 +174,9 @@ async def _chart(
     return {"span": span, "chart": chart(title, history, nodes, seen.at, stories, unit=" %" if group else "")}
 
 
-async def events(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Page:
+async def events(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
     """What happened on all nodes; `?find=WORDS`."""
-    seen = await lookout.look(visit)
+    seen = await poller.poll(visit)
     find, only = wanted.query.get("find", ""), wanted.query.get("only", "")
     if find or only:
         seen = await with_old_events(seen, visit)
@@ -185,9 +185,9 @@ async def events(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Page:
     return Page("events.html", say("events.title", farm=seen.farm), seen, "events", values)
 
 
-async def story(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Page:
+async def story(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
     """Why something failed over."""
-    seen = await lookout.look(visit)
+    seen = await poller.poll(visit)
     told = (await visit.get(f"/v1/stories/{quote(wanted.path['name'], safe='')}")).data
     answers = storypage.answers(told)
     values = {
@@ -198,14 +198,14 @@ async def story(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Page:
     return Page("story.html", told["text"], seen, "events", values, tuple(answers))
 
 
-async def order(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Page:
-    """The question before an order."""
-    seen = await lookout.look(visit)
+async def command(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
+    """The question before a command."""
+    seen = await poller.poll(visit)
     asked = await previewed(visit, seen, question(seen, wanted.path["what"], wanted.query))
-    return Page("command.html", asked.title, seen, values={"question": asked, "trouble": None, "loss": ""})
+    return Page("command.html", asked.title, seen, values={"question": asked, "failure": None, "loss": ""})
 
 
-async def previewed(visit: Visit, seen: Seen, asked: OrderQuestion) -> OrderQuestion:
+async def previewed(visit: Visit, seen: Seen, asked: CommandQuestion) -> CommandQuestion:
     """`asked` with the shares before and after, if farmd can predict them. The first release cannot."""
     if asked.preview is not None:
         with suppress(FarmError):
@@ -213,20 +213,20 @@ async def previewed(visit: Visit, seen: Seen, asked: OrderQuestion) -> OrderQues
     return asked
 
 
-async def join(lookout: Lookout, visit: Visit, _: PageAddress) -> Page:
+async def join(poller: ClusterPoller, visit: Visit, _: PageAddress) -> Page:
     """How to add a server."""
-    return Page("join.html", say("join.title"), await lookout.look(visit), values={"invitation": None})
+    return Page("join.html", say("join.title"), await poller.poll(visit), values={"invitation": None})
 
 
-async def add_vip(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Page:
+async def add_vip(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
     """The form for a VIP and its ports; `?vip=ADDRESS` fills it in."""
-    values = {"given": wanted.query, "trouble": None}
-    return Page("add-vip.html", say("vip.title"), await lookout.look(visit), "configuration", values)
+    values = {"given": wanted.query, "failure": None}
+    return Page("add-vip.html", say("vip.title"), await poller.poll(visit), "configuration", values)
 
 
-async def add_module(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Page:
+async def add_module(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
     """Choose what should never stop; say where clients find it; see what would be written."""
-    seen, given = await lookout.look(visit), wanted.query
+    seen, given = await poller.poll(visit), wanted.query
     ready = given.get("ready", "")
     if not ready:
         told = await _of_all(seen, visit, "catalogue")
@@ -252,24 +252,24 @@ async def add_module(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Pag
                 step = "Give the new module another name, or change the settings of the existing module"
                 raise BadRequest(f"module {name}", "a module of this name exists already", step)
             path = f"{seen.api(node)}/catalogue/{quote(ready, safe='')}"
-            plan = (await visit.order("POST", path, asked)).data
+            plan = (await visit.command("POST", path, asked)).data
             plan["notes"] = [with_node_name(node, note) for note in plan["notes"]]
             return plan_page(seen, name, plan, data_on=node if values["mode"] == "mirror" else "")
         except FarmError as error:
-            values["trouble"] = add.in_fields(error)
+            values["failure"] = add.in_fields(error)
     return Page("add-module-where.html", say("add.title"), seen, values=values)
 
 
-def plan_page(seen: Seen, name: str, plan: PlanData, trouble: FarmError | None = None, *, data_on: str) -> Page:
+def plan_page(seen: Seen, name: str, plan: PlanData, failure: FarmError | None = None, *, data_on: str) -> Page:
     """What adding a module would write, to be changed and applied. `data_on`: the server that has its data, if any."""
     values: dict[str, Any] = {
         "name": name,
         "plan": plan,
         "forecast": add.forecast(plan),
-        "trouble": trouble,
+        "failure": failure,
         "data_on": data_on,
     }
-    values["mistakes"] = mistakes(trouble, plan["text"], name) if trouble else []
+    values["mistakes"] = mistakes(failure, plan["text"], name) if failure else []
     return Page("add-module-plan.html", say("add.title"), seen, values=values)
 
 
@@ -285,7 +285,7 @@ async def _of_all(seen: Seen, visit: Visit, what: str) -> dict[str, Any]:
     return told
 
 
-async def configuration(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Page:
+async def configuration(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
     """farm.toml as it is in force, or with `?module=NAME` the file of a module; and its history."""
     current = (await visit.get("/v1/configuration")).data
     module, modules = wanted.query.get("module", ""), current.get("modules", {})
@@ -305,11 +305,11 @@ async def configuration(lookout: Lookout, visit: Visit, wanted: PageAddress) -> 
         "prices": [],
         "theirs": [],
         "looked_at": await _revision(visit, wanted.query.get("revision", "")),
-        "trouble": None,
+        "failure": None,
         "mistakes": [],
         "said": "",
     }
-    return Page("configuration.html", say("config.title"), await lookout.look(visit), "configuration", values)
+    return Page("configuration.html", say("config.title"), await poller.poll(visit), "configuration", values)
 
 
 async def _revision(visit: Visit, number: str) -> Mapping[str, Any] | None:
@@ -317,35 +317,35 @@ async def _revision(visit: Visit, number: str) -> Mapping[str, Any] | None:
     return (await visit.get(f"/v1/configuration/revisions/{number}")).data if number.isdecimal() else None
 
 
-async def users(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Page:
+async def users(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
     """People and programs; with `?name=NAME` one of them to be changed."""
-    seen = await lookout.look(visit)
+    seen = await poller.poll(visit)
     known = (await visit.get("/v1/users")).data["users"]
     changes = next((one for one in known if one["name"] == wanted.query.get("name")), None)
-    values = {"users": known, "roles": list(AccessRole)[1:], "trouble": None, "changes": changes, "token": ""}
+    values = {"users": known, "roles": list(AccessRole)[1:], "failure": None, "changes": changes, "token": ""}
     values["given"] = changes or {}
     return Page("users.html", say("user.title"), seen, "users", values)
 
 
-async def upgrade(lookout: Lookout, visit: Visit, _: PageAddress) -> Page:
+async def upgrade(poller: ClusterPoller, visit: Visit, _: PageAddress) -> Page:
     """Another version of farmd for all servers, and how that goes."""
-    seen = await lookout.look(visit)
-    values: dict[str, Any] = {"installed": "", "lines": [], "trouble": None}
+    seen = await poller.poll(visit)
+    values: dict[str, Any] = {"installed": "", "lines": [], "failure": None}
     try:
         told = await _of_all(seen, visit, "upgrade")
         last = max(told.values(), key=lambda one: one.get("of_all_at", ""))  # This page may have begun at another one.
         values |= {"installed": told[seen.asked]["version"], "lines": last["of_all"].splitlines()[-_LATEST_LINES:]}
     except FarmError as error:
-        values["trouble"] = error
+        values["failure"] = error
     return Page("upgrade.html", say("upgrade.title"), seen, values=values)
 
 
-async def errand(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Page:
-    """How an order goes that takes long. Anybody may look: while keys change nobody is administrator here."""
-    seen, name, node = await lookout.look(visit), wanted.path["errand"], wanted.path["name"]
+async def operation(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
+    """How a command goes that takes long. Anybody may look: while keys change nobody is administrator here."""
+    seen, name, node = await poller.poll(visit), wanted.path["errand"], wanted.path["name"]
     text = (await visit.get(f"{seen.api(node)}/errands/{quote(name, safe='')}", within_s=_WATCHED_S)).data["text"]
-    values = {"errand": name, "node": node, "text": text}
-    return Page("operation.html", say(f"errand.{name}", node=node), seen, values=values)
+    values = {"operation": name, "node": node, "text": text}
+    return Page("operation.html", say(f"operation.{name}", node=node), seen, values=values)
 
 
 PAGES: tuple[tuple[str, MakePage, AccessRole], ...] = (
@@ -357,13 +357,13 @@ PAGES: tuple[tuple[str, MakePage, AccessRole], ...] = (
     ("/mirrors/{name}", service, AccessRole.MONITOR),
     ("/events", events, AccessRole.MONITOR),
     ("/stories/{name}", story, AccessRole.MONITOR),
-    ("/order/{what}", order, AccessRole.CONTROL),
+    ("/order/{what}", command, AccessRole.CONTROL),
     ("/add/server", join, AccessRole.ADMIN),
     ("/add/vip", add_vip, AccessRole.ADMIN),
     ("/add/module", add_module, AccessRole.ADMIN),
     ("/configuration", configuration, AccessRole.ADMIN),
     ("/users", users, AccessRole.ADMIN),
     ("/upgrade", upgrade, AccessRole.ADMIN),
-    ("/nodes/{name}/errands/{errand}", errand, AccessRole.MONITOR),
+    ("/nodes/{name}/errands/{errand}", operation, AccessRole.MONITOR),
 )
 """Path, page, and who may see it."""

@@ -24,7 +24,7 @@ from farmd.model.storydata import StoryData
 GONE = SILENT
 """States of a node that nobody hears."""
 LOST = (MemberState.FAILED, MemberState.UNSEEN)
-"""States of a node that fell silent without an order."""
+"""States of a node that fell silent without a command."""
 
 
 def know_longest(statuses: Sequence[FarmStatus]) -> None:

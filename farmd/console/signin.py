@@ -92,13 +92,13 @@ class SignIn:
     async def _ask(self, request: Request, method: str, path: str, body: Mapping[str, str] | None = None) -> Any:
         return (await ask(self._farmd, method, path, body, client=client_of(request))).data
 
-    async def _page(self, request: Request, to: str, trouble: FarmError | None = None) -> Response:
+    async def _page(self, request: Request, to: str, failure: FarmError | None = None) -> Response:
         company = ""
         with contextlib.suppress(FarmError):  # Passwords work without it.
             company = (await self._ask(request, "GET", "/v1/openid"))["title"]
-        values = {"trouble": trouble, "to": to, "host": request.url.hostname, "company": company}
+        values = {"failure": failure, "to": to, "host": request.url.hostname, "company": company}
         html = self._templates.get_template("login.html").render(values)
-        return HTMLResponse(html, 403 if trouble else 200, {"Content-Security-Policy": RULES, **HEADERS})
+        return HTMLResponse(html, 403 if failure else 200, {"Content-Security-Policy": RULES, **HEADERS})
 
 
 def _own(to: str) -> str:

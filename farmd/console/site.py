@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Answers browsers: pages, orders, and what changes on an open page."""
+"""Answers browsers: pages, commands, and what changes on an open page."""
 
 from __future__ import annotations
 
@@ -40,8 +40,8 @@ from farmd.console.visit import (
     HEADERS,
     RULES,
     AsksFarmd,
+    ClusterPoller,
     FormFile,
-    Lookout,
     Visit,
     client_of,
     form_of,
@@ -75,7 +75,7 @@ class Console:
 
     def __init__(self, farmd: AsksFarmd) -> None:
         self._farmd = farmd
-        self._lookout = Lookout()
+        self._poller = ClusterPoller()
         self._parts: dict[_Shown, tuple[float, str]] = {}
         """What is sent to open pages, by path, query and role: several browsers may show the same page."""
         self._makes: WeakValueDictionary[_Shown, asyncio.Lock] = WeakValueDictionary()
@@ -97,7 +97,7 @@ class Console:
             Route("/add/package", self._add_package, methods=["POST"]),
             Route("/users", self._set_user, methods=["POST"]),
             Route("/configuration", self._configure, methods=["POST"]),
-            Route("/order/{what}", self._order, methods=["POST"]),
+            Route("/order/{what}", self._command, methods=["POST"]),
             Route("/support", self._support, methods=["POST"]),
             Route("/upgrade", self._upgrade, methods=["POST"]),
             *(route for route, _, _ in self._pages),
@@ -122,7 +122,7 @@ class Console:
                 if not visit.role.may(least := self._least(path)):
                     raise NotPermitted(path, "you may not do that", f"Sign in with the role {least}")
                 kind = path.split("/")[1]
-                return await make(self._lookout, visit, PageAddress({"kind": kind, **scope["path_params"]}, query))
+                return await make(self._poller, visit, PageAddress({"kind": kind, **scope["path_params"]}, query))
         raise NotFound(path, say("error.not_found"), "Go back to the overview")
 
     def _least(self, path: str) -> AccessRole:
@@ -181,14 +181,14 @@ class Console:
         headers = {"Cache-Control": "public, max-age=31536000, immutable", "X-Content-Type-Options": "nosniff"}
         return FileResponse(file, media_type=_KINDS[file.suffix], headers=headers)
 
-    # -- orders ---------------------------------------------------------------------------------------------------
+    # -- commands ---------------------------------------------------------------------------------------------------
 
-    async def _ordered(self, request: Request) -> tuple[Visit, dict[str, str]]:
-        """Who gives an order, and the form. Raises NotPermitted."""
+    async def _submitted(self, request: Request) -> tuple[Visit, dict[str, str]]:
+        """Who gives a command, and the form. Raises NotPermitted."""
         return await self._giver(request), await form_of(request)
 
     async def _giver(self, request: Request) -> Visit:
-        """Who gives an order. Raises NotPermitted, also if another site's page sent it."""
+        """Who gives a command. Raises NotPermitted, also if another site's page sent it."""
         if not is_ours(request):
             raise NotPermitted(
                 "this command", "a page of another site sent it", "Open the console and run the command there"
@@ -198,10 +198,10 @@ class Console:
             raise NotPermitted("this command", "you are not signed in any more", "Sign in and run it again")
         return visit
 
-    async def _order(self, request: Request) -> Response:
+    async def _command(self, request: Request) -> Response:
         try:
-            visit, form = await self._ordered(request)
-            seen = await self._lookout.look(visit)
+            visit, form = await self._submitted(request)
+            seen = await self._poller.poll(visit)
             asked = question(seen, str(request.path_params["what"]), dict(request.query_params) | form)
         except FarmError as error:
             return self._failed(error)
@@ -211,18 +211,18 @@ class Console:
                 forced: dict[str, Any] = {"force": True} if asked.can_force and "force" in form and not later else {}
                 if asked.may_lose and "accept" in form:
                     forced["accept"] = form["accept"]
-                await visit.order(call.method, call.path, {**call.body, **forced})
+                await visit.command(call.method, call.path, {**call.body, **forced})
         except FarmError as error:
             loss, told = loss_of(error, pair(seen, asked.may_lose)) if asked.may_lose else ("", error)
             page = Page("command.html", asked.title, seen)
-            return self._html(page, visit, 409, question=await previewed(visit, seen, asked), trouble=told, loss=loss)
+            return self._html(page, visit, 409, question=await previewed(visit, seen, asked), failure=told, loss=loss)
         return RedirectResponse("/" if later else asked.back, 303)
 
     async def _invite(self, request: Request) -> Response:
         try:
-            visit, _ = await self._ordered(request)
-            invitation = (await visit.order("POST", "/v1/invitations", {})).data
-            page = Page("join.html", say("join.title"), await self._lookout.look(visit))
+            visit, _ = await self._submitted(request)
+            invitation = (await visit.command("POST", "/v1/invitations", {})).data
+            page = Page("join.html", say("join.title"), await self._poller.poll(visit))
             until = datetime.now(UTC) + timedelta(seconds=invitation["valid_s"])
             return self._html(page, visit, invitation=invitation, until=moment(utc_text(until)))
         except FarmError as error:
@@ -231,7 +231,7 @@ class Console:
     async def _add_vip(self, request: Request) -> Response:
         """Show the editor with the new tables in farm.toml, checked and ready to be tried."""
         try:
-            visit, form = await self._ordered(request)
+            visit, form = await self._submitted(request)
             page = await self._make(visit, "/configuration", {})
             asking = await self._make(visit, "/add/vip", form)
         except FarmError as error:
@@ -239,18 +239,18 @@ class Console:
         taken = {*page.seen.status["groups"], *(rule["name"] for rule in page.seen.status["rules"])}
         try:
             text = with_ports((page.values or {})["text"], form.get("vip", ""), form.get("ports", ""), taken)
-            said = (await visit.order("POST", f"{_CONFIGURATION}/difference", {"farm_toml": text})).data
+            said = (await visit.command("POST", f"{_CONFIGURATION}/difference", {"farm_toml": text})).data
         except FarmError as error:
             if isinstance(error, ConfigError):  # Its line is one that this person has never seen.
                 error = BadRequest(form.get("vip", ""), error.cause, error.next_step)
-            return self._html(asking, visit, 409, trouble=error)
+            return self._html(asking, visit, 409, failure=error)
         return self._html(page, visit, text=text, **_checked(said))
 
     async def _add_module(self, request: Request) -> Response:
         """On all servers at once; it is taken back unless somebody keeps it."""
         try:
-            visit, form = await self._ordered(request)
-            seen = await self._lookout.look(visit)
+            visit, form = await self._submitted(request)
+            seen = await self._poller.poll(visit)
         except FarmError as error:
             return self._failed(error)
         text = form.get("text", "").replace("\r\n", "\n")
@@ -260,13 +260,13 @@ class Console:
         change = body | ({"data_of": body["module"], "data_on": data_on} if data_on else {})
         try:
             if later:
-                await visit.order("POST", "/v1/configuration/difference", body)
+                await visit.command("POST", "/v1/configuration/difference", body)
                 call = planned(
                     say("add.later", name=body["module"]), [Call("POST", _CONFIGURATION, change)], form.get("at", "")
                 )
             else:
                 call = Call("POST", _CONFIGURATION, {**change, "confirm_s": _TRY_S})
-            await visit.order(call.method, call.path, call.body)
+            await visit.command(call.method, call.path, call.body)
         except FarmError as error:
             plan = PlanData(text=text, notes=[])
             return self._html(plan_page(seen, body["module"], plan, error, data_on=data_on), visit, 409)
@@ -282,24 +282,24 @@ class Console:
                 form["name"] = add.name_of(file.name)
             else:
                 form = await form_of(request)
-            seen = await self._lookout.look(visit)
+            seen = await self._poller.poll(visit)
             node, body = form.get("node", seen.asked), add.packed(form)
-            told = (await visit.order("POST", f"{seen.api(node)}/packages", body)).data
+            told = (await visit.command("POST", f"{seen.api(node)}/packages", body)).data
         except FarmError as error:
             return self._failed(error)
-        page = Page("add-package.html", say("add.title"), seen, values={"form": form, "told": told, "trouble": None})
+        page = Page("add-package.html", say("add.title"), seen, values={"form": form, "told": told, "failure": None})
         if form.get("do") != "add" or told["problem"]:
             return self._html(page, visit)
         try:
-            await visit.order("POST", f"{seen.api(node)}/configuration", {**body, "confirm_s": _TRY_S})
+            await visit.command("POST", f"{seen.api(node)}/configuration", {**body, "confirm_s": _TRY_S})
         except FarmError as error:
-            return self._html(page, visit, 409, trouble=error)
+            return self._html(page, visit, 409, failure=error)
         return RedirectResponse("/configuration", 303)
 
     async def _support(self, request: Request) -> Response:
         """A file for somebody who helps from afar, with what `farmctl support` writes."""
         try:
-            visit, _ = await self._ordered(request)
+            visit, _ = await self._submitted(request)
             found = (await visit.get("/v1/support")).data
         except FarmError as error:
             return self._failed(error)
@@ -313,17 +313,17 @@ class Console:
             digest, offset = hashlib.sha256(), 0
             async for piece in FormFile(request).pieces(_PIECE):
                 data = b64encode(piece).decode()
-                await visit.order("POST", "/v1/upgrade/package", {"offset": offset, "data": data})
+                await visit.command("POST", "/v1/upgrade/package", {"offset": offset, "data": data})
                 digest.update(piece)
                 offset += len(piece)
-            await visit.order("POST", "/v1/upgrade", {"sha256": digest.hexdigest(), "everywhere": True})
+            await visit.command("POST", "/v1/upgrade", {"sha256": digest.hexdigest(), "everywhere": True})
         except FarmError as error:
             return self._failed(error)
         return RedirectResponse("/upgrade", 303)
 
     async def _set_user(self, request: Request) -> Response:
         try:
-            visit, form = await self._ordered(request)
+            visit, form = await self._submitted(request)
             page = await self._make(visit, "/users", request.query_params)
         except FarmError as error:
             return self._failed(error)
@@ -334,15 +334,15 @@ class Console:
         try:
             if not values["changes"] and name in {one["name"] for one in values["users"]}:
                 raise Refused(name, "an account of this name exists already", "Press Change in its line")
-            made = (await visit.order("PUT", f"/v1/users/{quote(name, safe='')}", body)).data
+            made = (await visit.command("PUT", f"/v1/users/{quote(name, safe='')}", body)).data
         except FarmError as error:
-            return self._html(page, visit, 409, trouble=error, given=form)
+            return self._html(page, visit, 409, failure=error, given=form)
         return self._html(page, visit, token=made["token"]) if made["token"] else RedirectResponse("/users", 303)
 
     async def _configure(self, request: Request) -> Response:
         """Check what was typed, try it for a while, keep it, or put it back."""
         try:
-            visit, form = await self._ordered(request)
+            visit, form = await self._submitted(request)
             module = request.query_params.get("module", "")
             page = await self._make(visit, "/configuration", {"module": module})
         except FarmError as error:
@@ -357,12 +357,12 @@ class Console:
             if what in ("confirm", "back"):
                 before = max(0, (page.values or {})["current"]["number"] - 1)
                 body = {"confirm": True} if what == "confirm" else {"revision": before}
-                await visit.order("POST", "/v1/configuration", base | body)
+                await visit.command("POST", "/v1/configuration", base | body)
                 return RedirectResponse("/configuration", 303)
             path = "/v1/configuration" + ("/difference" if what == "check" else "")
             changed = {"module": module, "module_toml": text} if module else {"farm_toml": text}
             body = base | changed | ({"confirm_s": _TRY_S} if what == "try" else {})
-            said = (await visit.order("POST", path, body)).data
+            said = (await visit.command("POST", path, body)).data
             if what == "try":
                 return RedirectResponse("/configuration", 303)
             return self._html(page, visit, **shown, **_checked(said))
@@ -370,7 +370,7 @@ class Console:
             now = (page.values or {})["current"]["number"]
             theirs = await self._changed_since(visit, base.get("based_on", now), now)
             return self._html(
-                page, visit, 409, **shown, trouble=error, theirs=theirs, mistakes=mistakes(error, text, module)
+                page, visit, 409, **shown, failure=error, theirs=theirs, mistakes=mistakes(error, text, module)
             )
 
     async def _changed_since(self, visit: Visit, seen: int, now: int) -> list[str]:

@@ -24,8 +24,8 @@ from farmd.model.answers import EventData
 from farmd.model.callers import AccessRole
 
 COOKIE = "__Host-farmd"
-_LOOK_S = 0.4
-"""For this long one look at the cluster serves everybody."""
+_POLL_S = 0.4
+"""For this long one poll of the cluster serves everybody."""
 _OTHERS_S = 1.0
 """Other nodes have so long to say how they are."""
 _EVENTS = 60
@@ -38,7 +38,7 @@ HEADERS = {
     "X-Content-Type-Options": "nosniff",
 }
 _MOST_FORM_BYTES = 1 << 20
-_ORDER_S = 60.0
+_COMMAND_S = 60.0
 """Another server is made primary meanwhile."""
 
 
@@ -73,9 +73,9 @@ class Visit:
         answer = await ask(self._farmd, "GET", "/v1/ticket", session=self._session, client=client)
         return str(answer.data["ticket"])
 
-    async def order(self, method: str, path: str, body: Mapping[str, Any]) -> Answer[Any]:
+    async def command(self, method: str, path: str, body: Mapping[str, Any]) -> Answer[Any]:
         """Change something. Raises FarmError."""
-        return await ask(self._farmd, method, path, body, session=self._session, within_s=_ORDER_S)
+        return await ask(self._farmd, method, path, body, session=self._session, within_s=_COMMAND_S)
 
 
 async def ask(
@@ -185,19 +185,19 @@ class FormFile:
         raise BadRequest("the file", "it is empty", "Choose another one")
 
 
-class Lookout:
-    """Looks at the whole cluster, at most about once a second however many pages are open."""
+class ClusterPoller:
+    """Polls the whole cluster, at most about once a second however many pages are open."""
 
     def __init__(self) -> None:
         self._one_at_a_time = asyncio.Lock()
         self._last: Seen | None = None
         self._at_s = 0.0
 
-    async def look(self, visit: Visit) -> Seen:
+    async def poll(self, visit: Visit) -> Seen:
         """The cluster as it is now. Raises FarmError if this server's farmd does not answer."""
         async with self._one_at_a_time:
-            if self._last is None or time.monotonic() - self._at_s > _LOOK_S:
-                self._last = await _look(visit)
+            if self._last is None or time.monotonic() - self._at_s > _POLL_S:
+                self._last = await _poll(visit)
                 self._at_s = time.monotonic()
             return self._last
 
@@ -217,7 +217,7 @@ async def with_old_events(seen: Seen, visit: Visit) -> Seen:
     return replace(seen, events=events)
 
 
-async def _look(visit: Visit) -> Seen:
+async def _poll(visit: Visit) -> Seen:
     here = await visit.get("/v1/status")
     events: dict[str, list[EventData]] = {}
     others: dict[str, Any] = {}

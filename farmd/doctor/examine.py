@@ -81,8 +81,8 @@ def flooding(config: FarmConfig, seconds: float) -> Iterator[Diagnosis]:
     if config.delivery is Delivery.DIRECTED:
         yield ok("flooding", 'delivery "directed" needs no flooding')
         return
-    links, trouble = _interfaces(config)
-    yield from trouble
+    links, failures = _interfaces(config)
+    yield from failures
     for each in links:
         yield from _guarded("flooding", partial(_flooding, config, each, seconds))
 
@@ -93,13 +93,13 @@ def _flooding(config: FarmConfig, link_: InterfaceFacts, seconds: float) -> Iter
 
 def _data_path(config: FarmConfig) -> Iterator[Diagnosis]:
     """Interfaces and VIPs."""
-    links, trouble = _interfaces(config)
-    yield from trouble
+    links, failures = _interfaces(config)
+    yield from failures
     yield from _guarded("link", lambda: [of_error("link", one) for one in unfiltered.unfiltered(config).values()])
     attached = False
     for each in links:
-        facts, trouble = _try("link", partial(ask_link.ask, each, config.pin_dir))
-        yield from trouble
+        facts, failures = _try("link", partial(ask_link.ask, each, config.pin_dir))
+        yield from failures
         if facts is not None:
             attached = attached or facts.ours is not None
             ipv4 = any(vip.version == 4 for vip in config.vips)
@@ -113,19 +113,19 @@ def _data_path(config: FarmConfig) -> Iterator[Diagnosis]:
 def _behind_balancer(config: FarmConfig) -> Iterator[Diagnosis]:
     """Interfaces and VIPs where nothing is filtered."""
     yield behind_balancer.delivery()
-    links, trouble = _interfaces(config)
-    yield from trouble
+    links, failures = _interfaces(config)
+    yield from failures
     on_host = any(vip.version == 4 for vip in config.host_vips)
     for each in links:
-        facts, trouble = _try("link", partial(ask_link.ask, each, config.pin_dir))
-        yield from trouble
+        facts, failures = _try("link", partial(ask_link.ask, each, config.pin_dir))
+        yield from failures
         if facts is not None:
             yield from behind_balancer.link(facts, on_host)
     running = ask_farm.running(config)
     if config.has_database:
         yield behind_balancer.fence(lone_fence.acts(config.pin_dir), running)
-    holders, trouble = _try("vip-place", places)
-    yield from trouble
+    holders, failures = _try("vip-place", places)
+    yield from failures
     for vip in config.vips if holders is not None else ():
         facts_of_vip = VipFacts(vip, (holders or {}).get(vip, ()), ())
         yield behind_balancer.vip(facts_of_vip, vip in config.host_vips, running)
@@ -145,8 +145,8 @@ def _gateway(config: FarmConfig) -> Iterator[Diagnosis]:
 
 def _interfaces(config: ClusterConfig) -> tuple[tuple[InterfaceFacts, ...], list[Diagnosis]]:
     """The filter's interfaces."""
-    found, trouble = _try("link", lambda: interfaces.facts(interfaces.for_clients(config)))
-    return found or (), trouble
+    found, failures = _try("link", lambda: interfaces.facts(interfaces.for_clients(config)))
+    return found or (), failures
 
 
 def _try(check: str, question: Callable[[], _T]) -> tuple[_T | None, list[Diagnosis]]:

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from farmd.model.answers import ProblemData
 
 AS_ROOT = "Run `farmctl doctor` as root. If you did, fix that error first"
-"""The next step after a file that is there could not be read."""
+"""The remedy after a file that is there could not be read."""
 
 
 class Level(StrEnum):

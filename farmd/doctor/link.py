@@ -113,10 +113,10 @@ def mode(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False) -> Dia
         return found("attach-mode", VETH_NATIVE_MODE(interface=facts.name))
     if kind == "veth":
         return ok("attach-mode", f"{facts.name}: generic, because a veth in native mode loses the clients' packets")
-    if (obstacle := facts.interface.native_obstacle) and native:
-        return found("attach-mode", NATIVE_MODE_UNFIT(interface=facts.name, cause=obstacle))
-    if obstacle:
-        return ok("attach-mode", f"{facts.name}: generic, because {obstacle}")
+    if (why_not := facts.interface.native_obstacle) and native:
+        return found("attach-mode", NATIVE_MODE_UNFIT(interface=facts.name, cause=why_not))
+    if why_not:
+        return ok("attach-mode", f"{facts.name}: generic, because {why_not}")
     if facts.ours is not None and facts.ours.mode == "native":
         return ok("attach-mode", f"{facts.name}: native ({driver})")
     if wanted is AttachMode.GENERIC:

@@ -16,7 +16,7 @@ from pathlib import Path
 from farmd.base.net.tls import for_browsers
 from farmd.joining.founding import CERTIFICATE, KEY, NAMED, NAMED_KEY
 
-_LOOK_S = 2.0
+_POLL_S = 2.0
 
 
 def _stamp(file: Path) -> int:
@@ -35,15 +35,15 @@ class ShownCertificates:
         self.tls.sni_callback = self._choose
         self._named: ssl.SSLContext | None = None
         self._stamps = {CERTIFICATE: _stamp(folder / CERTIFICATE), NAMED: 0}
-        self._look()
+        self._poll()
 
     async def keep(self) -> None:
         """Reload changed certificates until cancelled. New connections get them."""
         while True:
-            await asyncio.sleep(_LOOK_S)
-            await asyncio.to_thread(self._look)
+            await asyncio.sleep(_POLL_S)
+            await asyncio.to_thread(self._poll)
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         now = {name: _stamp(self._folder / name) for name in self._stamps}
         with contextlib.suppress(OSError, ssl.SSLError):  # Only one of certificate and key is written yet.
             if now[CERTIFICATE] != self._stamps[CERTIFICATE]:

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 _MIRRORS = DEFAULT_STATE_DIR / "mirrors"
 _POLL_S = 0.2
 _START_S = 20.0
-_ORDER_S = 60.0
+_COMMAND_S = 60.0
 
 MirrorArgument = Annotated[str, typer.Argument(metavar="NAME", help="The mirror's name")]
 _FORCE_HELP = "Even if programs have files open there, or the disk hangs (the last writes may then be lost)"
@@ -145,7 +145,7 @@ def start(session: Session, name: MirrorArgument) -> None:
     are in sync.
     """
     # farmd waits as long as the start makes progress.
-    _order(session.override(timeout=max(session.timeout_s, LONGEST_S + 2 * _ORDER_S)), name, "start", {})
+    _command(session.override(timeout=max(session.timeout_s, LONGEST_S + 2 * _COMMAND_S)), name, "start", {})
 
 
 @verb()
@@ -186,7 +186,7 @@ def remove(
     The other node keeps its part, and goes on without this one. Refused if this copy is half-synced: its files may be
     a mixture of old and new ones.
     """
-    _order(session, name, "remove", {"force": True} if force else {})
+    _command(session, name, "remove", {"force": True} if force else {})
 
 
 @verb()
@@ -197,7 +197,7 @@ def stop(session: Session, name: MirrorArgument, force: ForceStopOption = False)
     primary that waits for the arbiter, or is giving up its role already, stops as in a crash. A secondary refuses to
     stop if the primary would be unable to go on without it; --force overrules that.
     """
-    _order(session, name, "stop", {"force": force})
+    _command(session, name, "stop", {"force": force})
 
 
 @verb()
@@ -231,11 +231,11 @@ def status(
     if check and wrong:
         causes = "; ".join(f"{each['name']}: {each['why']}" for each in wrong)
         raise Unhealthy("mirror", f"not in sync: {causes}", "See `farmctl mirror status` on both nodes")
-    if check and (troubled := [each["name"] for each in found if each.get("has_disk_trouble")]):
-        cause = f"{', '.join(troubled)}: a disk has trouble, or `verify` has found differences"
+    if check and (affected := [each["name"] for each in found if each.get("has_disk_trouble")]):
+        cause = f"{', '.join(affected)}: a disk has trouble, or `verify` has found differences"
         raise Unhealthy("mirror", cause, "See the line `trouble` above")
-    if check and (troubled := [each["name"] for each in found if each.get("has_failover_trouble")]):
-        raise Unhealthy("mirror", f"{', '.join(troubled)}: not ready for a failover", "See the line `trouble` above")
+    if check and (affected := [each["name"] for each in found if each.get("has_failover_trouble")]):
+        raise Unhealthy("mirror", f"{', '.join(affected)}: not ready for a failover", "See the line `trouble` above")
 
 
 @verb()
@@ -253,7 +253,7 @@ def promote(
     For a new mirror, run it with `--accept first` on the node that has the files.
     """
     ask_before_first(session, accept, f"mirror {name}", yes=yes)
-    _order(session, name, "promote", promotion(accept, force=force))
+    _command(session, name, "promote", promotion(accept, force=force))
     warn(warnings_of(_client(session).mirror(name).data))
     _warn_of_dead_mounts()
 
@@ -269,7 +269,7 @@ def _warn_of_dead_mounts() -> None:
 @verb()
 def demote(session: Session, name: MirrorArgument, force: ForceOption = False) -> None:
     """Stop being primary. Afterwards neither node is primary, and no program can use the directory."""
-    _order(session, name, "demote", {"force": force})
+    _command(session, name, "demote", {"force": force})
 
 
 @verb(any_node=True)
@@ -280,7 +280,7 @@ def swap(session: Session, name: MirrorArgument, force: ForceOption = False) -> 
     """
     client = _client(session)
     warn([text for each in client.mirrors().data["mirrors"] if each["name"] == name for text in link_warnings(each)])
-    _order(session, name, "swap", {"force": force})
+    _command(session, name, "swap", {"force": force})
     if not wait_until(lambda: bool(client.mirror(name).data.get("peer", {}).get("primary")), _START_S):
         cause = "the other node has not said that it is primary"
         if trouble := client.mirror(name).data.get("trouble"):
@@ -312,9 +312,9 @@ def resync(
     changes you give up. Those changes are lost.
     """
     if limit is not None:
-        _order(session, name, "resync", {"rate_bytes_s": round(limit * 1e6)})
+        _command(session, name, "resync", {"rate_bytes_s": round(limit * 1e6)})
         return
-    _order(session, name, "resync", {"give_up": give_up})
+    _command(session, name, "resync", {"give_up": give_up})
     if give_up or not wait:
         return
     client = _client(session)
@@ -418,14 +418,14 @@ def _compare(session: Session, name: str, what: str, body: dict[str, Any] | None
     return result
 
 
-def _order(session: Session, name: str, what: str, body: dict[str, Any]) -> None:
+def _command(session: Session, name: str, what: str, body: dict[str, Any]) -> None:
     answer = _client(session).order_mirror(name, what, body)
     session.show(answer, answer.data["text"], stream=what == "resync")
 
 
 def _client(session: Session) -> Client:
-    """Return a client for farmd's API. Its timeout is long enough for an order."""
-    return session.override(timeout=max(session.timeout_s, _ORDER_S)).client()
+    """Return a client for farmd's API. Its timeout is long enough for a command."""
+    return session.override(timeout=max(session.timeout_s, _COMMAND_S)).client()
 
 
 def _progress(session: Session, data: dict[str, Any]) -> None:

@@ -16,7 +16,7 @@ import typer
 from farmd.base.errors import BadRequest, ConfigError, FarmError, NotFound, Refused, writing
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.base.terminal import printable
-from farmd.cli.errors import tell
+from farmd.cli.errors import print_error
 from farmd.cli.module.install import (
     ConfigOption,
     SetOption,
@@ -80,7 +80,7 @@ def edit(
                     review(staged, lambda _: None)
                 break
             except ConfigError as error:
-                tell(error, decode_anyhow(edited.read_bytes()))
+                print_error(error, decode_anyhow(edited.read_bytes()))
                 typer.confirm("Edit it again?", default=True, abort=True, err=True)
         if not macros and _files(draft) == opened:
             session.done("nothing has changed")

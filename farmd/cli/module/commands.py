@@ -69,7 +69,7 @@ def start(session: Session, module: ModuleArgument, wait: WaitOption = 60) -> No
 
     Exit 7 if the module still waits for something when the time of --wait is over.
     """
-    _order(session, module, "start", "Ready", wait)
+    _command(session, module, "start", "Ready", wait)
 
 
 @verb(any_node=True)
@@ -80,7 +80,7 @@ def stop(session: Session, module: ModuleArgument, wait: WaitOption = 60) -> Non
     In mode mirror the other node takes it over. To stop it everywhere, stop it on the secondary first.
     """
     before = session.client().module(module).data
-    _order(session, module, "stop", "STOP", wait)
+    _command(session, module, "stop", "STOP", wait)
     if before["state"] == "PRIM" and (peer := before.get("peer")):
         note(f"farmctl: {module} moves to {peer}, unless it is stopped there or its takeover is manual")
 
@@ -88,7 +88,7 @@ def stop(session: Session, module: ModuleArgument, wait: WaitOption = 60) -> Non
 @verb(any_node=True)
 def restart(session: Session, module: ModuleArgument, wait: WaitOption = 60) -> None:
     """Stop and start a module's application on this node. In mode farm new clients go to other nodes first."""
-    _order(session, module, "restart", "Ready", wait)
+    _command(session, module, "restart", "Ready", wait)
 
 
 @verb(any_node=True)
@@ -97,13 +97,13 @@ def stopstart(session: Session, module: ModuleArgument, wait: WaitOption = 60) -
 
     Unlike after `restart`, the module first waits for everything that it needs before a start.
     """
-    _order(session, module, "stopstart", "Ready", wait)
+    _command(session, module, "stopstart", "Ready", wait)
 
 
 @verb(any_node=True)
 def forcestop(session: Session, module: ModuleArgument, wait: WaitOption = 60) -> None:
     """End a module's scripts and processes at once, then stop it."""
-    _order(session, module, "forcestop", "STOP", wait)
+    _command(session, module, "forcestop", "STOP", wait)
 
 
 @verb(any_node=True)
@@ -163,7 +163,7 @@ def swap(session: Session, module: ModuleArgument, wait: WaitOption = 120) -> No
         raise
     there = _other_node(session, mine) if wait else None
     if there is None:
-        _order(session, module, "swap", "SECOND", wait)
+        _command(session, module, "swap", "SECOND", wait)
         return
     answer = _patient(session).client().order_module(module, "swap")
     mine = _arrived(here, there, module, wait)
@@ -243,7 +243,7 @@ def prim(
     replaced.
     """
     ask_before_first(session, accept, f"module {module}", yes=yes)
-    _order(session, module, "prim", "Ready", wait, promotion(accept, force=force) if accept else None)
+    _command(session, module, "prim", "Ready", wait, promotion(accept, force=force) if accept else None)
 
 
 @verb(any_node=True)
@@ -289,11 +289,11 @@ def _wait(session: Session, module: str, target: str, wait_s: float, *, ends_ear
 
 
 def _patient(session: Session) -> Session:
-    """`session` with a timeout that is long enough for an order that moves a module."""
+    """`session` with a timeout that is long enough for a command that moves a module."""
     return replace(session, timeout_s=max(session.timeout_s, PROMOTION_S))
 
 
-def _order(
+def _command(
     session: Session, module: str, verb_: str, target: str, wait_s: float, body: dict[str, Any] | None = None
 ) -> None:
     patient = _patient(session) if verb_ in ("swap", "prim") else session

@@ -44,13 +44,13 @@ def drill(
     last = seen[-1]["id"] if seen else 0
     client.drill(module, standby=standby)
     try:
-        _tell_result(session, module, last)
+        _print_result(session, module, last)
     except KeyboardInterrupt:
         note(f"farmctl: the drill goes on; `farmctl module events {module}` will show its result")
         raise
 
 
-def _tell_result(session: Session, module: str, last: int) -> None:
+def _print_result(session: Session, module: str, last: int) -> None:
     """Wait for the drill's result among the events after `last`, and print it. Raises FarmError if the drill failed."""
     client = session.client()
     while True:

@@ -166,7 +166,7 @@ def _headline(answer: Answer[FarmStatus], style: Style, said: Said | None) -> st
 
 
 def _problems(status: FarmStatus, style: Style) -> str:
-    """Errors first. Problems with the same next step stand together, above that step."""
+    """Errors first. Problems with the same remedy stand together, above that remedy."""
     by_step: dict[tuple[str, str], list[str]] = {}
     problems = sorted(status["problems"], key=lambda problem: problem["severity"] != "error")
     for problem in problems:

@@ -29,7 +29,7 @@ class CopyComparison:
 
 
 def comparison(copies: CopyPair) -> CopyComparison | None:
-    """What the primary says of it; None if nobody has ordered one since the mirror began to run."""
+    """What the primary says of it; None if nobody has asked for one since the mirror began to run."""
     told: Mapping[str, Any] = copies.told.get(copies.primary, {})
     job = told.get("job")
     if not job or job["what"] != "verify":

@@ -49,14 +49,14 @@ _ROUTINE = (
     "view.started",
     "weight.changed",
 )
-"""The beginnings of kinds that are steps of something: an order, a change or a story tells the whole of it."""
+"""The beginnings of kinds that are steps of something: a command, a change or a story tells the whole of it."""
 _BAD = ("failed", "lost", "stalled", "trouble", "silent", "rejected", "not-kept")
 _GOOD = ("joined", "regained", "back", "mended", "heard", "ready")
 
 
 @dataclass(frozen=True, slots=True)
 class EventLine:
-    """One line: when, on which nodes, what, and who ordered it."""
+    """One line: when, on which nodes, what, and who asked for it."""
 
     at: datetime
     """In this server's time zone."""

@@ -10,7 +10,7 @@ from farmd.console.seen import GONE, Seen
 from farmd.console.texts import count, moment, say, some
 from farmd.console.views.board import Slab, Statement, services, slabs, state_of
 from farmd.console.views.copies import pairs
-from farmd.console.views.overview import after_a_loss, dark, no_spare_vote, node_href, to_mend, unserved
+from farmd.console.views.overview import after_a_loss, no_spare_vote, node_href, to_repair, unserved, without_quorum
 from farmd.model.answers import MemberData
 from farmd.model.nodes import MemberState, Role
 
@@ -32,7 +32,7 @@ def answers(seen: Seen, member: MemberData) -> list[Statement]:
     if member["role"] == Role.WITNESS:
         first = Statement("served", "good", say("overview.witness", name=name), words)
     elif name == seen.asked and not seen.has_lease(name):
-        first = dark(seen)
+        first = without_quorum(seen)
     elif any(part["buckets"] for part in member["groups"]):
         first = Statement("served", "good", say("nodepage.fine", node=name), detail)
     else:
@@ -94,7 +94,7 @@ def _next(seen: Seen, member: MemberData) -> Statement:
     for problem in said["problems"]:
         if seen.only_says_lost(problem):
             continue  # That is said on the other server's page.
-        return to_mend(seen, name, problem, node_href(name))
+        return to_repair(seen, name, problem, node_href(name))
     if _is_needed(seen, member):
         return Statement("next", "", say("nodepage.leave_on"), say("nodepage.leave_on_detail"))
     here = next((one.name for one in pairs(seen) if one.primary == name), "")

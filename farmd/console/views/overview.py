@@ -25,7 +25,7 @@ _CLICKS = {
     "confirm": ("config.keep_it", "/configuration"),
     "third-vote": ("order.third", "/order/third-vote"),
 }
-"""What the orders in problems are in the console: a label and a page."""
+"""What the commands in problems are in the console: a label and a page."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +59,7 @@ def unserved(seen: Seen) -> list[str]:
 
 def _who_serves(seen: Seen) -> Statement:
     if seen.living and not any(seen.has_lease(member["name"]) for member in seen.living):
-        return dark(seen)
+        return without_quorum(seen)
     if down := unserved(seen):
         says = say("overview.down", module=down[0]) if len(down) == 1 else say("overview.down_many", n=len(down))
         return Statement("down", "bad", says, say("overview.down_detail"))
@@ -79,7 +79,7 @@ def _who_serves(seen: Seen) -> Statement:
     return Statement("served", "good", say("overview.running"), detail)
 
 
-def dark(seen: Seen) -> Statement:
+def without_quorum(seen: Seen) -> Statement:
     """The server that was asked may not serve."""
     present, whole, needed = seen.votes
     detail = say("overview.dark_detail", present=present, all=whole, needed=needed)
@@ -207,7 +207,7 @@ def _what_next(seen: Seen) -> Statement:
         act = (say("overview.look_node", node=new.name), service.href)
         return Statement("next", "", say("data.whose", name=new.name), say("data.whose_detail"), act)
     if problems := urgent(seen):
-        return to_mend(seen, *problems[0])
+        return to_repair(seen, *problems[0])
     if len(seen.nodes) == 1:
         detail = say("overview.add_second_detail", node=seen.asked)
         act = (say("overview.add_server"), "/add/server")
@@ -225,9 +225,9 @@ def urgent(seen: Seen) -> list[tuple[str, ProblemData]]:
     ]
 
 
-def to_mend(seen: Seen, node: str, problem: ProblemData, here: str = "") -> Statement:
-    """What `node` says is wrong: one order with one button. The page `here` needs no way to itself."""
-    act = way_out(seen, node, problem)
+def to_repair(seen: Seen, node: str, problem: ProblemData, here: str = "") -> Statement:
+    """What `node` says is wrong: one command with one button. The page `here` needs no way to itself."""
+    act = remedy_link(seen, node, problem)
     text = seen.sentence(with_node_name(node, problem["text"]), problem.get("module", ""))
     return Statement("next", "", text, _how(problem), None if act[1] == here else act, problem.get("runbook", ""))
 
@@ -239,8 +239,8 @@ def _how(problem: ProblemData) -> str:
     return "" if problem.get("order") == "look" else ended(problem["next_step"])
 
 
-def way_out(seen: Seen, node: str, problem: ProblemData) -> tuple[str, str]:
-    """The page for the order that helps; else that of the module that the problem speaks of, or of the server."""
+def remedy_link(seen: Seen, node: str, problem: ProblemData) -> tuple[str, str]:
+    """The page for the command that helps; else that of the module that the problem speaks of, or of the server."""
     module = problem.get("module", "")
     if problem.get("order") in _CLICKS:
         label, href = _CLICKS[problem["order"]]
@@ -256,7 +256,7 @@ def other_problems(seen: Seen) -> list[Statement]:
     new = {one.name for one in pairs(seen) if one.is_new}
     problems = [one for one in urgent(seen) if one[1].get("module") not in new]
     tones = {"error": "bad", "warning": "warn"}
-    found = [replace(to_mend(seen, *one), mark="down", tone=tones[one[1]["severity"]]) for one in problems]
+    found = [replace(to_repair(seen, *one), mark="down", tone=tones[one[1]["severity"]]) for one in problems]
     return found if seen.lost or new else found[1:]
 
 
@@ -276,10 +276,10 @@ def board(seen: Seen) -> dict[str, object]:
 
 
 def planned(seen: Seen) -> list[dict[str, Any]]:
-    """Orders for later, the next one first, with the server that gives each."""
+    """Commands for later, the next one first, with the server that gives each."""
     told = ((node, said) for node in seen.events if (said := seen.of(node)) is not None)
-    orders = [{**one, "node": node} for node, said in told for one in said.get("planned", ())]
-    return sorted(orders, key=lambda one: one["at"])
+    commands = [{**one, "node": node} for node, said in told for one in said.get("planned", ())]
+    return sorted(commands, key=lambda one: one["at"])
 
 
 def votes(seen: Seen) -> list[str]:

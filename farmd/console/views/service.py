@@ -13,7 +13,7 @@ from farmd.console.views import story
 from farmd.console.views.board import Service, ServiceKind, Slab, Statement, slabs
 from farmd.console.views.charts import Curve, curve
 from farmd.console.views.copies import CopyPair, mirrors, pair, progress
-from farmd.console.views.overview import doubt, lagging, no_spare_vote, to_mend, urgent
+from farmd.console.views.overview import doubt, lagging, no_spare_vote, to_repair, urgent
 from farmd.model.answers import CheckData
 from farmd.model.callers import AccessRole
 from farmd.model.explanation import Explanation
@@ -75,7 +75,7 @@ def _next(seen: Seen, service: Service) -> Statement:
         return Statement("next", "", say("nodepage.switch_on", node=copies.silent), detail)
     for node, problem in urgent(seen):
         if problem.get("module") == service.name:
-            return to_mend(seen, node, problem, service.href)
+            return to_repair(seen, node, problem, service.href)
     cells = zip(seen.nodes, slabs(seen, service), strict=True)
     lost = [one["name"] for one, cell in cells if cell.state == "gone"]
     is_tight = service.kind is not ServiceKind.MIRROR and len(seen.living) > 1 and not seen.may_lose_one
@@ -141,7 +141,7 @@ def data_facts(seen: Seen, service: Service, copies: CopyPair) -> list[tuple[str
 
 
 def rows(seen: Seen, service: Service, role: AccessRole) -> list[dict[str, Any]]:
-    """One for each server that has it, with the orders that this person may give there."""
+    """One for each server that has it, with the commands that this person may give there."""
     least = AccessRole.ADMIN if service.kind is ServiceKind.MIRROR else AccessRole.CONTROL
     return [
         {
@@ -151,7 +151,7 @@ def rows(seen: Seen, service: Service, role: AccessRole) -> list[dict[str, Any]]
             "connections": None if member["state"] in GONE else member["connections"],
             "checks": _checks(seen, service, member["name"]),
             "remarks": list(_remarks(seen, service, member["name"])),
-            "orders": list(_orders(seen, service, member["name"], role)) if role.may(least) else [],
+            "commands": list(_commands(seen, service, member["name"], role)) if role.may(least) else [],
             "more": list(_switches(seen, service, member["name"])) if role.may(least) else [],
         }
         for member, slab in zip(seen.nodes, slabs(seen, service), strict=True)
@@ -168,8 +168,8 @@ def _checks(seen: Seen, service: Service, node: str) -> dict[str, Any] | None:
     return {"text": text, "good": good == len(module["checks"])}
 
 
-def _orders(seen: Seen, service: Service, node: str, role: AccessRole) -> Iterator[tuple[str, str]]:
-    """Labels and the orders' names."""
+def _commands(seen: Seen, service: Service, node: str, role: AccessRole) -> Iterator[tuple[str, str]]:
+    """Labels and the commands' names."""
     if (mirror := dict(mirrors(seen, service.name)).get(node)) is not None and service.kind is ServiceKind.MIRROR:
         if mirror["role"] == "primary" and mirror["in_sync"]:
             yield say("order.swap"), "swap"
@@ -190,7 +190,7 @@ def _orders(seen: Seen, service: Service, node: str, role: AccessRole) -> Iterat
 
 
 def _switches(seen: Seen, service: Service, node: str) -> Iterator[tuple[str, str]]:
-    """The orders that are seldom needed, each with its way back."""
+    """The commands that are seldom needed, each with its way back."""
     if (module := seen.module(service.name, node)) is not None and "paused" in module:
         what = "resume" if module["paused"] else "pause"
         yield say(f"order.{what}"), what

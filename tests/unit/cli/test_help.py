@@ -15,7 +15,7 @@ from farmd.base.errors import FarmError
 from farmd.base.manual import manual, topics
 from farmd.cli.command_line import build
 from farmd.cli.command_table import EXAMPLES, OLD_NAMES, TASKS
-from farmd.cli.errors import ExitCode, tell
+from farmd.cli.errors import ExitCode, print_error
 from farmd.cli.main import run
 from farmd.cli.output import Style
 from farmd.cli.terminal_text import TerminalText
@@ -125,7 +125,7 @@ def test_an_error_leads_to_its_code_and_the_code_to_its_runbook(capsys, pages):
     code, (kind, *_) = next(one for one in kinds_by_code().items() if one[1][0].runbook == "no-quorum")
     error = FarmError("node1", "it has no quorum", "Start node2")
     error.finding = code
-    tell(error)
+    print_error(error)
     assert capsys.readouterr().err.endswith(f"Start node2. More: `farmctl help {code}`\n")
     text = said(capsys, "help", f"[{code}]")
     assert text.startswith(f"{code} ({kind.severity}): ")

@@ -19,7 +19,7 @@ from farmd.cluster.engine.report import EngineReport, decode_report, encode_repo
 from farmd.config.farm.values import FarmConfig, Profile
 from farmd.config.module.values import ModuleConfig, ModuleMode, PairConfig
 from farmd.console.seen import Seen
-from farmd.console.views.overview import way_out
+from farmd.console.views.overview import remedy_link
 from farmd.daemon.admin.history import ConnectionHistory
 from farmd.daemon.modules.decision_log import DecisionLog, decisions
 from farmd.daemon.modules.plan import undecided
@@ -323,7 +323,7 @@ def test_the_console_has_a_button_that_takes_a_drained_node_back() -> None:
 
     (problem,) = status["problems"]
     assert problem["text"] == "node2 is drained, so it takes no new clients"
-    assert way_out(Seen("node1", "", status), "node1", problem) == ("Undrain", "/order/ready?node=node2")
+    assert remedy_link(Seen("node1", "", status), "node1", problem) == ("Undrain", "/order/ready?node=node2")
 
 
 @pytest.mark.parametrize(("age_s", "order"), [(2, ""), (61, "alone")])
