@@ -72,7 +72,7 @@ OLD_NAMES = {
 }
 """Released names that work as ever, and the command that the help lists for the same job."""
 
-ADDED = {"module status": "module.status:status"}
+ADDED = {"module status": "module.commands:status"}
 """Commands of a family that are defined outside of the family's module."""
 
 EXAMPLES = {

@@ -305,6 +305,20 @@ def _command(
 
 
 @verb(any_node=True)
+def status(
+    session: Session,
+    module: Annotated[
+        str | None, typer.Argument(metavar="[MODULE]", autocompletion=module_names, help="A module's name")
+    ] = None,
+) -> None:
+    """Show this node's modules, or one with its checks."""
+    if module is None:
+        list_modules(session)
+    else:
+        show(session, module)
+
+
+@verb(any_node=True)
 def state(session: Session, module: ModuleArgument) -> None:
     """Print a module's state on this node, such as `UP (Ready)`."""
     answer = session.client().module(module)
