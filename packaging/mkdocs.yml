@@ -13,11 +13,13 @@ nav:
   - Services:
       - how-to/postgresql.md
       - how-to/mariadb.md
+      - how-to/redis.md
       - how-to/update-application.md
       - how-to/test-failover.md
       - how-to/own-service.md
       - how-to/single-instance.md
       - how-to/samba.md
+      - how-to/nfs.md
       - how-to/containers.md
       - how-to/virtual-machine.md
       - how-to/standalone-mirror.md

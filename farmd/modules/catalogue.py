@@ -22,9 +22,10 @@ from farmd.base.errors import BadRequest, NotFound
 from farmd.checks.dns import DnsCheck
 from farmd.checks.http import HttpCheck
 from farmd.checks.probe import CheckFailed
+from farmd.config.mirror.reader import overlap
 from farmd.config.module.values import MIRROR_PORT, ModuleMode
 from farmd.config.toml_text import read_text, tables
-from farmd.host import datafolders, systemd
+from farmd.host import datafolders, settings_files, systemd
 from farmd.host.cgroups import group_of, mount
 from farmd.host.net.listeners import listeners
 from farmd.model.rules import Address, Protocol, at_port
@@ -72,6 +73,10 @@ class ReadyModule:
     """`settings` work only for a unit whose command line has this word."""
     settings_note: str = ""
     """What a person must know about `settings` before the module is added."""
+    note: str = ""
+    """What a person must know about the application before the module is added."""
+    needs_image: str = ""
+    """Mode `mirror`: why the data have to be in an image, if so."""
     start_s: float = 0.0
     """How long a start takes with `settings`, if they replace the unit's own way to start."""
     trial: str = ""
@@ -201,9 +206,11 @@ async def plan(name: str, wanted: ReadyWishes, me: str, taken: Mapping[str, int]
     if is_mirror and not wanted.other:
         step = f"Add --with NODE, the server that has the other copy of {name}"
         raise BadRequest("--with", f"{name} is for two servers", step)
+    if entry.needs_image and not wanted.image:
+        raise BadRequest("--image", f"{name} needs an image: {entry.needs_image}", "Add its size, such as --image 200G")
     unit, state = await _unit(entry, wanted.service)
     entry = entry.for_command(state.exec_start)
-    notes: list[str] = []
+    notes = [entry.note] if entry.note else []
     ports, vip = _ports(entry, unit, state, wanted, notes), ip_address(wanted.vip)
     checked = [one for one in ports if one == _NAMES or one.endswith("/tcp")]
     checks = [_spoken(vip, one, entry.speaks) if entry.speaks else await _check(vip, one, notes) for one in checked]
@@ -218,6 +225,7 @@ async def plan(name: str, wanted: ReadyWishes, me: str, taken: Mapping[str, int]
             raise BadRequest(unit, "it does not say where its data are", "Add --directory PATH")
         also = [one for one in _places(entry.also, unit) if not any(map(Path(one).is_relative_to, data))]
         directories = [*data, *also]
+        directories += _settings_to_mirror(entry, unit, state.user, directories, notes)
         # A mirror keeps its port and the order of its nodes, whoever adds it again.
         port = taken.get(unit) or next(port for port in count(MIRROR_PORT) if port not in taken.values())
         pair = _pair(entry, sorted((me, wanted.other)), directories, port, wanted.image)
@@ -281,6 +289,21 @@ async def _data(entry: ReadyModule, unit: str, state: systemd.UnitState) -> list
     if state.main_pid:  # A unit has none if a script starts its application and ends, as Oracle's does.
         found = await datafolders.ask("find", str(state.main_pid), *_places(entry.usual, unit))
     return found
+
+
+def _settings_to_mirror(
+    entry: ReadyModule, unit: str, user: str, directories: Sequence[str], notes: list[str]
+) -> list[str]:
+    """The unit's folder in /etc if its user owns that: such a service rewrites its settings, as Redis does."""
+    folder = "" if entry.settings_files else settings_files.own_folder(unit)
+    if not folder or any(overlap(one, folder) for one in directories):
+        return []
+    with suppress(KeyError):  # The owner has no name.
+        if user not in ("", "root") and Path(folder).owner() == user:
+            notes.append(f"{folder} is mirrored too, because {unit} can change its own settings")
+            return [folder]
+    notes.append(f"{folder} is not mirrored, so keep it the same on both servers, or add --directory {folder}")
+    return []
 
 
 def _outermost(folders: Sequence[str]) -> list[str]:
