@@ -86,13 +86,15 @@ static int farm_program_by_id(uint32_t id)
 // Linux 6.6 has a hook beside the qdiscs: tcx. The headers that we build with may not know it.
 enum {
 	TCX_EGRESS = 47,
-	LINK_TYPE_TCX = 11
+	LINK_TYPE_TCX = 11,
+	TCX_BEFORE = 1 << 3 // BPF_F_BEFORE
 };
 
-// -EINVAL: the kernel has no tcx.
+// The program runs before all that are there, and before the qdisc's filters. -EINVAL: the kernel has no tcx.
 static int farm_tcx_link_create(int program_fd, int ifindex)
 {
-	int fd = bpf_link_create(program_fd, ifindex, (enum bpf_attach_type)TCX_EGRESS, NULL);
+	LIBBPF_OPTS(bpf_link_create_opts, options, .flags = TCX_BEFORE);
+	int fd = bpf_link_create(program_fd, ifindex, (enum bpf_attach_type)TCX_EGRESS, &options);
 
 	return fd < 0 ? -errno : fd;
 }

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)
 // The farm's filter: every node sees every packet for a VIP, and exactly one of them lets it through.
 #include <linux/bpf.h>
+#include <bpf/bpf_core_read.h>
 #include "maps.h"
 #include "parse.h"
 #include "table.h"
@@ -13,6 +14,8 @@
 #include "plain.h"
 #include "transport.h"
 #include "verdict.h"
+#include "proof.h"
+#include "egress.h"
 
 // The decision, for a packet whose bucket has this state:
 //
@@ -180,9 +183,30 @@ __noinline int farm_judge_many_tags(struct xdp_md *ctx, __u32 offset)
 		   : FARM_NOT_VIP;
 }
 
-// Judges a frame whose first buffer ends before its Ethernet header does. A driver may put the whole frame into further
-// buffers, where no parser of ours looks; farmd takes generic mode for those that it knows. As with many tags, a frame
-// for a VIP must not pass.
+enum pull_limit {
+	PLAIN_BYTES = 54,   // Ethernet, IPv4 and TCP. No frame from a wire is shorter
+	PULLED_BYTES = 256, // as many as mlx5 itself would copy into the first buffer
+};
+
+// Linux 6.18 has this function. The verifier's own list of functions tells whether the running kernel does.
+extern int bpf_xdp_pull_data(struct xdp_md *ctx, __u32 bytes) __ksym __weak;
+enum special_kfunc_type {
+	KF_bpf_xdp_pull_data
+};
+
+// A driver may put the whole frame into further buffers, where no parser of ours looks. Fetches the headers from there.
+static __always_inline void pull_headers(struct xdp_md *ctx)
+{
+	__u64 bytes;
+
+	if (!bpf_core_enum_value_exists(enum special_kfunc_type, KF_bpf_xdp_pull_data))
+		return;
+	bytes = bpf_xdp_get_buff_len(ctx);
+	bpf_xdp_pull_data(ctx, bytes < PULLED_BYTES ? bytes : PULLED_BYTES);
+}
+
+// Judges a frame whose first buffer still ends before its Ethernet header does. As with many tags, a frame for a VIP
+// must not pass. farmd notices such a driver (proof.h), and takes generic mode.
 __noinline int farm_judge_hidden(struct xdp_md *ctx)
 {
 	const struct farm_table *t = active_table();
@@ -213,11 +237,16 @@ __noinline int farm_judge_hidden(struct xdp_md *ctx)
 
 static __always_inline int judge(struct xdp_md *ctx, enum entry entry)
 {
-	void *data = (void *)(long)ctx->data, *frame_end = (void *)(long)ctx->data_end;
-	__be16 type;
-	void *at = after_ethernet(data, frame_end, &type);
+	void *data = (void *)(long)ctx->data, *frame_end = (void *)(long)ctx->data_end, *at;
 	int verdict = LONG_WAY;
+	__be16 type;
 
+	if (unlikely(data + PLAIN_BYTES > frame_end)) {
+		pull_headers(ctx);
+		data = (void *)(long)ctx->data;
+		frame_end = (void *)(long)ctx->data_end;
+	}
+	at = after_ethernet(data, frame_end, &type);
 	if (unlikely(!at))
 		return end(ctx, entry, bounded_reason(farm_judge_hidden(ctx)), 0);
 	if (likely(type == bpf_htons(ETH_P_IP)))
@@ -228,6 +257,8 @@ static __always_inline int judge(struct xdp_md *ctx, enum entry entry)
 		return end(ctx, entry, bounded_reason(farm_judge_arp(ctx, at - data)), 0);
 	else if (is_tag(type))
 		return end(ctx, entry, bounded_reason(farm_judge_many_tags(ctx, at - data)), 0);
+	else if (type == bpf_htons(FARM_PROOF_TYPE))
+		return stamp_proof(ctx, at);
 	else
 		return XDP_PASS;
 	if (likely(verdict != LONG_WAY))

@@ -43,9 +43,11 @@ enum farm_limit {
 	FARM_SYN_BYTES = 102,	 // of a frame: two tags, IPv6, and TCP with Linux's options. A longer SYN is not kept
 	FARM_NOTES = 65536,	 // places in which it is noted where a SYN is kept
 	FARM_ALARM_BYTES = 4096, // of the ring that alarms wait in
-	FARM_CONNECTIONS = 16384,  // of fenced groups that other nodes serve
-	FARM_FENCED_CGROUPS = 512, // see struct farm_fenced
-	FARM_SESSIONS = 65536,	   // of buckets in transition that are remembered: see struct farm_session_ends
+	FARM_CONNECTIONS = 16384,   // of fenced groups that other nodes serve
+	FARM_FENCED_CGROUPS = 512,  // see struct farm_fenced
+	FARM_PROBE_PORT = 0xff00,   // peers' probes come from this port and above
+	FARM_PROBE_PLACE = 0x80000, // as the place of a session, beyond all buckets: it is a probe
+	FARM_SESSIONS = 65536,	    // of buckets in transition that are remembered: see struct farm_session_ends
 	FARM_SESSION_S =
 	    180, // seconds after its last datagram in which a session counts; WireGuard's keys live as long
 };
@@ -307,6 +309,19 @@ struct farm_guard {
 // Nobody listens any more on a port of this rule.
 struct farm_alarm {
 	__u64 rule;
+};
+
+// See proof.h.
+enum farm_proof_constant {
+	FARM_PROOF_TYPE = 0x88b6,      // IEEE's second EtherType for local use
+	FARM_PROOF_MAGIC = 0x6d726166, // "farm"
+	FARM_PROOF_MARK = 0x4804fa12,  // SO_MARK of frames that are meant for the fence
+};
+
+// What follows the Ethernet header of a frame of FARM_PROOF_TYPE.
+struct farm_proof {
+	__u32 magic;
+	__u32 stamped; // 0 as it is sent
 };
 
 enum farm_lease_verb {

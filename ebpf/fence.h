@@ -14,7 +14,6 @@
 #ifndef FARM_FENCE_H
 #define FARM_FENCE_H
 
-#include <linux/pkt_cls.h>
 #include "table.h"
 #include "lease.h"
 
@@ -145,11 +144,9 @@ static __always_inline int may_pass(struct __sk_buff *skb, const struct farm_tab
 	return bpf_skb_cgroup_id(skb) == farm_fenced.daemon || is_of_fenced_application(skb, farm_fenced.checks[group]);
 }
 
-// Attached where packets leave an interface.
-SEC("tc")
-int farm_fence(struct __sk_buff *skb)
+// Whether a packet may not leave.
+static __always_inline int fence_stops(struct __sk_buff *skb, const struct farm_table *t)
 {
-	const struct farm_table *t = active_table();
 	void *end = (void *)(long)skb->data_end;
 	int is_local = skb->ifindex == LOOPBACK;
 	struct packet p = {};
@@ -160,16 +157,16 @@ int farm_fence(struct __sk_buff *skb)
 	void *at;
 
 	if (!is_local && farm_fenced.cgroups[0] && lease_over() && is_of_fenced_application(skb, 0))
-		return TC_ACT_SHOT;
+		return 1;
 	if (!t->fenced || (is_local && !farm_fenced.daemon))
-		return TC_ACT_UNSPEC;
+		return 0;
 	at = after_ethernet((void *)(long)skb->data, end, &type);
 	ipv4 = at;
 	ipv6 = at;
 	// A later fragment may leave: without the first one, which has the ports, it is worth nothing.
 	tcp = at ? transport_of(at, type, end) : NULL;
 	if (!tcp)
-		return TC_ACT_UNSPEC;
+		return 0;
 	if (type == bpf_htons(ETH_P_IP)) {
 		__be32 from = ipv4->saddr, to = ipv4->daddr;
 
@@ -185,10 +182,10 @@ int farm_fence(struct __sk_buff *skb)
 		p.protocol = ipv6->nexthdr;
 	}
 	if (!p.vip || (p.protocol != IPPROTO_TCP && p.protocol != IPPROTO_UDP))
-		return TC_ACT_UNSPEC;
+		return 0;
 	p.vip_port = is_local ? tcp->dest : tcp->source;
 	p.client_port = is_local ? tcp->source : tcp->dest;
-	return may_pass(skb, t, &p, is_local) ? TC_ACT_UNSPEC : TC_ACT_SHOT;
+	return !may_pass(skb, t, &p, is_local);
 }
 
 #endif

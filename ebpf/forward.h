@@ -117,13 +117,9 @@ static __always_inline struct farm_outcome forward(struct xdp_md *ctx, const str
 	return result;
 }
 
-// Whether this is the MAC address of a node of the farm on the interface on which the frame came in.
-static __always_inline int is_node_mac(const struct farm_table *t, const struct xdp_md *ctx, const void *mac)
+// Whether this is the MAC address of a node of the farm on our interface `place`.
+static __always_inline int is_node_at(__u32 place, __u64 wanted)
 {
-	__u32 place = interface_slot(t, ctx);
-	__u64 wanted = 0;
-
-	copy_mac(&wanted, mac);
 	if (!wanted)
 		return 0;
 	for (int node = 0; node < FARM_NODES && place < FARM_INTERFACES; node++) {
@@ -131,6 +127,12 @@ static __always_inline int is_node_mac(const struct farm_table *t, const struct 
 			return 1;
 	}
 	return 0;
+}
+
+// The same for the interface on which the frame came in.
+static __always_inline int is_node_mac(const struct farm_table *t, const struct xdp_md *ctx, const void *mac)
+{
+	return is_node_at(interface_slot(t, ctx), mac_number(mac));
 }
 
 #endif

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)
-// The maps, all of them pinned. For most packets no hash map is asked: one look-up costs as much as everything else.
+// The pinned maps. For most packets no hash map is asked: one look-up costs as much as everything else.
 #ifndef FARM_MAPS_H
 #define FARM_MAPS_H
 

@@ -207,30 +207,36 @@ __noinline int farm_is_unanswered(struct xdp_md *ctx, const struct packet *p, __
 	       now_ns - said.seen_ns >= (bereft ? 1ULL : UNANSWERED_PATIENCE) * UNANSWERED_NS;
 }
 
-// Whether a socket of this network namespace claims the packet. Returns an enum claim. Uses the `skc` look-up, which
-// also finds half-open and TIME_WAIT sockets. `act`: notes what the packet shows.
-__noinline int farm_local_claim(struct xdp_md *ctx, const struct packet *p, __u32 act)
+// The packet's TCP socket in this network namespace, which the caller must release. The `skc` look-up also finds
+// half-open and TIME_WAIT sockets.
+static __always_inline struct bpf_sock *find_socket(void *ctx, const struct packet *p)
 {
 	struct bpf_sock_tuple tuple = {};
+
+	if (p->ipv6) {
+		__builtin_memcpy(tuple.ipv6.saddr, p->client.words, sizeof(tuple.ipv6.saddr));
+		__builtin_memcpy(tuple.ipv6.daddr, p->vip_address.words, sizeof(tuple.ipv6.daddr));
+		tuple.ipv6.sport = p->client_port;
+		tuple.ipv6.dport = p->vip_port;
+		return bpf_skc_lookup_tcp(ctx, &tuple, sizeof(tuple.ipv6), BPF_F_CURRENT_NETNS, 0);
+	}
+	tuple.ipv4.saddr = ipv4_of_address(p->client);
+	tuple.ipv4.daddr = ipv4_of_address(p->vip_address);
+	tuple.ipv4.sport = p->client_port;
+	tuple.ipv4.dport = p->vip_port;
+	return bpf_skc_lookup_tcp(ctx, &tuple, sizeof(tuple.ipv4), BPF_F_CURRENT_NETNS, 0);
+}
+
+// Whether a socket claims the packet. Returns an enum claim. `act`: notes what the packet shows.
+__noinline int farm_local_claim(struct xdp_md *ctx, const struct packet *p, __u32 act)
+{
 	struct bpf_sock *sk;
 	enum claim claim;
 	int listens;
 
 	if (!p)
 		return NO_CLAIM;
-	if (p->ipv6) {
-		__builtin_memcpy(tuple.ipv6.saddr, p->client.words, sizeof(tuple.ipv6.saddr));
-		__builtin_memcpy(tuple.ipv6.daddr, p->vip_address.words, sizeof(tuple.ipv6.daddr));
-		tuple.ipv6.sport = p->client_port;
-		tuple.ipv6.dport = p->vip_port;
-		sk = bpf_skc_lookup_tcp(ctx, &tuple, sizeof(tuple.ipv6), BPF_F_CURRENT_NETNS, 0);
-	} else {
-		tuple.ipv4.saddr = ipv4_of_address(p->client);
-		tuple.ipv4.daddr = ipv4_of_address(p->vip_address);
-		tuple.ipv4.sport = p->client_port;
-		tuple.ipv4.dport = p->vip_port;
-		sk = bpf_skc_lookup_tcp(ctx, &tuple, sizeof(tuple.ipv4), BPF_F_CURRENT_NETNS, 0);
-	}
+	sk = find_socket(ctx, p);
 	if (!sk)
 		return nat_claims(ctx, p, act);
 	claim = socket_claims(sk, ctx, p);

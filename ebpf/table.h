@@ -89,17 +89,21 @@ static __always_inline const struct farm_rule *find_fragment_rule(const struct f
 	return &t->rules[t->orphans[service_of(vip, protocol)] & (FARM_RULE_ROOM - 1)];
 }
 
-// The index in the table of the interface on which the frame came in; FARM_INTERFACES: none that we know.
-static __always_inline __u32 interface_slot(const struct farm_table *t, const struct xdp_md *ctx)
+// The index in the table of an interface; FARM_INTERFACES: none that we know.
+static __always_inline __u32 slot_of_interface(const struct farm_table *t, __u32 ifindex)
 {
-	__u32 ifindex = ctx->ingress_ifindex;
-
 #pragma unroll
 	for (int i = 0; i < FARM_INTERFACES; i++) {
 		if (likely(t->interfaces[i].ifindex == ifindex))
 			return i;
 	}
 	return FARM_INTERFACES;
+}
+
+// The same for the interface on which the frame came in.
+static __always_inline __u32 interface_slot(const struct farm_table *t, const struct xdp_md *ctx)
+{
+	return slot_of_interface(t, ctx->ingress_ifindex);
 }
 
 // The hardware address of the interface that the frame came in on.
@@ -135,6 +139,15 @@ static __always_inline void copy_mac(void *to, const void *from)
 	target[0] = source[0];
 	target[1] = source[1];
 	target[2] = source[2];
+}
+
+// A MAC address in the first 6 bytes of a word.
+static __always_inline __u64 mac_number(const void *mac)
+{
+	__u64 number = 0;
+
+	copy_mac(&number, mac);
+	return number;
 }
 
 // The bucket of a packet by an affinity.

@@ -6,7 +6,7 @@ from __future__ import annotations
 import hashlib
 import struct
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Self
 
@@ -137,6 +137,14 @@ class Filter:
                 del present[facts.ifindex]  # Its MTU has grown.
         self.attachments = tuple(present.get(facts.ifindex) or self._attach_one(config, facts) for facts in chosen)
         links.prune(self._pin_dir, frozenset(facts.ifindex for facts in chosen))
+
+    def attach_again(self, config: FarmConfig, facts: InterfaceFacts) -> AttachMode:
+        """Put the filter back on an interface where it misses frames; `auto` leaves the driver. Raises KernelError."""
+        wanted = AttachMode.GENERIC if config.attach_mode is AttachMode.AUTO else config.attach_mode
+        made = links.attach(self._loaded.programs["farm_filter"], facts, wanted, self._pin_dir)
+        made = replace(made, reason="frames had passed the filter unseen")
+        self.attachments = tuple(made if one.ifindex == facts.ifindex else one for one in self.attachments)
+        return made.mode
 
     def forget_lost(self, present: Collection[int]) -> bool:
         """Forget attachments that somebody has ended on the `present` interfaces. Returns whether there were any."""

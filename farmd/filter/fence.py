@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """The fence of groups that belong to one node (`ebpf/fence.h`): attaches it, and lists the clients to wake.
 
-A node with a filter has the fence also while it has no such group. The fence then passes all after a few loads.
-On lo it is attached only while the farm has such a group, because other programs send much through lo.
+A node with a filter has the fence also while it has no such group. The same program turns around the frames of
+guests on a macvlan (`ebpf/guests.h`). On lo it is attached only while the farm has such a group, because other
+programs send much through lo.
 """
 
 from __future__ import annotations
@@ -51,17 +52,25 @@ def put(program: Program, ifindex: int, pin_dir: Path) -> None:
 
     Before Linux 6.6 the qdisc `ingress` leaves no place for it. That is no error here: `absent` tells.
     """
+    if _is_at_tcx(ifindex, pin_dir):
+        with FilterLink.get(_tcx_pin(ifindex, pin_dir)) as link:
+            link.update(program)
+        return
     lib.farm_log_start()
     if (in_qdisc := lib.farm_fence_attach(program.fd, ifindex)) < 0:
         raise kernel_error(f"interface {ifindex}", in_qdisc, _NOT_ATTACHED)
-    if in_qdisc:
-        _leave_tcx(ifindex, pin_dir)
-    elif _is_at_tcx(ifindex, pin_dir):
-        with FilterLink.get(_tcx_pin(ifindex, pin_dir)) as link:
-            link.update(program)
-    elif (fd := lib.farm_tcx_link_create(program.fd, ifindex)) >= 0:
+    if not in_qdisc:
+        put_first(program, ifindex, pin_dir)
+
+
+def put_first(program: Program, ifindex: int, pin_dir: Path) -> None:
+    """Move the fence to tcx, before all other programs. Does nothing before Linux 6.6. Raises KernelError."""
+    _leave_tcx(ifindex, pin_dir)
+    lib.farm_log_start()
+    if (fd := lib.farm_tcx_link_create(program.fd, ifindex)) >= 0:
         with FilterLink(fd) as link:
             link.pin(_tcx_pin(ifindex, pin_dir))
+        lib.farm_fence_detach(ifindex)
     elif -fd not in (errno.EINVAL, errno.EEXIST):  # The kernel has no tcx; the program is there already.
         raise kernel_error(f"interface {ifindex}", fd, _NOT_ATTACHED)
 
@@ -111,14 +120,19 @@ def put_on_marked(program: Program, pin_dir: Path) -> None:
         put(program, ifindex, pin_dir)
 
 
+def wanted(pin_dir: Path) -> dict[int, str]:
+    """The interfaces that should have the fence: their names by index."""
+    known = marked(pin_dir) | {int(pin.name.removeprefix("link-")) for pin in pin_dir.glob("link-*")}
+    return {index: name for index, name in socket.if_nameindex() if index in known}
+
+
 def absent(pin_dir: Path) -> dict[int, str]:
-    """The interfaces that should have the fence, and on which it does not act: their names by index."""
-    wanted = marked(pin_dir) | {int(pin.name.removeprefix("link-")) for pin in pin_dir.glob("link-*")}
+    """Those of the `wanted` interfaces to whose exit the fence is not attached."""
     lib.farm_log_start()
     return {
         index: name
-        for index, name in socket.if_nameindex()
-        if index in wanted and not (lib.farm_fence_acts(index) or _is_at_tcx(index, pin_dir))
+        for index, name in wanted(pin_dir).items()
+        if not (lib.farm_fence_acts(index) or _is_at_tcx(index, pin_dir))
     }
 
 

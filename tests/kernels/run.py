@@ -17,7 +17,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -29,13 +29,15 @@ FOLDER = ROOT / ".build" / "kernels"
 _NFTABLES = ("crc32c_generic", "nft_chain_nat", "nft_nat", "nft_flow_offload", "nf_flow_table_inet")
 """The first must be loaded before the others, which do not name it."""
 MODULES = (
-    "virtio_pci", "9pnet_virtio", "9p", "overlay", "veth", "sch_ingress", "cls_bpf", *_NFTABLES, "nf_conntrack_netlink"
+    "virtio_pci", "9pnet_virtio", "9p", "overlay", "veth", "macvlan", "sch_ingress", "cls_bpf", "cls_u32", *_NFTABLES,
+    "nf_conntrack_netlink",
 )  # fmt: skip
 PACKAGE = "linux-image-amd64"
 WANTED = (
     "boot/vmlinuz-*",
     "lib/modules/*/modules.builtin",
-    *(f"lib/modules/*/kernel/{each}/*" for each in ("crypto", "lib", "fs", "net", "drivers/virtio", "drivers/net")),
+    *(f"lib/modules/*/kernel/{each}/*" for each in ("crypto", "lib", "fs", "net")),
+    *(f"lib/modules/*/kernel/drivers/{each}/*" for each in ("virtio", "net", "block")),
 )
 """What a guest needs of the package."""
 
@@ -49,6 +51,8 @@ TESTS = (
     "tests/packet/test_replay.py",
     "tests/packet/test_fence.py",
     "tests/packet/test_obstacles.py::test_a_fence_that_a_traffic_shaper_displaces_comes_back_or_is_reported",
+    "tests/packet/test_obstacles.py::test_a_filter_that_was_taken_off_its_interface_comes_back",
+    "tests/packet/test_guests.py::test_a_guests_connection_outlives_a_move_of_its_bucket",
     "tests/packet/test_sessions.py::test_a_move",
     "tests/packet/test_neighbours.py::test_arp",
     "tests/packet/test_neighbours.py::test_neighbour_discovery",
@@ -126,6 +130,7 @@ def run_in_guest(
     kernel: Kernel,
     command: str,
     *,
+    modules: Sequence[str] = MODULES,
     accelerator: str = "tcg",
     limit_s: float = LIMIT_S,
     show: Callable[[str], object] = lambda _: None,
@@ -137,7 +142,7 @@ def run_in_guest(
         raise CannotRunError("QEMU is missing: make setup, or apt-get install qemu-system-x86")
     init, initrd = FOLDER / "init", FOLDER / f"initrd-{os.getpid()}"
     _run(["cc", "-static", "-O1", "-Wall", "-Wextra", "-Werror", "-o", str(init), f"{ROOT}/tests/kernels/init.c"], ROOT)
-    initrd.write_bytes(archive(init, closure(kernel.modules, MODULES), command))
+    initrd.write_bytes(archive(init, closure(kernel.modules, modules), command))
     cpus = min(2, len(os.sched_getaffinity(0)))
     machine = [emulator, "-nodefaults", "-no-reboot", "-display", "none", "-serial", "stdio"]
     machine += ["-m", "2048", "-smp", str(cpus)]

@@ -118,6 +118,18 @@ int LLVMFuzzerInitialize(int *argc, char ***argv)
 	return 0;
 }
 
+// Whether a frame has the EtherType and magic number that the filter stamps (ebpf/proof.h).
+static int is_proof(const __u8 *frame, size_t bytes)
+{
+	static const __u8 begin[] = {FARM_PROOF_TYPE >> 8, FARM_PROOF_TYPE & 0xff, 'f', 'a', 'r', 'm'};
+
+	for (size_t at = 12; at <= 20 && at + sizeof(begin) <= bytes; at += 4) {
+		if (!memcmp(frame + at, begin, sizeof(begin)))
+			return 1;
+	}
+	return 0;
+}
+
 static int served(struct reply reply)
 {
 	if (reply.verdict == VERDICT_PASS) // each node hears who else claims a VIP
@@ -158,7 +170,7 @@ static void check_frame(const struct reply *reply, const struct request *request
 		require(reply->bytes == request->bytes, "the length stays");
 	if (reply->reason == FARM_NOT_VIP) {
 		require(reply->verdict == VERDICT_PASS, "other traffic passes");
-		require(!memcmp(in, out, reply->bytes), "other traffic is untouched");
+		require(!memcmp(in, out, reply->bytes) || is_proof(in, reply->bytes), "other traffic is untouched");
 	} else if (reply->verdict == VERDICT_PASS) {
 		require(reply->reason < FARM_FIRST_ANSWER, "only an accepted frame passes");
 		require(!memcmp(out, mac, ETH_ALEN), "an accepted frame is for the interface");

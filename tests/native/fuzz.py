@@ -19,8 +19,8 @@ from tests.native.build import FOLDER, Kind, build, run, write_seeds
 
 LONGEST_INPUT = 4096
 _STATISTIC = re.compile(r"^stat::(\w+):\s+(\d+)$", re.MULTILINE)
-_LEAVING = "fence.h"
-"""About packets that leave, which the kernel alone has: `tests/packet/test_fence.py` proves it there."""
+_LEAVING = ("egress.h", "fence.h", "guests.h", "proof.h")
+"""About packets that leave, which the kernel alone has: `tests/packet` proves these there."""
 _EDGES = re.compile(r" cov: (\d+) ft: (\d+) corp: (\d+)")
 
 
@@ -55,7 +55,7 @@ def coverage(corpus: Path = FOLDER / "corpus") -> str:
     folders = [str(corpus), str(FOLDER / "seeds")]
     run([str(program), "-runs=0", *folders], os.environ | {"LLVM_PROFILE_FILE": str(raw)})
     run(["llvm-profdata", "merge", "-sparse", str(raw), "-o", str(profile)])
-    sources = sorted(str(path) for path in (FOLDER / "ebpf").glob("*.[ch]") if path.name != _LEAVING)
+    sources = sorted(str(path) for path in (FOLDER / "ebpf").glob("*.[ch]") if path.name not in _LEAVING)
     shown = ["-show-branch-summary", "-show-region-summary=false", f"-instr-profile={profile}"]
     return run(["llvm-cov", "report", *shown, str(program), *sources])
 

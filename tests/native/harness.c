@@ -260,6 +260,20 @@ long bpf_clone_redirect(struct __sk_buff *skb, __u32 ifindex, __u64 flags)
 	return running.replay->refused ? -1 : 0;
 }
 
+// Only guests' frames need these two, which tests/packet/test_guests.py tries with real sockets.
+long bpf_skb_load_bytes(const void *skb, __u32 offset, void *to, __u32 bytes)
+{
+	require(skb && offset <= HEADERS_MASK, "only headers are read");
+	memset(to, 0, bytes);
+	return -1;
+}
+
+long bpf_redirect(__u32 ifindex, __u64 flags)
+{
+	require(ifindex && flags == BPF_F_INGRESS, "a guest's frame is turned around");
+	return TC_ACT_REDIRECT;
+}
+
 // Only the fence asks, which tests/packet/test_fence.py tries with real sockets.
 __u64 bpf_skb_ancestor_cgroup_id(struct __sk_buff *skb, int level)
 {

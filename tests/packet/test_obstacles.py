@@ -1,28 +1,36 @@
 # SPDX-License-Identifier: Apache-2.0
 """What keeps filter or fence from acting without any error: another's qdisc, and drivers that take native XDP."""
 
-import asyncio
 import ctypes
 import os
 import re
+import socket
+import struct
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from scapy.layers.inet import IP, TCP
+from scapy.layers.l2 import ARP, Ether
 
-from farmd.config.farm.values import AttachMode
-from farmd.daemon.network.fence_watch import FenceWatch
+from farmd.config.farm.values import AttachMode, FarmConfig
 from farmd.doctor.link import attach_interrupts
-from farmd.filter import fence
+from farmd.filter import fence, links
+from farmd.filter._libbpf import lib
 from farmd.filter.control import OBJECT
 from farmd.filter.kernel import FilterLink, Program, load, xdp_presence
+from farmd.filter.proof import Proofs
+from farmd.filter.reasons import VERDICTS
+from farmd.filter.safeguards import SafeguardCheck
 from farmd.host.vips import watch
-from tests.packet.rig import CLIENT4, CLIENT_MAC, KEY, NODE4, VIP4, Rig
+from tests.packet.rig import CLIENT4, CLIENT_MAC, KEY, NODE4, VIP4, VIRTUAL_MAC, Rig
 from tests.packet.test_fence import FENCED, MODULE, connection, hears
 
 pytestmark = pytest.mark.root
-HAS_TCX = tuple(map(int, re.findall(r"\d+", os.uname().release)[:2])) >= (6, 6)
+KERNEL = tuple(map(int, re.findall(r"\d+", os.uname().release)[:2]))
+HAS_TCX = KERNEL >= (6, 6)
+SYS_BPF, BPF_PROG_TEST_RUN = {"x86_64": 321, "aarch64": 280}[os.uname().machine], 10
 UNIT = Path(__file__).parents[2] / "farmd/install/units/farmd.service"
 CAPABILITIES = {"CAP_NET_ADMIN": 12, "CAP_NET_RAW": 13, "CAP_PERFMON": 38, "CAP_BPF": 39}
 
@@ -56,36 +64,111 @@ def answers_without_a_lease(node: Rig) -> bool:
         return hears(client, b"too late")
 
 
-def test_a_fence_that_a_traffic_shaper_displaces_comes_back_or_is_reported(node: Rig) -> None:
-    told = []
-    watching = FenceWatch(node.config, lambda _, text: told.append(text))
+@pytest.fixture
+def guards(node: Rig):
+    with closing(SafeguardCheck(node.filter)) as guards:
+        yield guards
 
-    def look() -> list[str]:
-        node.run(watching.look)
-        return [one.kind.code for one in asyncio.run(watching.show()).findings]
 
-    assert (look(), told) == ([], [])
-    node.node.shell("tc qdisc del dev eth0 clsact")
-    node.node.shell("tc qdisc add dev eth0 handle ffff: ingress")
+def prove(node: Rig, guards: SafeguardCheck, config: FarmConfig | None = None) -> tuple[bool, list[str]]:
+    """Whether one round has repaired anything, and what it has found."""
+    mended = node.run(guards.prove, config or node.config, [node.facts])
+    return bool(mended), [one.kind.code for one in guards.findings]
+
+
+DISPLACEMENTS = {
+    "the qdisc ingress": ("tc qdisc del dev eth0 clsact", "tc qdisc add dev eth0 handle ffff: ingress"),
+    "an earlier filter": ("tc filter add dev eth0 egress protocol ip priority 1 u32 match u32 0 0 classid 1:1",),
+}
+
+
+@pytest.mark.parametrize("commands", DISPLACEMENTS.values(), ids=DISPLACEMENTS)
+def test_a_fence_that_a_traffic_shaper_displaces_comes_back_or_is_reported(node: Rig, guards, commands) -> None:
+    assert prove(node, guards) == (False, [])
+    for command in commands:
+        node.node.shell(command)
     assert answers_without_a_lease(node)
 
-    found = look()
-    assert (found, answers_without_a_lease(node)) in (([], False), (["fence-blocked"], True))
-    assert not (found and HAS_TCX)
+    assert prove(node, guards) == ((True, []) if HAS_TCX else (False, ["fence-blocked"]))
+    assert answers_without_a_lease(node) != HAS_TCX
     assert "farm_fence" not in node.node.shell("tc filter show dev eth0 ingress")
 
     with Program.get(node.pin_dir / "fence") as program:  # As at each start of farmd.
         node.run(fence.put, program, node.facts.ifindex, node.pin_dir)
-    assert answers_without_a_lease(node) == bool(found)
+    assert answers_without_a_lease(node) != HAS_TCX
 
     node.run(fence.take_away, node.facts.ifindex, node.pin_dir)
     assert answers_without_a_lease(node)
-    node.node.shell("tc qdisc del dev eth0 ingress")
-    assert (look(), answers_without_a_lease(node)) == ([], False)
-    assert "eth0 had lost its fence" in told[-1]
+    node.node.shell("tc qdisc del dev eth0 parent ffff:fff1")
+    assert (prove(node, guards), answers_without_a_lease(node)) == ((True, []), False)
 
 
-def test_a_fence_at_tcx_is_replaced_by_a_new_one_and_ends_with_its_interface_or_the_qdisc(node: Rig) -> None:
+def test_a_filter_that_was_taken_off_its_interface_comes_back(node: Rig, guards) -> None:
+    assert [prove(node, guards) for _ in range(3)] == [(False, [])] * 3
+    with FilterLink.get(links.link_pin(node.pin_dir, node.facts.ifindex)) as link:
+        link.detach()
+
+    assert [prove(node, guards) for _ in range(4)] == [(False, []), (True, []), (False, []), (False, [])]
+    assert node.run(xdp_presence, node.facts.ifindex).generic
+
+
+@pytest.mark.parametrize("mode", [AttachMode.AUTO, AttachMode.NATIVE])
+def test_a_filter_in_a_driver_is_proved_by_a_peers_frames(node: Rig, guards, mode: AttachMode) -> None:
+    """The failing driver is one that gives frames the index of another device, as hv_netvsc does."""
+    config = replace(node.config, attach_mode=mode)
+    node.run(node.filter.attach_again, replace(config, attach_mode=AttachMode.NATIVE), node.facts)
+
+    def after_a_peers_frame() -> tuple[bool, list[str]]:
+        node.client.run(peer.ask_peers_filters, "eth0", bytes.fromhex(CLIENT_MAC.replace(":", "")), [node.facts.mac])
+        assert ear.recv(100)
+        return prove(node, guards, config)
+
+    with (
+        closing(node.client.run(Proofs)) as peer,
+        node.run(socket.socket, socket.AF_PACKET, socket.SOCK_RAW, socket.htons(lib.FARM_PROOF_TYPE)) as ear,
+    ):
+        ear.settimeout(20)
+        try:
+            assert [after_a_peers_frame() for _ in range(4)] == [(False, [])] * 4
+            node.run(node.filter.configure, config, KEY, [replace(node.facts, ifindex=999)])
+            assert [after_a_peers_frame() for _ in range(2)] == [(False, []), (True, [])]
+            assert bool(node.run(xdp_presence, node.facts.ifindex).generic) == (mode is AttachMode.AUTO)
+            assert after_a_peers_frame() == (False, ["filter-bypassed"])
+
+            node.reset()
+            assert after_a_peers_frame() == (False, [])
+        finally:
+            node.reset()
+            node.run(node.filter.attach_again, node.config, node.facts)
+
+
+def run_with_first_buffer(node: Rig, frame: bytes, first_bytes: int) -> tuple[str, bytes]:
+    """The verdict, and the frame as it leaves. What follows `first_bytes` lies in another buffer."""
+    data, out = ctypes.create_string_buffer(frame, len(frame)), ctypes.create_string_buffer(len(frame))
+    context = (ctypes.c_uint32 * 6)(0, first_bytes, 0, node.facts.ifindex)
+    data_at, out_at, context_at = map(ctypes.addressof, (data, out, context))
+    fields = (node.attached.fd, 0, len(frame), len(frame), data_at, out_at, 1, 0, 24, 0, context_at, 0)
+    call = ctypes.create_string_buffer(struct.pack("4I2Q4I2Q", *fields), 80)
+    assert node.run(ctypes.CDLL(None).syscall, SYS_BPF, BPF_PROG_TEST_RUN, call, len(call)) == 0
+    return VERDICTS[struct.unpack_from("I", call, 4)[0]], out.raw
+
+
+@pytest.mark.parametrize("state", ["own", "none"])
+def test_a_frame_is_judged_alike_wherever_its_first_buffer_ends(node: Rig, state: str) -> None:
+    """Before Linux 6.18 a test cannot choose that place. tests/native has what the filter does there."""
+    node.reset()
+    node.state(state)
+    syn = Ether(dst=VIRTUAL_MAC, src=CLIENT_MAC) / IP(src=CLIENT4, dst=VIP4) / TCP(dport=80)
+    question = Ether(dst="ff:ff:ff:ff:ff:ff", src=CLIENT_MAC) / ARP(hwsrc=CLIENT_MAC, psrc=CLIENT4, pdst=VIP4)
+
+    for frame, verdict in ((syn, "pass"), (question, "tx")):
+        whole = bytes(frame).ljust(60, b"\0")
+        expected = (verdict if state == "own" else "drop", node.judge(whole).frame)
+        for first_bytes in (0, 14, 34, 60) if KERNEL >= (6, 18) else (60,):
+            assert run_with_first_buffer(node, whole, first_bytes) == expected
+
+
+def test_a_fence_at_tcx_is_replaced_by_a_new_one_and_stays_there(node: Rig) -> None:
     node.node.ip("link add shaped type veth")
     node.node.shell("tc qdisc add dev shaped handle ffff: ingress")
     ifindex = node.interface_facts("shaped").ifindex
@@ -111,7 +194,7 @@ def test_a_fence_at_tcx_is_replaced_by_a_new_one_and_ends_with_its_interface_or_
         assert put(new) == attached
 
         node.node.shell("tc qdisc del dev shaped ingress")
-        assert put(new) is None
+        assert put(new) == attached
 
 
 @pytest.mark.parametrize(

@@ -5,10 +5,19 @@ from farmd.findings.finding import error, warning
 
 FENCE_BLOCKED = error(
     "fence-blocked",
-    "{me} has no fence on {interface}, because the qdisc `ingress` is there: if this server hangs or is cut off, its "
-    "database may go on answering",
-    "Run `tc qdisc del dev {interface} ingress`. Let the program that made it use `clsact`, which takes the same "
-    "filters with the word `ingress`. Linux 6.6 and later need no change",
+    "packets leave {me} by {interface} unseen by the fence, so its database might go on answering if the server hangs. "
+    "It takes no clients that another node can serve",
+    "If `tc qdisc show dev {interface}` lists `ingress`, delete that and let the program that made it use `clsact`. "
+    "Otherwise give the filters in `tc filter show dev {interface} egress` a priority above 4804. "
+    "Linux 6.6 and later need neither",
+    runbook="node-unhealthy",
+)
+FILTER_BYPASSED = error(
+    "filter-bypassed",
+    "frames reach {me} by {interface} unseen by the filter, so it might answer other nodes' clients. "
+    "It takes no clients that another node can serve",
+    'Set `attach_mode = "auto"` in farm.toml here, and run `farmctl reload`. If it is set, see `bpftool net`',
+    runbook="node-unhealthy",
 )
 NATIVE_MODE_UNFIT = warning(
     "native-mode-unfit",

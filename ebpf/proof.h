@@ -1,0 +1,27 @@
+// SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)
+// Frames by which farmd proves that filter and fence act (farmd/filter/proof.py). That a program is attached proves
+// little: another filter may end a frame's way before the fence, and a driver may hide frames from XDP.
+#ifndef FARM_PROOF_H
+#define FARM_PROOF_H
+
+#include <linux/pkt_cls.h>
+#include "table.h"
+
+// The filter stamps such a frame if it could also have judged a client's: it sees the headers and knows the interface.
+static __always_inline int stamp_proof(struct xdp_md *ctx, struct farm_proof *proof)
+{
+	if ((void *)(proof + 1) <= (void *)(long)ctx->data_end && proof->magic == FARM_PROOF_MAGIC &&
+	    interface_slot(active_table(), ctx) < FARM_INTERFACES)
+		proof->stamped = 1;
+	return XDP_PASS;
+}
+
+// The fence drops a frame with farmd's mark, and the sender learns that. One for the filter comes back in.
+static __always_inline int stop_proof(struct __sk_buff *skb)
+{
+	if (skb->protocol == bpf_htons(FARM_PROOF_TYPE))
+		bpf_clone_redirect(skb, skb->ifindex, BPF_F_INGRESS);
+	return TC_ACT_SHOT;
+}
+
+#endif

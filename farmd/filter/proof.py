@@ -1,0 +1,82 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Proves with real frames that fence and filter act on an interface (`ebpf/proof.h`).
+
+The fence must drop a marked frame, and the kernel tells its sender so. The filter must stamp a frame of a type of its
+own. The fence turns such a frame around for a filter in generic mode. A filter in a driver sees only what comes by the
+wire, so the nodes also send these frames to each other. A frame that does not come proves nothing.
+"""
+
+from __future__ import annotations
+
+import errno
+import socket
+import struct
+from collections.abc import Iterable
+from contextlib import suppress
+
+from farmd.filter._libbpf import lib
+
+_TYPE = int(lib.FARM_PROOF_TYPE)
+_UNSTAMPED = struct.pack("=II", lib.FARM_PROOF_MAGIC, 0)
+"""struct farm_proof."""
+_STAMP = slice(18, 22)
+_HEADERS = {0x0800: b"\x45\0\0\x14", 0x86DD: b"\x60"}
+"""How IPv4 and IPv6 begin. A filter before the fence may act on one of them alone. The rest is zeros: no addresses."""
+_FRAME_BYTES = 60
+_AT_ONCE = 512
+
+
+class Proofs:
+    """Sends and hears the frames on all interfaces of this network namespace."""
+
+    def __init__(self) -> None:
+        """Raises OSError."""
+        kind = socket.SOCK_RAW | socket.SOCK_NONBLOCK
+        self._wire = socket.socket(socket.AF_PACKET, kind, socket.htons(_TYPE))
+        self._marked = socket.socket(socket.AF_PACKET, kind, 0)
+        self._marked.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, lib.FARM_PROOF_MARK)
+
+    def passes_fence(self, interface: str, mac: bytes) -> bool:
+        """Whether IP packets leave an interface unseen by the fence. False while it is down or gone.
+
+        The frames are for `mac`, the interface's own address, so that a switch passes them on to nobody.
+        """
+        return any(self._leaves(interface, _frame(mac, mac, kind, header)) for kind, header in _HEADERS.items())
+
+    def ask_own_filter(self, interface: str, mac: bytes) -> None:
+        """Send a frame that the fence turns around. Only for generic mode: in a driver the filter would miss it."""
+        self._leaves(interface, _frame(mac, mac, _TYPE, _UNSTAMPED))
+
+    def ask_peers_filters(self, interface: str, mac: bytes, peers: Iterable[bytes]) -> None:
+        """Send a frame to each of the MAC addresses at which clients reach the other nodes."""
+        for peer in peers:
+            with suppress(OSError):
+                self._wire.sendto(_frame(peer, mac, _TYPE, _UNSTAMPED), (interface, _TYPE))
+
+    def heard(self) -> dict[str, bool]:
+        """For each interface on which frames have come since the last call, whether the filter has stamped any."""
+        found: dict[str, bool] = {}
+        with suppress(BlockingIOError):
+            for _ in range(_AT_ONCE):
+                frame, (interface, *_) = self._wire.recvfrom(_FRAME_BYTES)
+                if frame[14:18] == _UNSTAMPED[:4]:
+                    found[interface] = found.get(interface, False) or any(frame[_STAMP])
+        return found
+
+    def close(self) -> None:
+        """Give the sockets back."""
+        self._wire.close()
+        self._marked.close()
+
+    def _leaves(self, interface: str, frame: bytes) -> bool:
+        try:
+            self._marked.sendto(frame, (interface, int.from_bytes(frame[12:14], "big")))
+        except OSError as error:
+            if error.errno not in (errno.ENOBUFS, errno.ENETDOWN, errno.ENODEV, errno.ENXIO, errno.EAGAIN):
+                raise
+            return False
+        return True
+
+
+def _frame(to: bytes, sender: bytes, kind: int, payload: bytes) -> bytes:
+    return (to + sender + kind.to_bytes(2, "big") + payload).ljust(_FRAME_BYTES, b"\0")
