@@ -74,7 +74,6 @@ class DaemonBackend(ServerBackend):
         config: FarmConfig,
         engine: EngineSupervisor,
         filter_: Filter | None,
-        findings: list[Finding],
         departure: Departure,
         nodes: ClusterNodes,
     ) -> None:
@@ -84,7 +83,6 @@ class DaemonBackend(ServerBackend):
         self._hash_key = configs.current.ring.hash_key
         self._engine = engine
         self._filter = filter_
-        self._findings = findings
         self._movable = departure.movable
         self._nodes = nodes
         self.departure = departure
@@ -302,7 +300,7 @@ class DaemonBackend(ServerBackend):
     def _facts(self, first: Sequence[Finding]) -> LocalFacts:
         current, newest = self._configs.current, self._configs.newest
         new_port = 0 if newest.config.port == current.config.port else newest.config.port
-        findings = (*first, *disk_findings(self._config.state_dir), *self._findings, *self.departure.findings())
+        findings = (*first, *disk_findings(self._config.state_dir), *self.departure.findings())
         is_applied, is_undo_stuck = self._daemon.is_applied, self._configs.is_undo_stuck(boot_ns())
         return LocalFacts(self._filters(), findings, current.id, newest.id, is_applied, is_undo_stuck, new_port)
 

@@ -1,23 +1,24 @@
 # SPDX-License-Identifier: Apache-2.0
-"""This server's part in the farm: its engine, its filter, its health URLs, its sockets."""
+"""This server's part in the farm: makes its engine and its controllers, and wires them together."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
 from farmd.cluster.engine.config_store import KeyedConfig
 from farmd.cluster.engine.settings.engine_config import UNWRITTEN, VOTE_WANTED
 from farmd.cluster.protocol.values.commands import EventType
-from farmd.config.farm.values import Delivery, FarmConfig, Profile
+from farmd.config.farm.values import FarmConfig, Profile
 from farmd.daemon.admin.drills import Drills, TimedSwaps
 from farmd.daemon.admin.history import ConnectionHistory
 from farmd.daemon.admin.stories import Stories
-from farmd.daemon.api.health_server import HealthChecks, HealthServer, drop_inherited
+from farmd.daemon.api.health_server import HealthChecks
+from farmd.daemon.api.ports import MonitoringPorts
 from farmd.daemon.changes.reload import Reloader
 from farmd.daemon.farm_backend import DaemonBackend
 from farmd.daemon.membership.clones import CloneMonitor
@@ -44,26 +45,14 @@ from farmd.daemon.runtime.events import dated
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.filter.control import Filter
 from farmd.filter.lone_fence import LoneFence
-from farmd.findings.catalogue.network import (
-    HEALTH_URLS_UNAVAILABLE,
-    HEALTH_URLS_UNAVAILABLE_TO_BALANCER,
-    METRICS_UNAVAILABLE,
-)
-from farmd.findings.finding import Finding, parts_of
 from farmd.host.frames import reach
 from farmd.host.net import listeners
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import SILENT, NodeId, Role
 from farmd.model.view import ConfigId, View
 
-if TYPE_CHECKING:
-    from farmd.metrics.server import MetricsServer
-
-
 _LEFT_S = 1.0
 """farmd answers for this long after its node has left, so that `farmctl leave` learns it."""
-_RETRY_S = 2.0
-"""Pause before farmd tries again to listen for health URLs or metrics."""
 
 
 class LocalFarm:
@@ -82,53 +71,52 @@ class LocalFarm:
         self._configs, self._config = configs, config
         self._daemon, self._hash_key = daemon, configs.current.ring.hash_key
         self._filter = filter_
-        self._interfaces: Callable[[], Sequence[InterfaceFacts]] = lambda: facts
-        """The interfaces as they are now: one may get another MAC address, or be made again."""
-        self._findings: list[Finding] = []
+        self._facts = facts
         self._on_in_force: Callable[[], None] = lambda: None
         self._events, self._emit = daemon.events, daemon.emit
-        fence = filter_ or self._lone_fence()
-        is_new = fence is not None and fence.fresh_maps
-        self._engine = EngineSupervisor(
-            configs, reach.recall(config), self._on_event, self._emit, daemon.launcher, maps_are_new=is_new
-        )
-        self._census = SocketCensus(config, self._hash_key, self._engine, daemon.emit)
         self._telling_filter: asyncio.Task[None] | None = None
-        if config.me.role is Role.NODE:
-            self._add_serving_parts(facts, nodes)
-        daemon.add(CloneMonitor(configs, daemon.emit))
-        daemon.add(lockout := Lockout(config, self._engine, daemon.emit))
+        emit, keys = daemon.emit, keys_of(config, configs.current.ring)
+        fence = filter_ or self._lone_fence()
+        registers = Registers(config, keys, daemon.launcher, emit) if Registers.are_here(config) else None
+        is_new = fence is not None and fence.fresh_maps
+        self._engine = engine = EngineSupervisor(
+            configs, reach.recall(config), self._on_event, emit, daemon.launcher, maps_are_new=is_new
+        )
+        self._census = SocketCensus(config, self._hash_key, engine, emit)
+        self._host = self._add_serving_controllers(nodes) if config.me.role is Role.NODE else None
+        daemon.add(CloneMonitor(configs, emit))
+        daemon.add(lockout := Lockout(config, engine, emit))
         gateway = None
         if config.profile is Profile.AVAILABLE and config.gateway is not None:
-            gateway = GatewayMonitor(config.gateway, lambda: self._interfaces()[0], config, self._engine, lockout)
+            gateway = GatewayMonitor(config.gateway, lambda: self._interfaces()[0], config, engine, lockout)
             daemon.add(gateway)
-        keys = keys_of(config, configs.current.ring)
-        self._modules = ModuleManager(config, self._engine, daemon, nodes, filter_, keys)
+        self._modules = ModuleManager(config, engine, daemon, nodes, filter_, keys)
         self._modules.routes = module_routes.paths(self._modules)
         daemon.add(self._modules)
-        if Registers.are_here(config):
-            registers = Registers(config, keys, daemon.launcher, daemon.emit)
-            self._engine.before_roll = registers.before_roll
+        if registers is not None:
+            engine.before_roll = registers.before_roll
             daemon.add(registers)
-            daemon.add(RegisterMonitor(config, keys, self._engine.report, daemon.emit))
+            daemon.add(RegisterMonitor(config, keys, engine.report, emit))
         if fence is not None:
             daemon.add(ApplicationFence(config, self._modules.supervisors.values(), fence.fence_applications))
             if config.has_database:
-                daemon.add(FenceMonitor(config, daemon.emit))
-        self._add_desks(nodes)
-        daemon.add(ConnectionHistory(config, self._engine.report))
-        self._orders = SavedWeights(config, self._engine, configs.store, lambda: self.backend.departure.is_wanted)
-        daemon.add(self._orders)
+                daemon.add(FenceMonitor(config, emit))
+        daemon.add(Stories(config, daemon, nodes))
+        daemon.add(Drills(nodes, emit, config.state_dir / "drills.json"))
+        daemon.add(TimedSwaps(config, self._modules, nodes))
+        daemon.add(ConnectionHistory(config, engine.report))
         self._votes: ThirdVoteController | None = None
         if configs.current.engine_config.settings.third_vote and config.me.role is Role.NODE:
-            change = StoreChange(configs, self._engine.report)
-            self._votes = ThirdVoteController(config, self._engine, lockout, change, self._modules.belong_elsewhere)
+            change = StoreChange(configs, engine.report)
+            self._votes = ThirdVoteController(config, engine, lockout, change, self._modules.belong_elsewhere)
             daemon.add(self._votes)
         departure = self._departure(nodes, gateway)
-        self.backend = DaemonBackend(daemon, configs, config, self._engine, filter_, self._findings, departure, nodes)
-        self.reloader = Reloader(configs, config, self._engine, self._write_filter)
-        self._health: HealthServer | None = None
-        self._metrics: MetricsServer | None = None
+        daemon.add(SavedWeights(config, engine, configs.store, lambda: departure.is_wanted))
+        checks = HealthChecks(config, engine.report, self._served, boot_ns, self._module_here)
+        self._ports = MonitoringPorts(config, checks, emit)
+        daemon.add(self._ports)
+        self.backend = DaemonBackend(daemon, configs, config, engine, filter_, departure, nodes)
+        self.reloader = Reloader(configs, config, engine, self._write_filter)
         self._emit_start()
 
     def _departure(self, nodes: ClusterNodes, gateway: GatewayMonitor | None) -> Departure:
@@ -142,24 +130,21 @@ class LocalFarm:
         self._daemon.add(controller := BalancerFence(self._config))
         return controller.fence
 
-    def _add_serving_parts(self, facts: Sequence[InterfaceFacts], nodes: ClusterNodes) -> None:
-        """The parts that a witness does not have, because it serves no clients."""
-        config, daemon = self._config, self._daemon
-        supervisor = HostController(
-            config, self._hash_key, self._filter, facts, self._engine, self._listeners, daemon.emit
+    def _add_serving_controllers(self, nodes: ClusterNodes) -> HostController:
+        """Those that a witness does not have, because it serves no clients."""
+        config, daemon, engine = self._config, self._daemon, self._engine
+        follow = None if self._configs.current.config.interfaces else daemon.start_again
+        host = HostController(
+            config, self._hash_key, self._filter, self._facts, engine, self._listeners, daemon.emit, follow
         )
-        supervisor.follow = None if self._configs.current.config.interfaces else daemon.start_again
-        self._interfaces = supervisor.interfaces
-        daemon.controllers.insert(0, supervisor)  # Problems that clients feel are shown first.
+        daemon.controllers.insert(0, host)  # Problems that clients feel are shown first.
         daemon.add(self._census)
-        daemon.add(FirewallMonitor(config, self._engine, nodes, daemon.emit, supervisor.served_by_nat))
+        daemon.add(FirewallMonitor(config, engine, nodes, daemon.emit, host.served_by_nat))
+        return host
 
-    def _add_desks(self, nodes: ClusterNodes) -> None:
-        """The parts that tell of failovers, and that rehearse them."""
-        config, daemon = self._config, self._daemon
-        daemon.add(Stories(config, daemon, nodes))
-        daemon.add(Drills(nodes, daemon.emit, config.state_dir / "drills.json"))
-        daemon.add(TimedSwaps(config, self._modules, nodes))
+    def _interfaces(self) -> Sequence[InterfaceFacts]:
+        """The interfaces as they are now: one may get another MAC address, or be made again."""
+        return self._facts if self._host is None else self._host.interfaces()
 
     def _emit_start(self) -> None:
         """Tell what happened while no farmd ran, and where the filter is attached."""
@@ -177,21 +162,13 @@ class LocalFarm:
 
     def stop_soon(self) -> None:
         """farmd ends and is not restarted at once: tell balancers to send no clients here."""
-        if self._health is not None:
-            self._health.stop_soon()
+        self._ports.stop_soon()
 
     async def run(self) -> None:
         """Serve until cancelled, or until this node has left the farm."""
         self.backend.departure.resume()
-        await self._open_ports()
-        retries = asyncio.create_task(self._retry_ports(), name="ports")
-        try:
-            await self._engine.run()
-            await asyncio.sleep(_LEFT_S)
-        finally:
-            retries.cancel()
-            if self._metrics is not None:
-                await self._metrics.stop()
+        await self._engine.run()
+        await asyncio.sleep(_LEFT_S)
 
     async def peers(self) -> Mapping[NodeId, int]:
         """The members that are not silent, and their connections. All members if the engine does not answer."""
@@ -223,49 +200,10 @@ class LocalFarm:
             write_ahead(newest, self._filter, self._interfaces(), self._config)
 
     async def end(self, ending: Ending) -> None:
-        """Let the census finish. Close the health URLs, or leave their socket to the program that a reload starts."""
+        """Let the census finish, and close the ports for monitoring."""
         if self._telling_filter is not None:
             await self._telling_filter
-        if self._health is None:
-            return
-        if ending is Ending.RELOAD:
-            await self._health.hand_over()
-        else:
-            await self._health.close()
-
-    async def _open_ports(self) -> None:
-        """Serve health URLs and metrics if farm.toml asks for them. If that fails, the node still serves clients."""
-        is_vital = self._config.delivery is Delivery.EXTERNAL
-        health = HEALTH_URLS_UNAVAILABLE_TO_BALANCER if is_vital else HEALTH_URLS_UNAVAILABLE
-        findings = []
-        for kind, serve in ((health, self._serve_health), (METRICS_UNAVAILABLE, self._serve_metrics)):
-            try:
-                await serve()
-            except FarmError as error:
-                findings.append(kind(**parts_of(error)))
-                if findings[-1] not in self._findings:
-                    self._emit(kind.events[0], str(error))
-        self._findings[:] = findings  # The backend shows this very list.
-
-    async def _retry_ports(self) -> None:
-        while self._findings:
-            await asyncio.sleep(_RETRY_S)
-            await self._open_ports()
-
-    async def _serve_metrics(self) -> None:
-        if self._config.metrics is not None and self._metrics is None:
-            from farmd.metrics.serve import serve  # Slow to import, and only some farms want metrics.
-
-            self._metrics = await serve(self._config)
-
-    async def _serve_health(self) -> None:
-        if self._config.health is None:
-            drop_inherited()
-        elif self._health is None:
-            checks = HealthChecks(self._config, self._engine.report, self._served, boot_ns, self._module_here)
-            server = HealthServer(checks, self._config.health)
-            await server.start()
-            self._health = server
+        await self._ports.end(ending)
 
     def _module_here(self, name: str) -> ModuleHere | None:
         supervisor = self._modules.supervisors.get(name)
@@ -275,23 +213,13 @@ class LocalFarm:
         return listeners.listeners(*{rule.protocol for rule in self._config.rules})
 
     def _served(self) -> list[listeners.Listener]:
-        supervisors = (controller for controller in self._daemon.controllers if isinstance(controller, HostController))
-        return self._listeners() + [one for supervisor in supervisors for one in supervisor.served_by_nat()]
+        return self._listeners() + ([] if self._host is None else self._host.served_by_nat())
 
     def _on_event(self, event: dict[str, Any]) -> None:
-        if event["type"] == VOTE_WANTED:
-            if self._votes is not None:
-                self._votes.look()
+        """Record an event of the engine. That wakes the controllers that wait for it."""
+        if event["type"] == VOTE_WANTED:  # Not for people.
+            self._daemon.notify(VOTE_WANTED, {})
             return
-        if event["type"] == "view.started":
-            self._census.wake()
-            self._modules.farm_changed()
-        elif event["type"] == EventType.SHARE_DOUBTED:
-            self._modules.shares.wake()
-        elif event["type"] == EventType.LEASE_LOST:
-            self._census.lease_lost(int(event["data"]["epoch"]))
-        elif event["type"] == EventType.LEASE_REGAINED:
-            self._census.lease_regained(int(event["data"]["epoch"]))
         if "at" in event:  # It happened while no farmd listened.
             event = event | {"text": dated(event["text"], event["at"]), "data": event["data"] | {"at": event["at"]}}
         self._events.append(event["type"], event["text"], event["data"])

@@ -194,10 +194,9 @@ def _daemon(
     daemon.add(PackageUpgrade(server.state_dir, daemon.launcher, daemon.emit))
     daemon.add(SupportRoutes(server.api_socket, arguments.config, server.name, nodes))
     daemon.add(ServerLoad(server.state_dir))
-    mirrors = Mirrors(server.state_dir / "mirrors", daemon.launcher, daemon.emit)
-    mirrors.servers = ServerNames(server.name, members)
-    mirrors.slack = server.slack
-    mirrors.emits_found = not arguments.has_left_the_farm  # After a leave, farmd has only restarted itself.
+    is_news = not arguments.has_left_the_farm  # After a leave, farmd has only restarted itself.
+    folder_, names = server.state_dir / "mirrors", ServerNames(server.name, members)
+    mirrors = Mirrors(folder_, daemon.launcher, daemon.emit, names, slack=server.slack, emits_found=is_news)
     daemon.add(mirrors)
     if nodes is None:
         daemon.add(OrphanedMirrors(server, mirrors))

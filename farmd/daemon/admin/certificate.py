@@ -15,7 +15,7 @@ from starlette.requests import Request
 
 from farmd.base.errors import writing
 from farmd.config.farm.values import FarmConfig
-from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent
+from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent, StepResult
 from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue.admin import CERTIFICATE_INVALID, CERTIFICATE_KEY_DIFFERS
 from farmd.findings.catalogue.configuration import AUTHORITY_EXPIRES, CONSOLE_CERTIFICATE_EXPIRES
@@ -23,7 +23,6 @@ from farmd.joining import certificates, founding
 from farmd.model.answers import Operation
 from farmd.revisions.files import AUTHORITY, AUTHORITY_KEY
 
-_POLL_S = 3600.0
 _WARNED_DAYS = 30
 _ENDING = {AUTHORITY: AUTHORITY_EXPIRES, founding.NAMED: CONSOLE_CERTIFICATE_EXPIRES}
 """The files of certificates that no server can renew by itself."""
@@ -40,18 +39,22 @@ class CertificateBody:
 class ServerCertificate(Controller):
     """Keeps this server's certificate valid. Does nothing in a cluster made by hand, which has no authority."""
 
+    name = "certificate"
+    every_s = 3600.0
+    tolerates = ()
+
     def __init__(self, config: FarmConfig, emit: EmitEvent) -> None:
         super().__init__(emit)
-        self.name = "certificate"
         self.routes = (ApiRoute("/v1/certificate", "Operation", self._take_named, "POST"),)
         self._config = config
         self._folder = config.path.absolute().parent
 
-    async def run(self) -> None:
-        """Check the certificate once an hour, until cancelled."""
-        while True:
-            await asyncio.to_thread(self._look)
-            await asyncio.sleep(_POLL_S)
+    async def step(self) -> StepResult:
+        """Renew the certificate if that is due."""
+        address = str(self._config.me.addresses[0])
+        if await asyncio.to_thread(self._renew, address):
+            self._emit("certificate.renewed", f"this server has a new certificate for {address}")
+        return StepResult()
 
     async def show(self) -> ControllerStatus:
         """Warn of certificates that expire soon and that only a person can renew."""
@@ -76,15 +79,14 @@ class ServerCertificate(Controller):
             await asyncio.to_thread(founding.show, self._folder, {founding.NAMED_KEY: key, founding.NAMED: chain})
         return Operation(accepted=True, text="the console shows this certificate to browsers that use a host name")
 
-    def _look(self) -> None:
-        address = str(self._config.me.addresses[0])
+    def _renew(self, address: str) -> bool:
         try:
             keys = {name: (self._folder / name).read_text() for name in (AUTHORITY, AUTHORITY_KEY)}
         except FileNotFoundError:
-            return
+            return False
         with suppress(OSError, ValueError):
             own, key = ((self._folder / name).read_text() for name in (founding.CERTIFICATE, founding.KEY))
             if certificates.is_good(own, keys[AUTHORITY], address) and certificates.belong_together(own, key):
-                return
+                return False
         founding.certify(self._folder, keys, self._config.me.name, address)
-        self._emit("certificate.renewed", f"this server has a new certificate for {address}")
+        return True

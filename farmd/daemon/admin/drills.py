@@ -7,12 +7,10 @@ In a standby drill the application only starts on a clone of the secondary's cop
 from __future__ import annotations
 
 import asyncio
-import json
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 from typing import Protocol
 from urllib.parse import quote
@@ -21,8 +19,6 @@ from starlette.requests import Request
 
 from farmd.base.clock import utc_text
 from farmd.base.errors import FarmError
-from farmd.base.files.durable import replace_file
-from farmd.base.files.writer import PatientWriter
 from farmd.base.phrases import listed
 from farmd.base.tasks import Tasks
 from farmd.client import module_path
@@ -32,6 +28,7 @@ from farmd.daemon.modules.trial import FAILED, PASSED
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
+from farmd.daemon.runtime.state_file import StateFile
 from farmd.findings.catalogue.admin import (
     DRILL_FAILED,
     DRILL_FIREWALL,
@@ -83,10 +80,8 @@ class Drills(Controller):
         """`file` keeps each module's last result, also after the event log has dropped the event."""
         super().__init__(emit)
         self.name = "drills"
-        self._file, self._disk = file, PatientWriter()
-        self._last: dict[str, DrillData] = {}
-        with suppress(OSError, ValueError):
-            self._last = json.loads(file.read_text())
+        self._file = StateFile[dict[str, DrillData]](file, {})
+        self._last = self._file.read()
         self.routes = (ApiRoute("/v1/drills/{module}", "Operation", self._begin, "POST", AccessRole.CONTROL),)
         self._nodes = nodes
         self._asked: asyncio.Queue[tuple[str, str, str, bool, Caller]] = asyncio.Queue(1)
@@ -155,8 +150,7 @@ class Drills(Controller):
         good = bool(pauses_ms)
         self._emit(_DONE if good else _FAILED, text, {"module": module} | ({"pauses_ms": pauses_ms} if good else {}))
         self._last[module] = DrillData(module=module, at=utc_text(), good=good, text=text)
-        with suppress(OSError):  # The event has the result, even if the file lacks it.
-            self._disk.do(partial(replace_file, self._file, json.dumps(self._last).encode()))
+        self._file.try_write(self._last)  # The event has the result, even if the file lacks it.
 
     async def _swap(self, module: str, source: str, target: str, by: Caller) -> None:
         await self._nodes.call(source, "POST", _swap_path(module), {}, within_s=_LONGEST_S, caller=by)

@@ -3,8 +3,6 @@
 
 from __future__ import annotations
 
-import asyncio
-import json
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -14,12 +12,11 @@ from typing import Any
 
 from starlette.requests import Request
 
-from farmd.base.errors import FarmError
-from farmd.base.waiting import to_next
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig
-from farmd.daemon.runtime.controller import Controller
+from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.routes import ApiRoute, Query
+from farmd.daemon.runtime.state_file import StateFile
 from farmd.model.buckets import BUCKETS
 from farmd.model.nodes import SILENT
 from farmd.model.view import NO_BALLOT, View
@@ -77,18 +74,20 @@ def _greatest(moments: list[NodeNumbers]) -> NodeNumbers:
 class ConnectionHistory(Controller):
     """Notes the connections and shares of each node every second."""
 
+    name = "history"
+    every_s = 1.0
+
     def __init__(self, config: FarmConfig, report: Callable[[], Awaitable[EngineReport]]) -> None:
         super().__init__()
-        self.name = "history"
         self.routes = (ApiRoute("/v1/history", "ConnectionHistory", self._answer),)
         self._names = {member.id: member.name for member in config.nodes}
         self._report = report
         self._groups = config.groups
         self._connections, self._shares = NodeSeries(), NodeSeries()
-        self._file = config.run_dir / "history.json"
+        self._file = StateFile[list[Any]](config.run_dir / "history.json", [[], []])
         with suppress(OSError, ValueError, TypeError):
-            if time.time() - self._file.stat().st_mtime < _RESTART_S:
-                connections, shares = json.loads(self._file.read_text())
+            if time.time() - self._file.path.stat().st_mtime < _RESTART_S:
+                connections, shares = self._file.read()
                 self._connections.unpack(connections)
                 self._shares.unpack(shares)
         self._now: NodeNumbers = {}
@@ -96,15 +95,16 @@ class ConnectionHistory(Controller):
         self._ballot = NO_BALLOT
 
     async def run(self) -> None:
-        """Note every second what heartbeats say. At the end, save the series for the next farmd."""
+        """At the end, save the series for the next farmd."""
         try:
-            while True:
-                with suppress(FarmError):
-                    self._note(await self._report())
-                await asyncio.sleep(to_next(1))
+            await super().run()
         finally:
-            with suppress(OSError):
-                self._file.write_text(json.dumps([self._connections.packed(), self._shares.packed()]))
+            self._file.try_write([self._connections.packed(), self._shares.packed()])
+
+    async def step(self) -> StepResult:
+        """Note what heartbeats say."""
+        self._note(await self._report())
+        return StepResult()
 
     def _note(self, report: EngineReport) -> None:
         # A silent node counts as having no connections.

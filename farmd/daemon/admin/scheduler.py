@@ -9,7 +9,6 @@ import re
 import secrets
 import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import asdict, dataclass
 from datetime import datetime
 from typing import Any
@@ -20,7 +19,7 @@ from farmd.access.accounts import Accounts
 from farmd.base.clock import seconds_until, utc_of_s
 from farmd.base.errors import FarmError
 from farmd.config.farm.values import FarmConfig
-from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent
+from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
 from farmd.daemon.runtime.state_file import StateFile
@@ -63,11 +62,13 @@ class ScheduleBody:
 class Scheduler(Controller):
     """Keeps this server's planned orders, and gives each at its time."""
 
+    name = "planned"
+    every_s = _POLL_S
+
     def __init__(
         self, config: FarmConfig, nodes: ClusterNodes, accounts: Callable[[], Accounts], emit: EmitEvent
     ) -> None:
         super().__init__(emit)
-        self.name = "planned"
         control = AccessRole.CONTROL
         self.routes = (
             ApiRoute("/v1/planned", "Operation", self._plan, "POST", control),
@@ -78,21 +79,16 @@ class Scheduler(Controller):
         self._nodes = nodes
         self._accounts = accounts
         self._commands = self._file.read()
-        self._changed = asyncio.Event()
         self._writing = asyncio.Lock()
 
-    async def run(self) -> None:
-        """Give each order at its time, and never twice."""
-        while True:
-            now_s = time.time()
-            for command in [one for one in self._commands if one.at_s <= now_s]:
-                if await self._keep(done=command):
-                    await self._give(command, now_s)
-            self._changed.clear()
-            left_s = min((one.at_s - time.time() for one in self._commands), default=_POLL_S)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(min(max(left_s, 0.0), _POLL_S)):
-                    await self._changed.wait()
+    async def step(self) -> StepResult:
+        """Give each command that is due, and never twice."""
+        now_s = time.time()
+        for command in [one for one in self._commands if one.at_s <= now_s]:
+            if await self._keep(done=command):
+                await self._give(command, now_s)
+        left_s = min((one.at_s - time.time() for one in self._commands), default=_POLL_S)
+        return StepResult(again_s=min(max(left_s, 0.0), _POLL_S))
 
     async def show(self) -> ControllerStatus:
         """What is to come, the next one first."""
@@ -149,7 +145,7 @@ class Scheduler(Controller):
             commands = [one for one in (*self._commands, new) if one is not None and one != done]
             await self._file.write(commands)
             self._commands = commands
-        self._changed.set()
+        self.wake()
         return was_planned
 
 

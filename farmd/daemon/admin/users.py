@@ -20,7 +20,7 @@ from farmd.access.authenticator import Authenticator, token_text
 from farmd.access.tries import LoginTries
 from farmd.base.errors import BadRequest, FarmError, reason, writing
 from farmd.base.files.durable import replace_file
-from farmd.daemon.runtime.controller import Controller, EmitEvent
+from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue.admin import NO_SESSION, WRONG_PASSWORD
@@ -65,9 +65,11 @@ class LoginBody:
 class Users(Controller):
     """Answers logins and manages accounts. A change is on disk before the caller or a peer learns of it."""
 
+    name = "people"
+    every_s = _COMPARE_S
+
     def __init__(self, folder: Path, guard: Authenticator, nodes: ClusterNodes, emit: EmitEvent) -> None:
         super().__init__(emit)
-        self.name = "people"
         nobody, admin = AccessRole.NOBODY, AccessRole.ADMIN
         self.routes = (
             ApiRoute("/v1/sessions", "Session", self._log_in, "POST", nobody, is_command=False),
@@ -95,14 +97,13 @@ class Users(Controller):
         ) as error:  # The node still serves clients, and fetches the list from a peer.
             self._emit("users.unreadable", f"{self._file} cannot be read: {reason(error)}")
 
-    async def run(self) -> None:
-        """Ask a random peer now and then for changes that this node has missed."""
-        while True:
-            if others := self._nodes.others:
-                with suppress(FarmError, OSError):
-                    answer = await self._nodes.call(random.choice(others), "GET", "/v1/accounts")
-                    await self._keep(accounts.parse(answer.data["text"]))
-            await asyncio.sleep(_COMPARE_S * random.uniform(0.5, 1.5))
+    async def step(self) -> StepResult:
+        """Ask a random peer for changes that this node has missed."""
+        if others := self._nodes.others:
+            with suppress(FarmError, OSError):
+                answer = await self._nodes.call(random.choice(others), "GET", "/v1/accounts")
+                await self._keep(accounts.parse(answer.data["text"]))
+        return StepResult(again_s=_COMPARE_S * random.uniform(0.5, 1.5))
 
     async def _log_in(self, request: Request, body: LoginBody) -> Mapping[str, Any]:
         address = request.headers.get("farmd-client", "")

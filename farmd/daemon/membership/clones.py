@@ -7,7 +7,6 @@ gets copies. farmd reads a few of them each second, so a flood costs little, but
 
 from __future__ import annotations
 
-import asyncio
 import secrets
 import socket
 from collections.abc import Iterator
@@ -17,13 +16,12 @@ from farmd.base.clock import boot_ns
 from farmd.cluster.engine.net.source_filter import accept_strangers
 from farmd.cluster.engine.net.wire import Channel, Dropped, DropReason, sender_of
 from farmd.daemon.runtime.configs import LocalConfigs
-from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent
+from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.offenders import Offenders
 from farmd.findings.catalogue.members import NODE_CLONED
 from farmd.findings.finding import Finding
 from farmd.model.nodes import BootId
 
-_POLL_S = 1.0
 _IN_A_ROW = 3
 """A sender counts as a clone after this many checks in a row: a member may use a new address not yet known here."""
 _SHOWN_S = 10.0
@@ -36,6 +34,7 @@ class CloneMonitor(Controller):
     """Listens at this server's own addresses."""
 
     name = "clones"
+    every_s = first_s = 1.0
 
     def __init__(self, configs: LocalConfigs, emit: EmitEvent) -> None:
         super().__init__(emit)
@@ -45,22 +44,22 @@ class CloneMonitor(Controller):
         boot = BootId(secrets.randbits(64))
         self._channel = Channel(configs.current.ring, config.farm, config.me.id, boot, frozenset(self._members))
         self._clones = Offenders[Finding](_SHOWN_S)
+        self._ears: list[socket.socket] = []
+        self._counts: dict[Finding, int] = {}
 
     async def run(self) -> None:
         """Listen until cancelled."""
         with ExitStack() as stack:
-            ears = [stack.enter_context(ear) for ear in self._open()]
-            counts: dict[Finding, int] = {}
-            while True:
-                await asyncio.sleep(_POLL_S)
-                counts = {clone: counts.get(clone, 0) + 1 for ear in ears for clone in self._heard(ear)}
-                for clone, count in counts.items():
-                    if count >= _IN_A_ROW and self._clones.see(clone):
-                        self._emit("member.cloned", clone.text)
+            self._ears = [stack.enter_context(ear) for ear in self._open()]
+            await super().run()
 
-    async def show(self) -> ControllerStatus:
+    async def step(self) -> StepResult:
         """A warning for each clone."""
-        return ControllerStatus(findings=self._clones.now())
+        self._counts = {clone: self._counts.get(clone, 0) + 1 for ear in self._ears for clone in self._heard(ear)}
+        for clone, count in self._counts.items():
+            if count >= _IN_A_ROW and self._clones.see(clone):
+                self._emit("member.cloned", clone.text)
+        return StepResult(self._clones.now(), again_s=self.every_s)
 
     def _open(self) -> Iterator[socket.socket]:
         members = [str(address) for member in self._config.members for address in member.addresses]

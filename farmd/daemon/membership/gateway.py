@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 
@@ -11,7 +10,7 @@ from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.membership.lockout import Lockout
-from farmd.daemon.runtime.controller import Controller, ControllerStatus
+from farmd.daemon.runtime.controller import Controller, ControllerStatus, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.findings.catalogue.members import GATEWAY_UNREACHABLE, GATEWAY_UNREACHABLE_ALONE
 from farmd.host.frames.gateway import reachable
@@ -26,6 +25,10 @@ _MISSES = 3
 class GatewayMonitor(Controller):
     """Runs in profile `available`."""
 
+    name = "gateway"
+    every_s = _EVERY_S
+    tolerates = (FarmError, OSError)
+
     def __init__(
         self,
         gateway: Address,
@@ -36,7 +39,6 @@ class GatewayMonitor(Controller):
     ) -> None:
         """`facts` returns the interface through which the gateway is asked. Its MAC address may change."""
         super().__init__()
-        self.name = "gateway"
         self._facts = facts
         self._question = _EVERY_S, config.me.addresses[0], config.shared_mac
         self._engine, self._lockout = engine, lockout
@@ -61,13 +63,11 @@ class GatewayMonitor(Controller):
             return report.founded and report.is_cut_off(self._me.id)
         return False
 
-    async def run(self) -> None:
-        """Ask the gateway and tell the engine the result, until cancelled. A server that is locked out reports "no"."""
-        while True:
-            with suppress(FarmError, OSError):
-                may_be_alone = await self._lockout.may_be_alone()
-                asked_ns = boot_ns()
-                answers = may_be_alone and await reachable(self._gateway, self._facts(), *self._question)
-                self._misses = self._misses + 1 if may_be_alone and not answers else 0
-                await self._engine.set_gateway(answers=answers, asked_ns=asked_ns)
-            await asyncio.sleep(_EVERY_S)
+    async def step(self) -> StepResult:
+        """Ask the gateway, and tell the engine the result. A server that is locked out reports "no"."""
+        may_be_alone = await self._lockout.may_be_alone()
+        asked_ns = boot_ns()
+        answers = may_be_alone and await reachable(self._gateway, self._facts(), *self._question)
+        self._misses = self._misses + 1 if may_be_alone and not answers else 0
+        await self._engine.set_gateway(answers=answers, asked_ns=asked_ns)
+        return StepResult(again_s=_EVERY_S)

@@ -13,9 +13,8 @@ import random
 from contextlib import suppress
 
 from farmd.base.errors import FarmError
-from farmd.base.waiting import to_next
 from farmd.config.farm.values import FarmConfig, Member
-from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent
+from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, ControllerStatus, EmitEvent, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.findings.catalogue.members import NODE_REMOVED
 from farmd.joining import caller
@@ -36,6 +35,7 @@ class Lockout(Controller):
         super().__init__(emit)
         self.name = "lockout"
         self._config, self._engine = config, engine
+        self.every_s = _POLL_S if len(config.members) == 2 else _CALM_S  # With more, no server goes on alone.
         self._is_out = False
         self._known = asyncio.Event()
 
@@ -48,17 +48,15 @@ class Lockout(Controller):
         """What a person has to know on a server that is out."""
         return ControllerStatus(findings=[NODE_REMOVED()] if self._is_out else [])
 
-    async def run(self) -> None:
-        """Check until cancelled. With three or more members no server goes on alone, so checks are less frequent."""
-        every_s = _POLL_S if len(self._config.members) == 2 else _CALM_S
-        while len(self._config.members) > 1:
-            with suppress(FarmError):  # Without an engine nothing is served either.
-                await self._look()
-                self._known.set()
-            await asyncio.sleep(to_next(every_s))
-        await super().run()
+    async def step(self) -> StepResult:
+        """Check, unless this server is the only member."""
+        if len(self._config.members) == 1:
+            return StepResult(again_s=UNTIL_WOKEN)
+        await self._check()
+        self._known.set()
+        return StepResult()
 
-    async def _look(self) -> None:
+    async def _check(self) -> None:
         """Find out whether this server is out. If no other server answers, the last result stands."""
         report, me = await self._engine.report(), self._config.me
         if any(peer.id != me.id and peer.state not in SILENT for peer in report.peers):

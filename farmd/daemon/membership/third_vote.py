@@ -18,6 +18,7 @@ from farmd.base.errors import BadRequest, FarmError, PeerError, reason_and_file
 from farmd.base.files.durable import replace_file
 from farmd.base.waiting import in_loose_thread, is_set_within
 from farmd.cluster.engine.report import EngineReport
+from farmd.cluster.engine.settings.engine_config import VOTE_WANTED
 from farmd.cluster.engine.settings.key_file import read_key_file
 from farmd.cluster.protocol.third_vote import (
     GrantVote,
@@ -123,7 +124,13 @@ class StoreChange:
 
 
 class ThirdVoteController(Controller):
-    """Gets the third vote for this node's engine. Runs on both servers of a farm of two."""
+    """Gets the third vote for this node's engine. Runs on both servers of a farm of two.
+
+    It has a loop of its own: `ThirdVote` says when to ask.
+    """
+
+    name = "third_vote"
+    wakes_on = (VOTE_WANTED,)
 
     def __init__(
         self,
@@ -135,23 +142,17 @@ class ThirdVoteController(Controller):
     ) -> None:
         """`gives_way` says whether this server serves alone although the peer should."""
         super().__init__()
-        self.name = "third_vote"
         self._gives_way = gives_way
         self._config = config
         self._engine, self._lockout, self._change = engine, lockout, change
         self._register = _register(config)
         self._held = StoredValue()
         self._marks = Marks()
-        self._news = asyncio.Event()
         self._error = self._write_error = ""
         self._is_needed = False
         """The engine has lost its peer."""
         self._next_write_ns = 0
         self._asking: asyncio.Task[VoteRecord | bool] | None = None
-
-    def look(self) -> None:
-        """Wake up: the engine has begun or ceased to want the vote."""
-        self._news.set()
 
     def unreachable(self) -> str:
         """Names the store if it does not answer; else ""."""
@@ -199,8 +200,8 @@ class ThirdVoteController(Controller):
                     next_ones = await self._carry_out(store, voice, command)
                 commands = next_ones
             wait_s = min(max(voice.next_ns() - boot_ns(), 0) / 1e9, _POLL_S)
-            await is_set_within(self._news, wait_s)
-            self._news.clear()
+            await is_set_within(self._woken, wait_s)
+            self._woken.clear()
             now = await self._engine.vote_intent()
             if now.boot != first.boot:
                 return

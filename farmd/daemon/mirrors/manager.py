@@ -24,7 +24,6 @@ from starlette.requests import Request
 from farmd.base.errors import DaemonUnreachable, FarmError, writing
 from farmd.base.files.durable import sync_folder
 from farmd.base.net.rpc_format import Message
-from farmd.base.waiting import to_next
 from farmd.config.mirror import reader
 from farmd.config.mirror.reader import FILE, IMAGE_FILE, SOCKET, WANTED, MirrorConfig, as_data, clash, load, parse, save
 from farmd.daemon.mirrors.first_release import FirstAgent
@@ -41,7 +40,7 @@ from farmd.daemon.mirrors.status import (
     worded,
 )
 from farmd.daemon.mirrors.symlinks import OutsideData, with_real_paths
-from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent
+from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent, StepResult
 from farmd.daemon.runtime.events import dated
 from farmd.daemon.runtime.process import MISSED, KeptProcess
 from farmd.daemon.runtime.routes import ApiRoute, NoBody, read_body
@@ -77,7 +76,6 @@ _STOP_S = 20.0
 _POLL_S = 0.05
 _END_S = 1.0
 """Seconds that a removal waits for the last processes of a mirror that has just been stopped."""
-_RESCAN_S = 1.0
 _NODE = re.compile(r"\bnode ([12])\b")
 
 
@@ -130,10 +128,25 @@ _BODIES: dict[str, type[Any]] = {
 class Mirrors(Controller):
     """This server's mirrors: keeps their processes, passes orders on to them."""
 
-    def __init__(self, folder: Path, launcher: Launcher, emit: EmitEvent) -> None:
-        """`folder` has a subfolder for each mirror; it may be missing until the first one is created."""
+    name = "mirrors"
+    every_s = 1.0
+    tolerates = ()
+
+    def __init__(
+        self,
+        folder: Path,
+        launcher: Launcher,
+        emit: EmitEvent,
+        servers: ServerNames | None = None,
+        *,
+        slack: int = 1,
+        emits_found: bool = True,
+    ) -> None:
+        """`folder` has a subfolder for each mirror; it may be missing until the first one is created.
+
+        `slack`: see `Timing.slack`. `emits_found`: whether an agent that runs already gets `mirror.process.found`.
+        """
         super().__init__(emit)
-        self.name = "mirrors"
         self.routes = (
             ApiRoute("/v1/mirrors", "MirrorList", self._list),
             ApiRoute("/v1/mirrors", "Mirror", self._create, "POST"),
@@ -151,11 +164,8 @@ class Mirrors(Controller):
         """For each mirror's name, a function to call at each event of that mirror."""
         self.nodes: dict[str, tuple[str, ...]] = {}
         """For each mirror of a module, the server names of its nodes 1 and 2."""
-        self.servers = ServerNames()
-        self.slack = 1
-        """See `Timing.slack`."""
-        self.emits_found = True
-        """Whether to publish `mirror.process.found` for an agent that ran already when this farmd started."""
+        self.servers, self._slack, self._emits_found = servers or ServerNames(), slack, emits_found
+        self._running: dict[str, asyncio.Task[None]] = {}
         self.is_unwanted: dict[str, Callable[[], bool]] = {}
         """By mirror: whether its module is stopped on both servers."""
         self.is_explained: dict[str, Callable[[], bool]] = {}
@@ -168,21 +178,24 @@ class Mirrors(Controller):
 
     async def run(self) -> None:
         """Keep an agent running for every mirror that is wanted. The agents go on when this task ends."""
-        watching: dict[str, asyncio.Task[None]] = {}
         try:
-            while True:
-                for name in self._names():
-                    if name not in watching:
-                        watch = self._process(name).run(partial(self._is_wanted, name))
-                        watching[name] = asyncio.create_task(watch, name=f"mirror {name}")
-                for task in watching.values():
-                    if task.done():
-                        task.result()  # Raises. The daemon reports the error and runs this part again.
-                await asyncio.sleep(to_next(_RESCAN_S))
+            await super().run()
         finally:
-            for task in watching.values():
+            running, self._running = self._running.values(), {}
+            for task in running:
                 task.cancel()
-            await asyncio.gather(*watching.values(), return_exceptions=True)
+            await asyncio.gather(*running, return_exceptions=True)
+
+    async def step(self) -> StepResult:
+        """Begin to look after new mirrors."""
+        for name in self._names():
+            if name not in self._running:
+                work = self._process(name).run(partial(self._is_wanted, name))
+                self._running[name] = asyncio.create_task(work, name=f"mirror {name}")
+        for task in self._running.values():
+            if task.done():
+                task.result()  # Raises. The daemon reports the error and runs this controller again.
+        return StepResult()
 
     async def show(self) -> ControllerStatus:
         """Every mirror of this server, and its problems."""
@@ -290,7 +303,7 @@ class Mirrors(Controller):
 
     async def _ready(self, name: str) -> AgentStatus:
         """Wait until the agent knows its role, and return its status. A person also waits `_PEER_S` for the peer."""
-        for _ in range(round(_START_S * self.slack / _POLL_S)):
+        for _ in range(round(_START_S * self._slack / _POLL_S)):
             if (status := await self.status(name))["role"] not in ("starting", "silent"):
                 end_s = time.monotonic() + _PEER_S
                 while name not in self.nodes and awaits_peer(status) and time.monotonic() < end_s:
@@ -298,7 +311,7 @@ class Mirrors(Controller):
                     status = await self.status(name)
                 return status
             await asyncio.sleep(_POLL_S)
-        raise MIRROR_NOT_READY.error(mirror=name, within_s=_START_S * self.slack)
+        raise MIRROR_NOT_READY.error(mirror=name, within_s=_START_S * self._slack)
 
     async def _stop(self, name: str, body: Message) -> Mapping[str, Any]:
         """Stop the agent, and do not start it again. If the agent refuses, the mirror stays wanted."""
@@ -359,7 +372,7 @@ class Mirrors(Controller):
         """Give an order and wait until it is carried out. Raises FarmError with the reason of a refusal."""
         if verb == "promote" and not body.get("by_itself"):  # A module tries again by itself.
             for _ in range(
-                round(_START_S * self.slack / _POLL_S)
+                round(_START_S * self._slack / _POLL_S)
             ):  # After a boot or a crash, `run` is about to start the agent.
                 role = (await self.status(name))["role"]
                 if role not in ("stopped", "starting") or not self._is_wanted(name) or self._process(name).trouble:
@@ -440,7 +453,7 @@ class Mirrors(Controller):
         data = {"mirror": name, "cause": text.partition(";")[0]}
         if kind == MISSED:
             self._emit("mirror.process.lost", text, {**data, UNWATCHED: True})
-        elif kind != "found" or self.emits_found:
+        elif kind != "found" or self._emits_found:
             self._emit(f"mirror.process.{kind}", text, data)
 
     def _named(self, name: str, text: str) -> str:
@@ -474,6 +487,6 @@ class Mirrors(Controller):
                 f"Start it with `farmctl mirror start {name}`",
                 lambda: check_keys(self._config(name)),
                 why_slow=why_slow,
-                slack=self.slack,
+                slack=self._slack,
             )
         return self._processes[name]

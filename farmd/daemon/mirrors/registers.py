@@ -20,7 +20,7 @@ from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
 from farmd.config.mirror.reader import MODULE_KEYS, address
 from farmd.config.module.pair import REGISTER_PORT, place_of, register_places
-from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent
+from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent, StepResult
 from farmd.findings.catalogue.mirrors import REGISTERS_DOWN, REGISTERS_NOT_COPIED, VOTER_IS_NEW
 from farmd.findings.finding import Finding, FindingKind
 from farmd.host.launch import LastingProcess, Launcher, launch
@@ -43,9 +43,12 @@ _NEW_DISK_S = 10.0
 class Registers(Controller):
     """Keeps the register service running, and copies the registers to this server's disk if that is new."""
 
+    name = "registers"
+    every_s = _POLL_S
+    tolerates = ()
+
     def __init__(self, config: FarmConfig, keys: Path, launcher: Launcher, emit: EmitEvent) -> None:
         super().__init__(emit)
-        self.name = "registers"
         self._me = config.me.id
         self._address = str(config.me.addresses[0])
         self._place = place_of(config.me, REGISTER_PORT)
@@ -59,6 +62,7 @@ class Registers(Controller):
         self._uncopied = folder / "uncopied"
         """This file exists from a change of voters without a copy until a copy has succeeded."""
         self._open: dict[FindingKind, Finding] = {}
+        self._filling: asyncio.Task[None] | None = None
 
     @staticmethod
     def are_here(config: FarmConfig) -> bool:
@@ -70,20 +74,23 @@ class Registers(Controller):
         if await asyncio.to_thread(self._write_places):
             with suppress(FarmError):  # A running process may listen at another address.
                 await self._launcher.end(self._program)
-        filling = asyncio.create_task(self._catch_up(), name="registers of a new disk")
         try:
-            while True:
-                if filling.done():  # Check again: this server may have become a voter since.
-                    filling = asyncio.create_task(self._catch_up(), name="registers of a new disk")
-                if not await self._listens():
-                    try:
-                        await launch(self._launcher, self._program, "the register service", self._listens)
-                        self._open.pop(REGISTERS_DOWN, None)
-                    except FarmError as error:
-                        self._note(REGISTERS_DOWN(cause=error, unit=UNIT))
-                await asyncio.sleep(_POLL_S)
+            await super().run()
         finally:
-            filling.cancel()
+            if self._filling is not None:
+                self._filling.cancel()
+
+    async def step(self) -> StepResult:
+        """Start the register process if it does not listen, and see whether this disk needs a copy."""
+        if self._filling is None or self._filling.done():  # This server may have become a voter since.
+            self._filling = asyncio.create_task(self._catch_up(), name="registers of a new disk")
+        if not await self._listens():
+            try:
+                await launch(self._launcher, self._program, "the register service", self._listens)
+                self._open.pop(REGISTERS_DOWN, None)
+            except FarmError as error:
+                self._note(REGISTERS_DOWN(cause=error, unit=UNIT))
+        return StepResult()
 
     async def _listens(self) -> bool | None:
         return await refusal(self._address, REGISTER_PORT, _POLL_S) is None or None

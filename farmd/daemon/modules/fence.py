@@ -3,50 +3,49 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
 
 from farmd.base.errors import FarmError
-from farmd.base.waiting import to_next
 from farmd.config.farm.values import FarmConfig
-from farmd.daemon.runtime.controller import Controller
+from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, StepResult
 from farmd.filter.fence import LocalPrograms
 from farmd.host import cgroups, systemd
 from farmd.modules.supervisor import ModuleSupervisor
 
-_POLL_S = 1.0
-"""Seconds between checks. A service gets a new control group at each start, and is unfenced for at most this long.
-
-The exception is the first start under this farmd: the group is looked up only when that start has ended.
-"""
-
 
 class ApplicationFence(Controller):
     """Runs on every node whose kernel has the fence."""
+
+    name = "fence"
+    every_s = 1.0
+    """A service gets a new control group at each start, and is unfenced for at most this long.
+
+    The exception is the first start under this farmd: the group is looked up only when that start has ended.
+    """
+    tolerates = ()
 
     def __init__(
         self, config: FarmConfig, supervisors: Iterable[ModuleSupervisor], write: Callable[[LocalPrograms], None]
     ) -> None:
         """`write` writes into the kernel."""
         super().__init__()
-        self.name = "fence"
         self._supervisors = [supervisor for supervisor in supervisors if supervisor.config.pair is not None]
         groups = {group.name: group.index for group in config.groups}
         self._by_group = {groups[one.config.name]: one for one in self._supervisors if one.config.name in groups}
         self._write = write
+        self._written: LocalPrograms | None = None
         self._folders: dict[str, Path] = {}
         self._asked: dict[ModuleSupervisor, tuple[str, bool | None]] = {}
 
-    async def run(self) -> None:
-        """Tell the kernel's fence each change of `programs`, until cancelled."""
-        self._write(told := await self.programs())
-        while self._supervisors:
-            await asyncio.sleep(to_next(_POLL_S))
-            if (now := await self.programs()) != told:
-                self._write(told := now)
-        await super().run()
+    async def step(self) -> StepResult:
+        """Tell the kernel's fence if `programs` has changed."""
+        if (now := await self.programs()) != self._written:
+            self._written = None  # A write that fails may be half done.
+            self._write(now)
+            self._written = now
+        return StepResult(again_s=None if self._supervisors else UNTIL_WOKEN)
 
     async def programs(self) -> LocalPrograms:
         """What the kernel has to know now."""

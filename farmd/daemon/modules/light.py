@@ -7,17 +7,16 @@ It gives the weight up when the application has ended and should not run there a
 
 from __future__ import annotations
 
-import asyncio
 import time
 from contextlib import suppress
 
-from farmd.base.errors import FarmError
 from farmd.base.phrases import listed
-from farmd.base.waiting import is_set_within, to_next
 from farmd.cluster.engine.report import EngineReport
+from farmd.cluster.protocol.values.commands import EventType
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.modules.services import StraySweep
 from farmd.daemon.modules.shares import own_group
+from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
@@ -25,21 +24,24 @@ from farmd.modules.outside import EmitWithCause
 from farmd.modules.single_owner import OwnerSeen, SingleOwner
 from farmd.modules.supervisor import ModuleSupervisor
 
-_POLL_S = 0.5
-"""Seconds between checks of the view, if nothing calls `wake` earlier."""
 WILLS = "light"
 """A folder beside the engine's socket. Its files say how to end this node's jobs while farmd does not run."""
 _BEGINS_S = 3.0
 """Seconds that a keeper needs to find its application after a restart of farmd. After a boot it may need minutes."""
 
 
-class LightModule:
+class LightModule(Controller):
     """Tells a module's keeper whether the view lets it run here, and tells the engine how the module is here."""
+
+    name = "light module"
+    every_s = 0.5
+    wakes_on = (EventType.VIEW_STARTED,)
 
     def __init__(
         self, config: FarmConfig, supervisor: ModuleSupervisor, engine: EngineSupervisor, emit: EmitWithCause
     ) -> None:
-        self._config, self._supervisor, self._engine, self._emit = config, supervisor, engine, emit
+        super().__init__()
+        self._config, self._supervisor, self._engine, self._emit_about = config, supervisor, engine, emit
         self._before: frozenset[NodeId] = frozenset()
         """The nodes that had the module's clients last."""
         self._group = next(group.index for group in config.groups if group.name == supervisor.config.name)
@@ -47,7 +49,6 @@ class LightModule:
         """Units that other modules run."""
         self._names = {member.id: member.name for member in config.nodes}
         self._owner = SingleOwner()
-        self._news = asyncio.Event()
         self._seen = OwnerSeen(config.me.id, allowed=False, has_lease=False)
         self._will = config.engine_socket.with_name(WILLS) / supervisor.config.name
         self._strays = StraySweep(supervisor)
@@ -61,17 +62,10 @@ class LightModule:
         """Whether the module runs here, and another node would take it over if this node were drained."""
         return self._seen.me in self._seen.owners and bool(self._seen.able - {self._seen.me})
 
-    def wake(self) -> None:
-        """Have `run` check the view and the keeper now."""
-        self._news.set()
-
-    async def run(self) -> None:
-        """Follow the view until cancelled. Cancelling leaves the application running."""
-        while True:
-            self._news.clear()
-            with suppress(FarmError):  # Without an engine there is nothing new to act on.
-                await self._step(await self._engine.glance())
-            await is_set_within(self._news, to_next(_POLL_S))
+    async def step(self) -> StepResult:
+        """Follow the view."""
+        await self._step(await self._engine.glance())
+        return StepResult()
 
     async def _step(self, report: EngineReport) -> None:
         self._seen = seen = self._observe(report, allowed=self._supervisor.machine.allowed)
@@ -84,7 +78,7 @@ class LightModule:
         if allowed and not seen.allowed and self._before - {seen.me}:
             who = listed([self._names[node] for node in sorted(self._before)])
             cause = f"{who} is gone" if report.view and not self._before & report.view.members else f"{who} gave it up"
-            self._emit("module.takes_over", f"takes over: {cause}", cause)
+            self._emit_about("module.takes_over", f"takes over: {cause}", cause)
         self._before = seen.owners or self._before
         self._supervisor.allow(allowed, at_once=False)
         self._supervisor.note_standby()

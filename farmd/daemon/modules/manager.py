@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs this node's modules: makes a keeper for each, looks after their shares, and answers questions and orders."""
+"""Runs this node's modules: makes a supervisor for each, looks after their shares, and answers the API."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from farmd.daemon.modules.trial import StandbyTrial
 from farmd.daemon.network.local_routes import LocalRoutes
 from farmd.daemon.policy.health import is_in_force
 from farmd.daemon.runtime.context import DaemonContext
-from farmd.daemon.runtime.controller import Controller, ControllerStatus
+from farmd.daemon.runtime.controller import Controller, ControllerStatus, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.filter.control import Filter
@@ -64,8 +64,6 @@ _AGAIN_S = 5.0
 """Seconds between two attempts to manage a module."""
 _FIRST_S, _FIRST_POLL_S = 4.0, 0.02
 """For this long after farmd's start, questions wait until the modules' roles are known. The engine may need 3 s."""
-_TRIM_S = 60.0
-"""Seconds between two trims of the scripts' logs."""
 _COMMANDS = {
     "start": "starts",
     "stop": "stops",
@@ -90,6 +88,9 @@ _PAIR_COMMANDS = {
 class ModuleManager(Controller):
     """This node's modules."""
 
+    name = "modules"
+    every_s = first_s = 60.0
+
     def __init__(
         self,
         config: FarmConfig,
@@ -101,7 +102,6 @@ class ModuleManager(Controller):
     ) -> None:
         """`keys` is the folder with the keys of the farm's mirrors."""
         super().__init__()
-        self.name = "modules"
         self._daemon, self._decisions = daemon, DecisionLog(daemon.events)
         self._config, self._engine, self._nodes = config, engine, nodes
         self._me, self._waits_until_s = config.me.name, time.monotonic() + _FIRST_S
@@ -150,6 +150,7 @@ class ModuleManager(Controller):
         self._local_routes = LocalRoutes(config, config.single, engine, filter_, daemon.emit)
         for name in config.single - self._early:
             self._local_routes.watch(name, self._supervisors.get(name))
+        self.children = (self.shares, self._local_routes, *self._pairs.values(), *self._lights.values())
 
     def _join_mirrors(
         self, config: FarmConfig, engine: EngineSupervisor, nodes: ClusterNodes, filter_: Filter | None, keys: Path
@@ -171,14 +172,6 @@ class ModuleManager(Controller):
     def supervisors(self) -> Mapping[str, ModuleSupervisor]:
         """By name, the modules that may run on this node."""
         return self._supervisors
-
-    def farm_changed(self) -> None:
-        """Another view has started, or this node's lease has come or gone."""
-        self._local_routes.wake()
-        for pair in self._pairs.values():
-            pair.wake()
-        for light in self._lights.values():
-            light.wake()
 
     def movable(self) -> frozenset[str]:
         """Modules that run here, and go to their other node when this one is drained."""
@@ -207,7 +200,7 @@ class ModuleManager(Controller):
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self.shares.run(), name="module shares")
                 tasks.create_task(self._local_routes.run(), name="detours")
-                tasks.create_task(self._trim(), name="module logs")
+                tasks.create_task(super().run(), name="module logs")
                 if self._former is not None:
                     tasks.create_task(self._former.drop(), name="mirrors of former modules")
                 for name, supervisor in self._supervisors.items():
@@ -225,12 +218,12 @@ class ModuleManager(Controller):
             for supervisor in self._supervisors.values():
                 supervisor.end()
 
-    async def _trim(self) -> None:
-        while True:
-            await asyncio.sleep(_TRIM_S)
-            for supervisor in self._supervisors.values():
-                with suppress(OSError):
-                    supervisor.scripts.trim()
+    async def step(self) -> StepResult:
+        """Trim the logs of the modules' scripts."""
+        for supervisor in self._supervisors.values():
+            with suppress(OSError):
+                supervisor.scripts.trim()
+        return StepResult()
 
     async def _begin(self, supervisor: ModuleSupervisor) -> None:
         name = supervisor.config.name

@@ -11,9 +11,9 @@ from dataclasses import replace
 
 from farmd.base.errors import DaemonUnreachable, FarmError, Refused, reason_and_file
 from farmd.base.phrases import counted
-from farmd.base.waiting import is_set_within, to_next
 from farmd.client import module_path
 from farmd.cluster.engine.report import EngineReport
+from farmd.cluster.protocol.values.commands import EventType
 from farmd.config.farm.values import FarmConfig
 from farmd.config.mirror.reader import MirrorConfig
 from farmd.daemon.mirrors.manager import Mirrors
@@ -33,6 +33,7 @@ from farmd.daemon.modules.replica import (
 from farmd.daemon.modules.services import ApplicationCheckpoint, StraySweep
 from farmd.daemon.network.firewall import firewall_problem
 from farmd.daemon.policy.snapshot import Snapshot
+from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.filter.control import Filter
@@ -67,10 +68,8 @@ from farmd.modules.takeover import (
 )
 from farmd.stories.book import TAKEOVER, UNSERVED_MS
 
-_POLL_S = 0.5
-"""Seconds between two steps, unless an event wakes the loop earlier."""
 _SOON_S = 0.03
-"""The same while this node waits for the module's clients: no event says when the filter begins to accept them."""
+"""Seconds between steps while this node waits for its clients: no event says when the filter accepts them."""
 _RETRY_ALONE_S = 10.0
 """When the other node has been gone for this long, this node starts a module again that it had given up."""
 _ASK_S = 1.5
@@ -83,8 +82,13 @@ _FAILS = "its mirror does not start"
 """Keep this short: headlines, tables and stories repeat it. The reason goes into the advice, and into an event."""
 
 
-class MirrorModule:
+class MirrorModule(Controller):
     """Connects three things: the module's keeper, which runs the application, its mirror, and the farm's view."""
+
+    name = "mirror module"
+    every_s = 0.5
+    wakes_on = (EventType.VIEW_STARTED,)
+    tolerates = ()  # `ModuleManager` shows every failure, and tries again.
 
     def __init__(
         self,
@@ -98,8 +102,9 @@ class MirrorModule:
         filter_: Filter | None,
     ) -> None:
         """`filter_` has noted which clients had connections to the other node."""
+        super().__init__()
         self._config, self._mirror, self._nodes, self._filter = config, mirror, nodes, filter_
-        self._supervisor, self._engine, self._mirrors, self._emit = supervisor, engine, mirrors, emit
+        self._supervisor, self._engine, self._mirrors, self._emit_about = supervisor, engine, mirrors, emit
         pair = supervisor.config.pair
         assert pair is not None
         self._peer = next(each for each in config.nodes if each.name in pair.nodes and each.id != config.me.id)
@@ -112,9 +117,10 @@ class MirrorModule:
             only_person=without_register(self._peer.name, mirror),
             is_fenced=config.filters,
         )
-        self.readiness = PairReadiness(supervisor.config, mirrors, nodes, self._peer.name, emit)
-        self.clients = PairClients(config, supervisor.config.name, self._peer.name, nodes, filter_)
-        self._news = asyncio.Event()
+        self.readiness = PairReadiness(
+            supervisor.config, mirrors, nodes, self._peer.name, emit, lambda: self._seen.copy.role
+        )
+        self.clients = PairClients(config, supervisor.config.name, self._peer.name, nodes, filter_, self.is_standby)
         self._checkpoint = ApplicationCheckpoint(supervisor.config.services, self.wake)
         self._shall_leave = False
         """A person wants the other node to be primary, and the application has not written everything yet."""
@@ -189,10 +195,6 @@ class MirrorModule:
         """
         return state is ModuleState.PRIM and self._machine.state in (PairState.WAIT, PairState.SECOND)
 
-    def wake(self) -> None:
-        """Have `run` take its next step at once: something has changed."""
-        self._news.set()
-
     async def run(self) -> None:
         """Take steps until cancelled. Cancelling stops neither the application nor the mirror."""
         if (
@@ -203,17 +205,18 @@ class MirrorModule:
         with suppress(FarmError, OSError):  # The starter reports what is wrong.
             await self._mirrors.update(self._mirror)
         name = self._supervisor.config.name
-        beside = [asyncio.create_task(self.readiness.run(lambda: self._seen.copy.role), name=f"fitness of {name}")]
+        beside = [asyncio.create_task(self.readiness.run(), name=f"readiness of {name}")]
         if self._filter is not None:
-            beside.append(asyncio.create_task(self.clients.run(self.is_standby), name=f"clients of {name}"))
+            beside.append(asyncio.create_task(self.clients.run(), name=f"clients of {name}"))
         try:
-            while True:
-                self._news.clear()
-                if not await self._step():
-                    await is_set_within(self._news, _SOON_S if self._expects_clients() else to_next(_POLL_S))
+            await super().run()
         finally:
             for task in beside:
                 task.cancel()
+
+    async def step(self) -> StepResult:
+        """After a command to the mirror, the next step follows at once."""
+        return StepResult(again_s=0 if await self._step() else _SOON_S if self._expects_clients() else None)
 
     def _expects_clients(self) -> bool:
         lacks_them = self._group is not None and self.clients.are_here is False
@@ -272,7 +275,7 @@ class MirrorModule:
                     self._supervisor.allow(allowed, at_once=at_once)
                 case TellPair(kind, _, cause, refused) as news:
                     data = None if refused is None else {"verb": refused.name.lower()}
-                    self._emit(kind, news.text, cause, self._gap() if kind == TAKEOVER else data)
+                    self._emit_about(kind, news.text, cause, self._gap() if kind == TAKEOVER else data)
                 case DirectMirror(verb):
                     await self._direct(verb)
                 case AskForHandover(if_idle=True):
@@ -298,7 +301,7 @@ class MirrorModule:
                 self._machine.hand_over()
             else:
                 why = f"{self._peer.name} was drained, or the module was stopped there, before the handover"
-                self._emit("module.refused", f"cannot hand over: {why}", why)
+                self._emit_about("module.refused", f"cannot hand over: {why}", why)
         return seen
 
     async def _ask_for_handover(self) -> None:
@@ -329,7 +332,7 @@ class MirrorModule:
             refusal = refusal_seen(error, self._seen.copy, self.peer if self.peer_has_clients else "", self._mirror)
         for news in self._machine.answered(time.monotonic(), refusal):
             if isinstance(news, TellPair):
-                self._emit(news.kind, news.text)
+                self._emit_about(news.kind, news.text)
 
     async def _observe(self) -> PairSeen:
         in_view, peer_in_view, peer_wanted, drained = False, False, True, frozenset[NodeId]()
@@ -346,7 +349,7 @@ class MirrorModule:
             if self._group is not None and self._group < len(report.planes):
                 has_clients = bool(report.planes[self._group].own)
         if count := await self.clients.follow(are_here=has_clients, has_lease=in_view, has_peer=peer_in_view):
-            self._emit("module.clients_woken", f"asks {counted(count, 'waiting client')} to connect again")
+            self._emit_about("module.clients_woken", f"asks {counted(count, 'waiting client')} to connect again")
         machine = self._supervisor.machine
         if peer_in_view or not in_view:
             self._alone_since_s = time.monotonic()
@@ -442,7 +445,7 @@ class MirrorStarter:
         self.wait_reason = _STARTS
         """What the module waits for while its mirror does not run."""
         self._mirror, self._mirrors, self._supervisor = mirror, mirrors, supervisor
-        self._checkpoint, self._emit = checkpoint, emit
+        self._checkpoint, self._emit_about = checkpoint, emit
         self._due_s = 0.0
         mirrors.is_explained[mirror.name] = lambda: (
             self.wait_reason is not _STARTS and supervisor.waits_for == self.wait_reason
@@ -466,7 +469,7 @@ class MirrorStarter:
                 WaitReason(_FAILS, f"Fix this, then it starts by itself: {reason}"),
             )
             if self.wait_reason != before:
-                self._emit("module.failed", f"waits, because {_FAILS}: {reason}", _FAILS)
+                self._emit_about("module.failed", f"waits, because {_FAILS}: {reason}", _FAILS)
         else:
             self.wait_reason = _STARTS
 

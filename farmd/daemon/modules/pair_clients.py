@@ -17,9 +17,9 @@ from contextlib import suppress
 from ipaddress import ip_address
 
 from farmd.base.errors import FarmError
-from farmd.base.waiting import to_next
 from farmd.client import module_path
 from farmd.config.farm.values import Delivery, FarmConfig
+from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.state_file import StateFile
 from farmd.filter.control import Filter
@@ -33,10 +33,24 @@ _WAKE_ROUNDS = (1, 2, 3, 5, 7, 10, 15, 20, 30, 50, 100, 200, 400, 800, 1200)
 """The rounds, each `_ASK_S` long, in which a client is woken again. farmd does not see whether it was reached."""
 
 
-class PairClients:
+class PairClients(Controller):
     """The clients of one module, which may wait for a server that has forgotten them."""
 
-    def __init__(self, config: FarmConfig, module: str, peer: str, nodes: ClusterNodes, filter_: Filter | None) -> None:
+    name = "clients"
+    every_s = _ASK_S
+    tolerates = ()
+
+    def __init__(
+        self,
+        config: FarmConfig,
+        module: str,
+        peer: str,
+        nodes: ClusterNodes,
+        filter_: Filter | None,
+        is_standby: Callable[[], bool] = bool,
+    ) -> None:
+        super().__init__()
+        self._is_standby, self._is_first_round = is_standby, True
         self._path = f"{module_path(module)}/clients"
         self._peer, self._nodes = peer, nodes
         self._config, self._book, self._filter = config, rule_book(config, module), filter_
@@ -53,22 +67,27 @@ class PairClients:
         self.are_here: bool | None = None
         """Whether this node has the module's clients. None: this farmd has not looked yet."""
 
-    async def run(self, is_standby: Callable[[], bool]) -> None:
+    async def run(self) -> None:
         """Keep the clients in mind until cancelled, and then save them."""
         self._known = self._file.read()
         self._file.try_remove()
         self._known |= self._open_here()  # A new module restarts its application, which may have clients already.
         try:
-            while True:
-                self._shall_ask |= self._config.delivery is Delivery.DIRECTED and is_standby()
-                if self._shall_ask and self._has_peer and (self.are_here or is_standby()):
-                    with suppress(FarmError, ValueError):  # On failure, keep the last answer.
-                        await self.ask()
-                await asyncio.sleep(to_next(_ASK_S))
-                await self._wake_again()
+            await super().run()
         finally:
             with suppress(FarmError, OSError):
                 self._save()
+
+    async def step(self) -> StepResult:
+        """Wake the clients that are due, and ask the peer for its clients if they may have changed."""
+        if not self._is_first_round:
+            await self._wake_again()
+        self._is_first_round = False
+        self._shall_ask |= self._config.delivery is Delivery.DIRECTED and self._is_standby()
+        if self._shall_ask and self._has_peer and (self.are_here or self._is_standby()):
+            with suppress(FarmError, ValueError):  # On failure, keep the last answer.
+                await self.ask()
+        return StepResult()
 
     def _save(self) -> None:
         here = _here(self._config, self._book)

@@ -18,13 +18,13 @@ from pathlib import Path
 
 from farmd.base.errors import BadRequest, DaemonUnreachable, FarmError, NotFound
 from farmd.base.net.tcp_probe import refusal
-from farmd.base.waiting import to_next
 from farmd.client import module_path
 from farmd.config.mirror.reader import address
 from farmd.config.module.values import ModuleConfig
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.modules.services import ApplicationCheckpoint
 from farmd.daemon.network.firewall import is_silence
+from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.findings.catalogue.module_commands import (
     MIRROR_DOES_NOT_ANSWER,
@@ -63,7 +63,6 @@ from farmd.modules.machine import ModuleState
 from farmd.modules.outside import EmitWithCause
 from farmd.modules.takeover import CopyRole
 
-_POLL_S = 3.0
 _ASK_S = 3.0
 _MISTAKES_S = 10
 """Seconds for the search for mistakes in the application's settings. A swap waits equally long for its look."""
@@ -78,12 +77,25 @@ _REPLACED = " (deleted)"
 """The kernel appends this to the path of a running program whose file was replaced."""
 
 
-class PairReadiness:
+class PairReadiness(Controller):
     """Checks one module on this server, which is one of the module's two servers."""
 
+    name = "readiness"
+    every_s = 3.0
+    tolerates = (FarmError, OSError)
+
     def __init__(
-        self, config: ModuleConfig, mirrors: Mirrors, nodes: ClusterNodes, peer: str, emit: EmitWithCause
+        self,
+        config: ModuleConfig,
+        mirrors: Mirrors,
+        nodes: ClusterNodes,
+        peer: str,
+        emit: EmitWithCause,
+        role: Callable[[], CopyRole] = lambda: CopyRole.AWAY,
     ) -> None:
+        """`role` returns the role of this server's copy."""
+        super().__init__()
+        self._role, self._checked_as, self._checked_s = role, CopyRole.AWAY, 0.0
         self.finding: Finding | None = None
         self._held: list[str] = []
         """The folders outside of the mirror in which this server had data at the last look."""
@@ -91,19 +103,16 @@ class PairReadiness:
         """What was wrong with the application's settings at the last look."""
         self._needs_links = bool(config.pair and config.pair.works_in) or any(one.speaks for one in config.checks)
         """A database needs what its links lead to. In a file share or a volume, any user may make a link."""
-        self._config, self._mirrors, self._nodes, self._peer, self._emit = config, mirrors, nodes, peer, emit
+        self._config, self._mirrors, self._nodes, self._peer, self._emit_about = config, mirrors, nodes, peer, emit
 
-    async def run(self, role: Callable[[], CopyRole]) -> None:
+    async def step(self) -> StepResult:
         """Check whenever this server's role has changed, and every few minutes."""
-        seen, checked_s = CopyRole.AWAY, 0.0
-        while True:
-            now_s = time.monotonic()
-            is_due = now_s >= checked_s + (_AGAIN_S if self.finding is None else _OPEN_S)
-            if role() in (CopyRole.PRIMARY, CopyRole.SECONDARY) and (role() is not seen or is_due):
-                seen, checked_s = role(), now_s
-                with suppress(FarmError, OSError):  # The next look is soon enough.
-                    await self._check(seen)
-            await asyncio.sleep(to_next(_POLL_S))
+        now_s, role = time.monotonic(), self._role()
+        is_due = now_s >= self._checked_s + (_AGAIN_S if self.finding is None else _OPEN_S)
+        if role in (CopyRole.PRIMARY, CopyRole.SECONDARY) and (role is not self._checked_as or is_due):
+            self._checked_as, self._checked_s = role, now_s
+            await self._check(role)
+        return StepResult()
 
     def unwilling_peer(self, said: Hindrance, *, is_paused: bool = False) -> Finding:
         """The problem that the primary shows while the peer would not run the module. Its heartbeats `said` why."""
@@ -236,7 +245,7 @@ class PairReadiness:
             kind = found.kind.variant(text=f"module {{module}} {lead}{found.kind.text}")
             self.finding = Finding(kind, {**found.values, "module": self._config.name})
             if self.finding != before:
-                self._emit("module.unfit", lead + found.text, f"it {lead}{found.text}", found.as_event())
+                self._emit_about("module.unfit", lead + found.text, f"it {lead}{found.text}", found.as_event())
 
     def _not_here(self, lacking: list[str]) -> Finding | None:
         """Whether links lead to data that this server did not get."""

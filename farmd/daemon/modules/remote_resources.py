@@ -3,22 +3,20 @@
 
 from __future__ import annotations
 
-import asyncio
 from contextlib import suppress
 
 from farmd.base.errors import FarmError
-from farmd.base.waiting import to_next
 from farmd.client import module_path
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.failover_rules import CLUSTER, REMOTE, matches, resources_of
 from farmd.config.module.values import ModuleConfig
+from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.model.resources import ResourceState
 from farmd.modules.decisions import failover_rules
 from farmd.modules.supervisor import ModuleSupervisor
 
-_POLL_S = 2.0
 _ASK_S = 1.5
 
 
@@ -28,26 +26,30 @@ def remote_names(module: ModuleConfig) -> frozenset[str]:
     return frozenset(name for name in named if name == CLUSTER or name.startswith(REMOTE))
 
 
-class RemoteResources:
-    """Collects the states of the far resources of one module, and tells them to its keeper."""
+class RemoteResources(Controller):
+    """Collects the states of the far resources of one module, and tells them to its supervisor."""
+
+    name = "remote resources"
+    every_s = 2.0
+    tolerates = ()
 
     def __init__(
         self, config: FarmConfig, supervisor: ModuleSupervisor, engine: EngineSupervisor, nodes: ClusterNodes
     ) -> None:
+        super().__init__()
         self._config, self._supervisor, self._engine, self._nodes = config, supervisor, engine, nodes
         self._names = remote_names(supervisor.config)
         self._known: frozenset[str] = frozenset(name for name in self._names if not name.endswith(("*", "?")))
         """Resources that are named or were seen before. They are `unknown` while the other node is silent."""
 
-    async def run(self) -> None:
-        """Tell the keeper the states every `_POLL_S` seconds, until cancelled."""
-        while True:
-            found = await self.look()
-            if self._supervisor.has_begun:  # A keeper that has not found its application yet would give up the clients.
-                self._supervisor.set_remote(found)
-            await asyncio.sleep(to_next(_POLL_S))
+    async def step(self) -> StepResult:
+        """Tell the supervisor the states."""
+        found = await self.states()
+        if self._supervisor.has_begun:  # One that has not found its application yet would give up the clients.
+            self._supervisor.set_remote(found)
+        return StepResult()
 
-    async def look(self) -> dict[str, ResourceState]:
+    async def states(self) -> dict[str, ResourceState]:
         """The present state of each resource."""
         found = dict.fromkeys(sorted(self._known), ResourceState.UNKNOWN)
         with suppress(FarmError):

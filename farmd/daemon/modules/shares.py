@@ -16,19 +16,19 @@ from math import inf
 from typing import NamedTuple, Protocol
 
 from farmd.base.errors import FarmError
-from farmd.base.files.durable import replace_file
 from farmd.base.tasks import Tasks
-from farmd.base.waiting import is_set_within, to_next
 from farmd.cluster.engine.report import EngineReport
+from farmd.cluster.protocol.values.commands import EventType
 from farmd.cluster.protocol.values.requests import SetWeight
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.values import AllFail, ModuleConfig
 from farmd.daemon.policy.snapshot import Snapshot
+from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.daemon.runtime.state_file import StateFile
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
 
-_POLL_S = 1.0
 _STEPS = 4
 """A slow start gives a node its share back in this many steps."""
 _WHOLE = 100
@@ -64,8 +64,14 @@ class Lowered(NamedTuple):
     """The weight to return to."""
 
 
-class ModuleShares:
+class ModuleShares(Controller):
     """Tracks whether each module of this node wants clients, and tells the engine."""
+
+    name = "shares"
+    every_s = 1.0
+    """A new engine may have started."""
+    wakes_on = (EventType.SHARE_DOUBTED,)
+    """The engine then waits for farmd to vouch for this node's share of a mirror's clients."""
 
     def __init__(
         self,
@@ -75,6 +81,7 @@ class ModuleShares:
         note_others: Callable[[str, bool], None],
     ) -> None:
         """`note_others` is told whether another node serves the clients of a module that runs on all."""
+        super().__init__()
         self._config, self._note_others = config, note_others
         self._engine = engine
         self.is_replaced: dict[str, Callable[[], Awaitable[bool]]] = {}
@@ -83,51 +90,43 @@ class ModuleShares:
         """By module of mode `mirror` that has no shared register: whether the other node is primary, too."""
         self.yielded: set[str] = set()
         """The modules whose clients this node leaves to such a primary."""
-        self._emit = emit
+        self._emit_about = emit
         self._groups = {group.name: group.index for group in config.groups}
         self._tasks = Tasks()
         self._taking: set[int] = set()
         """Groups for which a `_take` task runs now."""
         self._intents: dict[str, _Intent] = {}
         self._begun: set[str] = set()
-        self._news = asyncio.Event()
-        self._path = config.state_dir / "lowered.json"
-        self._lowered: dict[str, Lowered] = {}
-        with suppress(OSError, ValueError, TypeError, AttributeError):  # Damaged, or not there yet.
-            self._lowered = {name: Lowered(*known) for name, known in json.loads(self._path.read_text()).items()}
+        self._file = StateFile[dict[str, Lowered]](config.state_dir / "lowered.json", {}, _decode)
+        self._lowered = self._file.read()
 
     def want(self, module: ModuleConfig, serves: bool, reason: str, *, is_ordered: bool) -> None:
         """Note whether this node should have clients of `module`."""
         if module.name in self._groups:
             if module.name in self._begun:  # Else farmd has just begun, and no clients have moved.
-                self._emit(module.name, "module.share", _words(serves, reason), cause=reason, serves=serves)
+                self._emit_about(module.name, "module.share", _words(serves, reason), cause=reason, serves=serves)
             since_s = asyncio.get_running_loop().time() if module.name in self._intents and serves else None
             self._intents[module.name] = _Intent(module, serves, reason, since_s, is_ordered)
-            self._news.set()
+            self.wake()
         elif serves and module.name in self._begun:  # No share to take, but the failure's story needs an end.
-            self._emit(module.name, "module.share", "is healthy", cause=reason, serves=True)
+            self._emit_about(module.name, "module.share", "is healthy", cause=reason, serves=True)
         self._begun.add(module.name)
 
-    def wake(self) -> None:
-        """Check at once: the engine doubts this node's share of a mirror's clients, and waits for farmd to vouch."""
-        self._news.set()
-
     async def run(self) -> None:
-        """Tell the engine what is wanted. Check again each second, because a new engine may have started."""
+        """Take steps until cancelled."""
         try:
-            await self._follow()
+            await super().run()
         finally:
             self._tasks.cancel()
 
-    async def _follow(self) -> None:
-        while True:
-            self._news.clear()
-            with suppress(FarmError):
-                report = await self._engine.report() if self._intents else None
-                if report is not None and self._engine.goes_by_our_config(report):
-                    for name, intent in tuple(self._intents.items()):  # More modules may begin meanwhile.
-                        await self._bring(self._groups[name], intent, report)
-            await is_set_within(self._news, to_next(_POLL_S) if self._intents else None)
+    async def step(self) -> StepResult:
+        """Tell the engine what is wanted."""
+        if not self._intents:
+            return StepResult(again_s=UNTIL_WOKEN)
+        if self._engine.goes_by_our_config(report := await self._engine.report()):
+            for name, intent in tuple(self._intents.items()):  # More modules may begin meanwhile.
+                await self._bring(self._groups[name], intent, report)
+        return StepResult()
 
     async def _bring(self, group: int, intent: _Intent, report: EngineReport) -> None:
         if intent.module.has_one_owner:
@@ -173,7 +172,7 @@ class ModuleShares:
             if not is_replaced and self._intents[name].serves:
                 await own_group(self._engine, self._config, report, group, True)
                 if not self._intents[name].serves:  # The module failed meanwhile: give the clients back at once.
-                    self._news.set()
+                    self.wake()
 
     async def _yields(self, group: int, name: str, report: EngineReport) -> bool:
         """Whether the clients stay with another primary, also while its application restarts.
@@ -210,20 +209,23 @@ class ModuleShares:
             is_last = report.view.weight(group, me) and report.hindrance(me, group) is Hindrance.NOT_WELL
             wanted = 0 if is_last else now
         if wanted != now:
-            await self._keep(module.name, Lowered(now, wanted, full))
+            self._keep(module.name, Lowered(now, wanted, full))
             await self._engine.request(SetWeight(self._config.me.id, wanted, group))
         elif lowered is None or now == full:
-            await self._keep(module.name, None)
+            self._keep(module.name, None)
 
-    async def _keep(self, name: str, lowered: Lowered | None) -> None:
+    def _keep(self, name: str, lowered: Lowered | None) -> None:
         """Remember a lowered weight, also on disk: the next farmd must tell it from a weight that a person set."""
         if self._lowered.get(name) == lowered:
             return
         self._lowered = {one: what for one, what in self._lowered.items() if one != name}
         if lowered is not None:
             self._lowered[name] = lowered
-        with suppress(OSError):
-            await asyncio.to_thread(replace_file, self._path, json.dumps(self._lowered).encode())
+        self._file.try_write(self._lowered)
+
+
+def _decode(text: str) -> dict[str, Lowered]:
+    return {name: Lowered(*known) for name, known in json.loads(text).items()}
 
 
 async def own_group(

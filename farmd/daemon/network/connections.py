@@ -4,19 +4,21 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from operator import and_
+from typing import Any
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
 from farmd.base.phrases import counted
-from farmd.base.waiting import is_set_within, to_next
+from farmd.base.waiting import to_next
 from farmd.cluster.engine.nat import NatWatch
 from farmd.cluster.engine.report import EngineReport
+from farmd.cluster.protocol.values.commands import EventType
 from farmd.config.farm.values import Delivery, FarmConfig
-from farmd.daemon.runtime.controller import Controller, EmitEvent
+from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.filter.hash import bucket_of
 from farmd.filter.sessions import sessions_since
@@ -31,10 +33,8 @@ Hash = Callable[[bytes, Affinity, Address, int], int]
 """The type of `bucket_of`, which hashes a client into a bucket. It exists in `farmd.model` and in C."""
 _CERTAIN_NS = 1_000_000_000
 """Sockets listed within this time after the loss are taken for old: a node seldom gets new clients sooner."""
-_EVERY_S = 5.0
-"""Seconds between counts. For each, the kernel walks its whole table of TCP sockets, which takes milliseconds."""
 _HOLDING_EVERY_S = 0.25
-"""The same while buckets are held: a drain should end as soon as its last connection does."""
+"""Seconds between counts while buckets are held: a drain should end as soon as its last connection does."""
 _RECOUNTS = 2
 """A bucket is given up only if so many further counts find it empty, too. One count may skip a living socket."""
 _SESSION_NS = 30_000_000_000
@@ -226,57 +226,54 @@ class OldConnections:
 class SocketCensus(Controller):
     """Tells the engine how many connections live here, and which held buckets nobody needs any more."""
 
+    name = "census"
+    every_s: float = 5.0
+    """For each count, the kernel walks its whole table of TCP sockets, which takes milliseconds."""
+    wakes_on = (EventType.VIEW_STARTED, EventType.LEASE_LOST)
+    tolerates = (FarmError, OSError, RuntimeError)  # Out of descriptors or threads.
+
     def __init__(self, config: FarmConfig, hash_key: bytes, engine: EngineSupervisor, emit: EmitEvent) -> None:
         super().__init__(emit)
-        self.name = "census"
         self._config = config
         self._rules = config.placing_rules()
         self._hash_key = hash_key
         self._engine = engine
         self._nat = NatWatch(config, hash_key)
         self._old = OldConnections(config)
-        self._moved = asyncio.Event()
+        self._has_moved = False
+        self._nat_polls: list[Ballot] = []
+        """The view, once for each step that is left to look only at NAT."""
         self._counting = asyncio.Lock()
 
-    def wake(self) -> None:
-        """Buckets have moved: time to count again."""
-        self._moved.set()
+    def on_event(self, kind: str, data: Mapping[str, Any]) -> None:
+        """Without the lease, other nodes may take this node's clients and reset their connections."""
+        if kind == EventType.LEASE_LOST:
+            self._old.begin(int(data["epoch"]))
+        elif kind == EventType.LEASE_REGAINED:
+            self._old.regained(int(data["epoch"]))
+        self._has_moved |= kind in self.wakes_on
+        super().on_event(kind, data)
 
-    def lease_lost(self, epoch: int) -> None:
-        """The lease is lost: other nodes may take this node's clients and reset their connections."""
-        self._old.begin(epoch)
-        self._moved.set()
-
-    def lease_regained(self, epoch: int) -> None:
-        """The lease is back."""
-        self._old.regained(epoch)
-
-    async def run(self) -> None:
-        """Count until cancelled."""
-        while True:
-            holding, report = False, None
-            with suppress(FarmError, OSError, RuntimeError):  # Out of descriptors or threads: try again later.
-                holding = await self._count(report := await self._engine.report())
-            if not holding and report is not None and _is_fresh(report) and self._engine.goes_by_our_config(report):
-                await self._await_nat(report)
-            else:
-                await is_set_within(self._moved, to_next(_HOLDING_EVERY_S if holding else _EVERY_S))
-            self._moved.clear()
-
-    async def _await_nat(self, report: EngineReport) -> None:
-        """Until the next count, look only for a first client that NAT passes on: it waits until the filter is told."""
-        for _ in range(round(_EVERY_S / _HOLDING_EVERY_S)):
-            if await is_set_within(self._moved, to_next(_HOLDING_EVERY_S)):
-                return
-            if report.view is not None and self._config.delivery is not Delivery.EXTERNAL:
-                with suppress(FarmError, OSError, RuntimeError):
-                    async with self._counting:
-                        await asyncio.to_thread(self._nat.look, report.view.ballot, boot_ns())
+    async def step(self) -> StepResult:
+        """Count. While buckets are fresh, look between counts for a first client that NAT passes on: it waits."""
+        if self._nat_polls and not self._has_moved:
+            with suppress(*self.tolerates):
+                async with self._counting:
+                    await asyncio.to_thread(self._nat.look, self._nat_polls.pop(), boot_ns())
+            return StepResult(again_s=to_next(_HOLDING_EVERY_S) if self._nat_polls else 0)
+        self._has_moved, self._nat_polls, is_holding = False, [], False
+        report = await self._engine.report()
+        with suppress(*self.tolerates):
+            is_holding = await self._count(report)
+        may_wait = _is_fresh(report) and self._config.delivery is not Delivery.EXTERNAL
+        if may_wait and not is_holding and report.view is not None and self._engine.goes_by_our_config(report):
+            self._nat_polls = [report.view.ballot] * round(self.every_s / _HOLDING_EVERY_S)
+        return StepResult(again_s=to_next(_HOLDING_EVERY_S) if is_holding or self._nat_polls else None)
 
     async def take(self, report: EngineReport) -> Census:
         """Count now. `report` must be under our configuration. Raises FarmError, OSError, RuntimeError."""
         async with self._counting:
-            return await asyncio.to_thread(self._look, report)
+            return await asyncio.to_thread(self._take, report)
 
     async def tell_filter(self, config: FarmConfig, hash_key: bytes) -> None:
         """`config` has come into force, and buckets may move: tell the filter which connections NAT passes on here.
@@ -317,7 +314,7 @@ class SocketCensus(Controller):
                 why = f"their clients had moved to other nodes, and drain_deadline_s = {deadline_s:g} is over"
                 self._emit(CONNECTIONS_CUT, f"{name} has cut {counted(count, 'connection')}: {why}", {"count": count})
 
-    def _look(self, report: EngineReport) -> Census:
+    def _take(self, report: EngineReport) -> Census:
         config = self._config
         if config.delivery is Delivery.EXTERNAL:
             places = (*config.vips, *config.me.addresses)

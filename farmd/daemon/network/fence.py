@@ -3,15 +3,13 @@
 
 from __future__ import annotations
 
-import asyncio
 import socket
 from contextlib import suppress
 
 from farmd.base.clock import refuse_time_namespace
 from farmd.base.errors import FarmError, KernelError
-from farmd.base.waiting import to_next
 from farmd.config.farm.values import FarmConfig
-from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent
+from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, ControllerStatus, EmitEvent, StepResult
 from farmd.filter import fence, waiting
 from farmd.filter.control import purge
 from farmd.filter.kernel import Program, open_pin
@@ -20,9 +18,6 @@ from farmd.findings.catalogue.attaching import FENCE_BLOCKED
 from farmd.findings.catalogue.network import NO_KERNEL_FENCE
 from farmd.findings.finding import Finding
 
-_POLL_S = 2.0
-"""Seconds between checks whether an interface was made again."""
-
 
 class BalancerFence(Controller):
     """Delivery `external` has no filter: loads the fence on a node that has a database, and on no other.
@@ -30,10 +25,13 @@ class BalancerFence(Controller):
     A node whose kernel refuses the fence serves without it, and `status` says so.
     """
 
+    name = "balancer fence"
+    every_s = 2.0
+    tolerates = ()
+
     def __init__(self, config: FarmConfig) -> None:
         """Loads the fence, or removes what an earlier farmd has left in the kernel."""
         super().__init__()
-        self.name = "balancer fence"
         self._config = config
         self._ifindexes = self._present()
         self._findings: list[Finding] = []
@@ -50,14 +48,14 @@ class BalancerFence(Controller):
             with suppress(FarmError, OSError):
                 purge(config.pin_dir)
 
-    async def run(self) -> None:
-        """Fence interfaces that are made again, until cancelled."""
-        while self.fence is not None:
-            if (now := self._present()) != self._ifindexes:
-                self.fence.follow(now)
-                self._ifindexes = now
-            await asyncio.sleep(to_next(_POLL_S))
-        await super().run()
+    async def step(self) -> StepResult:
+        """Fence interfaces that were made again."""
+        if self.fence is None:
+            return StepResult(again_s=UNTIL_WOKEN)
+        if (now := self._present()) != self._ifindexes:
+            self.fence.follow(now)
+            self._ifindexes = now
+        return StepResult()
 
     async def show(self) -> ControllerStatus:
         """A warning if the fence could not be loaded."""
@@ -71,18 +69,18 @@ class FenceMonitor(Controller):
     """Puts the fence back: a traffic shaper that deletes or replaces an interface's qdisc takes it away."""
 
     name = "fence watch"
+    every_s = 2.0
+    tolerates = (KernelError, OSError)  # `HostController` repairs lost pins.
 
     def __init__(self, config: FarmConfig, emit: EmitEvent) -> None:
         super().__init__(emit)
         self._pin_dir, self._me = config.pin_dir, config.me.name
         self._blocked: list[str] = []
 
-    async def run(self) -> None:
-        """Look until cancelled."""
-        while True:
-            with suppress(KernelError, OSError):  # Lost pins are `HostController`'s to mend.
-                self.look()
-            await asyncio.sleep(to_next(_POLL_S))
+    async def step(self) -> StepResult:
+        """Check all interfaces."""
+        self.look()
+        return StepResult()
 
     def look(self) -> None:
         """Put the fence back where it is absent, and note where that does not help. Raises KernelError, OSError."""

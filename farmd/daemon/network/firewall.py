@@ -30,7 +30,7 @@ from farmd.base.net.tcp_probe import refusal
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.config.module.values import ModuleConfig
-from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent
+from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
@@ -43,9 +43,6 @@ from farmd.model.answers import ProblemData, ServiceData
 from farmd.model.hindrance import Hindrance
 from farmd.model.rules import Protocol
 
-_POLL_S = 30.0
-_FIRST_S = 3.0
-"""The first check comes early: farmd restarts at each change of the configuration, which may have a new port."""
 _AGAIN_S = 5.0
 """A silent port is tried again after this long: the server may just be busy."""
 _ANSWER_S = 3.0
@@ -82,6 +79,11 @@ class _Refusal(ServiceData):
 class FirewallMonitor(Controller):
     """Runs on each serving node, and looks at the next one in the view."""
 
+    name = "ports"
+    every_s = 30.0
+    first_s = 3.0
+    """Early, because farmd restarts at each change of the configuration, which may have a new port."""
+
     def __init__(
         self,
         config: FarmConfig,
@@ -92,7 +94,6 @@ class FirewallMonitor(Controller):
     ) -> None:
         """`by_nat` returns the ports that only NAT serves on this server."""
         super().__init__(emit)
-        self.name = "ports"
         self.routes = (ApiRoute("/v1/firewall", "Firewall", self._examine_firewall, "POST", is_command=False),)
         self._by_nat = by_nat
         self._untested: list[int] = []
@@ -108,14 +109,11 @@ class FirewallMonitor(Controller):
         self._doubted: dict[int, int] = {}
         """Ports that accept this server but refuse the previous one, each with `at_ns` of its first refusal."""
 
-    async def run(self) -> None:
-        """Look until cancelled."""
-        await asyncio.sleep(_FIRST_S)
-        while True:
-            with suppress(FarmError):
-                await self._look()
-                self._mirror_ports = [one for module in self._config.modules if (one := await self._try_mirror(module))]
-            await asyncio.sleep(_POLL_S)
+    async def step(self) -> StepResult:
+        """Try all ports. The whole pause follows: a service needs time to start between two refusals."""
+        await self._check_ports()
+        self._mirror_ports = [one for module in self._config.modules if (one := await self._try_mirror(module))]
+        return StepResult(again_s=self.every_s)
 
     async def show(self) -> ControllerStatus:
         """Ports that clients may not reach, here and on the next server."""
@@ -134,7 +132,7 @@ class FirewallMonitor(Controller):
             self._emit("port.opened", text)
         return data
 
-    async def _look(self) -> None:
+    async def _check_ports(self) -> None:
         ring = others_in_turn(self._config, await self._engine.report())
         self._heard = await self._ask(ring[-1]) if ring else []
         closed, self._refusals = await self._try_ports(ring[0]) if ring else ([], [])

@@ -77,7 +77,7 @@ class ForwardingProbes:
             to_me = [(LOAD_WORD, 0, int.from_bytes(link.mac[:4])), (LOAD_HALF, 4, int.from_bytes(link.mac[4:]))]
             self._wires.append((link, hear(link.name, ETH_P_FARM, list(accept_if(to_me))), LoneProbes()))
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """End a round and begin the next one, if it is time."""
         if not self._wires or monotonic() < self._due_s:
             return

@@ -17,13 +17,12 @@ from time import monotonic
 from typing import TYPE_CHECKING
 
 from farmd.base.errors import FarmError, KernelError
-from farmd.base.waiting import readable, to_next
 from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.daemon.network.address_conflicts import AddressConflicts
 from farmd.daemon.network.forwarding import ForwardingProbes
 from farmd.daemon.network.listeners import UnservedRules
 from farmd.daemon.policy.health import named
-from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent
+from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.offenders import Offenders
 from farmd.filter.control import Filter
@@ -56,7 +55,6 @@ from farmd.model.rules import Rule
 if TYPE_CHECKING:
     import socket
 
-_POLL_S = 1.0
 _TRIES = 3
 """Repairs in one check: a program that removes one VIP removes the next VIP a moment later."""
 _SHOWN_S = 300.0
@@ -67,6 +65,7 @@ class HostController(Controller):
     """Runs on every node that serves."""
 
     name = "services"
+    every_s = 1.0
 
     def __init__(
         self,
@@ -77,8 +76,12 @@ class HostController(Controller):
         engine: EngineSupervisor,
         listeners: Callable[[], Collection[Listener]],
         emit: EmitEvent,
+        follow: Callable[[], None] | None = None,
     ) -> None:
-        """`facts` describe the interfaces that the filter is attached to; without a filter, those that exist."""
+        """`facts` describe the interfaces that the filter is attached to; without a filter, those that exist.
+
+        `follow` is called when the interface is gone and another has its address. None if farm.toml names it.
+        """
         super().__init__(emit)
         emit_unreadable = partial(emit, "host.unreadable")
         self._config = reach.recall(config, emit_unreadable)
@@ -89,8 +92,7 @@ class HostController(Controller):
         self._conflicts = AddressConflicts(config, facts, engine, emit)
         self._conflicts.config = self._config
         self._unserved = UnservedRules(config, filter_, engine, listeners, emit)
-        self.follow: Callable[[], None] | None = None
-        """Called when the interface is gone and another has its address. None if farm.toml names the interface."""
+        self._follow = follow
         self._groups: socket.socket | None = None
         self._ears: list[socket.socket] = []
         self._usual_mac = config.virtual_mac
@@ -118,20 +120,19 @@ class HostController(Controller):
 
     async def run(self) -> None:
         """Check and repair this host until cancelled."""
-        news = watch.subscribe()
-        rivals = asyncio.create_task(self._conflicts.run(), name="rivals")
+        news, loop = watch.subscribe(), asyncio.get_running_loop()
+
+        def changed() -> None:
+            watch.forget(news)
+            self.wake()
+
+        loop.add_reader(news, changed)
         try:
-            while True:
-                if rivals.done():
-                    rivals.result()  # If it failed, the daemon reports the error and runs this part again.
-                with suppress(FarmError):
-                    await self._look()
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(to_next(_POLL_S)):
-                        await readable(news)
-                watch.forget(news)
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self._conflicts.run(), name="address conflicts")
+                await super().run()
         finally:
-            rivals.cancel()
+            loop.remove_reader(news)
             news.close()
             self._stop_listening()
             self._good = None  # The next run must open those sockets again.
@@ -237,9 +238,10 @@ class HostController(Controller):
         spare = self._config.virtual_mac.hex(":")
         return [VIRTUAL_MAC_MOVED(host=host, mac=mac, spare=spare) for host in hosts or ["a host"]]
 
-    async def _look(self) -> None:
+    async def step(self) -> StepResult:
+        """Check this host, repair it, and tell the engine whether it can serve."""
         await self._stay_reachable()
-        self._probes.look()
+        self._probes.poll()
         for who in {str(sender) for ear in self._ears for sender in impostor.senders(ear)}:
             self._impostors.see(who)
             if self._told_impostors.see(who):
@@ -253,7 +255,8 @@ class HostController(Controller):
         with suppress(KernelError):  # A fault whose repair was refused shows in `status`.
             await self._keep_answering()
         await self._tell_engine(picture)
-        await self._unserved.look()
+        await self._unserved.poll()
+        return StepResult()
 
     async def _keep_answering(self) -> None:
         before = self._answers.faults
@@ -281,8 +284,8 @@ class HostController(Controller):
         except FarmError as error:
             if str(error) != str(self._error):
                 self._emit("host.trouble", str(error), {"code": HOST_SETUP_FAILED.code})
-            if self.follow is not None and await asyncio.to_thread(self._is_elsewhere):
-                self.follow()
+            if self._follow is not None and await asyncio.to_thread(self._is_elsewhere):
+                self._follow()
             self._good, self._error = None, error
             return False
         if changes or self._error is not None:

@@ -6,18 +6,16 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Callable, Collection, Sequence
-from contextlib import suppress
 from pathlib import Path
 from time import monotonic
 
-from farmd.base.files.durable import replace_file
-from farmd.base.files.writer import PatientWriter
 from farmd.base.net.tcp_probe import refusal
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.policy.health import silence, unserved
 from farmd.daemon.runtime.controller import EmitEvent
 from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.daemon.runtime.state_file import StateFile
 from farmd.filter.control import Filter
 from farmd.host.net.listeners import Listener
 from farmd.model.hindrance import Hindrance
@@ -39,13 +37,10 @@ class ListenerMemory:
 
     def __init__(self, folder: Path, rules: Sequence[Rule], set_listened: Callable[[int, bool], None]) -> None:
         """Tells the filter what the file says, by `Generations.set_listened`."""
-        self._path = folder / "listened.json"
-        self._disk = PatientWriter()
+        self._file = StateFile[list[str]](folder / "listened.json", [], lambda text: sorted(set(json.loads(text))))
         self._rules = rules
         self._set_listened = set_listened
-        self._known: set[str] = set()
-        with suppress(OSError, ValueError, TypeError):  # Damaged, or not there yet: it is learnt again.
-            self._known = set(json.loads(self._path.read_text()))
+        self._known = set(self._file.read())
         for rule in self._rules:
             if _name(rule) in self._known:
                 set_listened(rule.index, True)
@@ -73,8 +68,7 @@ class ListenerMemory:
             if _name(rule) in known - self._known:
                 self._set_listened(rule.index, True)
         self._known = known
-        with suppress(OSError):  # The filter still knows; the file matters only after a reboot.
-            self._disk.do(lambda: replace_file(self._path, json.dumps(sorted(known)).encode()))
+        self._file.try_write(sorted(known))  # The filter knows anyway; the file matters only after a reboot.
 
 
 def _name(rule: Rule) -> str:
@@ -112,8 +106,8 @@ class UnservedRules:
         if filter_ is not None:
             self._listener_memory = ListenerMemory(config.state_dir, config.rules, filter_.generations.set_listened)
 
-    async def look(self) -> None:
-        """Tell people and the engine what has changed since the last look."""
+    async def poll(self) -> None:
+        """Tell people and the engine what has changed since the last poll."""
         empty = unserved(self._config, self._config.rules, await asyncio.to_thread(self._listeners))
         if self._listener_memory is not None:
             self._listener_memory.see(empty)

@@ -9,10 +9,10 @@ from collections.abc import Collection, Mapping
 from contextlib import suppress
 
 from farmd.base.errors import FarmError, KernelError
-from farmd.base.waiting import is_set_within, to_next
+from farmd.cluster.protocol.values.commands import EventType
 from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.daemon.policy.health import is_in_force
-from farmd.daemon.runtime.controller import EmitEvent
+from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.filter.control import Filter
 from farmd.host.net.addresses import places
@@ -22,8 +22,8 @@ from farmd.model.nodes import Role
 from farmd.model.rules import Rule
 from farmd.modules.supervisor import ModuleSupervisor
 
-_POLL_S, _AGAIN_S = 1.0, 20.0
-"""Seconds between checks whether the VIPs have a different MAC address, and whether our routing rules were removed."""
+_AGAIN_S = 20.0
+"""Seconds between checks whether our routing rules were removed."""
 
 
 def before_vips(config: FarmConfig) -> None:
@@ -51,8 +51,13 @@ def _rules_of(config: FarmConfig, names: Collection[str]) -> dict[Rule, str]:
     }
 
 
-class LocalRoutes:
+class LocalRoutes(Controller):
     """Tracks which modules run on other servers, and sets the kernel's routes to them."""
+
+    name = "local routes"
+    every_s = 1.0
+    """The VIPs may get a different MAC address."""
+    wakes_on = (EventType.VIEW_STARTED,)
 
     def __init__(
         self,
@@ -63,46 +68,40 @@ class LocalRoutes:
         emit: EmitEvent,
     ) -> None:
         """`names`: modules that run on one server at a time. A module's routes stay until its place is known."""
-        self._config, self._engine, self._filter, self._emit = config, engine, filter_, emit
+        super().__init__(emit)
+        self._config, self._engine, self._filter = config, engine, filter_
         self._rules = _rules_of(config, names)
         self._is_here: dict[str, bool] = {}
-        self._news = asyncio.Event()
+        self._done: tuple[dict[str, bool], WayOut] | None = None
+        self._due_s = 0.0
         self._error = ""
 
     def place(self, name: str, is_here: bool) -> None:
         """Note whether a module runs on this node, or is about to."""
         if self._is_here.get(name) is not is_here:
             self._is_here[name] = is_here
-            self._news.set()
+            self.wake()
 
     def watch(self, name: str, supervisor: ModuleSupervisor | None) -> None:
-        """Follow a module's keeper to learn whether the module runs here. Without a keeper it never does."""
+        """Follow a module's supervisor to learn whether the module runs here. Without one it never does."""
         if supervisor is None:
             self.place(name, False)
             return
-        emit = supervisor.on_change
+        before = supervisor.on_change
 
         def changed() -> None:
-            emit()
+            before()
             self.place(name, supervisor.machine.runs)
 
         supervisor.on_change = changed
 
-    def wake(self) -> None:
-        """Have `run` check the routes now, because another view has started."""
-        self._news.set()
-
-    async def run(self) -> None:
-        """Keep the routes up to date until cancelled. They stay in the kernel afterwards."""
-        done: object = None
-        again_s = 0.0
-        while self._rules or done is None:
-            self._news.clear()
-            wanted = dict(self._is_here), WayOut(self._config.interfaces, self._config.me.addresses, await self._mac())
-            if wanted != done or time.monotonic() >= again_s:
-                await self._follow(*wanted)
-                done, again_s = wanted, time.monotonic() + _AGAIN_S
-            await is_set_within(self._news, to_next(_POLL_S))
+    async def step(self) -> StepResult:
+        """Bring the routes up to date. They stay in the kernel when farmd ends."""
+        wanted = dict(self._is_here), WayOut(self._config.interfaces, self._config.me.addresses, await self._mac())
+        if self._done is None or (self._rules and (wanted != self._done or time.monotonic() >= self._due_s)):
+            await self._follow(*wanted)
+            self._done, self._due_s = wanted, time.monotonic() + _AGAIN_S
+        return StepResult(again_s=None if self._rules else UNTIL_WOKEN)
 
     async def _follow(self, is_here: Mapping[str, bool], way: WayOut) -> None:
         elsewhere = [rule for rule, name in self._rules.items() if is_here.get(name) is False]

@@ -81,10 +81,20 @@ NO_KERNEL_FENCE = warning(
     runbook="load-balancer",
 )
 METRICS_UNAVAILABLE = warning(
-    "metrics-unavailable", "{subject}: {cause}", "{remedy}", events=("metrics.failed",), runbook="monitoring"
+    "metrics-unavailable",
+    "{subject}: {cause}",
+    "{remedy}",
+    events=("metrics.failed",),
+    logged_as="metrics.failed",
+    runbook="monitoring",
 )
 HEALTH_URLS_UNAVAILABLE = warning(
-    "health-urls-unavailable", "{subject}: {cause}", "{remedy}", runbook="node-unhealthy", events=("health.failed",)
+    "health-urls-unavailable",
+    "{subject}: {cause}",
+    "{remedy}",
+    runbook="node-unhealthy",
+    events=("health.failed",),
+    logged_as="health.failed",
 )
 HEALTH_URLS_UNAVAILABLE_TO_BALANCER = HEALTH_URLS_UNAVAILABLE.variant(severity=Severity.ERROR)
 

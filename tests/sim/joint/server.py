@@ -371,7 +371,7 @@ class JointWorld(World):
         for command in commands:
             if isinstance(command, WantVote):
                 server.wants_vote = command.wanted
-                server.order(lambda daemon: daemon.votes.look())
+                server.order(lambda daemon: daemon.votes.wake())
             elif isinstance(command, Happened):
                 server.tell("engine", command.event.type, command.event.text)
                 if command.event.type == "view.started":

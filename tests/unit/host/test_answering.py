@@ -65,7 +65,7 @@ class KeptHost:
         async def look() -> str:
             for _ in range(seconds):
                 self.now_s += 1
-                await self.keeper._look()
+                await self.keeper.step()
             return "; ".join(problem["text"] for problem in (await self.keeper.show()).problems)
 
         problems = self.host.run(lambda: asyncio.run(look()))

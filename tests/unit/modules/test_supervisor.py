@@ -587,9 +587,9 @@ def test_rules_see_the_other_node() -> None:
         "remote.tcp.web": ResourceState.DOWN,
         "cluster()": ResourceState.UP,
     }
-    assert asyncio.run(far.look()) == known
+    assert asyncio.run(far.states()) == known
     lost = {"remote.tcp.web": ResourceState.UNKNOWN, "cluster()": ResourceState.DOWN}
-    assert asyncio.run(far.look()) == known | lost
+    assert asyncio.run(far.states()) == known | lost
 
 
 def test_a_standby_says_once_what_it_has_become(make: Callable[[str], ModuleSupervisor], tmp_path: Path) -> None:

@@ -48,7 +48,7 @@ def test_who_was_locked_out_does_not_go_on_alone(tmp_path: Path, monkeypatch: py
 
     def may_be_alone(*pem: str) -> bool:
         shown[:] = pem
-        asyncio.run(lockout._look())
+        asyncio.run(lockout.poll())
         return not lockout._is_out
 
     assert may_be_alone(), "the other one is dead"

@@ -76,13 +76,13 @@ def test_a_store_that_hangs_is_told_and_takes_one_thread(tmp_path: Path, monkeyp
         running = asyncio.create_task(keeper.run())
         for _ in range(40):
             await asyncio.sleep(0.05)
-            keeper.look()
+            keeper.wake()
         (problem,) = (await keeper.show()).problems
         assert "no answer came within" in problem["text"]
         assert store.asked == 1
         store.back.set()
         while (await keeper.show()).problems:
-            keeper.look()
+            keeper.wake()
             await asyncio.sleep(0.05)
         running.cancel()
         with suppress(asyncio.CancelledError):
@@ -206,7 +206,7 @@ def test_a_server_does_not_give_way_to_a_peer_that_has_left(state: MemberState, 
     boots, grants = iter([1, 1, 2]), list[int]()
 
     async def ask(_: str, **grant: int) -> dict[str, int]:
-        keeper.look()
+        keeper.wake()
         grants.extend([grant["until_ns"]] if grant else [])
         return {} if grant else {"boot": next(boots), "wanted": True}
 

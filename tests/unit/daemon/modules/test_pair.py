@@ -281,7 +281,7 @@ def test_a_node_that_serves_again_after_its_fence_wakes_the_clients_that_it_has_
 
     async def life() -> None:
         clients = PairClients(config, "heavy", "node2", nodes, MagicMock(take_connections=lambda _: []))
-        running = asyncio.create_task(clients.run(lambda: False))
+        running = asyncio.create_task(clients.run())
         await asyncio.sleep(0)
         await clients.follow(are_here=True, has_lease=True, has_peer=False)
         ends = farms.VIP4, config.rules[2].ports[0], ip_address("10.77.0.201")
@@ -320,7 +320,7 @@ def test_clients_from_before_a_reboot_of_all_servers_are_told_to_connect_again(
 
     async def life(*, takes_over: bool) -> None:
         clients = PairClients(config, "heavy", "node2", AsyncMock(), None)
-        running = asyncio.create_task(clients.run(lambda: False))
+        running = asyncio.create_task(clients.run())
         await asyncio.sleep(0)
         if takes_over:
             await clients.wake_all()
@@ -537,7 +537,7 @@ def test_a_takeover_says_when_its_node_last_saw_a_primary(monkeypatch: pytest.Mo
     mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), FakeEngine()
     engine.report.return_value, keeper.machine.runs = farms.report(farms.view()), False
     module = module_with(mirrors, keeper, engine)
-    module._emit = tell = MagicMock()
+    module._emit_about = tell = MagicMock()
     for now_s in (0, 1, 7):
         clock.monotonic.return_value = now_s
         peer = {"connected": True, "primary": was_led and not now_s}

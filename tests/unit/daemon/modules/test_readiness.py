@@ -123,7 +123,7 @@ def test_the_checks_go_on_after_the_mirror_has_not_answered() -> None:
 
     async def run() -> None:
         checks = asyncio.create_task(
-            PairReadiness(config, mirrors, AsyncMock(), "node2", Mock()).run(lambda: CopyRole.SECONDARY)
+            PairReadiness(config, mirrors, AsyncMock(), "node2", Mock(), lambda: CopyRole.SECONDARY).run()
         )
         await asyncio.wait([checks], timeout=0.1)
         mirrors.status.assert_awaited()

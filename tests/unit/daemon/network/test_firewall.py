@@ -44,8 +44,8 @@ class Engine:
 
 def problems_with(port: int, monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """What a server says after some looks at the next one, which serves `port` of this host."""
-    monkeypatch.setattr(firewall, "_FIRST_S", 0.0)
-    monkeypatch.setattr(firewall, "_POLL_S", 0.01)
+    monkeypatch.setattr(FirewallMonitor, "first_s", 0.0)
+    monkeypatch.setattr(FirewallMonitor, "every_s", 0.01)
     monkeypatch.setattr(firewall, "_AGAIN_S", 0.0)
     monkeypatch.setattr(firewall, "_ANSWER_S", 0.2)
     whole = farms.config()
@@ -135,7 +135,7 @@ def test_a_port_that_nat_passes_on_only_for_the_vip_is_named_as_untested() -> No
 
     async def warnings(port: int) -> list[str]:
         watch = FirewallMonitor(config, Engine(), Nodes(), Mock(), lambda: [Mock(address=farms.VIP4, port=port)])  # type: ignore[arg-type]
-        await watch._look()
+        await watch._check_ports()
         return [one.text for one in (await watch.show()).findings if one.kind.severity == "warning"]
 
     with socket.create_server(("127.0.0.1", 0)) as server:
@@ -157,10 +157,10 @@ def test_a_port_that_twice_refuses_only_the_other_server_has_a_firewall(
     async def look(*, is_new: bool) -> list[str]:
         monkeypatch.setattr(firewall, "refusal", knock := AsyncMock(return_value=ConnectionRefusedError()))
         if is_new:
-            await outside._look()
+            await outside._check_ports()
         nodes.call = AsyncMock(return_value=Mock(data={"ports": (await outside.show()).data}))
         knock.return_value = None if accepts_itself else knock.return_value
-        await inside._look()
+        await inside._check_ports()
         return [one.text[:29] for one in (await inside.show()).findings]
 
     found = [asyncio.run(look(is_new=is_new)) for is_new in (True, False, True)]

@@ -45,7 +45,7 @@ class Rig:
         for kinds in rounds:
             self.now_s += step_s
             self.wire.recv.side_effect = [*(self._frames[kind]() for kind in kinds), BlockingIOError()]
-            self.probes.look()
+            self.probes.poll()
         return bool(self.probes.findings())
 
 

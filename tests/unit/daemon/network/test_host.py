@@ -67,7 +67,7 @@ def test_a_service_is_back_when_somebody_listens_and_not_when_its_clients_have_l
 
     def look() -> list[str]:
         told.clear()
-        asyncio.run(rules.look())
+        asyncio.run(rules.poll())
         assert all(data == {"rule": "web"} for _, data in told)
         return [kind for kind, _ in told]
 
@@ -98,11 +98,11 @@ def test_all_ports_of_a_dead_application_are_missed_and_told_once(monkeypatch: p
     engine.said, engine.known = replace(engine.said, missing={1: 1}), {1, 2, 3}
     rules = UnservedRules(config, None, cast(EngineSupervisor, engine), list, tell)
     for _ in range(2):
-        asyncio.run(rules.look())
+        asyncio.run(rules.poll())
     assert engine.asked == [("silent", {"rules": [1, 2]})], "`api` is another application"
 
     engine.said = replace(farms.report(view), missing={1: 1, 2: 1})
-    asyncio.run(rules.look())
+    asyncio.run(rules.poll())
     assert ([rule.name for rule in rules.silent], rules.untold) == (["web", "web6", "api"], ())
     assert tell.mock_calls == []
 
@@ -117,7 +117,7 @@ def test_a_service_that_has_never_run_here_is_missed_if_its_port_refuses_connect
     monkeypatch.setattr(listeners, "refusal", AsyncMock(return_value=answer))
     filter_, config = MagicMock(), replace(farms.config(tmp_path), rules=(WEB,))
     engine = cast(EngineSupervisor, SilentEngine(farms.view()))
-    asyncio.run(UnservedRules(config, filter_, engine, list, MagicMock()).look())
+    asyncio.run(UnservedRules(config, filter_, engine, list, MagicMock()).poll())
     assert filter_.generations.set_listened.mock_calls == [call(WEB.index, True)] * is_missed
 
 

@@ -1,0 +1,76 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Opens the ports for health URLs and metrics, if farm.toml asks for them."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from farmd.base.errors import FarmError
+from farmd.config.farm.values import Delivery, FarmConfig
+from farmd.daemon.api.health_server import HealthChecks, HealthServer, drop_inherited
+from farmd.daemon.runtime.context import Ending
+from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
+from farmd.findings.catalogue.network import (
+    HEALTH_URLS_UNAVAILABLE,
+    HEALTH_URLS_UNAVAILABLE_TO_BALANCER,
+    METRICS_UNAVAILABLE,
+)
+from farmd.findings.finding import parts_of
+
+if TYPE_CHECKING:
+    from farmd.metrics.server import MetricsServer
+
+
+class MonitoringPorts(Controller):
+    """Tries until both ports are open. Meanwhile the node serves its clients."""
+
+    name = "monitoring_ports"
+    every_s = 2.0
+
+    def __init__(self, config: FarmConfig, checks: HealthChecks, emit: EmitEvent) -> None:
+        super().__init__(emit)
+        self._config, self._checks = config, checks
+        self._health: HealthServer | None = None
+        self._metrics: MetricsServer | None = None
+        self._has_ended = False
+
+    async def step(self) -> StepResult:
+        """Open what is not open yet."""
+        if self._has_ended:
+            return StepResult(again_s=UNTIL_WOKEN)
+        is_vital = self._config.delivery is Delivery.EXTERNAL
+        health = HEALTH_URLS_UNAVAILABLE_TO_BALANCER if is_vital else HEALTH_URLS_UNAVAILABLE
+        findings = []
+        for kind, serve in ((health, self._serve_health), (METRICS_UNAVAILABLE, self._serve_metrics)):
+            try:
+                await serve()
+            except FarmError as error:
+                findings.append(kind(**parts_of(error)))
+        return StepResult(findings, again_s=None if findings else UNTIL_WOKEN)
+
+    def stop_soon(self) -> None:
+        """farmd ends and is not restarted at once: tell balancers to send no clients here."""
+        if self._health is not None:
+            self._health.stop_soon()
+
+    async def end(self, ending: Ending) -> None:
+        """Close the ports. The socket of the health URLs is left to the program that a reload starts."""
+        self._has_ended = True
+        if self._health is not None:
+            await (self._health.hand_over() if ending is Ending.RELOAD else self._health.close())
+        if self._metrics is not None:
+            await self._metrics.stop()
+
+    async def _serve_metrics(self) -> None:
+        if self._config.metrics is not None and self._metrics is None:
+            from farmd.metrics.serve import serve  # Slow to import, and only some farms want metrics.
+
+            self._metrics = await serve(self._config)
+
+    async def _serve_health(self) -> None:
+        if self._config.health is None:
+            drop_inherited()
+        elif self._health is None:
+            server = HealthServer(self._checks, self._config.health)
+            await server.start()
+            self._health = server
