@@ -222,9 +222,8 @@ def test_status_names_a_gateway_while_it_does_not_answer(wire: Wire) -> None:
     watch = GatewayMonitor(TYPO, lambda: facts, AVAILABLE, engine, AsyncMock())
 
     def shown_after(questions: int) -> list[str]:
-        engine.ask.side_effect = [None] * (questions - 1) + [EOFError]
-        with pytest.raises(EOFError):
-            node.run(asyncio.run, watch.run())
+        for _ in range(questions):
+            node.run(asyncio.run, watch.poll())
         return [f"{one['severity']}: {one['text']}" for one in asyncio.run(watch.show()).problems]
 
     silent = "the gateway 10.1.0.245 does not answer on eth0"

@@ -19,6 +19,7 @@ from farmd.daemon.network.address_conflicts import AddressConflicts
 from farmd.daemon.network.host import HostController
 from farmd.daemon.network.listeners import UnservedRules
 from farmd.daemon.runtime import offenders
+from farmd.daemon.runtime.controller import StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.engine_client import EngineClient
 from farmd.daemon.runtime.offenders import Offenders
@@ -207,12 +208,15 @@ def test_a_keeper_that_begins_again_after_a_surprise_listens_again(
     """Its sockets hold the VIPs' multicast groups. Without them a switch that snoops brings no IPv6 client here."""
     keeper = HostController(farms.config(), farms.KEY, None, (), MagicMock(), list, MagicMock())
     keeper._good, surprise = MagicMock(), OSError("no descriptor")
-    monkeypatch.setattr(keeper, "_look", AsyncMock(side_effect=surprise if failing == "look" else None))
+    monkeypatch.setattr(
+        keeper, "step", AsyncMock(side_effect=surprise if failing == "look" else None, return_value=StepResult())
+    )
     monkeypatch.setattr(keeper._conflicts, "run", AsyncMock(side_effect=surprise))
 
-    with pytest.raises(OSError, match="no descriptor"):
+    with pytest.raises(ExceptionGroup) as failed:
         asyncio.run(asyncio.wait_for(keeper.run(), 30))
 
+    assert surprise in failed.value.exceptions
     assert keeper._good is None, "the next look would take the host for set up"
 
 
