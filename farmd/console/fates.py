@@ -1,11 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What becomes of each service if one more server fails. Each page that promises a takeover asks here. Pure."""
+"""What becomes of each service if one more server fails. Each page that promises a takeover asks here. Pure.
+
+farmd predicts quorum and clients. The console adds what only the servers of a module know: whether it would move.
+"""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
-from farmd.console.seen import Seen
+from farmd.console.seen import Seen, share
 from farmd.console.texts import say
 from farmd.console.views.board import Service, ServiceKind, services, slabs
 from farmd.console.views.copies import CopyPair, pair
@@ -29,7 +32,10 @@ def fates(seen: Seen, service: Service) -> dict[str, ServiceFate]:
         if cell.state not in ("serves", "ready"):
             continue
         name = member["name"]
-        others = {state: node for node, state in able.items() if node != name}
+        others = {state for node, state in able.items() if node != name}
+        has_clients = share(member, service.name) is not None
+        is_unserved = has_clients and service.name in seen.if_fails(member)["unserved"]
+        others_serve = not is_unserved and (service.kind is ServiceKind.RULES or "serves" in others)
         if service.kind is not ServiceKind.MIRROR and len(seen.living) > 1 and seen.needs_vote_of(member):
             found[name] = ServiceFate(say("nodepage.too_few"))
         elif copies is not None:
@@ -37,7 +43,7 @@ def fates(seen: Seen, service: Service) -> dict[str, ServiceFate]:
             found[name] = _of_pair(seen, service, copies, name, standby)
         elif cell.state == "ready":
             found[name] = ServiceFate(say("nodepage.no_change"), goes_on=True)
-        elif "serves" in others:
+        elif others_serve:
             found[name] = ServiceFate(say("nodepage.others_take"), goes_on=True)
         elif "ready" in others:
             found[name] = ServiceFate(say("nodepage.other_runs"), goes_on=True)

@@ -72,6 +72,25 @@ class PredictionData(TypedDict):
     """By group: the nodes that would serve it, with their weights."""
 
 
+class FailureForecast(TypedDict):
+    """What follows if one member fails now."""
+
+    quorum: str
+    """A `Quorum`: how the members that stay could go on."""
+    unserved: list[str]
+    """The groups that no node would serve then. A module's failover does not count."""
+
+
+class StepData(TypedDict):
+    """A step of an operation. `step` is a stable code; `outcome` is `done` or `error` on the last step, else ""."""
+
+    step: str
+    text: str
+    node: str
+    values: dict[str, object]
+    outcome: str
+
+
 class MemberData(TypedDict):
     """A member as the answering node sees it; None = not known, or never."""
 
@@ -353,6 +372,8 @@ class FarmStatus(TypedDict):
     groups: list[str]
     rules: list[RuleData]
     problems: list[ProblemData]
+    if_fails: NotRequired[dict[str, FailureForecast]]
+    """By member."""
     engine: NotRequired[EngineData]
     health: NotRequired[str]
     """Where the health URLs of the answering node begin; missing if it serves none."""

@@ -31,6 +31,15 @@ class Role(StrEnum):
     """Only votes: it has no buckets, no VIP and no filter."""
 
 
+class Quorum(StrEnum):
+    """How some members can go on without the others."""
+
+    MAJORITY = "majority"
+    TIEBREAKER = "tiebreaker"
+    """Only if they reach the store or the gateway."""
+    LOST = "lost"
+
+
 class MemberChange(StrEnum):
     """What may happen to a node, for a prediction."""
 

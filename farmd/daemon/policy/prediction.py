@@ -8,20 +8,23 @@ prediction counts on neither.
 
 from __future__ import annotations
 
+from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, replace
 
 from farmd.cluster.engine.report import EngineReport
+from farmd.cluster.engine.settings.engine_config import has_third_vote
 from farmd.cluster.protocol.asking import fold
 from farmd.cluster.protocol.burden import worse_nodes
 from farmd.cluster.protocol.memory.fitness import FULL_BURDEN, RULE_BURDEN
 from farmd.cluster.protocol.next_view import recast_weights
 from farmd.cluster.protocol.values.messages import Ask
 from farmd.cluster.protocol.values.requests import Request, RequestId
-from farmd.config.farm.values import FarmConfig
+from farmd.config.farm.values import ClusterConfig, FarmConfig, Profile
+from farmd.model.answers import FailureForecast
 from farmd.model.hindrance import Hindrance
-from farmd.model.nodes import BootId, NodeId
+from farmd.model.nodes import BootId, NodeId, Quorum
 from farmd.model.rules import Group, Rule
-from farmd.model.view import View, weights_table
+from farmd.model.view import Roll, View, weights_table
 
 _BURDENS = {Hindrance.NONE: 0, Hindrance.RECOVERING: 1, Hindrance.NO_LISTENER: RULE_BURDEN}
 """The least burden behind each hindrance: a report does not say how many rules lack a listener."""
@@ -101,6 +104,39 @@ class Prediction:
             if had_clients and group.name not in self.config.single and not self.weights(group.index):
                 return group
         return None
+
+
+def has_tiebreaker(config: ClusterConfig) -> bool:
+    """Whether a store or the gateway lets a node serve without a majority."""
+    return config.profile is Profile.AVAILABLE or has_third_vote(config)
+
+
+def quorum_of(config: ClusterConfig, roll: Roll, staying: AbstractSet[NodeId]) -> Quorum:
+    """How the members `staying` can go on by themselves."""
+    if roll.quorum(staying):
+        return Quorum.MAJORITY
+    return Quorum.TIEBREAKER if staying and has_tiebreaker(config) else Quorum.LOST
+
+
+def if_each_fails(
+    config: FarmConfig, roll: Roll, heard: AbstractSet[NodeId], now: Prediction | None
+) -> dict[str, FailureForecast]:
+    """For each member, what follows if it alone fails. `now` is None without a view: then nobody serves."""
+    serving = {} if now is None else {group.index: now.weights(group.index).keys() for group in now.groups}
+
+    def is_served(group: int, without: NodeId) -> bool:
+        if now is None or not (nodes := serving.get(group)):
+            return False
+        # Only after its last node does a group need new arithmetic: a drained node may serve it then.
+        return len(nodes) > 1 or without not in nodes or bool(now.without(without).weights(group))
+
+    return {
+        member.name: FailureForecast(
+            quorum=quorum_of(config, roll, heard - {member.id}),
+            unserved=[group.name for group in config.groups if not is_served(group.index, member.id)],
+        )
+        for member in config.members
+    }
 
 
 def _share_a_port(one: Rule, other: Rule) -> bool:

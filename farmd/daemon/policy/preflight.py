@@ -7,10 +7,9 @@ from collections.abc import Collection
 
 from farmd.base.phrases import listed
 from farmd.cluster.engine.report import EngineReport
-from farmd.cluster.engine.settings.engine_config import has_third_vote
 from farmd.cluster.protocol.values.requests import Depart, Drain, Leave, Request, SetWeight
-from farmd.config.farm.values import ClusterConfig, Member, Profile
-from farmd.daemon.policy.prediction import Prediction
+from farmd.config.farm.values import ClusterConfig, Member
+from farmd.daemon.policy.prediction import Prediction, has_tiebreaker
 from farmd.daemon.policy.snapshot import Snapshot
 from farmd.findings.catalogue.member_commands import (
     LAST_NODE,
@@ -144,7 +143,7 @@ def _check_quorum(config: ClusterConfig, report: EngineReport, unreachable: str)
         return
     if unreachable:
         raise TIEBREAKER_NEEDED.error(me=me.name, unreachable=unreachable)
-    if config.profile is Profile.AVAILABLE or has_third_vote(config):
+    if has_tiebreaker(config):
         return
     silent = [member for member in config.members if member.id in config.voters - heard]
     step = f"Start {', '.join(member.name for member in silent)} first, or use --force" if silent else "Use --force"

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from farmd.base.clock import utc_of_boot_ns
 from farmd.cluster.engine.report import EngineReport, PeerReport
 from farmd.config.farm.values import FarmConfig, Listen, Member, Profile
+from farmd.daemon.policy.prediction import if_each_fails
 from farmd.daemon.policy.snapshot import Snapshot
 from farmd.daemon.policy.traffic import traffic_findings
 from farmd.daemon.policy.voters import is_overdue, no_vote_to_spare, roll_in_force, too_few_votes, voter_change
@@ -134,6 +135,9 @@ def farm_status(config: FarmConfig, report: EngineReport, now_ns: int, local: Lo
             for rule in config.rules
         ],
         problems=[one.as_problem() for one in without_consequences(_without_second_database(findings))],
+        if_fails=if_each_fails(
+            config, roll_in_force(config, report), report.heard | {config.me.id}, Snapshot(config, report).predict()
+        ),
         engine=_engine(report),
         config_hash=f"{local.config_id:016x}",
     )

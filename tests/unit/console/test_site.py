@@ -46,8 +46,9 @@ from farmd.model.answers import MirrorData, ModuleData, ProblemData
 from farmd.model.callers import AccessRole
 from farmd.model.rules import Address
 from tests.unit import farms
+from tests.unit.console.forecast import ForecastingFarmd
 from tests.unit.daemon.changes.test_coordinator import Cluster
-from tests.unit.fake_farmd import FakeFarmd, member
+from tests.unit.fake_farmd import member
 
 CONSOLE = Path(__file__).parents[3] / "farmd" / "console"
 PASSWORD = "correct horse"
@@ -118,7 +119,7 @@ class Site:
 
     def __init__(self, folder: Path, more: Sequence[ApiRoute] = ()) -> None:
         self.guard = guard = Authenticator(KeyRing.new())
-        self.farm = FakeFarmd(folder)
+        self.farm = ForecastingFarmd(folder)
         for name in ("admin", "control", "monitor"):
             new = accounts.changed(guard.accounts, name, AccessRole(name), _hashed_password())
             guard.accounts = new

@@ -8,11 +8,11 @@ from unittest.mock import AsyncMock
 import pytest
 
 from farmd.cluster.protocol.values.requests import Drain, Ready
-from farmd.daemon.policy.prediction import Prediction
+from farmd.daemon.policy.prediction import Prediction, if_each_fails
 from farmd.daemon.policy.snapshot import Snapshot
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import MemberChange
-from farmd.model.view import Departures, weights_table
+from farmd.model.view import NO_BALLOT, Departures, Roll, weights_table
 from tests.unit import farms
 from tests.unit.daemon.membership.test_commands import backend_of
 
@@ -54,3 +54,13 @@ def test_the_api_predicts_and_orders_nothing(member, change, weights) -> None:
     backend, orders = backend_of(farms.report(farms.view(drained=frozenset({TWO, THREE}))), AsyncMock())
     assert asyncio.run(backend.predict(member, change, 50))["weights"] == {"default": weights, "heavy": weights}
     orders.assert_not_called()
+
+
+def test_a_drained_node_counts_for_the_failure_of_the_last_serving_one() -> None:
+    roll, everybody = Roll(NO_BALLOT, (FARM.voters,)), frozenset({ONE, TWO, THREE})
+    now = Prediction(FARM, farms.view(drained=frozenset({TWO, THREE})))
+    assert if_each_fails(FARM, roll, everybody, now)["node1"] == {"quorum": "majority", "unserved": []}
+
+    alone = if_each_fails(FARM, roll, {ONE, TWO}, now.without(TWO, THREE))
+    assert alone["node1"] == {"quorum": "lost", "unserved": ["default", "heavy"]}
+    assert alone["node3"] == {"quorum": "majority", "unserved": []}
