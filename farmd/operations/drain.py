@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from farmd.base.envelope import envelope
 from farmd.base.errors import DaemonUnreachable, FarmError, NotFound, PeerError, Refused, TimedOut
 from farmd.base.phrases import counted, duration, listed
+from farmd.findings.catalogue.member_commands import LEAVE_CALLED_OFF, UNSERVED_AFTER_UNDO
 from farmd.model.nodes import CONNECTIONS_CUT, SILENT, MemberState
 from farmd.operations.clients import Clients
 from farmd.operations.progress import Progress, Steps, answered, done, wait, warnings_of
@@ -211,6 +212,22 @@ def leave_farm(cluster: Clients, *, force: bool, within_s: int, wait_s: float = 
         raise
     text = f"{node} has left the farm. `farmctl undrain {node}` or a reboot brings it back"
     yield Progress("done", text, node, outcome="done")
+
+
+def leave_for_shutdown(cluster: Clients, within_s: int) -> Steps[None]:
+    """Leave within `within_s`, because the server goes down whatever farmd says."""
+    ends_s, force = time.monotonic() + within_s, False
+    while True:
+        try:
+            yield from leave_farm(cluster, force=force, within_s=max(0, math.ceil(ends_s - time.monotonic())))
+            return
+        except Refused as error:
+            if UNSERVED_AFTER_UNDO.matches(error) and not force:
+                force = True  # Until that undo the others can take its clients.
+            elif not LEAVE_CALLED_OFF.matches(error) or time.monotonic() >= ends_s:
+                raise
+            # `farmctl undrain` ends a leave, but not the shutdown, which would reset the connections at once.
+            yield Progress("leave", f"{error.subject}: {error.cause}", values={"code": error.finding}, kind="remark")
 
 
 def _follow_leave(client: Client, seen: int, within_s: float) -> Steps[None]:

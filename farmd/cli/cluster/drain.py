@@ -13,7 +13,7 @@ from farmd.cli.options import NodeArgument, YesOption, agree
 from farmd.cli.session import Session, verb
 from farmd.model.nodes import LEAVE_WITHIN_S
 from farmd.operations import change
-from farmd.operations.drain import drain_node, leave_farm
+from farmd.operations.drain import drain_node, leave_farm, leave_for_shutdown
 from farmd.operations.undrain import undrain_node, warn_of_old_copies
 
 if TYPE_CHECKING:
@@ -87,6 +87,7 @@ def leave(
         ),
     ] = LEAVE_WITHIN_S,
     wait: float = math.inf,
+    for_shutdown: Annotated[bool, typer.Option("--for-shutdown", hidden=True)] = False,
 ) -> None:
     """Take this node out of service until it is undrained or restarted.
 
@@ -102,7 +103,10 @@ def leave(
     A `drain_deadline_s` that is shorter than --within cuts the connections sooner.
     If all other nodes are drained, this node takes new clients until it leaves.
     """
-    session.follow(leave_farm(session, force=force, within_s=within, wait_s=wait), stream=bool(wait))
+    if for_shutdown:  # `drain-before-shutdown`
+        session.follow(leave_for_shutdown(session, within), stream=True)
+    else:
+        session.follow(leave_farm(session, force=force, within_s=within, wait_s=wait), stream=bool(wait))
 
 
 @verb(any_node=True)

@@ -23,8 +23,9 @@ from farmd.daemon.policy.snapshot import Snapshot
 from farmd.daemon.runtime.controller import EmitEvent
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.findings.catalogue.member_commands import LEAVE_CALLED_OFF
 from farmd.findings.catalogue.members import GATEWAY_UNREACHABLE, SELF_LEAVING
-from farmd.findings.finding import Finding
+from farmd.findings.finding import Finding, event_of
 from farmd.findings.legacy import is_unreachable_gateway
 from farmd.model.nodes import MemberState
 from farmd.model.view import View
@@ -41,8 +42,6 @@ _TURN_S = 1.0
 Each node must see that the previous node has left, before it decides whether the farm can do without it.
 The lowest node waits one turn, too: another node may have got its order earlier, and be leaving right now.
 """
-_WHY_READY = "somebody has run `farmctl ready`"
-"""`farmd/install/scripts/drain-before-shutdown` looks for these words."""
 _RESTART_S = 30.0
 """A farmd that starts this long after the deadline drops the departure: it was started to bring its node back."""
 _HANDOVER_NS = 20_000_000_000
@@ -160,7 +159,7 @@ class Departure:
         """Cancel the departure after `farmctl ready` on this node. This works even if no view names it yet."""
         if self._task is not None and not self._engine.leaving and self._task.cancel():
             self._task = None
-            self._stay(_WHY_READY)
+            self._stay(LEAVE_CALLED_OFF.error(me=self._config.me.name))
 
     def findings(self) -> Iterator[Finding]:
         """For `status`: what a departure still waits for."""
@@ -180,7 +179,7 @@ class Departure:
             try:
                 report = await self._engine.report()
                 if self._is_taken_back(report):
-                    self._stay(_WHY_READY)
+                    self._stay(LEAVE_CALLED_OFF.error(me=self._config.me.name))
                     return
                 if await self._is_free(report) and not self.movable():
                     break
@@ -194,7 +193,7 @@ class Departure:
             await asyncio.sleep(_POLL_S)
         self._has_polled.set()
         if not self._is_forced and (why := await self._why_needed()):
-            if why != _WHY_READY:
+            if not LEAVE_CALLED_OFF.matches(why):
                 with suppress(FarmError):
                     await self._engine.request(Depart(self._me, is_wanted=False))
             self._stay(why)
@@ -208,8 +207,8 @@ class Departure:
             self._engine.leaving = False
             self._emit("leave.failed", str(error))
 
-    async def _why_needed(self) -> str:
-        """Why this node must stay now; "" if it may go."""
+    async def _why_needed(self) -> FarmError | None:
+        """Why this node must stay now; None if it may go."""
         undone, unreachable = await self.undone(), await self.unreachable()
         try:
             view = (await self._engine.report()).view
@@ -221,17 +220,17 @@ class Departure:
                 await asyncio.sleep(_TURN_S)  # A node that leaves is out of the view before it says goodbye.
                 report = await self._engine.report()
             if self._is_taken_back(report):
-                return _WHY_READY
+                return LEAVE_CALLED_OFF.error(me=self._config.me.name)
             check_leave(Snapshot(self._config, report, undone, self.movable()), unreachable)
         except Refused as error:
-            return error.cause
+            return error
         except FarmError:
             pass  # Without an engine this node neither votes nor serves, so it may go.
-        return ""
+        return None
 
-    def _stay(self, why: str) -> None:
+    def _stay(self, why: FarmError) -> None:
         self._forget()
-        self._emit("leave.failed", f"{self._config.me.name} stays in the farm: {why}")
+        self._emit("leave.failed", f"{self._config.me.name} stays in the farm: {why.cause}", event_of(why))
 
     def _forget(self) -> None:
         self._written = ""

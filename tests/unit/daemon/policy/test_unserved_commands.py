@@ -4,10 +4,9 @@
 from __future__ import annotations
 
 import asyncio
-import os
-import subprocess
 import threading
 from collections.abc import Mapping
+from contextlib import nullcontext
 from dataclasses import replace
 from ipaddress import ip_address
 from pathlib import Path
@@ -27,6 +26,7 @@ from farmd.joining import farm_text
 from farmd.model.nodes import MemberState, NodeId
 from farmd.model.rules import Group
 from farmd.model.view import Departures, View, weights_table
+from farmd.operations.drain import leave_for_shutdown
 from farmd.registers.files import FolderStore
 from tests.unit import farms
 from tests.unit.daemon.changes.test_coordinator import Cluster
@@ -122,7 +122,7 @@ def test_a_leave_must_leave_a_node_that_serves_after_the_undo(monkeypatch: pytes
 
     waiting = replace(farms.view(drained=frozenset({ONE})), departures=Departures(frozenset({ONE}), frozenset({ONE})))
     backend, _ = backend_of(farms.report(waiting), AsyncMock())
-    assert "farmd undoes it" in asyncio.run(backend.departure._why_needed())
+    assert "farmd undoes it" in asyncio.run(backend.departure._why_needed()).cause
 
 
 def test_a_node_may_leave_if_nobody_would_serve_after_the_undo_anyway(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -143,22 +143,18 @@ def test_a_node_whose_disk_hangs_may_leave(monkeypatch: pytest.MonkeyPatch) -> N
 
 @pytest.mark.parametrize("undone", [ONLY_ONE, None], ids=["undo", "last node"])
 def test_a_shutdown_gives_its_clients_away_though_an_undo_waits(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, undone: FarmConfig | None
+    monkeypatch: pytest.MonkeyPatch, undone: FarmConfig | None
 ) -> None:
     monkeypatch.setattr("farmd.daemon.membership.leave.after_undo", lambda _: undone)
     with pytest.raises(Refused) as refusal:
         leave(seen({}) if undone else farms.report(weighted({ONE: 100})), FARM)
-    programs = {
-        "dbus-monitor": "echo boolean true; read -r _",
-        "farmctl": 'if [ "$4" = --force ]; then echo forced; else echo "$REFUSAL"; fi',
-    }
-    for name, text in programs.items():
-        (tmp_path / name).write_text(f"#!/bin/sh\n{text}\n")
-        (tmp_path / name).chmod(0o755)
-    script = Path(__file__).parents[4] / "farmd/install/scripts/drain-before-shutdown"
-    environment = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "REFUSAL": str(refusal.value)}
-    said = subprocess.run([script], env=environment, capture_output=True, text=True, timeout=30, check=True).stdout
-    assert said.splitlines() == [str(refusal.value), *["forced"] * bool(undone)]
+    cluster = MagicMock()
+    cluster.client().status().data = {"phase": "serving", "members": []}
+    cluster.client().leave.side_effect = [refusal.value, MagicMock()]
+    with nullcontext() if undone else pytest.raises(Refused):
+        list(leave_for_shutdown(cluster, 25))
+    assert [call.kwargs["force"] for call in cluster.client().leave.call_args_list] == [False, *[True] * bool(undone)]
+    assert ("farmd undoes it" in str(refusal.value)) == bool(undone), "the previous release's script goes by this"
 
 
 def test_a_weight_is_judged_by_the_view_that_it_brings(monkeypatch: pytest.MonkeyPatch) -> None:
