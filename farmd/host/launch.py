@@ -63,10 +63,10 @@ class Launcher(Protocol):
     def see_log(self, program: LastingProcess) -> str:
         """The next step for people who want to know more."""
 
-    async def farmctl(self, unit: str, words: Sequence[str], says: Path) -> None:
-        """Begin a long order of farmctl, such as `remove NODE`. It goes on while farmd restarts.
+    async def detach(self, unit: str, module: str, words: Sequence[str], output: Path) -> None:
+        """Begin a long command, `python -m MODULE WORDS`, that writes to `output`. It goes on while farmd restarts.
 
-        Its output goes into the file `says`. Raises KernelError; Refused if the last order of this `unit` still runs.
+        Raises KernelError; Refused if the last command of this `unit` still runs.
         """
 
 
@@ -129,12 +129,12 @@ class PlainProcesses:
         """Name the log file."""
         return f"See {program.log or 'the log of farmd'}"
 
-    async def farmctl(self, unit: str, words: Sequence[str], says: Path) -> None:
-        """Run farmctl as a plain process whose log is `says`."""
+    async def detach(self, unit: str, module: str, words: Sequence[str], output: Path) -> None:
+        """As a plain process whose log is `output`."""
         if (earlier := self._running.get(unit)) is not None and earlier.poll() is None:
             raise _under_way(unit)
-        await asyncio.to_thread(says.write_bytes, b"")
-        await self.start(LastingProcess(unit, "farmd.cli", tuple(words), says))
+        await asyncio.to_thread(output.write_bytes, b"")
+        await self.start(LastingProcess(unit, module, tuple(words), output))
 
     async def end(self, program: LastingProcess) -> None:
         """Do what `kill -9` does."""
@@ -192,14 +192,14 @@ class SystemdUnits:
         """Name the unit's journal."""
         return f"See `journalctl -u {program.unit}`"
 
-    async def farmctl(self, unit: str, words: Sequence[str], says: Path) -> None:
+    async def detach(self, unit: str, module: str, words: Sequence[str], output: Path) -> None:
         """In a unit of its own, without farmd's restrictions."""
         if (await systemd.show(unit)).runs:
             raise _under_way(unit)
-        options = ["--collect", "--quiet", f"--unit={unit}", f"--description=farmd: {words[0]}"]
-        options.append(f"--property=StandardOutput=truncate:{says}")
-        step = "Run it on a server: farmctl " + " ".join(words)
-        if trouble := (await command.run(["systemd-run", *options, "--", "farmctl", *words], step)).trouble:
+        options = ["--collect", "--quiet", f"--unit={unit}", f"--description=farmd: {unit.removeprefix('farm-')}"]
+        options.append(f"--property=StandardOutput=truncate:{output}")
+        program, step = [sys.executable, "-I", "-m", module, *words], "Use farmctl on a server instead"
+        if trouble := (await command.run(["systemd-run", *options, "--", *program], step)).trouble:
             raise KernelError("systemd-run", trouble, step)
 
     async def end(self, program: LastingProcess) -> None:

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Errands are slow farmctl commands that farmd runs for the console: `farmctl remove` and `farmctl doctor`."""
+"""Runs slow commands for the console: the removal of a node, and `farmctl doctor`."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -19,6 +19,7 @@ from farmd.findings.catalogue.api import NO_SUCH_MEMBER
 from farmd.host.launch import Launcher
 from farmd.model.answers import Operation
 from farmd.model.callers import AccessRole
+from farmd.operations.record import OperationRecord, steps_file
 
 _REMOVAL, _CHECKUP = "removal", "checkup"
 
@@ -31,8 +32,14 @@ class RemoveBody:
     alone: bool = False
 
 
+async def begin(launcher: Launcher, unit: str, socket: Path, output: Path, words: Sequence[str]) -> None:
+    """Start the operation that `words` name. `OperationRecord.read(output)` says how it goes."""
+    options = ["--socket", str(socket), "--steps", str(steps_file(output))]
+    await launcher.detach(unit, "farmd.operations", [*options, *words], output)
+
+
 class Errands(Controller):
-    """Starts errands as separate processes, because farmd may restart meanwhile, and shows their output."""
+    """Starts them as separate processes, because farmd may restart meanwhile, and shows their progress."""
 
     def __init__(self, config: FarmConfig, launcher: Launcher) -> None:
         super().__init__()
@@ -46,15 +53,16 @@ class Errands(Controller):
         self._launcher = launcher
 
     async def _show(self, request: Request) -> Mapping[str, Any]:
-        """The output so far of the last errand of this kind on this server."""
+        """The output and the steps so far of the last operation of this kind on this server."""
         name = str(request.path_params["errand"])
         if name not in (_REMOVAL, _CHECKUP):
             raise NO_SUCH_OPERATION.error(name=name, removal=_REMOVAL, checkup=_CHECKUP)
-        says = self._says(name)
-        return {"text": says.read_text(errors="replace") if says.exists() else ""}
+        record = OperationRecord.read(self._output(name))
+        return {"text": record.text, "steps": record.steps}
 
     async def _examine(self, request: Request, body: NoBody) -> Operation:
-        await self._begin(_CHECKUP, "doctor", "--config", str(self._config.path))
+        words = ["doctor", "--config", str(self._config.path)]
+        await self._launcher.detach(f"farm-{_CHECKUP}", "farmd.cli", words, self._output(_CHECKUP))
         return Operation(accepted=True, text=f"{self._config.me.name} is being examined")
 
     async def _remove(self, request: Request, body: RemoveBody) -> Operation:
@@ -64,11 +72,9 @@ class Errands(Controller):
         if name == self._config.me.name:
             raise CANNOT_REMOVE_ITSELF.error(node=name)
         options = ["--force"] * body.force + ["--alone"] * body.alone
-        await self._begin(_REMOVAL, "remove", *options, "--socket", str(self._config.api_socket), "--", name)
+        words = ["remove", *options, "--", name]
+        await begin(self._launcher, f"farm-{_REMOVAL}", self._config.api_socket, self._output(_REMOVAL), words)
         return Operation(accepted=True, text=f"{name} is being removed")
 
-    async def _begin(self, name: str, *words: str) -> None:
-        await self._launcher.farmctl(f"farm-{name}", words, self._says(name))
-
-    def _says(self, name: str) -> Path:
+    def _output(self, name: str) -> Path:
         return self._config.state_dir / f"{name}.txt"

@@ -20,6 +20,8 @@ from starlette.requests import Request
 from farmd import __version__
 from farmd.base.clock import utc_of_s
 from farmd.base.errors import FarmError, writing
+from farmd.base.places import DEFAULT_SOCKET
+from farmd.daemon.admin.operations import begin
 from farmd.daemon.runtime.controller import Controller, EmitEvent
 from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue.admin import (
@@ -34,6 +36,7 @@ from farmd.host import command, systemd
 from farmd.host.launch import Launcher
 from farmd.install import layout, package
 from farmd.install.layout import Kind
+from farmd.operations.record import OperationRecord
 
 _SCRIPT = layout.HOME / "upgrade-server"
 _SUMS = Path("/var/lib/dpkg/info/farmd.md5sums")
@@ -42,7 +45,7 @@ _MOST_BYTES = 200 << 20
 _PIECE_BYTES = 1 << 20
 UNIT = "farm-upgrade"
 UNIT_OF_ALL = "farm-upgrade-all"
-"""The unit that runs `farmctl upgrade` for a person at the console. It survives restarts of farmd."""
+"""The unit that upgrades all servers for a person at the console. It survives restarts of farmd."""
 _ALL, _PROGRESS = "all.package", "progress"
 """The package that `UNIT_OF_ALL` installs, and the file with its output."""
 _POLL_S = 5.0
@@ -89,8 +92,13 @@ class PackageUpgrade(Controller):
             with suppress(FarmError):  # systemd does not answer now: ask again.
                 if self._progress_changed_at() != seen and not (await systemd.show(UNIT_OF_ALL)).runs:
                     seen = self._progress_changed_at()
-                    if said := self._said(_PROGRESS):
-                        self._emit("upgrade.ended", said.splitlines()[-1])
+                    self._emit_end(OperationRecord.read(self._folder / _PROGRESS))
+
+    def _emit_end(self, record: OperationRecord) -> None:
+        if end := record.end:
+            self._emit("upgrade.ended", end["text"], {"outcome": end["outcome"]})
+        elif text := record.text.strip():  # It was killed, or the previous release has started it.
+            self._emit("upgrade.ended", text.splitlines()[-1])
 
     async def _show(self, _: Request) -> Mapping[str, Any]:
         """Which version is installed here, how its upgrade goes, and that of all servers if it was ordered here.
@@ -98,6 +106,7 @@ class PackageUpgrade(Controller):
         `files` tells packages apart that were built under one version. `kind` and `architecture` say which one fits.
         """
         version, files = await _installed()
+        record = OperationRecord.read(self._folder / _PROGRESS)
         return {
             "version": version,
             "files": files,
@@ -105,7 +114,8 @@ class PackageUpgrade(Controller):
             "architecture": platform.machine(),
             "runs": systemd.present() and (await systemd.show(UNIT)).runs,
             "state": self._said("state"),
-            "of_all": self._said(_PROGRESS),
+            "of_all": record.text.strip(),
+            "steps": record.steps,
             "of_all_at": self._progress_changed_at(),
         }
 
@@ -145,7 +155,7 @@ class PackageUpgrade(Controller):
         await asyncio.to_thread(self._check)
         words = await asyncio.to_thread(self._prepare_all if everywhere else self._prepare, digest)
         if everywhere:
-            await self._launcher.farmctl(UNIT_OF_ALL, words, self._folder / _PROGRESS)
+            await begin(self._launcher, UNIT_OF_ALL, DEFAULT_SOCKET, self._folder / _PROGRESS, words)
         else:
             about = "--description=farmd: another version is installed"
             await _run("systemd-run", "--collect", "--quiet", f"--unit={UNIT}", about, "--", *words)

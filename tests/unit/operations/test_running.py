@@ -1,0 +1,75 @@
+# SPDX-License-Identifier: Apache-2.0
+"""How an operation waits, is interrupted, and leaves its progress for the console."""
+
+from unittest.mock import MagicMock
+
+import pytest
+
+from farmd.base.errors import DaemonUnreachable, NotFound, Refused
+from farmd.findings.catalogue.member_commands import LEAVE_CALLED_OFF
+from farmd.operations import __main__ as program
+from farmd.operations.drain import leave_for_shutdown
+from farmd.operations.progress import Progress, done, run, wait
+from farmd.operations.record import OperationRecord, steps_file
+
+
+def test_a_wait_outlasts_a_restart_of_farmd_but_not_the_loss_of_its_subject():
+    away = DaemonUnreachable("farmd", "it restarts", "Wait")
+    assert run(wait(MagicMock(side_effect=[away, False, True]), 30, every_s=0.001))
+    assert not run(wait(lambda: False, 0))
+    with pytest.raises(NotFound):
+        run(wait(MagicMock(side_effect=NotFound("node2", "it is gone", "See")), 30))
+    with pytest.raises(DaemonUnreachable):
+        run(wait(MagicMock(side_effect=away), 30, ignores=()))
+
+
+def test_an_operation_hears_of_an_interrupt_while_its_progress_is_shown():
+    def steps():
+        try:
+            yield Progress("drain", "it begins")
+        except KeyboardInterrupt:
+            yield Progress("interrupted", "it goes on")
+            raise
+
+    show = MagicMock(side_effect=[KeyboardInterrupt, None])
+    with pytest.raises(KeyboardInterrupt):
+        run(steps(), show)
+    assert show.call_args.args[0].step == "interrupted"
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_the_console_finds_text_steps_and_outcome(tmp_path, monkeypatch, capsys, fails):
+    def remove_member(_, node, **how):
+        yield Progress("drain", f"{node} gets no new clients", node, how)
+        if fails:
+            raise Refused("new keys", "node3 is away", "Bring it back")
+        yield done("it is out")
+
+    monkeypatch.setattr(program, "remove_member", remove_member)
+    output = tmp_path / "removal.txt"
+    steps_file(output).write_text("of an earlier run\n")
+    code = program.main(
+        ["--socket", "api.sock", "--steps", str(steps_file(output)), "remove", "--force", "--", "node2"]
+    )
+    output.write_text(capsys.readouterr().out)
+    with steps_file(output).open("a") as file:
+        file.write('{"step": "cut sh')
+
+    record = OperationRecord.read(output)
+    assert (code, record.end["outcome"]) == ((1, "error") if fails else (0, "done"))
+    assert record.steps[0]["values"] == {"force": True, "alone": False}
+    assert record.text.splitlines() == [one["text"] for one in record.steps]
+
+    output.write_text("the previous release's farmctl has run since\n")
+    assert OperationRecord.read(output).steps == []
+
+
+def test_a_shutdown_leaves_again_after_an_undrain():
+    cluster, called_off = MagicMock(), LEAVE_CALLED_OFF(me="node1")
+    event = {"id": 1, "type": "leave.failed", "text": "node1 stays", "data": called_off.as_event()}
+    client = cluster.client()
+    client.events.side_effect = [MagicMock(data={"events": events}) for events in ([], [event], [event], [])]
+    client.status().data = {"members": []}
+
+    assert list(leave_for_shutdown(cluster, 25))[-1].outcome == "done"
+    assert [call.kwargs["force"] for call in client.leave.call_args_list] == [False, False]
