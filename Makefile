@@ -28,7 +28,7 @@ help:
 	@echo "make servers   whole Debian servers with systemd on this machine: packages, reboots, power cuts"
 	@echo "make console   all pages in a real browser, with axe-core"
 	@echo "make fuzz      the filter against its oracle, 10 million packets, and ten minutes of libFuzzer"
-	@echo "make kernels   the packet tests under Debian's own kernel, in QEMU (as root, ten minutes)"
+	@echo "make kernels   the packet tests and a tiebreaker on NFS under Debian's own kernel, in QEMU (as root)"
 	@echo "make vms       two virtual machines in QEMU: package, init, join, a power cut under PostgreSQL (as root)"
 	@echo "make deb       the .deb for this machine's architecture, in dist/"
 	@echo "make packages  .deb and .rpm for x86-64 and arm64, in dist/release/"
@@ -57,6 +57,7 @@ fuzz: setup
 
 kernels: setup
 	@$(BIN)/python -m tests.kernels.run
+	@$(BIN)/pytest -q tests/kernels/test_nfs_store.py
 
 mirror: export FARMD_CHECKSUM_LONG = 1
 mirror: export FARMD_MIRROR_SEED := $(or $(FARMD_MIRROR_SEED),$(shell shuf -i 1000-4294967295 -n 1))

@@ -4,14 +4,18 @@
 from __future__ import annotations
 
 import base64
-import http.client
 import json
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 from urllib.parse import urlsplit
 
-from farmd.base.net import tls
-from farmd.registers.store import ANSWER_S, StoredValue, connection_to, no_answer
+from farmd.registers.store import ANSWER_S, StoredValue, no_answer
+from farmd.registers.web import NO_ANSWER, StoreClient
+
+
+class _Rejected(ValueError):
+    """etcd has done nothing. It says so with status 401 if a token has ended, and 400 if its users have changed."""
 
 
 class EtcdStore:
@@ -22,7 +26,7 @@ class EtcdStore:
         url = urlsplit(place)
         self._hosts = url.netloc.split(",")
         self._prefix = url.path.strip("/") or "farmd"
-        self._tls = tls.public() if url.scheme == "etcds" else None
+        self._client = StoreClient(credentials, is_encrypted=url.scheme == "etcds")
         self._token = ""
 
     def read(self, name: str) -> StoredValue:
@@ -52,29 +56,35 @@ class EtcdStore:
         last: object = "no host"
         for host in self._hosts:
             try:
-                if "id" in self._credentials and not self._token:
-                    person = {"name": self._credentials["id"], "password": self._credentials.get("secret", "")}
-                    self._token = str(self._post(host, "/v3/auth/authenticate", person)["token"])
-                return self._post(host, path, question)
-            except (OSError, http.client.HTTPException, ValueError, KeyError) as error:
+                return self._ask_logged_in(host, path, question)
+            except (*NO_ANSWER, ValueError, KeyError) as error:
                 last, self._token = error, ""
                 self._hosts = sorted(self._hosts, key=host.__eq__)
                 if path.endswith("txn"):
                     break  # this member may have made the change; the next member would then report a conflict
         raise no_answer(self._place, last)
 
+    def _ask_logged_in(self, host: str, path: str, question: Mapping[str, Any]) -> dict[str, Any]:
+        if self._token:
+            with suppress(_Rejected):
+                return self._post(host, path, question)
+        if "id" in self._credentials:
+            self._token = ""
+            person = {"name": self._credentials["id"], "password": self._credentials.get("secret", "")}
+            self._token = str(self._post(host, "/v3/auth/authenticate", person)["token"])
+        return self._post(host, path, question)
+
     def _post(self, host: str, path: str, question: Mapping[str, Any]) -> dict[str, Any]:
-        connection = connection_to(host, self._tls, ANSWER_S / len(self._hosts))
-        try:
-            known = {"Authorization": self._token} if self._token else {}
-            connection.request("POST", path, json.dumps(question), {"Content-Type": "application/json"} | known)
-            answer = connection.getresponse()
-            data = json.loads(answer.read())
-            if answer.status != 200:
-                raise ValueError(data.get("message") or f"status {answer.status}")
-            return dict(data)
-        finally:
-            connection.close()
+        headers = {"Content-Type": "application/json"} | ({"Authorization": self._token} if self._token else {})
+        body = json.dumps(question).encode()
+        answer = self._client.request(host, "POST", path, headers, body, ANSWER_S / len(self._hosts))
+        data: dict[str, Any] = {}
+        with suppress(ValueError, TypeError):
+            data = dict(json.loads(answer.body))
+        if answer.status == 200 and "header" in data:  # Without a header, somebody else has answered.
+            return data
+        said = data.get("message") or " ".join(answer.body[:200].decode(errors="replace").split())
+        raise (_Rejected if answer.status in (400, 401) else ValueError)(f"status {answer.status}: {said!r}")
 
 
 def _text(data: bytes) -> str:

@@ -9,18 +9,19 @@ from __future__ import annotations
 
 import hashlib
 import hmac
-import http.client
 import re
+import time
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from urllib.parse import quote, urlsplit
 
-from farmd.base.net import tls
-from farmd.registers.store import StoredValue, connection_to, no_answer
+from farmd.registers.store import StoredValue, no_answer
+from farmd.registers.web import NO_ANSWER, StoreAnswer, StoreClient
 
-_MOST_BYTES = 1 << 16
-_CHANGED = (409, 412)
+_CONFLICT, _CONDITION_FAILED = 409, 412
 """The store's answers if another server writes the object at this moment, or if the condition does not hold."""
+_PAUSES_S = (0.2, 0.4, 0.5)
+"""Waits before a request is repeated that came too soon. Cloudflare R2 takes one write to an object a second."""
 
 
 class ObjectStore:
@@ -30,45 +31,64 @@ class ObjectStore:
         self._place, self._credentials = place, credentials
         url = urlsplit(place)
         self._host, self._path = url.netloc, url.path.rstrip("/")
-        self._tls = tls.public() if url.scheme == "https" else None
+        self._client = StoreClient(credentials, is_encrypted=url.scheme == "https")
+        self._wants_bare_tags = False
+        """Some releases of Ceph match an ETag only without its quotes."""
 
     def read(self, name: str) -> StoredValue:
         """See `RegisterStore`."""
-        status, tag, data = self._ask("GET", name, {}, b"")
-        if status == 404 and b"NoSuchBucket" not in data:
-            return StoredValue()
-        if status != 200:
-            raise no_answer(self._place, _why(status, data))
-        return StoredValue(data, tag)
+        answer = self._ask("GET", name, {}, b"")
+        return StoredValue() if _is_missing(answer) else StoredValue(answer.body, self._tag_of(answer))
 
     def swap(self, name: str, old: StoredValue, new: bytes) -> StoredValue | None:
         """See `RegisterStore`. It is one conditional write."""
-        condition = {"If-Match": old.tag} if old.tag else {"If-None-Match": "*"}
-        status, tag, data = self._ask("PUT", name, condition, new)
-        if status in _CHANGED or (status == 404 and old.tag):
+        bare = old.tag.strip('"')
+        tag = bare if self._wants_bare_tags else old.tag
+        answer = self._ask("PUT", name, {"If-Match": tag} if tag else {"If-None-Match": "*"}, new)
+        # Leave the quotes out only for a store that has refused a right tag: another might ignore such a condition.
+        if answer.status == _CONDITION_FAILED and tag != bare and self.read(name).tag == old.tag:
+            answer = self._ask("PUT", name, {"If-Match": bare}, new)
+            self._wants_bare_tags = answer.status == 200
+        if answer.status in (_CONFLICT, _CONDITION_FAILED) or (tag and _is_missing(answer)):
             return None
-        if status != 200 or not tag:
-            raise no_answer(self._place, _why(status, data))
-        return StoredValue(new, tag)
+        return StoredValue(new, self._tag_of(answer))
 
-    def _ask(self, method: str, name: str, headers: Mapping[str, str], body: bytes) -> tuple[int, str, bytes]:
+    def _tag_of(self, answer: StoreAnswer) -> str:
+        """Raises PeerError unless the store has given or taken an object."""
+        if answer.status != 200 or not answer.etag:
+            raise no_answer(self._place, _why(answer))
+        return answer.etag
+
+    def _ask(self, method: str, name: str, headers: Mapping[str, str], body: bytes) -> StoreAnswer:
         path = f"{self._path}/{quote(name)}"
         known = sign(method, path, {"Host": self._host, **headers}, body, self._credentials, datetime.now(UTC))
-        connection = connection_to(self._host, self._tls)
-        try:
-            connection.request(method, path, body or None, known)
-            answer = connection.getresponse()
-            return answer.status, answer.getheader("ETag", ""), answer.read(_MOST_BYTES)
-        except (OSError, http.client.HTTPException) as error:
-            raise no_answer(self._place, error) from error
-        finally:
-            connection.close()
+        pauses_s = iter(_PAUSES_S)
+        while True:
+            try:
+                answer = self._client.request(self._host, method, path, known, body)
+            except NO_ANSWER as error:
+                raise no_answer(self._place, error) from error
+            if not (answer.status == 429 or _code(answer) == "SlowDown") or (pause_s := next(pauses_s, None)) is None:
+                return answer
+            time.sleep(pause_s)
 
 
-def _why(status: int, answer: bytes) -> str:
-    """A refusal with the store's name for it: status 403 may mean a wrong secret, a wrong clock, or too few rights."""
-    code = re.search(rb"<Code>(\w{1,64})</Code>", answer)
-    return f"status {status}, {code[1].decode()}" if code else f"status {status}"
+def _code(answer: StoreAnswer) -> str:
+    """The store's name for its refusal; "" if there is none."""
+    code = re.search(rb"<Code>(\w{1,64})</Code>", answer.body)
+    return code[1].decode() if code and answer.status != 200 else ""
+
+
+def _is_missing(answer: StoreAnswer) -> bool:
+    """Whether the store itself says that there is no such object. A proxy also says 404 while the store is away."""
+    return answer.status == 404 and _code(answer) == "NoSuchKey"
+
+
+def _why(answer: StoreAnswer) -> str:
+    """Status 403 may mean a wrong secret, a wrong clock, or too few rights."""
+    code = _code(answer)
+    rights = ": farmd needs s3:GetObject, s3:PutObject and s3:ListBucket" if code == "AccessDenied" else ""
+    return f"status {answer.status}, {code or 'but not from an S3 server'}{rights}"
 
 
 def sign(
@@ -81,6 +101,8 @@ def sign(
     digest = hashlib.sha256(body).hexdigest()
     signed = {name.lower(): value for name, value in headers.items()}
     signed |= {"x-amz-content-sha256": digest, "x-amz-date": moment}
+    if token := credentials.get("token"):
+        signed["x-amz-security-token"] = token
     names = ";".join(sorted(signed))
     lines = "".join(f"{name}:{signed[name].strip()}\n" for name in sorted(signed))
     request = "\n".join((method, path, "", lines, names, digest))

@@ -3,11 +3,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from pathlib import Path
+from typing import TypeVar
 
+from farmd.base.errors import BadRequest, PeerError, reason_and_file
 from farmd.config.store_url import check_place
-from farmd.registers.store import RegisterStore
+from farmd.config.text_file import decode_anyhow
+from farmd.registers.store import RegisterStore, StoredValue, no_answer, parse_credentials, read_credentials
+
+T = TypeVar("T")
 
 
 def open_store(place: str, credentials: Mapping[str, str]) -> RegisterStore:
@@ -25,3 +31,50 @@ def open_store(place: str, credentials: Mapping[str, str]) -> RegisterStore:
     from farmd.registers.objects import ObjectStore
 
     return ObjectStore(place, credentials)
+
+
+def with_included(credentials: Mapping[str, str]) -> Mapping[str, str]:
+    """`credentials` with the lines of the file that `include` names. Raises BadRequest.
+
+    That file is each server's own, so that another program can renew temporary credentials in it.
+    """
+    if "include" not in credentials:
+        return credentials
+    path = Path(credentials["include"])
+    try:
+        return {**credentials, **parse_credentials(decode_anyhow(path.read_bytes()), path)}
+    except OSError as error:
+        raise BadRequest("include", reason_and_file(error), "Write that file on both servers") from error
+
+
+class RenewingStore:
+    """Implements `RegisterStore` for a process that outlives its credentials: it reads them anew after a failure."""
+
+    def __init__(self, place: str, credentials_file: Path) -> None:
+        """Raises BadRequest or OSError. A file that `include` names may come later."""
+        self._place, self._file = place, credentials_file
+        self._credentials = read_credentials(credentials_file)
+        with suppress(BadRequest):
+            self._credentials = with_included(self._credentials)
+        self._store = open_store(place, self._credentials)
+
+    def read(self, name: str) -> StoredValue:
+        """See `RegisterStore`."""
+        return self._ask(lambda: self._store.read(name))
+
+    def swap(self, name: str, old: StoredValue, new: bytes) -> StoredValue | None:
+        """See `RegisterStore`."""
+        return self._ask(lambda: self._store.swap(name, old, new))
+
+    def _ask(self, request: Callable[[], T]) -> T:
+        try:
+            return request()
+        except PeerError:
+            try:
+                credentials = with_included(read_credentials(self._file))
+            except (BadRequest, OSError) as error:
+                raise no_answer(self._place, reason_and_file(error)) from error
+            if credentials == self._credentials:
+                raise
+        self._credentials, self._store = credentials, open_store(self._place, credentials)
+        return request()

@@ -3,9 +3,7 @@
 
 from __future__ import annotations
 
-import http.client
 import secrets
-import ssl
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -56,7 +54,7 @@ def honours_conditions(store: RegisterStore, name: str) -> bool:
 
 
 def read_credentials(path: Path) -> Mapping[str, str]:
-    """Read a file's lines `name: value`. The stores use `id`, `secret` and `region`.
+    """Read a file's lines `name: value`. `docs/how-to/tiebreaker.md` lists the names.
 
     A file that does not exist gives no credentials. Raises BadRequest, OSError.
     """
@@ -83,10 +81,3 @@ def no_answer(place: str, why: object) -> PeerError:
     """The error to raise if the store did not answer as it should."""
     step = "Check that both servers reach it, and that its credentials are right"
     return PeerError(f"the store {place}", f"it does not answer ({reason(why)})", step)
-
-
-def connection_to(host: str, tls: ssl.SSLContext | None, timeout_s: float = ANSWER_S) -> http.client.HTTPConnection:
-    """A connection to `HOST:PORT`, which opens with the first request."""
-    if tls is None:
-        return http.client.HTTPConnection(host, timeout=timeout_s)
-    return http.client.HTTPSConnection(host, timeout=timeout_s, context=tls)

@@ -12,6 +12,14 @@ def public() -> ssl.SSLContext:
     return ssl.create_default_context()
 
 
+def outside(authority: str | None, certificate: str | None, key: str | None) -> ssl.SSLContext:
+    """As `public`, but trust only `authority`, and show `certificate`, if these files are named. Raises OSError."""
+    context = ssl.create_default_context(cafile=authority)
+    if certificate:
+        context.load_cert_chain(certificate, key, password="")  # OpenSSL would ask at the terminal.
+    return context
+
+
 def unchecked() -> ssl.SSLContext:
     """Encrypted, with whatever certificate the server has."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

@@ -14,7 +14,7 @@ from farmd.config.farm.values import FarmConfig
 from farmd.config.mirror.reader import MirrorConfig
 from farmd.config.store_url import CREDENTIALS
 from farmd.findings.catalogue.member_commands import TIEBREAKER_UNSAFE, TIEBREAKER_UNUSABLE
-from farmd.registers.opening import open_store
+from farmd.registers.opening import open_store, with_included
 from farmd.registers.store import (
     honours_conditions,
     parse_credentials,
@@ -22,7 +22,8 @@ from farmd.registers.store import (
 )
 from farmd.revisions.files import ClusterFiles
 
-_ANSWER_S = 3.0
+_ANSWER_S = 8.0
+"""The trial writes one register four times, and a store may take only one write a second."""
 
 
 def make_store_folder(place: str) -> None:
@@ -53,7 +54,7 @@ async def try_arbiter(mirror: MirrorConfig) -> None:
 
 async def _refuse_unfit(place: str, credentials: Mapping[str, str], name: str, server: str) -> None:
     """Try the store at `place` by writing to its register `name`. `server` is what an error calls this server."""
-    store = open_store(place, credentials)
+    store = open_store(place, with_included(credentials))
     try:
         is_fit = await asyncio.wait_for(in_loose_thread(lambda: honours_conditions(store, name)), _ANSWER_S)
     except (PeerError, TimeoutError) as error:

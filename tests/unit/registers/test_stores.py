@@ -3,7 +3,10 @@
 
 from __future__ import annotations
 
+import fcntl
 import json
+import os
+import socket
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -11,14 +14,18 @@ from datetime import UTC, datetime
 from hashlib import md5
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from farmd.base.errors import BadRequest, PeerError
 from farmd.config.store_url import check_place
+from farmd.registers import objects, web
+from farmd.registers.files import FolderStore
 from farmd.registers.objects import sign
-from farmd.registers.opening import open_store
+from farmd.registers.opening import RenewingStore, open_store
 from farmd.registers.store import RegisterStore, StoredValue, honours_conditions, read_credentials
+from tests.released.folder_store import PreviousFolderStore, add_one_by_one
 
 
 class Emulator(BaseHTTPRequestHandler):
@@ -42,7 +49,7 @@ class Emulator(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         with self.lock:
             _, data = self.objects.get(self.path, (0, b""))
-        self._say(200, data, _tag(data)) if data else self._say(404)
+        self._say(200, data, _tag(data)) if data else self._say(404, b"<Error><Code>NoSuchKey</Code></Error>")
 
     def do_PUT(self) -> None:
         body = self.rfile.read(int(self.headers["Content-Length"]))
@@ -62,6 +69,7 @@ class Emulator(BaseHTTPRequestHandler):
             if self.path.endswith("range"):
                 found = self.objects.get(asked["key"])
                 answer = {"kvs": [{"mod_revision": str(found[0]), "value": found[1].decode()}]} if found else {}
+                answer["header"] = {"revision": str(self.revision)}
             else:
                 condition, change = asked["compare"][0], asked["success"][0]["request_put"]
                 done = str(self.objects.get(condition["key"], (0, b""))[0]) == condition["mod_revision"]
@@ -80,7 +88,7 @@ def _tag(data: bytes) -> str:
 def emulator() -> Iterator[str]:
     Emulator.objects = {}
     with ThreadingHTTPServer(("127.0.0.1", 0), Emulator) as server:
-        thread = threading.Thread(target=server.serve_forever)
+        thread = threading.Thread(target=server.serve_forever, args=(0.01,))
         thread.start()
         yield f"127.0.0.1:{server.server_port}"
         server.shutdown()
@@ -179,3 +187,168 @@ def test_credentials_are_read_from_a_file(tmp_path: Path) -> None:
     file.write_text("nonsense\n")
     with pytest.raises(BadRequest, match="key:1"):
         read_credentials(file)
+
+
+# ---- a shared folder; tests/kernels/test_nfs_store.py has it on NFS ----
+
+
+def test_servers_of_both_releases_lose_no_change_in_one_folder(tmp_path: Path) -> None:
+    stores = [FolderStore(tmp_path), FolderStore(tmp_path), FolderStore(tmp_path), PreviousFolderStore(tmp_path)]
+    with ThreadPoolExecutor(4) as crowd:
+        list(crowd.map(lambda store: add_one_by_one(store, "n", 15), stores))
+
+    assert [int(store.read("n").data.split()[0]) for store in stores] == [60] * 4
+    assert sorted(os.listdir(tmp_path)) == ["n", "n.lock"]
+
+
+def test_a_server_that_stops_before_its_rename_hinders_nobody_and_overwrites_nothing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    late, other = FolderStore(tmp_path), FolderStore(tmp_path)
+    held = late.swap("db", StoredValue(), b"1")
+
+    def overtaken(*paths: Path) -> None:
+        monkeypatch.undo()
+        assert other.swap("db", held, b"2 of the other")
+        os.rename(*paths)
+
+    monkeypatch.setattr(os, "rename", overtaken)
+    assert late.swap("db", held, b"2 of the late") is None
+    assert late.read("db").data == b"2 of the other"
+
+
+def test_the_previous_release_waits_for_a_swap(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def rename(*paths: Path) -> None:
+        with (tmp_path / "db.lock").open("w") as lock, pytest.raises(BlockingIOError):
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        os.replace(*paths)
+
+    monkeypatch.setattr(os, "rename", rename)
+    assert FolderStore(tmp_path).swap("db", StoredValue(), b"1")
+
+
+def test_a_register_that_an_nfs_client_is_replacing_is_not_taken_for_empty(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("farmd.registers.files.ANSWER_S", 0.0)
+    (tmp_path / ".nfs0000000000000001").write_text("1")
+    (tmp_path / "vote.new.abc").write_text("2")
+
+    with pytest.raises(PeerError):
+        FolderStore(tmp_path).swap("vote", StoredValue(), b"1 again")
+    assert (tmp_path / "vote.new.abc").exists()
+
+
+# ---- what stands before a store, and how stores differ ----
+
+
+@pytest.mark.parametrize(("status", "page"), [(404, b"404 page not found\n"), (404, b""), (200, b"{}"), (502, b"[1]")])
+@pytest.mark.parametrize("place", ["http://{}/bucket", "etcd://{}"])
+def test_a_proxy_that_answers_for_a_store_is_no_answer(
+    emulator: str, monkeypatch: pytest.MonkeyPatch, place: str, status: int, page: bytes
+) -> None:
+    def proxy(self: Emulator) -> None:
+        self.rfile.read(int(self.headers["Content-Length"] or 0))
+        self._say(status, page)
+
+    for method in ("do_GET", "do_PUT", "do_POST"):
+        monkeypatch.setattr(Emulator, method, proxy)
+    store = open_store(place.format(emulator), {})
+
+    with pytest.raises(PeerError, match=f"status {status}"):
+        store.read("one")
+    with pytest.raises(PeerError, match=f"status {status}"):
+        store.swap("one", StoredValue(b"1", "1"), b"2")
+
+
+@pytest.mark.parametrize("trouble", ["silent", "failing"])
+def test_a_store_is_reached_while_the_name_server_is_not(
+    emulator: str, monkeypatch: pytest.MonkeyPatch, trouble: str
+) -> None:
+    resolve, is_dead, is_over = socket.getaddrinfo, threading.Event(), threading.Event()
+
+    def name_server(host: str, *rest: object, **named: object) -> list:
+        if host.endswith(".test") and is_dead.is_set():
+            assert trouble == "failing" or is_over.wait(60)
+            raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
+        return resolve("127.0.0.1", *rest, **named)
+
+    monkeypatch.setattr(socket, "getaddrinfo", name_server)
+    monkeypatch.setattr(web, "_LOOK_UP_S", 0.01)
+    store = open_store(f"http://{trouble}.test:{emulator.partition(':')[2]}/bucket", {})
+    held = store.read(trouble)
+    is_dead.set()
+
+    assert store.swap(trouble, held, b"1") == store.read(trouble)
+    is_over.set()
+
+
+def test_a_store_that_matches_only_tags_without_quotes_passes_its_trial(
+    emulator: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    put = Emulator.do_PUT
+
+    def ceph(self: Emulator) -> None:
+        if tag := self.headers["If-Match"]:
+            self.headers.replace_header("If-Match", f'"{tag}"')
+        put(self)
+
+    monkeypatch.setattr(Emulator, "do_PUT", ceph)
+    assert honours_conditions(open_store(f"http://{emulator}/bucket", {}), "ceph")
+
+
+def test_a_store_that_ignores_tags_without_quotes_never_gets_one(
+    emulator: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    put = Emulator.do_PUT
+
+    def strict(self: Emulator) -> None:
+        if not self.headers.get("If-Match", "").startswith('"'):
+            del self.headers["If-Match"]
+        put(self)
+
+    monkeypatch.setattr(Emulator, "do_PUT", strict)
+    assert honours_conditions(open_store(f"http://{emulator}/bucket", {}), "strict")
+
+
+def test_a_store_that_takes_one_write_a_second_passes_its_trial(emulator: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    put, waited_s = Emulator.do_PUT, [1.0]
+
+    def limited(self: Emulator) -> None:
+        if sum(waited_s) < 1:
+            self.rfile.read(int(self.headers["Content-Length"]))
+            self._say(429)
+        else:
+            waited_s.clear()
+            put(self)
+
+    monkeypatch.setattr(Emulator, "do_PUT", limited)
+    monkeypatch.setattr(objects, "time", SimpleNamespace(sleep=waited_s.append))
+    assert honours_conditions(open_store(f"http://{emulator}/bucket", {}), "limited")
+
+
+def test_temporary_credentials_are_signed_and_renewed(
+    emulator: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    get, valid = Emulator.do_GET, ["first"]
+
+    def expiring(self: Emulator) -> None:
+        is_signed = "x-amz-security-token" in self.headers.get("Authorization", "")
+        if is_signed and self.headers["x-amz-security-token"] in valid:
+            get(self)
+        else:
+            self._say(400, b"<Error><Code>ExpiredToken</Code></Error>")
+
+    monkeypatch.setattr(Emulator, "do_GET", expiring)
+    (tmp_path / "third-vote.key").write_text(f"region: auto\ninclude: {tmp_path}/session\n")
+    store = RenewingStore(f"http://{emulator}/bucket", tmp_path / "third-vote.key")
+    with pytest.raises(PeerError, match="session: No such file"):
+        store.read("none")
+
+    for token in ("first", "second"):
+        valid[:] = [token]
+        (tmp_path / "session").write_text(f"id: me\nsecret: s\ntoken: {token}\n")
+        assert store.read("none") == StoredValue()
+    valid.clear()
+    with pytest.raises(PeerError, match="ExpiredToken"):
+        store.read("none")

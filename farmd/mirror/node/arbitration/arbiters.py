@@ -33,8 +33,8 @@ from farmd.mirror.protocol.arbiter import (
 from farmd.mirror.protocol.generation import Generation
 from farmd.model.nodes import NodeId
 from farmd.registers.files import FolderStore
-from farmd.registers.opening import open_store
-from farmd.registers.store import RegisterStore, StoredValue, read_credentials
+from farmd.registers.opening import RenewingStore
+from farmd.registers.store import RegisterStore, StoredValue
 from farmd.registers.voters import VoterConnections, VotersStore
 
 
@@ -174,6 +174,6 @@ def make(config: MirrorConfig, folder: Path, keys: Keys | None) -> Arbiter:
             path /= config.mirror
         return StoreArbiter(FolderStore(path.parent), path.name, mirror, me)
     if kind != "operator":
-        store = open_store(config.arbiter, read_credentials(DEFAULT_CONFIG.with_name(CREDENTIALS)))
+        store = RenewingStore(config.arbiter, DEFAULT_CONFIG.with_name(CREDENTIALS))
         return StoreArbiter(store, config.mirror, mirror, me)
     return OperatorArbiter(folder / "register", mirror, me)

@@ -1,0 +1,119 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Requests to a store that speaks HTTP. They get through while the name servers are slow or away."""
+
+from __future__ import annotations
+
+import http.client
+import socket
+import ssl
+import threading
+from collections.abc import Mapping
+from concurrent import futures
+from contextlib import closing
+from dataclasses import dataclass
+
+from farmd.base.net import tls
+from farmd.registers.store import ANSWER_S
+
+NO_ANSWER = (OSError, http.client.HTTPException)
+"""What `StoreClient.request` raises."""
+_MOST_BYTES = 1 << 16
+_LOOK_UP_S = 0.2
+"""How long a request waits for the name servers if it knows earlier addresses. glibc gives a silent one 5 s."""
+
+
+@dataclass(frozen=True, slots=True)
+class StoreAnswer:
+    """What a server has answered."""
+
+    status: int
+    etag: str
+    body: bytes
+
+
+class HostAddresses:
+    """The addresses of one host: those that the name servers give in time, or else the last ones that they gave."""
+
+    def __init__(self, host: str) -> None:
+        self._host = host
+        self._known: list[str] = []
+        self._worked = ""
+        self._look_up: futures.Future[None] | None = None
+
+    def connect(self, port: int, timeout_s: float) -> socket.socket:
+        """Connect to the address that worked last, or else to the first that answers. Raises OSError."""
+        failure = OSError(f"{self._host} has no address")
+        for address in sorted(self._addresses(), key=lambda each: each != self._worked):
+            try:
+                sock = socket.create_connection((address, port), timeout_s)
+            except OSError as error:
+                failure = error
+            else:
+                self._worked = address
+                return sock
+        raise failure
+
+    def _addresses(self) -> list[str]:
+        if (look_up := self._look_up) is None or look_up.done():
+            look_up = self._look_up = futures.Future()
+            threading.Thread(target=self._resolve, args=(look_up,), daemon=True).start()
+            futures.wait([look_up], _LOOK_UP_S)
+        if not self._known:
+            look_up.result()
+        return self._known
+
+    def _resolve(self, result: futures.Future[None]) -> None:
+        try:
+            found = socket.getaddrinfo(self._host, None, type=socket.SOCK_STREAM)
+        except (OSError, UnicodeError) as error:
+            result.set_exception(error if isinstance(error, OSError) else OSError(f"{self._host} is not a host name"))
+        else:
+            self._known = [str(each[4][0]) for each in found]
+            result.set_result(None)
+
+
+_HOSTS: dict[str, HostAddresses] = {}
+"""Shared by all stores of this process, so that a store that is opened anew knows the addresses, too."""
+
+
+class StoreClient:
+    """Makes one connection for each request. Of `credentials` it uses the paths `ca`, `certificate` and `key`."""
+
+    def __init__(self, credentials: Mapping[str, str], *, is_encrypted: bool) -> None:
+        self._credentials, self._is_encrypted = credentials, is_encrypted
+        self._tls: ssl.SSLContext | None = None
+
+    def request(
+        self, host: str, method: str, path: str, headers: Mapping[str, str], body: bytes, timeout_s: float = ANSWER_S
+    ) -> StoreAnswer:
+        """Ask `HOST[:PORT]`. Raises one of NO_ANSWER."""
+        try:
+            with closing(self._connect(host, timeout_s)) as connection:
+                connection.request(method, path, body or None, dict(headers))
+                answer = connection.getresponse()
+                data = answer.read(_MOST_BYTES)
+                if answer.length:  # The connection has ended early, or this is no register.
+                    raise http.client.IncompleteRead(data, answer.length)
+                return StoreAnswer(answer.status, answer.getheader("ETag", ""), data)
+        except NO_ANSWER:
+            if self._credentials.keys() & {"ca", "certificate"}:
+                self._tls = None  # The files may have been renewed.
+            raise
+
+    def _connect(self, host: str, timeout_s: float) -> http.client.HTTPConnection:
+        context = self._context() if self._is_encrypted else None
+        connection = http.client.HTTPSConnection(host, context=context) if context else http.client.HTTPConnection(host)
+        sock = _HOSTS.setdefault(connection.host, HostAddresses(connection.host)).connect(connection.port, timeout_s)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        connection.sock = context.wrap_socket(sock, server_hostname=connection.host) if context else sock
+        return connection
+
+    def _context(self) -> ssl.SSLContext:
+        if (context := self._tls) is None:
+            files = {name: self._credentials.get(name) for name in ("ca", "certificate", "key")}
+            try:
+                context = self._tls = tls.outside(*files.values())
+            except OSError as error:
+                named = ", ".join(filter(None, files.values()))
+                raise OSError(f"{named} cannot be loaded: {error.strerror or error}") from error
+        return context
