@@ -27,8 +27,8 @@ from bench.mirror_places import disk
 from bench.report import publish, table
 from farmd.config.mirror.reader import IMAGE_FILE
 from farmd.mirror.datapath.beneath import sync_file_system
-from farmd.mirror.datapath.image import Image
 from farmd.mirror.datapath.packing import pack
+from tests.mirror.images import PlainImage
 from tests.mirror.pair import Pair
 from tests.mirror.trees import differences
 
@@ -43,7 +43,7 @@ def mounted(folder: Path) -> Iterator[Path]:
     """What is in the image at `folder`/mount."""
     directory = folder / "data"
     directory.mkdir()
-    image = Image(directory, folder)
+    image = PlainImage(directory, folder)
     image.mount()
     try:
         yield directory

@@ -82,6 +82,7 @@ struct mirror_stats {
 	uint64_t lag_frames; // the same in frames
 	uint64_t waiting;    // operations that wait for the peer
 	uint64_t stalls;     // how often changes waited long for the peer
+	uint64_t held_at_ns; // CLOCK_MONOTONIC when a freeze or the peer last held changes up noticeably; 0: never
 	// How many changes and syncs were answered since the mount, and how long they took together.
 	uint64_t changes_answered, changes_ns, syncs_answered, syncs_ns;
 };
@@ -116,6 +117,8 @@ int mirror_attach(struct mirror *fs, int fd, struct mirror_tls *tls, uint64_t st
 // mirror_attach() and mirror_go_alone() fail with ESHUTDOWN. While a peer is attached, both ways out fail with EISCONN.
 int mirror_go_alone(struct mirror *fs);
 int mirror_refuse(struct mirror *fs);
+// From now on, drops a peer that has held up a program's change for this long without progress. 0: no such limit.
+void mirror_limit_stall(struct mirror *fs, uint32_t stall_ms);
 // Freezes changes: new ones wait, and this returns when none is under way. The tree then stands still until
 // mirror_thaw or mirror_stop, for example while a resync sends the last changes and attaches the peer.
 void mirror_freeze(struct mirror *fs);

@@ -310,6 +310,7 @@ void mirror_freeze(struct mirror *fs)
 	{
 		HOLD_LOCK(&fs->stream_lock);
 		fs->frozen = !atomic_load(&fs->stopping);
+		fs->frozen_ns = steady_ns();
 	}
 	// Waits for the changes that are under way. Any later one sees `frozen` and waits.
 	HOLD_WRITE_LOCK(&fs->changes_lock);

@@ -103,6 +103,7 @@ struct op {
 	atomic_int error;    // -errno of the first step that failed. Stored before that step lowers `steps_left`
 	struct inode *entry; // the inode in the reply; if the op or its reply fails, op_done() uncounts its look-up
 	uint64_t started_ns;
+	_Atomic uint64_t synced_here_ns; // when this node's disk ended the sync; 0: not yet. Orders nothing
 	// A last step of a change, or NULL. change_run() calls it without changes_lock, so that a freeze need not wait
 	// for it. 0 or -errno.
 	int (*last_step)(struct worker *worker, struct op *op);
@@ -172,7 +173,9 @@ struct mirror {
 	pthread_mutex_t stream_lock;
 	// These wake peer_sender(), mirror_await_acks(), and the changes that wait for a thaw.
 	pthread_cond_t stream_wake, idle_wake, thaw_wake;
-	bool frozen; // no change begins: see mirror_freeze
+	bool frozen;	    // no change begins: see mirror_freeze
+	uint64_t frozen_ns; // since when
+	uint64_t stall_ns;  // see mirror_limit_stall
 	int state, ack_mode;
 	struct transport transport;
 	char ack_bytes[256 * sizeof(struct ack)];
@@ -186,7 +189,7 @@ struct mirror {
 	uint64_t lag_bytes, lag_frames; // sent or queued, and not acknowledged yet
 	uint64_t pinged_ns, heard_ns;	// time of the last periodic ping, and of the peer's last answer
 	uint64_t progress_ns;		// time of the peer's last answer other than ACK_ALIVE
-	bool slow;			// the peer has been busy or silent for over half of `peer_ms`
+	bool slow;			// the peer has used up half of `peer_ms` or `stall_ns`
 	bool full;			// the peer's disk is full, and an event said so
 	uint64_t full_since_ns;		// when the peer first reported its full disk during this wait for room
 	uint64_t full_heard_ns;		// when it last did; it repeats that several times a second

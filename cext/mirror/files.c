@@ -227,6 +227,7 @@ static int sync_both(struct mirror *fs, struct inode *inode, int fd, bool data_o
 		times_send(fs, inode);
 	stream_change(fs, &change);
 	error = event_after_sync(fs, sync_here(fs, inode, fd, data_only));
+	atomic_store(&op->synced_here_ns, steady_ns());
 	inode_put(inode, fd);
 	return error;
 }

@@ -11,6 +11,10 @@
 
 #define PATIENCE 3	// the peer's disk may take this many times `peer_ms` for one operation
 #define BATCH_NS 500000 // a frame for which no program waits is held this long, to be sent with later ones
+// A peer with a slow disk still answers at least every 0.6 s (twice ALIVE_MS).
+#define QUIET_NS 700000000
+// Changes that wait this long may fail an application's health check.
+#define NOTICED_NS 200000000
 
 struct pending *peer_take_pending(struct mirror *fs)
 {
@@ -249,26 +253,54 @@ static uint64_t busy_ns(const struct mirror *fs, uint64_t now)
 	return longest;
 }
 
-// Drops a peer that is silent for `peer_ms`. A peer that answers but has a slow or full disk gets PATIENCE times as
-// long. Applications wait meanwhile, and an event says why. Also pings a peer that has applied all frames.
+// How long (ns) the peer has held up a program's change. Checkpoints do not count, for no program waits for them. A
+// sync counts only from its end on this node's disk: one that is long on both nodes is not the peer's fault.
+static uint64_t stalled_ns(const struct mirror *fs, uint64_t now)
+{
+	const struct pending *oldest = fs->stats.waiting ? fs->first_pending : NULL;
+	uint64_t longest;
+
+	while (oldest && !oldest->op)
+		oldest = oldest->next;
+	longest = silent_ns(oldest, fs->progress_ns, now);
+	for (const struct pending *each = fs->syncs; each; each = each->next) {
+		uint64_t here_ns = each->op ? atomic_load(&each->op->synced_here_ns) : 0;
+
+		if (here_ns && silent_ns(each, here_ns, now) > longest)
+			longest = silent_ns(each, here_ns, now);
+	}
+	return longest;
+}
+
+void mirror_limit_stall(struct mirror *fs, uint32_t stall_ms)
+{
+	HOLD_LOCK(&fs->stream_lock);
+	fs->stall_ns = stall_ms * 1000000ull;
+}
+
+// Drops a peer that holds up a program for `stall_ns`, or is silent for `peer_ms`. While no program waits, a peer that
+// answers but has a slow or full disk gets PATIENCE times as long. Halfway there an event says why changes wait. Also
+// pings a peer that has applied all frames.
 static void watch_peer(struct mirror *fs)
 {
 	HOLD_LOCK(&fs->stream_lock);
 	uint64_t now = steady_ns(), limit = fs->config.peer_ms * 1000000ull, busy = busy_ns(fs, now);
+	uint64_t stalled = stalled_ns(fs, now), stall_limit = fs->stall_ns ? fs->stall_ns : UINT64_MAX;
 	const char *full = fs->full ? "the peer's disk has no space left" : NULL; // as the peer last reported
 	uint64_t silent = silent_ns(fs->first_pending ? fs->first_pending : fs->syncs, fs->heard_ns, now);
-	bool is_slow = busy > limit / 2, is_news = is_slow && !fs->slow && !fs->full;
+	// If `peer_ms` is below 1.5 s, a slow disk may be reported as silence.
+	bool is_quiet = silent > QUIET_NS || silent > limit * 2 / 5;
+	bool is_slow = busy > limit / 2 || stalled > stall_limit / 2, is_news = is_slow && !fs->slow && !fs->full;
 
+	if (stalled > NOTICED_NS || (fs->frozen && now - fs->frozen_ns > NOTICED_NS))
+		fs->stats.held_at_ns = now;
 	if (fs->state != MIRROR_PAIRED)
 		return;
-	if (silent > limit)
+	if (silent > limit || (stalled > stall_limit && is_quiet))
 		drop_peer(fs, ETIMEDOUT, full ? full : "the peer did not answer in time");
-	else if (busy > PATIENCE * limit)
+	else if (busy > PATIENCE * limit || stalled > stall_limit)
 		drop_peer(fs, ETIMEDOUT, full ? full : "one write or sync has taken the peer's disk too long");
-	// Tell a silent peer from a slow disk. A peer with a slow disk still answers at least every 0.6 s (twice
-	// ALIVE_MS). The next test calls a peer silent after 2/5 of `peer_ms`. If `peer_ms` is below 1.5 s, that is
-	// less than 0.6 s, so a slow disk may be reported as silence.
-	else if (is_news && silent > limit * 2 / 5)
+	else if (is_news && is_quiet)
 		event_say(fs, MIRROR_EVENT_SLOW, 0, "the peer does not answer, and changes wait for it");
 	else if (is_news)
 		event_say(fs, MIRROR_EVENT_SLOW, 0, "the peer's disk is slow, and changes wait for it");

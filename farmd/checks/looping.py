@@ -12,6 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from farmd.base.errors import reason
+from farmd.checks.watch import WasHeld
 from farmd.host import processes, systemd
 from farmd.host.cgroups import ControlGroup
 from farmd.model.resources import ResourceState
@@ -22,6 +23,9 @@ _LOOK_S = 10.0
 """How often farmd looks whether a signal has stopped the checker, and whether the checker is silent."""
 _SILENT_S = 60.0
 """A checker that has said nothing for this long counts as good until it speaks: it may speak only at a fault."""
+_ROUND_S = 15.0
+"""After writes were held up, a checker gets this long to take back its "down"."""
+_ASK_S = 1.0
 
 
 class LoopingScript:
@@ -34,12 +38,15 @@ class LoopingScript:
         environment: Mapping[str, str],
         news: Callable[[], None],
         first_s: float = 0.0,
+        was_held: WasHeld | None = None,
     ) -> None:
         """`group`: where the script and what it starts run; nothing else does. `first_s`: as in `LookPace`."""
         self._argv = argv
         self._group = group
         self._environment = environment
         self._news = news
+        self._was_held = was_held
+        self._doubting: asyncio.Task[None] | None = None
         self.state = ResourceState.INIT
         self.good: bool | None = None
         self.text = f"{Path(argv[0]).name} has not said anything yet"
@@ -52,6 +59,24 @@ class LoopingScript:
 
     def set(self, state: ResourceState) -> None:
         """The script says how things are."""
+        if state is ResourceState.DOWN and self._was_held is not None:
+            if self._doubting is None or self._doubting.done():
+                self._doubting = asyncio.create_task(self._take_down(self._was_held), name="checker")
+        else:
+            self._end_doubt()
+            self._take(state)
+
+    async def _take_down(self, was_held: WasHeld) -> None:
+        while await was_held(_ROUND_S):  # noqa: ASYNC110 - another process knows
+            await asyncio.sleep(_ASK_S)
+        self._take(ResourceState.DOWN)
+
+    def _end_doubt(self) -> None:
+        doubting, self._doubting = self._doubting, None
+        if doubting is not None:
+            doubting.cancel()
+
+    def _take(self, state: ResourceState) -> None:
         self._heard_s = time.monotonic()
         self.text = f"{Path(self._argv[0]).name} says {state}"
         self._is_early = state is ResourceState.DOWN and self._heard_s < self._starts_until_s
@@ -64,6 +89,7 @@ class LoopingScript:
     def stop(self) -> None:
         """End the script."""
         self._task.cancel()
+        self._end_doubt()
         self._group.end()
         if self._process is not None:
             self._process.kill()
@@ -100,7 +126,7 @@ class LoopingScript:
 
     def _bear_silence(self) -> None:
         if self._is_early and time.monotonic() >= self._starts_until_s:
-            self.set(ResourceState.DOWN)
+            self._take(ResourceState.DOWN)
         if self.good is None and time.monotonic() - self._heard_s > _SILENT_S:
             self.good = True
             self.text += f"; it has reported no state for {_SILENT_S:.0f} s, so farmd treats it as passed"

@@ -6,7 +6,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -38,6 +38,16 @@ _LACK_S = 1.0
 _LOOKS = 40
 _PATIENCE_S = 10.0
 """How long something may take to come back until that counts as a failure."""
+_CATCH_UP_S = 2.0
+"""How long an application may need to answer again after its writes were held up."""
+
+WasHeld = Callable[[float], Awaitable[bool]]
+"""Whether farmd itself has held up the application's writes within so many seconds, as a resync's freeze does."""
+
+
+async def never_held(_: float) -> bool:
+    """The `WasHeld` of an application without a mirror."""
+    return False
 
 
 CHECK_TRANSITIONS: Transitions = {
@@ -102,10 +112,18 @@ class Standstill:
 class CheckWatch:
     """Repeats one check until `stop`. Calls `news` after each look that changes `good` or `state`."""
 
-    def __init__(self, check: ModuleProbe, pace: LookPace, news: Callable[[], None], subject: str = "it") -> None:
+    def __init__(
+        self,
+        check: ModuleProbe,
+        pace: LookPace,
+        news: Callable[[], None],
+        subject: str = "it",
+        was_held: WasHeld = never_held,
+    ) -> None:
         """`subject` is what the check looks at, in words."""
         self._check = check
         self._subject = subject
+        self._was_held = was_held
         self._pace = pace
         self._news = news
         self._steady = Steadiness(pace.rise, pace.fall)
@@ -129,8 +147,13 @@ class CheckWatch:
         loop = asyncio.get_running_loop()
         patient_until, began_s = 0.0, loop.time()
         while True:
-            before = (self.good, self.state)
-            self.good, self.text, coming_back = await self._look()
+            before, look_began_s = (self.good, self.state), loop.time()
+            good, text, coming_back = await self._look()
+            if not good and await self._was_held(loop.time() - look_began_s + _CATCH_UP_S):
+                self.text = f"{text}, but that does not count while the mirror holds writes up"
+                await self._pause(None)
+                continue
+            self.good, self.text = good, text
             if not coming_back:
                 patient_until = 0.0
             elif not patient_until:

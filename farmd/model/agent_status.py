@@ -60,6 +60,8 @@ class AgentStatus(TypedDict, total=False):
     history: list[dict[str, Any]]
     peer_history: list[dict[str, Any]]
     copies: dict[str, str]
+    set_aside: list[str]
+    """Where this node's own files were put before a resync."""
     mounted: dict[str, str]
     data_path_pid: int | None
     events: list[dict[str, Any]]
@@ -79,6 +81,8 @@ class AgentStatus(TypedDict, total=False):
 
     # Progress.
     stalls: int
+    held_s_ago: float | None
+    """Seconds since a freeze or the peer last held writes up noticeably; None: never in this mount."""
     lag: dict[str, Any]
     dirty: dict[str, Any] | None
     resync: dict[str, Any] | None

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from farmd.checks.kinds import build
 from farmd.checks.looping import LoopingScript
 from farmd.checks.probe import BrokenCheck, CheckContext
-from farmd.checks.watch import CheckWatch, LookPace
+from farmd.checks.watch import CheckWatch, LookPace, WasHeld, never_held
 from farmd.config.module.review import build_fault
 from farmd.config.module.values import CheckPhase, ModuleAction, ModuleCheck, ModuleConfig
 from farmd.host.cgroups import ControlGroup
@@ -40,6 +40,8 @@ class ModuleChecks:
         self._config, self._scripts, self._outside = config, scripts, outside
         self._group, self._on_news = group, on_news
         self.untried = untried
+        self.was_held: WasHeld = never_held
+        """Set for a module with a mirror. Checks that ask the application do not fail while the mirror holds it up."""
         self._watches: dict[str, tuple[ModuleCheck, CheckWatch | LoopingScript]] = {}
         self._said: dict[str, ResourceState] = {}
         """Resources that scripts set themselves."""
@@ -144,14 +146,20 @@ class ModuleChecks:
         environment = self._scripts.environment
         group = ControlGroup(f"{self._group}/{check.resource.replace('/', '_')}")
         first_s = _FIRST_GOOD_S * patience if check.kind in ANSWERS else 0.0
+        was_held = self._was_held if self._config.pair and check.kind in ANSWERS else None
         if check.goes_on:
             script = self._config.scripts / check.target
             argv = [str(script), self._config.name, check.resource, *check.argument_words()]
-            return LoopingScript(argv, group, environment, self._looked, first_s)
+            return LoopingScript(argv, group, environment, self._looked, first_s, was_held)
         daemon = self._outside
         around = CheckContext(self._config.scripts, environment, daemon.module_state, group, daemon.reached)
         pace = LookPace(check.interval_s, check.timeout_s, check.rise, check.fall, first_s)
-        return CheckWatch(build(check, around), pace, lambda: self._news(check.resource), check.target)
+        return CheckWatch(
+            build(check, around), pace, lambda: self._news(check.resource), check.target, was_held or never_held
+        )
+
+    async def _was_held(self, within_s: float) -> bool:
+        return await self.was_held(within_s)
 
     def _news(self, resource: str) -> None:
         if resource in self._watches:

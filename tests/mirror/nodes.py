@@ -34,9 +34,9 @@ from farmd.client import Client
 from farmd.cluster.protocol.values.binary import roll_text
 from farmd.config.mirror.reader import FILE, WANTED, load
 from farmd.mirror.datapath import covers
-from farmd.mirror.datapath.covers import APART, BACKING, COPY, is_covered
-from farmd.mirror.datapath.directories import POINT, cover_all
-from farmd.mirror.datapath.kernel_mounts import mounted_in
+from farmd.mirror.datapath.covers import is_covered
+from farmd.mirror.datapath.directories import cover_all
+from farmd.mirror.datapath.mount_places import BACKING, fuse_point, mounts
 from farmd.model.nodes import NodeId
 from farmd.model.view import first_roll
 from farmd.registers.voter_disk import ROLL
@@ -97,13 +97,23 @@ class MirrorNode:
         If the agent is stopped, this mounts the copies as the agent would.
         """
         folder = self.state / "m"
-        below = folder / BACKING
-        if is_covered(self.places["data"]) and not mounted_in(folder) and not self.pids():
+        if is_covered(self.places["data"]) and not covers.own_mounts(folder) and not self.pids():
             covers.open_copies(load(folder), folder)
+        below = self.backing
         return [
             (below / name if self.several else below) if is_covered(place) else place
             for name, place in self.places.items()
         ]
+
+    @property
+    def backing(self) -> Path:
+        """Where its agent writes to the copy."""
+        return mounts(self.state / "m") / BACKING
+
+    @property
+    def point(self) -> Path:
+        """Where its agent mounts the FUSE file system."""
+        return fuse_point(self.state / "m")
 
     @property
     def data(self) -> Path:
@@ -282,11 +292,8 @@ class MirrorNode:
     def take_away(self) -> None:
         """Remove its mounts, its network namespace and its disks."""
         for _ in range(4):
-            folder = self.state / "m"
-            inner = [folder / BACKING, folder / COPY, folder / POINT]
-            below = [each for place in inner[:2] for each in place.glob("*/")] if self.several else []
-            points = map(str, [*self.places.values(), *inner, *below, folder / APART])
-            subprocess.run(["umount", "-l", *points], capture_output=True, check=False)
+            subprocess.run(["umount", "-l", *map(str, self.places.values())], capture_output=True, check=False)
+        covers.close_copies(self.state / "m")
         subprocess.run(["ip", "netns", "delete", self.netns], capture_output=True, check=False)
         try:
             if self.disk is not None:

@@ -17,7 +17,6 @@ import pytest
 
 from farmd.base.files.handles import scoped
 from farmd.mirror.datapath.copy_state import UNTRUSTED
-from farmd.mirror.datapath.covers import BACKING
 from farmd.mirror.datapath.directories import cover_all
 from farmd.mirror.datapath.flag_file import FlagFile
 from tests.mirror.nodes import MirrorNode, TwoNodes, begin, equal
@@ -196,7 +195,7 @@ def test_a_node_whose_own_mount_of_the_copy_was_taken_away_names_its_way_back() 
     with TwoNodes("eum") as nodes:
         two = nodes.two
         begin(nodes)
-        run("umount", "-l", two.state / "m" / BACKING)
+        run("umount", "-l", two.backing)
         two.wait("naming the way out", lambda status: "`farmctl mirror stop m`" in status["trouble"], 10)
         two.ctl("stop")
         two.ctl("start")

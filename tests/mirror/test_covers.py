@@ -19,10 +19,10 @@ from farmd.daemon.api.backend import ServerBackend
 from farmd.install import layout
 from farmd.mirror.datapath import covers
 from farmd.mirror.datapath.copy_state import MUST_COMPARE_ALL
-from farmd.mirror.datapath.covers import BACKING, NOTICE, cover, is_covered
+from farmd.mirror.datapath.covers import NOTICE, cover, is_covered, own_mounts
 from farmd.mirror.datapath.directories import UNWATCHED, cover_all, flag_uncovered_copies
 from farmd.mirror.datapath.flag_file import FlagFile
-from farmd.mirror.datapath.kernel_mounts import is_ours, layers, mounted_in
+from farmd.mirror.datapath.kernel_mounts import is_ours, layers
 from farmd.mirror.datapath.removal import remove
 from farmd.mirror.protocol.generation import Generation
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
@@ -359,7 +359,7 @@ def test_a_primary_that_was_uncovered_steps_down_and_either_copy_can_serve(
         place = one.places["data"]
         (place / "table").write_text("rows")
         assert (place / "table").read_text() == "rows"
-        uncover = uncover.format(place, backing=one.state / "m" / BACKING)
+        uncover = uncover.format(place, backing=one.backing)
         _below(place, "printf 'an old backup' >table", uncover).wait()
         status = one.wait("told of it", lambda status: "was uncovered" in status["trouble"], 20)
         assert status["role"] != "primary"
@@ -414,7 +414,7 @@ def test_a_program_that_got_below_the_cover_is_named_until_it_ends(tmp_path: Pat
         begin(nodes)
         place = two.places["data"]
         # "It is not mounted?"
-        mount = f"mount --bind {two.state}/m/{BACKING} {{}}"
+        mount = f"mount --bind {two.backing} {{}}"
         with _below(place, "while date >>rows; do sleep 0.02; done", mount) as program:
             try:
                 name = f"sh (pid {program.pid})"
@@ -621,7 +621,7 @@ def test_a_stopped_mirror_does_not_keep_its_file_system_in_use() -> None:
         assert two.disk is not None
         for _ in range(2):
             two.ctl("stop")
-            assert mounted_in(two.state) == []
+            assert own_mounts(two.state / "m") == []
             assert is_covered(two.places["data"])
             subprocess.run(["umount", str(two.places["data"])], check=True)
             unmount(two.disk.point)

@@ -14,7 +14,6 @@ from pathlib import Path
 import pytest
 
 from farmd.base.files.durable import sync_folder
-from farmd.mirror.datapath.covers import BACKING
 from farmd.mirror.datapath.kernel_mounts import is_ours
 from tests.mirror.nodes import DEADLINE_S, Failed, MirrorNode, TwoNodes, begin, equal, mutated
 from tests.mirror.operations import Actor, Planner, name_fd, prepare
@@ -359,7 +358,7 @@ def test_nodes_whose_directories_have_other_names_do_not_replicate() -> None:
         one.ctl("promote", "--accept", "first", "--force")
         status = one.wait("refused", lambda status: "not created alike" in status["trouble"])
         assert "the peer has the directories data, wal" in status["trouble"]
-        assert (two.state / "m" / BACKING / "log/own").exists()
+        assert (two.backing / "log/own").exists()
 
 
 def test_nodes_whose_images_are_in_different_directories_say_in_which() -> None:
@@ -385,4 +384,4 @@ def test_a_start_without_one_of_the_directories_is_refused() -> None:
         place.rmdir()
         assert f"{place}: it cannot be opened" in str(one.ctl("start", code=1)["stderr"])
         assert _mounted(one) == [False, False]
-        assert subprocess.run(["mountpoint", "-q", one.state / "m/mount"], check=False).returncode != 0
+        assert subprocess.run(["mountpoint", "-q", one.point], check=False).returncode != 0

@@ -438,7 +438,7 @@ def test_the_check_fails_while_the_primarys_disk_is_full() -> None:
 
 
 def test_the_secondarys_full_disk_holds_applications_up_and_then_leaves_it_a_whole_copy() -> None:
-    with TwoNodes("ffs", disks={1: "256M", 2: "64M"}, peer_timeout_s=2.0) as nodes:
+    with TwoNodes("ffs", disks={1: "256M", 2: "64M"}, peer_timeout_s=2.0, standby_timeout_s=6) as nodes:
         one, two = nodes.nodes
         begin(nodes)
         (one.data / "before").write_text("on both")

@@ -48,7 +48,7 @@ LogKeeper._apply = _apply
 
 
 def impatient(tag: str) -> TwoNodes:
-    return TwoNodes(tag, disks={1: "128M"}, peer_timeout_s=1.0, hold_s=2.0, freeze_s=1.0)
+    return TwoNodes(tag, disks={1: "128M"}, peer_timeout_s=1.0, disk_timeout_s=36, hold_s=2.0, freeze_s=1.0)
 
 
 def test_a_primary_whose_data_path_is_deadlocked_steps_down(tmp_path: Path) -> None:
@@ -86,7 +86,10 @@ def test_a_data_path_that_waits_for_its_disk_is_not_taken_for_deadlocked() -> No
 
 def test_a_primary_tells_that_its_data_disk_hangs_and_that_it_answers_again() -> None:
     """The activity log is on another disk, so the data path answers the agent all the time."""
-    with ThreadPoolExecutor(1) as program, TwoNodes("hdh", second="ext4", peer_timeout_s=2.0) as nodes:
+    with (
+        ThreadPoolExecutor(1) as program,
+        TwoNodes("hdh", second="ext4", peer_timeout_s=2.0, disk_timeout_s=72) as nodes,
+    ):
         one = nodes.one
         begin(nodes)
         (one.state / "m" / WANTED).touch()  # Only then does `farmctl status` judge the mirror.
@@ -117,12 +120,6 @@ def test_a_primary_tells_that_its_data_disk_hangs_and_that_it_answers_again() ->
         equal(nodes, one)
 
 
-SOON = """
-from farmd.mirror.node.monitors import hanging_disk
-hanging_disk.HANDOVER_PEER_TIMEOUTS = 4
-"""
-
-
 @contextmanager
 def frozen(node: MirrorNode) -> Iterator[None]:
     """Its second file system takes no changes."""
@@ -150,11 +147,12 @@ def takes_over(nodes: TwoNodes, waiting: Future[None]) -> None:
 
 
 @pytest.mark.parametrize("by", ["itself", "swap"])
-def test_a_primary_whose_disk_stays_frozen_hands_over_and_follows_when_it_thaws(tmp_path: Path, by: str) -> None:
+def test_a_primary_whose_disk_stays_frozen_hands_over_and_follows_when_it_thaws(by: str) -> None:
     with (
         ThreadPoolExecutor(1) as program,
-        mutated(tmp_path, SOON * (by == "itself")),
-        TwoNodes("hho", second="ext4", peer_timeout_s=2.0, arbiter="operator") as nodes,
+        TwoNodes(
+            "hho", second="ext4", peer_timeout_s=2.0, disk_timeout_s=8 if by == "itself" else 72, arbiter="operator"
+        ) as nodes,
     ):
         one, two = nodes.nodes
         begin(nodes)
@@ -178,11 +176,10 @@ def test_a_primary_whose_disk_stays_frozen_hands_over_and_follows_when_it_thaws(
 
 
 @pytest.mark.parametrize("options", [(), ("--image", "64M")], ids=["files", "image"])
-def test_a_primary_whose_only_disk_answers_nothing_hands_over(tmp_path: Path, options: tuple[str, ...]) -> None:
+def test_a_primary_whose_only_disk_answers_nothing_hands_over(options: tuple[str, ...]) -> None:
     with (
         ThreadPoolExecutor(1) as program,
-        mutated(tmp_path, SOON),
-        TwoNodes("hhs", *options, disks={1: "256M"}, disk=VolatileDisk, peer_timeout_s=2.0) as nodes,
+        TwoNodes("hhs", *options, disks={1: "256M"}, disk=VolatileDisk, peer_timeout_s=2.0, disk_timeout_s=8) as nodes,
     ):
         begin(nodes)
         table = nodes.one.data / "table"

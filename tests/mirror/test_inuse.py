@@ -17,8 +17,9 @@ from farmd.base.errors import Refused
 from farmd.config.mirror.reader import WANTED, Directory, MirrorConfig, save
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.mirror.datapath import covers, in_use
-from farmd.mirror.datapath.directories import POINT
 from farmd.mirror.datapath.kernel_mounts import mounted_in, top, unmount_all
+from farmd.mirror.datapath.mount_places import BACKING
+from farmd.mirror.datapath.mount_places import mounts as mounts_of
 from tests.mirror.nodes import TwoNodes, begin, equal
 from tests.mirror.test_sharing import run
 
@@ -111,6 +112,7 @@ def data(tmp_path: Path) -> Iterator[Path]:
         run("cp", "/bin/sh", disk / "my data/sh")
         yield disk / "my data"
     finally:
+        covers.close_copies(disk / "folder")
         for place in reversed(mounted_in(disk)):
             unmount_all(place)
 
@@ -153,7 +155,7 @@ def test_a_stopped_mirror_leaves_no_mount_in_a_sandboxed_service_that_started_af
     assert _refusal(data) == ""
     with _program("c.unshare(0x20000); sh('mount --make-rslave /')", data, data.with_name("other")) as name:
         mounts = Path("/proc", name.strip("(pid )"), "mountinfo")
-        assert str(folder / covers.BACKING) in mounts.read_text()
+        assert str(mounts_of(folder) / BACKING) in mounts.read_text()
         covers.close_copies(folder)
         assert str(folder) not in mounts.read_text()
 
@@ -203,7 +205,7 @@ def test_a_primary_whose_file_system_is_ended_by_force_steps_down_and_can_serve_
     with TwoNodes("mhf", *options) as nodes:
         one = nodes.one
         begin(nodes)
-        place, point = one.places["data"], one.state / "m" / POINT
+        place, point = one.places["data"], one.point
         target = point if options else place
         ways = [
             f"cd {target}; umount -f {target}",

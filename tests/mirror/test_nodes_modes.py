@@ -15,9 +15,9 @@ from pathlib import Path
 
 import pytest
 
-from farmd.mirror.datapath.image import Image
 from farmd.mirror.datapath.kernel_mounts import layers, top
 from farmd.mirror.datapath.packing import pack
+from tests.mirror.images import PlainImage
 from tests.mirror.nodes import MirrorNode, TwoNodes, begin
 from tests.mirror.trees import differences
 from tests.mirror.writing import until
@@ -190,7 +190,7 @@ def test_an_image_is_never_mounted_twice(tmp_path: Path) -> None:
     """A promotion mounts it, and so does the watch that looks for what somebody unmounted."""
     directory = tmp_path / "data"
     directory.mkdir()
-    image = Image(directory, tmp_path)
+    image = PlainImage(directory, tmp_path)
     pack(image.point, 32 * MB, tmp_path)
     try:
         with ThreadPoolExecutor(4) as threads:

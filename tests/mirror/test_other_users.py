@@ -18,11 +18,11 @@ from farmd.cli.mirror.directories import directories_of
 from farmd.config.mirror.reader import IMAGE_FILE, Directory, MirrorConfig
 from farmd.host import datafolders
 from farmd.mirror.datapath import covers, kernel_mounts
-from farmd.mirror.datapath.image import Image
 from farmd.mirror.datapath.packing import pack, unpack
 from farmd.mirror.node.local import snapshot
 from farmd.mirror.protocol.record import MirrorRecord
 from farmd.model.nodes import NodeId
+from tests.mirror.images import PlainImage
 from tests.mirror.nodes import Failed, TwoNodes, begin
 from tests.mirror.test_sharing import Xfs, run
 
@@ -45,6 +45,7 @@ def top(tmp_path: Path) -> Iterator[Path]:
     (disk.point / "etc/main/shadow").write_text("secret")
     run("chown", "-R", str(USER), disk.point / "15")
     yield disk.point
+    covers.close_copies(disk.point / "m")
     covers.close_copies(disk.point)
 
 
@@ -189,7 +190,7 @@ def test_no_snapshot_is_removed_through_a_link(top: Path) -> None:
 @pytest.mark.parametrize("what", ["cover", "backing", "primary", "image"])
 def test_nothing_is_mounted_through_a_link(top: Path, link: str, target: str, what: str) -> None:
     directory, config = top / "15/main", config_of(top)
-    image = Image(directory, top / "m")
+    image = PlainImage(directory, top / "m")
     pack(image.point, SIZE, top / "m")
     plant(top / link, top / target)
     acts = {
@@ -205,7 +206,7 @@ def test_nothing_is_mounted_through_a_link(top: Path, link: str, target: str, wh
 
 def test_an_image_keeps_the_restrictions_of_its_disk(top: Path) -> None:
     run("mount", "-o", "remount,nosuid,nodev,noexec", top)
-    image = Image(top / "15/main", top / "m")
+    image = PlainImage(top / "15/main", top / "m")
     pack(image.point, SIZE, top / "m")
     image.mount()
     assert os.statvfs(top / "15/main").f_flag & HARMLESS == HARMLESS
@@ -224,7 +225,7 @@ def test_each_directory_of_a_primary_keeps_the_restrictions_of_its_own_disk() ->
 
 @pytest.mark.parametrize("harm", [f"chown {USER} $0", "chmod 666 $0", "mv $0 ../other; ln -s ../other $0"])
 def test_an_image_that_is_not_roots_alone_is_not_used(top: Path, harm: str) -> None:
-    image = Image(top / "15/main", top / "m")
+    image = PlainImage(top / "15/main", top / "m")
     pack(image.point, SIZE, top / "m")
     subprocess.run(["sh", "-ec", harm, IMAGE_FILE], cwd=image.point, check=True)
     for act in (image.mount, lambda: pack(image.point, SIZE, top / "m"), lambda: unpack(image.point, top / "m")):

@@ -22,7 +22,7 @@ from farmd.base.files.handles import scoped
 from farmd.config.mirror.reader import Directory, MirrorConfig, save
 from farmd.host import datafolders
 from farmd.mirror.datapath import directory_identity
-from farmd.mirror.datapath.covers import BACKING, backing
+from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.directories import refuse_subvolumes
 from farmd.mirror.node.local.clone import DirectoryClone
 from farmd.mirror.node.local.snapshot import CopySnapshot, share_tree
@@ -145,7 +145,10 @@ def test_a_damaged_snapshot_is_neither_promised_nor_taken_back(harm: str) -> Non
         assert {path.name: path.read_bytes() for path in two.data.iterdir()} == mixture
 
 
-def test_a_copy_is_taken_back_on_a_full_disk_and_through_no_symbolic_link(btrfs: Path) -> None:
+def test_a_copy_is_taken_back_on_a_full_disk_and_through_no_symbolic_link(
+    btrfs: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("farmd.mirror.datapath.mount_places.ALL_MOUNTS", btrfs.parent / "run")
     directory, folder, outside = Directory(str(btrfs / "data")), btrfs.parent / "m", btrfs.parent / "outside"
     data = btrfs / "data"
     for each in (folder / "receiver", backing(folder, directory).parent, data / "folder", outside):
@@ -217,7 +220,7 @@ def test_a_bad_block_on_the_primary_sends_people_to_the_other_node(obeys: bool) 
             at = blocks.find(right[8192:8256])
             blocks[at : at + 6] = b"rotten"
             blocks.flush()
-        with scoped(os.open(one.state / "m" / BACKING / "table", os.O_RDONLY)) as fd:
+        with scoped(os.open(one.backing / "table", os.O_RDONLY)) as fd:
             os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
             with pytest.raises(OSError, match="Input/output"):
                 os.pread(fd, 4096, 8192)
@@ -372,7 +375,7 @@ def rot(one: MirrorNode, name: str, mark: bytes) -> None:
         at = blocks.find(mark)
         blocks[at : at + 4] = b"XXXX"
         blocks.flush()
-    for path in (one.state / "m/apart/backing" / name, one.data / name):
+    for path in (one.backing / name, one.data / name):
         with scoped(os.open(path, os.O_RDONLY)) as fd:
             os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
 

@@ -59,7 +59,8 @@ def link_warnings(data: dict[str, Any]) -> list[str]:
 def _copies(data: dict[str, Any]) -> list[str]:
     """Where people can read this node's copy. On the primary that is the directory itself."""
     places = data.get("copies", {}).values()
-    return [f"  copy here   {', '.join(places)} (read-only)"] if places and data["role"] != "primary" else []
+    copy = [f"  copy here   {', '.join(places)} (read-only)"] if places and data["role"] != "primary" else []
+    return [*copy, *(f"  set aside   {place}" for place in data.get("set_aside", ()))]
 
 
 def _directories(data: dict[str, Any]) -> list[str]:
@@ -83,8 +84,8 @@ def next_steps(config: MirrorConfig, *, is_first: bool) -> str:
     where = f"on the node whose files you want to keep (they replace the other node's files):\n  {promote}"
     if not is_first:
         known = (
-            "After `start` this node becomes a copy as soon as the other node is primary. That DELETES or overwrites "
-            f"what is in {listed([str(path) for path in config.paths])} now: first save what you need."
+            "After `start` this node becomes a copy as soon as the other node is primary. What is in "
+            f"{listed([str(path) for path in config.paths])} now is then set aside, and replaced."
         )
         return f"\n{known}\nNext, on both nodes:\n  {start}\nIf the mirror is new, {where}"
     keys = ""

@@ -44,6 +44,8 @@ TRIAL_WANTED, TRIAL_RUNNING, TRIAL_RESULT = "trial-wanted", "trial-running", "tr
 """Files that farmd shares with the process that starts an application on a clone (`farmd.mirror.node.trial`)."""
 ACKS = ("strict", "barrier", "async")
 MIN_IMAGE_BYTES = 16 << 20
+MIN_STANDBY_TIMEOUT_S, MIN_DISK_TIMEOUT_S, MAX_TIMEOUT_S = 1, 5, 3600
+"""A standby test pauses the stream for 0.8 s, and the agent looks at its disk once a second."""
 _NAME = re.compile(r"[a-z0-9][a-z0-9-]{0,31}")
 _ID = re.compile(r"[0-9a-f]{32}")
 _CORRECT = "Correct it and try again"
@@ -89,6 +91,9 @@ class MirrorConfig:
     """Folder with `ca.pem`, `node.pem` and `node.key`; None: nothing is encrypted or authenticated."""
     peer_timeout_s: float = 5.0
     """A peer that is silent for this long counts as lost. 1 at least."""
+    standby_timeout_s: float = 0.0
+    disk_timeout_s: float = 0.0
+    """See `stall_s` and `handover_s`. 0: as `peer_timeout_s` implies."""
     hold_s: float = 30.0
     """A primary steps down when neither the peer nor the arbiter has answered for this long. Suspended I/O fails."""
     freeze_s: float = 5.0
@@ -105,6 +110,16 @@ class MirrorConfig:
     def other(self) -> int:
         """The peer's number."""
         return 3 - self.node
+
+    @property
+    def stall_s(self) -> float:
+        """A primary goes on alone when its peer has held up a program for this long. By default 2 s."""
+        return self.standby_timeout_s or max(2.0, 0.4 * self.peer_timeout_s)
+
+    @property
+    def handover_s(self) -> float:
+        """A primary hands over when its disk has hung for this long. By default 30 s."""
+        return self.disk_timeout_s or 6 * self.peer_timeout_s
 
     @property
     def shape(self) -> dict[str, Any]:
@@ -220,6 +235,9 @@ def _faults(config: MirrorConfig) -> Iterator[tuple[tuple[str | int, ...], BadRe
         ),
         "ack": (config.ack in ACKS, f"the ways to acknowledge are {', '.join(ACKS)}"),
     }
+    for key, least_s in (("standby_timeout_s", MIN_STANDBY_TIMEOUT_S), ("disk_timeout_s", MIN_DISK_TIMEOUT_S)):
+        timeout_s = getattr(config, key)
+        top[key] = (timeout_s == 0 or least_s <= timeout_s <= MAX_TIMEOUT_S, f"give {least_s} to {MAX_TIMEOUT_S}")
     for key, (right, cause) in top.items():
         if not right:
             yield (key,), BadRequest(f"{key} {getattr(config, key)}", cause, _CORRECT)

@@ -37,6 +37,8 @@ class MirrorFile(Table):
     ack: str = _LEFT_OUT
     keys: FilePath | None = _LEFT_OUT
     peer_timeout_s: Annotated[float, Field(allow_inf_nan=False)] = _LEFT_OUT
+    standby_timeout_s: float = _LEFT_OUT
+    disk_timeout_s: float = _LEFT_OUT
     hold_s: Annotated[float, Field(ge=0, allow_inf_nan=False)] = _LEFT_OUT
     freeze_s: Annotated[float, Field(gt=0, allow_inf_nan=False)] = _LEFT_OUT
     rate_bytes_s: Annotated[int, Field(ge=0)] = _LEFT_OUT

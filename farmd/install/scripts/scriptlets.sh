@@ -101,12 +101,12 @@ uncover() {
 }
 
 covers=' - tmpfs farmd-cover'
-all_mounts="$covers| - fuse[.]farmd-mirror|^[^ ]+ [^ ]+ [^ ]+ [^ ]+ /var/lib/farmd/"
+all_mounts="$covers| - fuse[.]farmd-mirror|^[^ ]+ [^ ]+ [^ ]+ [^ ]+ (/var/lib/farmd|/run/farmd-mirrors)/"
 
 after_removal() {
     reload_units
     rm -rf /run/farmd
-    # Databases find their files again. And the files of a mirrored directory can also be reached in /var/lib/farmd:
+    # Databases find their files again. And the previous release has mounted those files in /var/lib/farmd, too:
     # whoever deletes that folder would delete them.
     uncover "$all_mounts"
 }

@@ -2,11 +2,12 @@
 """Covers the replicated directories on both nodes, so that programs cannot write to a copy without the mirror.
 
     DIRECTORY       the cover: an empty read-only file system with a text that says why. The primary mounts over it
-    FOLDER/apart/backing
+    MOUNTS/apart/backing
                     the backing directory (the real one, under the cover), for the mirror's own processes
     FOLDER/copy     the same, read-only, for people
 
-FOLDER (`folder` in the code) is the mirror's folder, where the agent keeps its own files.
+FOLDER (`folder` in the code) is the mirror's folder, where the agent keeps its own files. MOUNTS is in /run: see
+`mount_places`.
 
 `apart` is a small tmpfs. It keeps out programs that walk through one file system, such as `find / -xdev ... -exec
 chown`. They would otherwise reach the backing directory, and change the copy without the mirror.
@@ -50,9 +51,9 @@ from farmd.mirror.datapath.kernel_mounts import (
     top,
     unmount_all,
 )
+from farmd.mirror.datapath.mount_places import APART, BACKING, POINT, mounts, new_mounts
 
-APART, COPY = "apart", "copy"
-BACKING = f"{APART}/backing"
+COPY = "copy"
 NOTICE = "MIRROR-IS-NOT-MOUNTED-HERE.txt"
 _WARNING = "THESE-ARE-THE-REAL-DATA--DO-NOT-DELETE"
 """The name of an empty file that warns people: in the output of `du`, `backing` looks like a spare copy."""
@@ -76,7 +77,7 @@ The flag stays set until this copy is promoted, or a resync has overwritten it.
 
 def backing(folder: Path, directory: Directory) -> Path:
     """Where the mirror's processes reach the backing directory. What others write there is not replicated."""
-    return folder / BACKING / directory.name
+    return mounts(folder) / BACKING / directory.name
 
 
 def copy_path(folder: Path, directory: Directory) -> Path:
@@ -116,12 +117,13 @@ def had_cover(folder: Path) -> bool:
 
 
 def open_copies(config: MirrorConfig, folder: Path) -> None:
-    """Mount the backing directories in `folder`, without uncovering them. The caller must hold the agent's lock."""
+    """Mount the backing directories at `backing`, without uncovering them. The caller must hold the agent's lock."""
     close_copies(folder)  # a killed run may have left mounts of a file system that was replaced since
-    with _explained(folder / APART):
-        (folder / APART).mkdir(mode=0o700, exist_ok=True)
-        mount_empty_tmpfs(folder / APART)
-        (folder / APART / _WARNING).touch()
+    with _explained(apart := new_mounts(folder) / APART):
+        for made in (apart.parent.parent, apart.parent, apart):
+            made.mkdir(mode=0o700, exist_ok=True)
+        mount_empty_tmpfs(apart)
+        (apart / _WARNING).touch()
     for each in config.directories:
         place, readable = backing(folder, each), copy_path(folder, each)
         with _explained(Path(each.path)):
@@ -168,15 +170,24 @@ def _note_use(folder: Path, path: Path, programs: list[str]) -> Refused:
     return Refused(str(path), cause, "Stop, unmount or detach them. Use the directory again when this node is primary")
 
 
+def own_mounts(folder: Path) -> list[Path]:
+    """What is mounted in the mirror's folder, and in its MOUNTS. Each list ends with its latest mount."""
+    return [*mounted_in(new_mounts(folder)), *mounted_in(folder)]
+
+
 def close_copies(folder: Path) -> None:
-    """Unmount everything in `folder`. Else a stopped mirror would keep the directory's file system in use."""
-    for place in reversed(mounted_in(folder)):
+    """Unmount all of `own_mounts`. Else a stopped mirror would keep the directory's file system in use."""
+    homes = (folder, new_mounts(folder))
+    for place in reversed(own_mounts(folder)):
         unmount_all(place)
-        if [each.path for each in MountTable().way_to(place)[-1:]] == [folder / APART]:
+        if any(each.path in [home / APART for home in homes] for each in MountTable().way_to(place)[-1:]):
             # A sandboxed service that started after the mirror has a copy of this mount, and no unmount in `apart`
             # reaches that copy. The kernel unmounts all copies when their mount point is removed.
             with suppress(OSError):
                 place.rmdir()
+    for place in (*(home / name for home in homes for name in (APART, POINT)), new_mounts(folder)):
+        with suppress(OSError):
+            place.rmdir()
 
 
 @contextmanager
@@ -315,12 +326,12 @@ def uncover(config: MirrorConfig, folder: Path) -> None:
     """Remove the covers, and what is mounted in `folder`: the directories are ordinary ones again.
 
     The caller must hold the agent's lock. Raises KernelError if something stays mounted. Then `folder` must not be
-    deleted: the mount `backing` in it leads to the replicated files.
+    deleted: a mount in it may lead to the replicated files.
     """
     for path in config.paths:
         unmount_all(path, _is_cover)
     close_copies(folder)
-    if stays := [*mounted_in(folder), *filter(is_covered, config.paths)]:
+    if stays := [*own_mounts(folder), *filter(is_covered, config.paths)]:
         places = " ".join(map(str, stays))
         raise KernelError(f"mirror {config.name}", f"{places} cannot be unmounted", "Unmount it, then try again")
 

@@ -24,9 +24,8 @@ from farmd.mirror.datapath.copy_state import MUST_COMPARE_ALL, read_record
 from farmd.mirror.datapath.filesystem import compose
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.datapath.kernel_mounts import COVER, abort, layers, top, unmount_fuse
+from farmd.mirror.datapath.mount_places import fuse_point
 
-POINT = "mount"
-"""The mount point of the FUSE file system, in the mirror's folder. Bind mounts show it at the directories' paths."""
 UNWATCHED = "unwatched"
 """A file of this name in the mirror's folder says that the server has run without an agent that watches the covers.
 
@@ -140,9 +139,9 @@ def _cover_mirror(folder: Path) -> Iterator[tuple[str, FarmError | None]]:
 def clear(config: MirrorConfig, folder: Path) -> None:
     """Unmount the FUSE mounts of earlier data paths. Covers stay. The caller must hold the agent's lock."""
     # The kernel does not abort a killed data path's FUSE connection while one of its threads waits for the disk.
-    abort(folder / POINT)
+    abort(point := fuse_point(folder))
     moved = [place for path in config.paths for place in covers.places_of_cover(path) if place != path]
-    for path in (*config.paths, *moved, folder / POINT):
+    for path in (*config.paths, *moved, point):
         unmount_fuse(path)
 
 
@@ -163,7 +162,7 @@ def open_root(config: MirrorConfig, folder: Path) -> int:
     try:
         for each in config.directories:
             opened.append(_open(covers.backing(folder, each), config))
-        (folder / POINT).mkdir(mode=0o700, exist_ok=True)
+        fuse_point(folder).mkdir(mode=0o700, exist_ok=True)
         return compose([each.name for each in config.directories], opened) if config.several else os.dup(opened[0])
     finally:
         for fd in opened:

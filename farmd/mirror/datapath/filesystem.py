@@ -124,6 +124,7 @@ class Stats:
     lag_frames: int
     waiting: int
     stalls: int
+    held_at_ns: int
     changes_answered: int
     changes_ns: int
     syncs_answered: int
@@ -217,6 +218,10 @@ class MirrorFileSystem:
     def detach(self) -> None:
         """Treat the peer as lost: changes wait until `go_alone`, `refuse` or the next `attach`."""
         self._lib.mirror_detach(self._fs)
+
+    def limit_stall(self, stall_ms: int) -> None:
+        """Treat a peer as lost that has held up a program's change for this long."""
+        self._lib.mirror_limit_stall(self._fs, min(stall_ms, 2**32 - 1))
 
     def freeze(self) -> None:
         """Freeze changes until `thaw`. On return no change is under way.

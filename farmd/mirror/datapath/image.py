@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Image mode: replicates one file. The ext4 in it is mounted over the directory while this node is primary.
 
-    DIRECTORY/farmd.image --- FUSE at FOLDER/mount ---> loop device, direct I/O ---> ext4 mounted at DIRECTORY
+    DIRECTORY/farmd.image --- FUSE at MOUNTS/mount ---> loop device, direct I/O ---> ext4 mounted at DIRECTORY
 
 All that ext4 writes goes through the mirror's file system. An fsync in the image becomes a flush of the loop device.
 That becomes an fsync of the file, which returns when both disks have it. Making a small file waits for no network
@@ -26,8 +26,8 @@ from farmd.base.files.links import open_folder
 from farmd.base.files.mount_table import MountTable
 from farmd.config.mirror.reader import IMAGE_FILE
 from farmd.mirror.datapath.beneath import open_regular
-from farmd.mirror.datapath.directories import POINT
 from farmd.mirror.datapath.kernel_mounts import restrictions_at, top, unmount
+from farmd.mirror.datapath.mount_places import fuse_point
 
 BLOCK_BYTES = 4096
 OPTIONS = "errors=remount-ro"
@@ -57,12 +57,15 @@ class Image:
     def __init__(self, directory: Path, folder: Path, name: str = "") -> None:
         """`name`: the directory's name in the mirror, if the mirror has several directories."""
         self._directory, self._file = directory, Path(name, IMAGE_FILE)
-        self.point = folder / POINT
-        """Where the mirror's own file system is mounted."""
-        self.point.mkdir(mode=0o700, exist_ok=True)
+        self._folder = folder
         self._mounting = threading.Lock()
         self._loop = ""
         """The path of the loop device that `mount` has used last."""
+
+    @property
+    def point(self) -> Path:
+        """Where the mirror's own file system is mounted."""
+        return fuse_point(self._folder)
 
     def mount(self) -> bool:
         """Mount the ext4 at the directory; it replays its journal. False: it is mounted already. Raises KernelError.

@@ -34,7 +34,7 @@ _MAP_OF_A_FILE = re.compile(rb"^0*([0-9a-f]+)-0*([0-9a-f]+) \S+ \S+ (\S+ [1-9]\d
 def users(directory: Path, ignored: str, path_under_cover: Path | None = None) -> list[str]:
     """What holds files of a backing directory, such as "name (pid N)"; ten at most. Raises OSError if it is not there.
 
-    `ignored`: a part of a path, such as `covers.BACKING`. Paths that contain it are the mirror's own, and do not count.
+    `ignored`: a part of a path, such as `mount_places.BACKING`. Paths with it are the mirror's own, and do not count.
 
     `path_under_cover`: another path to the backing directory, if `directory` is covered. Giving it has two more
     effects. This process and its children are left out, because the caller is then the agent. And writable mounts that
@@ -70,7 +70,7 @@ def users(directory: Path, ignored: str, path_under_cover: Path | None = None) -
 def users_of_device(device: str, own: Path, below: Path = Path("/"), until_s: float = math.inf) -> list[str]:
     """As `users`, for a mounted file system (`Mount.device`). Never waits for its disk, which may hang.
 
-    `own`: the mirror's folder; the loop device of its image does not count. `below`: only paths below it count.
+    `own`: the mirror's FUSE mount; the loop device of its image does not count. `below`: only paths below it count.
     With the default `below` it also finds programs that stayed after `umount -l`.
     Raises TimedOut if the search has not ended when `time.monotonic` passes `until_s`.
     """

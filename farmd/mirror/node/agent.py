@@ -42,6 +42,7 @@ from farmd.mirror.node.local import absence, disk
 from farmd.mirror.node.local.child import SpareChild
 from farmd.mirror.node.local.files import AgentFiles, core_settings
 from farmd.mirror.node.local.journal import NodeJournal
+from farmd.mirror.node.local.own_files import OwnFiles
 from farmd.mirror.node.local.snapshot import CopySnapshot
 from farmd.mirror.node.monitors.no_primary import PrimaryWatch
 from farmd.mirror.node.monitors.old_application import OldApplication
@@ -55,7 +56,7 @@ from farmd.mirror.node.replication.throttle import Throttle
 from farmd.mirror.protocol import commands as do
 from farmd.mirror.protocol import events as on
 from farmd.mirror.protocol.core import MirrorCore
-from farmd.mirror.protocol.orders import Order, Promote, Stop
+from farmd.mirror.protocol.orders import GiveUp, Order, Promote, Stop
 from farmd.mirror.protocol.state import MirrorPhase
 
 _S = 1_000_000_000
@@ -108,6 +109,8 @@ class Agent:
         self.snapshot = CopySnapshot(folder, config)
         lost = do.MirrorEventType.SNAPSHOT_LOST
         self.snapshot.on_lost = lambda why: self.publish_event(do.PublishEvent(lost, f"this copy: {why}", {}))
+        self.own_files = OwnFiles(config, folder, files.record.record)
+        self.own_files.on_set_aside = self._tell_set_aside
         self.journal = NodeJournal(folder, mirror, tuple(config.exclude), root)
         self._spare = SpareChild(root, files.lock, files.receiver_folder)
         self.primary = PrimarySide(config, folder, files, self._spare.take, self.post, self.peer, self.journal)
@@ -171,6 +174,8 @@ class Agent:
             # Tell the peer now what the last verify found. A resync would do so, but the finding may prevent a resync.
             if self.core.phase is MirrorPhase.PRIMARY:
                 self.resync.last_verify.remind_peer()
+        if isinstance(event, on.CopyTouched):
+            self.own_files.note_stray_writes(self.files.record.written_ns)
         if isinstance(event, on.PeerLost):
             await self._lose_peer(event)
         else:
@@ -223,7 +228,7 @@ class Agent:
             case do.StopServing():
                 await self.primary.unmount()
             case do.StartReceiving():
-                self.secondary.receiving = await self.snapshot.make(command.before)
+                await self._start_receiving(command)
             case do.StopReceiving():
                 await self.secondary.stop()
                 self._urgent = self._event_if_unchanged()
@@ -255,6 +260,8 @@ class Agent:
     async def _recover(self) -> None:
         """At the start: sync the copy, and tell the core whether the activity log can be trusted."""
         await asyncio.to_thread(absence.note_writes_since_stop, self.config, self.folder)
+        if self.journal.bypassed:  # Before the core writes a record.
+            self.own_files.note_stray_writes(self.files.record.written_ns)
         with contextlib.suppress(OSError):
             await asyncio.to_thread(self.journal.sync)
         if self.journal.is_untrusted:
@@ -297,8 +304,19 @@ class Agent:
             return
         self.is_mounting = False
         self.journal.forget_bypass()
+        self.own_files.forget()
         if must_sync:
             self._tasks.start(self._sync_received())
+
+    async def _start_receiving(self, command: do.StartReceiving) -> None:
+        """If this takes long, refuse the resync: the primary waits twice `peer_timeout_s`, and then tries again."""
+        has_snapshot = await self.snapshot.make(command.before)
+        self.secondary.hindrance = await self.own_files.set_aside(self.config.peer_timeout_s)
+        self.secondary.receiving = has_snapshot and not self.secondary.hindrance
+
+    def _tell_set_aside(self, path: str, place: Path) -> None:
+        text = f"this node's own files in {path} are set aside in {place}. Delete them when you do not need them"
+        self.publish_event(do.PublishEvent(do.MirrorEventType.SET_ASIDE, text, {"path": path, "place": place}))
 
     async def _warn_of_cut_off(self) -> None:
         with contextlib.suppress(OSError, FarmError):  # The unmount must follow in any case.
@@ -383,6 +401,9 @@ class Agent:
 
     async def order(self, order: Order, timeout_s: float) -> None:
         """Have the core carry out `order`. Raises its refusal, or TimedOut. A timeout does not cancel the order."""
+        if isinstance(order, GiveUp) and self.own_files.trouble:  # Only these files keep the resync from beginning.
+            self.own_files.forget()
+            return
         answer = asyncio.get_running_loop().create_future()
         self._orders[id(order)] = order, answer
         self.post(on.Ordered(order))

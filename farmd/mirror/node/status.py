@@ -44,7 +44,6 @@ from farmd.mirror.datapath.covers import copy_path
 from farmd.mirror.datapath.kernel_mounts import top
 from farmd.mirror.node.agent import Agent
 from farmd.mirror.node.local.disk import is_image_full, why_unwritable
-from farmd.mirror.node.monitors.hanging_disk import HANDOVER_PEER_TIMEOUTS, HANG_PEER_TIMEOUTS
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.generation import BLANK, Cause, History
 from farmd.mirror.protocol.state import MirrorPhase, PeerSync
@@ -113,6 +112,7 @@ async def agent_status(agent: Agent) -> AgentStatus:
         "history": _history(status.record.history),
         "peer_history": _history(status.peer_history),
         "copies": {each.path: str(copy_path(agent.folder, each)) for each in config.directories},
+        "set_aside": agent.own_files.places,
         "mounted": _mounted(agent) if is_primary else {},
         "data_path_pid": agent.primary.data_path_pid,
         "engine_pid": agent.primary.data_path_pid,
@@ -208,6 +208,7 @@ def _troubles(agent: Agent, *, in_sync: bool, connected: bool) -> AgentStatus:
     differences = agent.resync.last_verify.trouble(in_sync=in_sync)
     of_data = [
         _lack_of_room(agent),
+        agent.own_files.trouble,
         _secondarys_disk_trouble(agent, in_sync=in_sync),
         REPLICAS_DIFFER(cause=differences) if differences else None,
     ]
@@ -279,7 +280,7 @@ def _secondarys_disk_trouble(agent: Agent, *, in_sync: bool) -> Finding | None:
     secondary = agent.peer.hello if is_primary else agent.core.status()
     if in_sync and secondary is not None and secondary.full:
         number = config.other if is_primary else config.node
-        return SECONDARY_FULL(number=number, wait_s=HANG_PEER_TIMEOUTS * config.peer_timeout_s)
+        return SECONDARY_FULL(number=number, wait_s=config.stall_s)
     if agent.core.phase is MirrorPhase.WAITING and agent.core.status().full and _peer_may_serve(agent):
         return STALE_REPLICA_FULL(number=config.node)
     return None
@@ -308,13 +309,14 @@ def _hanging_disk(agent: Agent, *, in_sync: bool) -> Finding:
         kind = DISK_HANGS_NOT_IN_SYNC
     elif agent.failover.is_peer_copy_unwritable:
         kind = DISK_HANGS_PEER_UNWRITABLE
-    limit_s = HANDOVER_PEER_TIMEOUTS * config.peer_timeout_s
-    return kind(cause=agent.hanging_disk, other=config.other, mirror=config.name, limit_s=limit_s)
+    return kind(cause=agent.hanging_disk, other=config.other, mirror=config.name, limit_s=config.handover_s)
 
 
 def _stream(stats: dict[str, Any]) -> AgentStatus:
     lag = {"bytes": stats.get("lag_bytes", 0), "frames": stats.get("lag_frames", 0)}
-    return {"stalls": stats.get("stalls", 0), "lag": lag}
+    held_at_ns = stats.get("held_at_ns", 0)
+    held_s_ago = round((time.monotonic_ns() - held_at_ns) / 1e9, 2) if held_at_ns else None
+    return {"stalls": stats.get("stalls", 0), "held_s_ago": held_s_ago, "lag": lag}
 
 
 def _peer(agent: Agent, *, connected: bool) -> AgentPeer:

@@ -213,6 +213,7 @@ class MirrorEventType(StrEnum):
     DISK_ANSWERS = "mirror.disk-answers"
     DISK_FULL = "mirror.disk-full"
     SNAPSHOT_LOST = "mirror.snapshot-lost"
+    SET_ASIDE = "mirror.set-aside"
     PEER_SLOW = "mirror.peer-slow"
 
 

@@ -9,7 +9,7 @@ A primary whose disk hangs cannot sync it, but the disk may answer again. So the
 `stop` without `force`. Two kinds of orders get past that check: an order given before the agent noticed the hang, and
 the `Stop` that the agent gives itself on a signal. Such an order waits in `resign_order` until the disk answers. The
 primary steps down instead of waiting if an order has `force`, or once the hang has lasted for
-`node.hangingdisk.HANDOVER_PEER_TIMEOUTS` times `peer_timeout_s` (three minutes by default).
+`MirrorConfig.handover_s`.
 
 Unlike a primary that resigns, a primary that *steps down* (`claims.step_down`) stops serving at once, and syncs no
 disk. The copies are then as after a crash.

@@ -197,6 +197,7 @@ class SimAgent(agent.Agent):
             throttle=SimpleNamespace(shown=dict),
             comparisons=SimpleNamespace(job=None),
             files=SimpleNamespace(image=None),
+            own_files=SimpleNamespace(places=[], trouble=None),
             journal=SimpleNamespace(is_untrusted=False, bypassed=""),
         )
         self.questions = ArbiterQuestions(self)

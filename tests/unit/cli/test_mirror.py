@@ -361,11 +361,11 @@ def test_create_refuses_a_store_that_ignores_conditions(
     assert _farmctl(capsys, *words)[0] == 0
 
 
-def test_create_on_the_second_node_names_what_its_start_may_delete(
+def test_create_on_the_second_node_names_what_its_start_may_replace(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     _, out, _ = _farmctl(capsys, *_create(tmp_path, "--id", "ab" * 16))
-    assert out.index(f"DELETES or overwrites what is in {tmp_path / 'data'} now") < out.index("farmctl mirror start")
+    assert out.index(f"{tmp_path / 'data'} now is then set aside") < out.index("farmctl mirror start")
 
 
 @pytest.mark.parametrize("words", [("status",), ("status", "db"), ("swap", "db")])

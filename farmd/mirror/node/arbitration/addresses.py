@@ -35,7 +35,7 @@ _NOT_PRIMARY = (MirrorPhase.WAITING, MirrorPhase.CLAIMING, MirrorPhase.TARGET, M
 
 
 class AddressWatch:
-    """Reads the node's `mirror.toml` every two seconds, and makes the agent use the addresses in it.
+    """Reads the node's `mirror.toml` every two seconds, and makes the agent use the addresses and timers in it.
 
     Each time it also tells `FailoverCheck` to send this node's faults to the peer.
     It has the register read when that is due, but only while the peer is connected or this node goes on alone.
@@ -107,6 +107,10 @@ class AddressWatch:
             with contextlib.suppress(OSError):  # The server may not have the address yet.
                 await agent.peer.move(new.listen)
         agent.config = agent.peer.config = replace(agent.config, listen=agent.peer.config.listen, peer=new.peer)
+        timers = replace(agent.config, standby_timeout_s=new.standby_timeout_s, disk_timeout_s=new.disk_timeout_s)
+        if timers != agent.config:
+            agent.config = timers
+            await agent.primary.limit_stall(timers.stall_s)
         now, wanted = agent.core.status(), new.arbiter
         if wanted != agent.config.arbiter and self._may_change_to(wanted):
             changed = replace(agent.config, arbiter=wanted)

@@ -55,7 +55,7 @@ class RecordFile:
         if not path.exists():
             reserve(path, bytes(SLOT_BYTES), 2)
         self._fd = os.open(path, os.O_RDWR | os.O_CLOEXEC | os.O_DSYNC, 0o600)
-        data = os.pread(self._fd, 2 * SLOT_BYTES, 0)
+        data, about = os.pread(self._fd, 2 * SLOT_BYTES, 0), os.fstat(self._fd)
         try:
             found = decode_slots(data)
         except RecordDamaged as error:
@@ -70,6 +70,12 @@ class RecordFile:
         self._counter = found[1] if found else 0
         if self.record is not None:
             self._write_older_slot(self.record)  # That slot may be damaged, or a crash came before it was written.
+            os.utime(self._fd, ns=(about.st_atime_ns, about.st_mtime_ns))
+
+    @property
+    def written_ns(self) -> int:
+        """When a new record was last written, by the wall clock."""
+        return os.fstat(self._fd).st_mtime_ns
 
     def write(self, record: MirrorRecord) -> None:
         """Write `record`; durable on return."""

@@ -63,6 +63,7 @@ class Mounting:
             "refuse": lambda _, __: self._fs.refuse(),
             "detach": self._detach,
             "await-acks": lambda order, _: self._fs.await_acks(order.get("timeout_ms", 10_000)),
+            "limit-stall": lambda order, _: self._fs.limit_stall(order["stall_ms"]),
             "freeze": self._freeze,
             "thaw": lambda _, __: self._fs.thaw(),
             "checkpoint": self._checkpoint,
@@ -110,6 +111,7 @@ class Mounting:
         # Opened before the mount, which may hide the directory.
         self._root = os.open(settings.backing, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         fs = MirrorFileSystem(settings)
+        fs.limit_stall(order.get("stall_ms", 0))
         try:
             self._mounted = LogKeeper(
                 fs,

@@ -2,8 +2,8 @@
 """Notices that a node's disk hangs. Such a disk reports no error, so both nodes still say "in sync".
 
 The agent only looks at the data path's threads in /proc, so no write becomes slower. The status shows a hanging disk
-soon. The core hands over much later, because a disk may answer again: it may only be frozen for a snapshot, or
-multipath may be switching to another route to it.
+soon. The core hands over later (`MirrorConfig.handover_s`), because a disk may answer again: it may only be frozen for
+a snapshot, or multipath may be switching to another route to it.
 
 A data path cannot end while one of its threads waits for a disk. So a primary that steps down meanwhile kills the
 data path, and does not wait. The disk counts as hanging until that process is gone: its last system calls may still
@@ -19,9 +19,7 @@ from farmd.mirror.node.local.deadlock import FUSE_THREAD_NAME, threads_of
 from farmd.mirror.protocol.events import DiskHangs
 
 HANG_PEER_TIMEOUTS = 3
-"""A disk counts as hanging after this many `peer_timeout_s`. A primary waits equally long for its peer's disk."""
-HANDOVER_PEER_TIMEOUTS = 36
-"""The primary hands over after this many `peer_timeout_s`: by default 180 s. Linux gives a lost iSCSI path 120 s."""
+"""A disk counts as hanging after this many `peer_timeout_s`, or after half of the time until the handover."""
 
 
 class DiskWaits:
@@ -44,17 +42,17 @@ class DiskWaits:
 
 async def watch_for_hanging_disk(agent: Agent) -> None:
     """Keep `agent.hanging_disk` and `agent.primary.is_stuck` up to date, and tell the core."""
-    waits, primary, timeout_s = DiskWaits(), agent.primary, agent.config.peer_timeout_s
-    limit_s = HANG_PEER_TIMEOUTS * timeout_s
+    waits, primary = DiskWaits(), agent.primary
     while True:
         await asyncio.sleep(1)
+        limit_s = min(HANG_PEER_TIMEOUTS * agent.config.peer_timeout_s, agent.config.handover_s / 2)
         if primary.has_unreaped_data_path:
             continue
         waits.look(threads_of(primary.data_path_pid) if primary.data_path_pid else [])
         stuck, was_hanging = waits.stuck(limit_s), bool(agent.hanging_disk)
         primary.is_stuck, agent.hanging_disk = bool(stuck), _cause(agent, stuck, limit_s) if stuck else ""
         if stuck or was_hanging:
-            is_overdue = bool(waits.stuck(HANDOVER_PEER_TIMEOUTS * timeout_s))
+            is_overdue = bool(waits.stuck(agent.config.handover_s))
             agent.post(DiskHangs(agent.hanging_disk, is_overdue))
 
 

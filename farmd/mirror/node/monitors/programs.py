@@ -8,10 +8,10 @@ from pathlib import Path
 
 from farmd.base.errors import TimedOut
 from farmd.config.mirror.reader import MirrorConfig
-from farmd.mirror.datapath.directories import POINT
 from farmd.mirror.datapath.image import Image
 from farmd.mirror.datapath.in_use import users_of_device
 from farmd.mirror.datapath.kernel_mounts import top
+from farmd.mirror.datapath.mount_places import fuse_point
 
 _NAMING_S = 10.0
 """Seconds for which an unmount by force waits for the names of the programs that it cuts off."""
@@ -22,12 +22,13 @@ def who_uses(config: MirrorConfig, folder: Path, image: Image | None, until_s: f
 
     Raises TimedOut after `until_s` (of `time.monotonic`).
     """
+    point = fuse_point(folder)
     for path in config.paths:
-        if found := users_of_device(top(path).device, folder, below=path, until_s=until_s):
+        if found := users_of_device(top(path).device, point, below=path, until_s=until_s):
             return f"{path} is in use by {', '.join(found)}"
     # After `umount -l` the files of a program have no path here any more.
-    for device in filter(None, (top(folder / POINT).device, image.device() if image else "")):
-        if found := users_of_device(device, folder, until_s=until_s):
+    for device in filter(None, (top(point).device, image.device() if image else "")):
+        if found := users_of_device(device, point, until_s=until_s):
             return f"the mirror's files are in use by {', '.join(found)}"
     return ""
 

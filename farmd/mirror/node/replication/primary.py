@@ -23,6 +23,7 @@ from farmd.mirror.connection.peer import MirrorPeer
 from farmd.mirror.datapath import covers, directories
 from farmd.mirror.datapath.image import Image
 from farmd.mirror.datapath.kernel_mounts import bind, is_ours
+from farmd.mirror.datapath.mount_places import fuse_point
 from farmd.mirror.node.local.child import ChildProcess, LongOrders
 from farmd.mirror.node.local.files import AgentFiles
 from farmd.mirror.node.local.journal import NodeJournal
@@ -74,6 +75,7 @@ class PrimarySide:
         self._is_moved = False
         """The path of a directory does not lead to this node's copy."""
         self._gate = AckGate.CLOSED
+        self._stall_s = config.stall_s
         self._long_orders = LongOrders()
         self.is_stuck = False
         """The data path waits for a hanging disk: see `hangingdisk`."""
@@ -107,7 +109,7 @@ class PrimarySide:
         child.deadlock_s = 4 * self._config.peer_timeout_s + self._config.hold_s + 2 * self._config.freeze_s
         settings = {
             "backing": through(self._root),
-            "mount_point": str(self._folder / directories.POINT),
+            "mount_point": str(fuse_point(self._folder)),
             "binds": [(each.name, each.path) for each in self._config.directories if not each.image_bytes],
             "excluded": self._config.exclude,
             "ack": self._config.ack,
@@ -117,7 +119,7 @@ class PrimarySide:
         journal = self._journal
         log = {"path": str(journal.path), "mirror": journal.owner.hex(), "logs_unsynced": journal.has_unsynced_data}
         try:
-            await child.do("mount", settings=settings, log=log)
+            await child.do("mount", settings=settings, log=log, stall_ms=round(1000 * self._stall_s))
         except FarmError:
             await child.end()
             directories.clear(self._config, self._folder)  # the child may have died with some directories mounted
@@ -149,6 +151,11 @@ class PrimarySide:
                 await self._end()
         except KernelError as error:  # the data path is dead or hangs; the agent must go on
             self._post(LocalFailure(str(error)))
+
+    async def limit_stall(self, stall_s: float) -> None:
+        """From now on, go on without a peer that holds up a program for this long."""
+        self._stall_s = stall_s
+        await self._do_if_mounted("limit-stall", stall_ms=round(1000 * stall_s))
 
     async def detach(self) -> None:
         """End the stream to a lost peer. I/O is then suspended until the core decides."""
@@ -253,10 +260,10 @@ class PrimarySide:
         if self._child is None or not self._mounted or self._unmounting or self._is_moved:
             return []
         gone = [each for each in self._config.directories if not each.image_bytes and not is_ours(Path(each.path))]
-        if gone and not is_ours(self._folder / directories.POINT):
+        if gone and not is_ours(fuse_point(self._folder)):
             raise UNMOUNTED.error()
         for each in gone:
-            bind(self._folder / directories.POINT / each.name, Path(each.path))
+            bind(fuse_point(self._folder) / each.name, Path(each.path))
         if self._image is not None and await asyncio.to_thread(self._image.mount):
             gone.insert(0, self._config.directories[0])
         return [each.path for each in gone]
@@ -282,6 +289,8 @@ class PrimarySide:
     async def stats(self) -> Message:
         """Return the data path's counters, or its last ones if it does not answer; empty if nothing is mounted."""
         self.last_stats.setdefault("unanswered_since_s", time.monotonic())  # The answer replaces it.
+        if self._child is not None and self._child.is_frozen:  # The data path may be too busy to tell.
+            self.last_stats["held_at_ns"] = time.monotonic_ns()
         if (answer := await self._do_if_mounted("stats")) or not self._mounted:
             self.last_stats = dict(answer.get("stats", {}))
         return self.last_stats

@@ -106,6 +106,8 @@ class SecondarySide:
         """The sync that `begin_stopping` begins. It is not in `_tasks`, because `stop` must not wait for it."""
         self.receiving = False
         """The core allows the primary to change this copy, and no snapshot is still being made."""
+        self.hindrance = ""
+        """Why `receiving` is False although the core allows it, for the primary's status."""
         self.on_failed_disk: Callable[[], None] = lambda: None
         """Called if the sync that `begin_stopping` has begun fails."""
         self.own_error = ""  # The error with which the last resync failed here, for the status.
@@ -201,7 +203,7 @@ class SecondarySide:
         changes = kind is not ConnectionKind.CHECKSUM_PASS or message["mode"] == PassMode.COPY
         refusal = "" if kind is ConnectionKind.STREAM else self._difference_in_shape(message["shape"])
         if kind.wire_name != message["kind"] or (changes and not self.receiving):
-            refusal = "this node does not receive now"
+            refusal = self.hindrance or "this node does not receive now"
         if refusal:
             sock.close()
             self._say({MESSAGE_NAME: "answer", "token": token, "error": refusal})

@@ -14,6 +14,7 @@ from farmd.config.mirror.reader import FILE, Directory, MirrorConfig, load, save
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.host.launch import LastingProcess, PlainProcesses
 from farmd.mirror.datapath import covers, kernel_mounts, removal
+from farmd.mirror.datapath.mount_places import BACKING
 from tests.mirror.nodes import mutated
 from tests.mirror.writing import until
 
@@ -31,25 +32,25 @@ def folder(tmp_path: Path) -> Path:
     folder = tmp_path / "m"
     directory = Directory("/srv/share")
     save(folder, MirrorConfig("m", "0" * 32, 1, (directory,), "192.0.2.1:7800", "192.0.2.2:7800"))
-    (folder / covers.BACKING).mkdir(parents=True)
-    (folder / covers.BACKING / "file").touch()
+    (folder / BACKING).mkdir(parents=True)
+    (folder / BACKING / "file").touch()
     return folder
 
 
 def test_what_cannot_be_unmounted_stops_the_removal(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(covers, "mounted_in", lambda _: [folder / covers.BACKING])
+    monkeypatch.setattr(covers, "mounted_in", lambda _: [folder / BACKING])
     monkeypatch.setattr(kernel_mounts, "_unmount", lambda *_: 1)  # as the kernel refuses it
     with pytest.raises(KernelError, match="backing cannot be unmounted"):
         removal.remove(folder)
-    assert (folder / covers.BACKING / "file").exists()
+    assert (folder / BACKING / "file").exists()
     assert (folder / FILE).exists()
 
 
 def test_a_folder_with_a_mount_is_never_deleted(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(removal, "mounted_in", lambda _: [folder / covers.BACKING])
+    monkeypatch.setattr(removal, "mounted_in", lambda _: [folder / BACKING])
     with pytest.raises(Refused, match="something is mounted at"):
         removal.delete(folder)
-    assert (folder / covers.BACKING / "file").exists()
+    assert (folder / BACKING / "file").exists()
     assert (folder / FILE).exists()
 
     monkeypatch.undo()

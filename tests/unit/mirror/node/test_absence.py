@@ -24,6 +24,11 @@ CONFIG = MirrorConfig("m", "00" * 16, 1, (Directory("/srv/db"),), "192.0.2.1:780
 HOUR_NS = 3600 * 10**9
 
 
+@pytest.fixture(autouse=True)
+def _no_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("farmd.mirror.datapath.mount_places.ALL_MOUNTS", tmp_path / "run")
+
+
 @pytest.mark.parametrize("case", ["write", "chmod", "power cut", "clock set back"])
 def test_only_a_write_after_an_orderly_stop_raises_the_alarm(tmp_path: Path, case: str) -> None:
     table = backing(tmp_path, CONFIG.directories[0]) / "base/table"
