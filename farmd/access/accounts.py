@@ -8,7 +8,8 @@ import re
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field, replace
 
-from farmd.base.errors import BadRequest, NotFound, Refused
+from farmd.base.errors import BadRequest, NotFound
+from farmd.findings.catalogue.accounts import ACCOUNT_OF_OTHER_KIND, LAST_ADMIN
 from farmd.model.callers import AccessRole
 
 TOKEN = "sha256:"
@@ -64,8 +65,7 @@ def changed(accounts: Accounts, name: str, role: AccessRole | None, secret: str 
     new = replace(old, role=role or old.role, secret=secret or old.secret, revision=old.revision + 1)
     if new.is_program != old.is_program:
         kind, what = ("program", "token") if old.is_program else ("person", "password")
-        cause = f"it is the account of a {kind}, whose {what} would stop working"
-        raise Refused(f"user {name}", cause, f"Choose another name, or first run `farmctl user remove {name}`")
+        raise ACCOUNT_OF_OTHER_KIND.error(name=name, kind=kind, secret=what)
     return _kept_admin(accounts, dict(accounts) | {name: new})
 
 
@@ -112,5 +112,5 @@ def _kept_admin(before: Accounts, after: dict[str, Account]) -> dict[str, Accoun
         return any(one.role is AccessRole.ADMIN for one in accounts.values())
 
     if has_admin(before) and not has_admin(after):
-        raise Refused("this change", "nobody would be an admin any more", "Make somebody else an admin first")
+        raise LAST_ADMIN.error()
     return after

@@ -10,9 +10,10 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from farmd.base.errors import ConfigError, FarmError, NotPermitted, Refused, reason
+from farmd.base.errors import ConfigError, FarmError, NotPermitted, reason
 from farmd.cli.output import envelope, say_json
 from farmd.cli.session import Session, verb
+from farmd.findings.catalogue.tools import FILE_EXISTS
 
 if TYPE_CHECKING:
     from farmd.config.farm.values import FarmConfig
@@ -65,8 +66,7 @@ def write_new(path: Path, data: bytes) -> None:
     try:
         _write_new(path, data)
     except FileExistsError as error:
-        cause = "it exists already, and farmctl overwrites no file"
-        raise Refused(str(path), cause, "Name another file, or move this one away first") from error
+        raise FILE_EXISTS.error(path=path) from error
     except PermissionError as error:
         raise NotPermitted(str(path), "you may not write there", "Run farmctl as root") from error
     except OSError as error:

@@ -11,7 +11,7 @@ from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from farmd.base.errors import FarmError, NotFound, Refused
+from farmd.base.errors import FarmError, NotFound
 from farmd.base.places import DEFAULT_SOCKET
 from farmd.cli.output import Piece, Style, captured, envelope, note, replay, say, say_json, wants_colour, warn
 from farmd.operations.clients import Clients
@@ -146,8 +146,9 @@ def on_all(session: Session, verb: Callable[[Session], None]) -> None:
 
     names = [member["name"] for member in session.on(None).client().status().data["members"]]
     if not names:
-        step = "Run it on a server that is in the farm, or name one server with --node"
-        raise Refused("--node all", "this server is in no farm, or has left it", step)
+        from farmd.findings.catalogue.tools import NO_NODES_TO_ASK
+
+        raise NO_NODES_TO_ASK.error()
 
     def one(name: str) -> tuple[list[Piece], FarmError | None]:
         with captured() as pieces:

@@ -8,13 +8,14 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 from urllib.parse import quote
 
-from farmd.base.errors import BadRequest, FarmError, NotFound, Refused, error_of
+from farmd.base.errors import BadRequest, FarmError, NotFound, error_of
 from farmd.console.fates import moves_by_itself
 from farmd.console.seen import GONE, Seen, share
 from farmd.console.texts import count, say
 from farmd.console.views.board import Slab, services, slabs
 from farmd.console.views.copies import CopyPair, pair, pairs
 from farmd.console.views.overview import node_href
+from farmd.findings.catalogue.operations import CONSOLE_CANNOT_REMOVE_ITSELF, MODULE_STILL_RUNS
 from farmd.findings.legacy import remedy_of
 from farmd.model.answers import MemberData, PredictionData
 from farmd.model.nodes import MAX_WEIGHT, MemberChange, Role
@@ -134,7 +135,7 @@ def question(seen: Seen, what: str, given: Mapping[str, str]) -> CommandQuestion
         name = given.get("modules", "")
         if not is_stopped(seen, name):
             # A new configuration leaves applications as they are: this one would run on, and nobody would watch it.
-            raise Refused(f"module {name}", "it runs", "Stop it everywhere, then remove it")
+            raise MODULE_STILL_RUNS.error(module=name)
         title, detail = say("order.remove_title", module=name), say("order.remove_detail")
         call = Call("POST", "/v1/configuration", {"module": name})
         return CommandQuestion(title, detail, say("order.remove"), "/", (call,))
@@ -230,8 +231,9 @@ def _remove_node(seen: Seen, member: MemberData, _: Mapping[str, str]) -> Comman
     """For good. The first call finds out whether the others could go on without it, before anything ends."""
     name, others = member["name"], [one for one in seen.status["members"] if one["name"] != member["name"]]
     if name == seen.asked:
-        step = f"Open the console of {' or '.join(one['name'] for one in others) or 'another server'}"
-        raise Refused(f"node {name}", "a node cannot remove itself", step)
+        raise CONSOLE_CANNOT_REMOVE_ITSELF.error(
+            node=name, others=" or ".join(one["name"] for one in others) or "another server"
+        )
     is_gone = member["state"] in GONE
     also = [say("removal.copy", module=one.name, node=name) for one in pairs(seen) if name in one.servers]
     away = [one["name"] for one in others if one["state"] in GONE]

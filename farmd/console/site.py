@@ -26,7 +26,7 @@ from starlette.routing import Match, Route
 
 from farmd import __version__
 from farmd.base.clock import utc_text
-from farmd.base.errors import BadRequest, ConfigError, FarmError, NotFound, NotPermitted, Refused
+from farmd.base.errors import BadRequest, ConfigError, FarmError, NotFound, NotPermitted
 from farmd.console.commands import FOR_ADMINS, Call, loss_of, planned, question
 from farmd.console.markup import ProseTemplate, manual_href, manual_page
 from farmd.console.pages import PAGES, Page, PageAddress, plan_page, previewed
@@ -49,6 +49,7 @@ from farmd.console.visit import (
     remember,
     visit_of,
 )
+from farmd.findings.catalogue.accounts import ACCOUNT_EXISTS
 from farmd.joining.caller import PORT
 from farmd.model.answers import PlanData
 from farmd.model.callers import AccessRole
@@ -333,7 +334,7 @@ class Console:
             body["token"] = True
         try:
             if not values["changes"] and name in {one["name"] for one in values["users"]}:
-                raise Refused(name, "an account of this name exists already", "Press Change in its line")
+                raise ACCOUNT_EXISTS.error(name=name)
             made = (await visit.command("PUT", f"/v1/users/{quote(name, safe='')}", body)).data
         except FarmError as error:
             return self._html(page, visit, 409, failure=error, given=form)

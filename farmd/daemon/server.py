@@ -15,13 +15,13 @@ from starlette.types import ASGIApp
 from farmd.access.authenticator import Authenticator
 from farmd.base.errors import FarmError
 from farmd.base.log import log
-from farmd.base.net import httpd
 from farmd.base.service_manager import show_life
 from farmd.client import network_socket
 from farmd.cluster.engine.config_store import KeyedConfig
 from farmd.config.farm import reader
 from farmd.config.farm.values import FarmConfig, ServerConfig
 from farmd.daemon.api import server as api
+from farmd.daemon.api import unix_socket
 from farmd.daemon.api.backend import ServerBackend
 from farmd.daemon.changes.files import load_files
 from farmd.daemon.changes.host_rules import check_node_table
@@ -240,8 +240,10 @@ class Daemon:
         """
         network = api.from_network(app), network_socket(self.server.api_socket)
         async with asyncio.TaskGroup() as both:
-            both.create_task(httpd.serve(app, self.server.api_socket, self._stop, httpd.OWN, self._passes_sockets_on))
-            both.create_task(httpd.serve(*network, self._stop, httpd.ANYBODY, self._passes_sockets_on))
+            both.create_task(
+                unix_socket.serve(app, self.server.api_socket, self._stop, unix_socket.OWN, self._passes_sockets_on)
+            )
+            both.create_task(unix_socket.serve(*network, self._stop, unix_socket.ANYBODY, self._passes_sockets_on))
 
     @property
     def has_successor(self) -> bool:

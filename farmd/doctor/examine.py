@@ -8,12 +8,13 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
-from farmd.base.errors import FarmError, Refused
+from farmd.base.errors import FarmError
 from farmd.config.farm.values import ClusterConfig, Delivery, FarmConfig, Profile, ServerConfig
 from farmd.doctor import ask_farm, ask_health, ask_host, ask_link, behind_balancer, farm, flood, flood_wire, host, link
 from farmd.doctor.facts import VipFacts
 from farmd.doctor.finding import Diagnosis, of_error, of_problem, ok
 from farmd.filter import lone_fence
+from farmd.findings.catalogue.tools import FLOOD_TEST_NOT_NEEDED
 from farmd.host.firewall import control, needs
 from farmd.host.net import conntrack, interfaces
 from farmd.host.net.addresses import places
@@ -72,12 +73,7 @@ def daemon_and_mirrors(server: ServerConfig, *, is_in_farm: bool) -> Iterator[Di
 def flooding(config: FarmConfig, seconds: float) -> Iterator[Diagnosis]:
     """The flooding test on every interface of the filter, one after another."""
     if config.delivery is Delivery.EXTERNAL:
-        step = "You do not need this test"
-        raise Refused(
-            "flooding test",
-            'with delivery "external" a load balancer chooses the node, so no switch has to flood',
-            step,
-        )
+        raise FLOOD_TEST_NOT_NEEDED.error()
     if config.delivery is Delivery.DIRECTED:
         yield ok("flooding", 'delivery "directed" needs no flooding')
         return

@@ -15,10 +15,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Self
 
-from farmd.base.errors import Refused
 from farmd.filter._libbpf import ffi, lib
 from farmd.filter.kernel import Map, kernel_error, no_filter, open_pin
 from farmd.filter.reasons import REASONS, VERDICTS, Reason, Verdict
+from farmd.findings.catalogue.tools import TRACE_RUNNING
 
 HEAD_BYTES = int(lib.FARM_SAMPLE_HEAD)
 """So many bytes of each frame are shown."""
@@ -83,7 +83,7 @@ class Tap:
             fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as error:
             os.close(self._lock)
-            raise Refused("trace", "another trace is running on this filter", "Wait for its end, or stop it") from error
+            raise TRACE_RUNNING.error() from error
         self._open()
 
     def read(self, timeout_ms: int) -> list[Sample]:

@@ -17,9 +17,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol, TypeVar
 
-from farmd.base.errors import FarmError, KernelError, Refused, reason_and_file
+from farmd.base.errors import FarmError, KernelError, reason_and_file
 from farmd.base.phrases import last_line_of
 from farmd.findings.catalogue.host import START_FAILED, START_HANGS
+from farmd.findings.catalogue.tools import UNIT_STILL_RUNS
 from farmd.host import command, processes, systemd
 from farmd.host.progress import StartProgress
 
@@ -207,5 +208,5 @@ class SystemdUnits:
         await systemd.kill(program.unit)
 
 
-def _under_way(unit: str) -> Refused:
-    return Refused(unit, "its previous run has not ended", "Wait until that run ends")
+def _under_way(unit: str) -> FarmError:
+    return UNIT_STILL_RUNS.error(unit=unit)

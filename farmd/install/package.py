@@ -12,7 +12,7 @@ import tarfile
 import zlib
 from dataclasses import dataclass
 
-from farmd.base.errors import Refused
+from farmd.findings.catalogue.install import NOT_A_PACKAGE, PACKAGE_CUT_SHORT
 from farmd.install import rpm
 from farmd.install.layout import ARCHITECTURES, Kind
 
@@ -40,11 +40,11 @@ def read(data: bytes, subject: str) -> Package:
     try:
         name, package = _deb(data) if data.startswith(_AR) else _rpm(data)
     except EOFError as error:
-        raise Refused(subject, "it is cut short", "Copy or download it again") from error
+        raise PACKAGE_CUT_SHORT.error(package=subject) from error
     except (ValueError, LookupError, OSError, struct.error, tarfile.TarError, lzma.LZMAError, zlib.error):
         name = ""
     if name != "farmd":
-        raise Refused(subject, "it is not a farmd package", "Name farmd's .deb or .rpm")
+        raise NOT_A_PACKAGE.error(package=subject)
     return package
 
 

@@ -18,9 +18,17 @@ from importlib import metadata
 from pathlib import Path
 
 from farmd import __version__
-from farmd.base.errors import FarmError, NotPermitted, Refused, writing
+from farmd.base.errors import FarmError, NotPermitted, writing
 from farmd.base.manual import manual
 from farmd.base.packages import install_advice
+from farmd.findings.catalogue.install import (
+    INSTALLED_FROM_PACKAGE,
+    IS_INSTALLED_COPY,
+    LIBRARIES_MISSING,
+    NO_SYSTEMD,
+    NOT_INSTALLED,
+    PYTHON_UNREADABLE,
+)
 from farmd.install import layout
 from farmd.install.layout import Kind
 
@@ -45,10 +53,9 @@ def install() -> str:
     """Copy this farmd to the system, enable its units, and restart them. Returns what was done. Raises FarmError."""
     _check_may_change("Install another version with `farmctl upgrade FILE`")
     if not _has_systemd():
-        raise Refused("this server", "it does not run systemd, which farmd's units need", "Use one that does")
+        raise NO_SYSTEMD.error()
     if _is_the_copy():
-        step = "Run the farmctl of the new version by its path, such as `~/.local/bin/farmctl install`"
-        raise Refused("this farmctl", f"it is the installed one, in {layout.HOME}", step)
+        raise IS_INSTALLED_COPY.error(home=layout.HOME)
     interpreter = _interpreter()
     _check_system_libraries()
     is_first = layout.installed_kind() is None
@@ -81,7 +88,7 @@ def uninstall(*, purge: bool) -> None:
         places = " ".join(map(str, [*layout.files(), layout.SHARED, layout.HOME]))
         steps += ["before_removal", "systemctl --quiet disable $enabled || true", f"rm -rf {places}", "after_removal"]
     elif not purge:
-        raise Refused("farmd", "it is not installed on this server", "To delete what it has left, add --purge")
+        raise NOT_INSTALLED.error()
     if purge:
         steps += ["purge", "groupdel farmd 2>/dev/null || true"]
     _run("\n".join(steps), "farmctl uninstall")
@@ -89,7 +96,7 @@ def uninstall(*, purge: bool) -> None:
 
 def _check_may_change(step_with_package: str) -> None:
     if (kind := layout.installed_kind()) in _REMOVERS:
-        raise Refused("farmd", f"it was installed from its .{kind} here", step_with_package)
+        raise INSTALLED_FROM_PACKAGE.error(kind=kind, remedy=step_with_package)
     if os.geteuid():
         raise NotPermitted("farmd's installation", "only root may change it", "Run it again with sudo")
 
@@ -108,8 +115,7 @@ def _interpreter() -> Path:
         python = Path(prefix, f"bin/python{_PYTHON}").resolve()
         if python.exists() and not any(map(python.is_relative_to, _HIDDEN)):
             return python
-    cause = f"it runs on the Python in {sys.base_prefix}, which farmd's confined units cannot read"
-    raise Refused("this farmctl", cause, "Run `pipx reinstall --python /usr/bin/python3 farmd`, then try it again")
+    raise PYTHON_UNREADABLE.error(prefix=sys.base_prefix)
 
 
 def _check_system_libraries() -> None:
@@ -117,7 +123,7 @@ def _check_system_libraries() -> None:
     done = subprocess.run([sys.executable, "-P", "-c", _COMPILED], capture_output=True, text=True, check=False)
     if done.returncode:
         cause = done.stderr.strip().rpartition("\n")[2]
-        raise Refused("farmd's compiled modules", cause, f"{install_advice('libbpf and xxHash')}, then try it again")
+        raise LIBRARIES_MISSING.error(cause=cause, advice=install_advice("libbpf and xxHash"))
 
 
 def _copy_libraries(folder: Path) -> None:

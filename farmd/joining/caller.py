@@ -10,12 +10,12 @@ from collections.abc import Mapping, Sequence
 from email.utils import formatdate, parsedate_to_datetime
 from typing import Any
 
-from farmd.base.errors import PeerError, Refused, TimedOut, reason
+from farmd.base.errors import FarmError, PeerError, TimedOut, reason
 from farmd.base.net import tls
-from farmd.base.phrases import listed
 from farmd.base.places import DEFAULT_SOCKET
 from farmd.client import Client
 from farmd.config.farm.values import API_PORT
+from farmd.findings.catalogue.founding import CLOCKS_DIFFER, ONLY_HEARTBEATS, OTHER_AUTHORITY
 from farmd.joining.token import JoinToken, fingerprint
 
 PORT = API_PORT
@@ -76,8 +76,7 @@ def authority_of(address: str, token: JoinToken) -> str:
     # Nothing is believed yet: the token's fingerprint decides.
     pem, date = ask_authority(address, _AUTHORITY_S)
     if fingerprint(pem) != token.authority:
-        step = "Copy the whole line again; if it is right, somebody on the network answers for that address"
-        raise Refused(f"server {address}", "it is not a member of the cluster that made the token", step)
+        raise OTHER_AUTHORITY.error(address=address)
     _compare_clocks(address, date)
     return pem
 
@@ -101,10 +100,7 @@ def ask_authority(address: str, within_s: float) -> tuple[str, str | None]:
 def _compare_clocks(address: str, date: str | None) -> None:
     """Refused if the clocks differ: this server would reject the cluster's certificates without a clear reason."""
     if date is not None and abs(time.time() - parsedate_to_datetime(date).timestamp()) > _CLOCKS_S:
-        cause = f"it says {formatdate(usegmt=True)}, but the clock of {address} says {date}"
-        raise Refused(
-            "this server's clock", cause, "Correct the wrong clock: `timedatectl set-ntp true`, or `date --set`"
-        )
+        raise CLOCKS_DIFFER.error(here=formatdate(usegmt=True), address=address, there=date)
 
 
 def unreachable(address: str, error: OSError | http.client.HTTPException) -> PeerError:
@@ -121,8 +117,6 @@ def unreachable(address: str, error: OSError | http.client.HTTPException) -> Pee
     return PeerError(f"server {address}", f"TCP port {PORT} does not answer ({reason(error)})", step)
 
 
-def only_heard(subject: str, names: Sequence[str]) -> Refused:
+def only_heard(subject: str, names: Sequence[str]) -> FarmError:
     """For members whose heartbeats come, but that take no orders."""
-    cause = f"heartbeats come from {listed(names)}, but no answer comes from farm-web there (TCP port {PORT})"
-    step = f"See `systemctl status farm-web farmd` there, and let TCP port {PORT} through between the servers"
-    return Refused(subject, cause, step)
+    return ONLY_HEARTBEATS.error(subject=subject, nodes=names, port=PORT)

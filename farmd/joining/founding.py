@@ -13,10 +13,19 @@ from ipaddress import IPv4Interface, IPv6Interface, ip_address, ip_interface
 from pathlib import Path
 from typing import Any
 
-from farmd.base.errors import FarmError, NotPermitted, Refused, reason, writing
+from farmd.base.errors import FarmError, NotPermitted, reason, writing
 from farmd.base.files.durable import replace_file
 from farmd.config.farm import reader
 from farmd.config.farm.keyring import KeyRing
+from farmd.findings.catalogue.founding import (
+    ADDRESS_IS_OWN,
+    ADDRESS_NOT_LOCAL,
+    ADDRESS_RESERVED,
+    ADDRESS_UNREACHABLE,
+    CONFIG_FOLDER_MISSING,
+    HAS_CLUSTER,
+    VIP_ANSWERS,
+)
 from farmd.host.frames import claims
 from farmd.host.net import interfaces
 from farmd.host.net.netlink import talk
@@ -51,12 +60,9 @@ def check_new(folder: Path) -> None:
     if os.geteuid() != 0:
         raise NotPermitted("this server", "only root may put it into a cluster", "Run the same command with sudo")
     if not folder.is_dir():
-        step = "Install farmd's package. If it is installed, run `systemd-tmpfiles --create`, and restart farmd"
-        raise Refused(str(folder), "this folder is missing", step)
+        raise CONFIG_FOLDER_MISSING.error(folder=folder)
     if (folder / FARM_TOML).exists():
-        anew = f"To start over: `farmctl leave`, then move {folder / FARM_TOML} away"
-        step = f"See `farmctl status`; `farmctl invite` lets the next server in. {anew}"
-        raise Refused("this server", f"it has a cluster already: {folder / FARM_TOML} exists", step)
+        raise HAS_CLUSTER.error(path=folder / FARM_TOML)
 
 
 def check_free(vip: Address, own: Address) -> None:
@@ -67,12 +73,7 @@ def check_free(vip: Address, own: Address) -> None:
     """
     (link,) = interfaces.facts([own])
     if macs := claims.claims([vip], link, own if own.version == 6 else None)[vip]:
-        cause = f"a host answers for it already, with MAC address {', '.join(sorted(mac.hex(':') for mac in macs))}"
-        step = (
-            "To join a cluster that has this VIP, run `farmctl invite` on one of its servers. "
-            "For a new cluster, use a free address"
-        )
-        raise Refused(f"VIP {vip}", cause, step)
+        raise VIP_ANSWERS.error(vip=vip, macs=sorted(mac.hex(":") for mac in macs))
 
 
 def new_keys(farm: str) -> dict[str, str]:
@@ -132,14 +133,13 @@ def address_beside(other: Address) -> Address:
     """This server's address in the network of `other`. Refused if it has none there, or has `other` itself."""
     for own in _interfaces():
         if own.ip == other:
-            raise Refused(f"address {other}", "this server has it already", "Give one that no server has")
+            raise ADDRESS_IS_OWN.error(address=other)
         if other not in own.network or own.network.prefixlen == own.max_prefixlen:
             continue
         if cause := why_reserved(other):
-            raise Refused(f"address {other}", cause, "Give one that a server could have")
+            raise ADDRESS_RESERVED.error(address=other, cause=cause)
         return own.ip
-    step = "Give an address of a network that this server is in: see `ip address`"
-    raise Refused(f"address {other}", "it is in none of this server's networks", step)
+    raise ADDRESS_NOT_LOCAL.error(address=other)
 
 
 def why_reserved(other: Address) -> str:
@@ -162,8 +162,7 @@ def address_towards(other: Address) -> Address:
         try:
             asking.connect((str(other), 9))  # Sends nothing.
         except OSError as error:
-            step = "See `ip route`"
-            raise Refused(f"address {other}", f"this server cannot reach it: {reason(error)}", step) from error
+            raise ADDRESS_UNREACHABLE.error(address=other, cause=reason(error)) from error
         return ip_address(asking.getsockname()[0])
 
 

@@ -15,8 +15,9 @@ import time
 from collections.abc import Callable, Iterator
 from ipaddress import IPv4Address
 
-from farmd.base.errors import KernelError, Refused
+from farmd.base.errors import KernelError
 from farmd.config.farm.values import Delivery, FarmConfig
+from farmd.findings.catalogue.founding import FORWARDED_FRAMES_BLOCKED, NEW_SERVER_NOT_FLOODED
 from farmd.host.frames import neighbour
 from farmd.host.frames.neighbour import ETH_P_FARM
 from farmd.host.net import interfaces
@@ -61,19 +62,10 @@ def fitting(config: FarmConfig, *, may_change: bool) -> Delivery:
         if _is_answered(link, to=config.virtual_mac, answer_to=config.virtual_mac):
             return config.delivery
         if not may_change:
-            cause = "its port of the switch does not get the frames that clients send to the VIPs"
-            step = (
-                "Let the switch flood unknown unicast to that port; "
-                "in a hypervisor allow promiscuous mode for both servers' ports"
-            )
-            raise Refused("the new server", cause, step)
+            raise NEW_SERVER_NOT_FLOODED.error()
     if _is_answered(link, sender=_NOT_OURS, answer_to=link.mac, answer_from=_NOT_OURS):
         return Delivery.DIRECTED
-    cause = "the network drops the frames by which servers pass clients on to each other"
-    step = (
-        "In the hypervisor allow promiscuous mode, or forged transmits (MAC address spoofing), for both servers' ports"
-    )
-    raise Refused("the new server", cause, step)
+    raise FORWARDED_FRAMES_BLOCKED.error()
 
 
 def _is_answered(

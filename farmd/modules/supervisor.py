@@ -19,6 +19,7 @@ from farmd.base.errors import Refused
 from farmd.base.lack import is_lack
 from farmd.base.waiting import is_set_within
 from farmd.config.module.values import BootPolicy, ModuleAction, ModuleConfig, ModuleMode
+from farmd.findings.catalogue.operations import CHECKS_DO_NOT_ACT, STOPPED_MODULE_NOT_RESTARTED
 from farmd.findings.legacy import has_failed_too_often
 from farmd.host.cgroups import ControlGroup
 from farmd.model.resources import ResourceState
@@ -217,11 +218,10 @@ class ModuleSupervisor:
             self._ordered.set()
             return
         if verb in ("restart", "stopstart") and machine.state not in RUNNING and not machine.wanted:
-            raise Refused(f"module {name}", "it is stopped", f"Run `farmctl module start {name}`")
+            raise STOPPED_MODULE_NOT_RESTARTED.error(module=name)
         if cause and verb != "start":
             if self.is_paused:
-                step = f"Run `farmctl module resume {name}`"
-                raise Refused(f"module {name}", "its checks are paused, so farmd does not act on them", step)
+                raise CHECKS_DO_NOT_ACT.error(module=name)
             cause = self.scripts.complaint or cause
             action = {"stop": ModuleAction.STOP, "forcestop": ModuleAction.STOP}.get(verb) or ModuleAction(verb)
             self._execute(machine.fail(action, cause, time.monotonic()))

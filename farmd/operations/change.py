@@ -9,9 +9,10 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from farmd.base.errors import AnswerLost, BadRequest, DaemonUnreachable, FarmError, PeerError, Refused, TimedOut
+from farmd.base.errors import AnswerLost, BadRequest, DaemonUnreachable, FarmError, PeerError, TimedOut
 from farmd.base.phrases import duration, listed
 from farmd.base.places import DEFAULT_CONFIG
+from farmd.findings.catalogue.revisions import EDIT_BLOCKS_ROLLBACK, LAST_CHANGE_UNDONE, REVISION_TAKEN_BACK
 from farmd.model.answers import ProblemData
 from farmd.model.nodes import SILENT
 from farmd.operations.clients import Clients
@@ -145,18 +146,13 @@ def _refuse_beside_an_edit(client: Client, target: int) -> None:
     with suppress(FarmError):  # A mistake in the files must not prevent a rollback.
         difference = client.compare_configuration().data["difference"]
     if difference:
-        step = (
-            "To drop it, take back what `farmctl diff` shows, and run `farmctl reload`. "
-            f"To undo the last change on all servers instead, run `farmctl rollback {target}`"
-        )
-        raise Refused("rollback", "this server has an edit that is not in force", step)
+        raise EDIT_BLOCKS_ROLLBACK.error(number=target)
 
 
 def _refuse_if_taken_back(target: int, revisions: Sequence[Mapping[str, Any]]) -> None:
     """Refuse to return to a change that nobody has confirmed. Two people may both react to its outage."""
     if any(one["number"] == target and one["confirm_s"] for one in revisions):
-        cause = f"revision {target} was never confirmed, and somebody has taken it back already"
-        raise Refused("rollback", cause, f"See `farmctl history`. To have it again, run `farmctl rollback {target}`")
+        raise REVISION_TAKEN_BACK.error(number=target)
 
 
 def _before_last_change(now: Mapping[str, Any]) -> int:
@@ -170,8 +166,7 @@ def _before_last_change(now: Mapping[str, Any]) -> int:
     if now.get("is_reloaded") and not newest["confirm_s"]:
         return number
     if newest["is_undo"]:
-        step = "To go to another revision, name one that `farmctl history` shows"
-        raise Refused("rollback", f"{newest['why']}, so farmd has undone it already", step)
+        raise LAST_CHANGE_UNDONE.error(cause=newest["why"])
     return max(0, number - (2 if newest["why"] == confirmation_of(number - 1) else 1))
 
 

@@ -14,6 +14,7 @@ from farmd.base.envelope import envelope
 from farmd.base.errors import DaemonUnreachable, FarmError, NotFound, PeerError, Refused, TimedOut
 from farmd.base.phrases import counted, duration, listed
 from farmd.findings.catalogue.member_commands import LEAVE_CALLED_OFF, UNSERVED_AFTER_UNDO
+from farmd.findings.catalogue.operations import DRAIN_ENDED, LEAVE_FAILED
 from farmd.model.nodes import CONNECTIONS_CUT, SILENT, MemberState
 from farmd.operations.clients import Clients
 from farmd.operations.progress import Progress, Steps, answered, done, wait, warnings_of
@@ -132,8 +133,7 @@ def _check_goes_on(now: DrainProgress, *, has_begun: bool) -> None:
     """Raise FarmError if this server will not see the end of the drain."""
     node = now.node
     if has_begun and now.state == MemberState.UP:
-        cause = "somebody has ended the drain: the node takes clients again"
-        raise Refused(f"drain of {node}", cause, "See `farmctl events`")
+        raise DRAIN_ENDED.error(node=node)
     if now.state == MemberState.UNHEARD:
         raise PeerError(
             f"drain of {node}",
@@ -247,8 +247,9 @@ def _follow_leave(client: Client, seen: int, within_s: float) -> Steps[None]:
         try:
             for event in client.events(after=seen, wait_s=_POLL_S if last else 0).data["events"]:
                 if event["type"] == "leave.failed":
-                    stays = Refused("leave", event["text"], "See `farmctl status`, then run this again")
-                    stays.finding, stays.values = event["data"].get("code", ""), event["data"].get("values", {})
+                    stays = LEAVE_FAILED.error(cause=event["text"])
+                    if code := event["data"].get("code"):  # That of the cause says more.
+                        stays.finding, stays.values = code, event["data"].get("values", {})
                     raise stays
                 if event["type"] == CONNECTIONS_CUT:
                     yield from warnings_of("cut", [event["text"]])

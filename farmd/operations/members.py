@@ -9,8 +9,15 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from farmd.base.errors import DaemonUnreachable, FarmError, PeerError, Refused, TimedOut
-from farmd.base.phrases import listed
 from farmd.findings.catalogue.member_commands import LAST_NODE, WOULD_LOSE_QUORUM
+from farmd.findings.catalogue.operations import (
+    KEYS_WOULD_MISS_NODES,
+    NODE_NOT_LOST,
+    NODE_STILL_ANSWERS,
+    NOT_A_MEMBER,
+    REMOVE_ELSEWHERE,
+)
+from farmd.findings.finding import reworded
 from farmd.model.answers import MemberData
 from farmd.model.nodes import SILENT, MemberState, Role
 from farmd.operations.change import commit, not_in_force, patient_client, wait_for_voters, wait_in_force
@@ -40,7 +47,7 @@ def remove_member(cluster: Clients, node: str, *, force: bool = False, alone: bo
             yield from wait_in_force(cluster, known["revision"]["number"])
     member, others = _members(cluster, "" if is_out else node)
     if member["self"] and not is_out:
-        raise Refused(f"node {node}", "a server cannot remove itself", "Run this on another one")
+        raise REMOVE_ELSEWHERE.error(node=node)
     _check_away(others, force)
     if not is_out:
         cluster.client().compare_configuration(remove=node)  # If a module needs the node, fail before the drain.
@@ -65,11 +72,9 @@ def replace_member(
     """Replace the keys that the lost `node` knows. Returns the invitation for the server that takes its place."""
     member, others = _members(cluster, node)
     if member["state"] not in SILENT:
-        step = f"Switch {node} off first, or add a server with `farmctl invite`"
-        raise Refused(f"node {node}", f"it is {member['state']}, not lost", step)
+        raise NODE_NOT_LOST.error(node=node, state=member["state"])
     if _answers(cluster, node):
-        step = f"Switch {node} off, or run `systemctl disable --now farmd` there"
-        raise Refused(f"node {node}", "its farmd still answers, so it would get the new keys", step)
+        raise NODE_STILL_ANSWERS.error(node=node)
     _check_away(others, force)
     yield from _rekey(cluster, others, alone=alone)
     return cluster.client().invite(node, alone=alone)
@@ -129,17 +134,14 @@ def _members(cluster: Clients, node: str) -> tuple[MemberData, Sequence[MemberDa
     members = cluster.client().status().data["members"]
     found = next((member for member in members if member["name"] == node), members[0])
     if node and found["name"] != node:
-        names = ", ".join(member["name"] for member in members)
-        raise Refused(f"node {node}", "the cluster has no such member", f"It has {names}")
+        raise NOT_A_MEMBER.error(name=node, members=[member["name"] for member in members])
     return found, [member for member in members if member["name"] != node and not member["self"]]
 
 
 def _check_away(others: Sequence[MemberData], force: bool) -> None:
     away = [member["name"] for member in others if member["state"] in SILENT]
     if away and not force:
-        names = listed(away)
-        step = f"Bring {names} back first; with --force {names} will have to join again (`farmctl replace`)"
-        raise Refused("new keys", f"{names} would not get the keys", step)
+        raise KEYS_WOULD_MISS_NODES.error(nodes=away)
 
 
 def _check_web(cluster: Clients, names: Sequence[str]) -> None:
@@ -176,7 +178,7 @@ def _let_go(cluster: Clients, member: MemberData, *, leaves: bool) -> Steps[None
                 raise
             # farmd's remedy offers --force, but the --force of `remove` means something else.
             step = "First start or undrain another node, and fix what `farmctl status` shows"
-            raise Refused(error.subject, error.cause, step) from error
+            raise reworded(error, next_step=step) from error
         yield Progress("drain", f"{node} gets no new clients; its connections have {_LEAVE_S} s to end", node)
         _wait_state(cluster, node, (MemberState.DRAINED, *SILENT), _LEAVE_S)
     if leaves:

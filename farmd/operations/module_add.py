@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 from farmd.base.errors import BadRequest, Refused
 from farmd.base.terminal import printable
 from farmd.findings.catalogue.module_commands import MIRROR_PORT_CLOSED
+from farmd.findings.catalogue.operations import MODULE_EXISTS, MODULE_HAS_OTHER_VIPS, PLAN_LOSES_FILES
 from farmd.model import forecast
 from farmd.model.wishes import ReadyWishes
 from farmd.operations.change import patient_client
@@ -116,11 +117,7 @@ def _add_ready(
 def refuse_lost_vips(modules: Sequence[ModuleData], name: str, vip: str) -> None:
     """Raise Refused if a module `name` exists with other VIPs than `vip`: replacing it would drop those VIPs."""
     if lost := [other for one in modules if one["name"] == name for other in one["vips"] if other != vip]:
-        cause = f"a module of this name exists already, and no node would serve {', '.join(lost)} any more"
-        step = (
-            f"To add {vip} to it run `farmctl module edit {name}`; to start over, `farmctl module remove {name}` first"
-        )
-        raise Refused(f"module {name}", cause, step)
+        raise MODULE_HAS_OTHER_VIPS.error(module=name, lost=lost, vip=vip)
 
 
 def _plan(cluster: Clients, name: str, module: str, wanted: ReadyWishes) -> PlanData:
@@ -135,8 +132,7 @@ def _plan(cluster: Clients, name: str, module: str, wanted: ReadyWishes) -> Plan
     modules = client.modules().data["modules"]
     refuse_lost_vips(modules, module, wanted.vip)
     if any(one["name"] == module and one["mode"] == "mirror" for one in modules):  # A plan assumes a new mirror.
-        step = f"To change it run `farmctl module edit {module}`. For another module, add --name NAME"
-        raise Refused(f"module {module}", "it exists already", step)
+        raise MODULE_EXISTS.error(module=module)
     return client.plan_module(name, wanted).data
 
 
@@ -144,8 +140,7 @@ def _propose(plan: PlanData, wanted: ReadyWishes, operator: Operator) -> Steps[N
     """Show the plan. Returns only if the operator wants it."""
     loses = plan.get("loses", "")
     if loses and operator.yes:
-        step = f"If {wanted.other} has the right data, run this there. Otherwise run it here without --yes, and confirm"
-        raise Refused(f"--with {wanted.other}", loses, step)
+        raise PLAN_LOSES_FILES.error(peer=wanted.other, cause=loses)
     yield Progress("plan", plan["text"], kind="result")
     remarks = list(plan["notes"])
     if wanted.other:

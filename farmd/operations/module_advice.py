@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from farmd.base.errors import Refused
+from farmd.findings.catalogue.operations import PEER_MAY_BE_NEWER
 
 if TYPE_CHECKING:
     from farmd.model.answers import ModuleData
@@ -29,11 +29,7 @@ def advice_after_removal(
     name, has_data = module["name"], copy.get("generation", "0") != "0"
     peer = module.get("peer", "the other server")
     if has_data and "primary" not in (copy["role"], was) and not copy["peer"]["connected"]:
-        step = (
-            f"If {peer} runs, remove the module there, or open the mirror's port in the firewalls. If it is off, start "
-            f"it. If it is lost for good, first run `farmctl promote {name} --accept stale` here"
-        )
-        raise Refused(f"module {name}", f"its mirror has no connection to {peer}, which may have newer data", step)
+        raise PEER_MAY_BE_NEWER.error(module=name, peer=peer)
     then = _out_of_image(copy) if copy.get("image_bytes") and not _is_new(copy) else ""
     if has_data and not copy["peer"].get("connected"):
         then += f".\nIts mirror has no connection to {peer}"

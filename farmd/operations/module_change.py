@@ -8,7 +8,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from farmd.base.envelope import envelope
-from farmd.base.errors import ConfigError, DaemonUnreachable, FarmError, Refused
+from farmd.base.errors import ConfigError, DaemonUnreachable, FarmError
+from farmd.findings.catalogue.revisions import CHANGE_NOT_TAKEN, OTHER_EDITS
+from farmd.findings.finding import parts_of
 from farmd.model.nodes import Role
 from farmd.operations.change import commit
 from farmd.operations.clients import Clients
@@ -55,7 +57,7 @@ def put_in_force(
         if error.code != FarmError.code:
             raise
         # A plain FarmError, as from a full disk, means that no server has taken the change. So report a refusal.
-        raise Refused(error.subject, error.cause, error.next_step) from None
+        raise CHANGE_NOT_TAKEN.error(**parts_of(error)) from None
     if data_here:
         yield from wait(lambda: is_primary(cluster.client(), name), _PRIMARY_S)
     data = yield from wait_for_module(cluster, name, is_removed=is_removed, patient=not others)
@@ -131,8 +133,7 @@ def refuse_other_edits(cluster: Clients, config: Path, module: str) -> None:
             raise  # `remove` would stop the module on all servers, and only then be refused.
         return  # The mistake may be in this module, which the caller is about to replace or remove.
     if others := [file for file in edits if not file.startswith(f"modules/{module}/")]:
-        step = "See `farmctl diff`; then run `farmctl apply`, or take the edit back"
-        raise Refused(", ".join(others), "it has an edit on this server that nobody has applied", step)
+        raise OTHER_EDITS.error(files=others)
 
 
 def is_managed(config: Path) -> bool:

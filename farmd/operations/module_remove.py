@@ -7,8 +7,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from farmd.base.errors import FarmError, Refused, TimedOut
-from farmd.base.phrases import listed
+from farmd.base.errors import FarmError, TimedOut
+from farmd.findings.catalogue.operations import MODULE_FOLDER_MISSING, REMOVAL_LACKS_QUORUM
 from farmd.model.nodes import SILENT
 from farmd.operations.change import commit, patient_client
 from farmd.operations.clients import Clients
@@ -42,7 +42,7 @@ def remove_module(cluster: Clients, config: Path, module: str, operator: Operato
         yield from _remove_here(cluster, config, module, "")
         return
     if not (folder := config.absolute().parent / "modules" / module).is_dir():
-        raise Refused(f"module {module}", f"{folder} is missing", "Copy that folder from another server first")
+        raise MODULE_FOLDER_MISSING.error(module=module, folder=folder)
     answer = client.module(module)
     data, where = answer.data, "all servers" if is_cluster else "this server"
     if operator.is_present and not operator.yes:
@@ -100,9 +100,7 @@ def refuse_without_majority(module: str, members: Sequence[MemberData]) -> None:
     voters = {one["name"] for one in members if one["voter"]}
     away = [one["name"] for one in members if one["voter"] and one["state"] in SILENT]
     if away and not has_majority(voters, voters.difference(away)):
-        cause = f"a majority of the voters must agree to its removal, and {listed(away)} cannot; it was not stopped"
-        step = "Bring them back. For a server that is lost for good, run `farmctl replace NODE --alone`"
-        raise Refused(f"module {module}", cause, step)
+        raise REMOVAL_LACKS_QUORUM.error(module=module, away=away)
 
 
 def _my_copy(client: Client, module: str) -> Mapping[str, Any]:

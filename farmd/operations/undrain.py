@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from farmd.base.errors import FarmError, Refused, TimedOut
 from farmd.base.phrases import duration
+from farmd.findings.catalogue.operations import LEAVES_ANYWAY
 from farmd.findings.legacy import departing_node
 from farmd.model.nodes import SILENT, MemberState
 from farmd.operations.clients import Clients
@@ -82,8 +83,7 @@ def _ready(client: Client, node: str) -> Answer[Operation]:
         return client.ready(node) if _comes_back_drained(client, node) else answer
     is_called_back = is_leaving and answer.data["accepted"]
     if is_called_back and wait_until(lambda: _is_leaving(client.status().data, node), _SHUTDOWN_S):
-        step = f"If {node} reboots, `farmctl status --wait` waits until it is back"
-        raise Refused(f"ready of {node}", "it leaves all the same, as a server does that shuts down", step)
+        raise LEAVES_ANYWAY.error(node=node)
     return answer
 
 

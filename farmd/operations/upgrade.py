@@ -15,11 +15,11 @@ from farmd.base.errors import (
     FarmError,
     KernelError,
     PeerError,
-    Refused,
     TimedOut,
     reason,
 )
 from farmd.base.phrases import listed
+from farmd.findings.catalogue.operations import NODE_WITHOUT_PACKAGE, PACKAGE_MISSING, UPGRADE_UNHEALTHY
 from farmd.install import package
 from farmd.install.layout import Kind
 from farmd.model.nodes import SILENT
@@ -46,11 +46,7 @@ def upgrade_all(cluster: Clients, files: Sequence[Path], *, force: bool = False)
     status = cluster.client().status().data
     health = verdict_with(status, ask_pairs(cluster, status))
     if not (health.is_healthy or force):
-        raise Refused(
-            "the upgrade",
-            f"the cluster is not healthy: {health.text}",
-            "Fix that first: `farmctl status` says how. To upgrade without fixing it, use --force",
-        )
+        raise UPGRADE_UNHEALTHY.error(cause=health.text)
     members = sorted(status["members"], key=lambda member: member["self"])  # This server is the last one.
     away = [member["name"] for member in members if member["state"] in SILENT]
     clients = {
@@ -102,12 +98,11 @@ def _fitting(offered: Iterable[package.Package], name: str, server: Mapping[str,
     kind, architecture = server.get("kind", Kind.DEB), server.get("architecture", "x86_64")  # An earlier release.
     if kind not in (Kind.DEB, Kind.RPM):
         step = package.WITH_PIPX if kind == Kind.WHEEL else "Upgrade it by hand"
-        raise Refused(name, "farmd was not installed from its package there", step)
+        raise NODE_WITHOUT_PACKAGE.error(node=name, remedy=step)
     for one in offered:
         if (one.kind, one.architecture) == (kind, architecture):
             return one
-    step = "Give `farmctl upgrade` a package for each kind of server"
-    raise Refused(name, f"it needs the .{kind} for {architecture}", step)
+    raise PACKAGE_MISSING.error(node=name, kind=kind, architecture=architecture)
 
 
 def _send(client: Client, data: bytes) -> None:

@@ -15,7 +15,8 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence, Set
 from dataclasses import dataclass
 
-from farmd.base.errors import PeerError, Refused
+from farmd.base.errors import FarmError, PeerError
+from farmd.findings.catalogue.revisions import AWAITS_CONFIRMATION, CHANGE_OVERTAKEN, CHANGE_UNDER_WAY, TOO_FEW_REACHED
 from farmd.model.nodes import NodeId
 from farmd.model.view import Voters
 from farmd.revisions.revision import Revision, RevisionRank
@@ -42,8 +43,7 @@ class ChangeLock:
         if newest.rank > based_on:
             raise overtaken(newest)
         if self.rank != wanted.rank and ((self.rank and now_ns < self.until_ns) or wanted.made_at <= self.latest):
-            step = "Look at that change in a moment with `farmctl history`, then apply your change"
-            raise Refused("the configuration", "somebody else is changing it right now", step)
+            raise CHANGE_UNDER_WAY.error()
         self.rank, self.until_ns, self.latest = wanted.rank, now_ns + LOCK_NS, wanted.made_at
 
     def is_for(self, rank: RevisionRank, now_ns: int) -> bool:
@@ -56,20 +56,15 @@ class ChangeLock:
             self.rank = None
 
 
-def overtaken(newest: Revision) -> Refused:
+def overtaken(newest: Revision) -> FarmError:
     """For a change that is based on an old revision."""
-    cause = f"{newest.made_by} has changed it meanwhile (revision {newest.number}: {newest.why})"
-    return Refused(
-        "the configuration", cause, "Look at that change with `farmctl history`; then apply your change again"
-    )
+    return CHANGE_OVERTAKEN.error(by=newest.made_by, number=newest.number, why=newest.why)
 
 
 def check_confirmed(newest: Revision) -> None:
     """Refused while `newest` waits for its confirmation: any revision that follows it would cancel its undo."""
     if newest.confirm_s:
-        cause = f"revision {newest.number}, by {newest.made_by}, is not confirmed yet ({newest.why})"
-        step = "Keep it with `farmctl confirm`, or take it back with `farmctl rollback`. Then order your change again"
-        raise Refused("the configuration", cause, step)
+        raise AWAITS_CONFIRMATION.error(number=newest.number, by=newest.made_by, why=newest.why)
 
 
 def has_majority(voters: Set[NodeId | str], agreed: Collection[NodeId | str]) -> bool:
@@ -82,12 +77,7 @@ def check_majority(voters: Voters, agreed: Collection[NodeId]) -> None:
     if has_majority(voters, agreed):
         return
     here = len(voters & set(agreed))
-    cause = f"only {here} of {len(voters)} voters in farm.toml can be reached, and the others may be changing it too"
-    step = (
-        "Bring them back; or add --alone: if both sides change it, the later change wins everywhere. "
-        "If farm.toml names servers that never existed, delete their [[member]] tables and run `farmctl apply --alone`"
-    )
-    raise Refused("the configuration", cause, step)
+    raise TOO_FEW_REACHED.error(reached=here, voters=len(voters))
 
 
 def check_taken(voters: Voters, took: Collection[NodeId], new: Revision, alone: bool, failures: Sequence[str]) -> None:

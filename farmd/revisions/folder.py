@@ -24,6 +24,7 @@ from farmd.config.module.review import review
 from farmd.config.module.store import earlier, keep, named_as
 from farmd.config.text_file import decode_anyhow
 from farmd.config.toml_text import read_text
+from farmd.findings.catalogue.revisions import MODULE_CHANGE_UNDONE, MODULES_TOO_LARGE
 from farmd.revisions.archive import RevisionArchive
 from farmd.revisions.files import AUTHORITY, FARM_KEY, KEYS, ClusterFiles, StoredFile, shared, with_own
 
@@ -79,8 +80,7 @@ def _as_saved(folder: Path, left: float) -> Iterator[tuple[str, StoredFile]]:
             continue
         left -= path.stat().st_size
         if left < 0:
-            step = "Keep large files elsewhere, and let the module's scripts use them there"
-            raise Refused(str(folder), f"the modules have more than {MOST_BYTES >> 10} KiB", step)
+            raise MODULES_TOO_LARGE.error(folder=folder, most_kib=MOST_BYTES >> 10)
         yield str(path.relative_to(folder)), StoredFile(path.read_bytes(), os.access(path, os.X_OK))
 
 
@@ -287,8 +287,7 @@ def earlier_module(farm_toml: Path, name: str) -> Iterator[Path]:
     if (back := next((index for index, one in enumerate(versions) if one and one != now), None)) is None:
         raise NotFound(f"module {name}", "no earlier version of it is kept", "See `farmctl history`")
     if back and (revisions[back - 1].is_undo or revisions[back].confirm_s):
-        cause = "nobody confirmed its last change, and farmd or a person has undone that already"
-        raise Refused(f"module {name}", cause, "To go further back, see `farmctl history` and `farmctl rollback`")
+        raise MODULE_CHANGE_UNDONE.error(module=name)
     with tempfile.TemporaryDirectory(prefix="farmctl-") as staging:
         _write_modules(versions[back], Path(staging))
         yield Path(staging) / MODULES / name

@@ -13,9 +13,9 @@ from dataclasses import replace
 from enum import StrEnum
 from pathlib import Path
 
-from farmd.base.errors import Refused
 from farmd.config.farm.keyring import KEY_BYTES, MAX_KEY_ID, KeyRing
 from farmd.config.toml_text import tables
+from farmd.findings.catalogue.revisions import NO_NEW_KEY
 from farmd.revisions.files import AUTHORITY, AUTHORITY_KEY, FARM_KEY, ClusterFiles
 
 
@@ -38,7 +38,7 @@ def after(step: KeyStep, files: ClusterFiles, make_authority: Callable[[str, str
         ring = replace(ring, keys={ring.active: ring.keys[ring.active], following: secrets.token_bytes(KEY_BYTES)})
     elif step is KeyStep.USE:
         if following not in ring.keys:
-            raise Refused("the keys", "there is no new key yet", "Run `farmctl rekey`")
+            raise NO_NEW_KEY.error()
         ring = replace(ring, active=following)
     else:
         ring = replace(ring, keys={ring.active: ring.keys[ring.active]})

@@ -17,12 +17,13 @@ from ipaddress import IPv4Network, IPv6Network
 from pathlib import Path
 from typing import Any
 
-from farmd.base.errors import FarmError, KernelError, NotFound, Refused, reason
+from farmd.base.errors import FarmError, KernelError, NotFound, reason
 from farmd.client import Client
 from farmd.config.farm.values import ClusterConfig, Delivery, FarmConfig
 from farmd.filter.kernel import xdp_presence
 from farmd.filter.reasons import Verdict
 from farmd.filter.tap import HEAD_BYTES, Tap, WantedPackets
+from farmd.findings.catalogue.tools import NO_FILTER_TO_TRACE
 from farmd.host.net import interfaces
 from farmd.model.rules import Address
 from farmd.trace import btf, loader, program
@@ -60,8 +61,7 @@ def run(config: FarmConfig, wishes: TraceRequest, tell: Tell) -> None:
     (start farmd first); NotFound for a VIP that is none.
     """
     if config.delivery is Delivery.EXTERNAL:
-        step = "Trace on the balancer; `farmctl status` shows what this node's health URLs say"
-        raise Refused("trace", "with delivery external there is no filter: a load balancer outside decides", step)
+        raise NO_FILTER_TO_TRACE.error()
     vips = config.vips if wishes.vip is None else (wishes.vip,)
     if not set(vips) <= set(config.vips):
         raise NotFound(f"VIP {wishes.vip}", "the farm has no such VIP", f"It has {', '.join(map(str, config.vips))}")

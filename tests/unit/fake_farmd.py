@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import IO, Any
 
 from farmd.base.errors import NotFound, Refused
-from farmd.base.net import httpd
 from farmd.daemon.admin.support import SupportRoutes
+from farmd.daemon.api import unix_socket
 from farmd.daemon.api.backend import ServerBackend
 from farmd.daemon.api.server import build
 from farmd.daemon.mirrors.manager import Mirrors
@@ -251,7 +251,7 @@ class Served:
         mirrors = Mirrors(self.mirrors, PlainProcesses(), _tell_nobody)
         support = SupportRoutes(self.path, self.path.with_name("farm.toml"), "node1", None)
         app = build(self.backend, [*mirrors.routes, *support.routes])
-        self.loop.run_until_complete(httpd.serve(app, self.path, self._stop))
+        self.loop.run_until_complete(unix_socket.serve(app, self.path, self._stop))
 
 
 @contextlib.contextmanager

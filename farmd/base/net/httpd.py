@@ -1,27 +1,19 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The one HTTP server. It serves the local API on a unix socket, and farm-web, health URLs and metrics on the network.
-
-This module binds the API's socket itself, so that nobody can connect before the socket has its mode.
-"""
+"""The one HTTP server. It serves the local API, farm-web, health URLs and metrics."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import errno
-import fcntl
 import json
 import logging
 import os
 import socket
 import ssl
-import stat
 import struct
 from collections import Counter
-from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address
-from pathlib import Path
 from typing import Any
 
 import h11
@@ -31,11 +23,9 @@ from starlette.types import ASGIApp
 from uvicorn.protocols.http.h11_impl import H11Protocol
 from uvicorn.server import ServerState
 
-from farmd.base.errors import BadRequest, FarmError, KernelError, Refused, reason
+from farmd.base.errors import BadRequest, KernelError, reason
 from farmd.base.net.accepting import BACKLOG, Acceptor
 
-OWN, ANYBODY = 0o117, 0o111
-"""The umask of a socket: mode 0660 for root and its group, or 0666 for every user of this server."""
 _HANDSHAKE_S = 5.0
 _MOST_HEADERS = 100
 _BLANKS = b" " * 32
@@ -65,10 +55,6 @@ class ClientLimits:
     waits_for_answers: bool = False
     """An answer may take any time, and a connection may be used again. `patience_s` then limits only how long a client
     may send no request. Without this a connection gets one answer: else a stranger could order thousands at once."""
-
-
-_ANYBODY_HERE = ClientLimits(connections=256, patience_s=10.0, head_bytes=16384, waits_for_answers=True)
-"""For a socket that every user of this server may open: no user may take all descriptors of this process."""
 
 
 class HttpServer:
@@ -233,28 +219,6 @@ class _Connection(H11Protocol):
         super().connection_lost(exc)
 
 
-async def serve(
-    app: ASGIApp, path: Path, stop: asyncio.Event, umask: int = OWN, passes_on: Callable[[], bool] = lambda: False
-) -> None:
-    """Serve `app` at `path` until `stop` is set; requests under way get a second to end, then the socket is removed.
-
-    If then `passes_on`, the socket stays for the program that this process becomes: clients wait for it meanwhile.
-
-    Raises:
-        Refused: another farmd serves this socket.
-        KernelError: the socket cannot be made.
-    """
-    with listening(path, umask) as listener:
-        server = HttpServer(app, listener, _ANYBODY_HERE if umask == ANYBODY else None)
-        await server.start()
-        try:
-            await stop.wait()
-        finally:
-            await server.stop()
-            if passes_on():
-                pass_on(str(path), listener)
-
-
 def listening_at(address: IPv4Address | IPv6Address, port: int, what: str) -> socket.socket:
     """A listening TCP socket for `what`. Raises KernelError: the address is taken, or not this host's."""
     made = socket.socket(socket.AF_INET6 if address.version == 6 else socket.AF_INET, socket.SOCK_STREAM)
@@ -271,41 +235,8 @@ def listening_at(address: IPv4Address | IPv6Address, port: int, what: str) -> so
     return made
 
 
-@contextlib.contextmanager
-def listening(path: Path, umask: int = OWN) -> Iterator[socket.socket]:
-    """A listening socket at `path`, and its file's removal at the end.
-
-    A lock file beside the socket says whether its daemon lives: the kernel drops the lock with the process, so a dead
-    daemon's socket file is told from a live one's without a race between two that start together.
-    """
-    with _lock(path), inherited(str(path)) or _made(path, umask) as listener:
-        try:
-            yield listener
-        finally:
-            if str(path) not in _passed_on():
-                path.unlink(missing_ok=True)
-
-
-def _made(path: Path, umask: int) -> socket.socket:
-    _remove_stale(path)
-    listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
-    # Under another name until it listens, so that a client that finds the socket can connect to it.
-    unready = f"{path}.new"
-    before = os.umask(umask)
-    try:
-        Path(unready).unlink(missing_ok=True)
-        listener.bind(unready)
-        listener.listen(BACKLOG)
-        os.rename(unready, path)
-    except OSError as error:
-        listener.close()
-        raise _cannot(path, error) from error
-    finally:
-        os.umask(before)
-    return listener
-
-
-def _passed_on() -> dict[str, int]:
+def passed_on() -> dict[str, int]:
+    """The sockets that `pass_on` has left, by name."""
     passed: dict[str, int] = json.loads(os.environ.get(_PASSED_ON, "{}"))
     return passed
 
@@ -314,12 +245,12 @@ def pass_on(name: str, listener: socket.socket) -> None:
     """Leave a listening socket to the program that this process becomes: clients wait there until it answers them."""
     number = os.dup(listener.fileno())
     os.set_inheritable(number, True)
-    os.environ[_PASSED_ON] = json.dumps(_passed_on() | {name: number})
+    os.environ[_PASSED_ON] = json.dumps(passed_on() | {name: number})
 
 
 def inherited(name: str) -> socket.socket | None:
     """The socket that this process left under `name` before it became this program. It is given once."""
-    passed = _passed_on()
+    passed = passed_on()
     number = passed.pop(name, None)
     if number is None:
         return None
@@ -328,54 +259,6 @@ def inherited(name: str) -> socket.socket | None:
     left = socket.socket(fileno=number)
     left.setblocking(False)
     return left
-
-
-@contextlib.contextmanager
-def _lock(path: Path) -> Iterator[None]:
-    try:
-        path.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
-        lock = os.open(f"{path}.lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-    except OSError as error:
-        raise _cannot(path, error) from error
-    try:
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError as error:
-            raise _live(path) from error
-        yield
-    finally:
-        os.close(lock)
-
-
-def _remove_stale(path: Path) -> None:
-    try:
-        if not stat.S_ISSOCK(path.lstat().st_mode):
-            raise Refused(
-                str(path),
-                "a file that is not a socket is in the way",
-                "Move it, or set another api_socket in farm.toml",
-            )
-    except FileNotFoundError:
-        return
-    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as probe:
-        # BlockingIOError: somebody listens, with a full backlog.
-        answer = probe.connect_ex(str(path))
-    if answer in (0, errno.EAGAIN):
-        raise _live(path)
-    path.unlink(missing_ok=True)
-
-
-def _live(path: Path) -> FarmError:
-    return Refused(
-        f"API socket {path}",
-        "another process serves it",
-        "Stop that farmd first, or set another api_socket in farm.toml",
-    )
-
-
-def _cannot(path: Path, error: OSError) -> FarmError:
-    step = "Run farmd as root and make sure that the folder can be written"
-    return KernelError(f"API socket {path}", f"cannot be made: {reason(error)}", step)
 
 
 async def read_object(request: Request, most_bytes: int) -> dict[str, Any]:

@@ -11,12 +11,13 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from farmd.base.errors import BadRequest, NotPermitted, Refused, reason
+from farmd.base.errors import BadRequest, NotPermitted, reason
 from farmd.base.phrases import listed
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.cli.cluster.init import start_units
 from farmd.cli.files import write_new
 from farmd.cli.session import Session, verb
+from farmd.findings.catalogue.founding import BACKUP_OF_OTHER_SERVER
 
 if TYPE_CHECKING:
     from farmd.config.farm.values import FarmConfig
@@ -86,8 +87,7 @@ def restore(
     own = next((address for address in founding.own_addresses() if address in places), None)
     if own is None:
         old = listed([f"{name} at {address}" for address, name in places.items()])
-        cause = f"it has none of the addresses in the backup: {old}"
-        raise Refused("this server", cause, "Give it one of these addresses first")
+        raise BACKUP_OF_OTHER_SERVER.error(addresses=old)
     name = places[own]
     founding.write(founding.FOLDER, saved.files, name, str(own))
     config = reader.load(founding.FOLDER / FARM_TOML)

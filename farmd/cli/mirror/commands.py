@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from farmd.base.errors import FarmError, Refused, TimedOut
+from farmd.base.errors import FarmError, TimedOut
 from farmd.base.phrases import counted
 from farmd.base.places import DEFAULT_STATE_DIR
 from farmd.cli.errors import Unhealthy
@@ -25,6 +25,7 @@ from farmd.cli.options import AcceptOption, EmptyOption, YesOption, ask_before_f
 from farmd.cli.output import note, say, say_json, warn
 from farmd.cli.session import Session, verb
 from farmd.config.mirror.reader import MirrorConfig, as_text, check, load, mirror_names, size
+from farmd.findings.catalogue.directories import GUARD_MOUNTS_FAILED
 from farmd.host.progress import LONGEST_S
 from farmd.operations.progress import run, wait, wait_until
 
@@ -172,7 +173,7 @@ def cover(
     covered = [path for path, error in found if error is None]
     session.tell("Covers", {"paths": covered}, "\n".join(f"{path} is covered" for path in covered))
     if failed := [f"{path} is not covered: {str(error).removeprefix(f'{path}: ')}" for path, error in found if error]:
-        raise Refused("farmctl mirror cover", "; ".join(failed), "Fix that, then run it again")
+        raise GUARD_MOUNTS_FAILED.error(cause="; ".join(failed))
 
 
 @verb()

@@ -13,7 +13,7 @@ from typing import Annotated
 
 import typer
 
-from farmd.base.errors import BadRequest, ConfigError, FarmError, NotFound, Refused, writing
+from farmd.base.errors import BadRequest, ConfigError, FarmError, NotFound, writing
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.base.terminal import printable
 from farmd.cli.errors import print_error
@@ -25,6 +25,7 @@ from farmd.cli.module.install import (
 )
 from farmd.cli.output import note
 from farmd.cli.session import Session, verb
+from farmd.findings.catalogue.revisions import MODULE_EDIT_OVERTAKEN, MODULE_ROLLBACK_REVIVES_MIRROR
 from farmd.operations.module_change import has_mirror, put_in_force, refuse_other_edits
 
 ModuleNameArgument = Annotated[str, typer.Argument(metavar="MODULE", help="A module's name")]
@@ -87,8 +88,7 @@ def edit(
             return
         if _files(folder) != opened:
             kept = shutil.move(draft, tempfile.mkdtemp(prefix="farmctl-edit-"))
-            step = f"See `farmctl history`, and edit it again. Your edit is kept in {kept}"
-            raise Refused(f"module {module}", "somebody has changed it while your editor was open", step)
+            raise MODULE_EDIT_OVERTAKEN.error(module=module, kept=kept)
         with store.undone_if_refused(config, module):
             store.add(config, draft, macros, module, warn_of)
             session.follow(
@@ -109,11 +109,7 @@ def undo(session: Session, module: ModuleNameArgument, config: ConfigOption = DE
     refuse_other_edits(session, config, module)
     with earlier_module(config, module) as before:
         if has_mirror(before) and not (config.absolute().parent / "modules" / module).is_dir():
-            cause = (
-                "bringing it back would stop its application, and farmd no longer knows which server has the right data"
-            )
-            step = "Run `farmctl module add` on the server with the data. `farmctl history` has its old settings"
-            raise Refused(f"module {module}", cause, step)
+            raise MODULE_ROLLBACK_REVIVES_MIRROR.error(module=module)
         with store.undone_if_refused(config, module, "refused-undo"):  # Keep an earlier refused edit.
             store.add(config, before, {}, module)
             session.follow(put_in_force(session, config, f"module {module} is as it was before", module, is_edit=True))

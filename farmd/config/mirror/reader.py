@@ -19,13 +19,14 @@ from dataclasses import asdict, dataclass, fields, replace
 from pathlib import Path, PurePosixPath
 from typing import Any
 
-from farmd.base.errors import BadRequest, ConfigError, FarmError, NotFound, Refused, reason
+from farmd.base.errors import BadRequest, ConfigError, FarmError, NotFound, reason
 from farmd.base.files.durable import replace_file
 from farmd.config.mirror import exclusions
 from farmd.config.module.values import host_port
 from farmd.config.positions import Mistake
 from farmd.config.store_url import check_place
 from farmd.config.toml_text import config_error, read_text
+from farmd.findings.catalogue.mirror_settings import DIRECTORIES_OVERLAP, MIRROR_EXISTS
 from farmd.model.nodes import NodeId
 
 FILE = "mirror.toml"
@@ -433,7 +434,7 @@ def _lines(values: MirrorConfig | Directory) -> Iterator[str]:
             yield f"{field.name} = {json.dumps(value, ensure_ascii=False)}"
 
 
-def clash(config: MirrorConfig, state: Path) -> Refused | None:
+def clash(config: MirrorConfig, state: Path) -> FarmError | None:
     """The refusal if another mirror below `state` has one of these directories, or one inside or around it."""
     for name in mirror_names(state):
         if name == config.name:
@@ -442,8 +443,7 @@ def clash(config: MirrorConfig, state: Path) -> Refused | None:
             for theirs in load_or_recall(state / name).paths:
                 for mine in config.paths:
                     if (how := overlap(str(theirs), str(mine))) is not None:
-                        cause = f"it {how} {theirs} of mirror {name}: both would write there"
-                        return Refused(str(mine), cause, "A directory is in one mirror; choose another")
+                        return DIRECTORIES_OVERLAP.error(path=mine, how=how, theirs=theirs, other=name)
     return None
 
 
@@ -456,7 +456,6 @@ def save(folder: Path, config: MirrorConfig, *, replace_it: bool = False) -> Non
     """
     path = folder / FILE
     if path.exists() and not replace_it:
-        step = "If the other server was set up anew, `create` it there with `--id` and that file's value of `mirror`"
-        raise Refused(f"mirror {config.name}", f"{path} exists", f"{step}. For a second mirror, choose another name")
+        raise MIRROR_EXISTS.error(mirror=config.name, path=path)
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     replace_file(path, as_text(check(config)).encode())

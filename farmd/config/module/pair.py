@@ -15,10 +15,16 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from farmd.base.errors import Problem, Refused
+from farmd.base.errors import Problem
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.config.mirror.reader import Directory, MirrorConfig, check, overlap
 from farmd.config.module.values import ModuleConfig, PairConfig
+from farmd.findings.catalogue.mirror_settings import (
+    DIRECTORIES_ARE_FIXED,
+    IMAGE_IS_FIXED,
+    NODE_ORDER_IS_FIXED,
+    NODES_ARE_FIXED,
+)
 from farmd.model.nodes import NodeId, Role
 from farmd.model.rules import at_port
 
@@ -72,19 +78,15 @@ def check_contents(module: str, old: PairConfig | None, new: PairConfig | None) 
     """
     if not (old and new):
         return
-    again = f"run `farmctl module remove {module}`, and add it again with the new settings: its files stay"
-    step = f"If you have edited its module.toml, undo that edit first. Then {again}"
     if (old.directories, old.exclude, old.port) != (new.directories, new.exclude, new.port):
-        raise Refused(f"module {module}", "directories, exclude and mirror_port cannot change once it is added", step)
+        raise DIRECTORIES_ARE_FIXED.error(module=module)
     if old.image_bytes != new.image_bytes:
-        raise Refused(f"module {module}", "its image cannot be added, removed or resized afterwards", step)
+        raise IMAGE_IS_FIXED.error(module=module)
     if not old.nodes or not new.nodes or old.nodes == new.nodes:  # A package may leave them to the farm.
         return
     if set(old.nodes) == set(new.nodes):
-        cause = f"{' and '.join(new.nodes)} are in another order, but the order says which copy is whose"
-        raise Refused(f"module {module}", cause, f"Write them in the old order: {', '.join(old.nodes)}")
-    cause = "its nodes cannot change once it is added: a new node would lose what it has in these directories"
-    raise Refused(f"module {module}", cause, f"{step}. For a server that is lost there is `farmctl replace`")
+        raise NODE_ORDER_IS_FIXED.error(module=module, new=" and ".join(new.nodes), old=old.nodes)
+    raise NODES_ARE_FIXED.error(module=module)
 
 
 def check_directories(module: ModuleConfig) -> None:

@@ -2,7 +2,7 @@
 """The local API: HTTP/1.1 and JSON, the shapes of `farmd.model.answers`. Knows nothing of how farmd works inside.
 
 Programs that may open the local socket may do everything; the socket's mode is the permission (see
-`farmd.base.net.httpd`). Callers by the network's socket may do what the role of their pass allows (`farmd.access`).
+`unix_socket`). Callers by the network's socket may do what the role of their pass allows (`farmd.access`).
 """
 
 from __future__ import annotations

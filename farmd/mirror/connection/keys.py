@@ -13,11 +13,12 @@ from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from farmd.base.errors import BadRequest, PeerError, Refused, reason
+from farmd.base.errors import BadRequest, PeerError, reason
 from farmd.base.files.durable import sync_tree
 from farmd.base.net.certificates import certificate
 from farmd.base.net.tls import mutual
 from farmd.config.mirror.reader import MirrorConfig
+from farmd.findings.catalogue.tools import FOLDER_EXISTS
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
@@ -199,7 +200,7 @@ def make(folder: Path, name: str, authority_key: EllipticCurvePrivateKey | None 
     from cryptography.hazmat.primitives.asymmetric import ec
 
     if folder.exists():
-        raise Refused(str(folder), "it exists", "Choose another folder, or remove it")
+        raise FOLDER_EXISTS.error(folder=folder)
     authority_key = authority_key or ec.generate_private_key(ec.SECP256R1())
     authority = certificate(f"farmd mirror {name}", None, authority_key, authority_key)
     pem = serialization.Encoding.PEM

@@ -22,12 +22,13 @@ from dataclasses import replace
 from enum import IntEnum
 from ipaddress import ip_address
 
-from farmd.base.errors import PeerError, Refused, reason
+from farmd.base.errors import PeerError, reason
 from farmd.base.net import port_owner
 from farmd.base.net.accepting import Acceptor
 from farmd.base.net.rpc_format import Message
 from farmd.base.tasks import Tasks
 from farmd.config.mirror.reader import MirrorConfig, address
+from farmd.findings.catalogue.mirror_settings import MIRROR_PORT_HELD
 from farmd.mirror.connection.control import MAX_BYTES, MESSAGE_NAME, Control
 from farmd.mirror.connection.keys import Keys, check_name, node_name
 from farmd.mirror.protocol import events as on
@@ -210,8 +211,7 @@ class MirrorPeer:
             with suppress(ValueError):  # The host may be a name.
                 holder = port_owner.find(ip_address(host), port, "tcp")
             who = f"{holder.command} (pid {holder.pid})" if holder else f"another process (see `ss -tanp src :{port}`)"
-            step = "End that process, or give the mirror another port"
-            raise Refused(self.config.listen, f"{who} holds this TCP port", step) from error
+            raise MIRROR_PORT_HELD.error(address=self.config.listen, holder=who) from error
 
     def _listen_at(self, place: str) -> None:
         host, port = address(place)

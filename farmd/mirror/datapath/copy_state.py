@@ -8,9 +8,9 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
-from farmd.base.errors import Refused
 from farmd.base.files.handles import scoped
 from farmd.config.mirror.reader import FILE, Directory, MirrorConfig
+from farmd.findings.catalogue.directories import REMOVAL_LEAVES_MIXTURE
 from farmd.mirror.datapath.beneath import SuppressGone, open_regular
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, RecordDamaged, decode_slots
@@ -46,7 +46,6 @@ Despite the file's name, the flag is clear after a verify that found the copies 
 counts as JSON (`farmd.mirror.node.replication.last_verify`). A repair or a resync that has compared everything clears
 it, too.
 """
-_HALF_SYNCED = "this copy is half-synced, so its files may be a mixture of old and new ones"
 
 
 def read_record(path: Path) -> MirrorRecord | None:
@@ -91,14 +90,10 @@ def check_removal(config: MirrorConfig, folder: Path, *, force: bool) -> str:
         return ""
     is_mixed = record.half_synced and _if_readable(folder / BEFORE) is None
     if is_mixed and not force:
-        step = f"Run `farmctl mirror start {config.name}`, and let a resync from the other node end. "
-        if has_snapshot:
-            step += f"If that node is lost, `farmctl promote {config.name} --accept stale` then restores "
-            step += "this copy's last consistent state. "
-        raise Refused(f"mirror {config.name}", _HALF_SYNCED, f"{step}If you do not need these files, use --force")
+        raise REMOVAL_LEAVES_MIXTURE.error(mirror=config.name, has_snapshot=has_snapshot)
     said = []
     if is_mixed or (record.is_blank and record.is_mixed):
-        said.append(f"Warning: {_HALF_SYNCED}")
+        said.append(f"Warning: {REMOVAL_LEAVES_MIXTURE.text}")
     elif record.peer_stale:
         said.append(
             "Warning: this may be the only current copy, because the other node was not in sync with it. "

@@ -30,11 +30,17 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from farmd.base.clock import boot_id
-from farmd.base.errors import FarmError, KernelError, Refused
+from farmd.base.errors import FarmError, KernelError
 from farmd.base.files.links import open_folder
 from farmd.base.files.mount_table import Mount, MountEntry, MountTable
 from farmd.base.phrases import some_of
 from farmd.config.mirror.reader import Directory, MirrorConfig
+from farmd.findings.catalogue.directories import (
+    BACKING_DIRECTORY_IN_USE,
+    GUARD_MOUNT_GONE,
+    GUARD_MOUNT_HIDDEN,
+    GUARD_MOUNT_MOVED,
+)
 from farmd.mirror.datapath import directory_identity
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.datapath.in_use import users
@@ -163,11 +169,10 @@ def note_unmounted_covers(config: MirrorConfig, folder: Path) -> None:
             note_bypass(folder, path)
 
 
-def _note_use(folder: Path, path: Path, programs: list[str]) -> Refused:
+def _note_use(folder: Path, path: Path, programs: list[str]) -> FarmError:
     """Set the flag BYPASSED, and return the refusal."""
     note_bypass(folder, path)
-    cause = f"these use the backing directory without the mirror, and might write there: {some_of(programs)}"
-    return Refused(str(path), cause, "Stop, unmount or detach them. Use the directory again when this node is primary")
+    return BACKING_DIRECTORY_IN_USE.error(path=path, programs=some_of(programs))
 
 
 def own_mounts(folder: Path) -> list[Path]:
@@ -250,20 +255,12 @@ def _covers_for(table: MountTable, path: Path) -> list[MountEntry]:
     return [each for each in table.entries if _is_cover(each.mount) and each.root == path]
 
 
-def _moved(table: MountTable, path: Path) -> Refused:
+def _moved(table: MountTable, path: Path) -> FarmError:
     own = _covers_for(table, path)
     here = [each for each in own if each.path == path]
     if here:
-        over = table.hidden_by(here[-1]) or path
-        cause = f"something else was mounted over {over}, so what programs write there is not replicated"
-        step = f"Stop those programs, save what they wrote, and run `umount {over}`. The copy below is unchanged"
-    elif own:
-        cause = f"a folder above it was renamed, and it is at {own[-1].path} now"
-        step = "Give that folder its old name again (`mv -T`); first move away whatever has that name now"
-    else:
-        cause = "it no longer leads to this node's copy, so what programs write there is not replicated"
-        step = "Mount its file system again; if a folder above it was renamed, give that its old name again"
-    return Refused(str(path), cause, step)
+        return GUARD_MOUNT_HIDDEN.error(path=path, over=table.hidden_by(here[-1]) or path)
+    return GUARD_MOUNT_MOVED.error(path=path, now=own[-1].path) if own else GUARD_MOUNT_GONE.error(path=path)
 
 
 def cover_again(config: MirrorConfig, folder: Path) -> list[Path]:

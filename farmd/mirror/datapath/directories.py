@@ -19,6 +19,7 @@ from farmd.base.files.handles import scoped
 from farmd.base.files.links import open_folder
 from farmd.config.mirror import reader
 from farmd.config.mirror.reader import MirrorConfig
+from farmd.findings.catalogue.directories import MIRROR_STILL_RUNS, MOUNT_POINT_EMPTY, NESTED_SUBVOLUME
 from farmd.mirror.datapath import beneath, covers
 from farmd.mirror.datapath.copy_state import MUST_COMPARE_ALL, read_record
 from farmd.mirror.datapath.filesystem import compose
@@ -50,9 +51,7 @@ def lock(path: Path, wait_s: float = 10.0) -> int:
             if error.errno != errno.EWOULDBLOCK or time.monotonic() > end:
                 os.close(fd)
                 name = path.parent.name
-                step = f"Stop it first: `farmctl mirror stop {name}`. "
-                step += f"If that does not help, end what `fuser -v {path}` lists"
-                raise Refused(f"mirror {name}", "it still runs, or a process of its last run hangs", step) from error
+                raise MIRROR_STILL_RUNS.error(mirror=name, path=path) from error
         time.sleep(0.05)
     if not any(path.with_name(file).exists() for file in (reader.FILE, reader.STARTED_WITH)):
         os.close(fd)
@@ -201,8 +200,7 @@ def refuse_if_disk_missing(config: MirrorConfig) -> None:
     """
     for each in config.directories:
         if each.own_mount and all(mount.source == COVER for mount in layers(Path(each.path))):
-            cause = "it was a mount point when the mirror was created, and nothing is mounted there now"
-            raise Refused(each.path, cause, "Mount its file system, then start again")
+            raise MOUNT_POINT_EMPTY.error(path=each.path)
 
 
 def refuse_subvolumes(config: MirrorConfig) -> None:
@@ -213,8 +211,7 @@ def refuse_subvolumes(config: MirrorConfig) -> None:
     """
     for path in filter(Path.is_dir, config.paths):
         if (found := btrfs.subvolume_below(path)) is not None:
-            cause = "it is a subvolume of Btrfs inside a mirrored directory, where programs could not use it"
-            raise Refused(str(found), cause, "Move it out of the directory, or copy its files into an ordinary folder")
+            raise NESTED_SUBVOLUME.error(path=found)
 
 
 def namespace_warnings(mounted: Mapping[str, str]) -> list[str]:

@@ -18,11 +18,12 @@ from pathlib import Path
 
 from farmd.base import libc
 from farmd.base.clock import utc_of_s
-from farmd.base.errors import FarmError, Refused, reason
+from farmd.base.errors import FarmError, reason
 from farmd.base.files import btrfs
 from farmd.base.files.durable import replace_file
 from farmd.base.files.handles import scoped
 from farmd.config.mirror.reader import MirrorConfig
+from farmd.findings.catalogue.directories import DIRECTORY_REPLACED, REPLICA_DIRECTORY_REPLACED
 
 FILE = "directories"
 _EMPTY_PATH, _INO, _BTIME = 0x1000, 0x100, 0x800
@@ -69,11 +70,7 @@ def refuse_if_replaced_since_create(config: MirrorConfig, directories: Mapping[s
     """
     for each in config.directories:
         if each.created_with and each.created_with != label(directories[each.path]):
-            step = (
-                f"Run `farmctl mirror remove {config.name}` here; that keeps the files. See that the right directory is"
-                f" at this path: a resync may empty it. Then create the mirror again with `--id {config.mirror}`"
-            )
-            raise Refused(each.path, "it was replaced, or another disk was mounted, after `mirror create`", step)
+            raise DIRECTORY_REPLACED.error(path=each.path, mirror=config.name, mirror_id=config.mirror)
 
 
 def label(fd: int) -> str:
@@ -127,15 +124,8 @@ def _read(path: Path) -> list[DirectoryIdentity]:
         raise FarmError(str(path), f"it cannot be read: {reason(error)}", step) from error
 
 
-def _replaced(directory: str, folder: Path, now: DirectoryIdentity, before: DirectoryIdentity) -> Refused:
-    cause = f"it is not the directory that this node's copy was in ({_shown(now)}; that one: {_shown(before)})"
-    step = (
-        "Mount the original, or move it back; files from a backup do not count."
-        f" If it is lost, run `farmctl mirror remove {folder.name} --force --json` here. If the mirror belongs to a"
-        " module, it then starts over by itself. If not, create it again with its old --id (data.mirror in that"
-        " answer), and start it"
-    )
-    return Refused(directory, cause, step)
+def _replaced(directory: str, folder: Path, now: DirectoryIdentity, before: DirectoryIdentity) -> FarmError:
+    return REPLICA_DIRECTORY_REPLACED.error(path=directory, now=_shown(now), before=_shown(before), mirror=folder.name)
 
 
 def _shown(one: DirectoryIdentity) -> str:

@@ -20,7 +20,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from farmd.base import libc
-from farmd.base.errors import FarmError, KernelError, Refused, reason
+from farmd.base.errors import FarmError, KernelError, reason
 from farmd.base.files.durable import replace_file, sync_folder
 from farmd.base.files.handles import scoped, through_for_others
 from farmd.base.files.links import shut_out_others
@@ -28,6 +28,12 @@ from farmd.base.files.walk import names_below
 from farmd.base.packages import install_advice
 from farmd.base.phrases import in_bytes
 from farmd.config.mirror.reader import IMAGE_FILE
+from farmd.findings.catalogue.directories import (
+    FILES_BESIDE_IMAGE,
+    IMAGE_HAS_ITS_NAME,
+    NO_ROOM_TO_COPY,
+    REMOVAL_INTERRUPTED,
+)
 from farmd.mirror.datapath.beneath import remove_tree
 from farmd.mirror.datapath.image import BLOCK_BYTES, OPTIONS, loop_on, open_image
 from farmd.mirror.datapath.kernel_mounts import without_links
@@ -73,7 +79,7 @@ def unpack(backing: Path, folder: Path) -> None:
     _remove_copies(backing, folder)
     with scoped(open_image(backing, os.O_RDWR)) as file, _opened(file) as inside:
         if os.path.lexists(inside / IMAGE_FILE):
-            raise Refused("the image", f"a file in it is called {IMAGE_FILE}, too", "Copy its files out by hand")
+            raise IMAGE_HAS_ITS_NAME.error(file=IMAGE_FILE)
         _check_room(inside, backing)
         replace_file(folder / UNPACKING, b"")
         try:
@@ -94,8 +100,7 @@ def unpack(backing: Path, folder: Path) -> None:
 def refuse_half_removed(folder: Path) -> None:
     """Raise Refused if a removal has begun to unpack the image. The node's record no longer describes the copy then."""
     if (folder / UNPACKING).exists():
-        step = f"Run `farmctl mirror remove {folder.name}` here: no file is lost"
-        raise Refused(f"mirror {folder.name}", "its removal was interrupted", step)
+        raise REMOVAL_INTERRUPTED.error(mirror=folder.name)
 
 
 def _fill(file: int, size_bytes: int, backing: Path) -> None:
@@ -120,13 +125,7 @@ def _remove_copies(backing: Path, folder: Path) -> None:
     """Delete the files beside the image, except lost+found. Raises Refused if there are some, but no marker file."""
     others = sorted(path for path in backing.iterdir() if path.name != IMAGE_FILE and not _is_fsck_folder(path))
     if others and not any((folder / marker).exists() for marker in (PACKING, UNPACKING)):
-        cause = f"{others[0].name} is beside the image, and farmd cannot tell which of the two has the right data"
-        step = (
-            "If the mirror still exists on this node, remove it or its module: the image and the files both stay. "
-            f"Then move either {IMAGE_FILE} or all files beside it out of the directory. "
-            "To mirror the directory again, create the mirror or add the module again"
-        )
-        raise Refused(IMAGE_FILE, cause, step)
+        raise FILES_BESIDE_IMAGE.error(file=IMAGE_FILE, other=others[0].name)
     sync_folder(backing)  # The image's name is durable before any file goes.
     for path in others:
         remove_tree(path)
@@ -144,10 +143,7 @@ def _check_room(source: Path, target: Path) -> None:
     needed = int(_SPARE * 512 * sum({about.st_ino: about.st_blocks for about in found}.values()))
     disk = os.statvfs(target)
     if (room := disk.f_bavail * disk.f_frsize) < needed:
-        cause = f"its files need {in_bytes(needed)}, but their destination has only {in_bytes(room)} free"
-        raise Refused(
-            "the image", cause, "Make room on the disk for a second copy; a new image may also have to be larger"
-        )
+        raise NO_ROOM_TO_COPY.error(needed=in_bytes(needed), free=in_bytes(room))
 
 
 @contextmanager

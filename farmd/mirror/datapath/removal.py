@@ -16,10 +16,11 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-from farmd.base.errors import FarmError, Refused, reason_and_file
+from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.durable import sync_folder
 from farmd.base.files.handles import scoped
 from farmd.config.mirror.reader import FILE, STARTED_WITH, MirrorConfig, load
+from farmd.findings.catalogue.directories import MOUNT_IN_FOLDER
 from farmd.mirror.datapath.copy_state import SNAPSHOT, beside, retired_snapshot
 from farmd.mirror.datapath.covers import backing, open_copies, refuse_if_cover_moved, uncover
 from farmd.mirror.datapath.directories import clear, lock
@@ -71,8 +72,7 @@ def delete(folder: Path) -> None:
     does not count as a mirror.
     """
     if stays := mounted_in(folder.resolve()):
-        cause = f"it is not deleted, because something is mounted at {', '.join(map(str, stays))}"
-        raise Refused(str(folder), cause, "Unmount it, then try again")
+        raise MOUNT_IN_FOLDER.error(folder=folder, mounts=stays)
     for file in (STARTED_WITH, FILE):
         (folder / file).unlink(missing_ok=True)
         sync_folder(folder)

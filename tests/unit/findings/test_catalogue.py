@@ -80,6 +80,18 @@ def test_every_call_gives_the_values_that_its_sentences_need() -> None:
     assert holes == []
 
 
+def test_every_refusal_comes_from_the_catalogue() -> None:
+    bare = [
+        f"{file}:{node.lineno}"
+        for file, tree in TREES.items()
+        if not file.startswith(("farmd/lab/", "farmd/cli/cluster/init.py"))
+        for node in ast.walk(tree)
+        if isinstance(node, ast.Call) and ast.unparse(node.func).rpartition(".")[2] == "Refused"
+    ]
+
+    assert bare == []
+
+
 def is_sentence(node):
     if isinstance(node, ast.Call) and getattr(node.func, "attr", "") == "lower":
         return is_sentence(node.func.value)

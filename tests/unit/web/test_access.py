@@ -23,13 +23,13 @@ from farmd.access.authenticator import Authenticator
 from farmd.access.passes import LoginSession
 from farmd.access.tries import FREE, WAIT_S, LoginTries
 from farmd.base.errors import BadRequest, NotPermitted, Refused
-from farmd.base.net import httpd
 from farmd.base.net.http_client import exchange
 from farmd.base.net.httpd import ClientLimits, HttpServer
 from farmd.client import network_socket
 from farmd.config.farm.keyring import KeyRing
 from farmd.daemon.admin.certificate import ServerCertificate
 from farmd.daemon.api import server as api
+from farmd.daemon.api import unix_socket
 from farmd.daemon.runtime.events import EventLog, given
 from farmd.joining import certificates, founding
 from farmd.joining.founding import NAMED, NAMED_KEY
@@ -168,7 +168,7 @@ async def farm_web(folder: Path, limits: ClientLimits) -> AsyncIterator[tuple[As
     founding.certify(folder, keys, "node1", "127.0.0.1")
     stop, path = asyncio.Event(), network_socket(folder / "api.sock")
     farmd = api.from_network(api.build(FakeFarmd(folder), (), Authenticator(RING)))
-    serving = asyncio.create_task(httpd.serve(farmd, path, stop))
+    serving = asyncio.create_task(unix_socket.serve(farmd, path, stop))
     with socket.create_server(("127.0.0.1", 0)) as listener:
         listener.setblocking(False)
         port = listener.getsockname()[1]

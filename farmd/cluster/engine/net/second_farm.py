@@ -13,12 +13,12 @@ import secrets
 import select
 
 from farmd.base.clock import boot_ns
-from farmd.base.errors import Refused
 from farmd.cluster.engine.net.transport import Transport
 from farmd.cluster.engine.net.wire import Channel, Dropped
 from farmd.cluster.protocol.values.messages import Heartbeat
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
+from farmd.findings.catalogue.farm_identity import UNNAMED_MEMBER_SERVES
 from farmd.model.nodes import BootId, NodeId
 from farmd.model.view import Roll
 
@@ -51,5 +51,4 @@ def _refuse_second_farm(config: FarmConfig, ring: KeyRing, transport: Transport)
                 elif opened.sender in named:
                     return  # A member that our farm.toml names: we join its farm.
                 elif isinstance(opened.message, Heartbeat) and opened.message.leased:
-                    cause = f"it does not name member {opened.sender} ({source[0]}), which serves in this farm"
-                    raise Refused(str(config.path), cause, "Give this server the farm.toml of the others")
+                    raise UNNAMED_MEMBER_SERVES.error(path=config.path, number=opened.sender, address=source[0])

@@ -6,9 +6,9 @@ from __future__ import annotations
 import hashlib
 from dataclasses import replace
 
-from farmd.base.errors import Refused
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.pair import check_contents
+from farmd.findings.catalogue.farm_identity import FARM_RENAMED
 
 
 def fingerprint(config: FarmConfig) -> str:
@@ -29,13 +29,7 @@ def check_change(before: FarmConfig, after: FarmConfig) -> None:
     Servers with different names of the farm do not hear each other.
     """
     if after.farm != before.farm:
-        step = (
-            f'Write `name = "{before.farm}"` in [farm] again. Or rename it, which interrupts its clients: 1. Run '
-            f"`farmctl leave --force --within 1` on each server that is still in {before.farm}. "
-            "2. Only then write the new name there, and restart farmd. 3. Wait until `farmctl status` says healthy. "
-            "`rollback` cannot go back past a new name: edit farm.toml and apply it instead"
-        )
-        raise Refused(f"farm {before.farm}", f"it cannot be called {after.farm} while it serves", step)
+        raise FARM_RENAMED.error(farm=before.farm, new_name=after.farm)
     pairs = {module.name: module.pair for module in before.modules}
     for module in after.modules:
         check_contents(module.name, pairs.get(module.name), module.pair)

@@ -18,13 +18,14 @@ import pytest
 from farmd.base.errors import KernelError, Refused
 from farmd.base.net import httpd
 from farmd.client import Client
+from farmd.daemon.api import unix_socket
 from farmd.daemon.api.server import build
 from tests.unit.fake_farmd import FakeFarmd, clean_environment, serving
 
 _LISTENER = """
 import sys, time
 from pathlib import Path
-from farmd.base.net.httpd import listening
+from farmd.daemon.api.unix_socket import listening
 with listening(Path(sys.argv[1])):
     print("listening", flush=True)
     time.sleep(60)
@@ -34,7 +35,7 @@ with listening(Path(sys.argv[1])):
 def test_the_mode_is_0660_whatever_the_umask(tmp_path: Path) -> None:
     before = os.umask(0o777)
     try:
-        with httpd.listening(tmp_path / "api.sock"):
+        with unix_socket.listening(tmp_path / "api.sock"):
             mode = (tmp_path / "api.sock").stat().st_mode
             assert os.umask(0o777) == 0o777
     finally:
@@ -46,7 +47,7 @@ def test_the_mode_is_0660_whatever_the_umask(tmp_path: Path) -> None:
 
 
 def test_a_client_that_comes_before_we_serve_is_queued(tmp_path: Path) -> None:
-    with httpd.listening(tmp_path / "api.sock"), socket.socket(socket.AF_UNIX) as early:
+    with unix_socket.listening(tmp_path / "api.sock"), socket.socket(socket.AF_UNIX) as early:
         early.connect(str(tmp_path / "api.sock"))
 
 
@@ -56,27 +57,27 @@ def test_the_socket_of_a_dead_daemon_is_replaced(tmp_path: Path) -> None:
     with subprocess.Popen(command, stdout=subprocess.PIPE, env=clean_environment()) as daemon:
         assert daemon.stdout is not None
         daemon.stdout.readline()
-        with pytest.raises(Refused, match="another process serves it"), httpd.listening(path):
+        with pytest.raises(Refused, match="another process serves it"), unix_socket.listening(path):
             pass
         daemon.send_signal(signal.SIGKILL)
         daemon.wait()
     assert path.exists()
 
-    with httpd.listening(path), socket.socket(socket.AF_UNIX) as client:
+    with unix_socket.listening(path), socket.socket(socket.AF_UNIX) as client:
         client.connect(str(path))
 
 
 _GOES_OVER = """
 import asyncio, os, sys
 from pathlib import Path
-from farmd.base.net import httpd
+from farmd.daemon.api import unix_socket
 async def serve(word):
     async def app(scope, receive, send):
         await send({"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"3")]})
         await send({"type": "http.response.body", "body": word})
         stop.set()
     stop = asyncio.Event()
-    await httpd.serve(app, Path(sys.argv[1]), stop, passes_on=lambda: word == b"old")
+    await unix_socket.serve(app, Path(sys.argv[1]), stop, passes_on=lambda: word == b"old")
 if len(sys.argv) == 2:
     asyncio.run(serve(b"old"))
     sys.stdin.read(1)
@@ -120,7 +121,7 @@ def test_a_living_foreign_server_is_not_robbed(tmp_path: Path) -> None:
     with socket.socket(socket.AF_UNIX) as other:
         other.bind(str(path))
         other.listen()
-        with pytest.raises(Refused, match="another process serves it"), httpd.listening(path):
+        with pytest.raises(Refused, match="another process serves it"), unix_socket.listening(path):
             pass
         assert path.exists()
 
@@ -129,27 +130,27 @@ def test_a_file_in_the_way_is_not_removed(tmp_path: Path) -> None:
     path = tmp_path / "api.sock"
     path.write_text("precious")
 
-    with pytest.raises(Refused, match="not a socket"), httpd.listening(path):
+    with pytest.raises(Refused, match="not a socket"), unix_socket.listening(path):
         pass
 
     assert path.read_text() == "precious"
 
 
 def test_a_folder_that_is_missing_is_made_and_one_that_cannot_be_is_told(tmp_path: Path) -> None:
-    with httpd.listening(tmp_path / "a" / "b" / "api.sock"):
+    with unix_socket.listening(tmp_path / "a" / "b" / "api.sock"):
         pass
     (tmp_path / "file").write_text("")
-    with pytest.raises(KernelError, match="Run farmd as root"), httpd.listening(tmp_path / "file" / "api.sock"):
+    with pytest.raises(KernelError, match="Run farmd as root"), unix_socket.listening(tmp_path / "file" / "api.sock"):
         pass
 
 
 def test_a_path_too_long_for_the_kernel_is_told(tmp_path: Path) -> None:
-    with pytest.raises(KernelError, match="too long"), httpd.listening(tmp_path / ("x" * 120)):
+    with pytest.raises(KernelError, match="too long"), unix_socket.listening(tmp_path / ("x" * 120)):
         pass
 
 
 def test_a_body_that_raises_is_not_mistaken_for_a_lock(tmp_path: Path) -> None:
-    with pytest.raises(BlockingIOError), httpd.listening(tmp_path / "api.sock"):
+    with pytest.raises(BlockingIOError), unix_socket.listening(tmp_path / "api.sock"):
         raise BlockingIOError
 
 
@@ -170,7 +171,7 @@ def test_serving_ends_soon_even_with_a_long_poll_open_and_leaves_no_socket(tmp_p
 def test_a_long_poll_that_nobody_ends_is_cut_after_the_grace(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> float:
         stop = asyncio.Event()
-        task = asyncio.create_task(httpd.serve(build(FakeFarmd(tmp_path)), tmp_path / "api.sock", stop))
+        task = asyncio.create_task(unix_socket.serve(build(FakeFarmd(tmp_path)), tmp_path / "api.sock", stop))
         await asyncio.sleep(0.2)
         _, writer = await asyncio.open_unix_connection(str(tmp_path / "api.sock"))
         writer.write(b"GET /v1/events?wait=60 HTTP/1.1\r\nHost: x\r\n\r\n")
@@ -190,11 +191,11 @@ def test_a_user_of_this_server_does_not_get_all_descriptors_of_farmd(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     patient = httpd.ClientLimits(connections=256, patience_s=60, waits_for_answers=True)
-    monkeypatch.setattr(httpd, "_ANYBODY_HERE", patient, raising=False)
+    monkeypatch.setattr(unix_socket, "_ANYBODY_HERE", patient)
 
     async def scenario() -> bytes:
         stop, path = asyncio.Event(), tmp_path / "web.sock"
-        task = asyncio.create_task(httpd.serve(build(FakeFarmd(tmp_path)), path, stop, httpd.ANYBODY))
+        task = asyncio.create_task(unix_socket.serve(build(FakeFarmd(tmp_path)), path, stop, unix_socket.ANYBODY))
         await asyncio.sleep(0.3)
         first, *held = [await asyncio.open_unix_connection(str(path)) for _ in range(300)]
         said = await asyncio.wait_for(first[0].read(), 30)
@@ -210,7 +211,7 @@ def test_a_user_of_this_server_does_not_get_all_descriptors_of_farmd(
 def test_signals_stay_the_daemons(tmp_path: Path) -> None:
     async def scenario() -> None:
         stop = asyncio.Event()
-        task = asyncio.create_task(httpd.serve(build(FakeFarmd(tmp_path)), tmp_path / "api.sock", stop))
+        task = asyncio.create_task(unix_socket.serve(build(FakeFarmd(tmp_path)), tmp_path / "api.sock", stop))
         await asyncio.sleep(0.3)
         assert signal.getsignal(signal.SIGTERM) is before
         stop.set()
@@ -222,7 +223,9 @@ def test_signals_stay_the_daemons(tmp_path: Path) -> None:
 
 def test_cancelling_the_server_removes_the_socket(tmp_path: Path) -> None:
     async def scenario() -> None:
-        task = asyncio.create_task(httpd.serve(build(FakeFarmd(tmp_path)), tmp_path / "api.sock", asyncio.Event()))
+        task = asyncio.create_task(
+            unix_socket.serve(build(FakeFarmd(tmp_path)), tmp_path / "api.sock", asyncio.Event())
+        )
         await asyncio.sleep(0.2)
         assert (tmp_path / "api.sock").exists()
         task.cancel()
@@ -235,7 +238,7 @@ def test_cancelling_the_server_removes_the_socket(tmp_path: Path) -> None:
 
 def test_who_comes_in_the_moment_of_the_end_does_not_wait_for_ever(tmp_path: Path) -> None:
     async def run() -> bytes:
-        with httpd.listening(tmp_path / "api.sock") as listener, socket.socket(socket.AF_UNIX) as client:
+        with unix_socket.listening(tmp_path / "api.sock") as listener, socket.socket(socket.AF_UNIX) as client:
             server = httpd.HttpServer(build(FakeFarmd(tmp_path)), listener)
             await server.start()
             client.connect(str(tmp_path / "api.sock"))

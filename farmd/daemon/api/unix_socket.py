@@ -1,0 +1,120 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The API's unix sockets. farmd binds each itself, so that nobody can connect before the socket has its mode."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import fcntl
+import os
+import socket
+import stat
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+from starlette.types import ASGIApp
+
+from farmd.base.errors import FarmError, KernelError, reason
+from farmd.base.net.accepting import BACKLOG
+from farmd.base.net.httpd import ClientLimits, HttpServer, inherited, pass_on, passed_on
+from farmd.findings.catalogue.tools import API_SOCKET_BLOCKED, API_SOCKET_IN_USE
+
+OWN = 0o117
+"""The umask of a socket for root and its group."""
+ANYBODY = 0o111
+"""The umask of a socket for every user of this server."""
+_ANYBODY_HERE = ClientLimits(connections=256, patience_s=10.0, head_bytes=16384, waits_for_answers=True)
+"""For a socket that every user of this server may open: no user may take all descriptors of this process."""
+
+
+async def serve(
+    app: ASGIApp, path: Path, stop: asyncio.Event, umask: int = OWN, passes_on: Callable[[], bool] = lambda: False
+) -> None:
+    """Serve `app` at `path` until `stop` is set; requests under way get a second to end, then the socket is removed.
+
+    If then `passes_on`, the socket stays for the program that this process becomes: clients wait for it meanwhile.
+
+    Raises:
+        Refused: another farmd serves this socket.
+        KernelError: the socket cannot be made.
+    """
+    with listening(path, umask) as listener:
+        server = HttpServer(app, listener, _ANYBODY_HERE if umask == ANYBODY else None)
+        await server.start()
+        try:
+            await stop.wait()
+        finally:
+            await server.stop()
+            if passes_on():
+                pass_on(str(path), listener)
+
+
+@contextlib.contextmanager
+def listening(path: Path, umask: int = OWN) -> Iterator[socket.socket]:
+    """A listening socket at `path`, and its file's removal at the end.
+
+    A lock file beside the socket says whether its daemon lives: the kernel drops the lock with the process, so a dead
+    daemon's socket file is told from a live one's without a race between two that start together.
+    """
+    with _lock(path), inherited(str(path)) or _made(path, umask) as listener:
+        try:
+            yield listener
+        finally:
+            if str(path) not in passed_on():
+                path.unlink(missing_ok=True)
+
+
+def _made(path: Path, umask: int) -> socket.socket:
+    _remove_stale(path)
+    listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+    # Under another name until it listens, so that a client that finds the socket can connect to it.
+    unready = f"{path}.new"
+    before = os.umask(umask)
+    try:
+        Path(unready).unlink(missing_ok=True)
+        listener.bind(unready)
+        listener.listen(BACKLOG)
+        os.rename(unready, path)
+    except OSError as error:
+        listener.close()
+        raise _cannot(path, error) from error
+    finally:
+        os.umask(before)
+    return listener
+
+
+@contextlib.contextmanager
+def _lock(path: Path) -> Iterator[None]:
+    try:
+        path.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
+        lock = os.open(f"{path}.lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    except OSError as error:
+        raise _cannot(path, error) from error
+    try:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError as error:
+            raise API_SOCKET_IN_USE.error(path=path) from error
+        yield
+    finally:
+        os.close(lock)
+
+
+def _remove_stale(path: Path) -> None:
+    try:
+        if not stat.S_ISSOCK(path.lstat().st_mode):
+            raise API_SOCKET_BLOCKED.error(path=path)
+    except FileNotFoundError:
+        return
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as probe:
+        # BlockingIOError: somebody listens, with a full backlog.
+        answer = probe.connect_ex(str(path))
+    if answer in (0, errno.EAGAIN):
+        raise API_SOCKET_IN_USE.error(path=path)
+    path.unlink(missing_ok=True)
+
+
+def _cannot(path: Path, error: OSError) -> FarmError:
+    step = "Run farmd as root and make sure that the folder can be written"
+    return KernelError(f"API socket {path}", f"cannot be made: {reason(error)}", step)

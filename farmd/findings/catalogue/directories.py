@@ -1,0 +1,94 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Why a mirror's directories or image cannot be used, covered or removed."""
+
+from farmd.findings.finding import refusal
+
+GUARD_MOUNTS_FAILED = refusal("guard-mounts-failed", "farmctl mirror cover", "{cause}", "Fix that, then run it again")
+BACKING_DIRECTORY_IN_USE = refusal(
+    "backing-directory-in-use",
+    "{path}",
+    "these use the backing directory without the mirror, and might write there: {programs}",
+    "Stop, unmount or detach them. Use the directory again when this node is primary",
+)
+MIRROR_STILL_RUNS = refusal(
+    "mirror-still-runs",
+    "mirror {mirror}",
+    "it still runs, or a process of its last run hangs",
+    "Stop it first: `farmctl mirror stop {mirror}`. If that does not help, end what `fuser -v {path}` lists",
+)
+MOUNT_POINT_EMPTY = refusal(
+    "mount-point-empty",
+    "{path}",
+    "it was a mount point when the mirror was created, and nothing is mounted there now",
+    "Mount its file system, then start again",
+)
+NESTED_SUBVOLUME = refusal(
+    "nested-subvolume",
+    "{path}",
+    "it is a subvolume of Btrfs inside a mirrored directory, where programs could not use it",
+    "Move it out of the directory, or copy its files into an ordinary folder",
+)
+DIRECTORY_REPLACED = refusal(
+    "directory-replaced",
+    "{path}",
+    "it was replaced, or another disk was mounted, after `mirror create`",
+    "Run `farmctl mirror remove {mirror}` here; that keeps the files. See that the right directory is at this "
+    "path: a resync may empty it. Then create the mirror again with `--id {mirror_id}`",
+)
+REPLICA_DIRECTORY_REPLACED = DIRECTORY_REPLACED.variant(
+    text="it is not the directory that this node's copy was in ({now}; that one: {before})",
+    remedy="Mount the original, or move it back; files from a backup do not count. If it is lost, run `farmctl mirror "
+    "remove {mirror} --force --json` here. If the mirror belongs to a module, it then starts over by itself. If "
+    "not, create it again with its old --id (data.mirror in that answer), and start it",
+)
+IMAGE_HAS_ITS_NAME = refusal(
+    "image-name-taken", "the image", "a file in it is called {file}, too", "Copy its files out by hand"
+)
+REMOVAL_INTERRUPTED = refusal(
+    "removal-interrupted",
+    "mirror {mirror}",
+    "its removal was interrupted",
+    "Run `farmctl mirror remove {mirror}` here: no file is lost",
+)
+FILES_BESIDE_IMAGE = refusal(
+    "files-beside-image",
+    "{file}",
+    "{other} is beside the image, and farmd cannot tell which of the two has the right data",
+    "If the mirror still exists on this node, remove it or its module: the image and the files both stay. Then "
+    "move either {file} or all files beside it out of the directory. To mirror the directory again, create the "
+    "mirror or add the module again",
+)
+NO_ROOM_TO_COPY = refusal(
+    "no-room-to-copy",
+    "the image",
+    "its files need {needed}, but their destination has only {free} free",
+    "Make room on the disk for a second copy; a new image may also have to be larger",
+)
+MOUNT_IN_FOLDER = refusal(
+    "mount-in-folder",
+    "{folder}",
+    "it is not deleted, because something is mounted at {mounts:,}",
+    "Unmount it, then try again",
+)
+GUARD_MOUNT_GONE = refusal(
+    "guard-mount-lost",
+    "{path}",
+    "it no longer leads to this node's copy, so what programs write there is not replicated",
+    "Mount its file system again; if a folder above it was renamed, give that its old name again",
+)
+GUARD_MOUNT_HIDDEN = GUARD_MOUNT_GONE.variant(
+    text="something else was mounted over {over}, so what programs write there is not replicated",
+    remedy="Stop those programs, save what they wrote, and run `umount {over}`. The copy below is unchanged",
+)
+GUARD_MOUNT_MOVED = GUARD_MOUNT_GONE.variant(
+    text="a folder above it was renamed, and it is at {now} now",
+    remedy="Give that folder its old name again (`mv -T`); first move away whatever has that name now",
+)
+REMOVAL_LEAVES_MIXTURE = refusal(
+    "removal-leaves-mixture",
+    "mirror {mirror}",
+    "this copy is half-synced, so its files may be a mixture of old and new ones",
+    "Run `farmctl mirror start {mirror}`, and let a resync from the other node end. "
+    "{has_snapshot:?If that node is lost, `farmctl promote {mirror} --accept stale` then restores this copy's last "
+    "consistent state. }If you do not need these files, use --force",
+)

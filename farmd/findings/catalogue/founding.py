@@ -1,0 +1,68 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Why this server cannot found a cluster, join one, or be restored into one."""
+
+from farmd.findings.catalogue.changes import VIP_TAKEN
+from farmd.findings.finding import refusal
+
+BACKUP_OF_OTHER_SERVER = refusal(
+    "backup-address-missing",
+    "this server",
+    "it has none of the addresses in the backup: {addresses}",
+    "Give it one of these addresses first",
+)
+OTHER_AUTHORITY = refusal(
+    "token-of-other-cluster",
+    "server {address}",
+    "it is not a member of the cluster that made the token",
+    "Copy the whole line again; if it is right, somebody on the network answers for that address",
+)
+CLOCKS_DIFFER = refusal(
+    "clocks-differ",
+    "this server's clock",
+    "it says {here}, but the clock of {address} says {there}",
+    "Correct the wrong clock: `timedatectl set-ntp true`, or `date --set`",
+)
+ONLY_HEARTBEATS = refusal(
+    "only-heartbeats",
+    "{subject}",
+    "heartbeats come from {nodes}, but no answer comes from farm-web there (TCP port {port})",
+    "See `systemctl status farm-web farmd` there, and let TCP port {port} through between the servers",
+)
+CONFIG_FOLDER_MISSING = refusal(
+    "config-folder-missing",
+    "{folder}",
+    "this folder is missing",
+    "Install farmd's package. If it is installed, run `systemd-tmpfiles --create`, and restart farmd",
+)
+HAS_CLUSTER = refusal(
+    "has-a-cluster",
+    "this server",
+    "it has a cluster already: {path} exists",
+    "See `farmctl status`; `farmctl invite` lets the next server in. To start over: `farmctl leave`, then move "
+    "{path} away",
+)
+VIP_ANSWERS = VIP_TAKEN.variant(
+    text="a host answers for it already, with MAC address {macs:,}",
+    remedy="To join a cluster that has this VIP, run `farmctl invite` on one of its servers. For a new cluster, use a "
+    "free address",
+)
+ADDRESS_IS_OWN = refusal(
+    "address-unusable", "address {address}", "this server has it already", "Give one that no server has"
+)
+ADDRESS_RESERVED = ADDRESS_IS_OWN.variant(text="{cause}", remedy="Give one that a server could have")
+ADDRESS_NOT_LOCAL = ADDRESS_IS_OWN.variant(
+    text="it is in none of this server's networks",
+    remedy="Give an address of a network that this server is in: see `ip address`",
+)
+ADDRESS_UNREACHABLE = ADDRESS_IS_OWN.variant(text="this server cannot reach it: {cause}", remedy="See `ip route`")
+NEW_SERVER_NOT_FLOODED = refusal(
+    "no-delivery-works",
+    "the new server",
+    "its port of the switch does not get the frames that clients send to the VIPs",
+    "Let the switch flood unknown unicast to that port; in a hypervisor allow promiscuous mode for both servers' ports",
+)
+FORWARDED_FRAMES_BLOCKED = NEW_SERVER_NOT_FLOODED.variant(
+    text="the network drops the frames by which servers pass clients on to each other",
+    remedy="In the hypervisor allow promiscuous mode, or forged transmits (MAC address spoofing), for both servers' "
+    "ports",
+)

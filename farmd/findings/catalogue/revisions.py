@@ -1,0 +1,71 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Why a new revision is refused: somebody else's change, an edit, or an undo is in its way."""
+
+from farmd.findings.catalogue.changes import CONFIRMED_TOO_LATE, EDIT_DROPS_MEMBER, ROLLBACK_REVIVES_MIRROR
+from farmd.findings.catalogue.files import TOO_LARGE
+from farmd.findings.finding import refusal
+
+MODULE_EDIT_OVERTAKEN = refusal(
+    "change-overtaken",
+    "module {module}",
+    "somebody has changed it while your editor was open",
+    "See `farmctl history`, and edit it again. Your edit is kept in {kept}",
+)
+MODULE_ROLLBACK_REVIVES_MIRROR = ROLLBACK_REVIVES_MIRROR.variant(
+    about="module {module}",
+    text="bringing it back would stop its application, and farmd no longer knows which server has the right data",
+    remedy="Run `farmctl module add` on the server with the data. `farmctl history` has its old settings",
+)
+EDIT_BLOCKS_ROLLBACK = EDIT_DROPS_MEMBER.variant(
+    about="rollback",
+    text="this server has an edit that is not in force",
+    remedy="To drop it, take back what `farmctl diff` shows, and run `farmctl reload`. To undo the last change on all "
+    "servers instead, run `farmctl rollback {number}`",
+)
+REVISION_TAKEN_BACK = CONFIRMED_TOO_LATE.variant(
+    about="rollback",
+    text="revision {number} was never confirmed, and somebody has taken it back already",
+    remedy="See `farmctl history`. To have it again, run `farmctl rollback {number}`",
+)
+LAST_CHANGE_UNDONE = CONFIRMED_TOO_LATE.variant(
+    about="rollback",
+    text="{cause}, so farmd has undone it already",
+    remedy="To go to another revision, name one that `farmctl history` shows",
+)
+OTHER_EDITS = EDIT_DROPS_MEMBER.variant(
+    about="{files:,}",
+    text="it has an edit on this server that nobody has applied",
+    remedy="See `farmctl diff`; then run `farmctl apply`, or take the edit back",
+)
+CHANGE_UNDER_WAY = refusal(
+    "change-under-way",
+    "the configuration",
+    "somebody else is changing it right now",
+    "Look at that change in a moment with `farmctl history`, then apply your change",
+)
+CHANGE_OVERTAKEN = MODULE_EDIT_OVERTAKEN.variant(
+    about="the configuration",
+    text="{by} has changed it meanwhile (revision {number}: {why})",
+    remedy="Look at that change with `farmctl history`; then apply your change again",
+)
+AWAITS_CONFIRMATION = refusal(
+    "awaits-confirmation",
+    "the configuration",
+    "revision {number}, by {by}, is not confirmed yet ({why})",
+    "Keep it with `farmctl confirm`, or take it back with `farmctl rollback`. Then order your change again",
+)
+TOO_FEW_REACHED = refusal(
+    "too-few-voters-reached",
+    "the configuration",
+    "only {reached} of {voters} voters in farm.toml can be reached, and the others may be changing it too",
+    "Bring them back; or add --alone: if both sides change it, the later change wins everywhere. If farm.toml "
+    "names servers that never existed, delete their [[member]] tables and run `farmctl apply --alone`",
+)
+MODULES_TOO_LARGE = TOO_LARGE.variant(about="{folder}", text="the modules have more than {most_kib} KiB")
+MODULE_CHANGE_UNDONE = CONFIRMED_TOO_LATE.variant(
+    about="module {module}",
+    text="nobody confirmed its last change, and farmd or a person has undone that already",
+    remedy="To go further back, see `farmctl history` and `farmctl rollback`",
+)
+NO_NEW_KEY = refusal("no-new-key", "the keys", "there is no new key yet", "Run `farmctl rekey`")
+CHANGE_NOT_TAKEN = refusal("change-not-taken", "{subject}", "{cause}", "{remedy}")
