@@ -9,11 +9,13 @@ from pathlib import Path
 
 import pytest
 
+from farmd.config.mirror.reader import Directory
 from farmd.mirror.datapath.kernel_mounts import mounted_in
 from farmd.mirror.datapath.mount_places import new_mounts
+from farmd.mirror.node.local import own_files
 from tests.mirror.nodes import MirrorNode, TwoNodes, begin, equal, mutated
 from tests.mirror.test_disks import write
-from tests.mirror.test_sharing import run
+from tests.mirror.test_sharing import Xfs, run
 from tests.mirror.trees import differences
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
@@ -80,6 +82,18 @@ def test_without_room_the_first_copy_waits_for_a_person() -> None:
         equal(nodes, one)
         assert (set_aside(two), two.status()["trouble"]) == ([], "")
         assert not list(two.home.glob(".data.*"))
+
+
+def test_on_xfs_files_are_set_aside_without_room(tmp_path: Path) -> None:
+    disk = Xfs(tmp_path / "image", tmp_path / "disk", "300M")
+    disk.make()
+    try:
+        (data := disk.point / "data").mkdir()
+        run("dd", "if=/dev/zero", f"of={data}/large", "bs=1M", "count=150", "conv=fsync")
+        place = own_files._copy_aside(Directory(str(data)), data, 0)
+        run("cmp", data / "large", place / "large")
+    finally:
+        disk.unmount()
 
 
 @pytest.mark.parametrize("agent", ["runs", "is stopped"])

@@ -65,9 +65,13 @@ def mirror_of(config: FarmConfig, module: ModuleConfig, keys: Path) -> MirrorCon
         keys=str(keys / f"node-{number}"),
     )
     slack = config.timing.slack
-    return replace(
+    usual = replace(
         usual, peer_timeout_s=usual.peer_timeout_s * slack, hold_s=usual.hold_s * slack, freeze_s=usual.freeze_s * slack
     )
+    if pair.standby_timeout_s > usual.peer_timeout_s:  # Else a silent standby would be given up earlier.
+        usual = replace(usual, peer_timeout_s=pair.standby_timeout_s, disk_timeout_s=usual.handover_s)
+    disk_timeout_s = pair.disk_timeout_s or usual.disk_timeout_s
+    return replace(usual, standby_timeout_s=pair.standby_timeout_s, disk_timeout_s=disk_timeout_s)
 
 
 def check_contents(module: str, old: PairConfig | None, new: PairConfig | None) -> None:

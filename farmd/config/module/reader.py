@@ -119,6 +119,8 @@ def _pair(file: ModuleFile) -> PairConfig:
         by_itself=file.takeover == "auto",
         default_primary=file.default_primary,
         trial_at=file.trial_at,
+        standby_timeout_s=file.standby_timeout,
+        disk_timeout_s=file.disk_timeout,
         image_bytes=file.image,
     )
 
@@ -215,6 +217,8 @@ PAIR_KEYS = (
     "takeover",
     "default_primary",
     "trial_at",
+    "standby_timeout",
+    "disk_timeout",
 )
 """Keys that mean something in mode `mirror` only."""
 

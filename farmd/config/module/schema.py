@@ -24,7 +24,7 @@ from farmd.config.farm.schema import (
     shown,
     trimmed,
 )
-from farmd.config.mirror.reader import MIN_IMAGE_BYTES, size
+from farmd.config.mirror.reader import MAX_TIMEOUT_S, MIN_DISK_TIMEOUT_S, MIN_IMAGE_BYTES, MIN_STANDBY_TIMEOUT_S, size
 from farmd.config.mirror.schema import MAX_DIRECTORIES
 from farmd.config.module.values import (
     MIRROR_PORT,
@@ -66,6 +66,15 @@ def _duration(value: object) -> float:
         return seconds(value, "ms") if value[-1:] == "s" else seconds(value)
     except ValueError as error:
         raise refuse(str(error), 'Write one such as "10s", "500ms" or "24h".', spellings.duration(value)) from None
+
+
+def _timeout(least_s: int) -> PlainValidator:
+    def check(value: object) -> float:
+        if not least_s <= (timeout_s := _duration(value)) <= MAX_TIMEOUT_S:
+            raise refuse(f"is {shown(value)}", f'Write a duration from "{least_s}s" to "{MAX_TIMEOUT_S}s".')
+        return timeout_s
+
+    return PlainValidator(check)
 
 
 def _unit(value: object) -> str:
@@ -169,6 +178,8 @@ class ModuleFile(Table):
     mirror_port: Annotated[int, Field(ge=1, le=65535)] = MIRROR_PORT
     takeover: Annotated[str, choice(str, TAKEOVERS)] = TAKEOVERS[0]
     default_primary: str = ""
+    standby_timeout: Annotated[float, _timeout(MIN_STANDBY_TIMEOUT_S)] = 0.0
+    disk_timeout: Annotated[float, _timeout(MIN_DISK_TIMEOUT_S)] = 0.0
     trial_at: Annotated[str, Field(pattern=r"^(([01]\d|2[0-3]):[0-5]\d)?$")] = ""
     vip: Annotated[list[ModuleVipTable], Field(max_length=MAX_VIPS)] = Field(default=[])
     rule: Annotated[list[ModuleRuleTable], Field(max_length=200)] = Field(default=[])

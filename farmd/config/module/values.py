@@ -197,6 +197,9 @@ class PairConfig:
     """`03:30`: the time of day at which the secondary starts the application on a clone of its copy; empty: never."""
     image_bytes: int = 0
     """The first directory is in image mode, in an image of this size; 0: all are in file mode."""
+    standby_timeout_s: float = 0.0
+    disk_timeout_s: float = 0.0
+    """See `MirrorConfig.stall_s` and `handover_s`; 0: the default."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -103,6 +103,8 @@ def _pair(pair: PairConfig) -> dict[str, tuple[object, object]]:
         "takeover": (TAKEOVERS[not pair.by_itself], TAKEOVERS[0]),
         "default_primary": (pair.default_primary, ""),
         "trial_at": (pair.trial_at, ""),
+        "standby_timeout": (_duration(pair.standby_timeout_s), _duration(0)),
+        "disk_timeout": (_duration(pair.disk_timeout_s), _duration(0)),
     }
 
 

@@ -48,12 +48,11 @@ from farmd.findings.finding import Finding
 from farmd.model.answers import ThirdVoteData
 from farmd.model.nodes import MemberState, NodeId
 from farmd.model.view import NO_CONFIG
-from farmd.registers.opening import open_store
+from farmd.registers.opening import RenewingStore
 from farmd.registers.store import (
     RegisterStore,
     StoredValue,
     no_answer,
-    read_credentials,
 )
 from farmd.revisions.archive import RevisionArchive
 from farmd.revisions.files import FARM_KEY
@@ -164,7 +163,7 @@ class ThirdVoteController(Controller):
         return bool(self._write_error)
 
     def _open(self) -> RegisterStore:
-        return open_store(self._config.third_vote, read_credentials(self._config.path.with_name(CREDENTIALS)))
+        return RenewingStore(self._config.third_vote, self._config.path.with_name(CREDENTIALS))
 
     async def show(self) -> ControllerStatus:
         """Whether the store answers. People must know that before a failover needs it."""

@@ -140,6 +140,7 @@ class MirrorModule(Controller):
         self._seen = PairSeen(CopySeen(CopyRole.AWAY), in_view=False, peer_in_view=False, wanted=False, runs=False)
         supervisor.elsewhere = self._machine
         supervisor.on_change, supervisor.hand_over = self.wake, self._hand_over
+        supervisor.checks.was_held = self._was_held
         supervisor.call_before_start(self.clients.before_start)
         mirrors.on_news[mirror.name] = self.wake
         mirrors.nodes[mirror.name] = pair.nodes
@@ -221,6 +222,13 @@ class MirrorModule(Controller):
     def _expects_clients(self) -> bool:
         lacks_them = self._group is not None and self.clients.are_here is False
         return self.is_primary and self._seen.in_view and bool(self._supervisor.serving) and lacks_them
+
+    async def _was_held(self, within_s: float) -> bool:
+        """See `WasHeld`. This asks anew: a freeze may have begun since the last step."""
+        with suppress(FarmError):
+            held_s_ago = (await self._mirrors.status(self._mirror.name)).get("held_s_ago")
+            return held_s_ago is not None and held_s_ago <= within_s
+        return False
 
     async def swap(self) -> None:
         """Begin to hand the module over to the other node. Raises Refused if that node is not ready for it."""

@@ -65,7 +65,7 @@ def surroundings(rng: random.Random) -> list[Patch]:
         # The lines to voters, store and agent.
         (voters._VoterConnection, "_talk", lambda line, question: here().ask_voter(line.voter, question)),
         (third_vote, "in_loose_thread", asyncio.to_thread),
-        (third_vote, "open_store", lambda *_: here().world.store_for(running())),
+        (third_vote, "RenewingStore", lambda *_: here().world.store_for(running())),
         (process, "Line", AgentLine),
         (process, "reap", _nothing),
         (process, "state_of", lambda _: "D" if rng.random() < 0.5 else "S"),

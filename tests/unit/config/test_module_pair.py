@@ -14,6 +14,7 @@ from farmd.base.errors import BadRequest, ConfigError, Refused
 from farmd.cluster.engine.settings.fingerprint import check_change
 from farmd.config.farm import reader
 from farmd.config.farm.values import FarmConfig
+from farmd.config.mirror import reader as mirror_reader
 from farmd.config.mirror.reader import check
 from farmd.config.module import store as modulestore
 from farmd.config.module.pair import mirror_of
@@ -213,3 +214,27 @@ def test_a_removed_database_takes_the_rule_along_that_would_spread_its_clients(
     assert path.read_text() == text
     with modulestore.dropping_replaced_rules(path, "db") as had:
         assert (had, path.read_text()) == (goes, left)
+
+
+@pytest.mark.parametrize(
+    ("lines", "timers"),
+    [
+        ("", (2, 30, 5)),
+        ('standby_timeout = "1500ms"\ndisk_timeout = "3m"\n', (1.5, 180, 5)),
+        ("standby_timeout = 20\n", (20, 30, 20)),
+    ],
+)
+def test_a_module_sets_its_mirrors_timers(lines: str, timers: tuple[float, ...]) -> None:
+    config = farm(PAIR + lines)
+    (module,) = config.modules
+    text = mirror_reader.as_text(mirror_of(config, module, KEYS))
+    mirror = mirror_reader.parse(text, Path("mirror.toml"))
+
+    assert (mirror.stall_s, mirror.handover_s, mirror.peer_timeout_s) == timers
+    assert parse_module(render_module(module), module.file).pair == module.pair
+    assert ("timeout" in text) is bool(lines), "the previous release must read the file of an unchanged module"
+
+
+@pytest.mark.parametrize("line", ['standby_timeout = "200ms"', 'disk_timeout = "1s"', 'disk_timeout = "2h"'])
+def test_a_timer_that_cannot_work_is_refused(line: str) -> None:
+    assert "Write a duration from" in problems(f"{PAIR}{line}\n")

@@ -152,7 +152,7 @@ def _copy_aside(directory: Directory, copy: Path, since_ns: int) -> Path | None:
         remove_private(unfinished, _FILES)
         try:
             with private_folder(unfinished) as private:
-                if not mkdir_and_test_sharing(private / _FILES) or directory.own_mount:
+                if not mkdir_and_test_sharing(private / _FILES) or private.stat().st_dev != source.stat().st_dev:
                     _check_room(private, unfinished.parent, needed_bytes)
                 _copy(source, names, private / _FILES)
         except OSError:

@@ -67,7 +67,7 @@ def keeper_of(farm: FarmConfig) -> ThirdVoteController:
 
 def test_a_store_that_hangs_is_told_and_takes_one_thread(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     store = HangingStore()
-    monkeypatch.setattr(third_vote, "open_store", lambda *_: store)
+    monkeypatch.setattr(third_vote, "RenewingStore", lambda *_: store)
     monkeypatch.setattr(third_vote, "_ANSWER_S", 0.05)
     (tmp_path / "farm.key").write_text(KeyRing.new().render())
     keeper = keeper_of(replace(config(tmp_path), third_vote="file:/net/votes"))
