@@ -3,7 +3,18 @@
 
 from __future__ import annotations
 
+from enum import StrEnum
 from typing import Any, TypedDict
+
+
+class PromotionAdvice(StrEnum):
+    """What `why` says about a promotion."""
+
+    NONE = ""
+    CONDITIONAL = "conditional"
+    """It names one, but something must be checked, started or given up first."""
+    PLAIN = "plain"
+    """Nobody is primary, and only a promotion is missing."""
 
 
 class AgentFinding(TypedDict):
@@ -49,6 +60,8 @@ class AgentStatus(TypedDict, total=False):
     role: str
     in_sync: bool
     why: str
+    promotion_advice: str
+    """A `PromotionAdvice`."""
     gate: str
     peer: AgentPeer
     generation: str

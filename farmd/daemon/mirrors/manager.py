@@ -37,7 +37,6 @@ from farmd.daemon.mirrors.status import (
     stopped_status,
     will_restart_text,
     with_stopped_module,
-    worded,
 )
 from farmd.daemon.mirrors.symlinks import OutsideData, with_real_paths
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent, StepResult
@@ -53,6 +52,7 @@ from farmd.findings.catalogue.module_commands import (
     NO_SUCH_MIRROR,
 )
 from farmd.findings.finding import Finding, Severity, reworded
+from farmd.findings.legacy import agents_advice
 from farmd.host.launch import LastingProcess, Launcher
 from farmd.mirror.connection.keys import check_keys
 from farmd.mirror.datapath.copy_state import check_removal
@@ -457,8 +457,8 @@ class Mirrors(Controller):
             self._emit(f"mirror.process.{kind}", text, data)
 
     def _named(self, name: str, text: str) -> str:
-        """An agent's text for people: with advice that fits this mirror, and with a server's name for "node 1"."""
-        if _NODE.search(text := worded(name, text, has_module=name in self.nodes)):
+        """An agent's text for people: with a server's name for "node 1"."""
+        if _NODE.search(text := agents_advice(name, text, has_module=name in self.nodes)):
             with suppress(FarmError):  # With a mistake in mirror.toml the numbers stay.
                 nodes = self.nodes.get(name) or self.servers.of(self._config(name))
                 text = _NODE.sub(lambda found: nodes[int(found[1]) - 1], text)

@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
@@ -33,21 +32,10 @@ from farmd.findings.catalogue.mirrors import (
     UNGUARDED_DIRECTORY,
 )
 from farmd.findings.finding import Finding, Severity
-from farmd.findings.legacy import advises_promotion
+from farmd.findings.legacy import promotion_advice
 from farmd.mirror.datapath.covers import uncovered
-from farmd.model.agent_status import AgentStatus
+from farmd.model.agent_status import AgentStatus, PromotionAdvice
 
-_FOR_MODULES = (
-    (r"; choose which to give up, .*? there", "; `farmctl status` names the steps for its module"),
-    (r"Choose the side to give up\. .*? are lost", "`farmctl status` names the steps for its module"),
-    (r"(Start node \d(?: instead)?), and promote it", r"\1: it takes over, or `farmctl status` there says why not"),
-    (r"Promote (node \d)(?=$|[.:]| instead)", r"Do what `farmctl status` says on \1"),
-    (r"promote (node \d)(?=$|\.)", r"do what `farmctl status` says on \1"),
-    # The module's own problem has the next step, because only the module knows whether the peer serves.
-    (r"\. Start node \d, unless it runs\. Only if it is down and stays down, promote this node", ""),
-    (r"`farmctl mirror promote ", "`farmctl promote "),
-)
-"""Advice for a mirror that people run by hand, and what replaces it if a module runs the mirror."""
 _UNKNOWN = {"mirror": "", "node": 0, "directory": "", "directories": [], "exclude": [], "image_bytes": 0}
 
 
@@ -66,16 +54,9 @@ class ServerNames:
         return (self.own, peer) if config.node == 1 else (peer, self.own)
 
 
-def worded(name: str, text: str, *, has_module: bool) -> str:
-    """Fit an agent's advice to the mirror `name`. The agent says "NAME", and knows nothing of modules."""
-    for by_hand, instead in _FOR_MODULES if has_module else ():
-        text = re.sub(by_hand, instead, text)
-    return re.sub("(resync|verify|diff|status) NAME", rf"\1 {name}", text)
-
-
 def with_stopped_module(status: AgentStatus, is_stopped: Callable[[], bool] | None) -> AgentStatus:
     """`status` without its advice to promote, if its module `is_stopped` on both servers: nothing would start."""
-    if is_stopped and advises_promotion(status["why"]) and is_stopped():
+    if is_stopped and promotion_advice(status) == PromotionAdvice.PLAIN and is_stopped():
         return {**status, "why": STOPPED_ON_BOTH, "is_module_stopped": True}
     return status
 
@@ -125,7 +106,7 @@ def mirror_finding(status: AgentStatus, *, has_module: bool = False) -> Finding 
     if status["in_sync"]:
         return None
     if not status["serving"]:
-        return NO_PRIMARY(mirror=mirror, why=why, may_promote=not has_module and "promote" in why.lower())
+        return NO_PRIMARY(mirror=mirror, why=why, may_promote=not has_module and bool(promotion_advice(status)))
     return (NOT_IN_SYNC_FOR_GOOD if _is_secondary_full(status) else NOT_IN_SYNC)(mirror=mirror, why=why)
 
 

@@ -95,6 +95,9 @@ REPLICA_MAY_BE_STALE = refusal(
     "Promote {peer}. Only if it is down and stays down, promote this node",
     runbook="stale-replica",
 )
+MODULE_REPLICA_MAY_BE_STALE = REPLICA_MAY_BE_STALE.variant(
+    remedy="Do what `farmctl status` says on {peer}. Only if it is down and stays down, promote this node"
+)
 WAITS_FOR_DISK = refusal(
     "waits-for-disk",
     "{verb}",

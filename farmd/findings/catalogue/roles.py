@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Why the mirror protocol refuses to change a node's role. farmd puts the mirror's name in the place of NAME."""
+"""Why the mirror protocol refuses to change a node's role."""
 
 from farmd.findings.finding import refusal
 
@@ -65,7 +65,7 @@ REPLICA_DIFFERS = refusal(
     "the last verify found that this copy differs from that of {peer}, which was primary. Files here may be "
     "damaged, and this copy may also be stale",
     "farmd cannot know which copy is right: look at both. Promote the node with the right one, and run "
-    "`farmctl mirror resync NAME` there. Only if this copy is the right one, or {peer} is lost for good, promote "
+    "`farmctl mirror resync {mirror}` there. Only if this copy is the right one, or {peer} is lost for good, promote "
     "this node",
     runbook="replicas-differ",
 )
@@ -94,8 +94,8 @@ GIVEN_UP_HALF_SYNCED = REPLICA_HALF_SYNCED.variant(
 )
 PEER_HAS_DATA = BOTH_REPLICAS_NEW.variant(
     text="this copy is new or was given up, and {peer} has the mirror's data",
-    remedy="Promote {peer}. As primary it overwrites this node's files. To keep them and overwrite those of {peer} "
-    "instead, first run `farmctl mirror resync NAME --give-up` on {peer}.",
+    remedy="{first_step}. As primary it overwrites this node's files. To keep them and overwrite those of {peer} "
+    "instead, first run `farmctl mirror resync {mirror} --give-up` on {peer}.",
 )
 MIRROR_HAS_CONTENT = refusal(
     "mirror-has-content",
@@ -128,8 +128,9 @@ REPLICAS_DIVERGED = refusal(
     "replicas-diverged",
     "{command}",
     "split brain: this node has {history}; {peer} has {peer_history}",
-    "Choose the side to give up. Demote it if it is primary, then run `farmctl mirror resync NAME --give-up` "
+    "Choose the side to give up. Demote it if it is primary, then run `farmctl mirror resync {mirror} --give-up` "
     "there: its changes are lost.",
     runbook="split-brain",
 )
+MODULE_REPLICAS_DIVERGED = REPLICAS_DIVERGED.variant(remedy="`farmctl status` names the steps for its module.")
 WRONG_ROLE = refusal("wrong-mirror-role", "{command}", "this node is {role}", "{remedy}")

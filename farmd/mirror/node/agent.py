@@ -122,9 +122,8 @@ class Agent:
         self.comparisons = Comparisons(
             self.resync, self.primary, self.post, self._connection_tasks, self.order, self._epoch
         )
-        self.core = MirrorCore(
-            core_settings(config), files.record.record, lambda: random.SystemRandom().randrange(1, 1 << 64)
-        )
+        settings = core_settings(config, has_module=config.has_module(folder))
+        self.core = MirrorCore(settings, files.record.record, lambda: random.SystemRandom().randrange(1, 1 << 64))
 
     def prepare(self) -> None:
         """Listen on the mirror's port, and see whether the activity log is usable. Raises FarmError, OSError."""

@@ -40,6 +40,7 @@ from farmd.mirror.protocol.generation import BLANK, Generation
 from farmd.mirror.protocol.orders import Accept, Demote, GiveUp, Order, Promote, ResyncOrder, Stop
 from farmd.mirror.protocol.state import MirrorPhase
 from farmd.mirror.resync.checksum import PassMode
+from farmd.model.agent_status import PromotionAdvice
 
 ORDER_S = 40.0
 """Seconds for which a caller waits until the core has carried out an order."""
@@ -273,7 +274,8 @@ class AgentCalls:
         if self._packing is None or self._packing.done():
             return {}
         step = "If that stalls, see `dmesg`, and look in `lslocks` for a program that holds a lease on one of them"
-        return {"why": f"its files are being copied into the image; it can become primary after that. {step}"}
+        why = f"its files are being copied into the image; it can become primary after that. {step}"
+        return {"why": why, "promotion_advice": PromotionAdvice.NONE}
 
     async def _wait_for_first_hello(self) -> None:
         """Give a new agent time to connect: only the peer can say whether its copy is newer, or was uncovered."""

@@ -47,9 +47,9 @@ from farmd.mirror.node.local.disk import is_image_full, why_unwritable
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.generation import BLANK, Cause, History
 from farmd.mirror.protocol.state import MirrorPhase, PeerSync
-from farmd.mirror.protocol.status import MirrorStatus
+from farmd.mirror.protocol.status import MirrorStatus, Why
 from farmd.mirror.resync.checksum import PHASES, PassProgress
-from farmd.model.agent_status import AgentPeer, AgentStatus
+from farmd.model.agent_status import AgentPeer, AgentStatus, PromotionAdvice
 
 _COUNTERS_S = 0.5
 _SNAPSHOT_CHECK_S = 0.2
@@ -78,11 +78,13 @@ async def agent_status(agent: Agent) -> AgentStatus:
             await agent.primary.stats()
     stats, is_primary = agent.primary.last_stats, status.phase is MirrorPhase.PRIMARY
     in_sync = status.phase is MirrorPhase.SECONDARY or (is_primary and status.peer_sync is PeerSync.SYNCED)
+    why = Why(agent.peer.barred) if agent.peer.barred else _why(agent, status)
     return {
         **cast(AgentStatus, config.identity),
         "role": status.phase.value,
         "in_sync": in_sync,
-        "why": agent.peer.barred or _why(agent, status),
+        "why": why.text,
+        "promotion_advice": why.advice,
         "barred": bool(agent.peer.barred),
         **_troubles(agent, in_sync=in_sync, connected=status.connected),
         "generation": str(status.record.generation),
@@ -140,36 +142,41 @@ def _peer_may_serve(agent: Agent) -> bool:
     return agent.peer.control is not None and (agent.peer.hello is None or agent.peer.hello.primary)
 
 
-def _why(agent: Agent, status: MirrorStatus) -> str:
+def _why(agent: Agent, status: MirrorStatus) -> Why:
     """The sentence that explains the node's state: the core's, unless the agent knows of a fault that the core omits.
 
     The most serious case comes first. The first case that holds gives the sentence.
     """
     if agent.receiver_hang:
-        return "this node's disk hangs, so this copy gets no changes"
+        return Why("this node's disk hangs, so this copy gets no changes")
     if agent.failover.peer_receiver_hangs and status.gate is AckGate.ALONE and not status.resync_halted:
-        return f"serving alone; the disk of node {agent.config.other} hangs. A resync begins when that disk answers"
+        return Why(
+            f"serving alone; the disk of node {agent.config.other} hangs. A resync begins when that disk answers"
+        )
     if status.phase is MirrorPhase.SECONDARY and agent.resync.last_verify.doubts_this_copy(status.record.history):
-        return "it gets every change, but the last verify found that this copy differs from the primary's"
+        return Why("it gets every change, but the last verify found that this copy differs from the primary's")
     is_secondary = status.phase is MirrorPhase.SECONDARY and not agent.hanging_disk
     if is_secondary and why_unwritable(agent.config, agent.folder):
-        return "in sync, but its file system takes no changes"
+        return Why("in sync, but its file system takes no changes")
     if status.phase is MirrorPhase.SECONDARY and agent.failover.trouble():
-        return "in sync, but not ready for a failover"
+        return Why("in sync, but not ready for a failover")
     is_dropped = status.phase is MirrorPhase.WAITING and not (status.record.consistent or status.connected)
     if (is_dropped or status.phase is MirrorPhase.TARGET) and why_unwritable(agent.config, agent.folder):
         # Each resync that fails ends the connection. The core would tell of progress, or of a peer that is down.
-        return "this copy cannot be brought up to date until its file system is repaired"
+        return Why("this copy cannot be brought up to date until its file system is repaired")
     may_be_promoted = status.phase is MirrorPhase.WAITING and not (status.split_brain or _peer_may_serve(agent))
     doubt = _doubt(agent) if may_be_promoted and status.record.consistent else None
     if doubt is None:
         if status.may_promote_either and agent.failover.trouble():
-            return f"nobody is primary; promote node {status.record.history[-1].node}, which was primary last"
-        return status.why + _snapshot_text(agent, status.phase)
+            last = status.record.history[-1].node
+            return Why(f"nobody is primary; promote node {last}, which was primary last", PromotionAdvice.PLAIN)
+        may_restore = agent.core.record.is_mixed and agent.snapshot.record is not None
+        advice = PromotionAdvice.CONDITIONAL if may_restore else status.promotion_advice
+        return Why(status.why + _snapshot_text(agent, status.phase), advice)
     cause, step = doubt
     if not status.connected or status.newer == "peer":
-        return f"{status.why}. Also, {cause}"
-    return f"nobody is primary; {cause}. {step}"
+        return Why(f"{status.why}. Also, {cause}", status.promotion_advice)
+    return Why(f"nobody is primary; {cause}. {step}", PromotionAdvice.CONDITIONAL)
 
 
 def _doubt(agent: Agent) -> tuple[str, str] | None:

@@ -16,6 +16,7 @@ from farmd.findings.catalogue.roles import (
     BOTH_REPLICAS_NEW,
     GIVEN_UP_HALF_SYNCED,
     MIRROR_HAS_CONTENT,
+    MODULE_REPLICAS_DIVERGED,
     PEER_HALF_SYNCED,
     PEER_HAS_DATA,
     PEER_HAS_UNMIRRORED_WRITES,
@@ -38,9 +39,30 @@ from farmd.mirror.protocol.generation import BLANK, History
 from farmd.mirror.protocol.orders import Accept, Promote
 from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
 
-GIVE_UP = "`farmctl mirror resync NAME --give-up`"
-"""farmd puts the mirror's name in the place of NAME."""
 ONLY_IF_LATEST = "Only if they hold your latest data (a newly installed database has new dates, but no data)"
+
+
+def give_up(state: MirrorState) -> str:
+    """The command that gives a copy up."""
+    return f"`farmctl mirror resync {state.settings.name} --give-up`"
+
+
+def promote_peer(state: MirrorState) -> str:
+    """The advice to promote the other node."""
+    peer = state.peer_name
+    return f"do what `farmctl status` says on {peer}" if state.settings.has_module else f"promote {peer}"
+
+
+def _promote_peer(state: MirrorState) -> str:
+    """At the start of a sentence."""
+    return promote_peer(state).capitalize()
+
+
+def _and_promote_it(state: MirrorState) -> str:
+    """What follows the advice to start the other node."""
+    return (
+        ": it takes over, or `farmctl status` there says why not" if state.settings.has_module else ", and promote it"
+    )
 
 
 def denied(state: MirrorState, register: Register) -> FarmError:
@@ -63,7 +85,7 @@ def denied(state: MirrorState, register: Register) -> FarmError:
     elif theirs is not None and theirs.generation == BLANK:
         step = f"{peer} was set up from scratch or gave up its copy, but may still have the files. {_look_first(state)}"
     elif theirs is not None:
-        step = f"Promote {peer} instead. Only if you give its copy up, promote this node"
+        step = f"{_promote_peer(state)} instead. Only if you give its copy up, promote this node"
     elif mine == BLANK:
         step = (
             f"Let {peer} connect, and try again: it must run, and its port must be open. If neither copy counts then, "
@@ -71,7 +93,7 @@ def denied(state: MirrorState, register: Register) -> FarmError:
             f"To overwrite the files of {peer} unseen, promote this node"
         )
     else:
-        step = f"Start {peer} instead, and promote it. Only if it is lost for good, promote this node"
+        step = f"Start {peer} instead{_and_promote_it(state)}. Only if it is lost for good, promote this node"
     return REPLICA_STALE.error(
         generation=str(mine), registered=str(registered), holder=register.holder, remedy=step, accept=Accept.STALE.word
     )
@@ -80,10 +102,10 @@ def denied(state: MirrorState, register: Register) -> FarmError:
 def restored(state: MirrorState) -> FarmError:
     """This node's disk was restored to an earlier moment, as from a virtual machine's snapshot. The peer's was not."""
     peer, theirs = state.peer_name, state.peer_hello
-    step = f"Promote {peer} instead"
-    back = f"Only if you want to go back to that moment, first run {GIVE_UP} on {peer}, then promote this node"
+    step = f"{_promote_peer(state)} instead"
+    back = f"Only if you want to go back to that moment, first run {give_up(state)} on {peer}, then promote this node"
     if theirs is None:
-        step, back = f"Start {peer}, and promote it", "Only if it is lost for good, promote this node"
+        step, back = f"Start {peer}{_and_promote_it(state)}", "Only if it is lost for good, promote this node"
     if theirs is not None and not theirs.consistent:
         step = (
             f"The copy of {peer} is newer, but half-synced. To keep it, stop this node, so that no resync overwrites "
@@ -97,7 +119,7 @@ def _look_first(state: MirrorState) -> str:
     peer, word = state.peer_name, accept_for_blank_copies(state)
     return (
         f"First look at the files of {peer}: `status` there names their path. If they lack your latest data, "
-        f"promote this node with `--accept stale`. {ONLY_IF_LATEST}, run {GIVE_UP} here, and "
+        f"promote this node with `--accept stale`. {ONLY_IF_LATEST}, run {give_up(state)} here, and "
         f"promote {peer} with `--accept {word}`: that deletes this node's files. To keep this node's files "
         f"and overwrite those of {peer}, promote this node"
     )
@@ -127,7 +149,8 @@ def half_synced(state: MirrorState, order: Promote) -> FarmError:
             "to keep them, promote this node"
         )
     elif state.peer_hello is not None:
-        step = f"Promote {peer}: it then brings this copy up to date. Only if you give its copy up, promote this node"
+        step = f"{_promote_peer(state)}: it then brings this copy up to date. "
+        step += "Only if you give its copy up, promote this node"
     return REPLICA_HALF_SYNCED.error(
         why=state.why_half_synced,
         kept=kept,
@@ -140,7 +163,7 @@ def keep_whole_files(state: MirrorState, blank_node: str, mixed_node: str) -> st
     """The next step if one copy is blank and the other is half-synced. The blank one may be the only whole one."""
     return (
         f"The copy of {blank_node} is new or was given up, but may still have whole files: look at those first. "
-        f"If they are all there, run {GIVE_UP} on {mixed_node}, and promote {blank_node} with "
+        f"If they are all there, run {give_up(state)} on {mixed_node}, and promote {blank_node} with "
         f"--accept {accept_for_blank_copies(state)}"
     )
 
@@ -154,7 +177,7 @@ def beside_half_synced(state: MirrorState) -> FarmError:
 def differs(state: MirrorState) -> FarmError:
     """A verify has found differences, and nobody has repaired them."""
     peer = state.peer_name
-    return REPLICA_DIFFERS.error(peer=peer, accept=Accept.STALE.word)
+    return REPLICA_DIFFERS.error(mirror=state.settings.name, peer=peer, accept=Accept.STALE.word)
 
 
 def peer_touched(state: MirrorState) -> FarmError:
@@ -173,7 +196,10 @@ def touched_advice(state: MirrorState) -> tuple[str, str]:
     if state.newer_peer or state.has_stale_peer:
         stale, newer = ("this node", peer) if state.newer_peer else (peer, "this node")
         if not is_both and touched == newer:
-            return cause, f"Promote {newer}: its copy is the newer one"
+            return (
+                cause,
+                f"{_promote_peer(state) if state.newer_peer else 'Promote this node'}: its copy is the newer one",
+            )
         return cause, (
             f"Promoting {newer} discards what programs wrote on {stale}, whose copy is stale. "
             "If the application has run there, first save that copy; `farmctl mirror status` there names its path"
@@ -207,8 +233,7 @@ def accept_for_blank_copies(state: MirrorState) -> str:
 
 def peer_has_data(state: MirrorState) -> FarmError:
     """This copy is blank, as on a new disk, and the peer's is not."""
-    peer = state.peer_name
-    return PEER_HAS_DATA.error(peer=peer)
+    return PEER_HAS_DATA.error(mirror=state.settings.name, peer=state.peer_name, first_step=_promote_peer(state))
 
 
 def not_first(state: MirrorState) -> FarmError:
@@ -237,7 +262,7 @@ def mend_the_disk(state: MirrorState) -> str:
     """The next step for a node that is not primary, and whose disk hangs."""
     if state.record.peer_stale and state.newer_peer is None:
         return f"repair that disk: {state.peer_name} may lack what was written here"
-    return f"repair that disk, or promote {state.peer_name}"
+    return f"repair that disk, or {promote_peer(state)}"
 
 
 def handed_over(state: MirrorState) -> FarmError:
@@ -256,8 +281,12 @@ def split(state: MirrorState, order: str) -> FarmError:
     """Each copy may have writes that the other lacks."""
     hello = state.peer_hello or state.earlier_hello
     theirs = hello.history if hello else ()
-    return REPLICAS_DIVERGED.error(
-        command=order, history=listed(state.record.history), peer=state.peer_name, peer_history=listed(theirs)
+    return (MODULE_REPLICAS_DIVERGED if state.settings.has_module else REPLICAS_DIVERGED).error(
+        mirror=state.settings.name,
+        command=order,
+        history=listed(state.record.history),
+        peer=state.peer_name,
+        peer_history=listed(theirs),
     )
 
 

@@ -19,8 +19,8 @@ from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorState, PeerSy
 
 def why_no_resync(state: MirrorState) -> str:
     """The reason against a resync of the peer's copy; "" if there is none. `is_resync_forced` overrules it."""
-    peer, theirs = state.peer_name, state.peer_hello
-    where = f"Run `farmctl mirror status NAME` on {peer}: the line `copy here` says where its files are"
+    name, peer, theirs = state.settings.name, state.peer_name, state.peer_hello
+    where = f"Run `farmctl mirror status {name}` on {peer}: the line `copy here` says where its files are"
     if state.disk_failed:
         mixed = (
             f". The copy of {peer} is half-synced. If {peer} has a snapshot, `promote --accept stale` restores it. "
@@ -29,7 +29,7 @@ def why_no_resync(state: MirrorState) -> str:
         return (
             f"the disk of this copy failed, so no resync to {peer} begins by itself. If a file cannot be read here, "
             f"and has not changed since the copies were in sync, replace it with the same file from {peer}. {where}. "
-            "When the files here are intact, run `farmctl mirror resync NAME` here, and then `switchover`. "
+            f"When the files here are intact, run `farmctl mirror resync {name}` here, and then `switchover`. "
             f"Else save the newer files that can be read here, stop this node, and promote {peer} with --accept stale"
         ) + mixed * (theirs is not None and not theirs.consistent and theirs.generation != BLANK)
     if state.is_disputed and not (theirs is not None and _has_no_lasting_generation(theirs)):
@@ -38,9 +38,9 @@ def why_no_resync(state: MirrorState) -> str:
         # the peer's good data with damaged data from this copy.
         return (
             f"the last verify found that the copies differ, so no resync to {peer} begins by itself: farmd cannot know "
-            "which copy is right. `farmctl mirror diff NAME` names the files that differ now, including those that "
+            f"which copy is right. `farmctl mirror diff {name}` names the files that differ now, including those that "
             "programs have changed since the copies were in sync. "
-            "If the files here are right, run `farmctl mirror resync NAME` here. "
+            f"If the files here are right, run `farmctl mirror resync {name}` here. "
             f"If a file of {peer} is right, first save it outside the mirror, and copy the saved file over the one "
             f"here. {where}. Those files lack what programs have written since the copies were in sync"
         )
@@ -49,7 +49,7 @@ def why_no_resync(state: MirrorState) -> str:
     if theirs is not None and theirs.full and theirs.consistent:
         return (
             f"the disk of {peer} is full, so its copy is left as it was. Make room there. If you have removed files "
-            "here instead, run `farmctl mirror resync NAME` here: it removes them there, too"
+            f"here instead, run `farmctl mirror resync {name}` here: it removes them there, too"
         )
     return ""
 

@@ -53,6 +53,10 @@ class MirrorSettings:
     by_operator: bool = False
     """The arbiter is `operator`: a person decides which node is promoted. Each node then has its own register, which
     does not show what the peer did."""
+    name: str = "NAME"
+    """The mirror's name, for the commands in advice to people."""
+    has_module: bool = False
+    """A module runs the mirror. Advice then points to `farmctl status`: only farmd knows the module's part."""
 
 
 class MirrorPhase(StrEnum):

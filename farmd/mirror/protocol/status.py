@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.arbiter import Register
@@ -13,19 +14,21 @@ from farmd.mirror.protocol.messages import Hello
 from farmd.mirror.protocol.orders import Promote
 from farmd.mirror.protocol.record import MirrorRecord
 from farmd.mirror.protocol.refusals import (
-    GIVE_UP,
     ONLY_IF_LATEST,
     accept_for_blank_copies,
     beside_half_synced,
     denied,
+    give_up,
     given_up_mixed,
     half_synced,
     mend_the_disk,
+    promote_peer,
     restored,
     touched_advice,
 )
 from farmd.mirror.protocol.source import is_resync_halted, why_no_resync
 from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
+from farmd.model.agent_status import PromotionAdvice
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,10 +57,31 @@ class MirrorStatus:
     """See `MirrorState.is_touched`."""
     why: str
     """For people: the copies are in sync, or why they are not and what to do."""
+    promotion_advice: PromotionAdvice
+
+
+class Why(NamedTuple):
+    """`MirrorStatus.why` and its `promotion_advice`."""
+
+    text: str
+    advice: PromotionAdvice = PromotionAdvice.NONE
+
+    def after(self, words: str) -> Why:
+        """With `words` before it."""
+        return Why(words + self.text, self.advice)
+
+
+def _conditional(text: str) -> Why:
+    return Why(text, PromotionAdvice.CONDITIONAL)
+
+
+def _plain(text: str) -> Why:
+    return Why(text, PromotionAdvice.PLAIN)
 
 
 def status_of(state: MirrorState, *, has_snapshot: bool = False) -> MirrorStatus:
     """The node as it is now. `has_snapshot`: see `Promote`."""
+    why = _why(state, Promote(has_snapshot=has_snapshot))
     return MirrorStatus(
         phase=state.phase,
         gate=state.gate,
@@ -71,7 +95,8 @@ def status_of(state: MirrorState, *, has_snapshot: bool = False) -> MirrorStatus
         newer=_newer(state),
         may_promote_either=_may_promote_either(state),
         is_touched=state.is_touched,
-        why=_why(state, Promote(has_snapshot=has_snapshot)),
+        why=why.text,
+        promotion_advice=why.advice,
     )
 
 
@@ -97,120 +122,122 @@ def _may_promote_either(state: MirrorState) -> bool:
     )
 
 
-def _why(state: MirrorState, promotion: Promote) -> str:
+def _why(state: MirrorState, promotion: Promote) -> Why:
     """The advice is what the refusal of `promotion` would say."""
-    peer = state.peer_name
+    peer, has_module = state.peer_name, state.settings.has_module
     if state.split_brain:
-        return (
-            "split brain: each copy may have writes that the other lacks; choose which to give up, demote it if it "
-            f"is primary, and run {GIVE_UP} there"
-        )
+        step = f"choose which to give up, demote it if it is primary, and run {give_up(state)} there"
+        step = "`farmctl status` names the steps for its module" if has_module else step
+        return Why(f"split brain: each copy may have writes that the other lacks; {step}")
     if state.phase is MirrorPhase.PRIMARY:
-        return _why_primary(state)
+        return Why(_why_primary(state))
     if state.phase is MirrorPhase.RESIGNING:
-        return "this node is about to stop being primary: it waits for programs to leave, and syncs the disks"
+        return Why("this node is about to stop being primary: it waits for programs to leave, and syncs the disks")
     if state.phase is MirrorPhase.CLAIMING:
-        return "this node waits for the arbiter, and becomes primary as soon as the arbiter agrees"
+        return Why("this node waits for the arbiter, and becomes primary as soon as the arbiter agrees")
     if state.phase is MirrorPhase.SECONDARY:
-        return "in sync: this copy may be promoted"
+        return Why("in sync: this copy may be promoted")
     if state.phase is MirrorPhase.TARGET:
-        return f"{peer} is bringing this copy up to date"
+        return Why(f"{peer} is bringing this copy up to date")
     if state.record.half_synced:
         return _why_half_synced(state, promotion)
     if not state.record.consistent:
         advice = _advice_for_blank_copy(state, promotion)
-        return f"this copy is new or was given up, so its files do not count; {advice}"
+        return advice.after("this copy is new or was given up, so its files do not count; ")
     also = f". Also, {touched_advice(state)[0]}" if state.is_touched or state.touched_peer else ""
     if state.session is None and (state.newer_peer or state.is_restored):
-        return f"this copy is stale; {peer} has a newer one, and is not connected: start it, unless it runs{also}"
+        return Why(f"this copy is stale; {peer} has a newer one, and is not connected: start it, unless it runs{also}")
     if state.session is None:
-        return (
-            f"{peer} is not connected; this copy is consistent, but may be old. Start {peer}, unless it "
-            f"runs. Only if it is down and stays down, promote this node{also}"
-        )
+        alone = f"{peer} is not connected; this copy is consistent, but may be old"
+        step = f"Start {peer}, unless it runs. Only if it is down and stays down, promote this node"
+        # A module's own problem has the next step, because only the module knows whether the peer serves.
+        return Why(alone + also) if has_module else _conditional(f"{alone}. {step}{also}")
     if state.peer_hello is not None and state.peer_hello.primary:
-        return f"{peer} is primary and goes on without this copy; its status says why"
+        return Why(f"{peer} is primary and goes on without this copy; its status says why")
     if state.is_restored:
         refusal = restored(state)
-        return f"{refusal.cause}. {refusal.next_step}"
+        return _conditional(f"{refusal.cause}. {refusal.next_step}")
     if state.peer_hello is None:
-        return f"{peer} is connected, but has not said yet whether it is primary"
+        return Why(f"{peer} is connected, but has not said yet whether it is primary")
     if state.successor_awaits_arbiter:
-        return (
+        return Why(
             f"nobody is primary; {peer} was told to take over, and becomes primary as soon as the arbiter agrees. "
             f"If that takes long, see the status of {peer}"
         )
-    return f"nobody is primary; {_whom_to_promote(state, state.peer_hello)}"
+    return _whom_to_promote(state, state.peer_hello).after("nobody is primary; ")
 
 
-def _why_half_synced(state: MirrorState, promotion: Promote) -> str:
+def _why_half_synced(state: MirrorState, promotion: Promote) -> Why:
     why, peer, theirs = state.why_half_synced, state.peer_name, state.peer_hello
     if theirs is None and state.is_full:  # Each resync that finds no room ends the connection for a moment.
-        return f"{why}; this disk is full: make room here. If {peer} does not connect again by itself, start it"
+        return Why(f"{why}; this disk is full: make room here. If {peer} does not connect again by itself, start it")
     if theirs is None:
-        return f"{why}; {peer} is not connected: start it, unless it runs"
+        return Why(f"{why}; {peer} is not connected: start it, unless it runs")
     if theirs.primary:
-        return f"{why}; see the status of {peer}, which is primary"
+        return Why(f"{why}; see the status of {peer}, which is primary")
     if theirs.generation == BLANK:
-        return f"{why}. {half_synced(state, promotion).next_step}"
+        return _conditional(f"{why}. {half_synced(state, promotion).next_step}")
     if not theirs.consistent and state.newer_peer:
-        return f"{why}; see the status of {peer}, whose copy is newer, but half-synced, too"
+        return Why(f"{why}; see the status of {peer}, whose copy is newer, but half-synced, too")
     if not (theirs.consistent or promotion.has_snapshot):
         has = "has no consistent copy either (its status says whether it has a consistent snapshot)"
-        return (
+        return _conditional(
             f"{why}; {peer} {has}. To go on with the files here, which may be a mixture "
             "of old and new, promote this node with --accept inconsistent"
         )
     if state.has_stale_peer or not theirs.consistent:
-        return f"{why}. {half_synced(state, promotion).next_step}"
-    return f"{why}; promote {peer}"
+        return _conditional(f"{why}. {half_synced(state, promotion).next_step}")
+    return _conditional(f"{why}; {promote_peer(state)}")
 
 
-def _advice_for_blank_copy(state: MirrorState, promotion: Promote) -> str:
+def _advice_for_blank_copy(state: MirrorState, promotion: Promote) -> Why:
     """The next step for a blank copy."""
     peer, theirs = state.peer_name, state.peer_hello
     promote = "promote the node with the right files with --accept"
     if theirs is None:
-        return f"{peer} is not connected: start it, unless it runs. If its files do not count either, {promote} first"
+        return _conditional(
+            f"{peer} is not connected: start it, unless it runs. If its files do not count either, {promote} first"
+        )
     if theirs.generation == BLANK and state.record.is_mixed:
         mixed = given_up_mixed(state, promotion)
-        return f"nor do those of {peer}. Also, {mixed.cause}. {mixed.next_step}"
+        return _conditional(f"nor do those of {peer}. Also, {mixed.cause}. {mixed.next_step}")
     if theirs.generation == BLANK:
-        return f"nor do those of {peer}: {promote} {accept_for_blank_copies(state)}"
+        return _conditional(f"nor do those of {peer}: {promote} {accept_for_blank_copies(state)}")
     if not (theirs.consistent or theirs.primary):
         mixed = beside_half_synced(state)
-        return f"{mixed.cause}. {mixed.next_step}"
-    return f"see the status of {peer}, which {'is primary' if theirs.primary else 'has a copy'}"
+        return _conditional(f"{mixed.cause}. {mixed.next_step}")
+    return Why(f"see the status of {peer}, which {'is primary' if theirs.primary else 'has a copy'}")
 
 
-def _whom_to_promote(state: MirrorState, theirs: Hello) -> str:
+def _whom_to_promote(state: MirrorState, theirs: Hello) -> Why:
     peer = state.peer_name
     if _may_promote_either(state):
-        return "promote either node"
+        return _plain("promote either node")
     if (later := state.newer_peer) is not None and not later.consistent:
-        return f"this copy is stale. {denied(state, Register(later.generation, later.node)).next_step}"
+        return _conditional(f"this copy is stale. {denied(state, Register(later.generation, later.node)).next_step}")
     is_usable = theirs.consistent and not (theirs.hangs or state.disk_hangs)
     if is_usable and (state.is_touched or state.touched_peer):
-        return ". ".join(touched_advice(state))
+        return _conditional(". ".join(touched_advice(state)))
     if later is not None:
-        return f"this copy is stale: promote {peer}"
+        return _conditional(f"this copy is stale: {promote_peer(state)}")
     if state.disk_hangs:
-        return f"this node's disk hangs; {mend_the_disk(state)}"
+        text = f"this node's disk hangs; {mend_the_disk(state)}"
+        return Why(text) if state.record.peer_stale else _conditional(text)
     if theirs.hangs:
-        return f"the disk of {peer} hangs: repair it, or promote this node"
+        return _conditional(f"the disk of {peer} hangs: repair it, or promote this node")
     if state.blank_peer_may_be_newer:
-        return (
+        return _conditional(
             f"{peer} {'may have been' if state.served_last else 'was'} primary last, "
             "and its copy is new or was given up. First look at its files: `status` there "
             "names their path. To overwrite them, promote this node with --accept stale. "
-            f"{ONLY_IF_LATEST}, run {GIVE_UP} here, and promote {peer} with --accept {accept_for_blank_copies(state)}: "
-            "that deletes this node's files"
+            f"{ONLY_IF_LATEST}, run {give_up(state)} here, and promote {peer} with --accept "
+            f"{accept_for_blank_copies(state)}: that deletes this node's files"
         )
     is_equal = theirs.consistent and compare(state.hello(), theirs) is Relation.EQUAL
     # An open claim may have been granted. Then the arbiter denies the claim of the other node.
     if is_equal and theirs.claiming and state.record.claim is None:
-        return f"promote {peer}"
-    return "promote this node"
+        return _plain(promote_peer(state))
+    return _plain("promote this node")
 
 
 def _why_primary(state: MirrorState) -> str:

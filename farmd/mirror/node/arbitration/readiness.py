@@ -24,6 +24,7 @@ from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.net.rpc_format import Message
 from farmd.base.tasks import Tasks
 from farmd.findings.catalogue.agent import (
+    MODULE_REPLICA_MAY_BE_STALE,
     PEER_DOES_NOT_SAY,
     PEER_LACKS_ARBITER,
     PEER_TAKES_NO_CHANGES,
@@ -275,7 +276,8 @@ class FailoverCheck:
         config, record = self._agent.config, self._agent.core.record
         peer_served_last = any(entry.node == config.other for entry in record.history[-1:])
         if cause := (peer_served_last and self._doubt_by_settings()) or self._doubt_by_arbiters(peer_served_last):
-            raise REPLICA_MAY_BE_STALE.error(cause=cause, peer=self._peer, accept=Accept.STALE.word)
+            kind = MODULE_REPLICA_MAY_BE_STALE if config.has_module(self._agent.folder) else REPLICA_MAY_BE_STALE
+            raise kind.error(cause=cause, peer=self._peer, accept=Accept.STALE.word)
 
     def _doubt_by_settings(self) -> str:
         """The peer had a weaker `ack`, or only this node has the arbiter `operator`; else "".

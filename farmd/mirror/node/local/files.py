@@ -80,7 +80,7 @@ def _drop_first_release_files(folder: Path) -> None:
         sync_folder(folder)
 
 
-def core_settings(config: MirrorConfig) -> MirrorSettings:
+def core_settings(config: MirrorConfig, *, has_module: bool = False) -> MirrorSettings:
     """What the core needs of mirror.toml."""
     return MirrorSettings(
         bytes.fromhex(config.mirror),
@@ -90,4 +90,6 @@ def core_settings(config: MirrorConfig) -> MirrorSettings:
         answer_ns=int(2 * config.peer_timeout_s * _S),
         wall_offset_ns=time.time_ns() - boot_ns(),
         by_operator=config.arbiter == "operator",
+        name=config.name,
+        has_module=has_module,
     )

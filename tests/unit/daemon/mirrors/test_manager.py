@@ -20,10 +20,12 @@ from farmd.daemon import main
 from farmd.daemon.mirrors import symlinks
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.mirrors.status import ServerNames
+from farmd.findings.legacy import agents_advice
 from farmd.host import datafolders
 from farmd.mirror.protocol import refusals
 from farmd.mirror.protocol.orders import Promote
 from farmd.mirror.protocol.source import why_no_resync
+from farmd.mirror.protocol.state import MirrorSettings
 from farmd.mirror.protocol.status import _whom_to_promote, _why
 from farmd.model.nodes import NodeId, Role
 from tests.unit.findings.worded import mirror_problems
@@ -192,33 +194,35 @@ def test_farmd_takes_no_mirror_over_when_it_has_only_left_the_farm(tmp_path: Pat
 
 
 @pytest.mark.parametrize("has_module", [True, False])
-def test_status_and_refusals_of_a_modules_mirror_point_to_the_modules_advice(tmp_path: Path, has_module: bool) -> None:
-    """The texts are the core's own, so this fails if one is reworded and farmd no longer finds it."""
-    mirrors = Mirrors(tmp_path, MagicMock(), MagicMock())
-    mirrors.nodes = {"m": ("node1", "node2")} if has_module else {}
-    process = mirrors._processes["m"] = AsyncMock()
+def test_status_and_refusals_of_a_modules_mirror_point_to_the_modules_advice(has_module: bool) -> None:
+    settings = MirrorSettings(bytes(16), NodeId(1), NodeId(2), name="db", has_module=has_module)
     register = MagicMock(generation=MagicMock(epoch=2))
-    alone, connected = (MagicMock(peer_name="node 2", peer_hello=one, record=register) for one in (None, MagicMock()))
-    said = []
-    for why in (_why(connected, Promote()), _whom_to_promote(connected, connected.peer_hello)):
-        process.ask.return_value = {"data": {"role": "waiting", "why": why}}
-        said.append(asyncio.run(mirrors.status("m"))["why"])
+    alone, connected = (
+        MagicMock(settings=settings, peer_name="node 2", peer_hello=one, record=register) for one in (None, MagicMock())
+    )
+    said = [_why(connected, Promote()).text, _whom_to_promote(connected, connected.peer_hello).text]
     for state in (alone, connected):
         for refusal in (refusals.split(state, "promote"), refusals.denied(state, register), refusals.restored(state)):
-            process.ask.side_effect = refusal
-            with pytest.raises(Refused) as caught:
-                asyncio.run(mirrors.order("m", "promote", {}))
-            assert caught.value.next_step.endswith(refusal.accept)
-            said.append(caught.value.next_step)
+            said.append(refusal.next_step)
 
     for text in said:
         is_by_hand = any(words in text.lower() for words in ("demote", "promote it", "promote node"))
         assert ("`farmctl status`" in text, is_by_hand) == (has_module, not has_module), text
+        assert agents_advice("db", text, has_module=has_module) == text, "only older agents need that"
+    assert "`farmctl mirror status db`" in why_no_resync(alone)
 
 
-def test_the_advice_after_a_failed_disk_has_the_mirrors_name_in_each_command(tmp_path: Path) -> None:
-    why = Mirrors(tmp_path, MagicMock(), MagicMock())._named("db", why_no_resync(MagicMock(peer_hello=None)))
-    assert ("`farmctl mirror status db`" in why, "NAME" in why) == (True, False)
+def test_the_advice_of_a_previous_releases_agent_is_fitted_to_the_mirror(tmp_path: Path) -> None:
+    mirrors = Mirrors(tmp_path, MagicMock(), MagicMock())
+    mirrors.nodes = {"db": ("ann", "bob")}
+    step = "Promote node 2 instead. Or run `farmctl mirror resync NAME` here"
+    mirrors._processes["db"] = AsyncMock(ask=AsyncMock(side_effect=Refused("promote", "it is stale", step, "stale")))
+
+    with pytest.raises(Refused) as caught:
+        asyncio.run(mirrors.order("db", "promote", {"by_itself": True}))
+
+    fitted = "Do what `farmctl status` says on bob instead. Or run `farmctl mirror resync db` here: --accept stale"
+    assert caught.value.next_step == fitted
 
 
 def test_a_search_for_links_that_hangs_holds_no_status_up_and_gets_no_second(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -626,7 +626,7 @@ def test_a_target_whose_file_system_is_read_only_tells_of_no_progress(
     async def story() -> None:
         agent = _agent(tmp_path)
         target = replace(agent.core.status(), phase=MirrorPhase.TARGET, connected=True)
-        assert "until its file system is repaired" in _why(agent, target)
+        assert "until its file system is repaired" in _why(agent, target).text
 
     asyncio.run(story())
 
