@@ -159,7 +159,7 @@ static int farm_fence_detach(int ifindex)
 
 // Puts a tc program where packets leave an interface, in place of the one that was there. Returns 1, or 0 if the
 // interface has the qdisc `ingress`: that takes the place of `clsact`, but has no hook for what leaves.
-static int farm_fence_attach(int program_fd, int ifindex)
+static int farm_fence_attach(int program_fd, int ifindex, int *made_qdisc)
 {
 	LIBBPF_OPTS(bpf_tc_hook, hook, .ifindex = ifindex, .attach_point = BPF_TC_EGRESS);
 	LIBBPF_OPTS(bpf_tc_opts, options, .handle = FENCE_HANDLE, .priority = FENCE_PRIORITY, .prog_fd = program_fd,
@@ -168,6 +168,7 @@ static int farm_fence_attach(int program_fd, int ifindex)
 
 	if (error && error != -EEXIST)
 		return error;
+	*made_qdisc = !error;
 	error = bpf_tc_attach(&hook, &options);
 	if (error)
 		return error;
@@ -231,6 +232,17 @@ static int farm_is_bpffs(const char *path)
 static int farm_rcu_barrier(void)
 {
 	return syscall(SYS_membarrier, MEMBARRIER_CMD_GLOBAL, 0, 0) ? -errno : 0;
+}
+
+// The processor's time-stamp counter; 0 where there is none. See farmd/cluster/engine/pauses.py.
+static uint64_t farm_cycles(void)
+{
+#ifdef __x86_64__
+	__builtin_ia32_lfence();
+	return __builtin_ia32_rdtsc();
+#else
+	return 0;
+#endif
 }
 
 // Switches the filter to the tables that were written before. Pairs with active_table() in ebpf/table.h: a packet that

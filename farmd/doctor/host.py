@@ -28,7 +28,8 @@ OLDEST_KERNEL = (6, 1)
 NEEDED = {"CAP_NET_ADMIN": 12, "CAP_NET_RAW": 13, "CAP_PERFMON": 38, "CAP_BPF": 39}
 """Capabilities without which farmd cannot work, and their numbers."""
 _BPFFS = Path("/sys/fs/bpf")
-_CLOCK_STOPS = ("kvm-clock", "xen", "hyperv_clocksource_tsc_page", "hyperv_clocksource_msr")
+_CLOCK_STOPS = ("xen", "hyperv_clocksource_tsc_page", "hyperv_clocksource_msr")
+"""`kvm-clock` stops, too, but the engine notices that (`farmd.cluster.engine.pauses`)."""
 _CLOCK_SLOW = ("acpi_pm", "hpet", "jiffies", "refined-jiffies")
 
 

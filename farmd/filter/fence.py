@@ -11,6 +11,7 @@ from __future__ import annotations
 import errno
 import socket
 import struct
+import subprocess
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -30,6 +31,8 @@ LOOPBACK = 1
 """The index of lo in every network namespace."""
 _MARK = "fenced-"
 """Dangling symbolic links among the pins name the interfaces that have the fence and no XDP filter."""
+_QDISC = "qdisc-"
+"""Such links also name the interfaces on which farmd has made the qdisc `clsact`."""
 _NOT_ATTACHED = "the filter for outgoing packets cannot be attached"
 
 
@@ -57,7 +60,12 @@ def put(program: Program, ifindex: int, pin_dir: Path) -> None:
             link.update(program)
         return
     lib.farm_log_start()
-    if (in_qdisc := lib.farm_fence_attach(program.fd, ifindex)) < 0:
+    made_qdisc = ffi.new("int *")
+    in_qdisc = lib.farm_fence_attach(program.fd, ifindex, made_qdisc)
+    if made_qdisc[0]:
+        with suppress(FileExistsError):
+            (pin_dir / f"{_QDISC}{ifindex}").symlink_to("clsact")
+    if in_qdisc < 0:
         raise kernel_error(f"interface {ifindex}", in_qdisc, _NOT_ATTACHED)
     if not in_qdisc:
         put_first(program, ifindex, pin_dir)
@@ -76,10 +84,25 @@ def put_first(program: Program, ifindex: int, pin_dir: Path) -> None:
 
 
 def take_away(ifindex: int, pin_dir: Path) -> None:
-    """Detach the fence. No error if there is none, or no such interface."""
+    """Detach the fence, and remove the qdisc that was made for it. No error if there is none, or no such interface."""
     _leave_tcx(ifindex, pin_dir)
     lib.farm_log_start()
     lib.farm_fence_detach(ifindex)
+    if (note := pin_dir / f"{_QDISC}{ifindex}").is_symlink():
+        _remove_unused_qdisc(ifindex)
+        note.unlink()
+
+
+def _remove_unused_qdisc(ifindex: int) -> None:
+    """It would keep a traffic shaper from adding the qdisc `ingress`."""
+    with suppress(OSError, subprocess.SubprocessError):  # The interface may be gone, or `tc` not installed.
+        name = socket.if_indextoname(ifindex)
+        if not any(_tc("filter", "show", "dev", name, side) for side in ("ingress", "egress")):
+            _tc("qdisc", "del", "dev", name, "clsact")
+
+
+def _tc(*words: str) -> bytes:
+    return subprocess.run(["tc", *words], capture_output=True, check=True, timeout=10).stdout.strip()
 
 
 def _tcx_pin(ifindex: int, pin_dir: Path) -> Path:

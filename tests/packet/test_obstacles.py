@@ -18,7 +18,7 @@ from farmd.config.farm.values import AttachMode, FarmConfig
 from farmd.doctor.link import attach_interrupts
 from farmd.filter import fence, links
 from farmd.filter._libbpf import lib
-from farmd.filter.control import OBJECT
+from farmd.filter.control import OBJECT, Filter
 from farmd.filter.kernel import FilterLink, Program, load, xdp_presence
 from farmd.filter.proof import Proofs
 from farmd.filter.reasons import VERDICTS
@@ -230,3 +230,35 @@ def test_the_filter_leaves_the_driver_when_jumbo_frames_are_switched_on(node: Ri
 
     assert node.run(watch.look, ["card"], ()) != before
     assert node.run(xdp_presence, card.ifindex).generic
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [("", ""), ("tc qdisc add dev lent clsact", ""), ("", "tc filter add dev lent ingress u32 match u32 0 0")],
+)
+def test_the_fences_qdisc_goes_with_it_unless_it_is_somebody_elses_too(node: Rig, before: str, after: str) -> None:
+    node.node.ip("link add lent type veth")
+    ifindex = node.interface_facts("lent").ifindex
+    node.node.shell(before or "true")
+    with Program.get(node.pin_dir / "fence") as program:
+        node.run(fence.put, program, ifindex, node.pin_dir)
+    node.node.shell(after or "true")
+
+    node.run(fence.take_away, ifindex, node.pin_dir)
+
+    qdiscs = node.node.shell("tc qdisc show dev lent")
+    node.node.ip("link del lent")
+    assert ("clsact" in qdiscs) == bool(before or after)
+
+
+def test_the_filter_moves_from_a_macvlan_to_the_card_below(node: Rig) -> None:
+    node.node.ip("link add upper link eth0 type macvlan")
+    upper = node.interface_facts("upper", "macvlan")
+    node.run(Filter.attach, replace(node.config, interfaces=("upper",)), KEY, [upper]).close()
+
+    node.attach().close()
+
+    assert (bool(node.run(xdp_presence, node.facts.ifindex).any), node.run(xdp_presence, upper.ifindex).any) == (
+        True,
+        0,
+    )

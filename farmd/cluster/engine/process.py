@@ -40,6 +40,7 @@ from farmd.cluster.engine.net.transport import Transport
 from farmd.cluster.engine.net.wire import Channel, Opened
 from farmd.cluster.engine.offers import Offers
 from farmd.cluster.engine.orders import request_of
+from farmd.cluster.engine.pauses import watch_pauses
 from farmd.cluster.engine.promise_file import PromiseFile
 from farmd.cluster.engine.realtime import go_realtime
 from farmd.cluster.engine.report import EngineReport, PeerReport, encode_report
@@ -114,6 +115,7 @@ class Engine:
         self._configs = {one.settings.config_id: one for one in (newest, *older)}
         self._channel = Channel(ring, config.farm, config.me.id, self._boot, frozenset())
         self._alive_ns, self._suspended_ns = now, suspended_ns()
+        self._missed_ns = watch_pauses()
         self._alarm = Alarm(self._wake)
         names = service_interfaces(config)
         self._service = ServiceWatch(names, transport.ask, config, now, lambda: self._node.view)
@@ -209,6 +211,10 @@ class Engine:
         now, suspended = boot_ns(), suspended_ns()
         pause, self._alive_ns = now - self._alive_ns, now
         slept, self._suspended_ns = suspended - self._suspended_ns, suspended
+        if missed_ns := self._missed_ns():
+            self._execute(self._node.paused(now, missed_ns))
+            if missed_ns > self._node.view.lease_ns // 2:
+                self._transport.drop_backlog()
         if slept > _SUSPEND_TOLERANCE_NS:
             self._filter.renew(0)  # The planes stay as the core knows them: the next renewal opens them again.
         if pause > self._node.view.lease_ns // 2 or slept > _SUSPEND_TOLERANCE_NS:

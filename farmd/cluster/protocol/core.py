@@ -76,6 +76,7 @@ from farmd.cluster.protocol.serving import (
     promise,
 )
 from farmd.cluster.protocol.status import MemberStates
+from farmd.cluster.protocol.third_vote import GRANT_NS
 from farmd.cluster.protocol.values.commands import Command, EventType, Halt, NodeStatus, Send, WriteLease, WritePlanes
 from farmd.cluster.protocol.values.messages import (
     Ask,
@@ -261,7 +262,10 @@ class Node:
 
     def vote(self, now_ns: int, until_ns: int, store: str = "") -> list[Command]:
         """The vote of `store` is this node's until then; 0: no more. Without `store`, of the store in force."""
-        self._state.vote_until_ns = until_ns if store in ("", self._state.settings.store) else 0
+        state = self._state
+        if until_ns - GRANT_NS <= state.paused_at_ns:
+            until_ns = max(0, until_ns - state.missed_ns)
+        state.vote_until_ns = until_ns if store in ("", state.settings.store) else 0
         return self.tick(now_ns)
 
     def service(self, now_ns: int, usable: bool, deaf: bool = False) -> list[Command]:
@@ -289,6 +293,22 @@ class Node:
             state.tell(EventType.ENGINE_STALLED, text, milliseconds=milliseconds)
         for peer in state.peers.values():
             peer.forgive(now_ns, for_ns)
+        return self.tick(now_ns)
+
+    def paused(self, now_ns: int, for_ns: int) -> list[Command]:
+        """This machine and its clock were paused for `for_ns`. So lease and third vote end that much earlier."""
+        state = self._state
+        state.lease.set_back(for_ns)
+        if state.written_deadline_ns:
+            state.written_deadline_ns = state.lease.deadline_ns
+            state.out.append(WriteLease(state.written_deadline_ns))
+        state.vote_until_ns = max(0, state.vote_until_ns - for_ns)
+        earlier_ns = state.missed_ns if now_ns - state.paused_at_ns < GRANT_NS else 0
+        state.paused_at_ns, state.missed_ns = now_ns, earlier_ns + for_ns
+        if for_ns > state.settings.timing.lease_ns // 2:
+            milliseconds = for_ns // 1_000_000
+            text = f"this virtual machine was paused for {milliseconds} ms"
+            state.tell(EventType.ENGINE_STALLED, text, milliseconds=milliseconds)
         return self.tick(now_ns)
 
     @property

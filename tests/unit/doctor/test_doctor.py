@@ -109,7 +109,7 @@ def test_a_good_host_and_a_good_interface_have_nothing_to_mend() -> None:
             "farm.bpf.o: refused",
         ),
         ({"bpffs_at": None}, "bpffs", OK, "farmd mounts it"),
-        ({"clock_source": "kvm-clock"}, "clock-source", WARN, "stands still"),
+        ({"clock_source": "xen"}, "clock-source", WARN, "stands still"),
         ({"clock_source": "acpi_pm"}, "clock-source", WARN, "slow"),
         ({"clock_source": None}, "clock-source", WARN, "does not tell"),
         ({"clock_source": "arch_sys_counter"}, "clock-source", OK, "arch_sys_counter"),

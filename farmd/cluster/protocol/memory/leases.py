@@ -134,6 +134,13 @@ class Lease:
         self.deadline_ns = max(self.deadline_ns, deadline_ns)
         self.proven = True
 
+    def set_back(self, by_ns: int) -> None:
+        """Our clock has missed so much time, and the voters' clocks have not."""
+        self._sent = {seq: at_ns - by_ns for seq, at_ns in self._sent.items()}
+        self._echoed = {voter: at_ns - by_ns for voter, at_ns in self._echoed.items()}
+        if self.deadline_ns:
+            self.deadline_ns = max(1, self.deadline_ns - by_ns)
+
     def close(self) -> None:
         """The lease is over."""
         self._echoed.clear()

@@ -157,6 +157,9 @@ class State:
     vote_until_ns: int = 0
     """Until then the third vote is ours; 0: it is not."""
     wants_vote: bool = False
+    paused_at_ns: int = NEVER_NS
+    missed_ns: int = 0
+    """What our clock has missed in the pauses up to `paused_at_ns`. An older vote ends so much earlier."""
 
     def __post_init__(self) -> None:
         settings, groups = self.settings, len(self.settings.weights)
