@@ -33,8 +33,9 @@ from farmd.daemon.modules import routes as module_routes
 from farmd.daemon.modules.fence import ApplicationFence
 from farmd.daemon.modules.manager import ModuleManager
 from farmd.daemon.network.connections import SocketCensus
-from farmd.daemon.network.fence import BalancerFence, FenceMonitor
+from farmd.daemon.network.fence import BalancerFence
 from farmd.daemon.network.firewall import FirewallMonitor
+from farmd.daemon.network.following import InterfaceFollower
 from farmd.daemon.network.host import HostController
 from farmd.daemon.network.setup import write_ahead
 from farmd.daemon.policy.health import ModuleHere
@@ -99,8 +100,6 @@ class LocalFarm:
             daemon.add(RegisterMonitor(config, keys, engine.report, emit))
         if fence is not None:
             daemon.add(ApplicationFence(config, self._modules.supervisors.values(), fence.fence_applications))
-            if config.has_database:
-                daemon.add(FenceMonitor(config, emit))
         daemon.add(Stories(config, daemon, nodes))
         daemon.add(Drills(nodes, emit, config.state_dir / "drills.json"))
         daemon.add(TimedSwaps(config, self._modules, nodes))
@@ -133,11 +132,9 @@ class LocalFarm:
     def _add_serving_controllers(self, nodes: ClusterNodes) -> HostController:
         """Those that a witness does not have, because it serves no clients."""
         config, daemon, engine = self._config, self._daemon, self._engine
-        follow = None if self._configs.current.config.interfaces else daemon.start_again
-        host = HostController(
-            config, self._hash_key, self._filter, self._facts, engine, self._listeners, daemon.emit, follow
-        )
+        host = HostController(config, self._hash_key, self._filter, self._facts, engine, self._listeners, daemon.emit)
         daemon.controllers.insert(0, host)  # Problems that clients feel are shown first.
+        daemon.add(InterfaceFollower(self._configs.current.config, config.interfaces, daemon.start_again, daemon.emit))
         daemon.add(self._census)
         daemon.add(FirewallMonitor(config, engine, nodes, daemon.emit, host.served_by_nat))
         return host

@@ -212,14 +212,18 @@ class Filter:
 
     def _attach(self, config: FarmConfig, interfaces: Sequence[InterfaceFacts], why_fresh: str, *, waits: bool) -> None:
         self._fence_loopback(config, waits=waits)
-        found = []
+        found, kept = [], frozenset(facts.ifindex for facts in interfaces)
         for facts in interfaces:
-            made = self._attach_one(config, facts, waits=waits)
+            try:
+                made = self._attach_one(config, facts, waits=waits)
+            except KernelError:  # Linux refuses XDP below an interface that has it, such as our former VLAN.
+                links.prune(self._pin_dir, kept)
+                made = self._attach_one(config, facts, waits=waits)
             if made.reattached and why_fresh:
                 reason = f"{made.reason}; {why_fresh}"
                 made = Attachment(made.interface, made.ifindex, made.mode, reason, made.reattached)
             found.append(made)
-        links.prune(self._pin_dir, frozenset(facts.ifindex for facts in interfaces))
+        links.prune(self._pin_dir, kept)
         self.attachments = tuple(found)
 
     def _fence_loopback(self, config: FarmConfig, *, waits: bool = False) -> None:

@@ -30,7 +30,7 @@ _NFTABLES = ("crc32c_generic", "nft_chain_nat", "nft_nat", "nft_flow_offload", "
 """The first must be loaded before the others, which do not name it."""
 MODULES = (
     "virtio_pci", "9pnet_virtio", "9p", "overlay", "veth", "macvlan", "sch_ingress", "cls_bpf", "cls_u32", *_NFTABLES,
-    "nf_conntrack_netlink",
+    "nf_conntrack_netlink", "bonding",
 )  # fmt: skip
 PACKAGE = "linux-image-amd64"
 WANTED = (
@@ -41,9 +41,9 @@ WANTED = (
 )
 """What a guest needs of the package."""
 
-FLOWTABLE = "tests/kernels/flowtable.py"
+GUESTS_ONLY = ("tests/kernels/flowtable.py", "tests/kernels/bond.py")
 TESTS = (
-    FLOWTABLE,
+    *GUESTS_ONLY,
     "tests/packet/test_lease.py::test_zero_and_the_past_close_at_once",
     "tests/packet/test_decision.py::test_the_bucket_is_the_oracles",
     "tests/packet/test_decision.py::test_nothing_for_a_vip_passes_when_the_lease_is_over",
@@ -59,7 +59,7 @@ TESTS = (
     "tests/packet/test_headers.py::TestFragments",
 )
 """What another kernel may see otherwise: all programs load, and call every helper that they know."""
-EVERYTHING = ("tests/packet", "tests/native/test_kernel.py", FLOWTABLE, "--ignore=tests/packet/test_peers.py")
+EVERYTHING = ("tests/packet", "tests/native/test_kernel.py", *GUESTS_ONLY, "--ignore=tests/packet/test_peers.py")
 """That one tests a bench with rules of nftables that the guest has no modules for."""
 
 LIMIT_S, LIMIT_ALL_S = 1800.0, 6 * 3600.0

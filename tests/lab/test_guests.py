@@ -15,6 +15,7 @@ from farmd.lab.plan import PORT_BY_ADDRESS, VIP, VIP6
 from farmd.model.rules import Address
 from tests.lab.conftest import MakeFarm
 from tests.lab.test_faults import NODES
+from tests.lab.test_host import move_to_a_bridge
 from tests.lab.traffic import PATIENCE_S
 from tests.unit.namespaces import Namespace
 
@@ -73,3 +74,14 @@ def test_a_container_on_a_macvlan_is_served_from_every_address(make_farm: MakeFa
     farm.lab.api("node1").drain("node1")
     farm.wait("node1 owns nothing", lambda: farm.buckets("node1")["node1"] == 0, seconds=PATIENCE_S)
     farm.wait("the others answer", lambda: who_answers(guest, VIP) == set(NODES) - {"node1"}, seconds=PATIENCE_S)
+
+
+@pytest.mark.parametrize("delivery", [Delivery.FLOOD, Delivery.MULTICAST, Delivery.DIRECTED])
+def test_a_guest_on_a_bridge_is_served_from_every_address(make_farm: MakeFarm, guest, delivery: Delivery) -> None:
+    farm = make_farm(delivery=delivery)
+    move_to_a_bridge(farm, "node1")
+    ip(farm, "node1", f"link add tap0 up master br1 type veth peer name lan netns {guest.id}")
+    set_up(guest)
+    farm.wait_serving(NODES, seconds=PATIENCE_S)
+
+    assert who_answers(guest, VIP) == who_answers(guest, VIP6) == set(NODES)

@@ -10,17 +10,23 @@ import socket
 import subprocess
 import sys
 import time
+from contextlib import closing
 from functools import partial
 
 import pytest
 
 from farmd.cluster.engine.unattended import HANG_S
-from farmd.config.farm.values import Delivery
+from farmd.config.farm import reader
+from farmd.config.farm.values import Delivery, Profile
+from farmd.filter import tables
+from farmd.filter.generations import Generations
+from farmd.host.net import interfaces
 from farmd.lab import netns, render
 from farmd.lab.connections import Connections
 from farmd.lab.farm import Farm
 from farmd.lab.netns import ProcessRole
 from farmd.lab.plan import PORT_BY_ADDRESS, PORT_BY_CONNECTION, VIP, VIP6, VIRTUAL_MAC
+from farmd.model.buckets import BUCKETS
 from farmd.model.rules import Address
 from tests.lab.builds import edit
 from tests.lab.conftest import MakeFarm
@@ -90,7 +96,7 @@ def test_a_node_whose_vip_or_filter_vanishes_while_its_farmd_hangs_hands_over_so
 def test_a_filter_that_vanishes_comes_back(calm_farm: Farm) -> None:
     """It ends with its pins, as when somebody tidies /sys/fs/bpf."""
     pins = calm_farm.lab.plan.pins / "node2"
-    names = {pin.name for pin in pins.iterdir()}
+    names = {pin.name for pin in pins.iterdir() if not pin.name.startswith("qdisc-")}
     last = calm_farm.last_event("node2")
     shutil.rmtree(pins)
     calm_farm.wait("farmd says so", lambda: bool(calm_farm.first_event("node2", "host.mended", after=last)), seconds=10)
@@ -181,25 +187,52 @@ def test_an_interface_with_another_name_is_followed_where_farm_toml_names_none(m
     farm.wait_serving(NODES, seconds=PATIENCE_S)
 
 
-def test_an_interface_that_was_put_into_a_bridge_is_named_and_the_advice_helps(make_farm: MakeFarm) -> None:
-    farm = make_farm()
-    addresses = farm.lab.plan.host("node2").addresses
+def move_to_a_bridge(farm: Farm, node: str) -> None:
+    """As for virtual machines. Returns when farmd has followed."""
+    host, last = farm.lab.plan.host(node), farm.last_event(node)
     commands = ["link add br1 up type bridge", "address flush dev eth0", "link set eth0 master br1"]
-    commands += [f"address add {one} dev br1{' nodad' * (one.version == 6)}" for one in addresses]
-    netns.ip_batch(farm.lab.plan.host("node2").namespace, "\n".join(commands) + "\n")
+    commands += [f"address add {one} dev br1{' nodad' * (one.version == 6)}" for one in host.addresses]
+    netns.ip_batch(host.namespace, "\n".join(commands) + "\n")
+    farm.wait("farmd has followed", lambda: bool(farm.first_event(node, "filter.attached", after=last)), seconds=60)
 
-    def problems() -> list[str]:
-        return [one["text"] for one in farm.status("node2")["problems"]]
 
-    named = ["eth0 is a port of the bridge br1, so farmd cannot watch the network there"]
-    farm.wait("only the bridge is named", lambda: problems() == named, seconds=PATIENCE_S)
-    edit(file_of(farm, "node2"), '["eth0"]', '["br1"]')
-    reload(farm, ["node2"])
-    farm.wait("everything is fine", lambda: not problems() and everybody_is_served(farm), seconds=PATIENCE_S)
+def test_a_node_follows_its_address_to_a_bridge_and_takes_over_there(make_farm: MakeFarm) -> None:
+    """Of two nodes, the survivor must hear its gateway. A socket on the bridge's port would not."""
+    farm = make_farm(nodes=2, profile=Profile.AVAILABLE)
+
+    move_to_a_bridge(farm, "node1")
+
+    assert [("xdp" in on(farm, "node1", "ip", "link", "show", name)) for name in ("eth0", "br1")] == [False, True]
+    farm.wait_serving(["node1", "node2"], seconds=PATIENCE_S)
+    farm.lab.link_down("node2")
+    farm.wait("node1 has all buckets", lambda: farm.buckets("node1")["node1"] == BUCKETS, seconds=PATIENCE_S)
+    assert {curl(farm, "client1", url_of(vip, PORT_BY_CONNECTION)) for vip in (VIP, VIP6) * 10} == {(0, "node1")}
+
+
+def test_a_node_whose_filter_misses_frames_gives_its_clients_away(make_farm: MakeFarm) -> None:
+    """Its filter no longer knows the interface, as when a driver gives frames the index of another device."""
+    farm = make_farm()
+    config = reader.load(file_of(farm, "node3"))
+    known = netns.in_namespace(farm.lab.plan.host("node3").namespace, partial(interfaces.facts, ["eth0"]))
+
+    def codes() -> list[str]:
+        return [one["code"] for one in farm.status("node3")["problems"]]
+
+    with closing(Generations.open(config.pin_dir)) as filter_:
+        filter_.update_interfaces(tables.encode(config, bytes(16), []))
+        farm.wait("node3 owns nothing", lambda: farm.buckets("node1")["node3"] == 0, seconds=PATIENCE_S)
+        assert "filter-bypassed" in codes()
+        filter_.update_interfaces(tables.encode(config, bytes(16), known))
+    farm.wait_serving(NODES, seconds=60)
+    assert "filter-bypassed" not in codes()
+
+    on(farm, "node3", "tc", "qdisc", "del", "dev", "eth0", "clsact")
+    show = ["tc", "filter", "show", "dev", "eth0", "egress"]
+    farm.wait("the fence is back", lambda: "farm_fence" in on(farm, "node3", *show))
 
 
 def test_a_node_in_a_bridge_with_another_mac_address_is_no_other_host(make_farm: MakeFarm) -> None:
-    """Its filter answers for the VIPs at the port's MAC address, and its kernel for its own address at the bridge's."""
+    """Its filter answers for the VIPs first at the port's MAC address, and then at the bridge's."""
     farm = make_farm(delivery=Delivery.DIRECTED)
     node = farm.lab.plan.host("node2")
 

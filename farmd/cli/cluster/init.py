@@ -343,12 +343,18 @@ def announce_changes(config: FarmConfig) -> None:
     """Say what farmd's first start does to this server's network, before a person's session stalls."""
     from farmd.doctor.link import attach_interrupts
     from farmd.host.net import interfaces
+    from farmd.host.vips import setup
 
-    if config.me not in config.nodes or not config.filters:
+    if config.me not in config.nodes:
         return
     with suppress(FarmError):  # farmd reports an interface that is missing.
-        for link in interfaces.present(interfaces.for_clients(config)):
-            note(f"farmd attaches its filter to {link.name}, and puts the VIP on lo, hidden from the kernel's ARP")
+        links = interfaces.present(interfaces.for_clients(config))
+        filtered = links if config.filters else ()
+        changes = [f"attaches its filter to {link.name} (XDP and tc)" for link in filtered]
+        changes += ["adds the nftables table `inet farmd`"] * config.filters + setup.planned(config, links)
+        if changes:
+            note(f"On this server farmd {'; '.join(changes)}. `farmctl leave` or removing the package undoes that")
+        for link in filtered:
             if attach_interrupts(link, config.attach_mode):
                 note(
                     f"{link.driver} may restart {link.name} for that: this server's network may stall for some seconds"

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Keeps the kernel's fence on the interfaces of a node that has a database."""
+"""Loads the kernel's fence behind a load balancer, where no filter brings it along."""
 
 from __future__ import annotations
 
@@ -7,14 +7,11 @@ import socket
 from contextlib import suppress
 
 from farmd.base.clock import refuse_time_namespace
-from farmd.base.errors import FarmError, KernelError
+from farmd.base.errors import FarmError
 from farmd.config.farm.values import FarmConfig
-from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, ControllerStatus, EmitEvent, StepResult
-from farmd.filter import fence, waiting
+from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, ControllerStatus, StepResult
 from farmd.filter.control import purge
-from farmd.filter.kernel import Program, open_pin
 from farmd.filter.lone_fence import LoneFence
-from farmd.findings.catalogue.attaching import FENCE_BLOCKED
 from farmd.findings.catalogue.network import NO_KERNEL_FENCE
 from farmd.findings.finding import Finding
 
@@ -63,37 +60,3 @@ class BalancerFence(Controller):
 
     def _present(self) -> set[int]:
         return {index for index, name in socket.if_nameindex() if name in self._config.interfaces}
-
-
-class FenceMonitor(Controller):
-    """Puts the fence back: a traffic shaper that deletes or replaces an interface's qdisc takes it away."""
-
-    name = "fence watch"
-    every_s = 2.0
-    tolerates = (KernelError, OSError)  # `HostController` repairs lost pins.
-
-    def __init__(self, config: FarmConfig, emit: EmitEvent) -> None:
-        super().__init__(emit)
-        self._pin_dir, self._me = config.pin_dir, config.me.name
-        self._blocked: list[str] = []
-
-    async def step(self) -> StepResult:
-        """Check all interfaces."""
-        self.look()
-        return StepResult()
-
-    def look(self) -> None:
-        """Put the fence back where it is absent, and note where that does not help. Raises KernelError, OSError."""
-        if waiting.newest(self._pin_dir) != self._pin_dir:
-            return  # The next engine attaches a new fence.
-        lost = fence.absent(self._pin_dir)
-        for ifindex in lost:
-            with suppress(KernelError), open_pin(Program, self._pin_dir / "fence") as program:
-                fence.put(program, ifindex, self._pin_dir)
-        self._blocked = list(fence.absent(self._pin_dir).values()) if lost else []
-        if repaired := [f"{name} had lost its fence" for name in lost.values() if name not in self._blocked]:
-            self._emit("host.mended", f"something else had changed this host: {'; '.join(repaired)}")
-
-    async def show(self) -> ControllerStatus:
-        """An error for each interface without the fence."""
-        return ControllerStatus(findings=[FENCE_BLOCKED(me=self._me, interface=name) for name in self._blocked])

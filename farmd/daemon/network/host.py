@@ -3,7 +3,8 @@
 
 Other programs change a host, too: NetworkManager takes the VIPs off lo, netplan makes an interface again, a bond gets
 another MAC address. farmd checks each second, and at once when the kernel reports a change. It repairs what it can.
-While a repair fails, or the kernel surely cannot answer clients, this node hands its buckets over.
+While a repair fails, filter or fence do not act, or the kernel surely cannot answer clients, this node hands its
+buckets over.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.offenders import Offenders
 from farmd.filter.control import Filter
 from farmd.filter.routes import duplicate_macs
+from farmd.filter.safeguards import SafeguardCheck
 from farmd.findings.catalogue.network import (
     DUPLICATE_MAC,
     HOST_CANNOT_ANSWER,
@@ -76,12 +78,8 @@ class HostController(Controller):
         engine: EngineSupervisor,
         listeners: Callable[[], Collection[Listener]],
         emit: EmitEvent,
-        follow: Callable[[], None] | None = None,
     ) -> None:
-        """`facts` describe the interfaces that the filter is attached to; without a filter, those that exist.
-
-        `follow` is called when the interface is gone and another has its address. None if farm.toml names it.
-        """
+        """`facts` describe the interfaces that the filter is attached to; without a filter, those that exist."""
         super().__init__(emit)
         emit_unreadable = partial(emit, "host.unreadable")
         self._config = reach.recall(config, emit_unreadable)
@@ -92,7 +90,7 @@ class HostController(Controller):
         self._conflicts = AddressConflicts(config, facts, engine, emit)
         self._conflicts.config = self._config
         self._unserved = UnservedRules(config, filter_, engine, listeners, emit)
-        self._follow = follow
+        self._safeguards = SafeguardCheck(filter_)
         self._groups: socket.socket | None = None
         self._ears: list[socket.socket] = []
         self._usual_mac = config.virtual_mac
@@ -134,6 +132,7 @@ class HostController(Controller):
         finally:
             loop.remove_reader(news)
             news.close()
+            self._safeguards.close()
             self._stop_listening()
             self._good = None  # The next run must open those sockets again.
 
@@ -157,6 +156,7 @@ class HostController(Controller):
         for mac, nodes in duplicate_macs(self._config, {name: one.mac for name, one in self._facts.items()}).items():
             yield DUPLICATE_MAC(nodes=nodes, mac=mac.hex(":"))
         yield from (HOST_CANNOT_ANSWER(cause=fault.text, remedy=fault.remedy) for fault in self._answers.faults)
+        yield from self._safeguards.findings
         yield from map(self._conflicts.finding, self._conflicts.seen.now())
         if self._unserved.untold:
             yield self._nothing_on(self._unserved.untold)
@@ -254,9 +254,19 @@ class HostController(Controller):
                 break
         with suppress(KernelError):  # A fault whose repair was refused shows in `status`.
             await self._keep_answering()
+        with suppress(KernelError, OSError):  # What the last round has found still stands.
+            await self._prove_safeguards()
         await self._tell_engine(picture)
         await self._unserved.poll()
         return StepResult()
+
+    async def _prove_safeguards(self) -> None:
+        before = self._safeguards.findings
+        if changes := await asyncio.to_thread(self._safeguards.prove, self._config, self.interfaces()):
+            self._emit("host.mended", f"something else had changed this host: {'; '.join(changes)}")
+        for finding in self._safeguards.findings:
+            if finding not in before:
+                self._emit("host.trouble", finding.text, finding.as_event())
 
     async def _keep_answering(self) -> None:
         before = self._answers.faults
@@ -284,8 +294,6 @@ class HostController(Controller):
         except FarmError as error:
             if str(error) != str(self._error):
                 self._emit("host.trouble", str(error), {"code": HOST_SETUP_FAILED.code})
-            if self._follow is not None and await asyncio.to_thread(self._is_elsewhere):
-                self._follow()
             self._good, self._error = None, error
             return False
         if changes or self._error is not None:
@@ -297,12 +305,6 @@ class HostController(Controller):
         if self._config.delivery is Delivery.DIRECTED and self._facts != before:
             await self._engine.announce()  # Neighbours may have cached an old MAC address for the VIPs.
         return True
-
-    def _is_elsewhere(self) -> bool:
-        """Whether this server's address is now on another interface, or its interface was renamed."""
-        with suppress(KernelError):
-            return interfaces.for_clients(replace(self._config, interfaces=())) != self._config.interfaces
-        return False
 
     def _set_up(self, picture: HostPicture) -> list[str]:
         """Set up the filter, then the VIPs, as at the start. Returns what had been wrong."""
@@ -331,7 +333,7 @@ class HostController(Controller):
         present = {ifindex for _, ifindex, _ in picture.links if ifindex}
         filtered = self._filter is None or present <= {one.ifindex for one in self._filter.attachments}
         serves = self._error is None or (picture.serves and filtered)
-        serves = serves and not await self._gives_way()
+        serves = serves and not self._safeguards.findings and not await self._gives_way()
         if serves and self._engine_knows:
             return
         self._engine_knows = False

@@ -68,10 +68,11 @@ FORWARDED_FRAMES_DROPPED = error(
 HOST_ISOLATED = error("host-isolated", "{cause}", "{remedy}", runbook="node-unhealthy")
 HOST_CANNOT_ANSWER = error("host-cannot-answer", "{cause}", "{remedy}", runbook="some-clients-fail")
 HOST_SETUP_FAILED = error("host-setup-failed", "{subject}: {cause}", "{remedy}", runbook="node-unhealthy")
-INTERFACE_IN_BRIDGE = warning(
+INTERFACE_IN_BRIDGE = error(
     "interface-in-bridge",
-    "{interface} is a port of the bridge {bridge}, so farmd cannot watch the network there",
-    'Write "{bridge}" instead of "{interface}" in `interfaces` below [node] in farm.toml here; run `farmctl reload`',
+    "{interface} is a port of the bridge {bridge}, so farmd cannot watch the network there, and a failover may fail",
+    'farmd moves to the bridge by itself, unless farm.toml here has `attach_mode = "native"`: write "auto", and run '
+    "`farmctl reload`",
     runbook="node-unhealthy",
 )
 NO_KERNEL_FENCE = warning(

@@ -3,17 +3,28 @@
 
 from __future__ import annotations
 
+import socket
+import struct
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from farmd.base.errors import KernelError
+from farmd.base.lack import may_be_gone
 from farmd.base.phrases import suggestion
-from farmd.config.farm.values import ClusterConfig
+from farmd.config.farm.values import AttachMode, ClusterConfig
 from farmd.host.net.addresses import places
+from farmd.host.net.dumps import REQUEST, attributes, dump
 from farmd.host.net.ethtool import driver_of
-from farmd.host.net.netlink import talk
+from farmd.host.net.link_ioctl import number_of
+from farmd.host.net.netlink import refused, talk
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.rules import Address
+
+_GET_LINK, _LINK = 18, struct.Struct("=2xHi8x")
+"""RTM_GETLINK, and of `struct ifinfomsg` the hardware type and the index."""
+_MASTER, _INFO, _MASTER_KIND = 10, 18, 4
+"""IFLA_MASTER, IFLA_LINKINFO, and in that IFLA_INFO_SLAVE_KIND."""
+_ETHERNET = 1
 
 
 def facts(wanted: Sequence[str] | Sequence[Address]) -> tuple[InterfaceFacts, ...]:
@@ -28,8 +39,43 @@ def facts(wanted: Sequence[str] | Sequence[Address]) -> tuple[InterfaceFacts, ..
 
 
 def for_clients(config: ClusterConfig) -> tuple[str, ...]:
-    """The interfaces that clients come by: those that farm.toml names, or the one with this member's first address."""
-    return config.interfaces or tuple(link.name for link in facts(config.me.addresses[:1]))
+    """The interfaces that clients come by: those that farm.toml names, or the one with this member's first address.
+
+    A bridge or bond stands for its ports, unless farm.toml orders native mode, which only a port can have. Cheap enough
+    for every second. Raises KernelError if no interface has the address.
+    """
+    try:
+        names = config.interfaces or (_with_address(config.me.addresses[0]),)
+        return names if config.attach_mode is AttachMode.NATIVE else tuple(dict.fromkeys(map(top_of, names)))
+    except OSError as error:
+        raise refused("network interfaces", error.errno or 0) from error
+
+
+def top_of(name: str) -> str:
+    """The bridge or bond that takes an interface's frames before any socket; else the interface. OSError for a lack."""
+    master = _ask(name).master
+    return top_of(master) if master else name
+
+
+class _Link(NamedTuple):
+    is_ethernet: bool = False
+    master: str = ""
+
+
+def _ask(name: str) -> _Link:
+    with may_be_gone():
+        for data, start, end in dump(socket.NETLINK_ROUTE, _GET_LINK, _LINK.pack(0, number_of(name)), REQUEST):
+            link = {kind: (begin, until) for kind, begin, until in attributes(data, start + _LINK.size, end)}
+            info = {kind: data[begin:until] for kind, begin, until in attributes(data, *link.get(_INFO, (0, 0)))}
+            is_port = info.get(_MASTER_KIND) in (b"bridge\0", b"bond\0")
+            master = socket.if_indextoname(struct.unpack_from("=I", data, link[_MASTER][0])[0]) if is_port else ""
+            return _Link(_LINK.unpack_from(data, start)[0] == _ETHERNET, master)
+    return _Link()
+
+
+def _with_address(address: Address) -> str:
+    found = (name for name in places().get(address, ()) if _ask(name).is_ethernet)
+    return next(found, "") or facts([address])[0].name
 
 
 def present(names: Sequence[str]) -> tuple[InterfaceFacts, ...]:

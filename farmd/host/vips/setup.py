@@ -29,7 +29,7 @@ from __future__ import annotations
 
 import errno
 import socket
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from ipaddress import ip_address
@@ -74,15 +74,28 @@ def apply(config: FarmConfig, interfaces: Sequence[InterfaceFacts]) -> tuple[str
     _settings(work, interfaces)
     found = obstacles(config)
     talk("VIPs on lo", lambda route: _addresses(route, work, [vip for vip in config.host_vips if vip not in found]))
-    talk("virtual MAC", lambda route: _forget_macs(route, work, {one.name for one in interfaces if config.filters}))
-    if config.filters:
-        for facts in interfaces:
-            talk(f"interface {facts.name}", partial(_accept, work=work, facts=facts))
-    else:
-        talk("promiscuous mode", lambda route: _not_promiscuous(route, work))
+    filtered = {one.name for one in interfaces if config.filters}
+    talk("virtual MAC", lambda route: _forget_macs(route, work, filtered))
+    talk("promiscuous mode", lambda route: _not_promiscuous(route, work, filtered))
+    for facts in interfaces if config.filters else ():
+        talk(f"interface {facts.name}", partial(_accept, work=work, facts=facts))
     if found:
         raise next(iter(found.values()))
     return tuple(work.changes)
+
+
+def planned(config: FarmConfig, interfaces: Sequence[InterfaceFacts]) -> list[str]:
+    """What a first `apply` would change, as phrases for people. Changes nothing. Raises KernelError."""
+    present = places()
+    phrases = [f"puts {vip} on lo" for vip in config.host_vips if vip not in present]
+    for name, found, wanted in _due_settings(_Work(config, HostChanges(), []), interfaces):
+        phrases.append(f"sets {sysctl.spoken(name)} from {found} to {wanted}")
+    if (virtual := config.shared_mac) is not None and config.filters:
+        phrases += [
+            f"makes {one.name} promiscuous" if one.kind == "bridge" else f"lets {one.name} accept {virtual.hex(':')}"
+            for one in interfaces
+        ]
+    return phrases
 
 
 def obstacles(config: FarmConfig) -> dict[Address, KernelError]:
@@ -168,7 +181,7 @@ def remove(config: FarmConfig, interfaces: Sequence[InterfaceFacts] = ()) -> tup
     addresses = [ip_address(text) for text in work.record.addresses]
     talk("VIPs on lo", lambda route: _drop_addresses(route, work, addresses))
     talk("virtual MAC", lambda route: _forget_macs(route, work, set()))
-    talk("promiscuous mode", lambda route: _not_promiscuous(route, work))
+    talk("promiscuous mode", lambda route: _not_promiscuous(route, work, set()))
     for name, (found, ours) in work.record.settings.items():
         if sysctl.read(name) == ours:
             sysctl.write(name, found)
@@ -190,17 +203,21 @@ class _Work:
 
 
 def _settings(work: _Work, interfaces: Sequence[InterfaceFacts]) -> None:
+    for name, found, wanted in _due_settings(work, interfaces):
+        original = work.record.settings.get(name, (found, wanted))[0]
+        work.record.settings[name] = (original, wanted)
+        work.save()
+        sysctl.write(name, wanted)
+        work.changes.append(f"{sysctl.spoken(name)} is {wanted}, was {found}")
+
+
+def _due_settings(work: _Work, interfaces: Sequence[InterfaceFacts]) -> Iterator[tuple[str, int, int]]:
+    """Each setting that has to change, with its present value and the wanted one."""
     for name, least in _wanted_settings([facts.name for facts in interfaces], work.config.host_vips):
-        found = sysctl.read(name)
-        if found is None:
-            continue
-        wanted = _arp_ignore(work, found) if name == _ARP_IGNORE else max(found, least)
-        if wanted != found:
-            original = work.record.settings.get(name, (found, wanted))[0]
-            work.record.settings[name] = (original, wanted)
-            work.save()
-            sysctl.write(name, wanted)
-            work.changes.append(f"{sysctl.spoken(name)} is {wanted}, was {found}")
+        if (found := sysctl.read(name)) is not None:
+            wanted = _arp_ignore(work, found) if name == _ARP_IGNORE else max(found, least)
+            if wanted != found:
+                yield name, found, wanted
 
 
 def _arp_ignore(work: _Work, found: int) -> int:
@@ -339,8 +356,11 @@ def _forget_macs(route: Any, work: _Work, interfaces: set[str]) -> None:
         work.save()
 
 
-def _not_promiscuous(route: Any, work: _Work) -> None:
-    for name in work.record.promiscuous:
+def _not_promiscuous(route: Any, work: _Work, interfaces: set[str]) -> None:
+    """Undo `_promiscuous` on interfaces other than `interfaces`."""
+    for name in sorted(set(work.record.promiscuous) - interfaces):
         for ifindex in route.link_lookup(ifname=name):
             route.link("set", index=ifindex, flags=0, change=_IFF_PROMISC)
             work.changes.append(f"{name} is no longer promiscuous")
+        work.record.promiscuous = [one for one in work.record.promiscuous if one != name]
+        work.save()

@@ -8,15 +8,13 @@ MAC address, a script sets all of sysctl again. A look is cheap enough for every
 from __future__ import annotations
 
 import socket
-import struct
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from types import MappingProxyType
 
-from farmd.base.lack import may_be_gone
 from farmd.base.phrases import listed
 from farmd.host.net.addresses import places
-from farmd.host.net.dumps import REQUEST, attributes, dump
+from farmd.host.net.interfaces import top_of
 from farmd.host.net.link_ioctl import carrier_of, index_of, mac_of, mtu_of
 from farmd.host.vips.setup import has_settings
 from farmd.model.interfaces import ONE_BUFFER_MTU
@@ -25,10 +23,6 @@ from farmd.model.rules import Address
 _GROUPS = 0x1 | 0x10 | 0x100
 """RTMGRP_LINK, RTMGRP_IPV4_IFADDR, RTMGRP_IPV6_IFADDR."""
 _NEWS_BYTES = 1 << 16
-_GET_LINK, _LINK = 18, struct.Struct("=4xi8x")
-"""RTM_GETLINK, and `struct ifinfomsg` with only an interface's number."""
-_MASTER, _INFO, _MASTER_KIND = 10, 18, 4
-"""IFLA_MASTER, IFLA_LINKINFO, and in that IFLA_INFO_SLAVE_KIND."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,8 +41,8 @@ class HostPicture:
     """Why other hosts cannot reach this server, as far as it can tell itself; empty if they can."""
     remedy: str = field(default="", compare=False)
     bridges: tuple[tuple[str, str], ...] = field(default=(), compare=False)
-    """(name, its bridge) of every service interface that is a port of a bridge. The filter there still gets every
-    frame, but farmd's own sockets get none: the bridge takes them first."""
+    """(name, its bridge or bond) of every service interface that is a port of one. The filter there still gets every
+    frame, but farmd's own sockets may get none: the bridge takes them first."""
     jumbo: frozenset[str] = frozenset()
     """The service interfaces with jumbo frames. On some cards the filter then needs another mode."""
 
@@ -82,20 +76,8 @@ def look(
         if name := next((others[address] for address in there if address in others), ""):
             isolation += f", but has an address of {name}"
             remedy = f'If it is {name}, write name = "{name}" below [node] in farm.toml here, and restart farmd'
-    homes = {name for address in own for name in there.get(address, ())}  # A port has none of our addresses.
-    ports = [(name, bridge) for name, index, _ in links if name not in homes and (bridge := _bridge_of(index))]
+    ports = [(name, top) for name in interfaces if (top := top_of(name)) != name]
     return HostPicture(links, missing, astray, has_settings(interfaces, vips), isolation, remedy, tuple(ports), jumbo)
-
-
-def _bridge_of(index: int) -> str:
-    """The bridge of which this interface is a port; "" if there is none, or if the interface is gone."""
-    with may_be_gone():
-        for data, start, end in dump(socket.NETLINK_ROUTE, _GET_LINK, _LINK.pack(index), REQUEST):
-            link = {kind: (begin, until) for kind, begin, until in attributes(data, start + _LINK.size, end)}
-            info = {kind: data[begin:until] for kind, begin, until in attributes(data, *link.get(_INFO, (0, 0)))}
-            if info.get(_MASTER_KIND) == b"bridge\0":
-                return socket.if_indextoname(struct.unpack_from("=I", data, link[_MASTER][0])[0])
-    return ""
 
 
 def subscribe() -> socket.socket:

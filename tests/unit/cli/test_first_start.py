@@ -19,4 +19,5 @@ def test_a_card_that_the_first_attach_resets_is_announced(driver, is_reset, monk
 
     said = " ".join(capsys.readouterr().err.split())
     assert "attaches its filter to eth0" in said
+    assert f"puts {farms.VIP4} on lo" in said
     assert (f"{driver} may restart eth0" in said) == is_reset

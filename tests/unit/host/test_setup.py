@@ -19,7 +19,7 @@ from pyroute2.netlink.exceptions import NetlinkError
 from farmd.base.errors import KernelError
 from farmd.base.net import sysctl
 from farmd.config.farm import reader
-from farmd.config.farm.values import Delivery, FarmConfig
+from farmd.config.farm.values import AttachMode, Delivery, FarmConfig
 from farmd.host.net import interfaces
 from farmd.host.vips import setup
 from farmd.model.interfaces import InterfaceFacts
@@ -427,3 +427,35 @@ def test_behind_a_balancer_a_vip_that_is_there_already_is_left_alone(bench: Benc
     assert [one["local"] for one in bench.addresses()] == ["fd01::100"]
     bench.host.run(setup.remove, external)
     assert "10.1.0.100" in bench.host.ip("address show eth0")
+
+
+def test_the_plan_names_every_change_before_it_is_made(bench: Bench) -> None:
+    bench.host.run(sysctl.write, "ipv4/conf/all/rp_filter", 1)
+
+    planned = bench.host.run(setup.planned, bench.config, bench.facts)
+    done = bench.apply()
+
+    assert len(planned) == len(done)
+    for word in (*map(str, bench.config.vips), "all.arp_ignore", "eth0.rp_filter", bench.config.virtual_mac.hex(":")):
+        assert [sum(word in one for one in said) for said in (planned, done)] == [1, 1]
+
+
+def test_a_bridge_that_the_address_has_left_is_no_longer_promiscuous(bench: Bench) -> None:
+    bench.host.ip("link add br0 type bridge")
+    bench.host.run(setup.apply, bench.config, bench.host.run(interfaces.facts, ["br0"]))
+
+    bench.apply()
+
+    assert "PROMISC" not in bench.host.ip("link show br0")
+
+
+@pytest.mark.parametrize("named", [(), ("eth0",)])
+def test_a_bridge_stands_for_its_port_unless_native_mode_is_ordered(bench: Bench, named: tuple[str, ...]) -> None:
+    config = replace(bench.config, interfaces=named)
+    assert bench.host.run(interfaces.for_clients, config) == ("eth0",)
+
+    bench.host.ip("link add br0 type bridge")
+    bench.host.ip("link set eth0 master br0")
+
+    assert bench.host.run(interfaces.for_clients, config) == ("br0",)
+    assert bench.host.run(interfaces.for_clients, replace(config, attach_mode=AttachMode.NATIVE)) == ("eth0",)

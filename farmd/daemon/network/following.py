@@ -1,0 +1,36 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Follows this server's address when it moves to another interface, such as a bridge or a bond."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from farmd.base.phrases import listed
+from farmd.config.farm.values import ClusterConfig
+from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
+from farmd.host.net import interfaces
+
+
+class InterfaceFollower(Controller):
+    """Has farmd start again, which moves filter, fence and sockets. The engine serves on meanwhile."""
+
+    name = "interface follower"
+    every_s = 1.0
+
+    def __init__(
+        self, written: ClusterConfig, used: tuple[str, ...], start_again: Callable[[], None], emit: EmitEvent
+    ) -> None:
+        """`written`: the configuration with the interfaces that farm.toml names, if any."""
+        super().__init__(emit)
+        self._written, self._used, self._start_again = written, used, start_again
+        self._seen = used
+
+    async def step(self) -> StepResult:
+        """Follow what two steps in a row have found: a network manager makes such a change in several moves."""
+        before, self._seen = self._seen, self._used
+        self._seen = interfaces.for_clients(self._written)  # Raises while no interface has the address.
+        if not before == self._seen != self._used:
+            return StepResult()
+        self._emit("host.mended", f"clients now come by {listed(self._seen)}, not {listed(self._used)}: farmd follows")
+        self._start_again()
+        return StepResult(again_s=UNTIL_WOKEN)

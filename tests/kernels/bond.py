@@ -1,0 +1,35 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A node's card becomes a port of a bond. For the guest of `tests.kernels.run`: not every kernel has bonds."""
+
+from contextlib import closing
+from dataclasses import replace
+
+from farmd.filter.control import Filter
+from farmd.filter.kernel import xdp_presence
+from farmd.filter.proof import Proofs
+from farmd.host.net import interfaces
+from tests.packet.rig import CLIENT4, KEY, NODE4, VIP4, Rig
+from tests.packet.test_guests import connection, is_served, talks
+
+
+def test_filter_and_fence_follow_a_card_into_a_bond() -> None:
+    with Rig("bond") as rig, closing(rig.run(Proofs)) as proofs:
+        for command in (
+            *("link add bond7 type bond mode active-backup", "link set eth0 down", "link set eth0 master bond7"),
+            *("link set bond7 up", f"addr add {NODE4}/24 dev bond7", f"addr add {VIP4}/32 dev lo scope host"),
+        ):
+            rig.node.ip(command)
+        rig.client.ip(f"addr add {CLIENT4}/24 dev eth0")
+
+        config = replace(rig.config, interfaces=rig.run(interfaces.for_clients, rig.config))
+        (bond,) = rig.run(interfaces.facts, config.interfaces)
+        rig.run(Filter.attach, config, KEY, [bond]).close()
+
+        assert (bond.name, rig.run(xdp_presence, rig.facts.ifindex).any) == ("bond7", 0)
+        with connection(rig, rig.client, VIP4) as (server, client):
+            assert talks(server, client)
+        assert not rig.run(proofs.passes_fence, bond.name, bond.mac)
+        rig.run(proofs.ask_own_filter, bond.name, bond.mac)
+        assert rig.run(proofs.heard) == {bond.name: True}
+        rig.hold_lease(-1)
+        assert not is_served(rig, rig.client, VIP4)
