@@ -102,9 +102,25 @@ int examine(struct scan *scan, int folder, const struct entry *entry, int all, s
 	return 0;
 }
 
-static struct digest entry_digest(const struct secret *secret, const struct entry *entry, const struct examined *found)
+static uint32_t paired_with(const uint32_t *pairs, uint32_t count, uint32_t number)
 {
-	const struct meta *m = &entry->meta;
+	for (size_t i = 0; i < count; i++)
+		if (pairs[2 * i] == number)
+			return pairs[2 * i + 1];
+	return number;
+}
+
+struct meta meta_for_target(const struct run *run, struct meta meta)
+{
+	meta.uid = paired_with(run->options->users, run->options->user_pairs, meta.uid);
+	meta.gid = paired_with(run->options->groups, run->options->group_pairs, meta.gid);
+	return meta;
+}
+
+static struct digest entry_digest(const struct run *run, const struct entry *entry, const struct examined *found)
+{
+	const struct secret *secret = &run->secret;
+	const struct meta meta = meta_for_target(run, entry->meta), *m = &meta;
 	struct digest xattrs = {0, 0};
 
 	// The memo knows the entry, so only its name and attempt are hashed. If the peer's memo does not know it from
@@ -170,7 +186,7 @@ static int visit(void *context, int folder, const struct entry *entry, struct sc
 	}
 	if (found.kind == CONTENT_LARGE || found.kind == CONTENT_SKIP || (*entry->name && entry->local.links > 1))
 		scan->needs_listing = 1;
-	digest_add(&scan->sum, entry_digest(&scan->run->secret, entry, &found));
+	digest_add(&scan->sum, entry_digest(scan->run, entry, &found));
 	if (memo_may_note(scan->memo, entry))
 		put(scan->stamps, &found.stamp, sizeof(found.stamp));
 	return 0;

@@ -163,7 +163,10 @@ static int list_one(void *context, int folder, const struct entry *entry, struct
 
 	if (added <= 0)
 		return added ? run_fail(run, ENOMEM, "out of memory") : 0;
-	put_entry(listing->body, entry, found.kind, found.attempt, found.digest, source_version(&run->secret, entry),
+	struct entry sent = *entry;
+
+	sent.meta = meta_for_target(run, entry->meta);
+	put_entry(listing->body, &sent, found.kind, found.attempt, found.digest, source_version(&run->secret, entry),
 		  found.link_text, found.xattrs);
 	if (listing->body->used > FRAME_MAX / 4) {
 		if (send_entries(listing, 0))

@@ -338,7 +338,7 @@ static int make_durable(struct target *target)
 	uint64_t since = steady_ns();
 
 	run->progress->phase = CHECKSUM_PHASE_SYNC;
-	int code = -parts_sync(&run->parts);
+	int code = run->options->unsynced && !run->options->memo_path ? 0 : -parts_sync(&run->parts);
 
 	if (code)
 		return target_fail(target, code, "syncing", "", "");

@@ -115,6 +115,11 @@ class Options:
 
     0: `memo` is valid only through the mount that it was made through. See `api.h`.
     """
+    users: tuple[tuple[int, int], ...] = ()
+    """For a source: a user's number here, and on the target. Numbers that are not listed stay as they are."""
+    groups: tuple[tuple[int, int], ...] = ()
+    unsynced: bool = False
+    """For a target without a memo: do not sync its whole file system at the end. The caller syncs what was written."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -253,6 +258,11 @@ class ChecksumRun:
             "settled_ns": options.settled_ns,
             "only": ffi.NULL if options.only is None else only,
             "only_bytes": len(only),
+            "users": ffi.new("uint32_t[]", [number for pair in options.users for number in pair]),
+            "user_pairs": len(options.users),
+            "groups": ffi.new("uint32_t[]", [number for pair in options.groups for number in pair]),
+            "group_pairs": len(options.groups),
+            "unsynced": options.unsynced,
         }
         failure = ffi.new("struct checksum_error *")
         try:
