@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     )
     from farmd.model.explanation import Explanation
     from farmd.model.storydata import StoryData, StoryList
+    from farmd.model.sync import SyncData, SyncHistory, SyncJob
     from farmd.model.wishes import ReadyWishes
 
 DEFAULT_TIMEOUT_S = 5.0
@@ -196,6 +197,26 @@ class Client:
     def install_certificate(self, chain: str, key: str) -> Answer[Operation]:
         """Install the certificate that the console presents when a browser's URL has a host name."""
         return self._call("POST", "/v1/certificate", "Operation", {"chain": chain, "key": key})
+
+    def sync(self) -> Answer[SyncData]:
+        """This node's shared paths: their versions, and what was changed here."""
+        return self._call("GET", "/v1/sync", "Sync")
+
+    def sync_history(self) -> Answer[SyncHistory]:
+        """The versions of the shared paths that this node can go back to."""
+        return self._call("GET", "/v1/sync/history", "SyncHistory")
+
+    def begin_sync(self, action: str = "publish", paths: Sequence[str] = (), **wanted: Any) -> Answer[SyncJob]:
+        """Begin to `publish`, `compare`, `rollback` or `discard` these shared paths, or all. See `sync_job`.
+
+        `note` is for the history; `accept` lists `overwrite`, `empty` or `stale`; `scan`: look at every file;
+        `version`: where a rollback leads.
+        """
+        return self._call("POST", "/v1/sync", "SyncJob", {"action": action, "paths": list(paths), **wanted})
+
+    def sync_job(self, job: str, after: int = 0) -> Answer[SyncJob]:
+        """The steps of a job after the first `after`. Waits up to a second for one."""
+        return self._call("GET", f"/v1/sync/jobs/{quote(job, safe='')}?after={after}", "SyncJob", extra_s=1)
 
     def users(self) -> Answer[dict[str, Any]]:
         """Who may use the cluster from the network."""

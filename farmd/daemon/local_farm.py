@@ -32,6 +32,7 @@ from farmd.daemon.mirrors.registers import Registers, keys_of
 from farmd.daemon.modules import routes as module_routes
 from farmd.daemon.modules.fence import ApplicationFence
 from farmd.daemon.modules.manager import ModuleManager
+from farmd.daemon.modules.shared_paths import SharedPaths
 from farmd.daemon.network.connections import SocketCensus
 from farmd.daemon.network.fence import BalancerFence
 from farmd.daemon.network.firewall import FirewallMonitor
@@ -94,6 +95,7 @@ class LocalFarm:
         self._modules = ModuleManager(config, engine, daemon, nodes, filter_, keys)
         self._modules.routes = module_routes.paths(self._modules)
         daemon.add(self._modules)
+        daemon.add(SharedPaths(config, configs.current.ring, engine, daemon))
         if registers is not None:
             engine.before_roll = registers.before_roll
             daemon.add(registers)

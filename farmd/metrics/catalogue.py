@@ -115,6 +115,10 @@ _SPECS = (
     Spec("farm_module_restarts", MetricType.GAUGE, ("module",), "Restarts because of failures that still count."),
     Spec("farm_trial_passed", MetricType.GAUGE, ("module",), "1 if a module last started on a clone of its copy here."),
     Spec("farm_check_up", MetricType.GAUGE, ("module", "resource"), "1 while a check says that everything is fine."),
+    # This node's shared paths.
+    Spec("farm_sync_version", MetricType.GAUGE, ("path",), "The version of a shared path on this node; 0: none yet."),
+    Spec("farm_sync_current", MetricType.GAUGE, ("path",), "1 unless a shared path keeps clients from this node."),
+    Spec("farm_sync_local_changes", MetricType.GAUGE, ("path",), "Names that were changed on this node only."),
     # What happened, counted on this node; goes on over restarts of farmd.
     Spec("farm_views_started_total", MetricType.COUNTER, (), "Views that started on this node."),
     Spec("farm_membership_changes_total", MetricType.COUNTER, ("reason",), "What new views changed, by reason."),

@@ -30,6 +30,7 @@ from farmd.model.answers import (
 from farmd.model.buckets import BUCKETS
 from farmd.model.nodes import MemberState, Role
 from farmd.model.resources import ResourceState
+from farmd.model.sync import FIT_STATES, SharedPathData
 
 PHASES = ("serving", "waiting", "joining", "leaving", "closed")
 ATTACH_MODES = ("native", "generic")
@@ -110,6 +111,7 @@ def _everything(snapshot: Scrape, facts: ExporterFacts) -> Iterator[tuple[str, R
         yield from _members(status["members"])
         yield from _engine(status.get("engine"))
         yield from _modules(status.get("modules", ()))
+        yield from _shared([path for one in status.get("sync", ()) for path in one["paths"]])
         yield from _mirrors([mirror for mirror in status.get("mirrors", ()) if mirror["wanted"]])
     if snapshot.counters is not None:
         counted = snapshot.counters["counters"]
@@ -119,6 +121,12 @@ def _everything(snapshot: Scrape, facts: ExporterFacts) -> Iterator[tuple[str, R
         )
     if snapshot.totals is not None:
         yield from _happened(snapshot.totals.counts)
+
+
+def _shared(paths: list[SharedPathData]) -> Iterator[tuple[str, Rows]]:
+    yield "farm_sync_version", [((one["path"],), one["version"]) for one in paths]
+    yield "farm_sync_current", [((one["path"],), one["state"] in FIT_STATES) for one in paths]
+    yield "farm_sync_local_changes", [((one["path"],), one["change_count"]) for one in paths]
 
 
 def _does_its_part(status: FarmStatus, role: Role) -> bool:

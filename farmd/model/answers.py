@@ -12,6 +12,7 @@ from typing import Any, NotRequired, TypedDict
 from farmd.model.envelope import API_VERSION, Envelope  # noqa: F401 - programs import these from here
 from farmd.model.explanation import Explanation, PlanesData, ProofData  # noqa: F401
 from farmd.model.storydata import StoryData
+from farmd.model.sync import SyncData
 
 
 class ErrorData(TypedDict):
@@ -397,6 +398,8 @@ class FarmStatus(TypedDict):
     drills: NotRequired[list[DrillData]]
     stories: NotRequired[list[StoryData]]
     """The newest failovers that this node tells of, without their rows."""
+    sync: NotRequired[list[SyncData]]
+    """One entry if the cluster has shared paths."""
 
 
 class CounterData(TypedDict):

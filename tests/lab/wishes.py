@@ -6,6 +6,7 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 
+from farmd.config.farm.schema import known_keys
 from farmd.lab.plan import GATEWAY, GROUP_MAC, VIP, VIRTUAL_MAC
 from tests.lab.reloads import DELIVERIES
 
@@ -142,6 +143,7 @@ LEFT_ALONE = {
     "member.number": "a server with another number needs a new engine, which resets its connections",
     "member.role": "a node that becomes a witness has to end its connections",
     "vip.on_host": "it is for delivery external, and a change to that resets connections",
+    **{f"shared.{key}": "tests/lab/test_sync.py changes it" for key in known_keys("shared")},
     "node.name": "another server's name is refused",
     **dict.fromkeys(
         ("node.attach_mode", "node.engine_socket", "node.pin_dir", "node.state_dir"),

@@ -25,7 +25,7 @@ COMMON = {"model", "base", "config", "findings"}
 """What every other package may import."""
 _DAEMON = COMMON | {
     *("access", "client", "revisions", "registers", "joining", "filter", "host", "install", "metrics", "modules"),
-    *("stories", "cluster.protocol", "cluster.engine", "mirror.connection", "mirror.datapath"),
+    *("stories", "cluster.protocol", "cluster.engine", "mirror.connection", "mirror.datapath", "sync"),
 }
 _RUNTIME = _DAEMON | {"daemon.policy", "daemon.runtime"}
 _BELOW_MODULES = _RUNTIME | {"daemon.changes", "daemon.network", "daemon.mirrors"}
@@ -48,6 +48,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "mirror.resync": COMMON | {"mirror.protocol", "mirror.connection", "mirror.datapath", "mirror.activitylog"},
     "mirror.node": COMMON
     | {"mirror.protocol", "mirror.connection", "mirror.datapath", "mirror.activitylog", "mirror.resync", "registers"},
+    "sync": COMMON | {"mirror.connection", "mirror.datapath", "mirror.resync"},
     "checks": COMMON | {"host"},
     "modules": COMMON | {"host", "checks"},
     "mirrord": {"registers"},  # An alias for the first release.

@@ -60,9 +60,11 @@ def test_each_command_in_the_manual_is_listed_and_has_those_options() -> None:
         for words in command_lines(page):
             command, rest = root, iter(words)
             for word in rest:
+                if command.name == "sync" and word not in command.commands:
+                    command = command.commands["publish"]
                 options = {name for each in (root, command) for one in each.params for name in one.opts}
                 inner = getattr(command, "commands", None)
-                if command.name == "exec":
+                if command.name in ("exec", "certbot"):
                     break
                 if word == "--node":
                     next(rest, None)

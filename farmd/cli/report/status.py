@@ -84,7 +84,7 @@ def status(
 
     SHARE is the part of new clients that a node gets now. It follows WEIGHT, but is 0 if the node is drained, unhealthy
     or a standby. SINCE is how long the answering node has seen a node in that state. HEARD is the time since a node's
-    last heartbeat.
+    last heartbeat. FILES is its version of the shared paths; see `farmctl sync status`.
 
     Modules of mode mirror are shown as both of their nodes see them. --json has only what this node says.
     """
@@ -231,7 +231,8 @@ def _members(status: FarmStatus, now: str, style: Style) -> str:
     """One line a member. Its weight and share are here if the farm has only one group."""
     single = len(status["groups"]) == 1
     witness = any(member["role"] != Role.NODE for member in status["members"])
-    numbers = [*(_SHARE_HEADS if single else ()), "CONNECTIONS"]
+    files = {name: number for one in status.get("sync", ()) for name, number in one["nodes"].items()}
+    numbers = [*(_SHARE_HEADS if single else ()), "CONNECTIONS", *(["FILES"] if files else [])]
     head = ["NODE", *(["ROLE"] if witness else []), "STATE", "SINCE", *numbers, "HEARD"]
     rows = [
         [
@@ -241,6 +242,7 @@ def _members(status: FarmStatus, now: str, style: Style) -> str:
             age(member["since"], now),
             *(next(map(_share, member["groups"]), ("", "")) if single else ()),
             _number(member["connections"]),
+            *([f"v{number}" if (number := files.get(member["name"])) else "-"] if files else []),
             _heard(member),
         ]
         for member in status["members"]

@@ -35,11 +35,12 @@ AGREED = (
     "drain_deadline_s",
     "outside_vips",
     "third_vote",
+    "shared_paths",
 )
 """Fields of `FarmConfig` that say who serves what: they come into force on all nodes at one moment. The others need
 not. These are a node's own table `[node]`, and what is shared but serves nobody: `[metrics]`, `[health]`, `[notify]`,
 and the scripts of modules."""
-_SINCE = {"third_vote": ""}
+_SINCE = {"third_vote": "", "shared_paths": ()}
 """Fields that came after the first release, with their default. There they do not count, so that nodes of two releases
 give one file the same number, and a rolling upgrade serves."""
 

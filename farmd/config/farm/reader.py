@@ -14,10 +14,11 @@ from hashlib import sha256
 from pathlib import Path as FilePath
 from typing import TYPE_CHECKING
 
-from farmd.base.errors import ConfigError
+from farmd.base.errors import ConfigError, Problem
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.config.farm.values import TIMINGS, Delivery, FarmConfig, Listen, Member, Notify, ServerConfig
 from farmd.config.module.values import ModuleConfig
+from farmd.config.shared_paths import SharedPath, shared_mistakes
 from farmd.config.toml_text import config_error, read_text, tables
 from farmd.model.nodes import NodeId, Role
 from farmd.model.rules import Address, Group, Rule
@@ -72,7 +73,26 @@ def parse(
         if problems := (*merge.problems(found), *pair_problems(file, modules)):
             raise ConfigError(problems)
         file = merge.file
-    return replace(_config(file, path, host_name), modules=tuple(modules))
+    config = replace(_config(file, path, host_name), modules=tuple(modules))
+    return _with_shared(config, [table.value() for table in file.shared], text)
+
+
+def _with_shared(config: FarmConfig, shared: list[SharedPath], text: str) -> FarmConfig:
+    """`config` with the shared paths of farm.toml and of its modules. Raises ConfigError."""
+    folder = config.path.absolute().parent
+    taken = [(one, "which is farmd's own") for one in (folder / config.path.name, folder / "modules", config.state_dir)]
+    for module in config.modules:
+        taken += (
+            [(FilePath(one), f"which {module.name} mirrors") for one in module.pair.directories] if module.pair else []
+        )
+    if found := list(shared_mistakes(shared, folder, taken)):
+        raise config_error(found, text, config.path)
+    for module in config.modules:
+        others = [*taken, *((folder / one.path, "which is shared already") for one in shared)]
+        if found := list(shared_mistakes(module.shared, None, others)):
+            raise ConfigError(tuple(Problem(str(module.file), 0, 0, one.cause, one.next_step) for one in found))
+        shared += [replace(one, nodes=module.pair.nodes if module.pair else ()) for one in module.shared]
+    return replace(config, shared=tuple(shared), shared_paths=tuple(sorted(one.path for one in shared)))
 
 
 def plain_farm(text: str) -> str:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 from ipaddress import IPv4Address, IPv6Address, ip_address
+from pathlib import PurePosixPath
 from typing import Annotated, Any, TypeVar, get_args
 
 from pydantic import BaseModel, ConfigDict, Field, PlainValidator
@@ -29,7 +30,9 @@ from farmd.config.farm.values import (
     Listen,
     Profile,
 )
+from farmd.config.mirror.exclusions import MAX_PATTERNS
 from farmd.config.module.values import host_port
+from farmd.config.shared_paths import MAX_SHARED, SharedPath
 from farmd.config.store_url import check_place
 from farmd.model.nodes import MAX_NODES, MAX_WEIGHT, Role
 from farmd.model.rules import ALL_PORTS, MAX_RULES, MAX_VIPS, Address, Affinity, Protocol
@@ -327,6 +330,23 @@ class NotifyTable(Table):
     webhooks: list[Annotated[str, PlainValidator(_webhook)]] = []
 
 
+class SharedTable(Table):
+    """`[[shared]]`, also in module.toml: a directory that is the same on all nodes."""
+
+    path: FilePath
+    exclude: Annotated[list[str], Field(max_length=MAX_PATTERNS)] = []
+    validate_command: str = ""
+    reload_command: str = ""
+    auto: bool = False
+    keep: Annotated[int, Field(ge=1, le=1000)] = 10
+    certbot: bool = False
+
+    def value(self) -> SharedPath:
+        """What it says."""
+        path, commands = str(PurePosixPath(self.path)), (self.validate_command, self.reload_command)
+        return SharedPath(path, tuple(self.exclude), *commands, self.auto, self.keep, self.certbot)
+
+
 class FarmFile(Table):
     """All of `farm.toml`."""
 
@@ -339,6 +359,7 @@ class FarmFile(Table):
     metrics: MetricsTable | None = None
     health: HealthTable | None = None
     notify: NotifyTable | None = None
+    shared: Annotated[list[SharedTable], Field(max_length=MAX_SHARED)] = []
 
 
 class ServerFile(Table):

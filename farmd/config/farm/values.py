@@ -13,6 +13,7 @@ from enum import StrEnum
 from pathlib import Path
 
 from farmd.config.module.values import ModuleConfig
+from farmd.config.shared_paths import SharedPath
 from farmd.model.nodes import NodeId, Role
 from farmd.model.rules import ALL_PORTS, NO_RULE, Address, Affinity, Group, Protocol, Rule
 
@@ -230,6 +231,10 @@ class ApplicationsConfig:
     """After this long, connections of moved buckets are no longer kept."""
     outside_vips: frozenset[Address] = frozenset()
     """VIPs that a balancer outside has and this host has not: it rewrites them to a node's own address."""
+    shared: tuple[SharedPath, ...] = ()
+    """Of farm.toml and of all modules."""
+    shared_paths: tuple[str, ...] = ()
+    """Their paths. Nodes must agree on these, or one that was away could serve without knowing that it lacks files."""
 
     @property
     def single(self) -> frozenset[str]:

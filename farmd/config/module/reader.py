@@ -28,6 +28,7 @@ from farmd.config.module.values import (
     service_checks,
 )
 from farmd.config.positions import Mistake
+from farmd.config.shared_paths import shared_mistakes
 from farmd.config.text_file import decode
 from farmd.config.toml_text import config_error, read_text
 from farmd.model.rules import ports_text
@@ -106,6 +107,7 @@ def _module(file: ModuleFile, folder: FilePath) -> ModuleConfig:
         environment=file.environment,
         unit_settings=file.settings,
         pair=_pair(file) if file.mode is ModuleMode.MIRROR else None,
+        shared=tuple(table.value() for table in file.shared),
     )
 
 
@@ -202,6 +204,7 @@ def _mistakes(file: ModuleFile) -> Iterator[Mistake]:
             if not name.isalnum() or not value.isprintable():
                 step = 'Write them as in the unit\'s [Service] section: Nice = "5".'
                 yield Mistake(("settings", unit, name), f'"{name[:40]}" is not a setting of a service', step)
+    yield from shared_mistakes([table.value() for table in file.shared], None)
     yield from _pair_mistakes(file)
     yield from _check_mistakes(file)
     yield from _rule_mistakes(file)

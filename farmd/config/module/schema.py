@@ -16,6 +16,7 @@ from farmd.config.farm.schema import (
     FilePath,
     Name,
     OneAddress,
+    SharedTable,
     Table,
     Weight,
     choice,
@@ -35,6 +36,7 @@ from farmd.config.module.values import (
     ModuleAction,
     ModuleMode,
 )
+from farmd.config.shared_paths import MAX_SHARED
 from farmd.model.rules import MAX_VIPS, Affinity, Protocol
 
 CHECK_KEYS = {
@@ -184,3 +186,4 @@ class ModuleFile(Table):
     vip: Annotated[list[ModuleVipTable], Field(max_length=MAX_VIPS)] = Field(default=[])
     rule: Annotated[list[ModuleRuleTable], Field(max_length=200)] = Field(default=[])
     check: Annotated[list[CheckTable], Field(max_length=MAX_CHECKS)] = Field(default=[])
+    shared: Annotated[list[SharedTable], Field(max_length=MAX_SHARED)] = Field(default=[])

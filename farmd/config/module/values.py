@@ -14,6 +14,7 @@ from enum import StrEnum
 from ipaddress import ip_address
 from pathlib import Path
 
+from farmd.config.shared_paths import SharedPath
 from farmd.model.rules import Address, Affinity, Protocol
 
 MIRROR_PORT = 7800
@@ -238,6 +239,7 @@ class ModuleConfig:
     """Mode `mirror`, and only then."""
     source: str = "module.toml"
     """The file in its folder that says all this."""
+    shared: tuple[SharedPath, ...] = ()
 
     @property
     def has_one_owner(self) -> bool:

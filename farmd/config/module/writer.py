@@ -14,6 +14,7 @@ from dataclasses import replace
 from farmd.config.durations import UNITS
 from farmd.config.module.reader import usual_check
 from farmd.config.module.schema import CHECK_KEYS, TAKEOVERS
+from farmd.config.module.sharing import render_shared
 from farmd.config.module.values import (
     MIRROR_PORT,
     AllFail,
@@ -65,7 +66,7 @@ def render_module(module: ModuleConfig) -> str:
     for check in module.checks:
         if check not in implied:
             lines += ["", "[[check]]", *_check(check)]
-    return "\n".join(lines).strip() + "\n"
+    return "\n".join(lines).strip() + "\n" + render_shared(module.shared)
 
 
 def as_plain(module: ModuleConfig) -> ModuleConfig:

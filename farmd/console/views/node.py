@@ -13,6 +13,7 @@ from farmd.console.views.copies import pairs
 from farmd.console.views.overview import after_a_loss, no_spare_vote, node_href, to_repair, unserved, without_quorum
 from farmd.model.answers import MemberData
 from farmd.model.nodes import MemberState, Role
+from farmd.model.sync import FIT_STATES
 
 
 def answers(seen: Seen, member: MemberData) -> list[Statement]:
@@ -153,6 +154,9 @@ def facts(seen: Seen, member: MemberData) -> list[tuple[str, str]]:
         ]
     if said is None or member["role"] == Role.WITNESS:
         return found
+    for path in (path for each in said.get("sync", ()) for path in each["paths"]):
+        version = say("nodepage.files_version", n=path["version"]) if path["version"] else say("nodepage.files_none")
+        found.append((path["path"], version if path["state"] in FIT_STATES else f"{version}, {path['state']}"))
     for one in said["filter"]:
         found.append((say("nodepage.filter"), say("nodepage.filter_on", interface=one["interface"], mode=one["mode"])))
     lease = said["lease"]

@@ -13,13 +13,15 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from farmd.base.errors import FarmError
+from farmd.base.errors import FarmError, NotFound
 from farmd.base.net.tcp_probe import refusal
-from farmd.base.phrases import in_bytes
+from farmd.base.phrases import in_bytes, listed
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.config.mirror.reader import size
-from farmd.config.module import store
+from farmd.config.module import sharing, store
 from farmd.config.module.pair import REGISTER_PORT, register_places
+from farmd.config.shared_paths import overlap
+from farmd.config.toml_text import tables
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.findings.catalogue.module_commands import (
     IMAGE_TOO_LARGE,
@@ -68,6 +70,7 @@ async def plan(name: str, wanted: ReadyWishes, config: FarmConfig, nodes: Cluste
     ports = {(*one.services, one.name)[0]: one.pair.port for one in config.modules if one.pair}
     found = await catalogue.plan(name, wanted, config.me.name, ports)
     data = PlanData(text=found.text, notes=list(found.notes), starts_in_seconds=found.start_s)
+    await _propose_shared(data, name, config, nodes)
     if wanted.image:
         await refuse_unfit_image(wanted.image, found.directories[0])
     if wanted.other:
@@ -78,6 +81,28 @@ async def plan(name: str, wanted: ReadyWishes, config: FarmConfig, nodes: Cluste
             data["notes"].append(str(manual))
         data["loses"] = there.loses
     return data
+
+
+async def _propose_shared(data: PlanData, name: str, config: FarmConfig, nodes: ClusterNodes) -> None:
+    """Add the ready module's shared paths to a plan. A module that is added again keeps those that it has."""
+    unit = tables(data["text"])["services"][0]
+    if own := [one for module in config.modules if unit in module.services for one in module.shared]:
+        data["text"] += sharing.render_shared(own)
+        return
+    taken = [one.path for one in config.shared] + [
+        d for one in config.modules if one.pair for d in one.pair.directories
+    ]
+    free = [one for one in sharing.proposed(name, unit) if not any(overlap(Path(one.path), Path(t)) for t in taken)]
+    if not (shared := await asyncio.to_thread(lambda: [one for one in free if Path(one.path).is_dir()])):
+        return
+    answers, paths = await nodes.call_all("GET", "/v1/sync"), listed([one.path for one in shared])
+    if old := [node for node, answer in answers.items() if isinstance(answer, NotFound)]:
+        data["notes"].append(
+            f"{paths} can be shared once farmd is upgraded on {listed(old)}: add the module again then"
+        )
+        return
+    data["text"] += sharing.render_shared(shared)
+    data["notes"].append(f"`farmctl sync` will copy {paths} from the node where you run it to the others")
 
 
 def undecided(config: FarmConfig, module: str, pair: Sequence[str]) -> Finding | None:

@@ -11,7 +11,7 @@ import asyncio
 import json
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from math import inf
 from typing import NamedTuple, Protocol
 
@@ -135,7 +135,10 @@ class ModuleShares(Controller):
             return
         self._note_others(intent.module.name, Snapshot(self._config, report).others_serve(group))
         me = self._config.me.id
-        if (report.hindrance(me, group) is Hindrance.NOT_WELL) is intent.serves:
+        is_hindered = report.hindrance(me, group) is Hindrance.NOT_WELL
+        if is_hindered and group in self._engine.withheld:  # So that `when_all_fail` holds for old files, too.
+            intent = replace(intent, serves=False)
+        if is_hindered is intent.serves:
             await self._engine.set_health(group, is_healthy=intent.serves, is_ordered=intent.is_ordered)
         if report.view is not None:
             await self._weigh(group, intent, report, report.view.weights[group][me])

@@ -12,6 +12,7 @@ from ipaddress import ip_network
 
 from farmd.config.farm.values import API_PORT, FarmConfig
 from farmd.config.module.pair import REGISTER_PORT
+from farmd.config.shared_paths import SYNC_PORT
 from farmd.host.firewall.openings import ANYONE, Network, Opening, is_within
 from farmd.host.net import addresses
 from farmd.model.nodes import Role
@@ -57,6 +58,7 @@ def for_peer(config: FarmConfig, peer: str, port: int) -> list[Opening]:
 def _tcp_ports(config: FarmConfig | None) -> Iterator[tuple[str, int, str]]:
     yield "tcp", API_PORT, "API and console"
     yield "tcp", REGISTER_PORT, "votes on a mirror's primary"
+    yield "tcp", SYNC_PORT, "shared paths"
     for listen, purpose in ((config.metrics, "metrics"), (config.health, "health URLs")) if config else ():
         if listen is not None and not listen.address.is_loopback:
             yield "tcp", listen.port, purpose

@@ -139,7 +139,7 @@ def test_the_clusters_ports_are_for_the_own_network_and_for_members_outside_of_i
     monkeypatch.setattr(addresses, "interface_of", lambda _: "eth0")
     found = needs.to_join(ip_address("10.1.1.5"), [ip_network("10.1.1.6"), ip_network("10.7.0.1")], 4804)
     assert {(one.source, one.first) for one in found} == {
-        (source, port) for source in ("10.1.1.0/24", "10.7.0.1/32") for port in (4804, 4807, 4808)
+        (source, port) for source in ("10.1.1.0/24", "10.7.0.1/32") for port in (4804, 4807, 4808, 4809)
     }
 
 

@@ -36,6 +36,7 @@ class Weights(EngineClient):
         self.said = farms.report(farms.view())
         self.folder = folder
         self.others_serve = True
+        self.withheld: frozenset[int] = frozenset()
         self.shares = self.farmd()
 
     def note(self, _: str, others_serve: bool) -> None:
@@ -213,3 +214,17 @@ def test_a_second_primary_does_not_take_the_clients_while_the_first_restarts(tmp
 
     steps = [(0, True), (100, True), (100, False), (0, True), (0, False)]
     assert [asyncio.run(yields(weight, has_rival=rival)) for weight, rival in steps] == [False, *[True] * 3, False]
+
+
+def test_old_files_count_as_a_failure_where_clients_are_refused(tmp_path: Path) -> None:
+    async def work() -> None:
+        engine = Weights(tmp_path)
+        engine.shares.want(REFUSES, True, "", is_ordered=False)
+        engine.withheld = frozenset({GROUP})
+        assert await engine.look() == 100, "a farmd that does not know yet moves no client"
+        await engine.ask("hinder", there=True)
+        assert await engine.look() == 0
+        engine.withheld = frozenset()
+        assert await engine.look() == 100
+
+    asyncio.run(work())

@@ -1,0 +1,144 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`farmctl sync`: the same files on all nodes."""
+
+from __future__ import annotations
+
+import os
+from typing import Annotated, Any
+
+import typer
+from typer.core import TyperGroup
+
+from farmd.base.errors import FarmError
+from farmd.base.phrases import counted
+from farmd.base.terminal import printable
+from farmd.cli.options import add_verb
+from farmd.cli.output import local_clock, table
+from farmd.cli.session import Session, verb
+from farmd.model.sync import SharedPathData
+from farmd.operations import sync as operation
+
+PathsArgument = Annotated[
+    list[str] | None, typer.Argument(metavar="[PATH]...", help="Only these shared paths", show_default=False)
+]
+LossOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--accept",
+        metavar="overwrite|empty|stale",
+        help="overwrite: set other nodes' unpublished changes aside; empty: publish an empty or unmounted directory; "
+        "stale: give up a newer version that this node lacks",
+    ),
+]
+NoteOption = Annotated[str, typer.Option("--message", "-m", metavar="TEXT", help="A note for the history")]
+_COLOURS = {"current": "green", "unpublished": "yellow"} | dict.fromkeys(
+    ("behind", "empty", "unmounted", "not-reloaded", "unknown"), "red"
+)
+
+
+def _named(paths: list[str] | None) -> list[str]:
+    return [os.path.abspath(path) if path.startswith(".") else path for path in paths or ()]
+
+
+@verb(any_node=True, one_node=True)
+def publish(
+    session: Session,
+    paths: PathsArgument = None,
+    dry_run: Annotated[bool, typer.Option("--dry-run", "-n", help="Only show what was changed")] = False,
+    message: NoteOption = "",
+    accept: LossOption = None,
+    scan: Annotated[
+        bool, typer.Option("--scan", help="Look at every file, not only at those that inotify names")
+    ] = False,
+) -> None:
+    """Publish this node's files as the next version. `farmctl sync` alone does this, too.
+
+    Every node receives what has changed, and validates it. If one refuses, no node switches. Then all switch and
+    reload. A node that is away gets no clients until it has caught up. Ctrl-C does not stop a publication.
+    """
+    action = "compare" if dry_run else "publish"
+    session.follow(operation.sync(session, action, _named(paths), note=message, accept=accept, scan=scan))
+
+
+@verb(any_node=True, one_node=True)
+def status(session: Session) -> None:
+    """Show each node's version of each shared path, and what was changed there."""
+    here = session.client().sync()
+    names = [one["name"] for one in session.client().status().data["members"] if one["role"] == "node"]
+    nodes: dict[str, Any] = {}
+    rows = []
+    for name in names:
+        try:
+            nodes[name] = data = (here if name == here.node else session.on(name).client().sync()).data
+        except FarmError as error:
+            rows.append(("", name, "", "unknown", error.cause))
+        else:
+            rows += [(one["path"], name, str(one["version"] or ""), one["state"], _why(one)) for one in data["paths"]]
+    head = ("PATH", "NODE", "VERSION", "STATE", "")
+    text = table(
+        head, sorted(rows, key=lambda row: row[0] or "~"), right=["VERSION"], style=session.style, colours=_COLOURS
+    )
+    if not any(data["paths"] for data in nodes.values()):
+        text = "No path is shared. `farmctl help sync-files` says how."
+    session.tell("SyncNodes", {"nodes": nodes}, text, node=here.node)
+
+
+def _why(one: SharedPathData) -> str:
+    changed = f"{counted(one['change_count'], 'change')} not published" if one["change_count"] else ""
+    cause = one["cause"] if changed or one["state"] != "current" else ""
+    return ": ".join(filter(None, (changed, cause)))
+
+
+@verb(any_node=True)
+def history(session: Session) -> None:
+    """List the versions that this node can go back to."""
+    answer = session.client().sync_history()
+    rows = [
+        (
+            str(one["number"]),
+            local_clock(one["at"], "%Y-%m-%d %H:%M:%S"),
+            one["node"],
+            one["by"],
+            ", ".join(f"{path} ({count})" for path, count in one["paths"].items()),
+            " ".join(printable(one["note"]).split()),
+        )
+        for one in answer.data["versions"]
+    ]
+    shown = table(("VERSION", "AT", "FROM", "BY", "CHANGES", "NOTE"), rows, right=["VERSION"])
+    session.show(answer, shown if rows else "Nothing is published yet. `farmctl sync` does that.")
+
+
+@verb(any_node=True, one_node=True)
+def rollback(
+    session: Session,
+    version: Annotated[
+        int | None, typer.Argument(metavar="[VERSION]", min=1, help="By default the one before the newest")
+    ] = None,
+    paths: Annotated[list[str] | None, typer.Option("--path", metavar="PATH", help="Only this shared path")] = None,
+    message: NoteOption = "",
+    accept: LossOption = None,
+) -> None:
+    """Publish the files of an earlier version as the next one.
+
+    certbot's directory is left as it is, unless --path names it.
+    """
+    session.follow(
+        operation.sync(session, "rollback", _named(paths), version=version or 0, note=message, accept=accept)
+    )
+
+
+@verb(any_node=True)
+def discard(session: Session, paths: PathsArgument = None) -> None:
+    """Undo what was changed on this node only. The changed files are kept in /var/lib/farmd/sync/kept."""
+    session.follow(operation.sync(session, "discard", _named(paths), scan=True))
+
+
+class _PublishByDefault(TyperGroup):
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        is_named = args and args[0] in (*self.commands, *ctx.help_option_names)
+        return super().parse_args(ctx, args if is_named or ctx.resilient_parsing else ["publish", *args])
+
+
+sync = typer.Typer(cls=_PublishByDefault, help="Publish this node's shared files to all nodes.", rich_markup_mode=None)
+for _verb in (publish, status, history, rollback, discard):
+    add_verb(sync, _verb)

@@ -1,0 +1,47 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The `[[shared]]` tables that farmctl proposes. Pure."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable
+
+from farmd.config.shared_paths import SharedPath
+
+_SETTINGS = {
+    "nginx": {"/etc/nginx": "nginx -t -q"},
+    "apache": {"/etc/apache2": "apache2ctl -t", "/etc/httpd": "httpd -t"},
+}
+"""By ready module: where distributions keep its settings, and the command that validates them."""
+
+
+def proposed(ready: str, unit: str) -> list[SharedPath]:
+    """What the ready module `ready` may share, if these directories exist."""
+    reload = f"systemctl try-reload-or-restart {unit}"  # It succeeds on a node where the unit is stopped.
+    settings = [SharedPath(path, validate=check, reload=reload) for path, check in _SETTINGS.get(ready, {}).items()]
+    return [*settings, SharedPath("/var/www")] if settings else []
+
+
+def render_shared(shared: Iterable[SharedPath]) -> str:
+    """Tables for the end of a module.toml, without what is the default."""
+    lines, usual = [], _keys(SharedPath(""))
+    for one in shared:
+        lines += ["", "[[shared]]"]
+        lines += [
+            f"{key} = {json.dumps(value, ensure_ascii=False)}"
+            for key, value in _keys(one).items()
+            if value != usual[key]
+        ]
+    return "".join(f"{line}\n" for line in lines)
+
+
+def _keys(one: SharedPath) -> dict[str, object]:
+    commands = {"validate_command": one.validate, "reload_command": one.reload}
+    return {
+        "path": one.path,
+        "exclude": one.exclude,
+        **commands,
+        "auto": one.auto,
+        "keep": one.keep,
+        "certbot": one.certbot,
+    }

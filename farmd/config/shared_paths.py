@@ -1,0 +1,66 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`[[shared]]`, a table of farm.toml and of module.toml: a directory that `farmctl sync` keeps equal on all nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from farmd.config.mirror import exclusions
+from farmd.config.positions import Mistake
+
+SYNC_PORT = 4809
+"""TCP port on which the nodes' sync agents call each other."""
+MAX_SHARED = 64
+_SYSTEM = ("/proc", "/sys", "/dev")
+
+
+@dataclass(frozen=True, slots=True)
+class SharedPath:
+    """One `[[shared]]` table."""
+
+    path: str
+    """As written. In farm.toml a relative path starts at that file's folder."""
+    exclude: tuple[str, ...] = ()
+    validate: str = ""
+    """A shell command that sees the new version at `path`, and fails if no node should switch to it."""
+    reload: str = ""
+    auto: bool = False
+    keep: int = 10
+    """How many earlier versions `rollback` can go back to."""
+    certbot: bool = False
+    """It is certbot's configuration directory."""
+    nodes: tuple[str, ...] = ()
+    """The two nodes of its module, in mode `mirror`. Empty: all nodes."""
+
+
+def shared_mistakes(
+    shared: Sequence[SharedPath], folder: Path | None, taken: Sequence[tuple[Path, str]] = ()
+) -> Iterator[Mistake]:
+    """What is wrong with one file's tables. `folder` is where relative paths start; None: there may be none.
+
+    `taken` are directories that no shared path may overlap, each with what it is.
+    """
+    known = list(taken)
+    for i, one in enumerate(shared):
+        for j, pattern in enumerate(one.exclude):
+            if (fault := exclusions.fault(pattern)) is not None:
+                yield Mistake(("shared", i, "exclude", j), fault, 'Write one such as "*.tmp" or "/cache".')
+        place, at = (folder or Path()) / one.path, ("shared", i, "path")
+        if not place.is_absolute() or ".." in place.parts or len(place.parts) < 2 or _is_system(place):
+            yield Mistake(at, f'"{one.path[:60]}" cannot be shared', 'Write a directory such as "/var/www/shop".')
+        elif other := next((pair for pair in known if overlap(place, pair[0])), None):
+            yield Mistake(at, f"{place} overlaps {other[0]}, {other[1]}", "Share a directory beside it.")
+        else:
+            known.append((place, "which is shared already"))
+
+
+def _is_system(place: Path) -> bool:
+    """Whether the kernel makes what is there."""
+    return any(map(place.is_relative_to, _SYSTEM))
+
+
+def overlap(one: Path, other: Path) -> bool:
+    """Whether they are the same, or one lies in the other."""
+    return one.is_relative_to(other) or other.is_relative_to(one)

@@ -1,0 +1,299 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Keeps the sync agent running, tells it the view, and keeps clients away while this node lacks the current files."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import os
+import sys
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, cast
+
+from starlette.requests import Request
+
+import farmd.sync
+from farmd.base.clock import boot_ns
+from farmd.base.errors import FarmError, reason_and_file, writing
+from farmd.base.files.durable import replace_file
+from farmd.base.net.rpc_format import Message
+from farmd.cluster.engine.report import EngineReport
+from farmd.cluster.protocol.values.commands import EventType
+from farmd.config.farm.keyring import KeyRing
+from farmd.config.farm.values import FarmConfig
+from farmd.daemon.runtime.context import DaemonContext
+from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, StepResult
+from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.daemon.runtime.events import commanded_by
+from farmd.daemon.runtime.process import KeptProcess
+from farmd.daemon.runtime.routes import ApiRoute, Query
+from farmd.findings.catalogue.sync import (
+    NOTHING_IS_SHARED,
+    SYNC_AGENT_DOWN,
+    SYNC_AGENT_STARTING,
+    SYNC_CONSOLE_CERTIFICATE,
+    UNKNOWN_SYNC_WORD,
+)
+from farmd.findings.finding import Finding
+from farmd.host.launch import LastingProcess
+from farmd.joining import certificates, founding
+from farmd.mirror.connection.keys import make_from_farm
+from farmd.model.hindrance import Hindrance
+from farmd.model.nodes import Role
+from farmd.model.sync import CONSOLE_LINK, SyncData
+from farmd.sync.gate import SyncGate, SyncStatus
+from farmd.sync.settings import SyncSettings
+
+UNIT = "farm-sync.service"
+_ACTIONS = ("publish", "compare", "rollback", "discard")
+_LOSSES = ("overwrite", "empty", "stale")
+_ANSWER_S = 2.0
+_ENGINE_S = 0.02
+"""Between two looks for an engine that is starting. It must hear of the gate before the others let it in."""
+
+
+@dataclass(frozen=True, slots=True)
+class SyncBody:
+    """`action` is one of `_ACTIONS`. `version` is where a rollback leads."""
+
+    action: str = "publish"
+    paths: list[str] | None = None
+    accept: list[str] | None = None
+    note: str = ""
+    scan: bool = False
+    version: int = 0
+
+
+class SharedPaths(Controller):
+    """A node without shared paths has one too, to end what an earlier configuration has left."""
+
+    name = "sync"
+    every_s = 1.0
+    wakes_on = ("view.started", EventType.LEASE_LOST, EventType.LEASE_REGAINED, "engine.started")
+
+    def __init__(self, config: FarmConfig, ring: KeyRing, engine: EngineSupervisor, daemon: DaemonContext) -> None:
+        super().__init__(daemon.emit)
+        self.routes = (
+            ApiRoute("/v1/sync", "Sync", self._get),
+            ApiRoute("/v1/sync", "SyncJob", self._begin, "POST"),
+            ApiRoute("/v1/sync/jobs/{job}", "SyncJob", self._job),
+            ApiRoute("/v1/sync/history", "SyncHistory", self._history),
+        )
+        self._config, self._ring, self._engine = config, ring, engine
+        self._settings = _settings(config, ring)
+        self._file = config.state_dir / "sync" / "settings.json"
+        program = LastingProcess(UNIT, "farmd.sync.agent", (str(self._file),), self._file.with_name("log"))
+        self._process = KeptProcess(
+            "the sync agent",
+            Path(self._settings.socket),
+            program,
+            daemon.launcher,
+            self._on_agent,
+            self._on_process,
+            "Try again in some seconds; if this persists, see `journalctl -u farm-sync`",
+            self._prepare,
+            slack=config.timing.slack,
+        )
+        self._gate = SyncGate()
+        self._is_ending = self._is_ready = False
+        """The agent has other settings, and is told to end; it has answered, and has ours."""
+        self._console: tuple[object, list[Finding]] = None, []
+        """The versions whose certificate the console has got, and what was wrong with that."""
+        holds = any(self._settings.holds(config.me.name, one) for one in self._settings.shared)
+        self._gated = _gated_groups(config) if holds else frozenset()
+        engine.withheld = self._gated
+
+    async def run(self) -> None:
+        """Until cancelled. The agent goes on."""
+        async with asyncio.TaskGroup() as tasks:
+            if self._settings.shared:
+                tasks.create_task(self._process.run(lambda: True), name="sync agent")
+            await super().run()
+
+    async def step(self) -> StepResult:
+        """Close the gate first: the agent may be slow to answer."""
+        if not self._settings.shared:
+            return await self._clear_up()
+        try:
+            report = await self._engine.report()
+        except FarmError:
+            return StepResult(self._open_findings.shown, self._step_data, again_s=_ENGINE_S)
+        members = self._members(report)
+        if not members:
+            self._gate.away_ns = boot_ns()
+        await self._apply_gate(report)
+        me, findings = self._config.me.name, []
+        try:
+            await self._ask_agent(members)
+        except FarmError as error:
+            findings.append(SYNC_AGENT_DOWN(me=me, cause=error.cause))
+        else:
+            await self._apply_gate(await self._engine.report())
+            findings += await self._follow_console()
+        return StepResult([*self._gate.findings(me, has_lease=bool(members)), *findings], [self._data()])
+
+    # -- the gate ---------------------------------------------------------------------------------------------------
+
+    def _members(self, report: EngineReport) -> list[str]:
+        """The members of the view; none unless this node is among them, and knows that the view is current."""
+        view, me = report.view, self._config.me
+        is_current = report.has_lease if me.role is Role.NODE else bool(report.heard)
+        if view is None or me.id not in view.members or not is_current:
+            return []
+        return [member.name for member in self._config.members if member.id in view.members]
+
+    async def _apply_gate(self, report: EngineReport) -> None:
+        """A module lifts its own group's hindrance, once that is no longer `withheld`."""
+        if not self._engine.goes_by_our_config(report):
+            return
+        config, groups = self._config, set() if self._gate.is_open else set(self._gated)
+        if report.view is not None:  # A job that runs here goes on: its node may have lost the lease for a moment only.
+            owned = (one.index for one in config.groups if one.name in config.single)
+            groups -= {group for group in owned if report.view.weights[group][config.me.id]}
+        self._engine.withheld = frozenset(groups)
+        modules = {module.name for module in config.modules}
+        for group in config.groups if config.me.role is Role.NODE else ():
+            is_hindered = report.hindrance(config.me.id, group.index) >= Hindrance.NOT_WELL
+            if group.index in groups:
+                if self._gate.is_closed and not is_hindered:
+                    await self._engine.set_health(group.index, is_healthy=False, is_ordered=True)
+            elif is_hindered and group.name not in modules:
+                await self._engine.set_health(group.index, is_healthy=True, is_ordered=True)
+
+    async def _clear_up(self) -> StepResult:
+        await self._apply_gate(await self._engine.report())
+        if not await asyncio.to_thread(os.path.exists, self._settings.socket):
+            return StepResult(again_s=UNTIL_WOKEN)
+        try:
+            await self._process.ask("end", within_s=_ANSWER_S)
+        except FarmError:
+            return StepResult(again_s=UNTIL_WOKEN)
+        return StepResult()
+
+    # -- the agent --------------------------------------------------------------------------------------------------
+
+    def _prepare(self) -> None:
+        """Write what the agent reads."""
+        ring, text = self._ring, self._settings.text()
+        with writing(self._file.parent, "Make room there"):
+            self._file.parent.mkdir(0o700, parents=True, exist_ok=True)
+            others = (key for number, key in sorted(ring.keys.items()) if number != ring.active)
+            make_from_farm(Path(self._settings.keys).parent, self._config.farm, (ring.keys[ring.active], *others))
+            if not self._file.exists() or self._file.read_text() != text:
+                replace_file(self._file, text.encode())
+
+    async def _ask_agent(self, members: Sequence[str]) -> None:
+        asked = self._process.ask("status", within_s=_ANSWER_S, members=members, away_ns=self._gate.away_ns)
+        said = cast(SyncStatus, await asked)
+        self._gate.hear(said)
+        self._is_ending = said["settings"] != self._settings.digest()
+        self._is_ready = not self._is_ending
+        if self._is_ending:
+            await self._process.ask("end", within_s=_ANSWER_S)  # It does so when it is idle.
+
+    def _on_agent(self, event: Message) -> None:
+        if event["type"]:
+            self._emit(event["type"], event["text"], event["data"])
+        self.wake()
+
+    def _on_process(self, what: str, text: str) -> None:
+        self._is_ready = False
+        if what in ("failed", "hangs") or (what == "lost" and not self._is_ending):
+            self._emit(f"sync.agent_{what}", text)
+        self.wake()
+
+    def _data(self) -> SyncData:
+        said = self._gate.said
+        paths, nodes = (said["paths"], dict(said["nodes"])) if said else ([], {})
+        version = max((one["version"] for one in paths), default=0)
+        return SyncData(version=version, paths=paths, nodes=nodes | ({self._config.me.name: version} if paths else {}))
+
+    async def _follow_console(self) -> list[Finding]:
+        paths = [one for one in self._data()["paths"] if one["is_certbots"] and one["state"] == "current"]
+        if (versions := [one["version"] for one in paths]) != self._console[0] or self._console[1]:
+            folders = [Path(one["directory"], CONSOLE_LINK) for one in paths]
+            self._console = versions, await asyncio.to_thread(_show_in_console, folders, self._config.path)
+        return self._console[1]
+
+    # -- the API ----------------------------------------------------------------------------------------------------
+
+    async def _get(self, request: Request) -> SyncData:
+        """This node's shared paths, with their versions and what was changed here."""
+        if self._settings.shared:
+            with suppress(FarmError):  # Without an engine, the last answer has to do.
+                members = self._members(await self._engine.report())
+                await self._ask_agent(members)
+            if self._gate.said is None:
+                raise self._process.absence()
+        return self._data()
+
+    async def _ask(self, what: str, **arguments: Any) -> Mapping[str, Any]:
+        if not any(self._settings.holds(self._config.me.name, one) for one in self._settings.shared):
+            raise NOTHING_IS_SHARED.error(me=self._config.me.name)
+        if what == "begin" and not self._is_ready:
+            raise SYNC_AGENT_STARTING.error(me=self._config.me.name)
+        answer = await self._process.ask(what, within_s=_ANSWER_S * self._config.timing.slack, **arguments)
+        return {key: value for key, value in answer.items() if key != "n"}
+
+    async def _begin(self, request: Request, body: SyncBody) -> Mapping[str, Any]:
+        """Begin to publish, compare, roll back or discard. Ask for the job until it is over."""
+        accept = [str(word) for word in body.accept or ()]
+        for name, words, known in (("action", [body.action], _ACTIONS), ("accept", accept, _LOSSES)):
+            if unknown := [word for word in words if word not in known]:
+                raise UNKNOWN_SYNC_WORD.error(name=name, word=repr(unknown[0]), known=known)
+        asked: Message = {"paths": [str(path) for path in body.paths or ()], "accept": accept, "note": body.note[:200]}
+        asked |= {"by": commanded_by() or "", "scan": body.scan, "version": body.version}
+        return await self._ask("begin", verb=body.action, request=asked)
+
+    async def _job(self, request: Request) -> Mapping[str, Any]:
+        """A job's steps after the first `after`. Waits up to a second for one."""
+        after = Query(request, {"after"}).number("after", int, 0, low=0)
+        return await self._ask("job", job=request.path_params["job"], after=after)
+
+    async def _history(self, request: Request) -> Mapping[str, Any]:
+        """The versions that this node can go back to."""
+        return await self._ask("history")
+
+
+def _gated_groups(config: FarmConfig) -> frozenset[int]:
+    """All that nodes share, and jobs with shared paths of their own. A mirror's register decides who serves it."""
+    free = {one.name for one in config.modules if one.pair or (one.has_one_owner and not one.shared)}
+    return frozenset(group.index for group in config.groups if group.name not in free)
+
+
+def _settings(config: FarmConfig, ring: KeyRing) -> SyncSettings:
+    folder = config.state_dir / "sync"
+    cluster = hashlib.blake2b(b"sync", digest_size=4, key=ring.hash_key).hexdigest()
+    keys = hashlib.blake2b(ring.render().encode(), digest_size=4, key=ring.hash_key).hexdigest()
+    return SyncSettings(
+        me=config.me.name,
+        addresses={member.name: str(member.addresses[0]) for member in config.members},
+        witnesses=tuple(member.name for member in config.members if member.role is not Role.NODE),
+        shared=tuple(one for one in config.shared if one.path in config.shared_paths),
+        base=str(config.path.absolute().parent),
+        folder=str(folder / f"versions-{cluster}"),
+        kept=str(folder / "kept"),
+        keys=str(folder / "keys" / "witness"),
+        socket=str(config.run_dir / "sync.sock"),
+        slack=config.timing.slack,
+        stamp=f"{keys} {sys.version_info[:2]} {farmd.__version__} {os.stat(farmd.sync.__file__).st_ctime_ns}",
+    )
+
+
+def _show_in_console(folders: Sequence[Path], farm_toml: Path) -> list[Finding]:
+    """Give farm-web the certificate that the first of `folders` leads to, if there is one."""
+    target = farm_toml.absolute().parent
+    for folder in (folder for folder in folders if folder.is_symlink()):
+        try:
+            chain, key = ((folder / name).read_text() for name in ("fullchain.pem", "privkey.pem"))
+            if not certificates.belong_together(chain, key):
+                raise ValueError("its key does not fit")
+            if not (target / founding.NAMED).exists() or (target / founding.NAMED).read_text() != chain:
+                founding.show(target, {founding.NAMED_KEY: key, founding.NAMED: chain})
+        except (OSError, ValueError) as error:
+            return [SYNC_CONSOLE_CERTIFICATE(folder=folder, cause=reason_and_file(error))]
+        break
+    return []

@@ -1,0 +1,111 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Follows a job of the sync agent: a publication, a comparison, a rollback or a discard."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+from farmd.base.envelope import envelope
+from farmd.base.errors import DaemonUnreachable, Refused, TimedOut, error_from
+from farmd.base.phrases import counted, in_bytes
+from farmd.findings.catalogue.sync import SYNC_AGENT_STARTING
+from farmd.operations.clients import Clients
+from farmd.operations.progress import Progress, Steps
+
+if TYPE_CHECKING:
+    from farmd.client import Answer, Client
+    from farmd.model.sync import SyncJob, SyncStep
+
+_RESTART_S = 30.0
+"""The job goes on while farmd restarts."""
+_AGAIN_S, _REMIND_S = 0.2, 10.0
+_SHOWN = 20
+
+
+def sync(cluster: Clients, action: str, paths: Sequence[str] = (), **wanted: Any) -> Steps[list[SyncStep]]:
+    """Carry out one of the actions of `Client.begin_sync`. Returns its steps."""
+    client = cluster.client()
+    begun = _begin(client, action, paths, wanted)
+    steps: list[SyncStep] = []
+    heard_s = said_s = began_s = time.monotonic()
+    while True:
+        try:
+            job = client.sync_job(begun.data["job"], len(steps)).data
+        except (DaemonUnreachable, TimedOut):
+            if time.monotonic() - heard_s > _RESTART_S:
+                raise
+            time.sleep(_AGAIN_S)
+            continue
+        heard_s = time.monotonic()
+        for step in job["steps"]:
+            steps.append(step)
+            for line, kind in _lines(step, is_whole=action == "compare"):
+                said_s = heard_s
+                yield Progress(step["step"], line, step["node"], step["values"], kind=kind)
+        if job["is_over"]:
+            break
+        if heard_s - said_s > _REMIND_S:
+            said_s = heard_s
+            yield Progress("waiting", f"still working ({heard_s - began_s:.0f} s)")
+    if "failure" in job:
+        raise error_from(job["failure"])
+    text, last = _result(action, steps), steps[-1]["values"] if steps else {}
+    data = {"text": text, "version": last.get("version", 0), "steps": steps}
+    yield Progress("done", text, outcome="done", kind="result", answer=envelope("SyncResult", data, node=begun.node))
+    return steps
+
+
+def _begin(client: Client, action: str, paths: Sequence[str], wanted: Mapping[str, Any]) -> Answer[SyncJob]:
+    """The agent restarts when the shared paths or the members have changed."""
+    until_s = time.monotonic() + _RESTART_S
+    while True:
+        try:
+            return client.begin_sync(action, paths, **wanted)
+        except Refused as error:
+            if not SYNC_AGENT_STARTING.matches(error) or time.monotonic() > until_s:
+                raise
+        time.sleep(_AGAIN_S)
+
+
+def _lines(step: SyncStep, *, is_whole: bool) -> Iterator[tuple[str, Any]]:
+    """What to say of a step, each line with its kind of `Progress`."""
+    node, values = step["node"], step["values"]
+    path = values.get("path")
+    match step["step"]:
+        case "changes":
+            shown = values["changes"][: None if is_whole else _SHOWN]
+            count = "no version yet" if values["is_first"] else counted(values["count"], "change")
+            yield f"{path} on {node}: {count}", "result"
+            yield from ((f"  {one['kind']:<11} {one['name'] or '.'}", "result") for one in shown)
+            if more := values["count"] - len(shown):
+                yield f"  and {more:,} more", "result"
+        case "rewinding":
+            yield f"{path} goes back to version {values['version']}", "result"
+        case "copying":
+            yield f"{node}: copying {path}, {in_bytes(values['bytes'])} so far", "progress"
+        case "received":
+            yield f"{node}: received {in_bytes(values['bytes'])} for {path}", "progress"
+        case "piecewise":
+            why = "a mount or an excluded directory keeps it from being exchanged whole"
+            yield f"{node} switches {path} in {values['count']} steps: {why}", "remark"
+        case "kept":
+            where = f"; see {values['folder']}" if values["folder"] else ""
+            yield f"{node}: overwrote {counted(values['count'], 'unpublished change')} in {path}{where}", "remark"
+        case "skipped":
+            why = "has dropped out of the cluster" if values["is_gone"] else "is behind already"
+            yield f"{node} {why}, and gets no clients until it has this version", "warning"
+        case "switched":
+            yield f"{node}: serves version {values['version']}", "progress"
+
+
+def _result(action: str, steps: Sequence[SyncStep]) -> str:
+    last = {step["step"]: step["values"] for step in steps}
+    if "published" in last:
+        return f"version {last['published']['version']} is published"
+    if "changes" not in last:
+        return "nothing has changed" + (
+            f" since version {n}" if (n := last.get("unchanged", {}).get("version")) else ""
+        )
+    return "these changes are undone" if action == "discard" else "nothing was published"

@@ -1,0 +1,183 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The sync agent's process: `python -m farmd.sync.agent SETTINGS`. farmd starts it, and asks it over a Unix socket.
+
+It is the only process of farmd that writes to shared paths. It outlives farmd, and so does a publication.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import secrets
+import socket
+import sys
+import time
+import traceback
+from collections.abc import Awaitable, Mapping
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from farmd.base.clock import utc_of_s
+from farmd.base.envelope import error_data
+from farmd.base.errors import FarmError, reason_and_file
+from farmd.base.log import log
+from farmd.base.net.rpc import LineServer
+from farmd.base.net.rpc_format import Message
+from farmd.base.waiting import is_set_within
+from farmd.findings.catalogue.sync import NO_SUCH_SYNC_JOB, SYNC_FAILED
+from farmd.model.sync import SyncJob, VersionData
+from farmd.sync.node import SyncNode, SyncWork, ViewSeen
+from farmd.sync.publication import Publication, SyncRequest
+from farmd.sync.sandbox import in_thread
+from farmd.sync.serving import serve
+from farmd.sync.settings import SyncSettings
+from farmd.sync.upkeep import SyncUpkeep
+from farmd.sync.versions import Version
+
+_KEPT_JOBS = 20
+_WAIT_S = 1.0
+
+
+class SyncAgent:
+    """Passes farmd's calls on to threads, so that it always answers at once."""
+
+    def __init__(self, settings: SyncSettings, loop: asyncio.AbstractEventLoop) -> None:
+        self._settings, self._loop = settings, loop
+        self._server = LineServer(Path(settings.socket), self._answer)
+        self._node = SyncNode(settings, self._emit)
+        self._upkeep = SyncUpkeep(self._node, partial(self._publish, {"type": ""}))
+        self._jobs: dict[str, SyncJob] = {}
+        self._progress = asyncio.Event()
+        self._stop = asyncio.Event()
+
+    async def run(self) -> None:
+        """Serve until farmd says `end`. Raises OSError and FarmError."""
+        address = self._settings.addresses[self._settings.me]
+        family = socket.AF_INET6 if ":" in address else socket.AF_INET
+        listener = socket.create_server((address, self._settings.port), family=family)
+        serving = in_thread(partial(serve, self._node, listener, self._upkeep.wake))
+        serving.add_done_callback(lambda _: self._loop.call_soon_threadsafe(self._stop.set))
+        self._upkeep.start()
+        await self._server.start()
+        await self._stop.wait()
+        await self._server.close()
+        if serving.done():
+            serving.result()
+
+    def _emit(self, kind: str, text: str, data: Mapping[str, Any]) -> None:
+        self._publish({"type": kind, "text": text, "data": dict(data)})
+
+    def _publish(self, event: Message) -> None:
+        """An event without a type only wakes farmd."""
+        if event["type"] or self._server.is_called:
+            self._loop.call_soon_threadsafe(self._server.publish, event)
+
+    def _answer(self, what: str, asked: Message) -> Message | Awaitable[Message]:
+        match what:
+            case "status":
+                return self._status(asked)
+            case "begin":
+                return self._begin(asked["verb"], SyncRequest(**asked["request"]))
+            case "job":
+                return self._job(asked["job"], asked["after"])
+            case "history":
+                return {"versions": self._history()}
+            case "end" if self._node.work in (SyncWork.NOTHING, SyncWork.LOOKING) and not self._runs_job():
+                self._stop.set()
+        return {}
+
+    def _runs_job(self) -> bool:
+        return not all(job["is_over"] for job in self._jobs.values())
+
+    def _status(self, asked: Message) -> Message:
+        node, before = self._node, self._node.view
+        node.view = ViewSeen(frozenset(asked["members"]), max(asked["away_ns"], before.away_ns), time.monotonic())
+        if node.view.members != before.members or not before.told_s:
+            self._upkeep.wake()
+        return {
+            "settings": self._settings.digest(),
+            "sure_ns": self._upkeep.sure_ns,
+            "paths": self._upkeep.paths,
+            "away_ns": node.view.away_ns,
+            "nodes": {name: max(one.held.values()).number for name, one in self._upkeep.heard.items() if one.held},
+            "lagging": self._upkeep.lagging(),
+            "silent": {name: why for name, why in self._upkeep.silent.items() if name in node.view.members},
+        }
+
+    def _begin(self, verb: str, request: SyncRequest) -> Message:
+        job = SyncJob(job=secrets.token_hex(8), steps=[], is_over=False)
+
+        def on_step(step: str, node: str, values: Message) -> None:
+            job["steps"].append({"step": step, "node": node, "values": values})
+            self._loop.call_soon_threadsafe(self._progress.set)
+
+        one = Publication(self._node, request, on_step)
+        work = {"publish": one.publish, "compare": one.compare, "rollback": one.roll_back, "discard": one.discard}[verb]
+
+        def run() -> None:
+            try:
+                work()
+            except FarmError as error:
+                job["failure"] = dict(error_data(error))
+            except Exception as error:
+                log(self._settings.me, "sync.failed", traceback.format_exc())
+                failure = SYNC_FAILED.error(path="sync", me=self._settings.me, cause=repr(error))
+                job["failure"] = dict(error_data(failure))
+            self._upkeep.wake()
+            self._upkeep.survey()
+            job["is_over"] = True
+            self._loop.call_soon_threadsafe(self._progress.set)
+
+        over = [name for name, old in self._jobs.items() if old["is_over"]]
+        for name in over[:-_KEPT_JOBS]:
+            del self._jobs[name]
+        self._jobs[job["job"]] = job
+        in_thread(run)
+        return {**job, "steps": [], "is_over": False}
+
+    async def _job(self, name: str, after: int) -> Message:
+        """Waits for a moment if there are no more than `after` steps yet."""
+        if (job := self._jobs.get(name)) is None:
+            raise NO_SUCH_SYNC_JOB.error()
+        if len(job["steps"]) <= after and not job["is_over"]:
+            self._progress.clear()
+            await is_set_within(self._progress, _WAIT_S)
+        return {**job, "steps": job["steps"][after:]}
+
+    def _history(self) -> list[VersionData]:
+        found: dict[Version, dict[str, int]] = {}
+        for path in self._node.trees:
+            for one in self._node.ledger[path].history:
+                found.setdefault(one, {})[path] = one.changes
+        return [
+            VersionData(
+                number=one.number,
+                at=utc_of_s(one.at_ns / 1e9, "seconds"),
+                node=one.node,
+                by=one.by,
+                note=one.note,
+                paths=found[one],
+            )
+            for one in sorted(found, reverse=True)
+        ]
+
+
+async def _run(settings: SyncSettings) -> None:
+    await SyncAgent(settings, asyncio.get_running_loop()).run()
+
+
+def main() -> None:
+    """Run until farmd, or a signal, ends the process. Every step survives that, as it does a power cut."""
+    os.umask(0o022)
+    try:
+        with suppress(KeyboardInterrupt):
+            asyncio.run(_run(SyncSettings.read(Path(sys.argv[1]).read_text())))
+    except (FarmError, OSError) as error:
+        sys.exit(f"sync agent: {reason_and_file(error)}")
+    os._exit(0)  # The threads must not go on while Python shuts down.
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,115 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Asks the other nodes for their versions, and fetches those that this node lacks."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import ExitStack, suppress
+from dataclasses import asdict
+from functools import partial
+
+from farmd.base.clock import boot_ns
+from farmd.base.errors import FarmError
+from farmd.findings.catalogue.sync import SYNC_BUSY, SYNC_FAILED
+from farmd.sync.changes import read_changes
+from farmd.sync.node import SharedTree, SyncNode, SyncWork
+from farmd.sync.sandbox import in_thread
+from farmd.sync.transaction import Transaction, VersionOffer
+from farmd.sync.versions import PeerVersions, Version, is_bypassed, is_conclusive
+from farmd.sync.wire import SyncChannel
+
+_ANSWER_S = 3.0
+_LOCK_S = 1.0
+
+
+def ask_others(node: SyncNode) -> tuple[dict[str, PeerVersions], dict[str, str]]:
+    """The answers of the view's other members, and why some gave none. They also learn what this node knows."""
+    began_ns, members = boot_ns(), node.members
+    running = {name: in_thread(partial(_ask, node, name)) for name in members - {node.me}}
+    answers, silent = {}, {}
+    for name, future in running.items():
+        try:
+            answers[name] = future.result()
+            node.ledger.hear(answers[name].newest)
+        except FarmError as error:
+            silent[name] = str(error.values.get("cause", error.cause))
+    if members and is_conclusive(running, answers):
+        node.sure_ns = began_ns
+    return answers, silent
+
+
+def _ask(node: SyncNode, peer: str) -> PeerVersions:
+    with node.dial(peer) as channel:
+        newest = node.versions().encode()["newest"]
+        return PeerVersions.read(channel.ask("hear", within_s=_ANSWER_S * node.settings.slack, newest=newest))
+
+
+def catch_up(node: SyncNode, answers: Mapping[str, PeerVersions]) -> None:
+    """Take each path that is behind to its newest version. If that fails, the cause is noted in the paths."""
+    sources: dict[str, str] = {}
+    for path, tree in node.trees.items():
+        record = node.ledger[path]
+        if record.newest > record.version:
+            holders = [name for name in sorted(answers) if answers[name].held.get(path) == record.newest]
+            if holders:
+                sources[path] = holders[0]
+            else:
+                tree.cause = f"no node that answers has it; it came from {record.newest.node}"
+    try:
+        if sources:
+            _fetch(node, sources)
+    except FarmError as error:
+        for path in () if SYNC_BUSY.matches(error) else sources:
+            node.trees[path].cause = error.cause
+
+
+def _fetch(node: SyncNode, sources: Mapping[str, str]) -> None:
+    with ExitStack() as stack:
+        stack.enter_context(node.locked(SyncWork.CATCHING_UP, _LOCK_S))
+        channels = {peer: stack.enter_context(node.dial(peer)) for peer in sorted(set(sources.values()))}
+        for channel in channels.values():
+            channel.ask("lock", work=SyncWork.SERVING)
+
+        def probe(step: str, **values: object) -> None:
+            for channel in channels.values():  # It raises if the peer has died, and that ends the copy.
+                channel.ask("hear", newest={})
+
+        transaction = stack.enter_context(Transaction(node, probe))
+        before = {path: node.ledger[path].version for path in sources}
+        histories = {path: _receive(node, transaction, node.trees[path], channels[sources[path]]) for path in sources}
+        transaction.prepare(may_overwrite=True)
+        for channel in channels.values():
+            with suppress(FarmError):
+                channel.send({"ask": "unlock"})
+        channels.clear()
+        try:
+            transaction.commit()
+        finally:
+            for path in (path for path in sources if node.ledger[path].version != before[path]):
+                _tell(node, path, before[path], histories[path])
+
+
+def _receive(node: SyncNode, transaction: Transaction, tree: SharedTree, channel: SyncChannel) -> list[Version]:
+    """Returns the peer's history of the path."""
+    record = node.ledger[tree.path]
+    if record.version and tree.live.loss(record) == "unmounted":
+        raise SYNC_FAILED.error(path=tree.path, me=node.me, cause=f"nothing is mounted at {record.mount}")
+    node.refresh(tree, scan=tree.live.is_blind)
+    record = node.ledger[tree.path]
+    said = channel.ask("offer", path=tree.path, since=asdict(record.version))
+    history = [Version.read(one) for one in said["history"]]
+    if history and history[-1] > record.version:
+        changes = None if said["changes"] is None else read_changes(said["changes"])
+        transaction.receive(tree, VersionOffer(channel.peer, history[-1], changes, said["owners"]), is_exact=False)
+    return history
+
+
+def _tell(node: SyncNode, path: str, before: Version, history: list[Version]) -> None:
+    number = history[-1].number
+    node.emit("sync.caught_up", f"this node now has version {number} of {path}", {"path": path, "version": number})
+    if before and is_bypassed(before, history):
+        text = (
+            f"version {before.number} of {path} from {before.node} is replaced by one that was published without it, "
+            f"as in a partition. `farmctl sync history` on {node.me} still has it"
+        )
+        node.emit("sync.bypassed", text, {"path": path, "version": before.number})

@@ -1,0 +1,243 @@
+# SPDX-License-Identifier: Apache-2.0
+"""This node's shared paths, and the one lock under which they change."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager, suppress
+from dataclasses import dataclass
+from enum import StrEnum
+from pathlib import Path
+from typing import Any
+
+from farmd.base.clock import utc_text
+from farmd.base.errors import reason_and_file
+from farmd.config.shared_paths import SharedPath
+from farmd.findings.catalogue.sync import NOT_SHARED, SYNC_BUSY, SYNC_FAILED
+from farmd.model.sync import SharedPathData
+from farmd.sync import copying, trees, wire
+from farmd.sync.changes import Changes, directories_of, first_of, significant, some_names
+from farmd.sync.live import LiveDirectory
+from farmd.sync.sandbox import run_command
+from farmd.sync.settings import SyncSettings
+from farmd.sync.store import PathStore, VersionLedger
+from farmd.sync.versions import NO_VERSION, PeerVersions
+
+_SHOWN = 20
+_VIEW_S = 3.0
+"""farmd tells the view each second. An older one may be wrong."""
+
+
+class SyncWork(StrEnum):
+    """What the lock is held for."""
+
+    NOTHING = "nothing"
+    LOOKING = "a look at its files"
+    PUBLISHING = "a publication"
+    CATCHING_UP = "fetching the current version"
+    SERVING = "a node that fetches the current version"
+
+
+@dataclass(frozen=True, slots=True)
+class ViewSeen:
+    """What farmd has told last."""
+
+    members: frozenset[str] = frozenset()
+    """The members of the view; none if this node has no lease."""
+    away_ns: int = 0
+    """When this node was last seen without a lease, by CLOCK_BOOTTIME."""
+    told_s: float = 0.0
+
+
+@dataclass(slots=True)
+class SharedTree:
+    """A shared path whose files this node has."""
+
+    config: SharedPath
+    store: PathStore
+    live: LiveDirectory
+    is_untidy: bool = True
+    """A transaction, or a crash, may have left something that `SyncNode.tidy` must clear."""
+    has_switched: bool = False
+    cause: str = ""
+    """Why the last attempt to catch up, to reload or to publish by itself has failed."""
+
+    @property
+    def path(self) -> str:
+        """Its name."""
+        return self.config.path
+
+
+class SyncNode:
+    """Any thread may read it. Whatever changes files holds `locked`."""
+
+    def __init__(self, settings: SyncSettings, emit: Callable[[str, str, Mapping[str, Any]], None]) -> None:
+        self.settings, self.me, self.emit = settings, settings.me, emit
+        folder = Path(settings.folder)
+        folder.mkdir(0o700, parents=True, exist_ok=True)
+        self.ledger = VersionLedger(folder)
+        self.keys = wire.AgentKeys(Path(settings.keys))
+        self.trees: dict[str, SharedTree] = {}
+        for one in (one for one in settings.shared if settings.holds(self.me, one)):
+            store = PathStore(folder, one.path)
+            live = LiveDirectory(one, Path(settings.base, one.path), store.tree)
+            self.trees[one.path] = SharedTree(one, store, live)
+        self.view = ViewSeen()
+        self.sure_ns = 0
+        """When this node last began to ask the others, and thereby learned the newest versions for certain."""
+        self.work = SyncWork.NOTHING
+        self.pending = NO_VERSION
+        """The version whose publication this node takes part in."""
+        self.switching = threading.Lock()
+        """Held from the commit to the end of the reload. Meanwhile the ledger is ahead of the files."""
+        self.ended_s = 0.0
+        """When the last transaction ended."""
+        self._lock = threading.Lock()
+
+    @contextmanager
+    def locked(self, work: SyncWork, within_s: float) -> Iterator[None]:
+        """Hold the lock. Raises Refused if it is not free in time."""
+        if not self._lock.acquire(timeout=within_s):
+            raise SYNC_BUSY.error(me=self.me, work=self.work)
+        self.work = work
+        try:
+            yield
+        finally:
+            self.work, self.pending = SyncWork.NOTHING, NO_VERSION
+            self._lock.release()
+
+    @contextmanager
+    def failing(self, path: str) -> Iterator[None]:
+        """An OSError in this block becomes a FarmError that names the node and the path."""
+        try:
+            yield
+        except OSError as error:
+            raise SYNC_FAILED.error(path=path, me=self.me, cause=reason_and_file(error)) from error
+
+    def chosen(self, paths: Sequence[str]) -> list[SharedTree]:
+        """These paths; all if there are none. Raises NotFound."""
+        names = {str(tree.live.place): tree for tree in self.trees.values()} | self.trees
+        if unknown := [path for path in paths if str(Path(path)) not in names]:
+            raise NOT_SHARED.error(path=unknown[0], known=list(self.trees))
+        found = {names[str(Path(path))].path for path in paths}
+        return [tree for tree in self.trees.values() if not paths or tree.path in found]
+
+    # -- the others -------------------------------------------------------------------------------------------------
+
+    @property
+    def members(self) -> frozenset[str]:
+        """The members of the view; none if this node has no lease, or farmd is silent."""
+        view = self.view
+        is_fresh = time.monotonic() - view.told_s < _VIEW_S * self.settings.slack
+        return view.members & self.settings.addresses.keys() if is_fresh else frozenset()
+
+    def dial(self, peer: str) -> AbstractContextManager[wire.SyncChannel]:
+        """A connection to another member's agent."""
+        known = self.settings
+        return wire.dialled(peer, known.addresses[peer], known.port, known.addresses[self.me], self.keys, known.slack)
+
+    def versions(self) -> PeerVersions:
+        """What this node tells the others."""
+        return PeerVersions(
+            held={path: self.ledger[path].version for path in self.trees},
+            newest={path: record.newest for path, record in self.ledger.records.items()},
+            is_sure=bool(self.members) and self.sure_ns > self.view.away_ns,
+            is_publishing=self.work is SyncWork.PUBLISHING,
+        )
+
+    # -- its files --------------------------------------------------------------------------------------------------
+
+    def tidy(self, tree: SharedTree) -> None:
+        """Finish or undo what the last transaction has begun, also after a power cut. Raises FarmError."""
+        if not tree.is_untidy:
+            return
+        with self.failing(tree.path):
+            if self.ledger[tree.path].version and not tree.store.tree.is_dir():  # Somebody has removed it.
+                self.ledger.update({tree.path: {"history": (), "heard": self.ledger[tree.path].newest}})
+            record = self.ledger[tree.path]
+            if record.version:
+                tree.store.settle(record.version)
+                tree.store.prune(record.history)
+            else:
+                tree.store.clear()
+            if record.unswitched and record.version and tree.live.loss(record) != "unmounted":
+                self._finish_switch(tree, record.unswitched)
+            tree.live.clear_stage()
+            if record.version and not record.since_ns:  # Only now: to remove a hard link changes the file's ctime.
+                self.ledger.update({tree.path: {"since_ns": time.time_ns()}}, must=False)
+            if tree.has_switched:
+                tree.live.refresh(self.ledger[tree.path].since_ns, after_switch=True)
+        tree.is_untidy, tree.has_switched = bool(self.ledger[tree.path].unswitched and record.version), False
+
+    def _finish_switch(self, tree: SharedTree, unswitched: Changes) -> None:
+        live = tree.live
+        live.locate()
+        if todo := trees.compare(live.real, tree.store.tree, unswitched, live.patterns):
+            live.stage(todo, lambda _: None)
+            live.switch(todo, lambda root, lost: self.tell_kept(tree, lost, self.keep(tree, root, lost)))
+        self.ledger.update({tree.path: {"unswitched": {}}})
+
+    def refresh(self, tree: SharedTree, *, scan: bool = False) -> None:
+        """Bring `tree.live.local` up to date. Raises FarmError."""
+        self.tidy(tree)
+        if (record := self.ledger[tree.path]).version:
+            with self.failing(tree.path):
+                tree.live.refresh(record.since_ns, scan=scan)
+
+    def reload(self, tree: SharedTree) -> str:
+        """Run the path's reload command. Returns how it has failed, or ""."""
+        tree.cause = run_command(tree.config.reload, tree.live.place) if tree.config.reload else ""
+        self.ledger.update({tree.path: {"owes_reload": bool(tree.cause), "unswitched": {}}}, must=False)
+        return tree.cause
+
+    def keep(self, tree: SharedTree, root: Path, lost: Changes) -> Path | None:
+        """Copy these names from `root` to a new folder, durably. Returns that; None if none of them exists."""
+        if not (there := {name: kind for name, kind in lost.items() if trees.about(root, name) is not None}):
+            return None
+        top = Path(self.settings.kept)
+        top.mkdir(0o700, exist_ok=True)
+        folder = top / f"{utc_text().replace(':', '')}-{tree.live.place.name}"
+        folder.mkdir(0o700)
+        try:
+            trees.copy_directories(root, folder, directories_of(there))
+            copying.copy(root, folder, there, tree.path, tree.live.patterns)
+            trees.flush(folder, trees.covered(folder, there))
+            trees.flush(top, [""])
+        except BaseException:
+            with suppress(OSError):
+                trees.remove(top, folder.name)
+            raise
+        return folder
+
+    def tell_kept(self, tree: SharedTree, lost: Changes, folder: Path | None) -> None:
+        """Record that a version has overwritten changes."""
+        where = f"; they are kept in {folder}" if folder else ""
+        text = f"unpublished changes in {tree.path} were overwritten: {some_names(lost)}{where}"
+        self.emit("sync.overwritten", text, {"path": tree.path, "kept": str(folder or "")})
+
+    def state_of(self, tree: SharedTree) -> str:
+        """See `SharedPathData.state`."""
+        record = self.ledger[tree.path]
+        with suppress(OSError):
+            if record.version and not record.unswitched and (loss := tree.live.loss(record)):
+                return loss
+        if record.unswitched or (record.newest > record.version and record.newest != self.pending):
+            return "behind"
+        return "not-reloaded" if record.owes_reload else "current" if record.version else "unpublished"
+
+    def data_of(self, tree: SharedTree) -> SharedPathData:
+        """For `status`."""
+        record, local = self.ledger[tree.path], significant(tree.live.local)
+        return SharedPathData(
+            path=tree.path,
+            directory=str(tree.live.place),
+            version=record.version.number,
+            newest=record.newest.number,
+            state=self.state_of(tree),
+            change_count=len(local),
+            changes=first_of(local, _SHOWN),
+            cause=tree.cause,
+            is_certbots=tree.config.certbot,
+        )

@@ -1,0 +1,143 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Threads with fewer rights, or another view of the files, than the agent has.
+
+Landlock and a mount namespace both hold for one thread and for what it starts. So each piece of work gets a thread of
+its own, which ends with it.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import signal
+import struct
+import subprocess
+import threading
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
+from contextlib import suppress
+from pathlib import Path
+from typing import TypeVar
+
+from farmd.base import libc
+from farmd.base.errors import reason_and_file
+from farmd.base.files.handles import scoped
+from farmd.base.terminal import printable
+
+_T = TypeVar("_T")
+
+COMMAND_S = 60.0
+_TICK_S = 1.0
+_SAID_BYTES = 1000
+
+_CREATE_RULESET, _ADD_RULE, _RESTRICT_SELF = 444, 445, 446
+_NO_NEW_PRIVS = 38
+_REMOVE_DIR, _MAKE_DIR, _REFER, _TRUNCATE = 1 << 4, 1 << 7, 1 << 13, 1 << 14
+_WRITES = 0x3FF2
+"""Of <linux/landlock.h>: write a file, and make, remove, link and rename every kind of name."""
+_NEW_MOUNTS = 0x20000
+_READ_ONLY, _REMOUNT, _BIND, _RECURSIVE, _PRIVATE = 1, 32, 4096, 16384, 1 << 18
+
+
+def in_thread(work: Callable[[], _T]) -> Future[_T]:
+    """Begin `work` in a new thread."""
+    result: Future[_T] = Future()
+
+    def run() -> None:
+        try:
+            result.set_result(work())
+        except BaseException as error:
+            result.set_exception(error)
+
+    threading.Thread(target=run, daemon=True).start()
+    return result
+
+
+def confined(
+    work: Callable[[], _T], *writable: Path, exchanges_in: Path | None = None, tick: Callable[[], None] = lambda: None
+) -> _T:
+    """Return what `work` returns. It can write only below `writable`, if the kernel has Landlock.
+
+    It may also exchange directories in `exchanges_in`. `tick` is called each second meanwhile, and must not raise.
+    """
+
+    def run() -> _T:
+        _restrict(writable, exchanges_in)
+        return work()
+
+    result = in_thread(run)
+    while True:
+        with suppress(TimeoutError):
+            result.exception(_TICK_S)
+            break
+        tick()
+    return result.result()
+
+
+def _restrict(writable: Sequence[Path], exchanges_in: Path | None) -> None:
+    try:
+        abi = libc.call("syscall", _CREATE_RULESET, None, 0, 1)
+    except OSError as error:
+        if error.errno in (errno.ENOSYS, errno.EOPNOTSUPP, errno.EPERM):  # EPERM: a container's filter.
+            return
+        raise
+    if abi < 2:  # It would forbid every rename from one directory to another.
+        return
+    rights = _WRITES | (_TRUNCATE if abi > 2 else 0)
+    rules = [(place, rights) for place in writable]
+    rules += [(exchanges_in, _REMOVE_DIR | _MAKE_DIR | _REFER)] if exchanges_in else []
+    with scoped(libc.call("syscall", _CREATE_RULESET, struct.pack("=Q", rights), 8, 0)) as ruleset:
+        for place, allowed in rules:
+            with scoped(os.open(place, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)) as fd:
+                libc.call("syscall", _ADD_RULE, ruleset, 1, struct.pack("=Qi", allowed, fd), 0)
+        libc.call("prctl", _NO_NEW_PRIVS, 1, 0, 0, 0)
+        libc.call("syscall", _RESTRICT_SELF, ruleset, 0)
+
+
+def run_command(command: str, place: Path, mounts: Sequence[tuple[Path, Path]] = ()) -> str:
+    """Run a shell command for the shared path at `place`. Returns how it has failed, or "".
+
+    The command alone sees `mounts`: each first path, read-only, at the second.
+    """
+
+    def run() -> str:
+        try:
+            if mounts:
+                _mount_privately(mounts)
+            return _run(command, place)
+        except OSError as error:
+            return f"it cannot be run: {reason_and_file(error)}"
+
+    return in_thread(run).result()
+
+
+def _mount_privately(mounts: Sequence[tuple[Path, Path]]) -> None:
+    libc.call("unshare", _NEW_MOUNTS)
+    libc.call("mount", None, b"/", None, _RECURSIVE | _PRIVATE, None)
+    for source, target in mounts:
+        libc.call("mount", os.fsencode(source), os.fsencode(target), None, _BIND | _RECURSIVE, None)
+        libc.call("mount", None, os.fsencode(target), None, _BIND | _REMOUNT | _READ_ONLY, None)
+
+
+def _run(command: str, place: Path) -> str:
+    environment = {"PATH": os.environ.get("PATH", os.defpath), "LANG": "C.UTF-8", "FARMD_PATH": str(place)}
+    # Not a pipe: a program that the command leaves running would keep that open.
+    with scoped(os.memfd_create("output")) as output:
+        process = subprocess.Popen(
+            ["/bin/sh", "-c", command],
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
+            cwd="/",
+            env=environment,
+            start_new_session=True,
+        )
+        try:
+            if not process.wait(COMMAND_S):
+                return ""
+        except subprocess.TimeoutExpired:
+            os.killpg(process.pid, signal.SIGKILL)
+            process.wait()
+            return f"it did not end within {COMMAND_S:.0f} s"
+        said = os.pread(output, _SAID_BYTES, max(0, os.fstat(output).st_size - _SAID_BYTES))
+    return " ".join(printable(said.decode(errors="replace")).split()) or f"exit status {process.returncode}"

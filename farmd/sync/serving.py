@@ -1,0 +1,167 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Answers the other nodes' agents. One connection is one thread.
+
+hear      learn these versions, and tell yours
+fetch     be the source of a pass of the checksum engine, on this connection
+lock      hold this node's lock until the connection ends. Then:
+  offer     what has changed since this version?
+  prepare   fetch, stage and validate these versions
+  commit    switch to them. A connection that ends before this undoes `prepare`
+"""
+
+from __future__ import annotations
+
+import socket
+import threading
+from collections.abc import Callable
+from contextlib import ExitStack, closing, suppress
+from dataclasses import asdict
+from functools import partial
+from typing import Any
+
+from farmd.base.errors import FarmError
+from farmd.base.net.rpc_format import Message
+from farmd.findings.catalogue.sync import NO_SUCH_VERSION, NOT_SHARED, SYNC_BUSY, SYNC_FAILED
+from farmd.sync import copying, wire
+from farmd.sync.changes import read_changes
+from farmd.sync.node import SharedTree, SyncNode, SyncWork
+from farmd.sync.publication import LOCK_S
+from farmd.sync.transaction import Transaction, VersionOffer
+from farmd.sync.versions import Version
+
+_MOST_CALLS = 128
+_FIRST_S = 10.0
+_SERVE_S = 1.0
+"""A node that catches up holds its own lock while it waits for ours. So it must give up soon, and ask again."""
+
+
+def serve(node: SyncNode, listener: socket.socket, on_news: Callable[[], None]) -> None:
+    """Accept calls until `listener` is shut down. `on_news` is called after each that may have changed something."""
+    names, room = {address: name for name, address in node.settings.addresses.items()}, threading.Semaphore(_MOST_CALLS)
+
+    def answer(raw: socket.socket, peer: str) -> None:
+        known = node.settings
+        try:
+            with suppress(FarmError, OSError), wire.accepted(raw, peer, known.port, node.keys, known.slack) as channel:
+                _PeerCall(node, channel, on_news).run()
+        finally:
+            room.release()
+
+    while True:
+        raw, (address, *_) = listener.accept()
+        if address in names and room.acquire(blocking=False):
+            threading.Thread(target=answer, args=(raw, names[address]), daemon=True).start()
+        else:
+            raw.close()
+
+
+class _PeerCall:
+    def __init__(self, node: SyncNode, channel: wire.SyncChannel, on_news: Callable[[], None]) -> None:
+        self._node, self._channel, self._on_news = node, channel, on_news
+        self._held = ExitStack()
+        self._transaction: Transaction | None = None
+        self._versions: dict[str, Version] = {}
+
+    def run(self) -> None:
+        request = self._channel.receive(_FIRST_S)
+        try:
+            with self._held:
+                while request["ask"] not in ("fetch", "unlock"):
+                    self._channel.send(self._answer(request))
+                    request = self._channel.receive()
+            if request["ask"] == "fetch":
+                self._fetch(request)
+        finally:
+            if self._transaction is not None:  # The leader may have died after others have switched.
+                self._on_news()
+
+    def _answer(self, request: Message) -> Message | FarmError:
+        handlers = {"hear": self._hear, "lock": self._lock}
+        if self._transaction is not None:
+            handlers |= {"offer": self._offer, "prepare": self._prepare, "commit": self._commit}
+        try:
+            return handlers[request["ask"]](request)
+        except FarmError as error:
+            return error
+        except (KeyError, TypeError, ValueError) as error:
+            return SYNC_FAILED.error(path="sync", me=self._node.me, cause=f"it does not understand {error}")
+
+    def _tree(self, request: Message) -> SharedTree:
+        if (tree := self._node.trees.get(request["path"])) is None:
+            raise NOT_SHARED.error(path=request["path"], known=list(self._node.trees))
+        return tree
+
+    def _hear(self, request: Message) -> Message:
+        before = self._node.ledger.records
+        self._node.ledger.hear({path: Version.read(one) for path, one in request["newest"].items()})
+        if self._node.ledger.records is not before:
+            self._on_news()
+        return self._node.versions().encode()
+
+    def _lock(self, request: Message) -> Message:
+        node, work = self._node, SyncWork(request["work"])
+        is_leader = work is SyncWork.PUBLISHING
+        for left in reversed(range(round(LOCK_S / _SERVE_S) if is_leader else 1)):
+            if is_leader and node.work is SyncWork.CATCHING_UP:
+                return {"versions": node.versions().encode(), "is_ready": False}
+            try:
+                self._held.enter_context(node.locked(work, _SERVE_S))
+                break
+            except FarmError as error:
+                if not (left and SYNC_BUSY.matches(error)):
+                    raise
+        self._transaction = self._held.enter_context(Transaction(node, self._report))
+        is_ready = not any(node.state_of(tree) in ("unmounted", "empty") for tree in node.trees.values())
+        return {"versions": node.versions().encode(), "is_ready": is_ready}
+
+    def _report(self, step: str, **values: Any) -> None:
+        self._channel.send({"step": step, "values": values})
+
+    def _offer(self, request: Message) -> Message:
+        tree, since = self._tree(request), Version.read(request["since"])
+        self._node.tidy(tree)
+        history = self._node.ledger[tree.path].history
+        with self._node.failing(tree.path):
+            changes = tree.store.changed_by(one for one in history if one > since) if since in history else None
+            owners = copying.owners_of(tree.store.tree, changes)
+        return {"history": [asdict(one) for one in history], "changes": changes, "owners": owners}
+
+    def _prepare(self, request: Message) -> Message:
+        node, transaction = self._node, self._transaction
+        assert transaction is not None
+        for path, offer in request["offers"].items():
+            node.pending = self._versions[path] = version = Version.read(offer["version"])
+            if (tree := node.trees.get(path)) is not None:
+                node.refresh(tree, scan=tree.live.is_blind)
+                changes = None if offer["changes"] is None else read_changes(offer["changes"])
+                transaction.receive(
+                    tree, VersionOffer(self._channel.peer, version, changes, offer["owners"]), is_exact=True
+                )
+        transaction.prepare(may_overwrite=request["may_overwrite"])
+        return {}
+
+    def _commit(self, request: Message) -> Message:
+        assert self._transaction is not None
+        try:
+            self._transaction.commit()
+        finally:
+            self._node.ledger.hear(self._versions)
+        return {}
+
+    def _fetch(self, request: Message) -> None:
+        """The caller, or the publication that it takes part in, holds our lock. So the store stands still."""
+        node = self._node
+        try:
+            tree, version = self._tree(request), Version.read(request["version"])
+            if version not in (node.pending, node.ledger[tree.path].version):
+                raise NO_SUCH_VERSION.error(version=version.number, path=tree.path, me=node.me)
+        except FarmError as error:
+            self._channel.send(error)
+            return
+        changes = None if request["changes"] is None else read_changes(request["changes"])
+        only = copying.selection(tree.store.tree, changes)
+        self._channel.send({"only": only})
+        make = partial(copying.engine, tree.store.tree, f"{tree.path} on {node.me}", only, tree.live.patterns)
+        with closing(make(renumbering=request["renumbering"])) as run:
+            fd = self._channel.for_engine()
+            run.source(fd, fd)

@@ -1,0 +1,53 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What farmd tells the sync agent at its start, in a file. With other settings, another agent starts."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass
+
+from farmd.config.shared_paths import SYNC_PORT, SharedPath
+
+
+@dataclass(frozen=True, slots=True)
+class SyncSettings:
+    """Plain values only."""
+
+    me: str
+    addresses: Mapping[str, str]
+    """The first address of each member, this one included."""
+    witnesses: tuple[str, ...]
+    shared: tuple[SharedPath, ...]
+    base: str
+    """Where relative paths start."""
+    folder: str
+    """For the versions. Each cluster has its own, so that a server brings none into the next cluster that it joins."""
+    kept: str
+    """For changes that a version has overwritten."""
+    keys: str
+    socket: str
+    port: int = SYNC_PORT
+    slack: int = 1
+    stamp: str = ""
+    """Differs after an upgrade, and with other keys."""
+
+    def holds(self, node: str, shared: SharedPath) -> bool:
+        """Whether a member has this path's files. The others only remember its version."""
+        return node not in self.witnesses and (not shared.nodes or node in shared.nodes)
+
+    def text(self) -> str:
+        """For the file."""
+        return json.dumps(asdict(self), indent=1)
+
+    def digest(self) -> str:
+        """By this farmd sees whether an agent runs with these settings."""
+        return hashlib.sha256(self.text().encode()).hexdigest()
+
+    @classmethod
+    def read(cls, text: str) -> SyncSettings:
+        """The inverse of `text`."""
+        data = json.loads(text)
+        shared = (one | {"exclude": tuple(one["exclude"]), "nodes": tuple(one["nodes"])} for one in data["shared"])
+        return cls(**data | {"witnesses": tuple(data["witnesses"]), "shared": tuple(SharedPath(**s) for s in shared)})

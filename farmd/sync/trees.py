@@ -1,0 +1,190 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Compares, walks and flushes trees on this node. Every function may raise OSError.
+
+Other users may own directories in these trees. So whatever writes opens its directory through no symbolic link.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from itertools import islice
+from pathlib import Path
+
+from farmd.base import libc
+from farmd.base.files.handles import scoped
+from farmd.mirror.datapath.beneath import SuppressGone, open_below, remove_at
+from farmd.mirror.datapath.native import excludes
+from farmd.mirror.resync import attributes
+from farmd.sync.changes import ChangeKind, Changes, directories_of, parent_of, whole
+
+Patterns = tuple[str, ...]
+
+_BLOCK_BYTES = 1 << 20
+_MOST_FSYNCS = 64
+"""Beyond this, one sync of the whole file system is faster. That also waits for what other programs have written."""
+
+
+def joined(folder: str, name: str) -> str:
+    """The name of an entry of the directory `folder`."""
+    return f"{folder}/{name}" if folder else name
+
+
+def is_excluded(patterns: Patterns, name: str) -> bool:
+    """Whether a pattern names it, or a directory above it."""
+    return bool(name) and excludes(patterns, os.fsencode(name))
+
+
+@contextmanager
+def opened(root: Path, name: str, flags: int = os.O_RDONLY | os.O_DIRECTORY) -> Iterator[int]:
+    """A descriptor of `name`, reached through no symbolic link and no mount below `root`."""
+    with scoped(os.open(root, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)) as top:
+        try:
+            fd = open_below(top, os.fsencode(name or "."), flags)
+        except OSError as error:
+            raise OSError(error.errno, error.strerror, name or ".") from error
+    with scoped(fd):
+        yield fd
+
+
+def about(root: Path | str, name: str) -> os.stat_result | None:
+    """lstat(2); None if nothing is there."""
+    try:
+        return os.lstat(f"{root}/{name}")
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+
+
+def is_directory(root: Path, name: str) -> bool:
+    """Whether a directory is there, and not a link to one."""
+    return (found := about(root, name)) is not None and stat.S_ISDIR(found.st_mode)
+
+
+def has_entries(root: Path, patterns: Patterns) -> bool:
+    """Whether the directory exists, and holds anything that is shared."""
+    with SuppressGone(), os.scandir(root) as entries:
+        return any(not is_excluded(patterns, entry.name) for entry in entries)
+    return False
+
+
+def walk(root: Path, top: str, patterns: Patterns = ()) -> Iterator[tuple[str, os.DirEntry[str]]]:
+    """Every entry below the directory `top`, parents first. An excluded directory is named, but not entered."""
+    left = [top]
+    while left:
+        folder = left.pop()
+        with SuppressGone(), os.scandir(f"{root}/{folder}") as entries:
+            for entry in entries:
+                name = joined(folder, entry.name)
+                yield name, entry
+                if entry.is_dir(follow_symlinks=False) and not is_excluded(patterns, name):
+                    left.append(name)
+
+
+def covered(root: Path, changes: Changes | None) -> Iterator[str]:
+    """The names in `root` that a copy of these changes writes to. None: the whole tree."""
+    yield from directories_of(changes or {})
+    for top in [""] if changes is None else whole(changes):
+        if about(root, top) is not None:
+            yield top
+            if is_directory(root, top):
+                yield from (name for name, _ in walk(root, top))
+
+
+def flush(root: Path, names: Iterable[str]) -> None:
+    """Make these files and directories durable."""
+    few = list(islice(names, _MOST_FSYNCS + 1))
+    if len(few) > _MOST_FSYNCS:
+        with opened(root, "") as fd:
+            libc.call("syncfs", fd)
+        return
+    for name in few:
+        if (found := about(root, name)) and (stat.S_ISREG(found.st_mode) or stat.S_ISDIR(found.st_mode)):
+            with opened(root, name, os.O_RDONLY | os.O_NONBLOCK) as fd:
+                os.fsync(fd)
+
+
+def remove(root: Path, name: str) -> None:
+    """Remove a name and all below it, if it is there."""
+    with SuppressGone(), opened(root, parent_of(name)) as folder:
+        remove_at(folder, os.fsencode(os.path.basename(name)))
+
+
+def move(source: Path, target: Path, name: str) -> None:
+    """Move `name` from one tree to the same place in another."""
+    last = os.path.basename(name)
+    with opened(source, parent_of(name)) as old, opened(target, parent_of(name)) as new:
+        os.rename(last, last, src_dir_fd=old, dst_dir_fd=new)
+
+
+def copy_directories(source: Path, target: Path, names: Iterable[str]) -> None:
+    """Give `target` these directories of `source`, with their permissions and without their entries. Parents first."""
+    for name in names:
+        if name:
+            with opened(target, parent_of(name)) as parent, suppress(FileExistsError):
+                os.mkdir(os.path.basename(name), 0o700, dir_fd=parent)
+        with opened(source, name) as old, opened(target, name) as new:
+            attributes.apply(new, attributes.read(old, os.fstat(old)))
+
+
+def compare(old: Path, new: Path, suspects: Changes | None, patterns: Patterns, since_ns: int = 0) -> Changes:
+    """How `new` differs from `old` at the names `suspects`; None: anywhere.
+
+    Files with equal size, time, owner and mode are not read if the inode in `new` has not changed since `since_ns`.
+    """
+    found: Changes = {}
+    roots = str(old), str(new)
+    left = [("", True)] if suspects is None else [(n, k is not ChangeKind.PERMISSIONS) for n, k in suspects.items()]
+    while left:
+        name, is_deep = left.pop()
+        before, after = about(roots[0], name), about(roots[1], name)
+        are_directories = bool(before and after and stat.S_ISDIR(before.st_mode) and stat.S_ISDIR(after.st_mode))
+        kind = _kind(roots, name, before, after, since_ns)
+        if not (kind or are_directories) or is_excluded(patterns, name):
+            continue
+        if kind:
+            found[name] = kind
+        if are_directories and is_deep:
+            with SuppressGone():  # Whoever removes it meanwhile causes another comparison.
+                entries = {*os.listdir(f"{old}/{name}"), *os.listdir(f"{new}/{name}")}
+                left += [(joined(name, entry), True) for entry in entries]
+    return found
+
+
+def _kind(
+    roots: tuple[str, str], name: str, old: os.stat_result | None, new: os.stat_result | None, since_ns: int
+) -> ChangeKind | None:
+    if old is None or new is None:
+        return None if old is new else ChangeKind.ADDED if old is None else ChangeKind.REMOVED
+    is_folder = stat.S_ISDIR(old.st_mode) and stat.S_ISDIR(new.st_mode)
+    differs = ChangeKind.PERMISSIONS if is_folder else ChangeKind.CHANGED
+    if (old.st_mode, old.st_uid, old.st_gid, old.st_rdev) != (new.st_mode, new.st_uid, new.st_gid, new.st_rdev):
+        return differs
+    if not is_folder and old.st_size != new.st_size:
+        return differs
+    is_file = stat.S_ISREG(old.st_mode)
+    is_touched = is_file and old.st_mtime_ns != new.st_mtime_ns
+    if not is_touched and not stat.S_ISLNK(old.st_mode) and new.st_ctime_ns < since_ns:
+        return None
+    one, other = f"{roots[0]}/{name}", f"{roots[1]}/{name}"
+    with SuppressGone():
+        if stat.S_ISLNK(old.st_mode):
+            return None if os.readlink(one) == os.readlink(other) else differs
+        if _extended(one) == _extended(other) and (not is_file or _same_bytes(one, other)):
+            return ChangeKind.TOUCHED if is_touched else None
+    return differs
+
+
+def _extended(path: str) -> object:
+    with scoped(os.open(path, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC)) as fd:
+        return attributes.read(fd, os.fstat(fd)).get("x")
+
+
+def _same_bytes(one: str, other: str) -> bool:
+    flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
+    with scoped(os.open(one, flags)) as first, scoped(os.open(other, flags)) as second:
+        while (block := os.read(first, _BLOCK_BYTES)) == os.read(second, _BLOCK_BYTES):
+            if not block:
+                return True
+    return False

@@ -1,0 +1,156 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What the agent does by itself, in three threads, so that a long scan or copy delays no answer about the gate."""
+
+from __future__ import annotations
+
+import threading
+import time
+import traceback
+from collections.abc import Callable
+from contextlib import suppress
+from math import inf
+
+from farmd.base.errors import FarmError
+from farmd.base.log import log
+from farmd.findings.catalogue.sync import SYNC_BUSY
+from farmd.model.sync import SharedPathData
+from farmd.sync.catch_up import ask_others, catch_up
+from farmd.sync.changes import significant
+from farmd.sync.node import SharedTree, SyncNode, SyncWork
+from farmd.sync.publication import Publication, SyncRequest
+from farmd.sync.versions import PeerVersions
+
+QUIET_S = 2.0
+"""`auto` publishes when nothing has changed for so long. Displaced files stay as long, for requests under way."""
+_LOOK_S = 0.25
+_ASK_S, _ASK_SOON_S = 5.0, 0.25
+_RETRY_S = 15.0
+_SCAN_S, _BLIND_SCAN_S = 600.0, 30.0
+
+
+class SyncUpkeep:
+    """`start` runs the steps; tests call them one by one."""
+
+    def __init__(self, node: SyncNode, on_change: Callable[[], None] = lambda: None) -> None:
+        """`on_change` is called when `paths` or the node's `sure_ns` is new."""
+        self._node, self._on_change = node, on_change
+        self.paths: list[SharedPathData] = [node.data_of(tree) for tree in node.trees.values()]
+        self.silent: dict[str, str] = {}
+        """The members of the view that did not answer, and why."""
+        self.heard: dict[str, PeerVersions] = {}
+        """The last answer of each node."""
+        self._woken, self._news = threading.Event(), threading.Event()
+        self._scanned_s = dict.fromkeys(node.trees, time.monotonic())
+        self._tried_s: dict[str, float] = {}
+        self._failed_s: dict[str, float] = {}
+        self.sure_ns = 0
+        """The node's `sure_ns`, as it was before `paths` were read. So they include what the node has heard by then."""
+
+    def start(self) -> None:
+        """Run until the process ends."""
+        for step, event in ((self.follow_others, self._woken), (self.look, None), (self.survey, self._news)):
+            threading.Thread(target=self._repeat, args=(step, event or threading.Event()), daemon=True).start()
+
+    def _repeat(self, step: Callable[[], float], woken: threading.Event) -> None:
+        while True:
+            woken.clear()
+            try:
+                pause_s = step()
+            except Exception:
+                log(self._node.me, "sync.failed", traceback.format_exc())
+                pause_s = _RETRY_S
+            woken.wait(pause_s)
+
+    def wake(self) -> None:
+        """The view has changed, or another node has called."""
+        self._woken.set()
+        self._news.set()
+
+    def survey(self) -> float:
+        """Bring `paths` up to date. Returns the seconds until the next step, as the other steps do."""
+        node = self._node
+        with node.switching:
+            sure_ns = node.sure_ns
+            paths = [node.data_of(tree) for tree in node.trees.values()]
+            is_news = paths != self.paths or self.sure_ns <= node.view.away_ns < sure_ns
+            self.paths = paths
+            self.sure_ns = sure_ns
+        if is_news:
+            self._on_change()
+        return 1.0
+
+    def follow_others(self) -> float:
+        """Learn the newest versions, and fetch them."""
+        node = self._node
+        if node.work is SyncWork.PUBLISHING:
+            return _ASK_SOON_S
+        answers, self.silent = ask_others(node)
+        self.heard = self.heard | answers
+        self._news.set()
+        catch_up(node, answers)
+        self._news.set()
+        behind = [tree for tree in node.trees.values() if node.state_of(tree) == "behind"]
+        if behind:
+            return _RETRY_S if all(tree.cause for tree in behind) else _ASK_SOON_S
+        if self.silent or any(answer.is_publishing for answer in answers.values()) or self.lagging():
+            return 1.0
+        return _ASK_SOON_S if node.members and node.sure_ns <= node.view.away_ns else _ASK_S
+
+    def lagging(self) -> list[str]:
+        """The other members of the view that lack a version, by their last answer."""
+        node = self._node
+        if node.work is SyncWork.PUBLISHING:
+            return []
+        heard = ((name, one) for name, one in self.heard.items() if name in node.members)
+        return sorted(
+            name for name, one in heard if any(one.held[path] < node.ledger[path].version for path in one.held)
+        )
+
+    def look(self, now_s: float | None = None) -> float:
+        """Notice changes here, clear up after a transaction, repeat a failed reload, and publish for `auto`."""
+        node, now_s = self._node, now_s or time.monotonic()
+        for tree in node.trees.values():
+            if tree.has_switched and now_s - node.ended_s < QUIET_S:
+                continue
+            before = tree.live.local
+            with suppress(FarmError), node.locked(SyncWork.LOOKING, 0):
+                self._look_at(tree, now_s)
+            if tree.live.local is not before:
+                self._news.set()
+        due = [tree for tree in node.trees.values() if self._is_due(tree, now_s)]
+        if due:
+            self._publish(due, now_s)
+        return _LOOK_S
+
+    def _look_at(self, tree: SharedTree, now_s: float) -> None:
+        node = self._node
+        if now_s - self._failed_s.get(tree.path, -inf) < _RETRY_S:
+            return
+        if is_scan := now_s - self._scanned_s[tree.path] > (_BLIND_SCAN_S if tree.live.is_blind else _SCAN_S):
+            self._scanned_s[tree.path] = now_s
+        try:
+            node.tidy(tree)
+            record = node.ledger[tree.path]
+            if record.owes_reload and not record.unswitched:
+                if node.reload(tree):
+                    self._failed_s[tree.path] = now_s
+                self._news.set()
+            node.refresh(tree, scan=is_scan)
+        except FarmError as error:
+            tree.cause, self._failed_s[tree.path] = error.cause, now_s
+
+    def _is_due(self, tree: SharedTree, now_s: float) -> bool:
+        live = tree.live
+        if not tree.config.auto or not significant(live.local) or now_s - live.changed_s < QUIET_S:
+            return False
+        tried_s = self._tried_s.get(tree.path, -inf)
+        return (tried_s < live.changed_s or now_s - tried_s > _RETRY_S) and self._node.state_of(tree) == "current"
+
+    def _publish(self, due: list[SharedTree], now_s: float) -> None:
+        self._tried_s |= {tree.path: now_s for tree in due}
+        try:
+            Publication(self._node, SyncRequest([tree.path for tree in due], by="auto"), lambda *_: None).publish()
+        except FarmError as error:
+            for tree in () if SYNC_BUSY.matches(error) else due:
+                tree.cause = error.cause
+        self.wake()

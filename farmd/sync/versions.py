@@ -1,0 +1,94 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Which version is the newest, whether a node knows that it has it, and where a rollback leads. Pure.
+
+A publication has one number for the whole cluster. A path's version is the last publication that changed it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import asdict, dataclass, field
+from typing import Any
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class Version:
+    """One version of a path. The later one counts: both sides of a partition can make the same number."""
+
+    at_ns: int = 0
+    """Since 1970, and later than all versions that its node knew of. 0: the path has no version."""
+    node: str = ""
+    number: int = field(default=0, compare=False)
+    by: str = field(default="", compare=False)
+    note: str = field(default="", compare=False)
+    parent_ns: int = field(default=0, compare=False)
+    """The `at_ns` of the path's version before this one."""
+    changes: int = field(default=0, compare=False)
+
+    def __bool__(self) -> bool:
+        return bool(self.at_ns)
+
+    @classmethod
+    def read(cls, data: Mapping[str, Any]) -> Version:
+        """The inverse of `asdict`. A later release may have more fields."""
+        return cls(**{name: data[name] for name in cls.__dataclass_fields__ if name in data})
+
+
+NO_VERSION = Version()
+
+
+@dataclass(frozen=True, slots=True)
+class PeerVersions:
+    """What an agent tells another of itself, by shared path."""
+
+    held: Mapping[str, Version]
+    newest: Mapping[str, Version]
+    """The newest that it has heard of. A witness holds nothing, and knows these."""
+    is_sure: bool = False
+    """It has been in the view since it last asked the others, so no publication has passed it by."""
+    is_publishing: bool = False
+
+    def encode(self) -> dict[str, Any]:
+        """As plain JSON values."""
+        return asdict(self)
+
+    @classmethod
+    def read(cls, data: Mapping[str, Any]) -> PeerVersions:
+        """The inverse of `encode`."""
+        held, newest = ({path: Version.read(one) for path, one in data[key].items()} for key in ("held", "newest"))
+        return cls(held, newest, bool(data["is_sure"]), bool(data["is_publishing"]))
+
+
+def is_conclusive(others: Collection[str], answers: Mapping[str, PeerVersions]) -> bool:
+    """Whether a node that was away now knows the newest versions. `others` are the other members of its view.
+
+    1. A publication begins without this node. 2. This node returns, and hears of the old version only. 3. The others
+    switch. So no answer counts while a publication is under way.
+    """
+    if any(answer.is_publishing for answer in answers.values()):
+        return False
+    return set(others) <= answers.keys() or any(answer.is_sure for answer in answers.values())
+
+
+def next_version(known: Iterable[Version], now_ns: int, node: str, by: str, note: str) -> Version:
+    """A version that outranks all `known` ones, even if this node's clock is behind."""
+    known = [NO_VERSION, *known]
+    return Version(max(now_ns, max(known).at_ns + 1), node, max(one.number for one in known) + 1, by, note)
+
+
+def is_bypassed(mine: Version, theirs: Iterable[Version]) -> bool:
+    """Whether one of the later versions `theirs` was made without knowing of `mine`, as in a partition."""
+    return any(one.parent_ns < mine.at_ns < one.at_ns for one in theirs)
+
+
+def version_at(history: Sequence[Version], at_ns: int) -> Version | None:
+    """The version that a path had at a time, or its first one. None: this node has missed it, or has dropped it.
+
+    `history` are the versions that this node has held, oldest first.
+    """
+    later = next((place for place, one in enumerate(history) if one.at_ns > at_ns), None)
+    if later is None:
+        return history[-1]
+    if later and history[later - 1].at_ns in (at_ns, history[later].parent_ns):
+        return history[later - 1]
+    return None if history[later].parent_ns else history[later]

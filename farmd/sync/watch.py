@@ -1,0 +1,98 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Learns from inotify(7) which names of a tree may have changed, so that a publication need not look at the others."""
+
+from __future__ import annotations
+
+import os
+import struct
+from contextlib import suppress
+from pathlib import Path
+
+from farmd.base import libc
+from farmd.mirror.datapath.beneath import GONE
+from farmd.sync import trees
+from farmd.sync.changes import ChangeKind, Changes, is_within
+
+_MODIFY, _ATTRIB, _CLOSE_WRITE, _MOVED_FROM, _MOVED_TO, _CREATE, _DELETE = 2, 4, 8, 0x40, 0x80, 0x100, 0x200
+_OVERFLOW, _IGNORED, _IS_DIRECTORY = 0x4000, 0x8000, 0x40000000
+_ONLY_DIRECTORY, _NO_FOLLOW, _NOT_UNLINKED = 0x1000000, 0x2000000, 0x4000000
+_EVENTS = _MODIFY | _ATTRIB | _CLOSE_WRITE | _MOVED_FROM | _MOVED_TO | _CREATE | _DELETE
+_HEAD = struct.Struct("=iIII")
+
+
+class TreeWatch:
+    """Watches the directories of one tree. It misses writes through a hard link elsewhere, or an open mapping."""
+
+    def __init__(self, root: Path, patterns: trees.Patterns) -> None:
+        self._root, self._patterns = root, patterns
+        self._names: dict[int, str] = {}
+        self._fd = -1
+        self.is_blind = False
+        """The kernel has refused a watch. The caller has to look at the whole tree each time."""
+        self.has_missed = False
+        """The kernel has dropped events. The caller needs a new watch, and a look at the whole tree."""
+        try:
+            self._fd = libc.call("inotify_init1", os.O_NONBLOCK | os.O_CLOEXEC)
+        except OSError:
+            self.is_blind = True
+        self.add("")
+
+    def close(self) -> None:
+        """End all watches."""
+        if self._fd >= 0:
+            os.close(self._fd)
+        self._fd = -1
+
+    def add(self, top: str) -> None:
+        """Watch a directory that has appeared, and all below it. Call this before looking at its entries."""
+        if self.is_blind or not trees.is_directory(self._root, top) or not self._add(top):
+            return
+        for name, entry in trees.walk(self._root, top, self._patterns):
+            if entry.is_dir(follow_symlinks=False):
+                self._add(name)
+
+    def _add(self, name: str) -> bool:
+        if self.is_blind or trees.is_excluded(self._patterns, name):
+            return False
+        mask = _EVENTS | _ONLY_DIRECTORY | _NO_FOLLOW | _NOT_UNLINKED
+        try:
+            self._names[libc.call("inotify_add_watch", self._fd, os.fsencode(self._root / name), mask)] = name
+        except OSError as error:
+            if error.errno not in GONE:
+                self.is_blind = True
+                self.close()  # Other programs need watches, too.
+            return False
+        return True
+
+    def take(self) -> Changes:
+        """The names that something has happened to since the last call, excluded ones too."""
+        found: Changes = {}
+        moved = set()
+        for number, mask, entry in self._events():
+            self.has_missed |= bool(mask & _OVERFLOW)
+            if mask & _IGNORED:
+                self._names.pop(number, None)
+            elif (folder := self._names.get(number)) is not None and mask & _EVENTS:
+                name = trees.joined(folder, entry) if entry else folder
+                if not entry or (mask & _ATTRIB and mask & _IS_DIRECTORY):
+                    found.setdefault(name, ChangeKind.PERMISSIONS)
+                else:
+                    found[name] = ChangeKind.CHANGED
+                if mask & _MOVED_FROM and mask & _IS_DIRECTORY:
+                    moved.add(name)
+        for number in [number for number, name in self._names.items() if is_within(name, moved)] if moved else ():
+            del self._names[number]
+            with suppress(OSError):
+                libc.call("inotify_rm_watch", self._fd, number)
+        return found
+
+    def _events(self) -> list[tuple[int, int, str]]:
+        events: list[tuple[int, int, str]] = []
+        with suppress(BlockingIOError):
+            while self._fd >= 0 and len(events) < 1 << 16:  # A busy writer must not keep the caller here.
+                data, at = os.read(self._fd, 1 << 16), 0
+                while at < len(data):
+                    number, mask, _, length = _HEAD.unpack_from(data, at)
+                    at += _HEAD.size + length
+                    events.append((number, mask, os.fsdecode(data[at - length : at].rstrip(b"\0"))))
+        return events

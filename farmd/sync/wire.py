@@ -1,0 +1,135 @@
+# SPDX-License-Identifier: Apache-2.0
+"""How sync agents call each other: JSON messages over mutual TLS, for threads that block.
+
+Each message has its length before it, so that the checksum engine can take a connection over after one.
+"""
+
+from __future__ import annotations
+
+import json
+import socket
+import ssl
+import struct
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from functools import cache
+from typing import Any
+
+from farmd.base.errors import FarmError, reason
+from farmd.base.net.rpc_format import Message, answer_line, opened
+from farmd.findings.catalogue.sync import SYNC_UNREACHABLE
+from farmd.mirror.connection.keys import WITNESS, Keys
+from farmd.mirror.connection.tls import pumped
+
+_LENGTH = struct.Struct("!I")
+_MOST_BYTES = 1 << 29
+_CONNECT_S = 1.0
+_STALLED_S = 120
+_DEAD_S = 5
+"""A peer whose kernel acknowledges nothing for so long has lost its power, or its network."""
+
+
+class AgentKeys(Keys):
+    """Keys that are read once: a publication makes several calls, and other keys come with another agent."""
+
+    @cache  # noqa: B019 - a process has one
+    def client(self) -> ssl.SSLContext:
+        """See `Keys.client`."""
+        return super().client()
+
+    @cache  # noqa: B019
+    def server(self) -> ssl.SSLContext:
+        """Without session tickets, which nobody uses and which double the cost of a call."""
+        context = super().server()
+        context.num_tickets = 0
+        return context
+
+
+class SyncChannel:
+    """A connection to another agent. If it breaks, calls raise `SYNC_UNREACHABLE`."""
+
+    def __init__(self, plain: socket.socket, tcp: socket.socket, peer: str, port: int) -> None:
+        self._plain, self._tcp, self.peer, self._port = plain, tcp, peer, port
+
+    def for_engine(self) -> int:
+        """The descriptor for the checksum engine, whose other end may stop reading while its disk is busy."""
+        self._tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, _STALLED_S * 1000)
+        return self._plain.fileno()
+
+    def cut(self) -> None:
+        """Break the connection. Any thread may call this."""
+        with suppress(OSError):
+            self._tcp.shutdown(socket.SHUT_RDWR)
+
+    def send(self, message: Message | FarmError) -> None:
+        """Send a request, an answer or a refusal."""
+        line = answer_line(0, message)
+        try:
+            self._plain.sendall(_LENGTH.pack(len(line)) + line)
+        except OSError as error:
+            raise self._broken(reason(error)) from error
+
+    def receive(self, within_s: float | None = None) -> Message:
+        """The next message. Raises it if it is a refusal."""
+        try:
+            self._plain.settimeout(within_s)
+            (length,) = _LENGTH.unpack(self._read(_LENGTH.size))
+            if length > _MOST_BYTES:
+                raise ValueError("its message is too long")
+            message = opened(json.loads(self._read(length)))
+            self._plain.settimeout(None)
+        except (OSError, ValueError) as error:
+            raise self._broken(reason(error)) from error
+        if isinstance(message, FarmError):
+            raise message
+        return message
+
+    def ask(
+        self, what: str, *, within_s: float | None = None, on_step: Callable[[Message], None] | None = None, **more: Any
+    ) -> Message:
+        """Send a request, and return its answer. `on_step` gets the progress that comes before that."""
+        self.send({"ask": what, **more})
+        while "step" in (message := self.receive(within_s)):
+            if on_step is not None:
+                on_step(message)
+        return message
+
+    def _read(self, count: int) -> bytearray:
+        data = bytearray()
+        while len(data) < count:
+            if not (more := self._plain.recv(count - len(data))):
+                raise ConnectionResetError("the connection has ended")
+            data += more
+        return data
+
+    def _broken(self, cause: str) -> FarmError:
+        return SYNC_UNREACHABLE.error(peer=self.peer, port=self._port, cause=cause)
+
+
+@contextmanager
+def dialled(peer: str, address: str, port: int, own_address: str, keys: Keys, slack: int) -> Iterator[SyncChannel]:
+    """A connection to the agent at `address`. `slack`: see `Timing.slack`."""
+    with ExitStack() as stack:
+        try:
+            raw = stack.enter_context(socket.create_connection((address, port), _CONNECT_S * slack, (own_address, 0)))
+            tcp = stack.enter_context(raw.dup())
+            plain = stack.enter_context(pumped(_tuned(raw, slack), keys, WITNESS, server=False))
+        except (OSError, FarmError) as error:
+            cause = error.cause if isinstance(error, FarmError) else reason(error)
+            raise SYNC_UNREACHABLE.error(peer=peer, port=port, cause=cause) from error
+        yield SyncChannel(plain, tcp, peer, port)
+
+
+@contextmanager
+def accepted(raw: socket.socket, peer: str, port: int, keys: Keys, slack: int) -> Iterator[SyncChannel]:
+    """The same for a call that has come in. Raises PeerError and OSError."""
+    with raw, raw.dup() as tcp, pumped(_tuned(raw, slack), keys, WITNESS, server=True) as plain:
+        yield SyncChannel(plain, tcp, peer, port)
+
+
+def _tuned(raw: socket.socket, slack: int) -> socket.socket:
+    raw.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    options = {socket.TCP_NODELAY: 1, socket.TCP_KEEPIDLE: 1, socket.TCP_KEEPINTVL: 1}
+    for option, value in (options | {socket.TCP_USER_TIMEOUT: _DEAD_S * slack * 1000}).items():
+        raw.setsockopt(socket.IPPROTO_TCP, option, value)
+    return raw

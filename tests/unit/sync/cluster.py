@@ -1,0 +1,97 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Sync agents without farmd: real directories, TLS on loopback, and a view that the test sets."""
+
+from __future__ import annotations
+
+import os
+import socket
+import time
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+from farmd.base.clock import boot_ns
+from farmd.config.shared_paths import SharedPath
+from farmd.mirror.connection.keys import make_from_farm
+from farmd.sync.node import SyncNode, SyncWork, ViewSeen
+from farmd.sync.publication import Publication, SyncRequest
+from farmd.sync.sandbox import in_thread
+from farmd.sync.serving import serve
+from farmd.sync.settings import SyncSettings
+from farmd.sync.upkeep import SyncUpkeep
+
+SITE = SharedPath("site")
+
+
+def contents(root):
+    """Every file's text, link's target and directory below `root`."""
+    return {
+        str(one.relative_to(root)): f"-> {os.readlink(one)}" if one.is_symlink() else one.is_dir() or one.read_bytes()
+        for one in root.rglob("*")
+    }
+
+
+class Agent:
+    def __init__(self, settings):
+        self.settings, self.home, self.events = settings, Path(settings.base), []
+        self.site = self.home / "site"
+        self.start()
+
+    def start(self):
+        self.node = SyncNode(self.settings, lambda kind, text, data: self.events.append((kind, data)))
+        self.upkeep = SyncUpkeep(self.node)
+        self.listener = socket.create_server((self.settings.addresses[self.settings.me], self.settings.port))
+        self.serving = in_thread(partial(serve, self.node, self.listener, lambda: None))
+
+    def stop(self):
+        with suppress(OSError):
+            self.listener.shutdown(socket.SHUT_RDWR)
+        self.serving.exception()
+        self.listener.close()
+        with self.node.locked(SyncWork.LOOKING, 30):
+            for tree in self.node.trees.values():
+                tree.live.close()
+
+    def write(self, name, text, path="site"):
+        file = self.home / path / name
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_bytes(text if isinstance(text, bytes) else text.encode())
+        return file
+
+    def do(self, verb="publish", **request):
+        self.steps = []
+        getattr(Publication(self.node, SyncRequest(**request), lambda *step: self.steps.append(step)), verb)()
+        return self.steps
+
+    def look(self):
+        """As the agent does some seconds later."""
+        with self.node.locked(SyncWork.LOOKING, 30):
+            pass
+        self.upkeep.look(time.monotonic() + 20)
+        self.upkeep.survey()
+        return self.upkeep.paths[0] if self.upkeep.paths else None
+
+
+class Cluster:
+    def __init__(self, folder, count, shared, witnesses=()):
+        make_from_farm(folder / "keys", "test", [b"k" * 32])
+        with socket.create_server(("127.0.0.1", 0)) as free:
+            port = free.getsockname()[1]
+        addresses = {f"node{number}": f"127.0.60.{number}" for number in range(1, count + 1)}
+        self.agents = []
+        for name in addresses:
+            home = folder / name
+            home.mkdir(exist_ok=True)
+            places = [str(one) for one in (home, home / "state", home / "kept", folder / "keys/witness", home / "sock")]
+            self.agents.append(Agent(SyncSettings(name, addresses, witnesses, shared, *places, port=port)))
+        self.view(*self.agents)
+
+    def view(self, *members):
+        names = frozenset(one.settings.me for one in members)
+        for one in self.agents:
+            seen = (names, one.node.view.away_ns) if one in members else (frozenset(), boot_ns())
+            one.node.view = ViewSeen(*seen, time.monotonic() + 3600)
+
+    def close(self):
+        for one in self.agents:
+            one.stop()
