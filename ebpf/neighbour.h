@@ -2,7 +2,7 @@
 // ARP and Neighbour Discovery for VIPs. Every node hears the question. The node that owns the asker's bucket
 // (client-ip, group 0) turns the frame into the answer. The answer names the farm's virtual MAC, but its source is the
 // interface's own address, which verdict.h fills in: a switch that learned where the virtual MAC is would stop
-// flooding.
+// flooding. While no node serves group 0, every node with a lease answers: other groups still have clients.
 //
 // In directed delivery the answer names the interface's own address. Neighbours ask one node alone to see whether their
 // entry still holds. That node sends the question on to the owner. The frame then no longer comes from the asker, so
@@ -79,19 +79,20 @@ static __always_inline __be32 load_ipv4(const __u8 *bytes)
 	return address;
 }
 
-// FARM_UNDECIDED if we own the asker's bucket. Else the reason why this node does not answer: `otherwise`, or that it
-// has sent the question on. `asker_mac`: the asker's address as the question names it. Without one (NULL) it is not
-// sent on.
+// FARM_UNDECIDED if we own the asker's bucket, or nobody does. Else the reason why this node does not answer:
+// `otherwise`, or that it has sent the question on. `asker_mac`: the asker's address as the question names it. Without
+// one (NULL) it is not sent on.
 static __always_inline enum farm_reason refuse_asker(struct xdp_md *ctx, const struct farm_table *t,
 						     const struct packet *asker, const __u8 *asker_mac,
 						     enum farm_reason otherwise)
 {
 	__u32 bucket = bucket_of(t, asker, FARM_CLIENT_IP);
 	__u8 state = bucket_state(0, bucket);
+	__u8 owner = *(volatile const __u8 *)&farm_targets[0].owner[bucket & (FARM_BUCKETS - 1)];
 
 	if (lease_over())
 		otherwise = FARM_DROP_LEASE_OVER;
-	else if (state & FARM_OWN)
+	else if (state & FARM_OWN || owner == FARM_NOBODY)
 		return FARM_UNDECIDED;
 	if (!(state & FARM_SEND_ON) || !asker_mac || !came_alone(ctx))
 		return otherwise;

@@ -201,9 +201,9 @@ class Oracle:
         return (Reason.SENT_TO_OWNER, rule, owners[bucket]) if owners[bucket] < 64 else otherwise
 
     def _refuse_asker(self, arrival: Arrival, client: bytes, known: bool, otherwise: Reason) -> None:
-        """Settles a question of somebody whose bucket is not ours; `known`: it says where the asker is."""
+        """Settles a question of somebody whose bucket is another node's; `known`: it says where the asker is."""
         state = self._state(0, client)
-        if self.open and state & OWN:
+        if self.open and (state & OWN or self.routes[0][0][self._asked[1]] == NOBODY):
             return
         settled = Settled(otherwise if self.open else Reason.DROP_LEASE_OVER)
         if state & SEND_ON and known:

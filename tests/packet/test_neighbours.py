@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import closing
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv6Address
 
@@ -19,7 +20,9 @@ from scapy.layers.inet6 import (
 from scapy.layers.l2 import ARP, Dot1AD, Dot1Q, Ether
 from scapy.packet import Packet
 
+from farmd.filter.routes import KernelRoutes
 from farmd.host.frames import neighbour
+from farmd.model.buckets import BUCKETS, NO_OWNERS
 from tests.packet.rig import (
     CLIENT4,
     CLIENT6,
@@ -110,6 +113,19 @@ def test_arp_is_answered_by_the_owner_of_the_askers_bucket(rig: Rig, sender: str
     for state in ("own", "own+fresh"):
         rig.state(state, buckets=bit, groups=(0,))
         assert rig.judge(question).reason == "arp-answered"
+
+
+@pytest.mark.parametrize(("question", "answered"), [(arp(), "arp-answered"), (solicitation(), "nd-answered")])
+def test_every_node_with_a_lease_answers_while_nobody_serves_the_first_group(rig: Rig, question, answered) -> None:
+    rig.state("own", groups=(1,))
+    with closing(KernelRoutes(rig.pin_dir)) as routes:
+        routes.write(0, NO_OWNERS, NO_OWNERS)
+        try:
+            assert rig.judge(question).reason == answered
+            rig.control.renew(0)
+            assert rig.judge(question).reason == "drop-lease-over"
+        finally:
+            routes.write(0, bytes(BUCKETS), bytes(BUCKETS))
 
 
 ARP_OF_OTHERS = {

@@ -23,10 +23,6 @@ def warnings(before: FarmConfig, after: FarmConfig) -> str:
         text += "\n\nKeep the old store running until this change is in force. That needs both servers in the farm"
     if (few := too_few_votes(after)) and ONE_VOTER.matches(few) and few != too_few_votes(before):
         text += f"\n\nWarning: {few.text}\n{few.remedy}"
-    if (only := _only_answerer(after)) and only != _only_answerer(before):
-        text += f"\n\nWarning: only {only} has a weight in group default. If it fails, nobody answers ARP or neighbour "
-        text += "discovery for any VIP, so the other groups lose their clients, too"
-        text += "\nGive a second node a weight in group default; 1 is enough"
     if again := needing_new_engine(before, after):
         names = ", ".join(again)
         text += f"\n\nThese nodes leave the farm and join again, so their connections are reset: {names}"
@@ -44,18 +40,6 @@ def warnings(before: FarmConfig, after: FarmConfig) -> str:
     if ended := given_up(before, after):
         text += f"\n\nNobody will serve this any more, and its connections end: {', '.join(ended)}"
     return text
-
-
-def _only_answerer(config: FarmConfig) -> str:
-    """The one node that tells neighbours where the VIPs are, if other nodes could serve a rule without it; else ""."""
-    answerers = [node for node in config.nodes if config.weights[0].get(node.id)]
-    if len(answerers) != 1 or config.delivery is Delivery.EXTERNAL:
-        return ""
-    others = [node.id for node in config.nodes if node not in answerers]
-    for group in {rule.group for rule in config.rules}:
-        if any(config.groups[group].name in config.single or config.weights[group].get(node) for node in others):
-            return answerers[0].name
-    return ""
 
 
 def weights_warning(now: FarmConfig, after: FarmConfig, view: View | None) -> str:

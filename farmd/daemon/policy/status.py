@@ -47,7 +47,6 @@ from farmd.findings.catalogue.members import (
 )
 from farmd.findings.catalogue.traffic import (
     DRAINED_NODE_SERVES,
-    FIRST_GROUP_UNSERVED,
     GROUP_UNSERVED,
     NO_LISTENER,
     NO_SECOND_DATABASE,
@@ -311,8 +310,7 @@ def _unserved_groups(config: FarmConfig, report: EngineReport) -> Iterator[Findi
         weights = view.weights[group.index]
         is_ordered = all(node in view.drained or not weights[node] for node in view.members)
         if is_ordered and group.name not in modules and not any(view.weight(group.index, one) for one in view.members):
-            answers_arp = group.index == 0 and config.filters  # Only the owners of its buckets do (ebpf/neighbour.h).
-            yield (FIRST_GROUP_UNSERVED if answers_arp else GROUP_UNSERVED)(group=group.name)
+            yield GROUP_UNSERVED(group=group.name)
 
 
 def _membership(

@@ -60,13 +60,8 @@ FILTER_LOST = error(
 GROUP_UNSERVED = error(
     "group-unserved",
     "no node takes new clients of group {group}: each is away, drained or has weight 0",
-    "Run `farmctl undrain NODE` or `farmctl weight NODE 100`",
+    "Run `farmctl undrain NODE` or `farmctl weight NODE 100 --group {group}`",
     runbook="vip-silent",
-)
-FIRST_GROUP_UNSERVED = GROUP_UNSERVED.variant(
-    text=GROUP_UNSERVED.text
-    + ". So nobody answers ARP or neighbour discovery for any VIP, and all groups lose their clients",
-    remedy="Run `farmctl undrain NODE` or `farmctl weight NODE 100 --group {group}`",
 )
 MODULE_UNSERVED = error(
     "module-unserved",

@@ -116,14 +116,6 @@ def test_a_group_whose_clients_no_node_takes_is_an_error() -> None:
     assert "group heavy" in text
 
 
-def test_status_says_that_no_vip_is_found_while_no_node_has_group_default() -> None:
-    view = farms.view()
-    (text,) = problems(farms.report(replace(view, weights=(bytes(len(view.weights[0])), view.weights[1]))))
-    assert text.startswith("error: no node takes new clients of group default: ")
-    assert "nobody answers ARP or neighbour discovery for any VIP" in text
-    assert "`farmctl weight NODE 100 --group default`" in text
-
-
 def test_a_node_with_another_configuration_than_the_one_in_force_says_so_first() -> None:
     view = replace(farms.view(), config_id=ConfigId(1))
     report = farms.report(view, deadline_ns=0)

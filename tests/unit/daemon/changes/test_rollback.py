@@ -15,8 +15,6 @@ import pytest
 from farmd.base.errors import Refused
 from farmd.cli.module.authoring import undo
 from farmd.cluster.engine.config_store import ConfigStore, KeyedConfig
-from farmd.config.farm.values import Delivery
-from farmd.config.module.values import ModuleConfig, ModuleMode
 from farmd.daemon.changes.edits import back_to
 from farmd.daemon.changes.former_ports import note_ports
 from farmd.daemon.changes.requests import ChangeBody
@@ -139,22 +137,6 @@ def test_a_new_heartbeat_port_comes_with_a_warning_of_firewalls() -> None:
     now = farms.config()
     assert "If a firewall blocks UDP port 4900" in warnings(now, replace(now, port=4900))
     assert not warnings(now, now)
-
-
-def test_a_change_warns_if_the_vips_of_other_groups_would_depend_on_one_node() -> None:
-    now, first = farms.config(), {NodeId(0): 100, NodeId(1): 0, NodeId(2): 0}
-    after = replace(now, weights=(first, now.weights[1]))
-    assert "only node1 has a weight in group default. If it fails, nobody answers ARP" in warnings(now, after)
-    assert not warnings(after, after)
-    assert not warnings(now, replace(now, weights=(first, first))), "no other node would serve anyway"
-    assert not warnings(now, replace(now, weights=(first | {NodeId(1): 1}, now.weights[1])))
-    assert "ARP" not in warnings(*(replace(one, delivery=Delivery.EXTERNAL) for one in (now, after)))
-
-
-def test_that_warning_covers_a_module_that_gets_its_weight_when_it_runs() -> None:
-    now = replace(farms.config(), weights=({NodeId(0): 100, NodeId(1): 0}, dict.fromkeys(farms.NODES, 0)))
-    module = ModuleConfig(name="heavy", folder=Path("/nowhere"), mode=ModuleMode.LIGHT)
-    assert "only node1 has a weight in group default" in warnings(now, replace(now, modules=(module,)))
 
 
 def order(cluster: Cluster, **body: Any) -> int:
