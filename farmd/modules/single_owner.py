@@ -2,8 +2,8 @@
 """Which node runs a module of mode `light`: one at a time, and another when that one is lost. Pure.
 
 The view says who has the module's clients, and who cannot have them. All nodes see the same view, so all choose the
-same node without asking each other. Two nodes can start the application if a node comes back in the very moment of a
-takeover. The view then names one of them, and the other stops the application. Clients have one owner all the time.
+same node without asking each other. Two nodes can start the application if a node comes back in the milliseconds before
+the view names the first. The other then stops the application. Clients have one owner all the time.
 """
 
 from __future__ import annotations
@@ -14,7 +14,9 @@ from farmd.model.nodes import NodeId
 from farmd.modules.machine import ModuleState, Readiness, WaitReason
 
 PATIENCE_S = 5.0
-"""How long a node that has lost the others keeps the application running. Its clients go at once, with its lease."""
+"""How long a node that has lost the others keeps the application, frozen. Its clients go at once, with its lease."""
+SUCCESSOR_WAITS_S = 1.0
+"""If the owner has only lost its lease, its farmd has frozen the application within this time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,6 +32,8 @@ class OwnerSeen:
     """Members that have a weight in the module's group."""
     able: frozenset[NodeId] = frozenset()
     """Members that could run it: not drained, the module neither stopped nor broken there."""
+    is_orphaned: bool = False
+    """A node outside the view has the weight, so it has not said that the application has ended there."""
 
 
 @dataclass(slots=True)
@@ -44,6 +48,7 @@ class SingleOwner:
     """This node could run the application if no other node did."""
     _lease_s: float | None = None
     """When this node last had a lease. Before its first lease: when `look` was first called."""
+    _orphaned_s: float | None = None
 
     @property
     def wait_reason(self) -> WaitReason:
@@ -71,8 +76,14 @@ class SingleOwner:
         self._is_able = seen.me in seen.able
         # An owner that cannot run the module any more must give its clients up before another node is chosen.
         chosen = min(seen.owners or seen.able, default=None)
+        if not seen.is_orphaned or seen.owners:
+            self._orphaned_s = None
+        elif self._orphaned_s is None:
+            self._orphaned_s = now_s
         if chosen is None:
             self.why = "no node can run it"
+        elif self._orphaned_s is not None and now_s - self._orphaned_s < SUCCESSOR_WAITS_S:
+            self.why = "it may still run on the node that was lost"
         elif chosen == seen.me:
             self.why = "" if seen.me in seen.able or not seen.able else "another node is chosen to run it"
         else:

@@ -3,9 +3,12 @@
 
 from __future__ import annotations
 
+from itertools import groupby
+
 import pytest
 
 from farmd.lab.farm import Farm
+from farmd.lab.netns import ProcessRole
 from farmd.lab.plan import VIP, VIP6
 from tests.lab.application import PORT, LabModule
 from tests.lab.conftest import MakeFarm
@@ -88,3 +91,38 @@ def test_a_job_without_clients_runs_on_one_node_too(make_farm: MakeFarm) -> None
     farm.lab.kill(first)
     left = [node for node in nodes if node != first]
     farm.wait("another one takes it over", lambda: states(left) == ["ALONE", "SECOND"], seconds=30)
+
+
+_TICKING = """#!/bin/sh
+setsid sh -c 'while :; do echo NODE >>TICKS; sleep 0.05; done' >/dev/null 2>&1 </dev/null &
+"""
+
+
+def test_a_job_never_runs_beside_its_successor(make_farm: MakeFarm) -> None:
+    farm = make_farm(clients=1)
+    nodes, ticks = [host.name for host in farm.lab.plan.serving], farm.lab.plan.directory / "ticks"
+    ticks.touch()
+    for node in nodes:
+        folder = farm.lab.plan.home(farm.lab.plan.host(node)) / "modules" / "job"
+        (folder / "bin").mkdir(parents=True)
+        (folder / "module.toml").write_text('mode = "light"\n')
+        (folder / "bin" / "start_both").write_text(_TICKING.replace("NODE", node).replace("TICKS", str(ticks)))
+        (folder / "bin" / "start_both").chmod(0o755)
+        farm.lab.api(node).reload()
+
+    def turns() -> list[str]:
+        return [node for node, _ in groupby(ticks.read_text().split())]
+
+    def is_settled() -> bool:
+        return sorted(farm.lab.api(node).module("job").data["state"] for node in nodes) == ["ALONE", "SECOND", "SECOND"]
+
+    farm.wait("it runs", lambda: is_settled() and bool(turns()), seconds=60)
+    ticks.write_text("")
+    farm.wait("it ticks", lambda: bool(turns()))
+    for count, lose in enumerate((farm.lab.link_down, lambda node: farm.lab.freeze(node, [ProcessRole.ENGINE])), 2):
+        lose(lost := turns()[-1])
+        farm.wait("another node runs it", lambda count=count: len(turns()) >= count)
+        farm.lab.heal()
+        farm.lab.thaw(lost, [ProcessRole.DAEMON, ProcessRole.ENGINE])
+        farm.wait("the lost node is a standby", is_settled, seconds=60)
+        assert len(turns()) == count, turns()

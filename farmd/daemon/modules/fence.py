@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Tells the kernel's fence (`ebpf/fence.h`) which control groups belong to modules with data, and which check them."""
+"""Tells the kernel's fence (`ebpf/fence.h`) the control groups of modules that run on one node, and of checks."""
 
 from __future__ import annotations
 
@@ -13,6 +13,30 @@ from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, StepResult
 from farmd.filter.fence import LocalPrograms
 from farmd.host import cgroups, systemd
 from farmd.modules.supervisor import ModuleSupervisor
+
+
+class ApplicationGroups:
+    """Finds the control groups of one module's application."""
+
+    def __init__(self, supervisor: ModuleSupervisor, *, is_own: bool) -> None:
+        """`is_own`: leave out the units that a check only watches."""
+        self._supervisor, self._is_own = supervisor, is_own
+        self._folders: dict[str, Path] = {}
+        self._asked: tuple[str, bool | None] | None = None
+
+    async def folders(self) -> list[Path]:
+        """Those of its scripts, and of its units that have run. Raises KernelError where there is no cgroup v2."""
+        supervisor = self._supervisor
+        if self._asked != (start := (supervisor.since, supervisor.serving)):  # Once for each start: systemd is slow.
+            self._asked = start
+            units = supervisor.config.own_units if self._is_own else supervisor.config.units
+            for unit in set(units) - self._folders.keys():
+                try:
+                    if group := (await systemd.show(unit)).cgroup.strip("/"):
+                        self._folders[unit] = cgroups.mount() / group
+                except FarmError:
+                    self._asked = None
+        return [*self._folders.values(), supervisor.scripts.group.path]
 
 
 class ApplicationFence(Controller):
@@ -31,13 +55,12 @@ class ApplicationFence(Controller):
     ) -> None:
         """`write` writes into the kernel."""
         super().__init__()
-        self._supervisors = [supervisor for supervisor in supervisors if supervisor.config.pair is not None]
+        self._supervisors = [supervisor for supervisor in supervisors if supervisor.config.has_one_owner]
         groups = {group.name: group.index for group in config.groups}
         self._by_group = {groups[one.config.name]: one for one in self._supervisors if one.config.name in groups}
         self._write = write
         self._written: LocalPrograms | None = None
-        self._folders: dict[str, Path] = {}
-        self._asked: dict[ModuleSupervisor, tuple[str, bool | None]] = {}
+        self._groups = [ApplicationGroups(one, is_own=one.config.pair is None) for one in self._supervisors]
 
     async def step(self) -> StepResult:
         """Tell the kernel's fence if `programs` has changed."""
@@ -49,15 +72,8 @@ class ApplicationFence(Controller):
 
     async def programs(self) -> LocalPrograms:
         """What the kernel has to know now."""
-        for supervisor in self._supervisors:
-            if self._asked.get(supervisor) != (
-                supervisor.since,
-                supervisor.serving,
-            ):  # Once for each start: systemd is slow.
-                self._asked[supervisor] = supervisor.since, supervisor.serving
-                await self._find_folders(supervisor)
         with suppress(FarmError):  # Without control groups no script runs, and a check looks like any client.
-            folders = (*self._folders.values(), *(supervisor.scripts.group.path for supervisor in self._supervisors))
+            folders = [folder for groups in self._groups for folder in await groups.folders()]
             return LocalPrograms(
                 frozenset(map(_id_of, folders)) - {0},
                 _id_of(cgroups.mount() / cgroups.group_of("self").lstrip("/")) if self._supervisors else 0,
@@ -65,15 +81,6 @@ class ApplicationFence(Controller):
                 frozenset(group for group, supervisor in self._by_group.items() if _may_start(supervisor)),
             )
         return LocalPrograms()
-
-    async def _find_folders(self, supervisor: ModuleSupervisor) -> None:
-        """Note the control groups of the module's units that run. If systemd fails, the next look asks again."""
-        for unit in set(supervisor.config.units) - self._folders.keys():
-            try:
-                if group := (await systemd.show(unit)).cgroup.strip("/"):
-                    self._folders[unit] = cgroups.mount() / group
-            except FarmError:
-                self._asked.pop(supervisor, None)
 
 
 def _may_start(supervisor: ModuleSupervisor) -> bool:

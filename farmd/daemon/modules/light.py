@@ -1,19 +1,23 @@
 # SPDX-License-Identifier: Apache-2.0
 """A module of mode `light`: runs on one node at a time, and another node takes it over.
 
-The owner is the only node with a weight in the module's group. A node takes the weight when its application is healthy.
+The owner is the only node with a weight in the module's group. A node takes the weight when it starts the application.
 It gives the weight up when the application has ended and should not run there any more. A local restart keeps it.
 """
 
 from __future__ import annotations
 
+import asyncio
 import time
 from contextlib import suppress
 
+from farmd.base.clock import boot_ns
 from farmd.base.phrases import listed
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.protocol.values.commands import EventType
 from farmd.config.farm.values import FarmConfig
+from farmd.daemon.modules.fence import ApplicationGroups
+from farmd.daemon.modules.job_freezer import JobFreezer
 from farmd.daemon.modules.services import StraySweep
 from farmd.daemon.modules.shares import own_group
 from farmd.daemon.runtime.controller import Controller, StepResult
@@ -24,6 +28,8 @@ from farmd.modules.outside import EmitWithCause
 from farmd.modules.single_owner import OwnerSeen, SingleOwner
 from farmd.modules.supervisor import ModuleSupervisor
 
+_ANSWER_S = 0.25
+"""An engine that works answers sooner."""
 WILLS = "light"
 """A folder beside the engine's socket. Its files say how to end this node's jobs while farmd does not run."""
 _BEGINS_S = 3.0
@@ -35,7 +41,7 @@ class LightModule(Controller):
 
     name = "light module"
     every_s = 0.5
-    wakes_on = (EventType.VIEW_STARTED,)
+    wakes_on = (EventType.VIEW_STARTED, EventType.LEASE_LOST, EventType.LEASE_REGAINED)
 
     def __init__(
         self, config: FarmConfig, supervisor: ModuleSupervisor, engine: EngineSupervisor, emit: EmitWithCause
@@ -52,6 +58,10 @@ class LightModule(Controller):
         self._seen = OwnerSeen(config.me.id, allowed=False, has_lease=False)
         self._will = config.engine_socket.with_name(WILLS) / supervisor.config.name
         self._strays = StraySweep(supervisor)
+        self._groups, self._freezer = ApplicationGroups(supervisor, is_own=True), JobFreezer()
+        self._is_killed = False
+        self._lease_ends_ns: int | None = None
+        """As the engine said last; None before its first report."""
         self._waits_until_s = time.monotonic() + _BEGINS_S
         supervisor.machine.allowed = False
         supervisor.elsewhere = self._owner
@@ -64,8 +74,29 @@ class LightModule(Controller):
 
     async def step(self) -> StepResult:
         """Follow the view."""
-        await self._step(await self._engine.glance())
+        await self._step(await self._report())
+        self._freezer.follow(await self._groups.folders())
         return StepResult()
+
+    async def _report(self) -> EngineReport:
+        """The engine's report. Freezes the job if there is no lease, or if a silent engine's lease may have ended."""
+        timer = None
+        if self._lease_ends_ns is not None:
+            left_s = max((self._lease_ends_ns - boot_ns()) / 1e9, _ANSWER_S)
+            timer = asyncio.get_running_loop().call_later(left_s, self._freeze)
+        report = await self._engine.glance()  # If this raises, the timer runs on.
+        if timer is not None:
+            timer.cancel()
+        self._lease_ends_ns = report.deadline_ns
+        if not report.has_lease:
+            self._freeze()
+        return report
+
+    def _freeze(self) -> None:
+        """A job that was killed is not frozen again: its stop scripts must run."""
+        machine = self._supervisor.machine
+        if machine.runs and not self._is_killed and (self._lease_ends_ns or 0) <= boot_ns():
+            self._freezer.set_frozen(True)
 
     async def _step(self, report: EngineReport) -> None:
         self._seen = seen = self._observe(report, allowed=self._supervisor.machine.allowed)
@@ -80,9 +111,10 @@ class LightModule(Controller):
             cause = f"{who} is gone" if report.view and not self._before & report.view.members else f"{who} gave it up"
             self._emit_about("module.takes_over", f"takes over: {cause}", cause)
         self._before = seen.owners or self._before
-        self._supervisor.allow(allowed, at_once=False)
+        self._allow(allowed, has_lease=seen.has_lease)
         self._supervisor.note_standby()
-        self._leave_will(self._supervisor.last_will())
+        will = self._supervisor.last_will()
+        self._leave_will(will and self._freezer.kill_commands() + will)
         machine = self._supervisor.machine
         steps_back = machine.rests_for and seen.able - {seen.me}  # farmd lacks the means to start it here.
         able = machine.wanted and not machine.waits_for and not steps_back
@@ -90,13 +122,24 @@ class LightModule(Controller):
             await self._engine.set_health(self._group, is_healthy=bool(able))
         if seen.has_lease:
             # The owner keeps its weight while its job runs. Otherwise: 1. The owner is told to stop and gives up the
-            # weight, but its job needs a minute to end. 2. Another node starts the job beside it. A module without
-            # rules takes the weight as soon as its job starts, because no clients can come too early.
-            begins = allowed and not seen.owners and not self._supervisor.config.rules
+            # weight, but its job needs a minute to end. 2. Another node starts the job beside it. For the same
+            # reason a node takes the weight as soon as its job starts.
+            begins = allowed and not seen.owners
             keeps = machine.runs and (seen.owners == {seen.me} or begins)
             keeps = keeps or (seen.me in seen.owners and able and allowed)
             await own_group(self._engine, self._config, report, self._group, bool(self._supervisor.serving) or keeps)
         await self._strays.look(is_forbidden=self._owner.is_elsewhere, but=self._others)
+
+    def _allow(self, allowed: bool, *, has_lease: bool) -> None:
+        """A frozen job goes on only if it is still this node's. An owner that only gives it up stops it in order."""
+        is_mine = has_lease and (allowed or self._seen.owners == {self._seen.me})
+        kills = self._freezer.is_frozen and not allowed and not is_mine
+        if kills:
+            self._freezer.kill()
+        elif is_mine:
+            self._freezer.set_frozen(False)
+        self._is_killed = not allowed and (kills or self._is_killed)
+        self._supervisor.allow(allowed, at_once=kills)
 
     def _leave_will(self, text: str) -> None:
         """Write down how to end the job without farmd; an empty `text` removes the file.
@@ -124,4 +167,5 @@ class LightModule(Controller):
             able=frozenset(
                 well - view.drained or well
             ),  # If all healthy nodes are drained, one of them runs the module.
+            is_orphaned=any(view.weights[self._group][node] for node in self._names.keys() - view.members),
         )

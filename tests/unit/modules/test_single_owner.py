@@ -23,7 +23,7 @@ from farmd.model.rules import Group
 from farmd.model.view import weights_table
 from farmd.modules.loops import LoopCounter
 from farmd.modules.machine import ModuleMachine
-from farmd.modules.single_owner import PATIENCE_S, OwnerSeen, SingleOwner
+from farmd.modules.single_owner import PATIENCE_S, SUCCESSOR_WAITS_S, OwnerSeen, SingleOwner
 from farmd.modules.supervisor import ModuleSupervisor
 from tests.unit import farms
 from tests.unit.fake_engine import FakeEngine
@@ -78,6 +78,12 @@ def test_a_blink_of_the_network_restarts_nothing_and_a_lost_node_stops() -> None
     assert owner.why == "this node hears no majority of the farm"
 
 
+def test_the_successor_of_a_lost_node_waits_until_the_job_is_frozen_there() -> None:
+    owner, seen = SingleOwner(), OwnerSeen(NodeId(1), False, True, nodes(), nodes(1), is_orphaned=True)
+
+    assert [owner.look(7 + after_s, seen, NAMES) for after_s in (0, 0.5, SUCCESSOR_WAITS_S)] == [False, False, True]
+
+
 class Job:
     """A module of mode `light` on node1 of three, and the view that it works with."""
 
@@ -126,7 +132,7 @@ def test_nobody_else_starts_a_job_before_it_has_ended() -> None:
     job = Job()
     job.machine.start()
     job.machine.finished("", 0.0)
-    assert job.look() == set()
+    assert job.look() == {NodeId(0)}
     assert job.machine.busy is not None
     job.machine.finished("", 0.0)
     job.keeper.serving = True
@@ -170,10 +176,9 @@ def test_what_ends_a_job_without_farmd_is_written_down_while_it_runs(tmp_path: P
     assert not (tmp_path / "light" / "job").exists()
 
 
-def test_a_job_without_clients_is_claimed_before_it_is_well() -> None:
+def test_a_job_is_claimed_before_it_is_well() -> None:
     """1. It needs a minute to start. 2. Meanwhile the first node comes back, and would start it, too."""
     job = Job()
-    job.keeper.config.rules = ()
     job.machine.start()
     job.machine.finished("", 0.0)
     assert job.look() == {NodeId(0)}
