@@ -3,7 +3,7 @@
 
 Such a server still has its files, but hears nobody, because the others have new keys. In a farm of two, a server that
 hears nobody goes on alone. So it first asks its peer for the peer's certificate authority. Each removal makes a new
-authority, so a newer one means that this server is out.
+authority, so a newer one means that this server is out. If the peer is off, `BootConsent` decides.
 """
 
 from __future__ import annotations
@@ -13,10 +13,14 @@ import random
 from contextlib import suppress
 
 from farmd.base.errors import FarmError
-from farmd.config.farm.values import FarmConfig, Member
+from farmd.cluster.engine.report import EngineReport
+from farmd.cluster.engine.settings.engine_config import has_third_vote
+from farmd.config.farm.values import FarmConfig, Member, Profile
+from farmd.daemon.membership.boot_consent import BootConsent
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, ControllerStatus, EmitEvent, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.findings.catalogue.members import NODE_REMOVED
+from farmd.findings.catalogue.two_nodes import WAITS_AFTER_BOOT
 from farmd.joining import caller
 from farmd.joining.certificates import is_later_authority
 from farmd.model.nodes import SILENT
@@ -38,14 +42,23 @@ class Lockout(Controller):
         self.every_s = _POLL_S if len(config.members) == 2 else _CALM_S  # With more, no server goes on alone.
         self._is_out = False
         self._known = asyncio.Event()
+        goes_by_gateway = config.profile is Profile.AVAILABLE and not has_third_vote(config)
+        self._consent = BootConsent(config.state_dir) if goes_by_gateway else None
 
     async def may_be_alone(self) -> bool:
-        """Whether this server is still a member, as far as is known. After farmd's start, waits for the first check."""
+        """Whether this server may take itself for a member. After farmd's start, waits for the first check."""
         await self._known.wait()
-        return not self._is_out
+        return not self._is_out and not self._waits
+
+    @property
+    def _waits(self) -> bool:
+        return self._consent is not None and not self._consent.is_given
 
     async def show(self) -> ControllerStatus:
-        """What a person has to know on a server that is out."""
+        """What a person has to know on a server that is out, or may be."""
+        if self._waits and self._known.is_set() and not self._is_out:
+            others = [member.name for member in self._config.members if member != self._config.me]
+            return ControllerStatus(findings=[WAITS_AFTER_BOOT(me=self._config.me.name, others=others)])
         return ControllerStatus(findings=[NODE_REMOVED()] if self._is_out else [])
 
     async def step(self) -> StepResult:
@@ -61,6 +74,7 @@ class Lockout(Controller):
         report, me = await self._engine.report(), self._config.me
         if any(peer.id != me.id and peer.state not in SILENT for peer in report.peers):
             self._is_out = False
+            self._note(report, meets_peer=True)
             return
         others = [member for member in self._config.members if member != me]
         others = random.sample(others, min(len(others), _ASKED))  # farmd has few threads.
@@ -69,6 +83,13 @@ class Lockout(Controller):
         if is_out and not self._is_out:
             self._emit("cluster.locked-out", NODE_REMOVED().text)
         self._is_out = is_out
+        self._note(report, meets_peer=False in said)
+
+    def _note(self, report: EngineReport, *, meets_peer: bool) -> None:
+        if self._consent is not None and self._is_out:
+            self._consent.revoke()
+        elif self._consent is not None:
+            self._consent.note(meets_peer=meets_peer, has_lease=report.has_lease)
 
     def _is_out_for(self, member: Member) -> bool | None:
         """Whether `member` has a newer authority. None if it does not answer, or the cluster has no authority."""
