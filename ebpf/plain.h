@@ -1,11 +1,13 @@
 // SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)
 // The fast lane takes nearly all traffic: whole TCP and UDP packets without IP options, for which no socket has to be
-// asked. It must decide as farm_judge_ip() does. LONG_WAY: the packet is of another kind, so that function judges it.
+// asked. It must decide as farm_judge_ip() does, except that only it knows probes. LONG_WAY: the packet is of another
+// kind, so that function judges it.
 #ifndef FARM_PLAIN_H
 #define FARM_PLAIN_H
 
 #include "forward.h"
 #include "guard.h"
+#include "probe.h"
 #include "replay.h"
 #include "verdict.h"
 
@@ -46,6 +48,8 @@ static __always_inline int end_plain(struct xdp_md *ctx, enum entry entry, const
 
 	// The hash needs all registers. So clang must not begin with what follows before the hash is done.
 	asm volatile("" : "+r"(bucket), "+r"(rule));
+	if (unlikely(may_be_probe(tcp)) && farm_is_probe(ctx, protocol))
+		return end(ctx, entry, FARM_ACCEPT_OWN, rule->number);
 	state = bucket_state(rule->group, bucket);
 	if (likely(!state)) {
 		watch_plain(ctx, entry, rule, bucket, tcp, protocol);

@@ -38,6 +38,7 @@ from farmd.daemon.network.fence import BalancerFence
 from farmd.daemon.network.firewall import FirewallMonitor
 from farmd.daemon.network.following import InterfaceFollower
 from farmd.daemon.network.host import HostController
+from farmd.daemon.network.service_probes import ServiceProbes
 from farmd.daemon.network.setup import write_ahead
 from farmd.daemon.policy.health import ModuleHere
 from farmd.daemon.runtime.configs import LocalConfigs
@@ -49,6 +50,7 @@ from farmd.filter.control import Filter
 from farmd.filter.lone_fence import LoneFence
 from farmd.host.frames import reach
 from farmd.host.net import listeners
+from farmd.host.vips.early_bind import end_early_bind
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import SILENT, NodeId, Role
 from farmd.model.view import ConfigId, View
@@ -78,6 +80,7 @@ class LocalFarm:
         self._events, self._emit = daemon.events, daemon.emit
         self._telling_filter: asyncio.Task[None] | None = None
         emit, keys = daemon.emit, keys_of(config, configs.current.ring)
+        end_early_bind(config.run_dir)
         fence = filter_ or self._lone_fence()
         registers = Registers(config, keys, daemon.launcher, emit) if Registers.are_here(config) else None
         is_new = fence is not None and fence.fresh_maps
@@ -138,7 +141,10 @@ class LocalFarm:
         daemon.controllers.insert(0, host)  # Problems that clients feel are shown first.
         daemon.add(InterfaceFollower(self._configs.current.config, config.interfaces, daemon.start_again, daemon.emit))
         daemon.add(self._census)
-        daemon.add(FirewallMonitor(config, engine, nodes, daemon.emit, host.served_by_nat))
+        probes = ServiceProbes(config, self._hash_key, engine, self._interfaces, self._served, daemon.emit)
+        if self._filter is not None:
+            daemon.add(probes)
+        daemon.add(FirewallMonitor(config, engine, nodes, daemon.emit, host.served_by_nat, probes.is_probed))
         return host
 
     def _interfaces(self) -> Sequence[InterfaceFacts]:

@@ -1,12 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """Sessions of moved buckets that live on this node without a socket. The filter notes UDP sessions by itself
-(`ebpf/sessions.h`). It is told of TCP connections that NAT passes on."""
+(`ebpf/sessions.h`). It is told of TCP connections that NAT passes on, and of probes (`ebpf/probe.h`)."""
 
 from __future__ import annotations
 
 import socket
 import struct
-from collections.abc import Container, Mapping
+from collections.abc import Collection, Container, Iterator, Mapping
+from contextlib import contextmanager
 from functools import reduce
 from ipaddress import IPv6Address
 from operator import xor
@@ -15,12 +16,13 @@ from pathlib import Path
 from farmd.filter._libbpf import ffi, lib
 from farmd.filter.kernel import Map, kernel_error, open_pin
 from farmd.model.buckets import BUCKETS
-from farmd.model.rules import Address, ClientConnection
+from farmd.model.rules import PROTOCOL_NUMBER, Address, ClientConnection, Protocol
 
 _MOST = int(lib.FARM_SESSIONS)
 _MAPPED = bytes(10) + b"\xff\xff"
 _LASTS_NS = int(lib.FARM_SESSION_S) * 10**9
-
+PROBE_PORTS = range(int(lib.FARM_PROBE_PORT), 1 << 16)
+"""The source ports of probes. They are above the ports that Linux gives to its own clients."""
 
 ANYBODY = IPv6Address(0)
 """An entry with this client and port 0 says that NAT serves a VIP and port: the filter then notes new ones itself."""
@@ -72,6 +74,21 @@ def note(
     return dead
 
 
+@contextmanager
+def admitting(pin_dir: Path, probes: Collection[tuple[Protocol, ClientConnection]], now_ns: int) -> Iterator[None]:
+    """Within this block the filter accepts these probes, whoever owns their buckets. Raises KernelError."""
+    keys = [_key(ends, protocol) for protocol, ends in probes]
+    value = ffi.new("struct farm_session *", {"seen_ns": now_ns, "place": lib.FARM_PROBE_PLACE})
+    with open_pin(Map, pin_dir / "sessions") as pinned:
+        try:
+            if any(lib.bpf_map_update_elem(pinned.fd, key, value, 0) < 0 for key in keys):
+                raise kernel_error("probes", ffi.errno, "cannot be noted")
+            yield
+        finally:
+            for key in keys:
+                lib.bpf_map_delete_elem(pinned.fd, key)
+
+
 def _seen(fd: int, key: object, now_ns: int) -> tuple[int, int]:
     """Where the filter takes a connection to be (`enum farm_whereabouts`), and the number of its last SYN."""
     known = ffi.new("struct farm_session *")
@@ -84,9 +101,9 @@ def _wide(address: Address) -> bytes:
     return address.packed if address.version == 6 else _MAPPED + address.packed
 
 
-def _key(ends: ClientConnection) -> object:
+def _key(ends: ClientConnection, protocol: Protocol = Protocol.TCP) -> object:
     folded = reduce(xor, struct.unpack("=8H", _wide(ends.vip)))  # as find_session() in ebpf/sessions.h does
-    key = ffi.new("struct farm_session_ends *", {"vip": folded, "protocol": socket.IPPROTO_TCP})
+    key = ffi.new("struct farm_session_ends *", {"vip": folded, "protocol": PROTOCOL_NUMBER[protocol]})
     ffi.memmove(ffi.addressof(key, "client"), _wide(ends.client), 16)
     key.client_port, key.vip_port = socket.htons(ends.client_port), socket.htons(ends.vip_port)
     return key

@@ -248,6 +248,14 @@ class MirrorData(TypedDict):
     outside: NotRequired[list[str]]  # Only on a primary without a module: unreplicated folders that links lead to.
 
 
+class ProbeData(TypedDict):
+    """What another node found when it last asked the service of a rule on the answering node, as a client would."""
+
+    rule: str
+    outcome: str
+    """`answered`, `silent`, `refused` or `wrong-source`."""
+
+
 class ServiceData(TypedDict):
     """Whether clients of a rule are served on the answering node, and if not, why."""
 
@@ -380,6 +388,7 @@ class FarmStatus(TypedDict):
     """Where the health URLs of the answering node begin; missing if it serves none."""
     services: NotRequired[list[ServiceData]]
     """What clients of each rule find on the answering node."""
+    probes: NotRequired[list[ProbeData]]
     ports: NotRequired[list[ServiceData]]
     """Ports of this node and of the next node that a firewall closes to other servers, and so perhaps to clients."""
     modules: NotRequired[list[ModuleData]]

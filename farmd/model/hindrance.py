@@ -13,7 +13,7 @@ class Hindrance(IntEnum):
     RECOVERING = 1
     """The node could not serve until a moment ago. It takes clients only if no other node can."""
     NO_LISTENER = 2
-    """Nobody listens on the port of one of the group's rules any more."""
+    """Nobody listens on the port of one of the group's rules any more, or probes get no answer there."""
     NOT_WELL = 3
     """The group's module does not run there, or one of its checks fails."""
     UNATTENDED = 4
@@ -27,7 +27,7 @@ class Hindrance(IntEnum):
 
 MEANINGS = {
     Hindrance.RECOVERING.word: "it has only just recovered",
-    Hindrance.NO_LISTENER.word: "nothing listens there",
+    Hindrance.NO_LISTENER.word: "nothing answers there",
     Hindrance.NOT_WELL.word: "its module is not healthy there",
     Hindrance.UNATTENDED.word: "farmd does not run there",
 }

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_right
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from ipaddress import IPv4Address, IPv6Address
@@ -131,6 +131,21 @@ class Rule:
     def place(self) -> str:
         """Its name and where it leads, for people: `web (192.0.2.100:80)`."""
         return f"{self.name} ({at_port(self.vip, self.ports_text)})"
+
+
+_CONTROL_PORTS = frozenset({21, 69, 135, 554, 990, 2121, 3478, 5060, 5061, 5349})
+"""FTP, TFTP, DCE RPC, RTSP, TURN and SIP: their servers open a further port for each transfer or call."""
+
+
+def with_listeners(rules: Sequence[Rule]) -> list[Rule]:
+    """The rules on whose ports a healthy service always listens.
+
+    That leaves out a range beside the control port of a protocol that opens ports on demand: same VIP, same group.
+    """
+    controls = {(rule.vip, rule.group) for rule in rules if rule.port in _CONTROL_PORTS}
+    on_demand = (rule for rule in rules if len(rule.ports) > 1 and rule.port not in _CONTROL_PORTS)
+    idle = {rule.index for rule in on_demand if (rule.vip, rule.group) in controls}
+    return [rule for rule in rules if rule.index not in idle]
 
 
 def at_port(address: Address | str, port: object) -> str:

@@ -19,7 +19,7 @@ _GONE_S = 1.0
 
 
 class Deputy:
-    """Runs `work`, which never returns, from `begin` to `end`."""
+    """Runs `work`, from `begin` until it returns, or until `end`."""
 
     def __init__(self, work: Callable[[], None] | None) -> None:
         """None: there is nothing to do."""
@@ -34,6 +34,13 @@ class Deputy:
             self._pid = os.fork()
             if not self._pid:
                 _be_child(self._work)
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether it does not run."""
+        if self._pid and os.waitpid(self._pid, os.WNOHANG)[0]:
+            self._pid = 0
+        return not self._pid
 
     def end(self) -> None:
         """End it, if it runs."""

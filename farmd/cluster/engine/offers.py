@@ -134,6 +134,8 @@ class Offers:
         earlier = tuple(config.endpoints for config in self._configs.values())
         self._transport.send_to(now, earlier, self._node.config_status.voters)
         self._channel.listen_to(self._transport.members)
+        usable = (one.settings for key, one in self._configs.items() if key in self._node.config_status.config_ids)
+        self._transport.segment.switch(is_on=any(one.may_be_alone and not one.third_vote for one in usable))
 
     def _endpoints(self) -> list[Endpoints]:
         """The endpoints of the configurations that this node could use."""

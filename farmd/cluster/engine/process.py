@@ -46,6 +46,7 @@ from farmd.cluster.engine.realtime import go_realtime
 from farmd.cluster.engine.report import EngineReport, PeerReport, encode_report
 from farmd.cluster.engine.settings.engine_config import UNWRITTEN, VOTE_WANTED, EngineConfig, name_in
 from farmd.cluster.engine.settings.fingerprint import fingerprint
+from farmd.cluster.engine.stopping import GentleStop
 from farmd.cluster.engine.succession import OPTION, claim, hand_over
 from farmd.cluster.engine.unattended import Unattended
 from farmd.cluster.protocol.core import Node
@@ -68,7 +69,7 @@ from farmd.cluster.protocol.values.commands import (
     WriteTables,
 )
 from farmd.cluster.protocol.values.messages import ClusterMessage, Macs
-from farmd.cluster.protocol.values.requests import Leave
+from farmd.cluster.protocol.values.requests import Leave, Request
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
 from farmd.findings.finding import Finding
@@ -144,6 +145,9 @@ class Engine:
         self._surprise: Exception | None = None
         self._warnings: tuple[Finding, ...] = ()
         self._server = LineServer(config.engine_socket, self._answer)
+        self._gentle = GentleStop(
+            self._node, config.me.id, self._configs, self._request, lambda: self._server.is_called
+        )
         self._unattended = Unattended(
             self._server, self._node, config.me.id, self._configs, self._hinder, self._leave, self._tell, controls
         )
@@ -164,8 +168,8 @@ class Engine:
         await self._server.start()
         self._unattended.watch()
         self._receiver.listen()
-        for number in (signal.SIGTERM, signal.SIGINT):
-            loop.add_signal_handler(number, self._leave)
+        loop.add_signal_handler(signal.SIGTERM, self._gentle.begin)
+        loop.add_signal_handler(signal.SIGINT, self._leave)
         self._warnings = go_realtime()
         for warning in self._warnings:
             log(self._config.me.name, "engine.slow", str(warning))
@@ -224,7 +228,10 @@ class Engine:
         return now
 
     def _leave(self) -> None:
-        self._execute(self._node.request(boot_ns(), Leave()))
+        self._request(Leave())
+
+    def _request(self, request: Request) -> None:
+        self._execute(self._node.request(boot_ns(), request))
 
     def _on_exception(self, _: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         """Handle an uncaught error. In a callback it ends the engine; elsewhere it concerns only a daemon's line."""
@@ -331,6 +338,8 @@ class Engine:
                 self._hinder(arguments["group"], Hindrance.NOT_WELL, arguments["there"], is_ordered=is_ordered)
             case "silent" if self._listeners is not None:
                 self._listeners.examine(arguments["rules"])
+            case "unanswered" if self._listeners is not None:
+                self._listeners.set_unanswered(arguments["rules"])
             case "unwritten":
                 return {"roll": None if (roll := self._node.config_status.unwritten) is None else roll_text(roll)}
             case "written":
@@ -400,8 +409,10 @@ class Engine:
             founded=status.founded,
             voters=status.voters,
             is_asking=status.is_asking,
+            is_stopping=self._gentle.has_begun,
             warnings=self._warnings + self._offers.warnings() + self._receiver.warnings(status.peers),
             missing={} if self._listeners is None else dict(self._listeners.missing),
+            unanswered=None if self._listeners is None else frozenset(self._listeners.unanswered),
             dropped={str(why): count for why, count in self._channel.counters.items()}
             | {"send-errors": self._transport.send_errors},
         )

@@ -84,6 +84,10 @@ class EngineReport:
     voters: RollStatus = field(default_factory=RollStatus)
     is_asking: bool = False
     """A request that this engine got is neither carried out nor given up yet."""
+    unanswered: frozenset[int] | None = None
+    """Rules, by index, that this node gives away because their probes fail. None: this engine cannot do that."""
+    is_stopping: bool = False
+    """The engine was told to stop, and drains its node first."""
 
     @property
     def heard(self) -> set[NodeId]:
@@ -140,6 +144,8 @@ def encode_report(report: EngineReport) -> dict[str, Any]:
         "founded": report.founded,
         "voters": _encode_voters(report.voters),
         "is_asking": report.is_asking,
+        "is_stopping": report.is_stopping,
+        "unanswered": None if report.unanswered is None else sorted(report.unanswered),
     }
 
 
@@ -181,6 +187,8 @@ def decode_report(data: dict[str, Any]) -> EngineReport:
         founded=data["founded"],
         voters=_decode_voters(data["voters"]),
         is_asking=data["is_asking"],
+        is_stopping=data.get("is_stopping", False),
+        unanswered=None if data.get("unanswered") is None else frozenset(data["unanswered"]),
     )
 
 

@@ -46,7 +46,7 @@ class SavedWeights(Controller):
         view, me = report.view, self._config.me.id
         if view is None or not report.started or not self._engine.goes_by_our_config(report):
             return False
-        is_forgotten = me in view.departures.waiting and not self._wants_to_leave()
+        is_forgotten = me in view.departures.waiting and not self._wants_to_leave() and not report.is_stopping
         if is_forgotten:
             await self._engine.request(Depart(me, is_wanted=False))
         if (orders := self._orders(view)) != self._kept:

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Whether the firewall of another server lets clients in.
 
-A server checks its own services over loopback, which every firewall lets through. So each server also connects to the
-next server, as a client would, to find served ports whose packets are dropped. It also asks the previous server what
-that server found out about this one.
+This covers what `service_probes` cannot: the ports of a database on its standby, and nodes that nobody probes, such as
+those of an earlier release. Each server connects to the next server's own address, to find ports whose packets are
+dropped. It also asks the previous server what that server found out about this one.
 
 A firewall may also reject clients. From outside that looks like a service that listens only on the VIP. So the server
 itself decides: it is a firewall if the port refuses the other server, but accepts the server's own connection.
@@ -41,6 +41,7 @@ from farmd.host.firewall.openings import Opening, port_range
 from farmd.host.net.listeners import Listener
 from farmd.model.answers import ProblemData, ServiceData
 from farmd.model.hindrance import Hindrance
+from farmd.model.nodes import NodeId
 from farmd.model.rules import Protocol
 
 _AGAIN_S = 5.0
@@ -91,11 +92,12 @@ class FirewallMonitor(Controller):
         nodes: ClusterNodes,
         emit: EmitEvent,
         by_nat: Callable[[], Sequence[Listener]] = tuple,
+        is_probed: Callable[[NodeId], bool] = lambda _: False,
     ) -> None:
-        """`by_nat` returns the ports that only NAT serves on this server."""
+        """`by_nat` returns the ports that only NAT serves on this server. `is_probed`: see `ServiceProbes`."""
         super().__init__(emit)
         self.routes = (ApiRoute("/v1/firewall", "Firewall", self._examine_firewall, "POST", is_command=False),)
-        self._by_nat = by_nat
+        self._by_nat, self._is_probed = by_nat, is_probed
         self._untested: list[int] = []
         """Ports that NAT passes on for the VIP, but not for this server's own address, which its peer tries."""
         self._config, self._engine, self._nodes = config, engine, nodes
@@ -142,7 +144,8 @@ class FirewallMonitor(Controller):
                 self._emit("port.closed", found["why"], {"member": ring[0].name, "port": port})
         self._closed = frozenset(closed)
         own = self._config.me.addresses[0]
-        ports = sorted({one.port for one in self._by_nat() if ring and one.address.version == own.version})
+        by_nat = self._by_nat() if ring and not self._is_probed(self._config.me.id) else ()
+        ports = sorted({one.port for one in by_nat if one.address.version == own.version})
         errors = {port: await refusal(own, port, _ANSWER_S) for port in ports[:_MOST_PORTS]}
         self._untested = [port for port, error in errors.items() if isinstance(error, ConnectionRefusedError)]
 
@@ -174,7 +177,8 @@ class FirewallMonitor(Controller):
 
     async def _try_ports(self, member: Member) -> tuple[list[int], list[_Refusal]]:
         """The served ports of `member` that drop this server's packets, and those that refuse it."""
-        ports = served_ports(self._config, await self._engine.report(), member)[:_MOST_PORTS]
+        report, is_probed = await self._engine.report(), self._is_probed(member.id)
+        ports = served_ports(self._config, report, member, standby_only=is_probed)[:_MOST_PORTS]
         errors = {port: await refusal(member.addresses[0], port, _ANSWER_S) for port in ports}
         if silent := [port for port, error in errors.items() if is_silence(error)]:
             await asyncio.sleep(_AGAIN_S)
@@ -207,7 +211,9 @@ def others_in_turn(config: FarmConfig, report: EngineReport) -> Sequence[Member]
     return sorted(others, key=lambda member: (member.id < config.me.id, member.id))
 
 
-def served_ports(config: FarmConfig, report: EngineReport, member: Member) -> Sequence[int]:
+def served_ports(
+    config: FarmConfig, report: EngineReport, member: Member, *, standby_only: bool = False
+) -> Sequence[int]:
     """TCP ports on which `member` serves clients of the farm now, as far as it says, or would after a failover.
 
     Nothing listens on a mirror module's standby. But it refuses a connection, where a firewall would drop it.
@@ -221,6 +227,7 @@ def served_ports(config: FarmConfig, report: EngineReport, member: Member) -> Se
             if rule.protocol is Protocol.TCP
             and len(rule.ports) == 1
             and view is not None
+            and not (standby_only and view.weight(rule.group, member.id))
             and (
                 config.groups[rule.group].name in mirrored
                 or (

@@ -16,7 +16,7 @@ from farmd.config.module.values import ModuleConfig
 from farmd.host.net.listeners import Listener
 from farmd.model.nodes import MemberState, Role
 from farmd.model.planes import Planes
-from farmd.model.rules import Address, Rule
+from farmd.model.rules import Address, Rule, with_listeners
 from farmd.modules.machine import ModuleState, Readiness
 
 FARM_PATH = "/health"
@@ -124,11 +124,16 @@ def shared_groups(config: FarmConfig) -> list[int]:
 
 
 def unserved(config: FarmConfig, rules: Sequence[Rule], served: Collection[Listener]) -> tuple[Rule, ...]:
-    """The rules for which nothing listens on this node."""
+    """The rules for which nothing listens on this node, although something should."""
+    expected = {rule.index for rule in with_listeners(config.rules)}
+    idle = {rule.index for rule in config.rules} - expected
     return tuple(
         rule
         for rule in rules
-        if not any(one.takes(rule.protocol, place, rule.ports) for one in served for place in _reached_at(config, rule))
+        if rule.index not in idle
+        and not any(
+            one.takes(rule.protocol, place, rule.ports) for one in served for place in _reached_at(config, rule)
+        )
     )
 
 

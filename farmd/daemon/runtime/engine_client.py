@@ -77,6 +77,10 @@ class EngineClient(ABC):
         """Name the rules for which nothing listens here."""
         await self.ask("silent", rules=sorted(rules))
 
+    async def set_unanswered(self, rules: Iterable[int]) -> None:
+        """Name the rules whose probes fail here and pass elsewhere. Only if `EngineReport.unanswered` is not None."""
+        await self.ask("unanswered", rules=sorted(rules))
+
     async def set_gateway(self, *, answers: bool, asked_ns: int) -> None:
         """Say whether the gateway has answered a question that was sent at `asked_ns`."""
         await self.ask("gateway", reachable=answers, asked_ns=asked_ns)

@@ -41,6 +41,13 @@ FRAMES_DIVERTED = warning(
     "Find out which port of the switch that host is at. If the cause was only a loose cable or a busy server, this "
     "warning ends after about ten seconds",
 )
+HEARTBEAT_PORT_CLOSED = warning(
+    "heartbeat-port-closed",
+    "no heartbeat of {peers} reaches UDP port {port} of this node, so they come in broadcast frames",
+    "Run `farmctl firewall --open` on both nodes. Do that before you add a tiebreaker or a third node",
+    action="firewall",
+    runbook="firewall",
+)
 
 _WAY_BACK = (
     "To give the change up, write `port = {old_port}` into farm.toml and run `farmctl apply`. "
@@ -64,7 +71,7 @@ ENGINE_KINDS = {
     kind.code: kind
     for kind in (
         *(NO_REAL_TIME, NO_PRIORITY, MEMORY_NOT_LOCKED),
-        *(HEARTBEAT_FLOOD, PEER_HAS_OTHER_KEY, PEER_MISNUMBERED, FRAMES_DIVERTED),
+        *(HEARTBEAT_FLOOD, HEARTBEAT_PORT_CLOSED, PEER_HAS_OTHER_KEY, PEER_MISNUMBERED, FRAMES_DIVERTED),
         *(NEW_PORT_SILENT, NEW_PORT_IN_USE),
     )
 }

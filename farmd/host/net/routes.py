@@ -14,6 +14,8 @@ from farmd.base.lack import is_lack, may_be_gone
 from farmd.host.net.dumps import REQUEST, attributes, dump
 from farmd.model.rules import Address
 
+FAR = {4: ip_address("203.0.113.77"), 6: ip_address("2001:db8:ffff::77")}
+"""Addresses for documentation: only a default route leads there."""
 _MESSAGE = struct.Struct("=BBB2xBxBI")
 """`struct rtmsg`: family, prefix lengths of destination and source, protocol, type, flags."""
 _EXPIRES = struct.Struct("=8xi")
@@ -92,13 +94,12 @@ def knows_a_router(version: int) -> bool:
     return any(_way_of(*route) is KernelWay.ROUTER for route in found)
 
 
-def silent_routers(ends: Iterable[tuple[Address, Address]]) -> list[tuple[Address, str]]:
-    """The routers, each with its interface, whose MAC address the kernel has asked for and has not got.
+def next_hops(ends: Iterable[tuple[Address, Address]]) -> list[tuple[Address, int]]:
+    """The routers that the kernel chooses for these pairs of destination and source, each with its interface's index.
 
-    `ends` are pairs of destination and source. Only next hops that the kernel chooses count: IPv6 avoids a FAILED one,
-    and would use it again while it is asked. Raises OSError if it cannot ask.
+    Raises OSError if it cannot ask.
     """
-    routes, hops, silent = {}, set[tuple[bytes, int]](), []
+    routes, hops = {}, set[tuple[bytes, int]]()
     for destination, source in ends:
         with may_be_gone():
             data, start, end = _ask(destination, source, _AS_IN_TABLE)
@@ -110,10 +111,19 @@ def silent_routers(ends: Iterable[tuple[Address, Address]]) -> list[tuple[Addres
                 found = {kind: data[at:to] for kind, at, to in attributes(data, start + _MESSAGE.size, end)}
                 if router := found.get(_GATEWAY) or found.get(_VIA, b"")[2:]:
                     hops.add((router, struct.unpack("=i", found[_INTERFACE])[0]))
-    for router, index in sorted(hops):
+    return [(ip_address(router), index) for router, index in sorted(hops)]
+
+
+def silent_routers(ends: Iterable[tuple[Address, Address]]) -> list[tuple[Address, str]]:
+    """The routers, each with its interface, whose MAC address the kernel has asked for and has not got.
+
+    Only `next_hops` count: IPv6 avoids a FAILED one, and would use it again while it is asked.
+    """
+    silent = []
+    for router, index in next_hops(ends):
         with may_be_gone():
-            if _is_silent(ip_address(router), index):
-                silent.append((ip_address(router), socket.if_indextoname(index)))
+            if _is_silent(router, index):
+                silent.append((router, socket.if_indextoname(index)))
     return silent
 
 

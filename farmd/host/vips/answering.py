@@ -23,7 +23,7 @@ from farmd.config.farm.values import FarmConfig
 from farmd.host.net.addresses import places
 from farmd.host.net.link_ioctl import carrier_of, uses_arp
 from farmd.host.net.netlink import refused
-from farmd.host.net.routes import KernelWay, advertised_s, knows_a_router, silent_routers, way
+from farmd.host.net.routes import FAR, KernelWay, advertised_s, knows_a_router, silent_routers, way
 from farmd.host.vips import setup, unfiltered
 from farmd.model.rules import Address
 
@@ -33,8 +33,6 @@ _BELIEVE_S = 5.0
 """A network manager that sets an interface up again has put its routes back by then."""
 _RENEWED_S = 300.0
 """An advertised route counts when it has outlasted its first lifetime by this much: a router keeps renewing it."""
-_FAR = {4: ip_address("203.0.113.77"), 6: ip_address("2001:db8:ffff::77")}
-"""Addresses for documentation: only a default route leads there."""
 _FILE = "routes.json"
 """In `run_dir`, for the next farmd: the VIPs that have had routes back, and the faults that have lasted."""
 
@@ -150,7 +148,7 @@ class AnswerWatch:
                 continue
             beside = (type(vip)(int(vip) ^ bits) for bits in range(1, len(there) + 2))
             nearby = (way(one, vip) for one in beside if one not in there)
-            near, far = next(nearby), way(_FAR[vip.version], vip)
+            near, far = next(nearby), way(FAR[vip.version], vip)
             if near is KernelWay.NEIGHBOUR:
                 self._had_neighbours.add(vip)
             if far not in (KernelWay.NEIGHBOUR, KernelWay.ROUTER):
@@ -171,18 +169,18 @@ class AnswerWatch:
                 yield AnswerFault(text, step + _or_forget(config))
 
     def _of_routers(self, config: FarmConfig) -> Iterator[AnswerFault]:
-        """Never sure: a router that is down is silent for all nodes, and one of them would get all other clients."""
-        ends = ((_FAR[vip.version], vip) for vip in config.host_vips if vip in self._had_router)
+        """Never sure: a router that is down is silent for all nodes, and only the probes compare them."""
+        ends = ((FAR[vip.version], vip) for vip in config.host_vips if vip in self._had_router)
         for router, name in silent_routers(ends):
             text = f"the router {router} does not answer on {name}, so clients behind it get no answer from this node"
             step = f"Check that router, and its address in `ip -{router.version} route show default table all`"
-            yield AnswerFault(text, f"{step}. If other nodes reach their router, drain this node meanwhile")
+            yield AnswerFault(text, step)
 
     def _is_meant(self, config: FarmConfig, vip: Address, now_s: float) -> bool:
         """Whether the default route of `vip` is the administrator's. Any host can advertise one for a while."""
         if vip.version == 4 or (config.gateway is not None and config.gateway.version == 6):
             return True
-        left_s = advertised_s(_FAR[6], vip)
+        left_s = advertised_s(FAR[6], vip)
         return left_s is None or now_s >= self._counts_at_s.setdefault(vip, now_s + left_s + _RENEWED_S)
 
 

@@ -17,6 +17,7 @@ from farmd.config.farm.values import FarmConfig
 from farmd.host.net.addresses import places
 from farmd.host.net.interfaces import ethernet
 from farmd.host.net.netlink import talk
+from farmd.host.vips.probe_rules import TABLE
 
 _FORGET = "add table inet farmd\ndelete table inet farmd\n"
 _WITHIN_S = 20
@@ -51,8 +52,8 @@ def _through(links: Mapping[int, Any], cards: Set[int]) -> set[int]:
 
 
 def open_again() -> str:
-    """As if `close` had never been called."""
-    return _nft(_FORGET)
+    """As if `close` had never been called. Also removes the table of `probe_rules`."""
+    return _nft(f"{_FORGET}add table {TABLE}\ndelete table {TABLE}\n")
 
 
 def _nft(text: str) -> str:

@@ -6,7 +6,8 @@ after the application's death raises the alarm. A node that has given a group aw
 this module looks for the listener itself until it is back.
 
 Of a rule with several ports some may be unused for good, and a client of such a port is refused. The application is
-gone when nobody listens on any of them: then the rule is given away like one with a single port.
+gone when nobody listens on any of them: then the rule is given away like one with a single port. Ranges
+that are opened on demand, as for passive FTP, are not watched.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from farmd.base.errors import KernelError
 from farmd.cluster.protocol.values.commands import Event, EventType, GuardClients
 from farmd.host.net.listeners import is_served
 from farmd.model.hindrance import Hindrance
-from farmd.model.rules import Address, Protocol, Rule
+from farmd.model.rules import Address, Protocol, Rule, with_listeners
 
 if TYPE_CHECKING:
     from farmd.cluster.engine.kernel.replayer import Replayer
@@ -69,6 +70,8 @@ class ListenerGuard:
         """Ranges with an unused port that a client tried, and when they may raise an alarm again."""
         self.missing: dict[int, int] = {}
         """Rules by index that nobody here listens for any more, and since when (CLOCK_BOOTTIME)."""
+        self.unanswered: set[int] = set()
+        """Rules by index that farmd's probes find unserved here, but served elsewhere. They weigh as missing ones."""
 
     def start(self) -> None:
         """Begin to watch."""
@@ -90,14 +93,23 @@ class ListenerGuard:
 
     def set_rules(self, rules: Sequence[Rule], groups: int) -> None:
         """The filter has these rules and `groups` groups now. Missing rules stay missing, under their new indices."""
+        rules = with_listeners(rules)
+        unanswered = {_service(self._rules[index]) for index in self.unanswered}
+        self.unanswered = {rule.index for rule in rules if _service(rule) in unanswered}
         missing = {_service(self._rules[index]): since_ns for index, since_ns in self.missing.items()}
         self.missing = {rule.index: missing[_service(rule)] for rule in rules if _service(rule) in missing}
         self._forget_quiet()
         self._rules = {rule.index: rule for rule in rules}
-        if missing:
+        if missing or unanswered:
             for group in range(groups):  # Also one that has no rules any more: a module has taken them.
                 self._say(group)
         self._write()
+
+    def set_unanswered(self, rules: Sequence[int]) -> None:
+        """Exactly these rules are `unanswered`."""
+        before, self.unanswered = self.unanswered, self._rules.keys() & set(rules)
+        for group in sorted({self._rules[index].group for index in before ^ self.unanswered}):
+            self._say(group)
 
     def listened(self, rules: Sequence[Rule]) -> set[int]:
         """The indices of those new `rules` for which an application has listened here under the old rules."""
@@ -120,7 +132,7 @@ class ListenerGuard:
         return self._rules[index].group in self._relieved.groups or boot_ns() - self.missing[index] < _RESTART_NS
 
     def _say(self, group: int) -> None:
-        missing = sum(self._rules[index].group == group for index in self.missing)
+        missing = sum(self._rules[index].group == group for index in self.missing.keys() | self.unanswered)
         self._hinder(group, Hindrance.NO_LISTENER, missing)
 
     def _alarmed(self) -> None:

@@ -19,7 +19,7 @@ from farmd.base.errors import PeerError
 from farmd.cluster.engine.net.transport import SocketAddress, Transport
 from farmd.cluster.engine.net.wire import Channel, Dropped, DropReason, Opened, sender_of
 from farmd.cluster.protocol.values.commands import PeerStatus
-from farmd.findings.catalogue.engine import HEARTBEAT_FLOOD, PEER_HAS_OTHER_KEY, PEER_MISNUMBERED
+from farmd.findings.catalogue.engine import HEARTBEAT_FLOOD, HEARTBEAT_PORT_CLOSED, PEER_HAS_OTHER_KEY, PEER_MISNUMBERED
 from farmd.findings.finding import Finding
 from farmd.model.nodes import SILENT, MemberState, NodeId
 
@@ -107,7 +107,7 @@ class Receiver:
         for own in self._transport.take_unbound():
             asyncio.get_running_loop().remove_reader(own)
             own.close()
-        for own in self._transport.sockets:
+        for own in self._transport.readable:
             self._listen_to(own)
 
     def _listen_to(self, own: socket.socket) -> None:
@@ -170,6 +170,9 @@ class Receiver:
             for finding, at_ns, suspect in self._warnings.values()
             if at_ns > now_ns - _REMEMBER_NS and suspect not in heard
         )
+        if self._transport.segment.is_only_way:
+            port = self._transport.sockets[0].getsockname()[1]
+            return (*standing, HEARTBEAT_PORT_CLOSED(peers=list(map(self._name, self._transport.members)), port=port))
         return (*standing, *self._transport.thefts.warnings(now_ns, self._name, peers))
 
     def _refuse(self, own: socket.socket, source: SocketAddress, datagram: bytes, dropped: Dropped) -> None:

@@ -19,6 +19,7 @@ from typing import Any
 from farmd.base.clock import boot_ns
 from farmd.base.errors import KernelError, reason
 from farmd.cluster.engine.net.broadcast import BroadcastFrames, Thefts
+from farmd.cluster.engine.net.segment import SegmentFrames
 from farmd.cluster.engine.net.source_filter import accept_numbered, accept_only
 from farmd.cluster.engine.settings.engine_config import Endpoints
 from farmd.config.farm.values import ClusterConfig
@@ -57,6 +58,7 @@ class Transport:
         self.ask = socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC)
         """For questions to the kernel about interfaces."""
         self._frames = BroadcastFrames()
+        self.segment = SegmentFrames()
         self.thefts = Thefts()
         self._astray: frozenset[NodeId] = frozenset()
         self._me = config.me.id
@@ -136,8 +138,13 @@ class Transport:
 
     @property
     def sockets(self) -> tuple[socket.socket, ...]:
-        """For the event loop's readers."""
+        """The UDP sockets."""
         return tuple(own for _, own in self._sockets.values())
+
+    @property
+    def readable(self) -> tuple[socket.socket, ...]:
+        """For the event loop's readers."""
+        return self.sockets if self.segment.wire is None else (*self.sockets, self.segment.wire)
 
     def network(self, own: socket.socket) -> int:
         """The place of a socket's heartbeat network."""
@@ -156,6 +163,12 @@ class Transport:
                 self._send(own, address, datagram)
                 if peer in self._astray:
                     self._frames.send(own.getsockname(), address, datagram)
+            if peer in self._astray or self.segment.is_needed:
+                self._send_by_segment(datagram)
+
+    def _send_by_segment(self, datagram: bytes) -> None:
+        for address in {address for (address, _), (place, _) in self._sockets.items() if not place}:
+            self.segment.send(address, datagram)
 
     def send_at(self, datagram: bytes, to: NodeId, port: int) -> None:
         """Send to one peer over every network, but only to its port `port`."""
@@ -165,13 +178,20 @@ class Transport:
 
     def reply(self, own: socket.socket, address: SocketAddress, datagram: bytes) -> None:
         """Send to where a datagram came from."""
-        self._send(own, address, datagram)
+        if own is self.segment.wire:
+            self._send_by_segment(datagram)
+        else:
+            self._send(own, address, datagram)
 
     def receive(self, own: socket.socket, limit: int) -> Iterator[tuple[bytes, SocketAddress]]:
         """Up to `limit` waiting datagrams of one socket, each with its source."""
+        if own is self.segment.wire:
+            yield from ((datagram, (source, 0)) for datagram, source in self.segment.receive(limit, self._nodes_at))
+            return
         for _ in range(limit):
             try:
                 yield own.recvfrom(_LARGEST_DATAGRAM)
+                self.segment.note_udp()
             except BlockingIOError:
                 return
             except OSError:
@@ -179,13 +199,14 @@ class Transport:
 
     def drop_backlog(self) -> None:
         """Throw away everything that waits: after a stall it is old news."""
-        for own in self.sockets:
+        for own in self.readable:
             for _ in self.receive(own, _BACKLOG_LIMIT):
                 pass
 
     def close(self) -> None:
         """Close the sockets."""
         self._frames.close()
+        self.segment.close()
         for own in (*self.sockets, *self.take_unbound(), self.ask):
             own.close()
 

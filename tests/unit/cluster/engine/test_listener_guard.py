@@ -238,3 +238,23 @@ def test_a_damaged_file_is_learnt_again(tmp_path: Path, text: str) -> None:
     memory = {}
     ListenerMemory(tmp_path, (ONE,), memory.__setitem__)
     assert memory == {1: True}
+
+
+def test_an_unanswered_rule_weighs_as_a_missing_one_and_keeps_that_under_a_new_index(filter_: FakeGuard) -> None:
+    said: dict[int, int] = {}
+    guard = ListenerGuard(filter_, lambda group, _, count: said.update({group: count}), lambda _: None)
+    guard.set_rules((ONE, UDP), 1)
+
+    guard.set_unanswered([ONE.index, UDP.index, 99])
+    assert said == {0: 2}
+    guard.set_rules((replace(UDP, index=1),), 1)
+    assert (said, guard.unanswered) == ({0: 1}, {1})
+    guard.set_unanswered([])
+    assert said == {0: 0}
+
+
+@pytest.mark.parametrize(("port", "group", "watched"), [(21, 1, {1}), (21, 0, {1, 2}), (80, 1, {1, 2})])
+def test_the_passive_ports_of_ftp_are_not_watched(filter_: FakeGuard, port: int, group: int, watched: set[int]) -> None:
+    ListenerGuard(filter_, lambda *_: None, lambda _: None).set_rules((replace(ONE, port=port, group=group), MANY), 2)
+
+    assert filter_.watched[0] == watched

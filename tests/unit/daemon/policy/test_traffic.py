@@ -50,13 +50,13 @@ def test_who_serves_its_clients_now() -> None:
     assert shown["members"][0]["groups"][0].get("hindrance") == "no-listener"
     assert shown["members"][0]["groups"][0]["effective_weight"] == 0
     assert shown["members"][0]["groups"][1]["effective_weight"] == 100
-    assert "node1 gets no new clients of group default (nothing listens there)" in unhealthy(shown)
+    assert "node1 gets no new clients of group default (nothing answers there)" in unhealthy(shown)
 
 
 def test_what_the_others_say_of_it() -> None:
     (problem,) = (one for one in status(report({N2: GONE}, {}))["problems"] if "cannot serve" in one["text"])
     what, who = problem["text"].split("; ")
-    assert what == "node2 cannot serve new clients of group default: nothing listens there"
+    assert what == "node2 cannot serve new clients of group default: nothing answers there"
     assert who == "clients are served by node1 and node3"
 
 
@@ -92,7 +92,7 @@ def test_an_application_that_is_dead_everywhere_is_one_problem() -> None:
         f"nothing listens on web and web6 on node1, node2 and node3 since {since} UTC: new clients are refused"
     )
     assert [one for one in unhealthy(shown) if "default" in one] == [
-        "no server can serve all of group default (nothing listens there)"
+        "no server can serve all of group default (nothing answers there)"
     ]
     for owner in farms.NODES:
         assert refusal(farms.config(), told, farms.config().rules[0], owner).endswith("so the client is refused; ")

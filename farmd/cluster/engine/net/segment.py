@@ -1,0 +1,96 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Carries the datagrams of two nodes in Ethernet frames of farmd's own type, which no IP firewall sees.
+
+With the profile `available` a node that hears nothing serves everything. So if a firewall closed the heartbeat port,
+both would serve, and reset each other's connections. Other clusters do not use this: there a quorum decides, and a node
+that a firewall cuts off should be given up.
+"""
+
+from __future__ import annotations
+
+import socket
+import struct
+from collections.abc import Container, Iterator
+from contextlib import suppress
+from ipaddress import IPv6Address, ip_address
+
+from farmd.base.clock import boot_ns
+from farmd.base.errors import KernelError
+from farmd.host.frames.neighbour import ETH_P_FARM
+from farmd.host.frames.packet_filter import LOAD_WORD, accept_if, attach
+from farmd.host.net.addresses import interface_of
+
+_HEAD = struct.Struct("!4s?16sH")
+"""The tag; whether the sender gets no UDP; the sender's address; the length of the datagram, as frames are padded."""
+_TAG = b"fhb1"
+_EVERYBODY = b"\xff" * 6
+_LARGEST = 2048
+_SILENT_NS = 3_000_000_000
+"""Several heartbeats of any timing. Until then the protocol itself asks for other ways: see `Peer.is_astray`."""
+
+
+class SegmentFrames:
+    """Needs CAP_NET_RAW; without it nothing is sent or heard."""
+
+    def __init__(self) -> None:
+        self.wire: socket.socket | None = None
+        self._is_on = False
+        self._udp_ns = boot_ns()
+        self._frame_ns = self._wanted_ns = -_SILENT_NS
+
+    def switch(self, *, is_on: bool) -> None:
+        """Use frames, or not. The socket stays open: to close it takes the kernel tens of milliseconds."""
+        self._is_on = is_on
+        if is_on and self.wire is None:
+            with suppress(OSError):
+                self.wire = socket.socket(
+                    socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK, socket.htons(ETH_P_FARM)
+                )
+                attach(self.wire, list(accept_if([(LOAD_WORD, 0, int.from_bytes(_TAG))])))
+
+    def note_udp(self) -> None:
+        """A datagram of the peer has come the ordinary way."""
+        self._udp_ns = boot_ns()
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether one of the two nodes gets no UDP from the other."""
+        return self._lacks_udp or boot_ns() - self._wanted_ns < _SILENT_NS
+
+    @property
+    def is_only_way(self) -> bool:
+        """Whether the peer is heard, but by frames alone."""
+        return self._lacks_udp and boot_ns() - self._frame_ns < _SILENT_NS // 2 and self._frame_ns > self._udp_ns
+
+    @property
+    def _lacks_udp(self) -> bool:
+        return boot_ns() - self._udp_ns > _SILENT_NS
+
+    def send(self, source: str, datagram: bytes) -> None:
+        """Send on the interface that has the address `source`."""
+        if self._is_on and self.wire is not None:
+            own = ip_address(source)
+            wide = own.packed if own.version == 6 else bytes(10) + b"\xff\xff" + own.packed
+            with suppress(OSError, KernelError):  # The interface is down or gone.
+                frame = _HEAD.pack(_TAG, self._lacks_udp, wide, len(datagram)) + datagram
+                self.wire.sendto(frame, (interface_of(own), ETH_P_FARM, 0, 0, _EVERYBODY))
+
+    def receive(self, limit: int, peers: Container[str]) -> Iterator[tuple[bytes, str]]:
+        """The datagrams from `peers` among the next `limit` frames, each with its source address."""
+        assert self.wire is not None  # The event loop has found it readable.
+        for _ in range(limit):
+            try:
+                frame = self.wire.recv(_LARGEST).ljust(_HEAD.size)
+            except OSError:
+                return
+            _, lacks_udp, wide, length = _HEAD.unpack_from(frame)
+            source = str(IPv6Address(wide).ipv4_mapped or IPv6Address(wide))
+            if self._is_on and source in peers:
+                self._frame_ns = boot_ns()
+                self._wanted_ns = self._frame_ns if lacks_udp else self._wanted_ns
+                yield frame[_HEAD.size : _HEAD.size + length], source
+
+    def close(self) -> None:
+        """Send and hear no more."""
+        if self.wire is not None:
+            self.wire.close()

@@ -1,0 +1,85 @@
+# SPDX-License-Identifier: Apache-2.0
+"""An engine that is told to stop, as by `systemctl restart 'farm*'`, drains its node before it leaves the cluster.
+
+farmd may have been stopped already, so a child of the engine watches the connections.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Collection, Mapping
+
+from farmd.base.clock import boot_ns
+from farmd.cluster.engine.deputy import Deputy
+from farmd.cluster.engine.settings.engine_config import EngineConfig
+from farmd.cluster.engine.unattended import has_data
+from farmd.cluster.protocol.core import Node
+from farmd.cluster.protocol.values.requests import PROMPT_NS, Depart, Leave, Request
+from farmd.host.net import conntrack, sockets
+from farmd.model.nodes import NodeId
+from farmd.model.rules import Address
+from farmd.model.view import ConfigId
+
+DRAIN_NS = 25_000_000_000
+"""As before a reboot."""
+_LOOK_S = 0.1
+
+
+class GentleStop:
+    """Drains, waits for the connections, and leaves."""
+
+    def __init__(
+        self,
+        node: Node,
+        me: NodeId,
+        configs: Mapping[ConfigId, EngineConfig],
+        request: Callable[[Request], None],
+        has_daemon: Callable[[], bool],
+    ) -> None:
+        self._node, self._me, self._configs = node, me, configs
+        self._request, self._has_daemon = request, has_daemon
+        self._began_ns: int | None = None
+        self._watcher: Deputy | None = None
+
+    @property
+    def has_begun(self) -> bool:
+        """Whether this node waits to leave."""
+        return self._began_ns is not None
+
+    def begin(self) -> None:
+        """Stop in order; at once if this was asked before."""
+        if self.has_begun or not self._may_wait():
+            self._request(Leave())
+            return
+        self._began_ns = boot_ns()
+        self._request(Depart(self._me))
+        self._look(self._began_ns)
+
+    def _may_wait(self) -> bool:
+        """Without another member a drain moves nobody. Without farmd a database moves only when this node is gone."""
+        view = self._node.view
+        config = self._configs.get(view.config_id)
+        if config is None or self._me not in view.members or len(view.members & config.settings.nodes) < 2:
+            return False
+        return self._me in config.settings.nodes and (self._has_daemon() or not self._has_data())
+
+    def _has_data(self) -> bool:
+        return has_data(self._node.view, self._me, self._configs)
+
+    def _look(self, began_ns: int) -> None:
+        view, waited_ns = self._node.view, boot_ns() - began_ns
+        if self._watcher is None and self._me in view.drained and self._may_wait():
+            vips = {rule.vip for rule in self._configs[view.config_id].rules}
+            self._watcher = Deputy(lambda: _await_no_connections(vips))
+            self._watcher.begin()
+        is_done = waited_ns > PROMPT_NS if self._watcher is None else self._watcher.has_ended and not self._has_data()
+        if is_done or waited_ns > DRAIN_NS or not self._may_wait():
+            self._request(Leave())
+        else:
+            asyncio.get_running_loop().call_later(_LOOK_S, self._look, began_ns)
+
+
+def _await_no_connections(vips: Collection[Address]) -> None:
+    while any(not one.lingering for one in sockets.connections(vips)) or any(conntrack.all_passed_on(vips).values()):
+        time.sleep(5 * _LOOK_S)

@@ -1,0 +1,181 @@
+# SPDX-License-Identifier: Apache-2.0
+"""How nodes ask each other for probes, and tell each other the results.
+
+They talk in sealed Ethernet frames, because the firewall under test may close every port. A node of a release without
+probes sends no such frames, so nobody asks it, and nobody takes it for better or worse.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import hmac
+import json
+import secrets
+import socket
+import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from ipaddress import ip_address
+from typing import Any
+
+from farmd.base.tasks import Tasks
+from farmd.config.farm.values import FarmConfig
+from farmd.host.frames import client_probe
+from farmd.host.frames.client_probe import ClientProbe, Outcome
+from farmd.host.frames.neighbour import ETH_P_FARM
+from farmd.host.frames.packet_filter import LOAD_WORD, accept_if, hear
+from farmd.model.interfaces import InterfaceFacts
+from farmd.model.nodes import NodeId
+from farmd.model.rules import Address, ClientConnection, Rule
+
+MOST_PROBES = 48
+"""In one request, which must fit into a frame."""
+_MOST_FAILED = 8
+_MOST_ADDRESSES = 4
+_TAG, _SEAL, _BODY = slice(14, 18), slice(18, 34), slice(34, None)
+_EVERYBODY = b"\xff" * 6
+_FRAME_BYTES, _AT_ONCE = 2048, 64
+_FRESH_S = 6.0
+_ANSWER_S = 1.0
+
+
+@dataclass(frozen=True, slots=True)
+class ProbePeer:
+    """What another node has said last on one of this node's interfaces. Subjects: see `probe_verdict`."""
+
+    node: NodeId
+    interface: str
+    mac: bytes
+    addresses: tuple[Address, ...]
+    passed: frozenset[int]
+    suspect: frozenset[int]
+    failed: Mapping[int, Outcome]
+    heard_s: float
+
+
+class ProbePeers:
+    """This node's end of the talk. It carries out the others' requests by itself."""
+
+    def __init__(self, config: FarmConfig, key: bytes, on_news: Callable[[frozenset[int]], None]) -> None:
+        """`key` is a secret of the nodes. `on_news` is called for a new peer, and with a peer's new suspects."""
+        self._config, self._on_news = config, on_news
+        self._rules = {rule.index: rule for rule in config.rules}
+        # Messages name rules by index, so a node with other rules must not understand them.
+        rules = " ".join(f"{rule.index}={rule.served_at}" for rule in config.rules)
+        self._key = hashlib.blake2b(rules.encode(), key=key, person=b"farmd probes").digest()
+        self._tag = b"fp" + hashlib.blake2b(self._key).digest()[:2]
+        self._run, self._sent = secrets.randbits(48), 0
+        self._newest: dict[tuple[str, int], int] = {}
+        self._wires: dict[InterfaceFacts, socket.socket] = {}
+        self._peers: dict[tuple[NodeId, str], ProbePeer] = {}
+        self._waiting: dict[int, asyncio.Future[list[Outcome]]] = {}
+        self._tasks = Tasks()
+
+    @property
+    def heard(self) -> list[ProbePeer]:
+        """The nodes that have spoken lately."""
+        since_s = time.monotonic() - _FRESH_S * self._config.timing.slack
+        return [peer for peer in self._peers.values() if peer.heard_s > since_s]
+
+    def listen(self, links: Sequence[InterfaceFacts]) -> None:
+        """Talk on `links` from now on. Raises KernelError."""
+        for link in self._wires.keys() - set(links):
+            asyncio.get_running_loop().remove_reader(wire := self._wires.pop(link))
+            wire.close()
+        for link in set(links) - self._wires.keys():
+            ours = accept_if([(LOAD_WORD, _TAG.start, int.from_bytes(self._tag))])
+            self._wires[link] = hear(link.name, ETH_P_FARM, list(ours))
+            asyncio.get_running_loop().add_reader(self._wires[link], self._read, link)
+
+    def close(self) -> None:
+        """Talk no more."""
+        self._tasks.cancel()
+        self.listen(())
+
+    def announce(
+        self,
+        addresses: Mapping[str, Sequence[Address]],
+        passed: Iterable[int],
+        suspect: Iterable[int],
+        failed: Mapping[int, Outcome],
+    ) -> None:
+        """Tell all nodes how this one fares, and from which `addresses` it can probe on each interface."""
+        said = {"passed": _bits(passed), "suspect": _bits(suspect), "failed": sorted(failed.items())[:_MOST_FAILED]}
+        for link in self._wires:
+            own = addresses.get(link.name, ())
+            some = [one for version in (4, 6) for one in [a for a in own if a.version == version][:_MOST_ADDRESSES]]
+            self._send(link, _EVERYBODY, said | {"addresses": list(map(str, some))})
+
+    async def ask(self, peer: ProbePeer, source: Address, ports: Mapping[Rule, int]) -> list[Outcome] | None:
+        """Have `peer` probe each rule here, from `source` and the rule's port in `ports`. None: it has not done so."""
+        request = secrets.randbits(48)
+        self._waiting[request] = answer = asyncio.get_running_loop().create_future()
+        probes = [(rule.index, port) for rule, port in ports.items()]
+        try:
+            for link in (link for link in self._wires if link.name == peer.interface):
+                self._send(link, peer.mac, {"request": request, "source": str(source), "probes": probes})
+            await asyncio.wait([answer], timeout=2 * _ANSWER_S * self._config.timing.slack)
+        finally:
+            del self._waiting[request]
+        return answer.result() if answer.done() else None
+
+    def _read(self, link: InterfaceFacts) -> None:
+        with suppress(OSError):  # Nothing more is there, or the interface is down.
+            for _ in range(_AT_ONCE):
+                frame = self._wires[link].recv(_FRAME_BYTES)
+                if hmac.compare_digest(frame[_SEAL], self._seal(frame[:12], frame[_BODY])):
+                    self._hear(link, frame[:6], frame[6:12], json.loads(frame[_BODY]))
+
+    def _hear(self, link: InterfaceFacts, to: bytes, mac: bytes, said: dict[str, Any]) -> None:
+        node, run = NodeId(said["node"]), (link.name, said["run"])
+        is_new = run not in self._newest
+        if node == self._config.me.id or to not in (link.mac, _EVERYBODY) or said["n"] <= self._newest.get(run, 0):
+            return
+        self._newest[run] = said["n"]
+        if "probes" in said:
+            self._tasks.start(self._probe(link, mac, said))
+        elif (answer := self._waiting.get(said.get("request", 0))) is not None and not answer.done():
+            answer.set_result(list(map(Outcome, said["outcomes"])))
+        elif "passed" in said:
+            before = self._peers.get((node, link.name))
+            failed = {subject: Outcome(outcome) for subject, outcome in said["failed"]}
+            subjects = _subjects(said["passed"]), _subjects(said["suspect"])
+            addresses = tuple(map(ip_address, said["addresses"]))
+            peer = ProbePeer(node, link.name, mac, addresses, *subjects, failed, time.monotonic())
+            self._peers[node, link.name] = peer
+            if (news := peer.suspect - (before.suspect if before else frozenset())) or is_new:
+                self._on_news(news)
+
+    async def _probe(self, link: InterfaceFacts, mac: bytes, said: dict[str, Any]) -> None:
+        source = ip_address(said["source"])
+        probes = [probe_of(self._rules[index], source, port) for index, port in said["probes"]]
+        with suppress(OSError):  # Without an answer the other node learns nothing, which is right.
+            outcomes = await client_probe.ask(probes, link.name, mac, _ANSWER_S * self._config.timing.slack)
+            self._send(link, mac, {"request": said["request"], "outcomes": outcomes})
+
+    def _send(self, link: InterfaceFacts, to: bytes, said: Mapping[str, object]) -> None:
+        self._sent += 1
+        head = {"node": self._config.me.id, "run": self._run, "n": self._sent}
+        body = json.dumps({**head, **said}, separators=(",", ":")).encode()
+        frame = to + link.mac + ETH_P_FARM.to_bytes(2) + self._tag + self._seal(to + link.mac, body) + body
+        with suppress(OSError, KeyError):  # The interface is down, full or gone.
+            self._wires[link].send(frame)
+
+    def _seal(self, macs: bytes, body: bytes) -> bytes:
+        return hashlib.blake2b(macs + body, digest_size=16, key=self._key).digest()
+
+
+def probe_of(rule: Rule, source: Address, port: int) -> ClientProbe:
+    """The probe of a rule with one port."""
+    return ClientProbe(rule.protocol, ClientConnection(source, port, rule.vip, rule.port))
+
+
+def _bits(subjects: Iterable[int]) -> str:
+    return f"{sum(1 << subject for subject in subjects):x}"
+
+
+def _subjects(bits: str) -> frozenset[int]:
+    number = int(bits, 16)
+    return frozenset(subject for subject in range(number.bit_length()) if number >> subject & 1)

@@ -1,0 +1,74 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The nftables rules that keep probes (`farmd.host.frames.client_probe`) from disturbing this host.
+
+- A UDP service that farmd cannot talk to must not see the probe. So the last chain, behind every firewall, notes the
+  probe's port and drops it.
+- The answers to this host's probes come from a VIP, which it has itself. With `log_martians` the kernel would log each.
+
+A host that needs neither gets no table.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection
+
+from farmd.base.errors import KernelError
+from farmd.base.net import sysctl
+from farmd.host import command
+from farmd.host.frames.client_probe import DNS_PORT, PAYLOAD, SEQUENCE
+from farmd.model.rules import ports_text
+
+TABLE = "inet farmd-probes"
+_LAST = 2_000_000_000
+_WITHIN_S = 5.0
+
+
+class ProbeRules:
+    """Keeps the table in place. Every method raises KernelError if nftables fails."""
+
+    def __init__(self, ports: range, interfaces: Collection[str], *, has_udp: bool) -> None:
+        """`ports`: those that probes come from. `has_udp`: some probes are not answerable."""
+        self._ports, self._interfaces, self._has_udp = ports_text(ports), interfaces, has_udp
+        self._loaded = ""
+
+    async def prepare(self) -> None:
+        """Before each round: forget the arrivals, and load the table again if a firewall's reload has removed it."""
+        logs = any(sysctl.read(f"ipv4/conf/{name}/log_martians") for name in ("all", *self._interfaces))
+        chains = self._sink() * self._has_udp + self._quiet() * logs
+        if chains and (chains != self._loaded or (await _nft(f"flush set {TABLE} arrived")).status):
+            table = f"table {TABLE} {{ set arrived {{ type inet_service; flags dynamic; size 256; }}\n{chains}}}"
+            await _must(f"add table {TABLE}\ndelete table {TABLE}\n{table}")
+            self._loaded = chains
+
+    async def arrived(self) -> set[int]:
+        """The client ports of the probes that have passed the firewall since `prepare`."""
+        said = json.loads(await _must(f"list set {TABLE} arrived"))["nftables"]
+        return {port for one in said for port in one.get("set", {}).get("elem", ())}
+
+    def _sink(self) -> str:
+        probe = f"udp sport {self._ports} udp length {8 + len(PAYLOAD)} @th,64,{8 * len(PAYLOAD)} 0x{PAYLOAD.hex()}"
+        rule = f"{probe} add @arrived {{ udp sport }} drop"
+        return "".join(
+            f"chain probes-{hook} {{ type filter hook {hook} priority {_LAST}; {rule}; }}\n"
+            for hook in ("input", "forward")
+        )
+
+    def _quiet(self) -> str:
+        tcp = f"tcp dport {self._ports} tcp ackseq {SEQUENCE + 1} drop"
+        dns = f"udp sport {DNS_PORT} udp dport {self._ports} @th,64,16 {SEQUENCE >> 16} drop"
+        return f"chain answers {{ type filter hook prerouting priority -400; {tcp}; {dns}; }}\n"
+
+
+async def _nft(text: str) -> command.CommandEnd:
+    try:
+        return await command.run(["nft", "--json", text], "Install nftables", _WITHIN_S)
+    except TimeoutError as error:
+        raise KernelError("nft", f"it did not end within {_WITHIN_S:g} s", "See `nft list ruleset`") from error
+
+
+async def _must(text: str) -> str:
+    end = await _nft(text)
+    if end.status:
+        raise KernelError(f"nftables table {TABLE}", end.trouble, "See `nft list ruleset`")
+    return end.output
