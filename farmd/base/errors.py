@@ -129,6 +129,11 @@ class Problem:
         return f"{self.file}:{self.line}:{self.column}" if self.line else self.file
 
 
+def file_of(place: str) -> str:
+    """The file of a `Problem.place`, which is the subject of a ConfigError, also from another process."""
+    return re.sub(r":\d+:\d+$", "", place)
+
+
 class ConfigError(FarmError):
     """A configuration that was refused whole, with every problem found in it."""
 

@@ -50,6 +50,21 @@ def with_node_name(node: str, text: str) -> str:
     return re.sub(r"\bthis (node|server)\b", node, text).replace("this copy", f"{node}'s copy")
 
 
+def sentences_of(text: str) -> list[str]:
+    """The sentences of any text, without their full stops."""
+    return text.removesuffix(".").split(". ")
+
+
+def without_details(clause: str) -> str:
+    """What stands before the first colon."""
+    return clause.partition(":")[0]
+
+
+def said_of(subject: str, clause: str) -> str:
+    """One clause: `subject` takes the place of a leading "it", or stands before a colon."""
+    return f"{subject}{clause[2:]}" if clause.startswith("it ") else f"{subject}: {clause}"
+
+
 def last_line(output: bytes) -> str:
     """What a program said last, mostly why it ended; "" if it said nothing."""
     # A power cut may leave zeros in a log, in place of its last lines.

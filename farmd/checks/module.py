@@ -5,19 +5,19 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from farmd.checks.probe import CheckFailed, ModuleProbe
+from farmd.checks.probe import CheckFailed, ModuleProbe, OtherModule
 
 
 class ModuleStateCheck(ModuleProbe):
     """For modules that need each other."""
 
-    def __init__(self, name: str, state: Callable[[str], str]) -> None:
+    def __init__(self, name: str, state: Callable[[str], OtherModule]) -> None:
         self._name = name
         self._state = state
 
     async def look(self) -> str:
         """The other module's state, if that module is ready."""
-        state = self._state(self._name)
-        if not state.endswith("(Ready)"):
-            raise CheckFailed(f"module {self._name} is {state}")
-        return f"module {self._name} is {state}"
+        other = self._state(self._name)
+        if not other.is_ready:
+            raise CheckFailed(f"module {self._name} is {other.state}")
+        return f"module {self._name} is {other.state}"

@@ -43,13 +43,22 @@ class BrokenCheck(ModuleProbe):
 
 
 @dataclass(frozen=True, slots=True)
+class OtherModule:
+    """What a check may know of another module on this node."""
+
+    state: str
+    """For people: `UP (Ready)`."""
+    is_ready: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class CheckContext:
     """What checks may need of the module that they belong to."""
 
     scripts: Path = Path()
     environment: Mapping[str, str] = field(default_factory=dict)
-    module_state: Callable[[str], str] = lambda _: "STOP (NotReady)"
-    """A module's name -> its state on this node, such as `UP (Ready)`."""
+    module_state: Callable[[str], OtherModule] = lambda _: OtherModule("STOP (NotReady)")
+    """A module's state on this node, by its name."""
     group: ControlGroup = field(default_factory=lambda: ControlGroup("checks"))
     """The control group in which the check's script runs, and nothing else."""
     reached: Callable[[str], str] = lambda host: host

@@ -178,6 +178,6 @@ def on_all(session: Session, verb: Callable[[Session], None]) -> None:
 
 def _lacks_module(error: NotFound) -> bool:
     from farmd.findings.catalogue.module_commands import NO_SUCH_MODULE
+    from farmd.findings.legacy import is_missing_module
 
-    # A node of an earlier release sends no code.
-    return NO_SUCH_MODULE.matches(error) if error.finding else error.subject.startswith("module ")
+    return NO_SUCH_MODULE.matches(error) or is_missing_module(error)

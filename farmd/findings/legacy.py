@@ -1,18 +1,22 @@
 # SPDX-License-Identifier: Apache-2.0
 """Recognizes the sentences of peers, engines, agents and stored files of the first release, which have no codes.
 
-No other code may read a sentence. This file can go when that release can no longer be upgraded from.
+No other code may depend on a sentence's words. A function can go when that release can no longer be upgraded from,
+unless it reads what users have stored.
 """
 
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
+from typing import Any
 
 from farmd.base.errors import FarmError, option_to
 from farmd.findings.catalogue.network import ENGINE_WARNING
 from farmd.findings.finding import Finding
 from farmd.model.agent_status import AgentStatus, PromotionAdvice
 from farmd.model.answers import ProblemData
+from farmd.model.storydata import StoryData
 
 _FOR_MODULES = (
     (r"; choose which to give up, .*? there", "; `farmctl status` names the steps for its module"),
@@ -79,3 +83,51 @@ def has_failed_too_often(trouble: str) -> bool:
 def is_refused_takeover(text: str) -> bool:
     """Whether an event `module.refused` without the value `verb` tells of a takeover."""
     return "cannot take over" in text
+
+
+def cause_of_refusal(text: str) -> str:
+    """The cause of an event `module.refused` without the value `cause`."""
+    return text.partition(": ")[2]
+
+
+def former_owners(cause: str) -> list[str]:
+    """Includes the nodes that an event `module.takes_over` without the value `former_owners` names."""
+    return cause.split()
+
+
+def waits_for_module(cause: str, module: str) -> bool:
+    """Whether an event without the value `needs` blames `module`."""
+    return f"module {module} is" in cause
+
+
+def completed_story(story: StoryData) -> StoryData:
+    """A story, with the keys that the first release did not store."""
+    if "present" in story:
+        return story
+    text = story["text"]
+    present = re.search(r" It (is not healthy yet|does not serve there yet).*", text, re.DOTALL)
+    left = re.fullmatch(r"(\S+) (gave its clients away|was rebooted)", story.get("cause", ""))
+    return {
+        **story,
+        "present": present[0] if present else "",
+        "departed": left[1] if left else "",
+        "was_rebooted": left is not None and left[2] == "was rebooted",
+    }
+
+
+def is_missing_module(error: FarmError) -> bool:
+    """Whether a NotFound without a finding is about a module."""
+    return not error.finding and error.subject.startswith("module ")
+
+
+def is_about_image(error: FarmError) -> bool:
+    """Whether an agent could not copy the files into the image."""
+    return not error.finding and error.subject == "the image"
+
+
+def is_confirmation(revision: Mapping[str, Any]) -> bool:
+    """Whether the revision with this summary confirms the one before it.
+
+    A stored revision has no field for that, and can gain none: each release must compute the same digest for it.
+    """
+    return bool(revision["why"] == f"revision {revision['number'] - 1} is confirmed")

@@ -56,9 +56,21 @@ class StoryData(TypedDict):
     """Nodes that could not tell yet what they did."""
     codes: NotRequired[list[str]]
     """The codes of the findings that its events tell of. `farmctl help CODE` explains one."""
+    present: NotRequired[str]
+    """The end of `text` that was true only when the story was told, such as that a service is not healthy yet."""
+    departed: NotRequired[str]
+    """The node whose planned departure is the cause; "" if there is another cause."""
+    was_rebooted: NotRequired[bool]
+    """That node has started again since."""
 
 
 class StoryList(TypedDict):
     """kind StoryList, newest last, without their rows."""
 
     stories: list[StoryData]
+
+
+def past_of(story: StoryData) -> str:
+    """Its text without the end `present`."""
+    text, present = story["text"], story["present"]
+    return text.removesuffix(present)

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from farmd.base.errors import FarmError, TimedOut, reason
 from farmd.base.lack import is_lack
+from farmd.base.phrases import said_of
 from farmd.config.module import store
 from farmd.config.module.folder import load_any
 from farmd.config.module.values import ModuleConfig, ModuleMode
@@ -69,7 +70,7 @@ class ApplicationRunner:
             except FarmError as error:
                 if _is_start(call, row) and is_lack(error):
                     raise
-                trouble = _words(error)
+                trouble = said_of(error.subject, error.cause)
             if not trouble:
                 continue
             self._emit("module.script_failed", trouble, trouble)
@@ -186,7 +187,9 @@ class ApplicationRunner:
         except (FarmError, OSError, RuntimeError, ValueError) as error:  # A stop goes on without its script.
             if _is_start(call, row) and is_lack(error):
                 raise
-            return _words(error) if isinstance(error, FarmError) else f"{call.name} cannot be run: {reason(error)}"
+            if isinstance(error, FarmError):
+                return said_of(error.subject, error.cause)
+            return f"{call.name} cannot be run: {reason(error)}"
 
 
 async def end_old_settings(farm_toml: Path, names: Iterable[str], modules: Iterable[ModuleConfig]) -> None:
@@ -205,11 +208,6 @@ def _is_start(call: ScriptCall, row: Transition) -> bool:
 def _with_settings(config: ModuleConfig) -> set[str]:
     units = config.units if config.mode is ModuleMode.MIRROR else config.unit_settings
     return {unit.removesuffix(".service") for unit in units}
-
-
-def _words(error: FarmError) -> str:
-    is_sentence = error.cause.startswith("it ")
-    return f"{error.subject}{error.cause[2:] if is_sentence else f': {error.cause}'}"
 
 
 async def _stop_while_busy(unit: str, timeout_s: float) -> None:

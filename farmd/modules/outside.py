@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
+from farmd.checks.probe import OtherModule
 from farmd.modules.machine import ModuleState, Readiness, WaitReason
 
 
@@ -51,7 +52,7 @@ class DaemonCalls:
     note: Callable[[str, str], None]
     """Remembers a detail, type and text, for the story of a failover that may follow."""
     serve: GiveClients
-    module_state: Callable[[str], str]
+    module_state: Callable[[str], OtherModule]
     reached: Callable[[str], str]
     """See `CheckContext`."""
     socket: Path

@@ -18,7 +18,7 @@ from farmd.base.clock import utc_text
 from farmd.base.errors import Refused
 from farmd.base.lack import is_lack
 from farmd.base.waiting import is_set_within
-from farmd.config.module.values import BootPolicy, ModuleAction, ModuleConfig, ModuleMode
+from farmd.config.module.values import BootPolicy, CheckKind, ModuleAction, ModuleConfig, ModuleMode
 from farmd.findings.catalogue.operations import CHECKS_DO_NOT_ACT, STOPPED_MODULE_NOT_RESTARTED
 from farmd.findings.legacy import has_failed_too_often
 from farmd.host.cgroups import ControlGroup
@@ -337,7 +337,7 @@ class ModuleSupervisor:
         for command in commands:
             match command:
                 case Report(kind, text, cause):
-                    self._outside.emit(kind, text, cause, why)
+                    self._outside.emit(kind, text, cause, {**(why or {}), **self._needs()})
                 case Rest(seconds):
                     if self._rest is not None:
                         self._rest.cancel()
@@ -408,6 +408,13 @@ class ModuleSupervisor:
         if wanted is not self.serving:
             self.serving = wanted
             self._outside.serve(wanted, reason, is_ordered=not self._cause and not bad)
+
+    def _needs(self) -> dict[str, list[str]]:
+        """For an event's data, if the module checks other modules: those that are not ready."""
+        checks = [one for one in self.config.checks if one.kind is CheckKind.MODULE]
+        states = self.checks.states()
+        down = [one.target for one in checks if states.get(one.resource) is ResourceState.DOWN]
+        return {"needs": down} if checks else {}
 
     def _due(self) -> Due:
         """What failover rules ask for, with what the checks saw last."""

@@ -13,6 +13,7 @@ from farmd.base.errors import AnswerLost, BadRequest, DaemonUnreachable, FarmErr
 from farmd.base.phrases import duration, listed
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.findings.catalogue.revisions import EDIT_BLOCKS_ROLLBACK, LAST_CHANGE_UNDONE, REVISION_TAKEN_BACK
+from farmd.findings.legacy import is_confirmation
 from farmd.model.answers import ProblemData
 from farmd.model.nodes import SILENT
 from farmd.operations.clients import Clients
@@ -157,8 +158,6 @@ def _refuse_if_taken_back(target: int, revisions: Sequence[Mapping[str, Any]]) -
 
 def _before_last_change(now: Mapping[str, Any]) -> int:
     """The revision from before the last change that a person made. Refused if farmd has undone that change."""
-    from farmd.revisions.revision import confirmation_of
-
     newest = now["revision"]
     number = int(newest["number"])
     # After `farmctl reload` the loaded files differ from the newest revision, so go back to that revision.
@@ -167,7 +166,7 @@ def _before_last_change(now: Mapping[str, Any]) -> int:
         return number
     if newest["is_undo"]:
         raise LAST_CHANGE_UNDONE.error(cause=newest["why"])
-    return max(0, number - (2 if newest["why"] == confirmation_of(number - 1) else 1))
+    return max(0, number - (2 if is_confirmation(newest) else 1))
 
 
 def _slack() -> int:

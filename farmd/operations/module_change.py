@@ -4,11 +4,12 @@
 from __future__ import annotations
 
 import time
+from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from farmd.base.envelope import envelope
-from farmd.base.errors import ConfigError, DaemonUnreachable, FarmError
+from farmd.base.errors import ConfigError, DaemonUnreachable, FarmError, file_of
 from farmd.findings.catalogue.revisions import CHANGE_NOT_TAKEN, OTHER_EDITS
 from farmd.findings.finding import parts_of
 from farmd.model.nodes import Role
@@ -128,12 +129,17 @@ def refuse_other_edits(cluster: Clients, config: Path, module: str) -> None:
     try:
         edits = cluster.client().compare_configuration().data["files"]
     except FarmError as error:
-        place = error.subject.partition("modules/")[2]
-        if error.code != ConfigError.code or config.name in error.subject or (place and place.split("/")[0] != module):
+        if error.code != ConfigError.code or _is_elsewhere(Path(file_of(error.subject)), config, module):
             raise  # `remove` would stop the module on all servers, and only then be refused.
         return  # The mistake may be in this module, which the caller is about to replace or remove.
     if others := [file for file in edits if not file.startswith(f"modules/{module}/")]:
         raise OTHER_EDITS.error(files=others)
+
+
+def _is_elsewhere(file: Path, config: Path, module: str) -> bool:
+    """Whether `file` is farm.toml, or belongs to another module."""
+    names = [name for folder, name in pairwise(file.parts) if folder == "modules"]
+    return file.name == config.name or bool(names and module not in names)
 
 
 def is_managed(config: Path) -> bool:

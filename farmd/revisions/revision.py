@@ -100,7 +100,7 @@ class Revision:
 
 
 def confirmation_of(number: int) -> str:
-    """`Revision.why` of the revision that confirms revision `number`. A confirmation is recognized by this text."""
+    """`Revision.why` of the revision that confirms revision `number`. The words are a stored format."""
     return f"revision {number} is confirmed"
 
 

@@ -23,6 +23,8 @@ _TOGETHER_MS = 3_000
 
 TAKEOVER = "module.takes_over"
 """A module that runs on one node at a time starts on another one."""
+FORMER_OWNERS = "former_owners"
+"""In the data of a takeover: the names of the nodes that ran the module before."""
 UNSERVED_MS = "unserved_ms"
 """In the data of a takeover: how long ago its node last saw a primary. Missing if that farmd has seen none."""
 UNWATCHED = "unwatched"

@@ -6,6 +6,7 @@ from __future__ import annotations
 import base64
 import http.client
 import json
+import re
 import smtplib
 import socket
 from collections.abc import Iterator
@@ -15,6 +16,7 @@ from urllib.parse import SplitResult, unquote_to_bytes, urlsplit
 
 from farmd.base.errors import FarmError, PeerError, reason
 from farmd.base.net import tls
+from farmd.base.phrases import sentences_of
 from farmd.config.farm.values import Notify
 from farmd.config.text_file import decode_anyhow
 from farmd.findings.catalogue.other_systems import MAIL_NOT_SENT, RECIPIENTS_REFUSED, WEBHOOK_FAILED
@@ -51,7 +53,8 @@ def send(notify: Notify, farm: str, story: StoryData) -> Iterator[FarmError]:
 def _mail(notify: Notify, farm: str, story: StoryData) -> list[str]:
     """Returns the recipients that the server refused while it took others, each with its answer."""
     message = EmailMessage()
-    message["Subject"] = f"[{farm}] {' '.join(story['text'].split()).split('. ')[0].rstrip('.')}"[:200]
+    first = sentences_of(re.sub(r"\s+", " ", story["text"]).strip())[0]
+    message["Subject"] = f"[{farm}] {first}"[:200]
     message["From"] = notify.sender or f"farmd@{socket.getfqdn()}"
     message["To"] = ", ".join(notify.mail)
     message["Date"], message["Message-ID"] = formatdate(), make_msgid(domain="farmd.invalid")

@@ -6,11 +6,26 @@ from __future__ import annotations
 from collections.abc import Collection, Container, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from farmd.base.phrases import listed, some_of
-from farmd.stories.book import LEAVES, LONGEST_MS, MIRROR_ENDS, SWAP, TAKEOVER, UNSERVED_MS, Draft
+from farmd.base.phrases import listed, sentences_of, some_of, without_details
+from farmd.findings.legacy import cause_of_refusal, completed_story, former_owners, waits_for_module
+from farmd.model.storydata import StoryData, past_of
+from farmd.stories.book import FORMER_OWNERS, LEAVES, LONGEST_MS, MIRROR_ENDS, SWAP, TAKEOVER, UNSERVED_MS, Draft
 from farmd.stories.copies import accepted_loss, has_caught_up, not_taken_over
 from farmd.stories.downtime import again, is_noticed_late, left_before_asked, mirror_end, outage, silent_since
 from farmd.stories.moments import Moment, span
+
+
+@dataclass(frozen=True, slots=True)
+class PlannedDeparture:
+    """A node gave its clients away as planned. Only when it is back can it tell that it was rebooted."""
+
+    node: str
+    was_rebooted: bool
+
+    @property
+    def cause(self) -> str:
+        """In words."""
+        return f"{self.node} was rebooted" if self.was_rebooted else f"{self.node} gave its clients away"
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,14 +42,18 @@ class StoryText:
     """Whether a person has to do something."""
     is_ordered: bool = False
     """A person wanted it, on another node."""
+    present: str = ""
+    """See `StoryData.present`."""
+    departure: PlannedDeparture | None = None
+    """If that is the cause."""
 
 
 def tell(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     """The story of `draft`; `moments` are those of all nodes, in order of time."""
     if draft.module:
         told = _takeover(draft, moments) if draft.kind == TAKEOVER else _module(draft, moments)
-        told = replace(told, text=told.text + accepted_loss(draft, moments))
-        return told if draft.ordered else replace(told, text=told.text + again(draft, moments))
+        more = accepted_loss(draft, moments) + ("" if draft.ordered else again(draft, moments))
+        return replace(told, text=told.text + more, present=told.present and told.present + more)
     # The events of a node that was removed since have no name any more.
     if "member.failed" in (draft.kind, *(one.kind for one in moments if one.member in draft.nodes)):
         return _lost_nodes(draft, moments)
@@ -49,7 +68,7 @@ def codes_of(draft: Draft, moments: Sequence[Moment]) -> list[str]:
 
 def news(draft: Draft, text: str) -> str:
     """What `text` says that people have not read yet; "" if they know it all."""
-    first, *more = text.removesuffix(".").split(". ")
+    first, *more = sentences_of(text)
     if first not in draft.known:
         return text
     new = ". ".join(one for one in more if one not in draft.known)
@@ -57,11 +76,12 @@ def news(draft: Draft, text: str) -> str:
     return f"{about}: {new}." if new else ""
 
 
-def after_start(text: str, teller: str) -> str:
-    """`text` for a story that is older than the last start of the server `teller`: without what it says of "now"."""
-    for present in (" It is not healthy yet", f" {_NOT_YET.partition(':')[0]}"):
-        text = text.partition(present)[0]
-    return text if f"{teller} was rebooted" in text else f"{text} That was before {teller} last started."
+def after_start(story: StoryData, teller: str) -> str:
+    """The text of a story that is older than the last start of the server `teller`: without what it says of "now"."""
+    story = completed_story(story)
+    text = past_of(story)
+    is_said = story["was_rebooted"] and story["departed"] == teller
+    return text if is_said else f"{text} That was before {teller} last started."
 
 
 # -- a module ---------------------------------------------------------------------------------------------------------
@@ -88,14 +108,11 @@ _ORDERED = {
     "module.prim_requested": "made primary",
     "module.trial_requested": "tried on a clone of its copy",
 }
-LEFT = "gave its clients away"
-"""The cause that a story gives for a node until that node is back and can tell more."""
 _GIVEN_UP = ("module.stop_requested", "module.forcestop_requested")
 _CLOCKS_MS = 100
 """How much the clocks of two nodes may still differ."""
 _TAKEN_MS = 5_000
 """Other nodes take a node's clients much sooner than this. A later move belongs to another story."""
-_NOT_YET = "It does not serve there yet: see `farmctl module show {}`."
 _LEAVING = ("module.share", "service.lost")
 """After these events nobody answers a module's clients on its node."""
 _MISSED, _FOUND = ("service.lost", "service.silent"), ("service.back", "service.heard")
@@ -119,8 +136,9 @@ def _module(draft: Draft, moments: Sequence[Moment]) -> StoryText:
         return _asked_for(draft, own[0], moments)
     broken = mirror_end(draft, draft.began_ms, moments)
     cause = _cause(own, moments) if broken is None else broken.cause
-    if "module.hands_over" in kinds and (left := _why_left(draft, moments, {node})) and not left.endswith(LEFT):
-        cause = left  # Its server was drained to be shut down.
+    departure, present = None, ""
+    if "module.hands_over" in kinds and (left := _departure(draft, moments, {node})) and left.was_rebooted:
+        departure, cause = left, left.cause  # Its server was drained to be shut down.
     verb = next((words for kind, words in _OUTCOMES.items() if kind in kinds), "had no clients")
     moved, waited_ms = _elsewhere(draft, moments, [draft.module])
     share = next((one for one in reversed(own) if one.kind == "module.share"), None)
@@ -136,10 +154,9 @@ def _module(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     elif has_caught_up(draft, moments):
         return StoryText(cause, f"{subject} {verb}, because {cause}.{moved} Its copy is up to date again.", waited_ms)
     else:
-        end = f" It is not healthy yet: see `farmctl module show {draft.module}`."
-    return StoryText(
-        cause, f"{subject} {verb}, because {cause}.{moved}{end}", waited_ms, needs_help=bool(end) and not is_back
-    )
+        end = present = f" It is not healthy yet: see `farmctl module show {draft.module}`."
+    text, needs_help = f"{subject} {verb}, because {cause}.{moved}{end}", bool(end) and not is_back
+    return StoryText(cause, text, waited_ms, needs_help=needs_help, present=present, departure=departure)
 
 
 def _asked_for(draft: Draft, request: Moment, moments: Sequence[Moment]) -> StoryText:
@@ -175,8 +192,13 @@ def _cause(own: Sequence[Moment], moments: Sequence[Moment]) -> str:
     if first is None:
         return own[0].text if own else "something changed"
     others = [one for one in moments if one.node == first.node and one.cause and one.module]
-    other = _gravest([one for one in others if f"module {one.module} is" in first.cause])
+    other = _gravest([one for one in others if _needs(first, one.module)])
     return first.cause if other is None else f"{first.cause} ({other.cause})"
+
+
+def _needs(event: Moment, module: str) -> bool:
+    """Whether the event's module lacked the other `module`."""
+    return module in event.data["needs"] if "needs" in event.data else waits_for_module(event.cause, module)
 
 
 def _gravest(causes: Sequence[Moment]) -> Moment | None:
@@ -208,7 +230,8 @@ def _takeover(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     node = draft.nodes[0]
     own = [one for one in moments if (one.node, one.module) == (node, draft.module) and one.at_ms >= draft.began_ms]
     served = next((one for one in own if one.kind == "module.share" and one.data.get("serves")), None)
-    refused = next((one.text.partition(": ")[2].partition(":")[0] for one in own if one.kind == "module.refused"), "")
+    refusal = next((one for one in own if one.kind == "module.refused"), None)
+    refused = "" if refusal is None else without_details(refusal.cause or cause_of_refusal(refusal.text))
     if served is None and refused:
         refused = refused.replace("this copy", "its copy")
         is_back = has_caught_up(draft, moments)
@@ -223,7 +246,7 @@ def _takeover(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     if broken is not None and broken.kind in MIRROR_ENDS:  # farmd ends an agent that hangs: the hang is the cause.
         broken = mirror_end(replace(draft, nodes=(broken.node,)), broken.at_ms, before)
     led_ms, starts = _last_led(own), _starts_since_served(draft, moments)
-    is_longer = not lost and is_noticed_late(broken)
+    is_longer, departure = not lost and is_noticed_late(broken), None
     if lost:
         cause = _why_lost(replace(draft, nodes=lost), moments)
     elif node in starts and led_ms is None:  # Whatever ended the last primary, this node was down or new meanwhile.
@@ -234,15 +257,22 @@ def _takeover(draft: Draft, moments: Sequence[Moment]) -> StoryText:
         cause = f"{broken.node} gave it up: {broken.cause}"
     else:
         said = next((one.cause for one in own if one.cause), "its node gave it up")
-        cause = _why_left(draft, moments, {*said.split(), *(one.node for one in there)}) or said
+        owners = next((one.data[FORMER_OWNERS] for one in own if FORMER_OWNERS in one.data), former_owners(said))
+        departure = _departure(draft, moments, {*owners, *(one.node for one in there)})
+        cause = said if departure is None else departure.cause
         if led_ms is not None and since_ms >= draft.began_ms:  # No farmd has told when the last primary ended.
-            since_ms, is_longer = min(since_ms, led_ms, *left_before_asked(draft, moments, said.split())), True
+            since_ms, is_longer = min(since_ms, led_ms, *left_before_asked(draft, moments, owners)), True
     text = f"{draft.module} moved to {node}, because {cause}."
     if served is None:
-        return StoryText(cause, f"{text} {_NOT_YET.format(draft.module)}", needs_help=True)
+        return replace(_not_served_yet(draft, cause, text), departure=departure)
     waited_ms = served.at_ms - since_ms
     text += f" Clients waited {outage(waited_ms, is_longer=is_longer)}."
-    return StoryText(cause, text, waited_ms, _phases(since_ms, own), is_ordered=bool(orders))
+    return StoryText(cause, text, waited_ms, _phases(since_ms, own), is_ordered=bool(orders), departure=departure)
+
+
+def _not_served_yet(draft: Draft, cause: str, text: str) -> StoryText:
+    present = f" It does not serve there yet: see `farmctl module show {draft.module}`."
+    return StoryText(cause, text + present, needs_help=True, present=present)
 
 
 def _starts_since_served(draft: Draft, moments: Sequence[Moment]) -> dict[str, int]:
@@ -274,18 +304,16 @@ def _cold_start(draft: Draft, starts: Mapping[str, int], served: Moment | None) 
     cause = f"{listed(sorted(starts))} had lost power or {'were' if len(starts) > 1 else 'was'} rebooted"
     text = f"{draft.module} was started on {draft.nodes[0]}, because {cause}."
     if served is None:
-        return StoryText(cause, f"{text} {_NOT_YET.format(draft.module)}", needs_help=True)
+        return _not_served_yet(draft, cause, text)
     waited_ms = served.at_ms - min(starts.values())
     return StoryText(cause, f"{text} Clients waited at least {span(waited_ms)}.", waited_ms)
 
 
-def _why_left(draft: Draft, moments: Sequence[Moment], owners: Container[str]) -> str:
-    """Why one of `owners` gave its clients away as planned, as a node does before a shutdown; "" if none did."""
+def _departure(draft: Draft, moments: Sequence[Moment], owners: Container[str]) -> PlannedDeparture | None:
+    """Which of `owners` gave its clients away as planned, as a node does before a shutdown."""
     left = next((one.member for one in moments if one.kind in LEAVES and one.member in owners), "")
     starts = (one.at_ms for one in moments if (one.node, one.kind) == (left, "server.started"))
-    if any(at_ms - draft.began_ms < LONGEST_MS for at_ms in starts):
-        return f"{left} was rebooted"
-    return left and f"{left} {LEFT}"
+    return PlannedDeparture(left, any(at_ms - draft.began_ms < LONGEST_MS for at_ms in starts)) if left else None
 
 
 def _phases(since_ms: int, own: Sequence[Moment]) -> tuple[tuple[int, str], ...]:
@@ -418,4 +446,5 @@ def _service(draft: Draft, own: Sequence[Moment], moments: Sequence[Moment]) -> 
         end = f"The configuration no longer has {some_of(sorted(lacking))}."
     else:
         end = f"It was healthy again after {span(max(found.values(), default=0))}."
-    return StoryText(cause, f"{cause}.{moved} {end}", waited_ms, needs_help=needs_help)
+    present = f" {end}" if needs_help else ""
+    return StoryText(cause, f"{cause}.{moved} {end}", waited_ms, needs_help=needs_help, present=present)

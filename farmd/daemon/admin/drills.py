@@ -44,6 +44,7 @@ from farmd.findings.catalogue.admin import (
 from farmd.model.answers import DrillData, ModuleData, Operation, TimedSwapData, TrialData
 from farmd.model.callers import AccessRole, Caller
 from farmd.modules.as_client import clients_check, why_unanswered
+from farmd.modules.machine import ModuleState, Readiness
 
 _POLL_S = 0.1
 _TRIAL_POLL_S = 0.5
@@ -60,7 +61,6 @@ _AGAIN_S = 0.02
 """Seconds between two questions."""
 _ENOUGH = 5
 """Answers in a row that end the timing. Few, because MySQL blocks an address after 100 connections without a login."""
-_READY, _CHANGES = ("PRIM (Ready)", "ALONE (Ready)"), ("PRIM", "ALONE")
 
 
 @dataclass(frozen=True, slots=True)
@@ -233,8 +233,8 @@ def _said(states: Mapping[str, tuple[str, str]]) -> str:
 class ModulesHere(Protocol):
     """This node's modules."""
 
-    def state_of(self, name: str) -> str:
-        """The module's state on this node, such as `PRIM (Ready)`."""
+    def standing_of(self, name: str) -> tuple[ModuleState, Readiness]:
+        """The module's state on this node."""
 
     async def order(self, name: str, verb: str, cause: str) -> Operation:
         """Give the module an order. Raises FarmError."""
@@ -305,12 +305,12 @@ class TimedSwaps(Controller):
             async with asyncio.timeout(_TIMING_S):
                 while in_a_row < _ENOUGH:
                     await asyncio.sleep(_AGAIN_S)
-                    state = self._modules.state_of(module.name)
-                    is_here = state.startswith(_CHANGES)
+                    state, readiness = self._modules.standing_of(module.name)
+                    is_here = state in (ModuleState.PRIM, ModuleState.ALONE)
                     if is_here and has_left:
                         result["trouble"] = "the module has come back to this node"
                         break
-                    if is_here and state not in _READY:
+                    if is_here and readiness is not Readiness.READY:
                         continue  # The application may still answer this node, but no other client gets in.
                     has_left = not is_here
                     if trouble := await self._ask(module, check, is_here=is_here):

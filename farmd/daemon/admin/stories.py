@@ -31,13 +31,14 @@ from farmd.findings.catalogue.admin import (
     NOTIFY_NOT_CONFIGURED,
 )
 from farmd.findings.catalogue.other_systems import RECIPIENTS_REFUSED
+from farmd.findings.legacy import completed_story
 from farmd.host.processes import up_since_ms
 from farmd.model.answers import EventData, Operation, TestimonyData
 from farmd.model.storydata import BudgetPart, StoryData, StoryList
 from farmd.stories.book import BEFORE_MS, LEAVES, LONGEST_MS, QUIET_MS, STANDBY, Draft, StoryBook, has_gone_again
 from farmd.stories.moments import FarmNames, Moment, moments_of, utc_ms, utc_of_ms
 from farmd.stories.notice import send
-from farmd.stories.sentence import LEFT, after_start, codes_of, news, tell
+from farmd.stories.sentence import after_start, codes_of, news, tell
 from farmd.stories.timeline import silence, timeline
 
 _POLL_S = 0.5
@@ -202,6 +203,9 @@ class Stories(Controller):
             rows=timeline(draft, moments, columns, has_one_owner=has_one_owner),
             silent=[name for name in columns if name not in heard],
             codes=codes_of(draft, moments),
+            present=told.present,
+            departed="" if told.departure is None else told.departure.node,
+            was_rebooted=told.departure is not None and told.departure.was_rebooted,
         )
 
     async def _hear_late(self, node: str = "", mirror: str = "") -> None:
@@ -210,7 +214,7 @@ class Stories(Controller):
             began_ms = utc_ms(story["at"])
             is_new = _now_ms() - began_ms < LONGEST_MS
             is_repaired = story["about"] == mirror and story["needs_help"] and story["is_over"]
-            if node in story["silent"] or (is_new and (is_repaired or story["cause"] == f"{node} {LEFT}")):
+            if node in story["silent"] or (is_new and (is_repaired or _awaits_return(story, node))):
                 module = "" if story["about"] == ", ".join(story["nodes"]) else story["about"]
                 last_ms = began_ms + max((row["at_ms"] for row in story["rows"]), default=0)
                 number = int(story["id"].rpartition("-")[2])
@@ -264,7 +268,7 @@ class Stories(Controller):
             with suppress(OSError, ValueError):
                 story: StoryData = json.loads(path.read_text())
                 if utc_ms(story["at"]) < started_ms:  # A power cut may have left it unfinished.
-                    story["text"], story["is_over"] = after_start(story["text"], self._config.me.name), True
+                    story = {**story, "text": after_start(story, self._config.me.name), "is_over": True}
                 found.append(story)
         return list(({one["id"]: one for one in found} | self._unwritten).values())
 
@@ -317,6 +321,12 @@ class Stories(Controller):
 
 def _now_ms() -> int:
     return time.time_ns() // 1_000_000
+
+
+def _awaits_return(story: StoryData, node: str) -> bool:
+    """Whether `node` has left as planned, and has not said yet that it was rebooted."""
+    story = completed_story(story)
+    return bool(node) and story["departed"] == node and not story["was_rebooted"]
 
 
 def _brief(story: StoryData) -> StoryData:

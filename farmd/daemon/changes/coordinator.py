@@ -43,7 +43,7 @@ from farmd.revisions import folder
 from farmd.revisions.archive import RevisionArchive
 from farmd.revisions.change_lock import ChangeLock, check_confirmed, check_taken, overtaken
 from farmd.revisions.files import ClusterFiles, shared
-from farmd.revisions.revision import Revision, RevisionRank, confirmation_of, later, revision_zero
+from farmd.revisions.revision import Revision, RevisionRank, later, revision_zero
 
 _ASK_S = 10.0
 """Seconds between asking another server whether it has a newer revision."""
@@ -170,7 +170,8 @@ class ChangeCoordinator:
                 if is_late:
                     self._reload()
                 return Changed(old, old, ())
-            await asyncio.to_thread(self._check_in_time, old, why)
+            confirms = is_verdict and files == basis.files
+            await asyncio.to_thread(self._check_in_time, old, confirms)
             made_at = max(utc_text(), later(old.made_at), later(self._lock.latest))
             new = old.next(files, made_at, by, why, confirm_s)
             before, after = await self._check_step(basis.files, files, alone=alone)
@@ -182,7 +183,7 @@ class ChangeCoordinator:
                 check_content(after, agreed, content)
                 if not alone:
                     check_new_pairs(before, after, agreed)
-                await asyncio.to_thread(self._check_in_time, old, why)  # Silent servers make the locks take long.
+                await asyncio.to_thread(self._check_in_time, old, confirms)  # Silent servers make the locks take long.
                 if not is_trial:
                     await servers.spread(agreed, content, self._take)
             except FarmError:
@@ -350,9 +351,9 @@ class ChangeCoordinator:
             await asyncio.to_thread(check_roll, before, after, ConfigStore(self._state_dir))
         return before, after
 
-    def _check_in_time(self, old: Revision, why: str) -> None:
-        """Refused if the change `why` confirms `old` too late. Other servers may have undone `old` already."""
-        if why == confirmation_of(old.number) and (self.confirm_left_s() or 0) < 0:
+    def _check_in_time(self, old: Revision, confirms: bool) -> None:
+        """Refused if the change `confirms` `old` too late. Other servers may have undone `old` already."""
+        if confirms and old.confirm_s and (self.confirm_left_s() or 0) < 0:
             raise CONFIRMED_TOO_LATE.error(confirm_s=old.confirm_s, number=old.number)
 
     def _check(self, files: ClusterFiles, *, is_agreed: bool = False) -> FarmConfig:

@@ -11,6 +11,7 @@ from functools import partial
 from pathlib import Path
 
 from farmd.base.errors import FarmError
+from farmd.checks.probe import OtherModule
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.pair import mirror_of
 from farmd.config.module.values import BootPolicy
@@ -118,7 +119,7 @@ class ModuleManager(Controller):
                     emit=self._emitter(module.name),
                     note=self._noter(module.name),
                     serve=partial(self.shares.want, module),
-                    module_state=self.state_of,
+                    module_state=self._for_check,
                     reached=config.reached,
                     socket=config.api_socket,
                 ),
@@ -255,10 +256,15 @@ class ModuleManager(Controller):
             if supervisor.has_begun:
                 supervisor.wait_reason = ""  # `action` may never return, so clear this before the next attempt.
 
-    def state_of(self, name: str) -> str:
-        """A module's state on this node, as people read it."""
+    def standing_of(self, name: str) -> tuple[ModuleState, Readiness]:
+        """A module's state on this node."""
         supervisor = self._supervisors.get(name)
-        return "not a module of this node" if supervisor is None else supervisor.state
+        return (ModuleState.STOP, Readiness.NOT_READY) if supervisor is None else supervisor.standing
+
+    def _for_check(self, name: str) -> OtherModule:
+        if (supervisor := self._supervisors.get(name)) is None:
+            return OtherModule("not a module of this node")
+        return OtherModule(supervisor.state, is_ready=supervisor.standing[1] is Readiness.READY)
 
     def every(self) -> list[ModuleData]:
         """All modules on this node."""

@@ -37,6 +37,7 @@ from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.filter.control import Filter
+from farmd.findings.catalogue.directories import IMAGE_NOT_FILLED, NO_ROOM_TO_COPY
 from farmd.findings.catalogue.host import START_FAILED
 from farmd.findings.catalogue.module_commands import (
     MIRROR_UNREACHABLE,
@@ -47,6 +48,7 @@ from farmd.findings.catalogue.module_commands import (
     SWITCHOVER_STANDBY_STOPPED,
 )
 from farmd.findings.finding import Finding
+from farmd.findings.legacy import is_about_image
 from farmd.model.agent_status import AgentStatus
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
@@ -66,7 +68,7 @@ from farmd.modules.takeover import (
     TellPair,
     can_hand_over,
 )
-from farmd.stories.book import TAKEOVER, UNSERVED_MS
+from farmd.stories.book import FORMER_OWNERS, TAKEOVER, UNSERVED_MS
 
 _SOON_S = 0.03
 """Seconds between steps while this node waits for its clients: no event says when the filter accepts them."""
@@ -283,7 +285,7 @@ class MirrorModule(Controller):
                     self._supervisor.allow(allowed, at_once=at_once)
                 case TellPair(kind, _, cause, refused) as news:
                     data = None if refused is None else {"verb": refused.name.lower()}
-                    self._emit_about(kind, news.text, cause, self._gap() if kind == TAKEOVER else data)
+                    self._emit_about(kind, news.text, cause, self._takeover_data() if kind == TAKEOVER else data)
                 case DirectMirror(verb):
                     await self._direct(verb)
                 case AskForHandover(if_idle=True):
@@ -293,9 +295,10 @@ class MirrorModule(Controller):
                     await self._ask_for_handover()
         return any(isinstance(command, DirectMirror) for command in commands)
 
-    def _gap(self) -> dict[str, int]:
-        """Time since a primary was seen, for the takeover's story: a primary without farmd ends without an event."""
-        return {} if self._led_s is None else {UNSERVED_MS: round(1000 * (time.monotonic() - self._led_s))}
+    def _takeover_data(self) -> dict[str, object]:
+        """For its story, with the time since a primary was seen: one without farmd ends without an event."""
+        gap = {} if self._led_s is None else {UNSERVED_MS: round(1000 * (time.monotonic() - self._led_s))}
+        return {FORMER_OWNERS: [self._peer.name], **gap}
 
     def _after_checkpoint(self, seen: PairSeen) -> PairSeen:
         """Hide a drain or swap from the machine until the application has written its memory to disk."""
@@ -434,7 +437,8 @@ class MirrorModule(Controller):
         except FarmError as error:
             give_up = f"{error.next_step}. To give up, run `farmctl module remove {self._supervisor.config.name}`"
             why = f"its files here cannot be the first copy yet: {error.cause}"
-            return WaitReason(why, give_up if error.subject == "the image" else "")
+            is_of_image = IMAGE_NOT_FILLED.matches(error) or NO_ROOM_TO_COPY.matches(error) or is_about_image(error)
+            return WaitReason(why, give_up if is_of_image else "")
         self._supervisor.first_mark.unlink(missing_ok=True)
         return WaitReason("its files here become the first copy")
 

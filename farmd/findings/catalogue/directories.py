@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Why a mirror's directories or image cannot be used, covered or removed."""
 
+from farmd.base.errors import KernelError
 from farmd.findings.finding import refusal
 
 GUARD_MOUNTS_FAILED = refusal("guard-mounts-failed", "farmctl mirror cover", "{cause}", "Fix that, then run it again")
@@ -92,3 +93,11 @@ REMOVAL_LEAVES_MIXTURE = refusal(
     "{has_snapshot:?If that node is lost, `farmctl promote {mirror} --accept stale` then restores this copy's last "
     "consistent state. }If you do not need these files, use --force",
 )
+IMAGE_NOT_FILLED = refusal(
+    "image-failed",
+    "the image",
+    "the files cannot be moved into it ({cause})",
+    "See `df` and `dmesg`; no file is lost",
+    raises=KernelError,
+)
+IMAGE_TOOL_FAILED = IMAGE_NOT_FILLED.variant(text="{program} failed ({cause})", remedy="Fix that; no file is lost")

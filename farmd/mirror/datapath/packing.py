@@ -20,7 +20,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from farmd.base import libc
-from farmd.base.errors import FarmError, KernelError, reason
+from farmd.base.errors import FarmError, reason
 from farmd.base.files.durable import replace_file, sync_folder
 from farmd.base.files.handles import scoped, through_for_others
 from farmd.base.files.links import shut_out_others
@@ -31,6 +31,8 @@ from farmd.config.mirror.reader import IMAGE_FILE
 from farmd.findings.catalogue.directories import (
     FILES_BESIDE_IMAGE,
     IMAGE_HAS_ITS_NAME,
+    IMAGE_NOT_FILLED,
+    IMAGE_TOOL_FAILED,
     NO_ROOM_TO_COPY,
     REMOVAL_INTERRUPTED,
 )
@@ -67,8 +69,7 @@ def pack(backing: Path, size_bytes: int, folder: Path) -> None:
         (folder / PACKING).unlink(missing_ok=True)
         sync_folder(folder)
     except OSError as error:
-        cause = f"the files cannot be moved into it ({reason(error)})"
-        raise KernelError("the image", cause, "See `df` and `dmesg`; no file is lost") from error
+        raise IMAGE_NOT_FILLED.error(cause=reason(error)) from error
 
 
 def unpack(backing: Path, folder: Path) -> None:
@@ -172,4 +173,4 @@ def _run(*words: str) -> None:
     done = subprocess.run(["setpriv", "--pdeathsig", "KILL", *words], capture_output=True, text=True, errors="replace")
     if done.returncode:
         said = done.stderr.strip().partition("\n")[0]
-        raise KernelError("the image", f"{words[0]} failed ({said})", "Fix that; no file is lost")
+        raise IMAGE_TOOL_FAILED.error(program=words[0], cause=said)

@@ -27,7 +27,7 @@ from farmd.checks import watch as watching
 from farmd.checks.dns import DnsCheck, addresses
 from farmd.checks.kinds import build
 from farmd.checks.looping import LoopingScript
-from farmd.checks.probe import CheckContext, CheckFailed, ComingBack, ModuleProbe
+from farmd.checks.probe import CheckContext, CheckFailed, ComingBack, ModuleProbe, OtherModule
 from farmd.checks.watch import CHECK_TRANSITIONS, CheckWatch, LookPace, Steadiness
 from farmd.config.module.values import CheckKind, ModuleCheck
 from farmd.host import systemd
@@ -282,7 +282,7 @@ def test_a_script_is_heard_to_its_end(tmp_path: Path) -> None:
 
 
 def test_another_module() -> None:
-    states = {"db": "UP (Ready)", "web": "WAIT (NotReady)"}
+    states = {"db": OtherModule("UP (Ready)", is_ready=True), "web": OtherModule("WAIT (NotReady)")}
     around = CheckContext(module_state=states.__getitem__)
 
     assert look(CheckKind.MODULE, "db", around) == "module db is UP (Ready)"

@@ -26,13 +26,6 @@ KINDS = [kind for variants in kinds_by_code().values() for kind in variants]
 SENTENCES = {"text", "why", "cause", "next_step", "remedy", "trouble", "waits_for"}
 """The keys and attributes that hold sentences."""
 READING = {"startswith", "endswith", "partition", "rpartition", "split", "removeprefix", "removesuffix", "find"}
-STILL_READ = {
-    "farmd/daemon/admin/stories.py",
-    "farmd/modules/application.py",
-    "farmd/stories/notice.py",
-    "farmd/stories/sentence.py",
-}
-"""Files that still read a sentence. This list only shrinks."""
 
 
 def needed(template):
@@ -116,7 +109,7 @@ def test_no_code_reads_a_sentence() -> None:
     """It finds searches and cuts in a field that holds a sentence. It cannot follow a sentence into a variable."""
     readers = {file for file, tree in TREES.items() if any(map(reads_a_sentence, ast.walk(tree)))}
 
-    assert readers - {"farmd/findings/legacy.py"} - STILL_READ == set()
+    assert readers - {"farmd/findings/legacy.py"} == set()
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,7 @@ import pytest
 
 from farmd.base.clock import boot_id
 from farmd.base.errors import FarmError, PeerError
-from farmd.checks.probe import CheckFailed, ModuleProbe
+from farmd.checks.probe import CheckFailed, ModuleProbe, OtherModule
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.module.reader import parse_module
 from farmd.config.module.values import ModuleConfig, ModuleMode, PairConfig
@@ -80,7 +80,7 @@ def make(tmp_path: Path) -> Callable[[str], ModuleSupervisor]:
     def tell(kind: str, text: str, cause: str = "", more: Mapping[str, object] | None = None) -> None:
         EventLog(tmp_path).append(kind, text, {"module": "web", "cause": cause, **(more or {})})
 
-    outside = DaemonCalls(tell, lambda *_: None, lambda *_, **__: None, lambda _: "", str, tmp_path / "api.sock")
+    outside = DaemonCalls(tell, lambda *_: None, lambda *_, **__: None, OtherModule, str, tmp_path / "api.sock")
     (tmp_path / "web").mkdir()
     return lambda text: ModuleSupervisor(parse_module(text, tmp_path / "web" / "module.toml"), tmp_path, outside)
 
@@ -518,10 +518,10 @@ def test_what_a_module_waits_for_is_told_as_it_is(
     states = iter(["UP (Transient)"] * 5 + ["STOP (NotReady)"])
     last = ""
 
-    def state(_: str) -> str:
+    def state(_: str) -> OtherModule:
         nonlocal last
         last = next(states, last)
-        return last
+        return OtherModule(last)
 
     async def story() -> None:
         keeper = make('services = ["web"]\n[[check]]\nmodule = "db"\ninterval = "100ms"')

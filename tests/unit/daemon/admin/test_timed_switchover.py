@@ -17,6 +17,7 @@ from farmd.daemon.admin.drills import TimedSwaps
 from farmd.daemon.api import server as api
 from farmd.model.answers import Operation
 from farmd.modules.as_client import clients_check
+from farmd.modules.machine import ModuleState, Readiness
 from tests.unit import farms
 from tests.unit.console.test_site import send
 from tests.unit.fake_farmd import FakeFarmd
@@ -36,8 +37,9 @@ class Moving:
         self.state, self.says = steps[0]
         self.greeted_there = 0
 
-    def state_of(self, name: str) -> str:
-        return self.state
+    def standing_of(self, name: str):
+        state, readiness = self.state.split()
+        return ModuleState(state), Readiness(readiness.strip("()"))
 
     async def order(self, name: str, verb: str, cause: str) -> Operation:
         assert (name, verb) == ("db", "swap")

@@ -29,6 +29,7 @@ from farmd.daemon.modules.replica import beside_serving_peer, refusal_seen, seen
 from farmd.daemon.modules.shares import owner_weights
 from farmd.daemon.network import firewall
 from farmd.daemon.runtime.controller import ControllerStatus
+from farmd.findings.catalogue.directories import NO_ROOM_TO_COPY
 from farmd.findings.catalogue.modules import STANDBY_SETTINGS_DIFFER
 from farmd.host.net.sockets import Connection, SocketState
 from farmd.model.hindrance import Hindrance
@@ -429,9 +430,9 @@ def test_both_nodes_say_how_the_first_copy_gets_into_its_image(tmp_path: Path) -
     keeper.first_mark.touch()
     asyncio.run(module._step())
     assert (module._machine.why, module.first_on) == ("its files are copied into the image", "node1")
-    mirrors.order.side_effect = Refused("the image", "its files need more", "Make room")
+    mirrors.order.side_effect = NO_ROOM_TO_COPY.error(needed="2 GB", free="1 GB")
     asyncio.run(module._step())
-    assert module._machine.wait_reason.way_out == "Make room. To give up, run `farmctl module remove heavy`"
+    assert module._machine.wait_reason.way_out.endswith("larger. To give up, run `farmctl module remove heavy`")
 
 
 def test_only_module_add_begins_with_an_empty_copy_unasked(tmp_path: Path) -> None:
@@ -543,7 +544,9 @@ def test_a_takeover_says_when_its_node_last_saw_a_primary(monkeypatch: pytest.Mo
         peer = {"connected": True, "primary": was_led and not now_s}
         mirrors.status.return_value = STATUS | {"why": "", "peer": peer, "history": []}
         asyncio.run(module._step())
-    tell.assert_called_once_with("module.takes_over", ANY, ANY, {"unserved_ms": 7000} if was_led else {})
+    tell.assert_called_once_with(
+        "module.takes_over", ANY, ANY, {"former_owners": ["node2"]} | ({"unserved_ms": 7000} if was_led else {})
+    )
 
 
 def test_a_farmd_that_has_just_started_answers_when_it_knows_that_its_primary_serves() -> None:
