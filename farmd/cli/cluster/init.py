@@ -22,6 +22,7 @@ from farmd.cli.cluster.configuration import AloneOption
 from farmd.cli.cluster.firewall import FirewallYes, offer_here
 from farmd.cli.output import note
 from farmd.cli.session import Session, verb
+from farmd.findings.catalogue.founding import PORT_NOT_SERVED, SERVER_CANNOT_SERVE, SERVER_WAS_REMOVED
 from farmd.model.rules import RuleBook, ServicePorts
 from farmd.operations.members import warn_of_missing_vote
 from farmd.operations.progress import wait_until
@@ -218,16 +219,14 @@ def _is_member_already(session: Session, address: Address, ports: Iterable[Servi
     name, farm = config.me.name, config.farm
     book = RuleBook(config.rules)
     for port in (one for one in ports if not all(book.find(address, one.protocol, number) for number in one.ports)):
-        cause = f"cluster {farm}, which this server is in, serves other ports there"
-        step = f"Add a [[rule]] for port {port} to {founding.FOLDER / FARM_TOML}, then run `farmctl apply`"
-        raise Refused(f"{address}:{port}", cause, step)
+        raise PORT_NOT_SERVED.error(address=address, port=str(port), farm=farm, path=founding.FOLDER / FARM_TOML)
     status = None
     with suppress(FarmError):  # farmd does not run.
         status = session.client().status().data
     if status is not None and status["farm"] == farm:
         for problem in status["problems"]:
             if problem.get("explains_all"):  # The cluster has removed this server.
-                raise Refused(name, problem["text"], problem["next_step"])
+                raise SERVER_WAS_REMOVED.error(me=name, cause=problem["text"], remedy=problem["next_step"])
         session.done(f"{name} is in cluster {farm} already: nothing to do.", node=name)
         return True
     _start(session, name)
@@ -284,7 +283,9 @@ def _judge(findings: Iterable[Diagnosis]) -> None:
         if finding.check == "firewall":  # `_offer_ports` follows.
             continue
         if finding.level is Level.FAIL:
-            raise Refused(finding.check, finding.text, finding.fix or "Run `farmctl doctor`")
+            raise SERVER_CANNOT_SERVE.error(
+                check=finding.check, cause=finding.text, remedy=finding.fix or "Run `farmctl doctor`"
+            )
         if finding.level is Level.WARN:
             note(f"{finding.check}: {finding.text}")
 

@@ -16,8 +16,10 @@ from farmd.cli.errors import Unhealthy
 from farmd.cli.module_text import MODULE_HEADS, READINESS_COLOURS, module_cells, modules_table
 from farmd.cli.output import Style, age, note, say, table
 from farmd.cli.session import Session, verb
+from farmd.findings.legacy import completed_story
 from farmd.findings.verdict import is_explained
 from farmd.model.nodes import Role
+from farmd.model.storydata import past_of
 from farmd.operations.pairs import ask_pairs, modules_of, verdict_with, with_their_problems
 from farmd.operations.progress import Progress, Steps, wait
 
@@ -223,7 +225,7 @@ def _story(status: FarmStatus, now: str) -> str:
         return ""
     text = told[-1]["text"]
     if not status["problems"]:  # The problem that the story mentions has ended since.
-        text = text.partition(" It is not healthy yet")[0]
+        text = past_of(completed_story(told[-1]))
     return f"{age(told[-1]['at'], now)} ago: {text} (farmctl story {told[-1]['id']})"
 
 

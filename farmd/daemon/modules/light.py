@@ -27,6 +27,7 @@ from farmd.model.nodes import NodeId
 from farmd.modules.outside import EmitWithCause
 from farmd.modules.single_owner import OwnerSeen, SingleOwner
 from farmd.modules.supervisor import ModuleSupervisor
+from farmd.stories.book import FORMER_OWNERS
 
 _ANSWER_S = 0.25
 """An engine that works answers sooner."""
@@ -107,9 +108,10 @@ class LightModule(Controller):
             return
         allowed = self._owner.look(time.monotonic(), seen, self._names)
         if allowed and not seen.allowed and self._before - {seen.me}:
-            who = listed([self._names[node] for node in sorted(self._before)])
+            owners = [self._names[node] for node in sorted(self._before)]
+            who = listed(owners)
             cause = f"{who} is gone" if report.view and not self._before & report.view.members else f"{who} gave it up"
-            self._emit_about("module.takes_over", f"takes over: {cause}", cause)
+            self._emit_about("module.takes_over", f"takes over: {cause}", cause, {FORMER_OWNERS: owners})
         self._before = seen.owners or self._before
         self._allow(allowed, has_lease=seen.has_lease)
         self._supervisor.note_standby()

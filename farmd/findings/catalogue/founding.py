@@ -66,3 +66,12 @@ FORWARDED_FRAMES_BLOCKED = NEW_SERVER_NOT_FLOODED.variant(
     remedy="In the hypervisor allow promiscuous mode, or forged transmits (MAC address spoofing), for both servers' "
     "ports",
 )
+PORT_NOT_SERVED = refusal(
+    "port-not-served",
+    "{address}:{port}",
+    "cluster {farm}, which this server is in, serves other ports there",
+    "Add a [[rule]] for port {port} to {path}, then run `farmctl apply`",
+)
+SERVER_WAS_REMOVED = refusal("server-was-removed", "{me}", "{cause}", "{remedy}")
+SERVER_CANNOT_SERVE = refusal("server-cannot-serve", "{check}", "{cause}", "{remedy}")
+"""Repeats a check of `farmctl doctor` that fails."""

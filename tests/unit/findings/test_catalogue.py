@@ -77,7 +77,7 @@ def test_every_refusal_comes_from_the_catalogue() -> None:
     bare = [
         f"{file}:{node.lineno}"
         for file, tree in TREES.items()
-        if not file.startswith(("farmd/lab/", "farmd/cli/cluster/init.py"))
+        if not file.startswith("farmd/lab/")
         for node in ast.walk(tree)
         if isinstance(node, ast.Call) and ast.unparse(node.func).rpartition(".")[2] == "Refused"
     ]
