@@ -345,13 +345,13 @@ def test_farmd_refuses_a_time_namespace_where_leases_would_end_too_late(tmp_path
 
 def test_systemd_never_gives_up() -> None:
     kept = set()
-    for path in (Path(__file__).parents[3] / "packaging" / "debian").glob("*.service"):
+    for path in (Path(__file__).parents[3] / "farmd/install/units").glob("*.service"):
         unit = ConfigParser(strict=False, interpolation=None)
         unit.read(path)
         if unit["Service"].get("Restart") == "always":
             kept.add(path.name)
             assert unit["Unit"].get("StartLimitIntervalSec") == "0", path
-    assert kept == {"farmd.service", "farmd.farm-web.service", "farmd.farm-drain.service"}
+    assert kept == {"farmd.service", "farm-web.service", "farm-drain.service"}
 
 
 def test_an_engine_that_fails_for_want_of_descriptors_does_not_end_farmd(monkeypatch: pytest.MonkeyPatch) -> None:

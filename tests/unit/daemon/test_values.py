@@ -21,8 +21,8 @@ from farmd.config.module.values import ModuleConfig, ModuleMode, PairConfig
 from farmd.console.seen import Seen
 from farmd.console.views.overview import remedy_link
 from farmd.daemon.admin.history import ConnectionHistory
-from farmd.daemon.modules.decision_log import DecisionLog, decisions
 from farmd.daemon.modules.plan import undecided
+from farmd.daemon.modules.status import DecisionLog, decisions
 from farmd.daemon.network.connections import take_census
 from farmd.daemon.policy.explain import explain
 from farmd.daemon.policy.probe_frames import ProbeFlow, probe_frames

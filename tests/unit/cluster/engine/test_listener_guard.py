@@ -16,7 +16,7 @@ import pytest
 from farmd.cluster.engine.kernel import listener_guard
 from farmd.cluster.engine.kernel.listener_guard import ListenerGuard
 from farmd.cluster.protocol.values.commands import Event, GuardClients
-from farmd.daemon.network.listener_memory import ListenerMemory
+from farmd.daemon.network.listeners import ListenerMemory
 from farmd.filter.guard import KernelGuard
 from farmd.host.net.listeners import Listener
 from farmd.model.hindrance import Hindrance
