@@ -24,6 +24,7 @@ from farmd.sync.changes import (
     ChangeKind,
     Changes,
     above,
+    is_within,
     merged,
     overwritten,
     significant,
@@ -179,9 +180,11 @@ class Transaction:
 
     def prepare(self, *, may_overwrite: bool) -> None:
         """Stage the versions, and validate them."""
-        for plan in (plan for plan in self._plans if not plan.is_live):
+        for plan in self._plans:
             with self._node.failing(plan.tree.path):
-                self._stage(plan, may_overwrite)
+                if not plan.is_live:
+                    self._stage(plan, may_overwrite)
+                _flush_own(plan)
         for plan in (plan for plan in self._plans if plan.tree.config.validate):
             tree, command = plan.tree, plan.tree.config.validate
             with self._node.failing(tree.path):
@@ -248,6 +251,16 @@ class Transaction:
     def _keep_late(self, tree: SharedTree, displaced: Path, lost: Changes) -> None:
         with suppress(FarmError):
             self._node.tell_kept(tree, lost, self._node.keep(tree, displaced, lost))
+
+
+def _flush_own(plan: _PathPlan) -> None:
+    """Make durable what the directory has of the version already. Editors do not, and a power cut would empty it."""
+    live, replaced = plan.tree.live, whole(plan.todo)
+    own = plan.changes if plan.is_live or plan.changes is None else live.local
+    if own != {}:
+        names = trees.covered(plan.tree.store.tree, own)
+        trees.flush(live.real, (name for name in names if not is_within(name, replaced)))
+        trees.flush(live.real.parent, [""])
 
 
 def _preview(tree: SharedTree) -> Iterator[tuple[Path, Path]]:

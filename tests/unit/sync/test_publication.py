@@ -76,6 +76,17 @@ def test_an_edit_that_keeps_size_and_time_is_found_also_after_a_restart(make_clu
         assert_equal(cluster, number)
 
 
+def test_the_published_files_are_durable_on_the_publisher_too(make_cluster, monkeypatch):
+    one = make_cluster(2).agents[0]
+    synced = set()
+    monkeypatch.setattr(os, "fsync", lambda fd: synced.add(os.fstat(fd).st_ino))
+    file = one.write("img/new/file", "second")
+
+    one.do()
+
+    assert {each.stat().st_ino for each in (file, *file.parents[:2])} <= synced
+
+
 def test_only_changed_blocks_travel_and_an_open_file_stays_whole(make_cluster):
     cluster = make_cluster(2)
     one, two = cluster.agents
