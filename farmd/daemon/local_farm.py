@@ -85,7 +85,13 @@ class LocalFarm:
         registers = Registers(config, keys, daemon.launcher, emit) if Registers.are_here(config) else None
         is_new = fence is not None and fence.fresh_maps
         self._engine = engine = EngineSupervisor(
-            configs, reach.recall(config), self._on_event, emit, daemon.launcher, maps_are_new=is_new
+            configs,
+            reach.recall(config),
+            self._on_event,
+            emit,
+            daemon.launcher,
+            maps_are_new=is_new,
+            before_roll=None if registers is None else registers.before_roll,
         )
         self._census = SocketCensus(config, self._hash_key, engine, emit)
         self._host = self._add_serving_controllers(nodes) if config.me.role is Role.NODE else None
@@ -100,7 +106,6 @@ class LocalFarm:
         daemon.add(self._modules)
         daemon.add(SharedPaths(config, configs.current.ring, engine, daemon))
         if registers is not None:
-            engine.before_roll = registers.before_roll
             daemon.add(registers)
             daemon.add(RegisterMonitor(config, keys, engine.report, emit))
         if fence is not None:

@@ -139,7 +139,9 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
     daemon.add(Users(config.state_dir, daemon.guard, nodes, daemon.emit))
     daemon.add(OpenIdRoutes(arguments.config.parent, config.state_dir, daemon.guard, nodes, daemon.emit))
     reload, faults = daemon.reload_revision, partial(examine, now=config)
-    coordinator = ChangeCoordinator(arguments.config, config.state_dir, daemon.emit, reload, nodes.post, faults)
+    coordinator = ChangeCoordinator(
+        arguments.config, config.state_dir, daemon.emit, reload, nodes.post, faults, daemon.heard
+    )
     _add_cluster_parts(daemon, config, coordinator, nodes)
     waits = False
     if arguments.has_left_the_farm:
@@ -169,7 +171,6 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
         folder.note_used(newest.config, files)
         note_ports(newest.config)
         daemon.farm.when_in_force(partial(coordinator.reloaded.update, reloaded(configs, coordinator.archive, files)))
-        coordinator.heard = daemon.farm.heard
     daemon.add(
         ConfigurationRoutes(coordinator, newest.config, daemon.why_held_up, is_in_force=not waits, view=daemon.view)
     )

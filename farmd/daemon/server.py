@@ -33,7 +33,7 @@ from farmd.findings.catalogue.changes import FARM_REMOVED_FROM_FILE, RUN_DIRECTO
 from farmd.findings.finding import event_of
 from farmd.host.launch import Launcher, SystemdUnits
 from farmd.model.nodes import NodeId
-from farmd.model.view import View
+from farmd.model.view import ConfigId, View
 from farmd.revisions.files import ClusterFiles
 from farmd.revisions.folder import edits_aside, snapshot
 
@@ -149,6 +149,10 @@ class Daemon:
 
     def _read_only(self, step: str) -> FarmError:
         return RUN_DIRECTORY_READ_ONLY.error(folder=self.server.api_socket.parent, remedy=step)
+
+    async def heard(self) -> Mapping[NodeId, ConfigId | None]:
+        """`LocalFarm.heard`; empty on a server that is in no farm."""
+        return {} if self.farm is None else await self.farm.heard()
 
     async def view(self) -> View | None:
         """`LocalFarm.view`; None on a server that is in no farm."""

@@ -62,8 +62,7 @@ class ModuleSupervisor:
         """Whether this node has the module's clients; None until it is known."""
         self.elsewhere: OtherNodes | None = None
         """What other nodes do for the module, if only one runs it at a time."""
-        self.on_change: Callable[[], None] = lambda: None
-        """Called when the application may have started or stopped."""
+        self._subscribers: list[Callable[[], None]] = []
         self.first_mark = folder / memory.FIRST
         self.hand_over: Callable[[], bool] = lambda: False
         """Begins to hand the module over to its other node. Returns False if that node cannot take it now."""
@@ -261,6 +260,10 @@ class ModuleSupervisor:
         if allowed is not self.machine.allowed:
             self._execute(self.machine.allow(allowed, at_once=at_once))
 
+    def subscribe(self, on_change: Callable[[], None]) -> None:
+        """Call `on_change` whenever the application may have started or stopped."""
+        self._subscribers.append(on_change)
+
     def call_before_start(self, call: Callable[[], Awaitable[None]]) -> None:
         """Await `call` each time before the whole application starts."""
         self._application.before_start = call
@@ -390,7 +393,8 @@ class ModuleSupervisor:
         self.checks.follow(self.machine, is_new=self._started)
         self._settle_share()
         self._file.follow(self.machine, self.config.services, self.since)
-        self.on_change()
+        for on_change in self._subscribers:
+            on_change()
 
     def _settle_share(self) -> None:
         """Clients come after the first good look of every check, and go at the first bad one."""

@@ -87,6 +87,7 @@ class ChangeCoordinator:
         reload: Callable[[], None],
         ask: AskServer,
         examine: Callable[[FarmConfig, bool], Collection[FarmError]],
+        heard: HeardNodes = _nobody,
     ) -> None:
         """`examine` lists why this host could not serve with a configuration.
 
@@ -99,7 +100,7 @@ class ChangeCoordinator:
         self._reload = reload
         self._examine = examine
         self.ask = ask
-        self.heard: HeardNodes = _nobody
+        self.heard = heard
         self._lock = ChangeLock()
         self.exclusion = ""
         """Why another server does not accept this server as a member; "" if no server has refused it."""

@@ -125,6 +125,20 @@ _BODIES: dict[str, type[Any]] = {
 """The body of each command that has one. The agent gets only the fields that were given."""
 
 
+@dataclass(frozen=True, slots=True)
+class MirrorsModule:
+    """What `Mirrors` needs of the module that runs a mirror."""
+
+    nodes: tuple[str, ...]
+    """The server names of the mirror's nodes 1 and 2."""
+    on_news: Callable[[], None] = lambda: None
+    """Called at each event of the mirror."""
+    is_stopped: Callable[[], bool] = lambda: False
+    """Whether the module is stopped on both servers."""
+    explains: Callable[[], bool] = lambda: False
+    """Whether the module tells people now why the mirror does not start."""
+
+
 class Mirrors(Controller):
     """This server's mirrors: keeps their processes, passes orders on to them."""
 
@@ -160,16 +174,9 @@ class Mirrors(Controller):
         self._advice: dict[str, Callable[[], None]] = {}
         """For each mirror, a function that publishes its event `mirror.signalled`. It is called only when farmd has
         started the agent again: at a shutdown the event's advice is useless."""
-        self.on_news: dict[str, Callable[[], None]] = {}
-        """For each mirror's name, a function to call at each event of that mirror."""
-        self.nodes: dict[str, tuple[str, ...]] = {}
-        """For each mirror of a module, the server names of its nodes 1 and 2."""
+        self._modules: dict[str, MirrorsModule] = {}
         self.servers, self._slack, self._emits_found = servers or ServerNames(), slack, emits_found
         self._running: dict[str, asyncio.Task[None]] = {}
-        self.is_unwanted: dict[str, Callable[[], bool]] = {}
-        """By mirror: whether its module is stopped on both servers."""
-        self.is_explained: dict[str, Callable[[], bool]] = {}
-        """For each mirror of a module: whether the module tells people now why the mirror does not start."""
 
     @property
     def is_needed(self) -> bool:
@@ -200,15 +207,20 @@ class Mirrors(Controller):
     async def show(self) -> ControllerStatus:
         """Every mirror of this server, and its problems."""
         found = await asyncio.gather(*(self.status(name) for name in self._names()))
-        found = await asyncio.gather(*(self._outside.added_to(each, self.nodes) for each in found))
-        found = [with_stopped_module(each, self.is_unwanted.get(each["name"])) for each in found]
-        skipped = {name for name, is_so in self.is_explained.items() if is_so()}
+        found = await asyncio.gather(*(self._outside.added_to(each, self._modules) for each in found))
+        stopped = {name for name, module in self._modules.items() if module.is_stopped()}
+        found = [with_stopped_module(each) if each["name"] in stopped else each for each in found]
+        skipped = {name for name, module in self._modules.items() if module.explains()}
         findings = [one for each in found for one in path_findings(each)]
         findings += [one for each in found if each["name"] not in skipped and (one := self._finding(each))]
         brief = [{**each, "why": "it does not start"} if each["name"] in skipped else each for each in found]
         return ControllerStatus(brief, findings=findings)
 
     # ---- for modules ----
+
+    def subscribe(self, name: str, module: MirrorsModule) -> None:
+        """`module` runs the mirror `name`, which need not exist yet."""
+        self._modules[name] = module
 
     async def ensure(self, config: MirrorConfig) -> None:
         """Create this mirror unless it exists already. Do not start it."""
@@ -274,7 +286,7 @@ class Mirrors(Controller):
         status = await self.status(name, within_s=_SINGLE_STATUS_S)
         if status["role"] == "silent":
             raise MIRROR_TIMED_OUT.error(mirror=name, cause=status["why"])
-        return await self._outside.added_to(status, self.nodes)
+        return await self._outside.added_to(status, self._modules)
 
     async def _post_command(self, request: Request) -> Mapping[str, Any]:
         name, verb = self._name_in(request), str(request.path_params["verb"])
@@ -285,8 +297,8 @@ class Mirrors(Controller):
         if verb == "stop":
             answer = await self._stop(name, body)
             text = will_restart_text(name, self.servers.own)
-            return {**answer, "text": text} if name in self.nodes else answer
-        if verb == "promote" and name in self.nodes:  # Only the module checks whether the other server still serves.
+            return {**answer, "text": text} if name in self._modules else answer
+        if verb == "promote" and name in self._modules:  # Only the module checks whether the other server still serves.
             raise MIRROR_HAS_MODULE.error(mirror=name)
         if verb == "remove":
             return await self._remove(name, force=bool(body.get("force")))
@@ -306,7 +318,7 @@ class Mirrors(Controller):
         for _ in range(round(_START_S * self._slack / _POLL_S)):
             if (status := await self.status(name))["role"] not in ("starting", "silent"):
                 end_s = time.monotonic() + _PEER_S
-                while name not in self.nodes and awaits_peer(status) and time.monotonic() < end_s:
+                while name not in self._modules and awaits_peer(status) and time.monotonic() < end_s:
                     await asyncio.sleep(_POLL_S)
                     status = await self.status(name)
                 return status
@@ -444,8 +456,8 @@ class Mirrors(Controller):
             self._advice[name] = emit
         else:
             emit()
-        if name in self.on_news:
-            self.on_news[name]()
+        if name in self._modules:
+            self._modules[name].on_news()
 
     def _hear_process(self, name: str, kind: str, text: str) -> None:
         if kind == "started" and name in self._advice:
@@ -458,20 +470,21 @@ class Mirrors(Controller):
 
     def _named(self, name: str, text: str) -> str:
         """An agent's text for people: with a server's name for "node 1"."""
-        if _NODE.search(text := agents_advice(name, text, has_module=name in self.nodes)):
+        if _NODE.search(text := agents_advice(name, text, has_module=name in self._modules)):
             with suppress(FarmError):  # With a mistake in mirror.toml the numbers stay.
-                nodes = self.nodes.get(name) or self.servers.of(self._config(name))
+                nodes = self._modules[name].nodes if name in self._modules else self.servers.of(self._config(name))
                 text = _NODE.sub(lambda found: nodes[int(found[1]) - 1], text)
         return text
 
     def _finding(self, status: AgentStatus) -> Finding | None:
         """What is wrong with a mirror. It is about the other server if the only trouble is that it is gone."""
         name, peer = status["name"], status.get("peer", {"connected": True})
-        found = mirror_finding(status, has_module=name in self.nodes)
+        module = self._modules.get(name)
+        found = mirror_finding(status, has_module=module is not None)
         is_ours = status.get("trouble") and status["trouble"] != self._named(name, str(peer.get("trouble", "")))
-        if not found or found.kind.severity is Severity.ERROR or peer["connected"] or is_ours or name not in self.nodes:
+        if not (found and module) or found.kind.severity is Severity.ERROR or peer["connected"] or is_ours:
             return found
-        return found.kind(**found.values, node=self.nodes[name][2 - status["node"]])
+        return found.kind(**found.values, node=module.nodes[2 - status["node"]])
 
     def _process(self, name: str) -> KeptProcess:
         if name not in self._processes:

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -54,9 +54,9 @@ class ServerNames:
         return (self.own, peer) if config.node == 1 else (peer, self.own)
 
 
-def with_stopped_module(status: AgentStatus, is_stopped: Callable[[], bool] | None) -> AgentStatus:
-    """`status` without its advice to promote, if its module `is_stopped` on both servers: nothing would start."""
-    if is_stopped and promotion_advice(status) == PromotionAdvice.PLAIN and is_stopped():
+def with_stopped_module(status: AgentStatus) -> AgentStatus:
+    """`status` without its advice to promote, for a module that is stopped on both servers: nothing would start."""
+    if promotion_advice(status) == PromotionAdvice.PLAIN:
         return {**status, "why": STOPPED_ON_BOTH, "is_module_stopped": True}
     return status
 

@@ -66,7 +66,7 @@ class LightModule(Controller):
         self._waits_until_s = time.monotonic() + _BEGINS_S
         supervisor.machine.allowed = False
         supervisor.elsewhere = self._owner
-        supervisor.on_change = self.wake
+        supervisor.subscribe(self.wake)
 
     @property
     def can_move(self) -> bool:

@@ -164,9 +164,8 @@ class ModuleManager(Controller):
                 )
                 emit = self._emitter(name)
                 pair = MirrorModule(config, supervisor, mirror, engine, self._mirrors, nodes, emit, filter_)
-                self.shares.is_replaced[name] = pair.readiness.is_replaced
-                if mirror.arbiter == "operator":
-                    self.shares.has_rival[name] = pair.readiness.has_rival
+                has_rival = pair.readiness.has_rival if mirror.arbiter == "operator" else None
+                self.shares.add_pair(name, pair.readiness.is_replaced, has_rival)
                 yield name, pair
 
     @property

@@ -16,7 +16,7 @@ from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.protocol.values.commands import EventType
 from farmd.config.farm.values import FarmConfig
 from farmd.config.mirror.reader import MirrorConfig
-from farmd.daemon.mirrors.manager import Mirrors
+from farmd.daemon.mirrors.manager import Mirrors, MirrorsModule
 from farmd.daemon.mirrors.status import disk_advice
 from farmd.daemon.modules.pair_clients import PairClients
 from farmd.daemon.modules.plan import undecided
@@ -141,12 +141,15 @@ class MirrorModule(Controller):
         """This copy is new, and the other node has said that its files become the first copy."""
         self._seen = PairSeen(CopySeen(CopyRole.AWAY), in_view=False, peer_in_view=False, wanted=False, runs=False)
         supervisor.elsewhere = self._machine
-        supervisor.on_change, supervisor.hand_over = self.wake, self._hand_over
+        supervisor.hand_over = self._hand_over
+        supervisor.subscribe(self.wake)
         supervisor.checks.was_held = self._was_held
         supervisor.call_before_start(self.clients.before_start)
-        mirrors.on_news[mirror.name] = self.wake
-        mirrors.nodes[mirror.name] = pair.nodes
-        mirrors.is_unwanted[mirror.name] = lambda: not self._seen.wanted and self._peer_said is Hindrance.NOT_WELL
+        mirrors.subscribe(mirror.name, MirrorsModule(pair.nodes, self.wake, self._is_stopped, self._starter.explains))
+
+    def _is_stopped(self) -> bool:
+        """On both servers."""
+        return not self._seen.wanted and self._peer_said is Hindrance.NOT_WELL
 
     @property
     def peer(self) -> str:
@@ -459,9 +462,10 @@ class MirrorStarter:
         self._mirror, self._mirrors, self._supervisor = mirror, mirrors, supervisor
         self._checkpoint, self._emit_about = checkpoint, emit
         self._due_s = 0.0
-        mirrors.is_explained[mirror.name] = lambda: (
-            self.wait_reason is not _STARTS and supervisor.waits_for == self.wait_reason
-        )
+
+    def explains(self) -> bool:
+        """Whether the module's status says now why the mirror does not start."""
+        return self.wait_reason is not _STARTS and self._supervisor.waits_for == self.wait_reason
 
     async def start(self) -> None:
         """Make an attempt, if one is due."""

@@ -84,10 +84,8 @@ class ModuleShares(Controller):
         super().__init__()
         self._config, self._note_others = config, note_others
         self._engine = engine
-        self.is_replaced: dict[str, Callable[[], Awaitable[bool]]] = {}
-        """By module of mode `mirror`: whether the other node has taken over. Raises FarmError if nobody knows."""
-        self.has_rival: dict[str, Callable[[], Awaitable[bool]]] = {}
-        """By module of mode `mirror` that has no shared register: whether the other node is primary, too."""
+        self._is_replaced: dict[str, Callable[[], Awaitable[bool]]] = {}
+        self._has_rival: dict[str, Callable[[], Awaitable[bool]]] = {}
         self.yielded: set[str] = set()
         """The modules whose clients this node leaves to such a primary."""
         self._emit_about = emit
@@ -99,6 +97,21 @@ class ModuleShares(Controller):
         self._begun: set[str] = set()
         self._file = StateFile[dict[str, Lowered]](config.state_dir / "lowered.json", {}, _decode)
         self._lowered = self._file.read()
+
+    def add_pair(
+        self,
+        name: str,
+        is_replaced: Callable[[], Awaitable[bool]],
+        has_rival: Callable[[], Awaitable[bool]] | None = None,
+    ) -> None:
+        """Say whom to ask before this node takes the clients of a module in mode `mirror`.
+
+        `is_replaced`: whether the other node has taken over. It raises FarmError if nobody knows.
+        `has_rival`, for a mirror without a shared register: whether the other node is primary, too.
+        """
+        self._is_replaced[name] = is_replaced
+        if has_rival is not None:
+            self._has_rival[name] = has_rival
 
     def want(self, module: ModuleConfig, serves: bool, reason: str, *, is_ordered: bool) -> None:
         """Note whether this node should have clients of `module`."""
@@ -162,7 +175,7 @@ class ModuleShares(Controller):
         """
         is_replaced: bool | None = None
         with suppress(FarmError):
-            is_replaced = await self.is_replaced[name]()
+            is_replaced = await self._is_replaced[name]()
         with suppress(FarmError):
             report = await self._engine.report()
             if not self._engine.goes_by_our_config(report):
@@ -187,7 +200,7 @@ class ModuleShares(Controller):
         if has_none and are_served and name in self.yielded:
             return True  # Do not ask again: the other node's farmd may be restarting.
         are_there = has_none and (name in self.yielded or are_served)
-        if are_there and name in self.has_rival and await self.has_rival[name]() and self._intents[name].serves:
+        if are_there and name in self._has_rival and await self._has_rival[name]() and self._intents[name].serves:
             self.yielded.add(name)
         else:
             self.yielded.discard(name)

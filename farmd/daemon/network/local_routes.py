@@ -86,14 +86,8 @@ class LocalRoutes(Controller):
         """Follow a module's supervisor to learn whether the module runs here. Without one it never does."""
         if supervisor is None:
             self.place(name, False)
-            return
-        before = supervisor.on_change
-
-        def changed() -> None:
-            before()
-            self.place(name, supervisor.machine.runs)
-
-        supervisor.on_change = changed
+        else:
+            supervisor.subscribe(lambda: self.place(name, supervisor.machine.runs))
 
     async def step(self) -> StepResult:
         """Bring the routes up to date. They stay in the kernel when farmd ends."""

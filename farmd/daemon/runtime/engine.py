@@ -67,6 +67,7 @@ class EngineSupervisor(EngineClient):
         launcher: Launcher,
         *,
         maps_are_new: bool = False,
+        before_roll: Callable[[str | None, str], Awaitable[bool]] | None = None,
     ) -> None:
         """`config` is that of `configs.current`, with the interfaces by name."""
         self._configs = configs
@@ -96,7 +97,7 @@ class EngineSupervisor(EngineClient):
         """Why the last write of the roll failed. farmd tries again each second, but tells each cause once."""
         self.glance = SharedAnswer(self.report, 0.0).get
         """`report`, with one answer shared by simultaneous callers: dozens of modules ask twice a second."""
-        self.before_roll: Callable[[str | None, str], Awaitable[bool]] | None = None
+        self.before_roll = before_roll
         """Called with the old and the new roll before the new roll is written. False: do not write it yet."""
         self._ended_by_command: Line | None = None
         self.withheld: frozenset[int] = frozenset()

@@ -50,7 +50,7 @@ class SimDaemon:
         calls = DaemonCalls(tell, lambda *_: None, partial(shares.want, module), str, str, _FOLDER)
         self.keeper = ModuleSupervisor(module, _FOLDER, calls)
         self.module = MirrorModule(config, self.keeper, server.mirror, engine, mirrors, nodes, tell, None)
-        shares.is_replaced[NAME] = self.module.readiness.is_replaced
+        shares.add_pair(NAME, self.module.readiness.is_replaced)
         lockout = cast(Any, SimpleNamespace(may_be_alone=partial(asyncio.sleep, 0, True)))
         change = cast(Any, SimpleNamespace(may_ask=partial(asyncio.sleep, 0, True)))
         self.votes = ThirdVoteController(config, engine, lockout, change, lambda: self.module.is_for_peer)

@@ -359,7 +359,7 @@ def test_a_restart_of_farmd_stops_nothing_where_nothing_ran(tmp_path: Path) -> N
 
     async def run() -> ModuleSupervisor:
         keeper, changed = ModuleSupervisor(module, tmp_path / "state", outside), asyncio.Event()
-        keeper.on_change = changed.set
+        keeper.subscribe(changed.set)
         await keeper.begin()
         while keeper.machine.busy is not None:
             changed.clear()
@@ -387,7 +387,7 @@ def test_an_application_that_starts_at_the_third_try_runs(tmp_path: Path, monkey
     async def run() -> ModuleSupervisor:
         keeper = ModuleSupervisor(parse_module(text, tmp_path / "db/module.toml"), tmp_path / "state", outside)
         changed = asyncio.Event()
-        keeper.on_change = changed.set
+        keeper.subscribe(changed.set)
         await keeper.begin()
         keeper.note_others(can=False)
         keeper.allow(True, at_once=False)
@@ -419,7 +419,7 @@ def test_nothing_follows_from_paused_checks_until_they_go_on(tmp_path: Path, mon
 
     async def settled() -> ModuleSupervisor:
         keeper, changed = ModuleSupervisor(module, tmp_path / "state", outside), asyncio.Event()
-        keeper.on_change = changed.set
+        keeper.subscribe(changed.set)
         await keeper.begin()
         while keeper.machine.busy is not None:
             changed.clear()

@@ -57,7 +57,7 @@ def test_a_drained_owner_gives_it_up_before_the_next_one_begins() -> None:
 def test_a_drained_node_runs_it_only_if_nobody_else_can() -> None:
     """With three nodes of which this one is drained."""
     config = replace(farms.config(), groups=(Group(0, "job"),))
-    keeper = SimpleNamespace(config=SimpleNamespace(name="job"), machine=SimpleNamespace())
+    keeper = SimpleNamespace(config=SimpleNamespace(name="job"), machine=SimpleNamespace(), subscribe=lambda _: None)
     engine = SimpleNamespace(goes_by_our_config=lambda _: True)
     module = LightModule(config, cast(ModuleSupervisor, keeper), cast(EngineSupervisor, engine), lambda *_: None)
 
@@ -92,6 +92,7 @@ class Job:
         self.machine = ModuleMachine(ModuleMode.LIGHT, LoopCounter(3, 60.0))
         self.cleared = 0
         self.keeper = SimpleNamespace(
+            subscribe=lambda _: None,
             config=SimpleNamespace(name="job", rules=("a VIP",)),
             machine=self.machine,
             has_begun=True,

@@ -93,7 +93,7 @@ def decided(folder: Path) -> list[DecisionData]:
 async def rest(keeper: ModuleSupervisor) -> None:
     """Until no script runs."""
     changed = asyncio.Event()
-    keeper.on_change = changed.set
+    keeper.subscribe(changed.set)
     while keeper.machine.busy is not None:
         changed.clear()
         await changed.wait()

@@ -18,7 +18,7 @@ from farmd.config.farm.values import Member, ServerConfig
 from farmd.config.mirror.reader import WANTED, Directory, MirrorConfig, save
 from farmd.daemon import main
 from farmd.daemon.mirrors import symlinks
-from farmd.daemon.mirrors.manager import Mirrors
+from farmd.daemon.mirrors.manager import Mirrors, MirrorsModule
 from farmd.daemon.mirrors.status import ServerNames
 from farmd.findings.legacy import agents_advice
 from farmd.host import datafolders
@@ -64,7 +64,7 @@ def test_the_advice_for_a_modules_split_brain_stops_the_application_first(tmp_pa
 
     give_up = ["mirror demote m", "mirror resync m --give-up"]
     assert commands() == give_up
-    mirrors.nodes["m"] = ("node1", "node2")
+    mirrors.subscribe("m", MirrorsModule(("node1", "node2")))
     give_up[1:1] = ["mirror status m", "copy here"]  # The backup.
     assert commands() == ["module stop m", *give_up, "promote m --accept stale", "module start m"]
 
@@ -77,7 +77,7 @@ def test_a_modules_mirror_calls_its_nodes_by_their_names(tmp_path: Path) -> None
         mirrors = Mirrors(tmp_path, MagicMock(), told)
         save(tmp_path / "m", MirrorConfig("m", "0" * 32, 1, (Directory("/srv"),), "192.0.2.1:7800", "192.0.2.2:7800"))
         (tmp_path / "m" / WANTED).touch()
-        mirrors.nodes["m"] = ("node3", "node2")
+        mirrors.subscribe("m", MirrorsModule(("node3", "node2")))
         process = mirrors._processes["m"] = AsyncMock(trouble="", hangs=False)
         why = "node 2 is being brought up to date"
         process.ask.return_value = {"data": FALSE | {"name": "m", "role": "secondary", "why": why}}
@@ -135,7 +135,7 @@ def test_who_stops_a_modules_mirror_is_told_that_it_starts_again(tmp_path: Path,
     mirrors = Mirrors(tmp_path, MagicMock(), MagicMock())
     save(tmp_path / "m", MirrorConfig("m", "0" * 32, 1, (Directory("/srv"),), "192.0.2.1:7800", "192.0.2.2:7800"))
     if has_module:
-        mirrors.nodes["m"] = ("node1", "node2")
+        mirrors.subscribe("m", MirrorsModule(("node1", "node2")))
     mirrors._processes["m"] = AsyncMock(ask=AsyncMock(return_value={"data": {"text": "stopped"}}))
     scope = {"type": "http", "headers": [], "path_params": {"name": "m", "verb": "stop"}}
     request = Request(scope, AsyncMock(return_value={"type": "http.request", "body": b"{}"}))
@@ -214,7 +214,7 @@ def test_status_and_refusals_of_a_modules_mirror_point_to_the_modules_advice(has
 
 def test_the_advice_of_a_previous_releases_agent_is_fitted_to_the_mirror(tmp_path: Path) -> None:
     mirrors = Mirrors(tmp_path, MagicMock(), MagicMock())
-    mirrors.nodes = {"db": ("ann", "bob")}
+    mirrors.subscribe("db", MirrorsModule(("ann", "bob")))
     step = "Promote node 2 instead. Or run `farmctl mirror resync NAME` here"
     mirrors._processes["db"] = AsyncMock(ask=AsyncMock(side_effect=Refused("promote", "it is stale", step, "stale")))
 
@@ -255,7 +255,8 @@ def test_a_stopped_mirror_is_a_warning_unless_a_module_runs_it() -> None:
 )
 def test_a_start_by_hand_waits_a_moment_for_the_peer(tmp_path: Path, has_module: bool, looks: int, why: str) -> None:
     mirrors = Mirrors(tmp_path, MagicMock(), MagicMock())
-    mirrors.nodes = {"m": ("node1", "node2")} if has_module else {}
+    if has_module:
+        mirrors.subscribe("m", MirrorsModule(("node1", "node2")))
     alone = {"data": {"role": "waiting", "consistent": True, "peer": {"primary": None}, "why": "alone"}}
     said = [*[alone] * looks, {"data": {"role": "secondary", "why": "in sync"}}]
     mirrors._processes["m"] = AsyncMock(ask=AsyncMock(side_effect=said))

@@ -19,8 +19,7 @@ from farmd.cli.report.status import render
 from farmd.client import Answer
 from farmd.config.mirror.reader import WANTED, Directory, MirrorConfig, save
 from farmd.config.module.values import ModuleRule
-from farmd.daemon.mirrors.manager import Mirrors
-from farmd.daemon.mirrors.status import mirror_finding
+from farmd.daemon.mirrors.manager import Mirrors, MirrorsModule
 from farmd.daemon.modules import routes
 from farmd.daemon.modules.manager import ModuleManager
 from farmd.daemon.modules.pair import MirrorModule, MirrorStarter
@@ -41,6 +40,7 @@ from farmd.modules.pair_state import PairState
 from farmd.modules.takeover import CopyRole
 from tests.unit import fake_farmd, farms
 from tests.unit.cli.test_elsewhere import NOW, SECOND
+from tests.unit.fake_agent import FakeAgent
 from tests.unit.fake_engine import FakeEngine
 from tests.unit.findings.worded import module_problems
 
@@ -119,7 +119,7 @@ def test_a_mirror_that_answers_late_is_not_taken_for_one_that_has_ended() -> Non
 
 
 def module_with(
-    mirrors: AsyncMock, keeper: MagicMock, engine: AsyncMock, nodes: AsyncMock | None = None
+    mirrors: FakeAgent, keeper: MagicMock, engine: AsyncMock, nodes: AsyncMock | None = None
 ) -> MirrorModule:
     keeper.stop_strays = AsyncMock()
     keeper.config.name, keeper.config.pair.nodes = "heavy", ("node1", "node2")
@@ -132,7 +132,7 @@ _TOLD = [(Hindrance.NONE, Hindrance.NOT_WELL), (Hindrance.NOT_WELL, Hindrance.NO
 @pytest.mark.parametrize(("here", "there"), _TOLD)
 def test_the_two_nodes_know_of_each_other_where_the_module_is_stopped(here: Hindrance, there: Hindrance) -> None:
     """Else one would hand it over to a node that does not run it."""
-    mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), FakeEngine()
+    mirrors, keeper, engine = FakeAgent(), MagicMock(), FakeEngine()
     mirrors.status.return_value = STATUS | {"role": "primary", "in_sync": True, "why": ""}
     report = farms.report(farms.view())
     me, other, third = report.peers
@@ -156,7 +156,7 @@ def test_the_two_nodes_know_of_each_other_where_the_module_is_stopped(here: Hind
 @pytest.mark.parametrize("said", ["mariadb is masked", "", None])
 def test_a_module_is_not_handed_over_to_a_node_that_says_that_it_cannot_start_it(said: str | None) -> None:
     """None: its farmd does not answer."""
-    mirrors, nodes = AsyncMock(on_news={}), AsyncMock()
+    mirrors, nodes = FakeAgent(), AsyncMock()
     mirrors.status.return_value = STATUS | {"role": "primary", "in_sync": True, "why": ""}
     nodes.call.side_effect = [PeerError("node2", "silent", "") if said is None else MagicMock(data={"missing": said})]
     module = module_with(mirrors, MagicMock(), AsyncMock(), nodes)
@@ -170,7 +170,7 @@ def test_a_module_is_not_handed_over_to_a_node_that_says_that_it_cannot_start_it
 @pytest.mark.parametrize("answer", [Refused, BadRequest])
 def test_the_application_goes_on_if_the_other_copy_could_not_be_promoted(answer: type[FarmError]) -> None:
     """BadRequest: the mirror's agent is of an earlier release."""
-    mirrors, nodes = AsyncMock(on_news={}), AsyncMock()
+    mirrors, nodes = FakeAgent(), AsyncMock()
     mirrors.status.return_value = STATUS | {"role": "primary", "in_sync": True, "why": ""}
     mirrors.order.side_effect, nodes.call.return_value.data = answer("swap", "no", ""), {"missing": ""}
     module = module_with(mirrors, MagicMock(), AsyncMock(), nodes)
@@ -184,7 +184,7 @@ def test_the_application_goes_on_if_the_other_copy_could_not_be_promoted(answer:
 
 
 def test_a_new_mirror_begins_with_the_files_of_the_server_that_was_named_for_it(tmp_path: Path) -> None:
-    mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), AsyncMock()
+    mirrors, keeper, engine = FakeAgent(), MagicMock(), AsyncMock()
     new = STATUS | {"generation": "0", "consistent": False, "why": "nothing", "history": []}
     mirrors.status.return_value = new | {"peer": {"connected": True, "primary": False, "generation": "0"}}
     engine.report.side_effect = PeerError("the engine", "away", "")
@@ -211,7 +211,7 @@ def test_a_new_mirror_begins_with_the_files_of_the_server_that_was_named_for_it(
 
 def test_the_last_server_tries_a_database_that_it_once_gave_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("farmd.daemon.modules.pair._RETRY_ALONE_S", 0.0)
-    mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), FakeEngine()
+    mirrors, keeper, engine = FakeAgent(), MagicMock(), FakeEngine()
     mirrors.status.return_value = STATUS | {"why": ""}
     module = module_with(mirrors, keeper, engine)
     for members in (frozenset(farms.NODES), frozenset((ME, THIRD))):
@@ -222,7 +222,7 @@ def test_the_last_server_tries_a_database_that_it_once_gave_up(monkeypatch: pyte
 
 
 def test_two_servers_without_a_third_vote_are_told_that_a_person_has_to_decide() -> None:
-    module = module_with(AsyncMock(on_news={}), MagicMock(), AsyncMock())
+    module = module_with(FakeAgent(), MagicMock(), AsyncMock())
     module.readiness.finding = None
     assert list(module.findings()) == []
     two = replace(farms.config(), members=farms.config().members[:2], voters=frozenset((ME, OTHER)))
@@ -233,7 +233,7 @@ def test_two_servers_without_a_third_vote_are_told_that_a_person_has_to_decide()
 
 def test_an_application_whose_mirror_has_died_ends_before_the_mirror_is_started_again() -> None:
     """Else its restarts, which cannot help, would stop the module for good."""
-    mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), AsyncMock()
+    mirrors, keeper, engine = FakeAgent(), MagicMock(), AsyncMock()
     mirrors.status.return_value = {"role": "stopped"}
     engine.report.side_effect = PeerError("the engine", "away", "")
     module = module_with(mirrors, keeper, engine)
@@ -257,7 +257,7 @@ def test_a_standby_knows_its_primarys_clients_and_tells_them_to_connect_again(mo
     monkeypatch.setattr("farmd.daemon.modules.pair_clients.sockets.connections", lambda _: [waits, elsewhere])
     told: list[tuple[object, ...]] = []
     monkeypatch.setattr("farmd.host.frames.waking.wake", lambda one: told.append(astuple(one)))
-    module = module_with(AsyncMock(on_news={}), MagicMock(), AsyncMock())
+    module = module_with(FakeAgent(), MagicMock(), AsyncMock())
     module._filter = module.clients._filter = MagicMock(take_connections=lambda _: [])
     nodes = module.clients._nodes = AsyncMock()
 
@@ -339,7 +339,7 @@ def test_clients_from_before_a_reboot_of_all_servers_are_told_to_connect_again(
 
 
 def test_a_primary_without_farmd_is_asked_over_its_mirror() -> None:
-    mirrors, nodes = AsyncMock(on_news={}), AsyncMock()
+    mirrors, nodes = FakeAgent(), AsyncMock()
     module = module_with(mirrors, MagicMock(), AsyncMock(), nodes)
 
     for answer in (Refused("module heavy", "node2 still lacks some data", ""), PeerError("node2", "timed out", "")):
@@ -361,7 +361,7 @@ def test_clients_are_served_until_the_database_has_written_its_memory(
     """
     written = asyncio.Event()
     monkeypatch.setattr("farmd.daemon.modules.services.ApplicationCheckpoint.write", lambda _: written.wait())
-    mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), FakeEngine()
+    mirrors, keeper, engine = FakeAgent(), MagicMock(), FakeEngine()
     mirrors.status.return_value = STATUS | {"role": "primary", "in_sync": True, "why": ""}
     view = farms.view()
     engine.report.return_value = farms.report(
@@ -402,7 +402,7 @@ def test_nobody_is_told_to_start_a_server_that_may_run(changes: dict[str, Any]) 
 @pytest.mark.parametrize(("role", "looks"), [("secondary", 1), ("waiting", 1), ("primary", 0)])
 def test_a_service_that_systemd_has_started_beside_a_covered_copy_is_ended(role: str, looks: int) -> None:
     """Samba and Firebird start at boot without their data, and would be taken for the application at a takeover."""
-    mirrors, keeper = AsyncMock(on_news={}), MagicMock(is_paused=False)
+    mirrors, keeper = FakeAgent(), MagicMock(is_paused=False)
     mirrors.status.return_value = STATUS | {"role": role, "why": ""}
     module = module_with(mirrors, keeper, AsyncMock())
     keeper.machine.runs = False
@@ -414,7 +414,7 @@ def test_a_service_that_systemd_has_started_beside_a_covered_copy_is_ended(role:
 
 
 def test_both_nodes_say_how_the_first_copy_gets_into_its_image(tmp_path: Path) -> None:
-    mirrors, keeper, engine, nodes = AsyncMock(on_news={}), MagicMock(), AsyncMock(), AsyncMock()
+    mirrors, keeper, engine, nodes = FakeAgent(), MagicMock(), AsyncMock(), AsyncMock()
     new = STATUS | {"generation": "0", "consistent": False, "why": "nothing", "history": [], "image_bytes": 1 << 30}
     mirrors.status.return_value = new
     engine.report.side_effect = PeerError("the engine", "away", "")
@@ -436,7 +436,7 @@ def test_both_nodes_say_how_the_first_copy_gets_into_its_image(tmp_path: Path) -
 
 
 def test_only_module_add_begins_with_an_empty_copy_unasked(tmp_path: Path) -> None:
-    mirrors, keeper = AsyncMock(on_news={}), MagicMock(first_mark=tmp_path / "first")
+    mirrors, keeper = FakeAgent(), MagicMock(first_mark=tmp_path / "first")
     mirrors.status.return_value = STATUS
     module = module_with(mirrors, keeper, AsyncMock(), AsyncMock())
 
@@ -447,7 +447,7 @@ def test_only_module_add_begins_with_an_empty_copy_unasked(tmp_path: Path) -> No
 
 
 def test_a_swap_to_a_server_that_is_off_says_so() -> None:
-    mirrors = AsyncMock(on_news={})
+    mirrors = FakeAgent()
     mirrors.status.return_value = STATUS | {"role": "primary", "why": "", "peer": {"connected": False, "primary": None}}
     with pytest.raises(Refused, match="node2 does not answer"):
         asyncio.run(module_with(mirrors, MagicMock(), AsyncMock()).swap())
@@ -464,6 +464,7 @@ def test_status_says_once_why_a_mirror_does_not_start(tmp_path: Path, *, is_want
     launcher = AsyncMock(last_words=AsyncMock(return_value=reason), see_log=lambda _: "See the log")
     mirrors = Mirrors(tmp_path, launcher, MagicMock())
     starter = MirrorStarter(config, mirrors, keeper, AsyncMock(), tell)
+    mirrors.subscribe("db", MirrorsModule(("node1", "node2"), explains=starter.explains))
 
     async def story() -> ControllerStatus:
         await mirrors._process("db").try_to_start()
@@ -496,7 +497,7 @@ def test_status_says_once_why_a_mirror_does_not_start(tmp_path: Path, *, is_want
     ],
 )
 def test_a_module_is_not_called_stopped_where_only_farmd_is(there: Hindrance, text: str) -> None:
-    mirrors, engine = AsyncMock(on_news={}), FakeEngine()
+    mirrors, engine = FakeAgent(), FakeEngine()
     peer = STATUS["peer"] | {"old_application": not there}
     mirrors.status.return_value = STATUS | {"role": "primary", "why": "", "peer": peer}
     report = farms.report(farms.view())
@@ -512,7 +513,7 @@ def test_a_module_is_not_called_stopped_where_only_farmd_is(there: Hindrance, te
 @pytest.mark.parametrize(("role", "shown"), [("primary", "PRIM"), ("secondary", "WAIT"), ("stopped", "WAIT")])
 def test_an_adopted_application_is_shown_as_prim_only_if_its_copy_is_primary(role: str, shown: str) -> None:
     """The other node may have taken over while no farmd ran here."""
-    mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), FakeEngine()
+    mirrors, keeper, engine = FakeAgent(), MagicMock(), FakeEngine()
     mirrors.status.return_value = STATUS | {"role": role, "in_sync": True, "why": ""}
     engine.report.return_value = farms.report(farms.view())
     keeper.standing, keeper.machine.trouble = (ModuleState.PRIM, Readiness.READY), ""
@@ -527,7 +528,7 @@ def test_an_adopted_application_is_shown_as_prim_only_if_its_copy_is_primary(rol
 def test_a_farmd_that_has_not_asked_the_mirror_yet_does_not_say_that_the_mirror_starts() -> None:
     """The mirror outlives a restart of farmd."""
     keeper = MagicMock()
-    module_with(AsyncMock(on_news={}), keeper, AsyncMock())
+    module_with(FakeAgent(), keeper, AsyncMock())
     assert keeper.elsewhere.wait_reason.why == "farmd has just begun to manage it, and does not know its role yet"
 
 
@@ -535,7 +536,7 @@ def test_a_farmd_that_has_not_asked_the_mirror_yet_does_not_say_that_the_mirror_
 def test_a_takeover_says_when_its_node_last_saw_a_primary(monkeypatch: pytest.MonkeyPatch, *, was_led: bool) -> None:
     clock = MagicMock()
     monkeypatch.setattr("farmd.daemon.modules.pair.time", clock)
-    mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), FakeEngine()
+    mirrors, keeper, engine = FakeAgent(), MagicMock(), FakeEngine()
     engine.report.return_value, keeper.machine.runs = farms.report(farms.view()), False
     module = module_with(mirrors, keeper, engine)
     module._emit_about = tell = MagicMock()
@@ -550,7 +551,7 @@ def test_a_takeover_says_when_its_node_last_saw_a_primary(monkeypatch: pytest.Mo
 
 
 def test_a_farmd_that_has_just_started_answers_when_it_knows_that_its_primary_serves() -> None:
-    mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), FakeEngine()
+    mirrors, keeper, engine = FakeAgent(), MagicMock(), FakeEngine()
     mirrors.status.return_value = STATUS | {"role": "primary", "in_sync": True, "why": ""}
     engine.report.return_value = engine.glance.return_value = farms.report(farms.view())
     keeper.standing, keeper.machine.trouble = (ModuleState.PRIM, Readiness.READY), ""
@@ -567,7 +568,7 @@ def test_a_farmd_that_has_just_started_answers_when_it_knows_that_its_primary_se
 
 def test_a_node_that_asks_for_a_handover_gives_a_cause_so_that_it_is_no_order() -> None:
     nodes, keeper, daemon = AsyncMock(), MagicMock(), MagicMock()
-    asyncio.run(module_with(AsyncMock(on_news={}), keeper, AsyncMock(), nodes)._ask_for_handover())
+    asyncio.run(module_with(FakeAgent(), keeper, AsyncMock(), nodes)._ask_for_handover())
     host = ModuleManager(farms.config(), AsyncMock(), daemon, AsyncMock(), None, Path())
     host._supervisors, host._pairs = {"heavy": keeper}, {"heavy": AsyncMock()}
 
@@ -578,7 +579,7 @@ def test_a_node_that_asks_for_a_handover_gives_a_cause_so_that_it_is_no_order() 
 
 @pytest.mark.parametrize("reason", ["a firewall may drop clients, too", "my.cnf is not as on node1"])
 def test_a_swap_is_refused_only_while_the_standby_could_not_serve(monkeypatch: pytest.MonkeyPatch, reason: str) -> None:
-    mirrors, keeper = AsyncMock(on_news={}), MagicMock()
+    mirrors, keeper = FakeAgent(), MagicMock()
     mirrors.status.return_value = STATUS | {"role": "primary", "in_sync": True, "why": ""}
     keeper.config.rules = [ModuleRule("db", ip_address("192.0.2.1"), Protocol.TCP, range(3306, 3307))]
     standby = module_with(mirrors, keeper, AsyncMock())
@@ -625,14 +626,13 @@ def test_prim_is_refused_while_the_module_is_stopped() -> None:
 @pytest.mark.parametrize("there", [Hindrance.NOT_WELL, Hindrance.NONE])
 @pytest.mark.parametrize("advice", ["promote either node", "the copies differ"])
 def test_a_module_that_is_stopped_on_both_servers_needs_a_start_and_no_promotion(there: Hindrance, advice: str) -> None:
-    mirrors = AsyncMock(on_news={}, nodes={}, is_explained={}, is_unwanted={})
-    mirrors._finding = lambda status: mirror_finding(status, has_module=True)
+    mirrors = FakeAgent()
     module = module_with(mirrors, MagicMock(), AsyncMock())
     module._peer_said, name, why = there, module._mirror.name, f"nobody is primary; {advice}"
     mirrors._names = lambda: [name]
-    mirrors._outside.added_to.return_value = STATUS | {"name": name, "wanted": True, "serving": False, "why": why}
+    mirrors.status.return_value = STATUS | {"name": name, "wanted": True, "serving": False, "why": why}
 
-    shown = asyncio.run(Mirrors.show(mirrors))
+    shown = asyncio.run(mirrors.show())
 
     (problem,), is_stopped = shown.problems, there is Hindrance.NOT_WELL and "promote" in advice
     assert shown.data[0]["why"] == ("nobody serves its module, which is stopped on both servers" if is_stopped else why)
@@ -641,7 +641,7 @@ def test_a_module_that_is_stopped_on_both_servers_needs_a_start_and_no_promotion
 
 @pytest.mark.parametrize(("has_lease", "cause"), [(False, "has no lease"), (True, "third vote cannot be asked")])
 def test_prim_is_refused_on_a_server_that_is_cut_off(has_lease: bool, cause: str) -> None:
-    mirrors = AsyncMock(on_news={})
+    mirrors = FakeAgent()
     mirrors.is_replaced.side_effect = Refused("the voters", "they are silent", "Wait")
     with pytest.raises(Refused, match=cause):
         asyncio.run(module_with(mirrors, MagicMock(), AsyncMock()).readiness.refuse_second_primary(has_lease=has_lease))
@@ -649,7 +649,7 @@ def test_prim_is_refused_on_a_server_that_is_cut_off(has_lease: bool, cause: str
 
 def test_prim_is_refused_beside_a_silent_peer_that_has_the_clients() -> None:
     nodes = AsyncMock(call=AsyncMock(side_effect=Refused("node2", "it is silent", "Wait")))
-    fitness = module_with(AsyncMock(on_news={}), MagicMock(), AsyncMock(), nodes).readiness
+    fitness = module_with(FakeAgent(), MagicMock(), AsyncMock(), nodes).readiness
     asyncio.run(fitness.refuse_second_primary(has_lease=True))
     with pytest.raises(Refused, match="has the module's clients"):
         asyncio.run(fitness.refuse_second_primary(has_lease=True, peer_has_clients=True))

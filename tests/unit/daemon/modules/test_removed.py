@@ -23,6 +23,7 @@ from farmd.revisions import folder
 from farmd.revisions.files import AUTHORITY
 from farmd.revisions.revision import Revision
 from tests.unit.daemon.test_lifetime import with_mirror
+from tests.unit.fake_agent import FakeAgent
 
 WAITED = memory.ModuleMemory(boot=boot_id(), wanted=True)
 RAN = replace(WAITED, ran_in=boot_id())
@@ -46,7 +47,8 @@ def _mirrors(tmp_path: Path, record: MirrorRecord | None) -> AsyncMock:
     (home / "mirror.toml").touch()
     if record is not None:
         (home / "record").write_bytes(encode_slot(record, 0))
-    mirrors = AsyncMock(of_modules=lambda _: kept, folder=lambda _: home, kept=kept)
+    mirrors = FakeAgent()
+    mirrors.of_modules, mirrors.folder, mirrors.kept = lambda _: kept, lambda _: home, kept
     history = [{"node": one.node} for one in record.history] if record else []
     mirrors.status.return_value = {"role": "primary", "wanted": True, "node": 1, "history": history}
     mirrors.is_replaced.return_value = False

@@ -181,8 +181,7 @@ def test_a_primary_takes_the_clients_only_if_the_other_node_has_not_taken_over(
         report = farms.report(replace(view, weights=(view.weights[0], table)))
         engine = FakeEngine(report, asked)
         shares = ModuleShares(farms.config(tmp_path), engine, lambda *_, **__: None, lambda *_: None)
-        shares.is_replaced["heavy"] = AsyncMock(side_effect=[register])
-        shares.has_rival["heavy"] = AsyncMock(return_value=has_rival)
+        shares.add_pair("heavy", AsyncMock(side_effect=[register]), AsyncMock(return_value=has_rival))
         shares.want(DATABASE, True, "", is_ordered=False)
         await shares._bring(GROUP, shares._intents["heavy"], report)
         await shares._tasks.wait()
@@ -208,7 +207,7 @@ def test_a_second_primary_does_not_take_the_clients_while_the_first_restarts(tmp
 
     async def yields(weight_there: int, *, has_rival: bool) -> bool:
         shares.want(DATABASE, True, "", is_ordered=False)
-        shares.has_rival["heavy"] = AsyncMock(return_value=has_rival)
+        shares.add_pair("heavy", AsyncMock(), AsyncMock(return_value=has_rival))
         table = weights_table({farms.NODES[1]: weight_there})
         return await shares._yields(GROUP, "heavy", farms.report(replace(view, weights=(view.weights[0], table))))
 
