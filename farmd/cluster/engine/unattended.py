@@ -14,7 +14,7 @@ The same holds if an interface loses its filter or gets another MAC address: onl
 If that daemon has to load a new filter, the clients stay away until the next engine writes to it.
 A daemon that talks may still be unable to look, as when it has no descriptors. So the engine always looks itself.
 
-Only a daemon undoes a change that nobody has confirmed. If it is late with that, the node steps aside (`lateundo`).
+Only a daemon undoes a change that nobody has confirmed. If it is late with that, the node steps aside (`late_undo`).
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Two nodes without a witness: a node that has lost its peer serves everything.
 
-The node does so only while it has the third vote (`thirdvote`), which only one node can have at a time. Profile
+The node does so only while it has the third vote (`third_vote`), which only one node can have at a time. Profile
 `available` only requires that the gateway answers. Both nodes reach the gateway when only the link between them is cut,
 so `exclusive` is False then.
 """

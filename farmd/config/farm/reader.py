@@ -2,7 +2,7 @@
 """Reads `farm.toml`: text in, a `FarmConfig` or every problem of the file out.
 
 In three steps, each of which reports all that it finds: TOML syntax (`tomllib` stops at the first error, so there is
-one), shape (`farmshape`), meaning (`farmcheck`). Places are looked up only when there is something to report.
+one), shape (`schema`), meaning (`validation`). Places are looked up only when there is something to report.
 """
 
 from __future__ import annotations

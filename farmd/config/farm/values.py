@@ -168,7 +168,7 @@ class ClusterConfig:
     metrics: Listen | None = None
     """Where Prometheus may ask; None: nowhere."""
     third_vote: str = ""
-    """The store that decides which of two servers goes on without the other (`storeplace`); "": none."""
+    """The store that decides which of two servers goes on without the other (`store_url`); "": none."""
     health: Listen | None = None
     """Where load balancers may ask whether this node should get new clients; None: nowhere."""
     notify: Notify | None = None

@@ -67,7 +67,7 @@ class Directory:
     own_mount: bool = False
     """The directory was a mount point when the mirror was created. The agent starts only if it still is one."""
     created_with: str = ""
-    """Which directory `farmctl mirror create` found at the path (`directoryidentity.label`). Empty for a module."""
+    """Which directory `farmctl mirror create` found at the path (`directory_identity.label`). Empty for a module."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +84,7 @@ class MirrorConfig:
     listen: str
     peer: str
     arbiter: str = "operator"
-    """`operator`, `witness:HOST:PORT`, `file:PATH` on a disk that both nodes see, or another store (`storeplace`).
+    """`operator`, `witness:HOST:PORT`, `file:PATH` on a disk that both nodes see, or another store (`store_url`).
 
     A farm gives its modules' mirrors `voters:NUMBER=HOST:PORT,...`: the disks of a majority of these decide."""
     ack: str = "strict"

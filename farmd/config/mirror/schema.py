@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The shape of `mirror.toml` for pydantic: keys, types and ranges. `mirrorfile` checks the rest."""
+"""The shape of `mirror.toml` for pydantic: keys, types and ranges. `reader` checks the rest."""
 
 from __future__ import annotations
 

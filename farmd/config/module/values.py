@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A module as values: an application under farmd's care. `modulefile` and `userconfig` read it from files.
+"""A module as values: an application under farmd's care. `reader` and `safekit.reader` read it from files.
 
 Both syntaxes, `module.toml` and SafeKit's `userconfig.xml`, end in one `ModuleConfig`.
 """

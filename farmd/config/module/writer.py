@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The text of a `module.toml`: the inverse of `modulefile`, and a first one to begin with. Pure.
+"""The text of a `module.toml`: the inverse of `reader`, and a first one to begin with. Pure.
 
 Whoever comes from SafeKit sees a package in the other syntax by it.
 """

@@ -114,7 +114,7 @@ class ChangeCoordinator:
         """A revision that this server could not take, and the reason. The reason is "" if it removes this server."""
         self.behind: dict[Member, str] = {}
         """Other servers that said that they cannot take a revision, and why."""
-        self.reloaded: dict[RevisionRank, ClusterFiles] = {}  # See `inforce.reloaded`.
+        self.reloaded: dict[RevisionRank, ClusterFiles] = {}  # See `files.reloaded`.
         self._one_at_a_time = asyncio.Lock()
         """One change is made or taken at a time on this server."""
 

@@ -54,7 +54,6 @@ from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
 from farmd.modules.machine import ModuleState, WaitReason
 from farmd.modules.outside import EmitWithCause
-from farmd.modules.pair_state import PairState
 from farmd.modules.supervisor import ModuleSupervisor
 from farmd.modules.takeover import (
     AllowApplication,
@@ -64,6 +63,7 @@ from farmd.modules.takeover import (
     DirectMirror,
     MirrorVerb,
     PairSeen,
+    PairState,
     TakeoverMachine,
     TellPair,
     can_hand_over,

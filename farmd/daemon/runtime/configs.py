@@ -111,7 +111,7 @@ class LocalConfigs:
             "keys": self.newest.ring.render(),
         }
         if self.undo is not None and not self.undo.is_installed and self.newest.config.me.role is Role.NODE:
-            offer["undo_due_ns"] = self.undo.due_ns  # See `lateundo`. A witness has no clients to give away.
+            offer["undo_due_ns"] = self.undo.due_ns  # See `late_undo`. A witness has no clients to give away.
         if self.undo is not None and self.undo.is_installed:
             offer["undo"] = True
         return offer

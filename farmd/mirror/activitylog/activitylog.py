@@ -86,7 +86,7 @@ class Bounds:
 
 
 class JournalWriter(Protocol):
-    """The journal's file (`journalfile`). A write is durable on return. It returns False if the file has no room."""
+    """The journal's file (`journal_file`). A write is durable on return. It returns False if the file has no room."""
 
     @property
     def wants_dump(self) -> bool:

@@ -70,7 +70,7 @@ BYPASSED = "bypassed"
 
 The flag is set in these cases:
 
-- `inuse.users` finds a backing directory in use;
+- `in_use.users` finds a backing directory in use;
 - `farmctl mirror cover`, which runs at boot, cannot cover a directory;
 - farmd's package is removed (`leftbehind`);
 - somebody has removed a cover (`note_unmounted_covers`, `PrimarySide.keep_covered`);
@@ -94,7 +94,7 @@ def copy_path(folder: Path, directory: Directory) -> Path:
 def cover(config: MirrorConfig, folder: Path) -> None:
     """Cover every directory that is not covered yet. The caller must hold the agent's lock.
 
-    Raises Refused if something uses a backing directory (see `inuse.users`): what it writes there would be lost.
+    Raises Refused if something uses a backing directory (see `in_use.users`): what it writes there would be lost.
     """
     text = _notice(config, folder)
     bare = []
@@ -140,7 +140,7 @@ def open_copies(config: MirrorConfig, folder: Path) -> None:
 
 
 def refuse_if_inside(config: MirrorConfig, folder: Path) -> None:
-    """Raise Refused if something uses a backing directory in spite of its cover (see `inuse.users`).
+    """Raise Refused if something uses a backing directory in spite of its cover (see `in_use.users`).
 
     Call it between `open_copies` and `close_copies`.
     """
@@ -239,7 +239,7 @@ def refuse_if_cover_moved(folder: Path, directory: Directory) -> None:
         return  # The usual case: the cover, or the mirror's own mount, is uppermost at the path.
     if directory.own_mount and at_path and _is_cover(at_path[0]):
         # The cover was made while the copy's disk was missing, so no copy lies below it. A disk is mounted over it now,
-        # and `directoryidentity` judges whether that is the right disk.
+        # and `directory_identity` judges whether that is the right disk.
         return
     covered = [table.location_below(each) for each in covers]
     if table.location(path) not in covered:

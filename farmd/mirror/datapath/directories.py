@@ -31,7 +31,7 @@ UNWATCHED = "unwatched"
 """A file of this name in the mirror's folder says that the server has run without an agent that watches the covers.
 
 `farm-cover.service` makes the file at boot. So does an agent that ends outside a shutdown while its mirror is still
-wanted (`mirrorfile.WANTED`); a killed agent cannot. The next agent checks the covers, and removes the file.
+wanted (WANTED); a killed agent cannot. The next agent checks the covers, and removes the file.
 """
 
 
@@ -74,7 +74,7 @@ def flag_uncovered_copies(state: Path, *, at_boot: bool) -> None:
     Otherwise: 1. somebody unmounts the cover of a stopped mirror, and a program writes there; 2. the directory is
     covered again; 3. the next start finds a cover, and trusts the activity log, which does not name those writes.
     At boot no directory has a cover yet, so a missing cover proves nothing. Then only two kinds of mirror get the
-    flag: those that were stopped (they lack the file `mirrorfile.WANTED`), and those that have the file UNWATCHED. The
+    flag: those that were stopped (they lack the file WANTED), and those that have the file UNWATCHED. The
     others get the file UNWATCHED now.
     `systemctl restart farm-cover` sets `at_boot`, too. So `at_boot` is ignored for a mirror that has had a cover
     since the server booted.

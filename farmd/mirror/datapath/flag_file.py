@@ -5,7 +5,7 @@ The agent makes each flag file at its start, one block long. After that it is on
 neither a new inode nor a new block. Exactly one content means that the flag is clear. So a flag counts as set if its
 file is damaged, torn or unreadable, or is not a regular file. A flag without a file counts as clear.
 
-Two flags are not warnings: `stopped-at` and `arbiters` (`absence` and `formerarbiters` in `farmd.mirror.node`).
+Two flags are not warnings: `stopped-at` and `arbiters` (`absence` and `former_arbiters` in `farmd.mirror.node`).
 """
 
 from __future__ import annotations

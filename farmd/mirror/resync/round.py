@@ -6,7 +6,7 @@ attributes of directories. Excluded paths are left out. Here a *folder* is any d
 folder. It is *suspect* if a log names the directory, but not what has changed in it.
 
 A file may have several names (hard links). To make one of its paths equal, a round needs all its names. The log knows
-the names that changed, and at most one more. If other names are missing, `inodepaths.names_of` looks for them after
+the names that changed, and at most one more. If other names are missing, `inode_paths.names_of` looks for them after
 this round, and the next round sends the file.
 
 To send changed contents or attributes of a regular file, one name is enough.

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The order of steps in a resync from the activity log. Pure: `logresync` carries the steps out.
+"""The order of steps in a resync from the activity log. Pure: `log_resync` carries the steps out.
 
     first:   receive what the target's own log names
     rounds:  take the log -> send -> wait until it is applied -> (if it was much: sync both disks -> forget it)

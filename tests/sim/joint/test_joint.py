@@ -7,8 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from farmd.modules.pair_state import PAIR_TRANSITIONS
-from farmd.modules.takeover import TakeoverMachine
+from farmd.modules.takeover import PAIR_TRANSITIONS, TakeoverMachine
 from tests.sim.arrows import differences, gone
 from tests.sim.joint import aimed
 from tests.sim.joint.history import JointHistory, formed, play

@@ -10,7 +10,6 @@ import pytest
 
 from farmd.daemon.runtime import process
 from farmd.modules.machine import ModuleState, Readiness, WaitReason
-from farmd.modules.pair_state import PairState
 from farmd.modules.takeover import (
     BOOT_PATIENCE_S,
     FENCED_S,
@@ -26,6 +25,7 @@ from farmd.modules.takeover import (
     DirectMirror,
     MirrorVerb,
     PairSeen,
+    PairState,
     TakeoverMachine,
     TellPair,
 )

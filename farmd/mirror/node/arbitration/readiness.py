@@ -18,11 +18,14 @@ A peer of an earlier release names only its arbiter. The missing fields are no r
 from __future__ import annotations
 
 import asyncio
+import os
 from contextlib import suppress
+from pathlib import Path
 
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.net.rpc_format import Message
 from farmd.base.tasks import Tasks
+from farmd.config.mirror.reader import MirrorConfig
 from farmd.findings.catalogue.agent import (
     MODULE_REPLICA_MAY_BE_STALE,
     PEER_DOES_NOT_SAY,
@@ -34,8 +37,9 @@ from farmd.findings.catalogue.agent import (
     REPLICA_MAY_BE_STALE,
 )
 from farmd.mirror.connection.control import MESSAGE_NAME
+from farmd.mirror.datapath.covers import backing
+from farmd.mirror.datapath.native import excludes
 from farmd.mirror.node.arbitration.arbiters import Arbiter, OperatorArbiter
-from farmd.mirror.node.arbitration.first_content import has_files
 from farmd.mirror.node.arbitration.former_arbiters import FormerArbiters
 from farmd.mirror.node.context import AgentContext
 from farmd.mirror.node.local.disk import why_unwritable
@@ -303,3 +307,29 @@ class FailoverCheck:
         else:
             is_in_doubt = arbiter in former and (theirs is None or (peer_served_last and theirs.generation != mine))
         return f"{self._peer} may have gone on alone while the nodes asked another arbiter" if is_in_doubt else ""
+
+
+def has_files(config: MirrorConfig, folder: Path) -> bool:
+    """Whether this node's copy has more than folders, lost+found and excluded files. True if it cannot be read.
+
+    An empty copy that becomes a mirror's first content erases the peer's files.
+    """
+    try:
+        return any(_has_files(backing(folder, each), each.exclude) for each in config.directories)
+    except OSError:
+        return True
+
+
+def _has_files(top: Path, excluded: tuple[str, ...]) -> bool:
+    folders = [Path()]
+    while folders:
+        below = folders.pop()
+        with os.scandir(top / below) as entries:
+            for entry in entries:
+                path = below / entry.name
+                if path == Path("lost+found") or excludes(excluded, bytes(path)):
+                    continue
+                if not entry.is_dir(follow_symlinks=False):
+                    return True
+                folders.append(path)
+    return False

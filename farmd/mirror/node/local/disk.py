@@ -28,7 +28,7 @@ RECEIVER_FOLDER = "receiver"
 
 A *memo* lets a comparison skip files that were equal last time and have not changed since (`cext/checksum/memo.h`).
 The primary's agent keeps its own memos in this folder, too.
-The two files are `untrusted` and `before` (see `copystate`). A hostile receiver can put anything there.
+The two files are `untrusted` and `before` (see `copy_state`). A hostile receiver can put anything there.
 So the agent follows no link in this folder, and opens only regular files (`open_regular`).
 """
 _NO_ROOM_BYTES = 64 << 20

@@ -78,7 +78,7 @@ class PrimarySide:
         self._stall_s = config.stall_s
         self._long_orders = LongOrders()
         self.is_stuck = False
-        """The data path waits for a hanging disk: see `hangingdisk`."""
+        """The data path waits for a hanging disk: see `hanging_disk`."""
         self._abandoned: ChildProcess | None = None
         """The last data path that was killed while it was stuck."""
         self.idle_wait_s = IDLE_WAIT_S
@@ -275,7 +275,7 @@ class PrimarySide:
         try:
             ended = self._long_orders.begin("checkpoint")
             await self._child.do("checkpoint")
-            await ended  # Needs no timeout: the data path drops a slow peer, and `hangingdisk` watches the local disk.
+            await ended  # Needs no timeout: the data path drops a slow peer, and `hanging_disk` watches the local disk.
             self._post(CheckpointEnded(session))
         except FarmError as error:
             self._peer.drop(f"the last checkpoint failed: {error.cause}")

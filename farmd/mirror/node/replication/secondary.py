@@ -6,7 +6,7 @@ Messages between the two agents, besides those of the core. Each has its name un
     from the primary   announce   expect a connection of this `kind` with this `token`; other fields depend on `kind`
                        names      `paths` that the comparison with this `token` looks at
                        pace       how fast the comparison may read: `read_bytes_s`
-                       verified   what the last verify has found; see `lastverify.py`
+                       verified   what the last verify has found; see `last_verify.py`
     to the primary     progress   counters of the pass with this `token`
                        found      some `findings` of that pass
                        answer     the pass or resync with this `token` has ended, or failed with an `error`

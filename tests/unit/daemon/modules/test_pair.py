@@ -36,8 +36,7 @@ from farmd.model.nodes import NodeId
 from farmd.model.rules import ClientConnection, Protocol
 from farmd.model.view import weights_table
 from farmd.modules.machine import ModuleState, Readiness, WaitReason
-from farmd.modules.pair_state import PairState
-from farmd.modules.takeover import CopyRole
+from farmd.modules.takeover import CopyRole, PairState
 from tests.unit import fake_farmd, farms
 from tests.unit.cli.test_elsewhere import NOW, SECOND
 from tests.unit.fake_agent import FakeAgent
