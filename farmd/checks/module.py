@@ -5,7 +5,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from farmd.checks.probe import CheckFailed, ModuleProbe, OtherModule
+from farmd.checks.probe import CheckFailed, ModuleProbe
+from farmd.config.module.values import OtherModule
 
 
 class ModuleStateCheck(ModuleProbe):

@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from farmd.config.module.values import OtherModule
 from farmd.host.cgroups import ControlGroup
 
 
@@ -40,15 +41,6 @@ class BrokenCheck(ModuleProbe):
     async def look(self) -> str:
         """Raises CheckFailed."""
         raise CheckFailed(self._cause)
-
-
-@dataclass(frozen=True, slots=True)
-class OtherModule:
-    """What a check may know of another module on this node."""
-
-    state: str
-    """For people: `UP (Ready)`."""
-    is_ready: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
-from farmd.checks.probe import OtherModule
+from farmd.config.module.values import OtherModule
 from farmd.modules.machine import ModuleState, Readiness, WaitReason
 
 

@@ -307,3 +307,12 @@ def host_port(text: str, default: int | None = None) -> tuple[str, int]:
     if not host or not port.isdigit() or not 1 <= int(port) <= 65535 or (":" in host and not bracketed):
         raise ValueError(f'is "{text[:60]}", not an address and a port such as "192.0.2.1:80"')
     return host.strip("[]"), int(port)
+
+
+@dataclass(frozen=True, slots=True)
+class OtherModule:
+    """What a check may know of another module on this node."""
+
+    state: str
+    """For people: `UP (Ready)`."""
+    is_ready: bool = False

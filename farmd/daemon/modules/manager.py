@@ -11,10 +11,9 @@ from functools import partial
 from pathlib import Path
 
 from farmd.base.errors import FarmError
-from farmd.checks.probe import OtherModule
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.pair import mirror_of
-from farmd.config.module.values import BootPolicy
+from farmd.config.module.values import BootPolicy, OtherModule
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.modules import plan as moduleplan
 from farmd.daemon.modules.light import WILLS, LightModule

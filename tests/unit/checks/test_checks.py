@@ -27,9 +27,9 @@ from farmd.checks import watch as watching
 from farmd.checks.dns import DnsCheck, addresses
 from farmd.checks.kinds import build
 from farmd.checks.looping import LoopingScript
-from farmd.checks.probe import CheckContext, CheckFailed, ComingBack, ModuleProbe, OtherModule
+from farmd.checks.probe import CheckContext, CheckFailed, ComingBack, ModuleProbe
 from farmd.checks.watch import CHECK_TRANSITIONS, CheckWatch, LookPace, Steadiness
-from farmd.config.module.values import CheckKind, ModuleCheck
+from farmd.config.module.values import CheckKind, ModuleCheck, OtherModule
 from farmd.host import systemd
 from farmd.host.cgroups import ControlGroup
 from farmd.joining.certificates import make_authority, make_server

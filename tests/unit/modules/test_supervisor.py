@@ -18,10 +18,10 @@ import pytest
 
 from farmd.base.clock import boot_id
 from farmd.base.errors import FarmError, PeerError
-from farmd.checks.probe import CheckFailed, ModuleProbe, OtherModule
+from farmd.checks.probe import CheckFailed, ModuleProbe
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.module.reader import parse_module
-from farmd.config.module.values import ModuleConfig, ModuleMode, PairConfig
+from farmd.config.module.values import ModuleConfig, ModuleMode, OtherModule, PairConfig
 from farmd.daemon.modules import manager
 from farmd.daemon.modules.fence import ApplicationFence
 from farmd.daemon.modules.manager import ModuleManager
