@@ -20,6 +20,7 @@ from pathlib import Path
 
 from bench.report import publish, table
 from farmd.config.module.reader import parse_module
+from farmd.config.module.values import OtherModule
 from farmd.modules.outside import DaemonCalls
 from farmd.modules.supervisor import ModuleSupervisor
 
@@ -64,7 +65,7 @@ def _serve(ports: multiprocessing.Queue[int]) -> None:
 async def _keep(count: int, port: int, seconds: float, folder: Path) -> tuple[float, int]:
     """The share of a core in percent, and how many of the modules were well at the end."""
     outside = DaemonCalls(
-        lambda *_: None, lambda *_: None, lambda *_, **__: None, lambda _: "", str, folder / "api.sock"
+        lambda *_: None, lambda *_: None, lambda *_, **__: None, OtherModule, str, folder / "api.sock"
     )
     keepers = []
     for number in range(count):
