@@ -49,7 +49,7 @@ def setup(manager: NetworkManager | None, host: Host) -> NetworkSetup:
             return NetworkSetup(("network-manager",), UDEV_UNITS, _UDEV_FILES | files)
         case NetworkManager.IFUPDOWN:
             files = {f"etc/network/interfaces.d/{link.device}": _stanzas(link) for link in host.links}
-            return NetworkSetup(("ifupdown",), UDEV_UNITS, _UDEV_FILES | files)
+            return NetworkSetup(("ifupdown", "isc-dhcp-client"), UDEV_UNITS, _UDEV_FILES | files)
 
 
 def networkd_files(host: Host) -> dict[str, str]:
