@@ -34,6 +34,7 @@ from farmd.model.wishes import ReadyWishes
 _FOLDER = Path(__file__).parent / "ready"
 _LOOK_S = 2.0
 _NAMES = "53/udp"
+_USUAL_HTTPS = r'http = "https://([\d.]+|\[.*\])/"'
 _OWN_NAME = "localhost"
 """Most name servers know this name, whatever else they know."""
 
@@ -214,6 +215,8 @@ async def plan(name: str, wanted: ReadyWishes, me: str, taken: Mapping[str, int]
     ports, vip = _ports(entry, unit, state, wanted, notes), ip_address(wanted.vip)
     checked = [one for one in ports if one == _NAMES or one.endswith("/tcp")]
     checks = [_spoken(vip, one, entry.speaks) if entry.speaks else await _check(vip, one, notes) for one in checked]
+    if "80/tcp" in checked:  # A check is named after its URL without the scheme.
+        checks = [f'{one}\nname = "https"' if re.fullmatch(_USUAL_HTTPS, one) else one for one in checks]
     pair: list[str] = []
     directories: list[str] = []
     port = MIRROR_PORT

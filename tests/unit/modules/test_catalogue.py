@@ -285,6 +285,21 @@ def test_a_cluster_that_systemd_has_not_loaded_must_run_before_it_is_added(
     assert caught.value.next_step == "Start it: systemctl start postgresql@15-main"
 
 
+@pytest.mark.parametrize("vip", ["192.0.2.100", "2001:db8::100"])
+def test_a_web_server_with_both_usual_ports_gets_a_check_for_each(vip: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    def check(url: str) -> SimpleNamespace:
+        answers = url in ("http://127.0.0.1:80/", "https://127.0.0.1:443/")
+        return SimpleNamespace(look=AsyncMock(side_effect=None if answers else catalogue.CheckFailed("no page")))
+
+    monkeypatch.setattr(catalogue, "HttpCheck", check)
+    state = systemd.UnitState("loaded", "active", "running", 0, "success", 0, 0)
+    monkeypatch.setattr(systemd, "show", AsyncMock(return_value=state))
+
+    text = asyncio.run(catalogue.plan("nginx", ReadyWishes(vip, ports=("80/tcp", "443/tcp")), "node1", {})).text
+
+    assert [one.kind for one in parse_module(text, Path("module.toml")).checks] == ["service", "http", "http"]
+
+
 def test_a_port_without_a_protocol_is_tcp() -> None:
     assert routes._wishes(routes.PlanBody(vip="192.0.2.100", ports="8000 53/udp")).ports == ("8000/tcp", "53/udp")
 
