@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator, Mapping, Sequence
+from math import inf
 from typing import TYPE_CHECKING, Any
 
 from farmd.base.envelope import envelope
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
 
 _RESTART_S = 30.0
 """The job goes on while farmd restarts."""
-_AGAIN_S, _REMIND_S = 0.2, 10.0
+_AGAIN_S, _COPYING_S, _REMIND_S = 0.2, 5.0, 10.0
 _SHOWN = 20
 
 
@@ -29,6 +30,7 @@ def sync(cluster: Clients, action: str, paths: Sequence[str] = (), **wanted: Any
     client = cluster.client()
     begun = _begin(client, action, paths, wanted)
     steps: list[SyncStep] = []
+    copied_s: dict[str, float] = {}
     heard_s = said_s = began_s = time.monotonic()
     while True:
         try:
@@ -41,6 +43,10 @@ def sync(cluster: Clients, action: str, paths: Sequence[str] = (), **wanted: Any
         heard_s = time.monotonic()
         for step in job["steps"]:
             steps.append(step)
+            if step["step"] == "copying":  # It comes each second, and without bytes while files are compared.
+                if not step["values"]["bytes"] or heard_s - copied_s.get(step["node"], -inf) < _COPYING_S:
+                    continue
+                copied_s[step["node"]] = heard_s
             for line, kind in _lines(step, is_whole=action == "compare"):
                 said_s = heard_s
                 yield Progress(step["step"], line, step["node"], step["values"], kind=kind)
