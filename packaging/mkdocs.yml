@@ -11,6 +11,7 @@ nav:
   - Home: README.md
   - Start: [start/requirements.md, start/lab.md, start/install.md, start/website.md, limits.md, figures.md]
   - Services:
+      - how-to/https-website.md
       - how-to/sync-files.md
       - how-to/postgresql.md
       - how-to/mariadb.md

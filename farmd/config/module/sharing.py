@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from farmd.config.shared_paths import SharedPath
 
@@ -20,6 +20,15 @@ def proposed(ready: str, unit: str) -> list[SharedPath]:
     reload = f"systemctl try-reload-or-restart {unit}"  # It succeeds on a node where the unit is stopped.
     settings = [SharedPath(path, validate=check, reload=reload) for path, check in _SETTINGS.get(ready, {}).items()]
     return [*settings, SharedPath("/var/www")] if settings else []
+
+
+def certbot_module(timer: str, others: Sequence[SharedPath]) -> str:
+    """The module.toml for certbot. Whatever is validated and reloaded for `others` may use its certificates."""
+    validate = " && ".join(dict.fromkeys(one.validate for one in others if one.validate and not one.nodes))
+    reload = " && ".join(dict.fromkeys(one.reload for one in others if one.reload and not one.nodes))
+    shared = SharedPath("/etc/letsencrypt", validate=validate, reload=reload, auto=True, certbot=True)
+    head = f'# certbot renews on one node at a time\nmode = "light"\nservices = ["{timer}"]\n'
+    return head + render_shared([shared])
 
 
 def render_shared(shared: Iterable[SharedPath]) -> str:

@@ -9,7 +9,7 @@ from farmd.base.errors import ConfigError
 from farmd.config.farm.config_id import agreed_text, config_id, with_agreed
 from farmd.config.farm.reader import parse
 from farmd.config.module.reader import parse_module
-from farmd.config.module.sharing import proposed, render_shared
+from farmd.config.module.sharing import certbot_module, proposed, render_shared
 from farmd.config.module.writer import render_module
 
 FARM = """
@@ -35,9 +35,11 @@ def farm(*paths, modules=()):
 
 def test_what_farmctl_proposes_is_read_back():
     web = module(render_shared(proposed("nginx", "nginx")))
+    (certificates,) = module(certbot_module("certbot.timer", web.shared)).shared
 
     assert list(web.shared) == proposed("nginx", "nginx")
     assert module(render_module(web)).shared == web.shared
+    assert (certificates.validate, certificates.certbot) == ("nginx -t -q", True)
     assert farm("/srv/a/", modules=[web]).shared_paths == ("/etc/nginx", "/srv/a", "/var/www")
 
 

@@ -1,0 +1,149 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`farmctl certbot`: gets a certificate for all nodes, and has one of them renew it."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import subprocess
+import tempfile
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from farmd.base.errors import BadRequest, FarmError, TimedOut, writing
+from farmd.base.places import DEFAULT_CONFIG
+from farmd.cli.output import note, say
+from farmd.cli.session import Session, verb
+from farmd.cli.sync import LossOption
+from farmd.model.sync import CONSOLE_LINK
+from farmd.operations.progress import run, wait
+from farmd.operations.sync import sync
+
+_CHALLENGES = "challenges"
+"""The directory of the HTTP-01 tokens, below certbot's own."""
+_HOOK = "farmctl certbot --hook"
+_OWN_AUTHENTICATOR = re.compile(r"-a$|--authenticator|--dns-|--manual-auth-hook")
+_LOCAL_AUTHENTICATORS = ("--webroot", "--standalone", "--nginx", "--apache")
+_TOKEN = re.compile(r"[A-Za-z0-9_-]+")
+_AGENT_S, _TOKEN_S = 60.0, 86400
+_TIMERS = ("certbot.timer", "certbot-renew.timer")
+_UNITS = ("/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system")
+
+
+@verb(context_settings={"ignore_unknown_options": True, "help_option_names": ["--help"]})
+def certbot(
+    session: Session,
+    arguments: Annotated[
+        list[str] | None, typer.Argument(metavar="OPTIONS...", help="For `certbot certonly`, such as -d NAME")
+    ] = None,
+    console: Annotated[bool, typer.Option("--console", help="The console shows this certificate, too")] = False,
+    accept: LossOption = None,
+    yes: Annotated[bool, typer.Option("--yes", help="Add the module certbot without asking")] = False,
+    hook: Annotated[str, typer.Option("--hook", hidden=True)] = "",
+) -> None:
+    """Get a certificate with certbot, for all nodes.
+
+    The first time, this adds the module certbot: it shares /etc/letsencrypt, and runs certbot's timer on one node.
+    Each HTTP-01 token is on all nodes before it is validated, so the web server must serve /etc/letsencrypt/challenges
+    at /.well-known/acme-challenge. With a DNS plugin's options, no token is needed.
+    """
+    if hook:
+        _run_hook(session, hook)
+        return
+    if local := [word for word in arguments or () if word in _LOCAL_AUTHENTICATORS]:
+        raise BadRequest(local[0], "it puts the token on this node only", "Leave it out: farmd publishes the token")
+    if shutil.which("certbot") is None:
+        raise FarmError("certbot", "it is not installed", "Install it on every node: apt install certbot")
+    if _directory(session) is None:
+        _add_module(session, yes)
+    if not session.follow(wait(lambda: _directory(session) is not None, _AGENT_S, what="the sync agent")):
+        raise TimedOut("certbot", "its directory is not shared yet", "See `farmctl status`, then run this again")
+    folder = _directory(session)
+    assert folder is not None
+    session.follow(sync(session, "publish", [str(folder)], accept=accept, note="before certbot"))
+    environment = os.environ | {"FARMCTL_SOCKET": str(session.socket)} | ({"FARMD_CONSOLE": "1"} if console else {})
+    status = subprocess.run(_command(folder, arguments or ()), env=environment, check=False).returncode
+    # certbot goes on if a hook fails. And it calls none if it keeps a certificate, or fails early.
+    session.follow(sync(session, "publish", [str(folder)], note="after certbot"))
+    if status:
+        step = f"See its message above. Each node must serve {folder / _CHALLENGES} at /.well-known/acme-challenge"
+        raise FarmError("certbot", f"it has failed with status {status}", step)
+    if console and not (folder / CONSOLE_LINK).is_symlink():
+        raise FarmError("--console", "certbot has kept the certificate that it had", "Add --force-renewal")
+
+
+def _command(folder: Path, arguments: Sequence[str]) -> list[str]:
+    """certbot stores the hooks with the certificate, so a plain `certbot renew` uses them, too."""
+    words = ["certbot", "certonly", "--config-dir", str(folder), "--deploy-hook", f"{_HOOK} deploy"]
+    if not any(map(_OWN_AUTHENTICATOR.match, arguments)):
+        words += ["--manual", "--preferred-challenges", "http"]
+        words += ["--manual-auth-hook", f"{_HOOK} auth", "--manual-cleanup-hook", f"{_HOOK} cleanup"]
+    return [*words, *arguments]
+
+
+def _directory(session: Session) -> Path | None:
+    paths = session.client().sync().data["paths"]
+    return next((Path(one["directory"]) for one in paths if one["is_certbots"]), None)
+
+
+def _add_module(session: Session, yes: bool) -> None:
+    from farmd.cli.module.install import TerminalOperator
+    from farmd.config.farm import reader
+    from farmd.config.module.sharing import certbot_module
+    from farmd.operations.module_add import NewModule, add_module
+
+    config, operator = reader.load(DEFAULT_CONFIG), TerminalOperator(session, yes)
+    if any(one.certbot for one in config.shared):
+        return
+    installed = [name for name in _TIMERS for folder in _UNITS if Path(folder, name).exists()]
+    if not installed:
+        raise FarmError(
+            "certbot", f"it has no timer, such as {_TIMERS[0]}", "Install your distribution's package of it"
+        )
+    say(text := certbot_module(installed[0], config.shared))
+    if "reload_command" not in text:
+        note("farmctl: no shared path has a reload_command. Add one with `farmctl module edit certbot`")
+    if not yes:
+        operator.agree("Add this module?", default=True)
+    with tempfile.TemporaryDirectory(prefix="farmctl-") as folder:
+        Path(folder, "module.toml").write_text(text)
+        session.follow(add_module(session, DEFAULT_CONFIG, NewModule(Path(folder), "certbot"), operator))
+
+
+def _run_hook(session: Session, hook: str) -> None:
+    """Quiet, since certbot reports all output of a hook."""
+    if (folder := _directory(session)) is None:
+        raise FarmError("certbot's hook", "no shared path has `certbot = true`", "Run `farmctl certbot` again")
+    with writing(folder, "Make room there"):
+        if hook == "deploy":
+            _link_console(folder)
+        else:
+            _set_token(folder / _CHALLENGES, is_there=hook == "auth")
+    if hook == "deploy" or os.environ.get("CERTBOT_REMAINING_CHALLENGES", "0") == "0":
+        # A node that died in an earlier renewal has changes left. They must not keep the certificate from renewal.
+        run(sync(session, "publish", [str(folder)], accept=["overwrite"], note=f"certbot: {hook}"))
+
+
+def _set_token(folder: Path, *, is_there: bool) -> None:
+    if not _TOKEN.fullmatch(token := os.environ.get("CERTBOT_TOKEN", "")):
+        raise BadRequest("--hook", "CERTBOT_TOKEN has no token", "Only certbot calls this")
+    if not is_there:
+        (folder / token).unlink(missing_ok=True)
+        return
+    folder.mkdir(exist_ok=True)
+    folder.chmod(0o755)
+    for old in (one for one in folder.iterdir() if time.time() - one.lstat().st_mtime > _TOKEN_S):
+        old.unlink()  # Its node died in mid-renewal.
+    (folder / token).write_text(os.environ.get("CERTBOT_VALIDATION", ""))
+    (folder / token).chmod(0o644)
+
+
+def _link_console(folder: Path) -> None:
+    if os.environ.get("FARMD_CONSOLE") and (lineage := os.environ.get("RENEWED_LINEAGE")):
+        (folder / CONSOLE_LINK).unlink(missing_ok=True)
+        (folder / CONSOLE_LINK).symlink_to(os.path.relpath(lineage, folder))
