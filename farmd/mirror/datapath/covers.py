@@ -47,10 +47,11 @@ from farmd.mirror.datapath.in_use import users
 from farmd.mirror.datapath.kernel_mounts import (
     COVER,
     FUSE_TYPE,
-    bind,
     bind_below,
     bind_read_only,
+    bind_shared,
     layers,
+    make_shared,
     mount_empty_tmpfs,
     mount_tmpfs,
     mounted_in,
@@ -102,6 +103,7 @@ def cover(config: MirrorConfig, folder: Path) -> None:
         with _explained(path):
             os.close(open_folder(path))  # `users` would follow a link, and name programs that use another folder.
             if is_covered(path) and (path / NOTICE).read_text() == text:  # else the cover is another mirror's
+                make_shared(path)  # The previous release has made private covers: see `_hide`.
                 continue
             if found := users(path, BACKING):
                 raise _note_use(folder, path, found)
@@ -364,7 +366,9 @@ def _hide(folder: Path, path: Path, text: str) -> None:
     staged.mkdir(mode=0o700, exist_ok=True)
     mount_tmpfs(COVER, staged, {inside / NOTICE: text})
     try:
-        bind(staged / inside, path)
+        # Else: 1. a sandboxed service, such as farmd, starts on a primary; 2. the mirror is unmounted, but not in the
+        # service's namespace; 3. the service gets ENOTCONN there until it restarts, even after the mirror's removal.
+        bind_shared(staged / inside, path)
     finally:
         unmount_all(staged)
 

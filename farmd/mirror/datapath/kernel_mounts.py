@@ -35,6 +35,7 @@ COVER = "farmd-cover"
 """A mount with this source is a cover."""
 _FORCE, _DETACH, _EXPIRE, _NOFOLLOW = 1, 2, 4, 8
 _READ_ONLY, _NOSUID, _NODEV, _NOEXEC, _REMOUNT, _BIND, _RECURSIVE, _PRIVATE = 1, 2, 4, 8, 32, 4096, 1 << 14, 1 << 18
+_SHARED = 1 << 20
 _AT_FDCWD, _AT_EMPTY_PATH = -100, 0x1000
 _CLONE_NEWNS = 0x20000
 _OPEN_TREE_CLONE = 1
@@ -133,6 +134,21 @@ def bind(source: Path, directory: Path) -> None:
     _bind(source, directory, restrictions_at(directory))
 
 
+def bind_shared(source: Path, directory: Path) -> None:
+    """As `bind`, but each mount namespace that gets this mount also follows what is mounted over it, and unmounted.
+
+    `source` must be private. Raises OSError.
+    """
+    with _detached(source, restrictions_at(directory)) as fd:
+        _move(fd, directory)
+
+
+def make_shared(directory: Path) -> None:
+    """Give mount namespaces that begin from now on what `bind_shared` gives all of them. Raises OSError."""
+    with scoped(open_folder(directory)) as place:
+        _mount(None, Path(through(place)), None, _SHARED)
+
+
 def bind_read_only(source: Path, directory: Path) -> None:
     """As `bind`, but read-only, and otherwise with only the restrictions of `source`. Raises OSError."""
     _bind(source, directory, _READ_ONLY)
@@ -187,13 +203,17 @@ def bind_below(source: Path, above: Callable[[Mount], bool], directory: Path) ->
 
 def _attach(fd: int, directory: Path) -> None:
     """Put the detached mount `fd` at `directory`, and make it private."""
-    with scoped(open_folder(directory)) as place:
-        libc.call("move_mount", fd, b"", place, b"", _MOVE_MOUNT_F_EMPTY_PATH | _MOVE_MOUNT_T_EMPTY_PATH)
+    _move(fd, directory)
     try:
         _mount(None, Path(through(fd)), None, _PRIVATE)
     except OSError:
         _unmount(directory, _DETACH)
         raise
+
+
+def _move(fd: int, directory: Path) -> None:
+    with scoped(open_folder(directory)) as place:
+        libc.call("move_mount", fd, b"", place, b"", _MOVE_MOUNT_F_EMPTY_PATH | _MOVE_MOUNT_T_EMPTY_PATH)
 
 
 def _copy_hidden_mount(source: Path, count: int) -> int:
