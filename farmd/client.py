@@ -37,9 +37,10 @@ if TYPE_CHECKING:
         SupportFileData,
     )
     from farmd.model.explanation import Explanation
+    from farmd.model.mirror_change import MirrorChangeData, MirrorChangePlan
     from farmd.model.storydata import StoryData, StoryList
     from farmd.model.sync import SyncData, SyncHistory, SyncJob
-    from farmd.model.wishes import ReadyWishes
+    from farmd.model.wishes import MirrorWishes, ReadyWishes
 
 DEFAULT_TIMEOUT_S = 5.0
 _SEND_S = 60.0
@@ -264,6 +265,16 @@ class Client:
         body |= {"image": wanted.image} if wanted.image else {}
         body |= {"ports": " ".join(wanted.ports), "directories": "\n".join(wanted.directories)}
         return self._call("POST", f"/v1/catalogue/{quote(name, safe='')}", "ModulePlan", body)
+
+    def plan_mirror_change(self, name: str, wanted: MirrorWishes) -> Answer[MirrorChangePlan]:
+        """The `module.toml` of a module after a change of its mirror; "" if it stays. Ask the module's primary."""
+        lists = {"add": wanted.add, "drop": wanted.drop, "exclude": wanted.exclude, "include": wanted.include}
+        body = {key: "\n".join(words) for key, words in lists.items()} | {"image": wanted.image, "with": wanted.other}
+        return self._call("POST", f"{module_path(name)}/change-plan", "MirrorChangePlan", body)
+
+    def mirror_change(self, name: str) -> Answer[MirrorChangeData]:
+        """How far a module's mirror is with what its `module.toml` names. The module's command `change` begins that."""
+        return self._call("GET", f"{module_path(name)}/change", "MirrorChange")
 
     def stories(self) -> Answer[StoryList]:
         """Why things failed over, newest last, without timelines."""

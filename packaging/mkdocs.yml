@@ -16,6 +16,7 @@ nav:
       - how-to/postgresql.md
       - how-to/mariadb.md
       - how-to/redis.md
+      - how-to/change-module.md
       - how-to/update-application.md
       - how-to/test-failover.md
       - how-to/own-service.md

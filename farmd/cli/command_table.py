@@ -135,6 +135,7 @@ EXAMPLES = {
     "module add": "nginx --vip 192.0.2.100",
     "module new": "shop",
     "module edit": "nginx",
+    "module change": "postgresql --add-directory /srv/tablespace",
     "module undo": "nginx",
     "module check": "./shop",
     "module convert": "farm.safe",

@@ -80,6 +80,15 @@ class Positions:
             done = stop
         return "".join([*pieces, self._text[done:]])
 
+    def with_top_value(self, key: str, value: str) -> str:
+        """The text with `value` for a key above all tables. A new key follows the comments at the file's beginning."""
+        old = _child(self._tree, key)[1]
+        if old is not None:
+            return self._text[: old.span().start] + value + self._text[old.span().stop :]
+        head = re.match(r"(?:[ \t]*(?:#.*)?\n)*", self._text)
+        at = head.end() if head else 0
+        return f"{self._text[:at]}{key} = {value}\n{self._text[at:]}"
+
     def _header(self, table: str, index: int, default: int) -> int:
         """Where the name in the `index`-th `[[table]]` header stands: array tables carry no span of their own."""
         headers = re.finditer(rf"^[ \t]*\[\[[ \t]*[\"']?({re.escape(table)})[\"']?[ \t]*\]\]", self._text, re.MULTILINE)

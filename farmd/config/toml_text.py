@@ -6,6 +6,7 @@ from __future__ import annotations
 import json
 import re
 import tomllib
+from contextlib import suppress
 from itertools import islice
 from pathlib import Path as FilePath
 from typing import TYPE_CHECKING, Any
@@ -72,6 +73,29 @@ def with_values(text: str, values: Mapping[Path, object]) -> str:
         return text
     # Texts, numbers, truth values and lists of them are written alike in JSON and TOML.
     return positions.replaced({path: json.dumps(value, ensure_ascii=False) for path, value in values.items()})
+
+
+def with_top_values(text: str, values: Mapping[str, object]) -> str:
+    """The TOML `text` with these keys above its tables, whether it has them or not. Comments and layout stay.
+
+    Raises ValueError with a key that cannot be replaced, as one that is written as a table.
+    """
+    for key, value in reversed(list(values.items())):
+        expected, positions = tomllib.loads(text) | {key: json.loads(json.dumps(value))}, _positions(text)
+        text = positions.with_top_value(key, inline(value)) if positions else ""
+        with suppress(tomllib.TOMLDecodeError):
+            if tomllib.loads(text) == expected:
+                continue
+        raise ValueError(key)
+    return text
+
+
+def inline(value: object) -> str:
+    """A text, number or truth value, a list of them, or a dict of such values, as TOML on one line."""
+    if not isinstance(value, dict):
+        return json.dumps(value, ensure_ascii=False)
+    pairs = (f"{key if re.fullmatch(r'[A-Za-z0-9_-]+', key) else inline(key)} = {inline(value[key])}" for key in value)
+    return f"{{ {', '.join(pairs)} }}" if value else "{}"
 
 
 def _check_limits(text: str, path: FilePath) -> None:

@@ -9,6 +9,8 @@
     python -m farmd.host.datafolders room PATH            the bytes that are free on its file system
     python -m farmd.host.datafolders holds PATH BYTES     why a file there could never be so large; "" if it could
     python -m farmd.host.datafolders origin PATH...       what copies of the same data have in common; who works in them
+    python -m farmd.host.datafolders owners USER,.. PATH... the users and groups that own them, with their numbers
+    python -m farmd.host.datafolders give IDS PATH...     gives all in them its owner's number on this server
 
 It prints one answer as JSON and ends, so farmd runs it like any tool (`farmd.host.command`); `farmd.base.net.rpc` is
 for processes that stay.
@@ -35,6 +37,7 @@ from farmd.base.files import btrfs
 from farmd.base.files.handles import scoped
 from farmd.base.files.links import may_lead, open_folder, read_link, real_path
 from farmd.base.files.mount_table import MountTable
+from farmd.base.files.owners import give_to_local_owners, owners_of
 from farmd.base.files.walk import names_below
 from farmd.base.lack import may_be_gone
 from farmd.base.phrases import in_bytes
@@ -163,6 +166,13 @@ def origin(folders: Sequence[str]) -> tuple[int, bool]:
     return min((one for one in written if one % 1_000_000), default=0), is_used
 
 
+def give(ids: str, folders: Sequence[str]) -> None:
+    """`ids` is JSON: a module's `user_ids` and `group_ids`. Raises OSError."""
+    for folder in folders:
+        with scoped(open_folder(real_path(Path(folder)))) as top:
+            give_to_local_owners(top, *json.loads(ids))
+
+
 def _links(folder: str) -> Iterator[str]:
     """The symbolic links in `folder` and one level below it."""
     with may_be_gone():
@@ -215,6 +225,8 @@ def main() -> None:
     verbs: dict[str, Callable[[Sequence[str]], object]] = {"linked": linked, "make": make}
     verbs |= {"weigh": weigh, "origin": origin, "room": lambda folders: shutil.disk_usage(folders[0]).free}
     verbs["outside"] = outside
+    verbs["owners"] = lambda said: owners_of(said[1:], said[0].split(","))
+    verbs["give"] = lambda said: give(said[0], said[1:])
     verbs["holds"] = lambda said: holds(said[0], int(said[1]))
     try:
         found = find(int(words[0]), words[1:]) if verb == "find" else verbs[verb](words)

@@ -7,7 +7,7 @@ import asyncio
 import os
 import re
 import signal
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from glob import glob
 from pathlib import Path
@@ -20,13 +20,14 @@ _SHOWN = (
     _BEGUN,
     _ACTIVE,
     *("LoadState", "ActiveState", "SubState", "MainPID", "Result", "ExecMainCode", "ExecMainStatus", "ControlGroup"),
-    *("Job", "InvocationID", "CPUUsageNSec", "User", "Type", "ExecStart"),
+    *("Job", "InvocationID", "CPUUsageNSec", "User", "Type", "ExecStart", "DynamicUser", "StateDirectory"),
 )
 _NOT_AWAITED = ("simple", "exec", "idle")
 """A unit of such a type is active as soon as its program runs, however long that needs until it works."""
 _CALL_S = 30.0
 _TOO_OFTEN = "start-limit-hit"
 _RUNTIME = Path("/run/systemd/system")
+PRIVATE_STATE = Path("/var/lib/private")
 _TELLING = re.compile(
     r"emerg|error|fatal|alert|denied|in use|unknown|unrecognized|invalid|no such|cannot|failed", re.IGNORECASE
 )
@@ -62,6 +63,8 @@ class UnitState:
     user: str = ""
     """Who runs it, by name or number; "": root, unless it changes that itself."""
     exec_start: str = ""
+    state_directories: tuple[str, ...] = ()
+    """Where systemd keeps the unit's data. With DynamicUser=, the unit knows them by links in /var/lib."""
 
     @property
     def runs(self) -> bool:
@@ -107,7 +110,9 @@ async def show(unit: str) -> UnitState:
     text = await _systemctl("show", f"--property={','.join(_SHOWN)}", "--", unit)
     values = dict(line.split("=", 1) for line in text.splitlines() if "=" in line)
     start_us = max(0, _number(values.get(_ACTIVE)) - _number(values.get(_BEGUN)))
+    state = PRIVATE_STATE if values.get("DynamicUser") == "yes" else PRIVATE_STATE.parent
     return UnitState(
+        state_directories=tuple(str(state / name) for name in values.get("StateDirectory", "").split()),
         load=values.get("LoadState", ""),
         active=values.get("ActiveState", "unknown"),
         sub=values.get("SubState", ""),
@@ -132,6 +137,23 @@ async def starter_at_boot(unit: str) -> str:
         if (await _systemctl("show", "--property=UnitFileState", "--value", "--", name)).strip() == "enabled":
             return name.removesuffix(".service")
     return ""
+
+
+async def siblings_at_boot(starter: str, unit: str) -> list[str]:
+    """The other instances of the template of `unit` that `starter` starts, without `.service`."""
+    template, at, _ = unit.partition("@")
+    wants = (await _systemctl("show", "--property=Wants", "--value", "--", starter)).split()
+    names = (one.removesuffix(".service") for one in wants if at and one.startswith(f"{template}@"))
+    return sorted(one for one in names if one != unit.removesuffix(".service"))
+
+
+async def set_enabled(units: Sequence[str], *, is_enabled: bool) -> None:
+    """Have units start at boot, or not. Raises KernelError."""
+    argv = ["systemctl", "enable" if is_enabled else "disable", "--", *units]
+    # For a unit with an init script, systemctl itself writes into /etc.
+    end = await command.run(unconfined(argv, "farmd sets what starts at boot", Path("/"), ()), "See `journalctl`")
+    if end.trouble:
+        raise KernelError(f"`{' '.join(argv)}`", end.trouble, "Run that command yourself")
 
 
 async def running(pattern: str = "*", state: str = "running") -> list[str]:

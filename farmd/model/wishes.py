@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a person says of a ready module when adding it; the rest is found on the server."""
+"""What a person says of a module when adding or changing it; the rest is found on the server."""
 
 from __future__ import annotations
 
@@ -21,3 +21,19 @@ class ReadyWishes:
     """Mode `mirror`: what both nodes should have."""
     image: str = ""
     """Mode `mirror`: the size of an image for the first directory, such as `20G`."""
+
+
+@dataclass(frozen=True, slots=True)
+class MirrorWishes:
+    """What a person wants to change in a module's mirror. An empty field changes nothing."""
+
+    add: tuple[str, ...] = ()
+    """Directories to mirror from now on."""
+    drop: tuple[str, ...] = ()
+    exclude: tuple[str, ...] = ()
+    include: tuple[str, ...] = ()
+    """Patterns that are no longer excluded."""
+    image: str = ""
+    """The image's new size, such as `200G`."""
+    other: str = ""
+    """The new standby."""

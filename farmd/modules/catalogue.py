@@ -4,10 +4,12 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import hashlib
 import json
 import os
 import re
+import stat
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -112,6 +114,7 @@ class ModulePlan:
     directories: tuple[str, ...] = ()
     """Mode `mirror`: what is replicated."""
     mirror_port: int = MIRROR_PORT
+    unit: str = ""
 
 
 def entries() -> list[ReadyModule]:
@@ -184,7 +187,9 @@ def _digest(path: Path) -> str:
         return "unreadable"
 
 
-async def plan(name: str, wanted: ReadyWishes, me: str, taken: Mapping[str, int]) -> ModulePlan:
+async def plan(
+    name: str, wanted: ReadyWishes, me: str, taken: Mapping[str, int], free_port: int = MIRROR_PORT
+) -> ModulePlan:
     """The ready module `name` for this server, whose name is `me`. `taken` are the mirrors' ports by their first unit.
 
     Raises NotFound if there is no such entry or none of its units, BadRequest if something is missing.
@@ -224,13 +229,14 @@ async def plan(name: str, wanted: ReadyWishes, me: str, taken: Mapping[str, int]
         given = await datafolders.ask("linked", *wanted.directories) if wanted.directories else []
         # An entry that knows where data usually are always looks for them: --directory must not leave them out.
         found = await _data(entry, unit, state) if entry.usual or not given else []
-        if not (data := _outermost([*found, *given])):
+        found, given = ([_behind_link(one, state) for one in some] for some in (found, given))
+        if not (data := _outermost([*found, *given, *state.state_directories])):
             raise BadRequest(unit, "it does not say where its data are", "Add --directory PATH")
         also = [one for one in _places(entry.also, unit) if not any(map(Path(one).is_relative_to, data))]
         directories = [*data, *also]
         directories += _settings_to_mirror(entry, unit, state.user, directories, notes)
         # A mirror keeps its port and the order of its nodes, whoever adds it again.
-        port = taken.get(unit) or next(port for port in count(MIRROR_PORT) if port not in taken.values())
+        port = taken.get(unit) or next(port for port in count(free_port) if port not in taken.values())
         pair = _pair(entry, sorted((me, wanted.other)), directories, port, wanted.image)
         pair += [f"works_in = {json.dumps(found[0])}"] if found else []
         again = f"when {data[0]} is copied into the image" if wanted.image else "some seconds later"
@@ -240,18 +246,24 @@ async def plan(name: str, wanted: ReadyWishes, me: str, taken: Mapping[str, int]
     settings = _settings(entry, unit)
     notes += [entry.settings_note] if settings and entry.settings_note else []
     start_s = entry.start_s if "ExecStart" in settings else state.start_s
-    return ModulePlan(text, tuple(notes), start_s, tuple(directories), port)
+    return ModulePlan(text, tuple(notes), start_s, tuple(directories), port, unit)
 
 
 async def _boot_notes(unit: str, me: str, other: str) -> list[str]:
-    """Advice to disable a unit that systemd starts at boot.
-
-    farmd disables nothing itself: the unit must start at boot again when the module is removed.
-    """
+    """What becomes of a unit that systemd starts at boot: see `farmd.daemon.modules.boot`."""
     if not (starter := await systemd.starter_at_boot(unit)):
         return []
-    fails = f"systemd starts {unit} at boot, too, and that start will fail: only farmd gives it its data"
-    return [f"{fails}. So run `systemctl disable {starter}` on {me} and {other}"]
+    note = f"farmd disables {starter} on {me} and {other}: from now on only farmd starts {unit}"
+    siblings = await systemd.siblings_at_boot(starter, unit)
+    return [f"{note}. It enables {', '.join(siblings)} instead" if siblings else note]
+
+
+def _behind_link(path: str, state: systemd.UnitState) -> str:
+    """`path` without systemd's link to a dynamic user's directory. A server that has never run the unit lacks it."""
+    if not Path(path).is_relative_to(systemd.PRIVATE_STATE.parent):
+        return path
+    real = systemd.PRIVATE_STATE / Path(path).relative_to(systemd.PRIVATE_STATE.parent)
+    return str(real) if any(map(real.is_relative_to, state.state_directories)) else path
 
 
 def _ports(
@@ -318,7 +330,22 @@ def _outermost(folders: Sequence[str]) -> list[str]:
 
 def _places(paths: Sequence[str], unit: str) -> list[str]:
     """The directories on this server that fit the patterns `paths`, with %i and %I filled in for `unit`."""
-    return [path for one in paths for path in sorted(glob(_filled(one, unit))) if Path(path).is_dir()]
+    return [path for one in paths for path in _folders(_filled(one, unit))]
+
+
+def _folders(pattern: str) -> list[str]:
+    """The directories that fit a pattern, even one whose dead mirror is still mounted in farmd's own namespace.
+
+    That happens over a cover of the previous release: see `farmd.mirror.datapath.covers`.
+    """
+
+    def is_folder(path: str) -> bool:
+        try:
+            return stat.S_ISDIR(os.stat(path).st_mode)
+        except OSError as error:
+            return error.errno == errno.ENOTCONN
+
+    return [path for path in sorted(glob(pattern)) or [pattern] if is_folder(path)]
 
 
 def _filled(text: str, unit: str) -> str:
@@ -372,7 +399,7 @@ def _settings(entry: ReadyModule, unit: str) -> Mapping[str, str]:
 
 
 def _instances(entry: ReadyModule) -> list[str]:
-    folders = sorted(Path(entry.instances).glob("*/*/")) if entry.instances else []
+    folders = [*map(Path, _folders(f"{entry.instances}/*/*"))] if entry.instances else []
     return [f"{one.parent.name}-{one.name}" for one in folders]
 
 

@@ -8,6 +8,7 @@ person agrees.
 from __future__ import annotations
 
 import os
+import shlex
 import tempfile
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -82,8 +83,23 @@ def add_module(cluster: Clients, config: Path, new: NewModule, operator: Operato
             text += f"\nThen, on the server with the data: farmctl promote {name} --accept first"
             remark = "a new mirror's application does not start until you say which server has the right files"
             yield Progress("first-copy", remark, kind="remark")
+        if not had_mirror and has_mirror(folder):
+            yield Progress("backup", _backup_remark(folder), kind="remark")
         operator.offer_module_ports(config, name)
         yield from put_in_force(cluster, config, text, name, data_here=data_here)
+
+
+def _backup_remark(folder: Path) -> str:
+    from farmd.config.module.folder import load_any
+
+    pair = load_any(folder).pair
+    paths = shlex.join(pair.directories if pair else ())
+    return (
+        "the mirrored directories become mount points, so a backup that stays on one file system (tar "
+        "--one-file-system, rsync -x) skips them, and on the standby they look empty. Back up on the primary, with the "
+        f"application's own tool, or by naming them: `tar --one-file-system -cf backup.tar {paths}`. "
+        "See `farmctl help backup-restore`"
+    )
 
 
 def _add_ready(

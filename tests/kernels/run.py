@@ -30,7 +30,7 @@ _NFTABLES = ("crc32c_generic", "nft_chain_nat", "nft_nat", "nft_flow_offload", "
 """The first must be loaded before the others, which do not name it."""
 MODULES = (
     "virtio_pci", "9pnet_virtio", "9p", "overlay", "veth", "macvlan", "sch_ingress", "cls_bpf", "cls_u32", *_NFTABLES,
-    "nf_conntrack_netlink", "bonding",
+    "nf_conntrack_netlink", "bonding", "loop", "ext4", "fuse",
 )  # fmt: skip
 PACKAGE = "linux-image-amd64"
 WANTED = (
@@ -41,7 +41,7 @@ WANTED = (
 )
 """What a guest needs of the package."""
 
-GUESTS_ONLY = ("tests/kernels/flowtable.py", "tests/kernels/bond.py")
+GUESTS_ONLY = ("tests/kernels/flowtable.py", "tests/kernels/bond.py", "tests/kernels/image_growth.py")
 TESTS = (
     *GUESTS_ONLY,
     "tests/packet/test_lease.py::test_zero_and_the_past_close_at_once",

@@ -135,7 +135,8 @@ def test_the_postgresql_guide_ends_with_a_database_that_fails_over(make_servers:
     lab = servers(make_servers, package, "postgresql", install=NODES)
     sh(lab, "node1", in_lab("echo 'host all all 192.0.2.0/24 trust' >>/etc/postgresql/15/main/pg_hba.conf"))
     commands = [block for block in blocks(ROOT / "docs/how-to/postgresql.md", "sh") if not block.startswith("#!")]
-    follow(lab, commands, "node1", "node2", "node3", "node1", "node1 node2", "node1")
+    assert [block.count("\n") for block in commands[:-1]] == [1] * 5, "five commands, and then the check"
+    follow(lab, commands, "node1", "node2", "node1", "node3", "node1", "node1")
     sql(lab, "CREATE TABLE t AS SELECT 42")
 
     def has_the_row() -> bool:

@@ -12,6 +12,7 @@ import typer
 from farmd.base.errors import BadRequest, FarmError, NotFound, TimedOut
 from farmd.base.terminal import printable
 from farmd.cli.module.authoring import convert, edit, new, package, undo
+from farmd.cli.module.change import change
 from farmd.cli.module.install import PROMOTION_S, add, check, remove
 from farmd.cli.module_text import modules_table
 from farmd.cli.options import AcceptOption, EmptyOption, YesOption, ask_before_first, family, promotion
@@ -395,6 +396,6 @@ module = family(
     "Applications that farmd starts, watches and restarts.",
     *(show, start, stop, restart, stopstart, forcestop, pause, resume, boot, swap, prim),
     *(state, waitstate, why, log, output, logs),
-    *(add, new, edit, undo, check, convert, package, remove),
+    *(add, new, edit, change, undo, check, convert, package, remove),
     list_modules,
 )

@@ -32,6 +32,8 @@ from farmd.model.nodes import NodeId
 FILE = "mirror.toml"
 STARTED_WITH = "started-with"
 """The settings of the agent's last start. They name the directories while FILE has a mistake."""
+NEXT, NEXT_REFUSED = "next.toml", "next-refused"
+"""Settings with other directories or exclusions for the agent's next start; and why that start did not take them."""
 WANTED = "wanted"
 """A file of this name exists as long as farmd must keep the mirror's agent running, also after a reboot."""
 SOCKET = "node.sock"

@@ -13,17 +13,18 @@ import re
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from farmd.base.errors import Problem
+from farmd.base.phrases import in_bytes
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.config.mirror.reader import Directory, MirrorConfig, check, overlap
 from farmd.config.module.values import ModuleConfig, PairConfig
-from farmd.findings.catalogue.mirror_settings import (
-    DIRECTORIES_ARE_FIXED,
-    IMAGE_IS_FIXED,
-    NODE_ORDER_IS_FIXED,
-    NODES_ARE_FIXED,
+from farmd.findings.catalogue.mirror_changes import (
+    BOTH_NODES_REPLACED,
+    IMAGE_CANNOT_SHRINK,
+    MIRROR_SETTING_IS_FIXED,
+    NODES_REORDERED,
 )
 from farmd.model.nodes import NodeId, Role
 from farmd.model.rules import at_port
@@ -75,22 +76,46 @@ def mirror_of(config: FarmConfig, module: ModuleConfig, keys: Path) -> MirrorCon
 
 
 def check_contents(module: str, old: PairConfig | None, new: PairConfig | None) -> None:
-    """Refused if other files would be replicated, by another port, or between other nodes: a mirror keeps these.
-
-    New files would not be on the second server. A new node would lose what it has in these directories, and nobody
-    would have been asked.
-    """
+    """Refused if `new` changes what a mirror keeps for life."""
     if not (old and new):
         return
-    if (old.directories, old.exclude, old.port) != (new.directories, new.exclude, new.port):
-        raise DIRECTORIES_ARE_FIXED.error(module=module)
-    if old.image_bytes != new.image_bytes:
-        raise IMAGE_IS_FIXED.error(module=module)
-    if not old.nodes or not new.nodes or old.nodes == new.nodes:  # A package may leave them to the farm.
-        return
-    if set(old.nodes) == set(new.nodes):
-        raise NODE_ORDER_IS_FIXED.error(module=module, new=" and ".join(new.nodes), old=old.nodes)
-    raise NODES_ARE_FIXED.error(module=module)
+    # An only directory has no name. If it could be replaced, the two nodes could not tell that theirs differ.
+    if old.directories[0] != new.directories[0]:
+        raise MIRROR_SETTING_IS_FIXED.error(module=module, what=f"its first directory, {old.directories[0]},")
+    if old.port != new.port:
+        raise MIRROR_SETTING_IS_FIXED.error(module=module, what="its mirror_port")
+    if bool(old.image_bytes) != bool(new.image_bytes):
+        raise MIRROR_SETTING_IS_FIXED.error(module=module, what="whether it has an image")
+    if new.image_bytes < old.image_bytes:
+        raise IMAGE_CANNOT_SHRINK.error(module=module, size=in_bytes(old.image_bytes))
+
+
+class StandbyMove(NamedTuple):
+    """One of a mirror's two nodes is replaced."""
+
+    stays: str
+    leaves: str
+    comes: str
+
+
+def standby_move(module: str, old: PairConfig | None, new: PairConfig | None) -> StandbyMove | None:
+    """None if the nodes stay. Refused unless one of them keeps its place, which is its number in the mirror."""
+    if not (old and new and old.nodes and new.nodes) or old.nodes == new.nodes:  # A package may name no nodes.
+        return None
+    stays = [name for name in old.nodes if name in new.nodes]
+    if not stays:
+        raise BOTH_NODES_REPLACED.error(module=module)
+    place = old.nodes.index(stays[0])
+    if new.nodes[place] != stays[0]:
+        raise NODES_REORDERED.error(module=module, stays=stays[0], nodes=new.nodes[::-1])
+    return StandbyMove(stays[0], old.nodes[1 - place], new.nodes[1 - place])
+
+
+def standby_moves(before: FarmConfig, after: FarmConfig) -> dict[str, StandbyMove]:
+    """`standby_move` for each module that has one."""
+    pairs = {module.name: module.pair for module in before.modules}
+    found = {one.name: standby_move(one.name, pairs.get(one.name), one.pair) for one in after.modules}
+    return {name: move for name, move in found.items() if move}
 
 
 def check_directories(module: ModuleConfig) -> None:

@@ -124,6 +124,8 @@ def _pair(file: ModuleFile) -> PairConfig:
         standby_timeout_s=file.standby_timeout,
         disk_timeout_s=file.disk_timeout,
         image_bytes=file.image,
+        user_ids={name: tuple(numbers) for name, numbers in file.user_ids.items()},
+        group_ids={name: tuple(numbers) for name, numbers in file.group_ids.items()},
     )
 
 
@@ -215,6 +217,8 @@ PAIR_KEYS = (
     "directories",
     "exclude",
     "image",
+    "user_ids",
+    "group_ids",
     "works_in",
     "mirror_port",
     "takeover",
@@ -245,6 +249,12 @@ def _pair_mistakes(file: ModuleFile) -> Iterator[Mistake]:
     for i, path in enumerate(file.directories):
         if not path.startswith("/") or ".." in path.split("/") or not path.strip("/"):
             yield Mistake(("directories", i), f'"{path[:60]}" is not a directory', 'Write one such as "/srv/db".')
+    for key, ids in (("user_ids", file.user_ids), ("group_ids", file.group_ids)):
+        names: dict[int, str] = {}
+        for name, number in ((name, number) for name, numbers in ids.items() for number in numbers):
+            if (other := names.setdefault(number, name)) != name:
+                step = "Give one of them another number on one node: farmd could not tell their files apart."
+                yield Mistake((key, name), f"{number} is a number of {other}, too", step)
     if file.image and file.exclude:
         yield Mistake(("exclude",), "nothing can be excluded from an image", 'Remove "exclude" or "image".')
     for i, pattern in enumerate(file.exclude):

@@ -106,6 +106,7 @@ def _address_text(value: object) -> str:
 
 AddressText = Annotated[str, PlainValidator(_address_text)]
 Duration = Annotated[float, PlainValidator(_duration)]
+OwnerId = Annotated[int, Field(ge=1, lt=(1 << 32) - 1)]
 Unit = Annotated[str, PlainValidator(_unit)]
 
 
@@ -176,6 +177,8 @@ class ModuleFile(Table):
     directories: Annotated[list[str], Field(max_length=MAX_DIRECTORIES)] = Field(default=[])
     exclude: list[str] = Field(default=[])
     image: Annotated[int, PlainValidator(_image)] = 0
+    user_ids: dict[str, list[OwnerId]] = Field(default={})
+    group_ids: dict[str, list[OwnerId]] = Field(default={})
     works_in: str = ""
     mirror_port: Annotated[int, Field(ge=1, le=65535)] = MIRROR_PORT
     takeover: Annotated[str, choice(str, TAKEOVERS)] = TAKEOVERS[0]

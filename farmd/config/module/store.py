@@ -17,13 +17,14 @@ from farmd.config.farm import reader
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.folder import MODULES, check_name, load_any, load_modules, without_replaced_rules
 from farmd.config.module.pair import check_contents
+from farmd.config.module.reader import MODULE_FILE
 from farmd.config.module.review import Warn, review
 from farmd.config.module.source import PACKAGE_SUFFIX as PACKAGE_SUFFIX
 from farmd.config.module.source import name_of, shown_as, stage
 from farmd.config.module.values import MIRROR_PORT
 from farmd.config.safekit.document import PORT_MACRO
 from farmd.config.safekit.package import is_package, read_macros, write_macros
-from farmd.config.toml_text import read_text
+from farmd.config.toml_text import read_text, tables, with_top_values
 
 KEPT = 3
 """Earlier versions of a module."""
@@ -147,17 +148,22 @@ def dropping_replaced_rules(farm_toml: Path, name: str) -> Iterator[bool]:
 
 
 def _settle_port(staged: Path, farm_toml: Path, *, is_given: bool) -> None:
-    """Give a package's mirror a port that no other module has: packages cannot name one. `is_given`: a person did."""
-    pair = load_any(staged).pair if is_package(staged) and not is_given else None
-    if pair is None:
+    """Give a mirror a port that no other module has, unless its module.toml or a person (`is_given`) names one."""
+    pair, is_safekit = load_any(staged).pair, is_package(staged)
+    if pair is None or is_given or (not is_safekit and "mirror_port" in tables(read_text(staged / MODULE_FILE))):
         return
-    macros = read_macros(staged)
-    ports = {module.name: module.pair.port for module in load_modules(farm_toml) if module.pair}
-    mine = ports.pop(staged.name, 0)
-    first = pair.port if PORT_MACRO in macros else mine or pair.port
-    port = next(port for port in (first, *range(MIRROR_PORT, 65536)) if port not in ports.values())
-    if port != pair.port:
+    macros = read_macros(staged) if is_safekit else {}
+    pairs = {module.name: module.pair for module in load_modules(farm_toml) if module.pair}
+    mine = pairs.pop(staged.name, pair).port
+    first, taken = pair.port if PORT_MACRO in macros else mine, {one.port for one in pairs.values()}
+    if not is_safekit and (farm_toml.absolute().parent / MODULES / staged.name).is_dir():
+        taken.discard(mine)  # A module on two other nodes may share it.
+    port = next(port for port in (first, *range(MIRROR_PORT, 65536)) if port not in taken)
+    if port != pair.port and is_safekit:
         write_macros(staged, macros | {PORT_MACRO: str(port)})
+    elif port != pair.port:
+        text = with_top_values(read_text(staged / MODULE_FILE), {"mirror_port": port})
+        (staged / MODULE_FILE).write_text(text)
 
 
 def _check_units(config: FarmConfig, name: str) -> None:
@@ -178,7 +184,7 @@ def _check_units(config: FarmConfig, name: str) -> None:
 
 
 def _check_data(config: FarmConfig, name: str, current: Path) -> None:
-    """Refuse other directories than those of the `current` version, and one that is not here.
+    """Refuse what cannot change after the `current` version, and a directory that is not here.
 
     A mistyped one would be made and replicated, and the data would not.
     """

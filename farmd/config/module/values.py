@@ -201,6 +201,9 @@ class PairConfig:
     standby_timeout_s: float = 0.0
     disk_timeout_s: float = 0.0
     """See `MirrorConfig.stall_s` and `handover_s`; 0: the default."""
+    user_ids: Mapping[str, tuple[int, ...]] = field(default_factory=dict)
+    """Owners of its files who have another number on each node, with those numbers (`farmd.base.files.owners`)."""
+    group_ids: Mapping[str, tuple[int, ...]] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)

@@ -29,6 +29,7 @@ from farmd.config.module.values import (
     Safeguards,
     service_checks,
 )
+from farmd.config.toml_text import inline
 from farmd.model.rules import Affinity, Protocol, ports_text
 
 FIRST = """\
@@ -99,6 +100,8 @@ def _pair(pair: PairConfig) -> dict[str, tuple[object, object]]:
         "directories": (list(pair.directories), []),
         "exclude": (list(pair.exclude), []),
         "image": (str(pair.image_bytes), "0"),
+        "user_ids": (dict(pair.user_ids), {}),
+        "group_ids": (dict(pair.group_ids), {}),
         "works_in": (pair.works_in, ""),
         "mirror_port": (pair.port, MIRROR_PORT),
         "takeover": (TAKEOVERS[not pair.by_itself], TAKEOVERS[0]),
@@ -128,7 +131,7 @@ def _settings(module: ModuleConfig) -> Iterator[str]:
         given |= _pair(module.pair)
     for name, (value, default) in given.items():
         if value != default:
-            yield f"{name} = {_text(value) if name == 'failover' else json.dumps(value, ensure_ascii=False)}"
+            yield f"{name} = {_text(value) if name == 'failover' else inline(value)}"
     units = ((f"settings.{json.dumps(unit)}", table) for unit, table in module.unit_settings.items())
     for name, table in (("environment", module.environment), ("weights", module.weights), *units):
         if table:

@@ -10,11 +10,13 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
+from farmd.base.clock import boot_id
 from farmd.base.errors import FarmError, KernelError
 from farmd.cluster.engine.config_store import ConfigStore
 from farmd.cluster.engine.net.transport import is_taken
 from farmd.config.farm.values import Delivery, FarmConfig, Profile
 from farmd.config.mirror import reader
+from farmd.config.module.pair import standby_moves
 from farmd.config.positions import Mistake
 from farmd.config.toml_text import config_error, read_text
 from farmd.daemon.changes.former_ports import two_databases
@@ -32,6 +34,7 @@ from farmd.findings.catalogue.changes import (
     VIP_TAKEN,
     VIRTUAL_MAC_IN_USE,
 )
+from farmd.findings.catalogue.mirror_changes import STANDBY_MAY_TAKE_OVER, STANDBY_MOVE_NEEDS_PRIMARY
 from farmd.host import systemd
 from farmd.host.frames import claims
 from farmd.host.frames.gateway import reachable
@@ -39,6 +42,7 @@ from farmd.host.net import addresses, interfaces
 from farmd.host.vips import setup, unfiltered
 from farmd.joining import founding, frames
 from farmd.mirror.datapath.copy_state import has_generation
+from farmd.modules import memory
 
 _SYSTEMD_S = 2.0
 """How long a change waits for systemd to say whether it knows a unit."""
@@ -63,6 +67,7 @@ def host_faults(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
     yield from mirrored_by_hand(config)
     yield from (one.as_error() for one in two_databases(config))
     yield from unknown_services(config, now)
+    yield from unsafe_moves(config, now)
     yield from address_faults(config)
     yield from taken_port(config, now)
     yield from lacking_flood(config, now)
@@ -160,6 +165,20 @@ def refuse_former_mirrors(state_dir: Path, server: str, new: Iterable[str]) -> N
             raise FORMER_MIRROR_EXISTS.error(module=name, server=server)
 
 
+def unsafe_moves(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
+    """An error for each module whose standby moves, unless it runs on the node that stays and is stopped on the other.
+
+    The node that leaves ends its mirror, so it must not have, or get, a commit that the other one lacks.
+    """
+    for name, move in standby_moves(now, config).items():
+        was = memory.load(config.state_dir / "modules" / name)
+        runs = was.boot == boot_id() and was.settled
+        if config.me.name == move.stays and not runs:
+            yield STANDBY_MOVE_NEEDS_PRIMARY.error(module=name, stays=move.stays)
+        if config.me.name == move.leaves and (runs or was.wanted):
+            yield STANDBY_MAY_TAKE_OVER.error(module=name, leaves=move.leaves)
+
+
 def lacking_flood(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
     """An error if `config` has a virtual MAC that `now` does not use, and the switch does not bring its frames here.
 
@@ -183,8 +202,8 @@ def unknown_services(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]
 
     It finds nothing if systemd does not answer. Call it in a thread.
     """
-    had = {one.name: one.services for one in now.modules}
     me = config.me.name
+    had = {one.name: one.services if one.pair is None or me in one.pair.nodes else () for one in now.modules}
     if config.me not in config.nodes or not systemd.present():
         return
     mine = [one for one in config.modules if one.name in had and (one.pair is None or me in one.pair.nodes)]

@@ -7,7 +7,9 @@ from collections.abc import Collection
 from typing import NamedTuple
 
 from farmd.config.farm.values import FarmConfig, Member
+from farmd.config.module.pair import standby_moves
 from farmd.findings.catalogue.changes import DATA_NODE_AWAY, NOT_A_REPLICA_NODE, REPLICA_NODE_AWAY
+from farmd.findings.catalogue.mirror_changes import STANDBY_MOVE_NEEDS_PRIMARY
 from farmd.model.nodes import NodeId
 
 
@@ -45,6 +47,10 @@ def check_new_pairs(before: FarmConfig, after: FarmConfig, agreed: Collection[No
     """
     for module, node in absent_from_new_pairs(before, after, agreed):
         raise REPLICA_NODE_AWAY.error(module=module, node=node)
+    there = {member.name for member in after.members if member.id in agreed}
+    for module, move in standby_moves(before, after).items():
+        if move.stays not in there:  # It alone knows whether it is the primary.
+            raise STANDBY_MOVE_NEEDS_PRIMARY.error(module=module, stays=move.stays)
 
 
 def absent_from_new_pairs(before: FarmConfig, after: FarmConfig, agreed: Collection[NodeId]) -> list[tuple[str, str]]:
@@ -55,5 +61,5 @@ def absent_from_new_pairs(before: FarmConfig, after: FarmConfig, agreed: Collect
 
 def new_mirrors(before: FarmConfig, after: FarmConfig, member: Member) -> list[str]:
     """The modules for which `member` gets a new mirror."""
-    known = {one.name for one in before.modules if one.pair}
+    known = {one.name for one in before.modules if one.pair and member.name in one.pair.nodes}
     return [one.name for one in after.modules if one.pair and one.name not in known and member.name in one.pair.nodes]

@@ -13,7 +13,7 @@ from farmd.cluster.engine.config_store import ConfigStore
 from farmd.cluster.engine.settings.fingerprint import check_change, fingerprint, needing_new_engine
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.folder import MODULES
-from farmd.config.module.pair import check_contents
+from farmd.config.module.pair import check_contents, standby_move, standby_moves
 from farmd.daemon.changes.cluster_rules import check_numbers, check_restart, check_roles, refuse_renumbered
 from farmd.daemon.changes.host_rules import check_node_table, refuse_wrong_card, taken_vips
 from farmd.daemon.changes.mirror_ends import mirrors_of
@@ -38,6 +38,7 @@ from farmd.findings.catalogue.changes import (
     UNDO_ENDS_MIRROR,
     WITNESS_HAS_CLIENTS,
 )
+from farmd.findings.catalogue.mirror_changes import MIRROR_CHANGE_HAS_NO_UNDO, STANDBY_MOVE_NEEDS_PRIMARY
 from farmd.revisions.change_lock import has_majority
 
 _PORT_APART = "Change `port` with a `farmctl reload` or `farmctl apply` of its own: farmd then tests the port first"
@@ -155,6 +156,20 @@ def _keeps_mirror_contents(change: Proposal) -> None:
     for module in change.after.modules:
         if module.pair != ordered.get(module.name):  # Else revisions have removed the module, and added it again.
             check_contents(module.name, was.get(module.name), module.pair)
+            if move := standby_move(module.name, was.get(module.name), module.pair):  # No server has checked it.
+                raise STANDBY_MOVE_NEEDS_PRIMARY.error(module=module.name, stays=move.stays)
+
+
+def _keeps_one_node_in_place(change: Proposal) -> None:
+    standby_moves(change.before, change.after)
+
+
+def _needs_no_person_for_a_mirror(undo: Proposal) -> None:
+    pairs = {one.name: one.pair for one in undo.before.modules if one.pair}
+    for module in (one for one in undo.after.modules if one.name in pairs):
+        old, new = pairs[module.name], module.pair
+        if new is not None and (old.nodes, old.image_bytes) != (new.nodes, new.image_bytes):
+            raise MIRROR_CHANGE_HAS_NO_UNDO.error(module=module.name)
 
 
 # ---- the heartbeat port: running engines test a new one before they use it, and new engines cannot ----
@@ -220,6 +235,8 @@ RULES = (
     ChangeRule(_keeps_a_common_key, {*_BY_REVISION, Via.RELOAD, Via.START}),
     ChangeRule(_takes_no_foreign_vip, _BY_REVISION),  # A reload tests that in a thread: `Reloader.edit_faults`.
     ChangeRule(_keeps_mirror_contents, {Via.START_MODULES}),
+    ChangeRule(_keeps_one_node_in_place, {*_BY_REVISION, Via.RELOAD}),  # A server that was away may skip a move.
+    ChangeRule(_needs_no_person_for_a_mirror, {Via.UNDO}),
     ChangeRule(_revives_no_mirror, {Via.ROLLBACK}),
     ChangeRule(_ends_no_mirror, _ENDS_MIRROR.keys()),
     ChangeRule(_brings_no_removed_member_back, {Via.APPLY}),

@@ -234,7 +234,9 @@ class Mirrors(Controller):
 
     async def update(self, config: MirrorConfig) -> None:
         """Save `config` if it has changed. A running agent adopts only new addresses and a new arbiter."""
-        if (old := self._config(config.name)) != (new := replace(config, directories=old.directories)):
+        old = self._config(config.name)
+        first = replace(old.directories[0], image_bytes=config.image_bytes)
+        if old != (new := replace(config, directories=(first, *old.directories[1:]))):
             await asyncio.to_thread(save, self._folder / config.name, new, replace_it=True)
 
     def folder(self, name: str) -> Path:
@@ -252,7 +254,7 @@ class Mirrors(Controller):
     async def drop(self, name: str) -> bool:
         """Stop and remove a mirror. Returns False if its files stay in an image. Raises FarmError if it is in use."""
         if (await self.status(name))["role"] != "stopped":
-            await self._stop(name, {"for_removal": True})
+            await self.stop(name, {"for_removal": True})
         return not (await self._remove(name, force=True))["keeps_image"]
 
     # ---- the API ----
@@ -295,7 +297,7 @@ class Mirrors(Controller):
         if verb == "start":
             return await self._start(name)
         if verb == "stop":
-            answer = await self._stop(name, body)
+            answer = await self.stop(name, body)
             text = will_restart_text(name, self.servers.own)
             return {**answer, "text": text} if name in self._modules else answer
         if verb == "promote" and name in self._modules:  # Only the module checks whether the other server still serves.
@@ -325,7 +327,7 @@ class Mirrors(Controller):
             await asyncio.sleep(_POLL_S)
         raise MIRROR_NOT_READY.error(mirror=name, within_s=_START_S * self._slack)
 
-    async def _stop(self, name: str, body: Message) -> Mapping[str, Any]:
+    async def stop(self, name: str, body: Message) -> Mapping[str, Any]:
         """Stop the agent, and do not start it again. If the agent refuses, the mirror stays wanted."""
         if (first := FirstAgent(self.folder(name))).runs():
             return await asyncio.to_thread(first.stop, force=bool(body.get("force")))

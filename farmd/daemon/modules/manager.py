@@ -16,6 +16,7 @@ from farmd.config.module.pair import mirror_of
 from farmd.config.module.values import BootPolicy, OtherModule
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.modules import plan as moduleplan
+from farmd.daemon.modules.change_plan import plan_change
 from farmd.daemon.modules.light import WILLS, LightModule
 from farmd.daemon.modules.pair import MirrorModule
 from farmd.daemon.modules.pair_clients import clients_here
@@ -50,9 +51,10 @@ from farmd.model.answers import (
     OutputData,
     PlanData,
 )
+from farmd.model.mirror_change import MirrorChangeData, MirrorChangePlan
 from farmd.model.nodes import Role
 from farmd.model.resources import ResourceState
-from farmd.model.wishes import ReadyWishes
+from farmd.model.wishes import MirrorWishes, ReadyWishes
 from farmd.modules import catalogue, memory
 from farmd.modules.application import end_old_settings
 from farmd.modules.machine import ModuleState, Readiness
@@ -135,8 +137,8 @@ class ModuleManager(Controller):
         self._pairs = dict(self._join_mirrors(config, engine, nodes, filter_, keys))
         self._former: RemovedMirrors | None = None
         if self._mirrors is not None:
-            known = self._pairs.keys()
-            self._former = RemovedMirrors(self._mirrors, keys, known, config.path, folder, self._emit_about)
+            known, moved = self._pairs.keys(), [one for one in config.modules if one.name in self._others]
+            self._former = RemovedMirrors(self._mirrors, keys, known, config.path, folder, self._emit_about, moved)
         self._lights = {
             name: LightModule(config, supervisor, engine, self._emitter(name))
             for name, supervisor in self._supervisors.items()
@@ -390,6 +392,21 @@ class ModuleManager(Controller):
     async def plan(self, name: str, wanted: ReadyWishes) -> PlanData:
         """What adding the ready module `name` would write."""
         return await moduleplan.plan(name, wanted, self._config, self._nodes)
+
+    async def plan_change(self, name: str, wanted: MirrorWishes) -> MirrorChangePlan:
+        """What changing the mirror of the module `name` would write."""
+        await self._roles_known()
+        return await plan_change(self._supervisor(name).config, self.pair(name), wanted, self._config, self._nodes)
+
+    async def change_state(self, name: str) -> MirrorChangeData:
+        """How far the module's mirror here is with what its module.toml names."""
+        await self._roles_known()
+        return self.pair(self._supervisor(name).config.name).change.data()
+
+    async def change(self, name: str) -> Operation:
+        """Begin to give the module's mirror what its module.toml names."""
+        await self.pair(self._supervisor(name).config.name).change.begin()
+        return Operation(accepted=True, text=f"the mirror of {name} changes as its module.toml says")
 
     async def weigh(self, directories: Sequence[str]) -> DirectoriesData:
         """What `directories` hold here, for the plan of another server."""

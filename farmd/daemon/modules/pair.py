@@ -4,20 +4,23 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import time
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
 
 from farmd.base.errors import DaemonUnreachable, FarmError, Refused, reason_and_file
-from farmd.base.phrases import counted
+from farmd.base.phrases import counted, listed
 from farmd.client import module_path
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.protocol.values.commands import EventType
 from farmd.config.farm.values import FarmConfig
-from farmd.config.mirror.reader import MirrorConfig
+from farmd.config.mirror.reader import MirrorConfig, load
 from farmd.daemon.mirrors.manager import Mirrors, MirrorsModule
 from farmd.daemon.mirrors.status import disk_advice
+from farmd.daemon.modules.boot import disable_once
+from farmd.daemon.modules.layout import MirrorChange
 from farmd.daemon.modules.pair_clients import PairClients
 from farmd.daemon.modules.plan import undecided
 from farmd.daemon.modules.readiness import PairReadiness
@@ -49,6 +52,8 @@ from farmd.findings.catalogue.module_commands import (
 )
 from farmd.findings.finding import Finding
 from farmd.findings.legacy import is_about_image
+from farmd.host import datafolders
+from farmd.mirror.datapath.covers import backing
 from farmd.model.agent_status import AgentStatus
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
@@ -129,6 +134,8 @@ class MirrorModule(Controller):
         self._group = next((group.index for group in config.groups if group.name == supervisor.config.name), None)
         self._strays = StraySweep(supervisor)
         self._starter = MirrorStarter(mirror, mirrors, supervisor, self._checkpoint, emit)
+        self.change = MirrorChange(mirror, mirrors, supervisor, nodes, self._peer.name, emit, self.wake)
+        self.readiness.not_yet_mirrored = lambda: self.change.not_yet_mirrored
         self._alone_since_s = time.monotonic()
         self._unanswered_requests = 0
         self._peer_said = Hindrance.NONE
@@ -144,7 +151,7 @@ class MirrorModule(Controller):
         supervisor.hand_over = self._hand_over
         supervisor.subscribe(self.wake)
         supervisor.checks.was_held = self._was_held
-        supervisor.call_before_start(self.clients.before_start)
+        supervisor.call_before_start(self._before_start)
         mirrors.subscribe(mirror.name, MirrorsModule(pair.nodes, self.wake, self._is_stopped, self._starter.explains))
 
     def _is_stopped(self) -> bool:
@@ -171,6 +178,7 @@ class MirrorModule(Controller):
 
     def findings(self) -> Iterator[Finding]:
         """What would keep the other node from taking the module over, even if everything is fine here."""
+        yield from self.change.findings()
         if self.readiness.finding is not None:
             yield self.readiness.finding
         if self._seen.copy.role is CopyRole.PRIMARY and not self._seen.peer_wanted:
@@ -200,6 +208,24 @@ class MirrorModule(Controller):
         lost its files needs some time to end. The other node may be primary during both.
         """
         return state is ModuleState.PRIM and self._machine.state in (PairState.WAIT, PairState.SECOND)
+
+    @property
+    def is_serving(self) -> bool:
+        """Whether the application runs here, and is healthy."""
+        return bool(self._supervisor.serving)
+
+    async def backing_directory(self) -> str:
+        """Where the files of the first directory lie, below its mounts."""
+        folder = self._mirrors.folder(self._mirror.name)
+        return await asyncio.to_thread(lambda: str(backing(folder, load(folder).directories[0])))
+
+    async def _before_start(self) -> None:
+        """Raises FarmError, which fails the application's start."""
+        pair = self._supervisor.config.pair
+        if pair is not None and (pair.user_ids or pair.group_ids):
+            mirrored = (await asyncio.to_thread(load, self._mirrors.folder(self._mirror.name))).paths
+            await datafolders.ask("give", json.dumps([pair.user_ids, pair.group_ids]), *map(str, mirrored))
+        await self.clients.before_start()
 
     async def run(self) -> None:
         """Take steps until cancelled. Cancelling stops neither the application nor the mirror."""
@@ -285,7 +311,7 @@ class MirrorModule(Controller):
         for command in commands:
             match command:
                 case AllowApplication(allowed, at_once):
-                    self._supervisor.allow(allowed, at_once=at_once)
+                    self._supervisor.allow(allowed and not self.change.holds_application, at_once=at_once)
                 case TellPair(kind, _, cause, refused) as news:
                     data = None if refused is None else {"verb": refused.name.lower()}
                     self._emit_about(kind, news.text, cause, self._takeover_data() if kind == TAKEOVER else data)
@@ -397,6 +423,9 @@ class MirrorModule(Controller):
     async def _tend_mirror(self) -> CopySeen:
         """Start the mirror if it does not run, and give a new mirror its first content. Returns the copy's state."""
         status = await self._mirrors.status(self._mirror.name)
+        if await self.change.tend(status):
+            self.wake()
+            return CopySeen(CopyRole.AWAY, wait_reason=_STARTS)
         if status["role"] == "stopped":
             if not self._supervisor.machine.runs:  # Else the application has lost its files, and must end first.
                 await self._starter.start()
@@ -475,6 +504,7 @@ class MirrorStarter:
         try:
             # Create the mirror before `stop_strays`: if creating it fails, the application serves on.
             await self._mirrors.ensure(self._mirror)
+            await self._disable_services()
             await self._checkpoint.write()
             await self._supervisor.stop_strays()
             await self._mirrors.keep_running(self._mirror)
@@ -488,6 +518,13 @@ class MirrorStarter:
                 self._emit_about("module.failed", f"waits, because {_FAILS}: {reason}", _FAILS)
         else:
             self.wait_reason = _STARTS
+
+    async def _disable_services(self) -> None:
+        try:
+            if units := await disable_once(self._supervisor.config.services, self._mirrors.folder(self._mirror.name)):
+                self._emit_about("module.disabled", f"has disabled {listed(units)}: only farmd starts the application")
+        except (FarmError, OSError) as error:  # A start at boot then fails, and does no other harm.
+            self._emit_about("module.still_enabled", f"cannot disable its services: {reason_and_file(error)}")
 
     def _reason(self, error: FarmError | OSError) -> str:
         """What is wrong, and what helps."""

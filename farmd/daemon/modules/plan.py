@@ -9,7 +9,7 @@ stopped for it.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -20,8 +20,10 @@ from farmd.config.farm.values import FarmConfig, Member
 from farmd.config.mirror.reader import size
 from farmd.config.module import sharing, store
 from farmd.config.module.pair import REGISTER_PORT, register_places
+from farmd.config.module.values import MIRROR_PORT
 from farmd.config.shared_paths import overlap
-from farmd.config.toml_text import tables
+from farmd.config.toml_text import tables, with_top_values
+from farmd.daemon.modules.owners import owner_ids
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.findings.catalogue.module_commands import (
     IMAGE_TOO_LARGE,
@@ -40,6 +42,7 @@ from farmd.modules import catalogue
 from farmd.revisions.change_lock import has_majority
 
 _KNOCK_S = 1.0
+_MOST_PORTS = 100
 _WEIGH_S = 10.0
 _IMAGE_SPARE = 1.25
 """An image must be larger than its data by this factor, because ext4 needs room of its own."""
@@ -60,15 +63,11 @@ class OtherData:
 
 async def plan(name: str, wanted: ReadyWishes, config: FarmConfig, nodes: ClusterNodes) -> PlanData:
     """Plan the module on this server. Raises as `catalogue.plan` does, and Refused if the mirror could not start."""
-    others = [node.name for node in config.nodes if node != config.me]
-    if wanted.other and wanted.other not in others:
-        step = f"Name {' or '.join(others)}" if others else "Let a second server join first: see `farmctl invite`"
-        cause = "that is not one of the other servers of this cluster"
-        if any(one.name == wanted.other and one not in config.nodes for one in config.members):
-            cause = "a witness only votes, and keeps no copy"
-        raise INVALID_STANDBY.error(other=wanted.other, cause=cause, remedy=step)
+    if wanted.other:
+        refuse_unfit_standby(config, wanted.other)
     ports = {(*one.services, one.name)[0]: one.pair.port for one in config.modules if one.pair}
-    found = await catalogue.plan(name, wanted, config.me.name, ports)
+    free = await free_port(config, wanted.other, ports.values()) if wanted.other else MIRROR_PORT
+    found = await catalogue.plan(name, wanted, config.me.name, ports, free)
     data = PlanData(text=found.text, notes=list(found.notes), starts_in_seconds=found.start_s)
     await _propose_shared(data, name, config, nodes)
     if wanted.image:
@@ -80,6 +79,9 @@ async def plan(name: str, wanted: ReadyWishes, config: FarmConfig, nodes: Cluste
         if manual := undecided(config, name, (config.me.name, wanted.other)):
             data["notes"].append(str(manual))
         data["loses"] = there.loses
+        ids = await owner_ids(nodes, wanted.other, found.directories, [found.unit])
+        keys = {key: value for key, value in (("user_ids", ids.users), ("group_ids", ids.groups)) if value}
+        data["text"], data["notes"] = with_top_values(found.text, keys), [*data["notes"], *ids.notes]
     return data
 
 
@@ -103,6 +105,26 @@ async def _propose_shared(data: PlanData, name: str, config: FarmConfig, nodes: 
         return
     data["text"] += sharing.render_shared(shared)
     data["notes"].append(f"`farmctl sync` will copy {paths} from the node where you run it to the others")
+
+
+def refuse_unfit_standby(config: FarmConfig, other: str) -> None:
+    """Raises BadRequest unless `other` is another node of the cluster."""
+    others = [node.name for node in config.nodes if node != config.me]
+    if other not in others:
+        step = f"Name {' or '.join(others)}" if others else "Let a second server join first: see `farmctl invite`"
+        cause = "that is not one of the other servers of this cluster"
+        if any(one.name == other and one not in config.nodes for one in config.members):
+            cause = "a witness only votes, and keeps no copy"
+        raise INVALID_STANDBY.error(other=other, cause=cause, remedy=step)
+
+
+async def free_port(config: FarmConfig, other: str, taken: Collection[int]) -> int:
+    """The first port for a mirror that is not `taken`, and on which nothing listens here or on `other`."""
+    both = [node.addresses[0] for node in config.nodes if node.name in (config.me.name, other)]
+    for port in (one for one in range(MIRROR_PORT, MIRROR_PORT + _MOST_PORTS) if one not in taken):
+        if None not in await asyncio.gather(*(refusal(address, port, _KNOCK_S) for address in both)):
+            return port
+    return MIRROR_PORT + _MOST_PORTS
 
 
 def undecided(config: FarmConfig, module: str, pair: Sequence[str]) -> Finding | None:
@@ -137,11 +159,14 @@ async def weigh(directories: Sequence[str], farm_toml: Path) -> DirectoriesData:
     return DirectoriesData(bytes=size_bytes, was_mirrored=was_mirrored, origin=origin, is_used=is_used)
 
 
-async def look_there(nodes: ClusterNodes, other: str, directories: Sequence[str], farm_toml: Path) -> OtherData:
+async def look_there(
+    nodes: ClusterNodes, other: str, directories: Sequence[str], farm_toml: Path, *, is_new: bool = True
+) -> OtherData:
     """Compare the data on `other` with those of this server.
 
     After the removal of a mirror, only a person can choose between its copies. Sizes and times do not tell which is
-    better: a stale copy has the newest files as soon as somebody starts its database.
+    better: a stale copy has the newest files as soon as somebody starts its database. That doubt is only for a
+    mirror that `is_new`: else this server is the primary.
     """
     doubt = f"a removed module has mirrored these data. Those on {other} may be newer than this server's"
     try:
@@ -150,18 +175,18 @@ async def look_there(nodes: ClusterNodes, other: str, directories: Sequence[str]
             weigh(directories, farm_toml),
         )
     except FarmError as error:
-        note = f"{other} loses what it has in these directories. farmd cannot find out how much: {error.cause}"
+        note = f"{other} sets aside what it has in these directories. farmd cannot find out how much: {error.cause}"
         was_mirrored = await asyncio.to_thread(store.was_mirrored, farm_toml, directories)
-        return OtherData(note, doubt if was_mirrored else "")
+        return OtherData(note, doubt if was_mirrored and is_new else "")
     there, here = int(answer.data["bytes"]), found["bytes"]
     if not there:
         return OtherData(f"{other} has nothing in these directories, and gets this server's {in_bytes(here)}")
     theirs, ours = in_bytes(there), in_bytes(here)
-    note = f"WARNING: {other} loses the {theirs} that it has in these directories, and gets this server's {ours}"
-    if found.get("was_mirrored") or answer.data.get("was_mirrored"):  # One of the two may be newly installed.
+    note = f"WARNING: {other} sets aside the {theirs} that it has in these directories, and gets this server's {ours}"
+    if is_new and (found.get("was_mirrored") or answer.data.get("was_mirrored")):  # One may be newly installed.
         return OtherData(note, doubt)
     loses = f"{other} has more data there ({theirs}) than this server ({ours}), and would lose them"
-    return OtherData(note, loses if there > here + _FRESH_BYTES else "")
+    return OtherData(note, loses if there > here + _FRESH_BYTES or not (here or is_new) else "")
 
 
 async def refuse_closed_ports(config: FarmConfig, other: str, mirror_port: int) -> None:

@@ -17,6 +17,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from farmd.base.errors import BadRequest, DaemonUnreachable, FarmError, NotFound
+from farmd.base.files.owners import is_lent, to_local, user_id
 from farmd.base.net.tcp_probe import refusal
 from farmd.client import module_path
 from farmd.config.mirror.reader import address
@@ -97,6 +98,8 @@ class PairReadiness(Controller):
         super().__init__()
         self._role, self._checked_as, self._checked_s = role, CopyRole.AWAY, 0.0
         self.finding: Finding | None = None
+        self.not_yet_mirrored: Callable[[], list[str]] = list
+        self._checked_without: list[str] = []
         self._held: list[str] = []
         """The folders outside of the mirror in which this server had data at the last look."""
         self._mistake: Finding | None = None
@@ -106,11 +109,12 @@ class PairReadiness(Controller):
         self._config, self._mirrors, self._nodes, self._peer, self._emit_about = config, mirrors, nodes, peer, emit
 
     async def step(self) -> StepResult:
-        """Check whenever this server's role has changed, and every few minutes."""
+        """Check whenever this server's role or the mirror's directories have changed, and every few minutes."""
         now_s, role = time.monotonic(), self._role()
         is_due = now_s >= self._checked_s + (_AGAIN_S if self.finding is None else _OPEN_S)
+        is_due |= self._checked_without != self.not_yet_mirrored()
         if role in (CopyRole.PRIMARY, CopyRole.SECONDARY) and (role is not self._checked_as or is_due):
-            self._checked_as, self._checked_s = role, now_s
+            self._checked_as, self._checked_s, self._checked_without = role, now_s, self.not_yet_mirrored()
             await self._check(role)
         return StepResult()
 
@@ -254,7 +258,8 @@ class PairReadiness(Controller):
         return None
 
     def _directories(self) -> tuple[str, ...]:
-        return self._config.pair.directories if self._config.pair else ()
+        named = self._config.pair.directories if self._config.pair else ()
+        return tuple(one for one in named if one not in self.not_yet_mirrored())
 
     def _not_copied(self) -> Finding:
         """This server has data outside of the mirror."""
@@ -305,7 +310,9 @@ class PairReadiness(Controller):
         argv = systemd.unconfined(["stat", "--format=%u", copy], "farmd reads the owner of a copy", Path("/"), ())
         owner = int((await command.run(argv, f"Check that `{argv[0]}` is installed")).output.strip() or 0)
         user = (await systemd.show(self._config.services[0])).user if self._config.services else ""
-        return whose(owner, user, self._peer, works_in=bool(self._config.pair and self._config.pair.works_in))
+        pair = self._config.pair
+        owner = to_local(pair.user_ids if pair else {}, user_id).get(owner, owner)
+        return whose(owner, user, self._peer, works_in=bool(pair and pair.works_in))
 
     async def _other_settings(self) -> Finding | None:
         """Which of the application's configuration files differ from the peer's."""
@@ -322,7 +329,7 @@ def whose(owner: int, user: str, primary: str, *, works_in: bool) -> Finding | N
     Mirrored files keep their owner's number, but each server numbers its users in the order in which packages were
     installed. `works_in`: the service works with these files, so it must own them.
     """
-    if not owner:
+    if not owner or is_lent(owner):
         return None
     try:
         pwd.getpwuid(owner)

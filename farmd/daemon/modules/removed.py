@@ -19,8 +19,11 @@ from farmd.base.clock import boot_id
 from farmd.base.errors import FarmError, TimedOut
 from farmd.config.module import store
 from farmd.config.module.folder import load_any
+from farmd.config.module.values import ModuleConfig
 from farmd.daemon.changes.mirror_ends import applied_mirrors, is_put_aside
 from farmd.daemon.mirrors.manager import Mirrors
+from farmd.daemon.modules.boot import disabled_units
+from farmd.findings.catalogue.mirror_changes import LEAVING_COPY_IS_PRIMARY
 from farmd.host import systemd
 from farmd.mirror.datapath.copy_state import has_generation, read_record
 from farmd.modules import memory
@@ -41,9 +44,20 @@ class RemovedMirrors:
     """Ends the former mirrors on this server."""
 
     def __init__(
-        self, mirrors: Mirrors, keys: Path, known: Collection[str], farm_toml: Path, folder: Path, emit: EmitAbout
+        self,
+        mirrors: Mirrors,
+        keys: Path,
+        known: Collection[str],
+        farm_toml: Path,
+        folder: Path,
+        emit: EmitAbout,
+        moved: Collection[ModuleConfig] = (),
     ) -> None:
-        """`known` names the configured modules with a mirror. `folder` holds what farmd remembers of each module."""
+        """`known` names the configured modules with a mirror. `folder` holds what farmd remembers of each module.
+
+        `moved` are the modules with a mirror on two other nodes.
+        """
+        self._moved = {module.name: module for module in moved}
         self._mirrors, self._keys, self._known = mirrors, keys, known
         self._farm_toml, self._folder, self._emit = farm_toml, folder, emit
         self._told: set[str] = set()
@@ -56,7 +70,7 @@ class RemovedMirrors:
         That folder may be missing although an earlier version is kept, if a full disk has kept farmd from restoring it.
         """
         unknown = set(self._mirrors.of_modules(self._keys)).difference(self._known)
-        found = {name for name in unknown if is_put_aside(self._farm_toml, name)}
+        found = {name for name in unknown if name in self._moved or is_put_aside(self._farm_toml, name)}
         return sorted(found - applied_mirrors(self._farm_toml)) if found else []
 
     async def drop(self) -> None:
@@ -78,6 +92,9 @@ class RemovedMirrors:
 
     async def _unstopped(self, name: str) -> list[str]:
         """The services that go on here without the mirror. Raises FarmError while nobody knows who is primary."""
+        if name in self._moved:
+            await self._leave(self._moved[name])
+            return []
         was = memory.load(self._folder / name)
         # `trouble`: farmd, not a person, stopped the module. Start its application, too: it may work without farmd.
         is_stopped = was.wanted is False and not was.trouble
@@ -89,6 +106,15 @@ class RemovedMirrors:
         # reloaded, decides again, and starts the application on this server, too.
         memory.forget(self._folder / name)
         return []
+
+    async def _leave(self, module: ModuleConfig) -> None:
+        """The module's standby has moved away from here. Raises Refused if this copy is the one that counts."""
+        name = module.name
+        if (await self._mirrors.status(name))["role"] == "primary" and not await self._mirrors.is_replaced(name):
+            raise LEAVING_COPY_IS_PRIMARY.error(mirror=name, nodes=module.pair.nodes if module.pair else ())
+        for unit in reversed(module.services):  # This server may have been cut off while it ran the application.
+            await systemd.stop(unit, _STOP_S)
+        memory.forget(self._folder / name)
 
     def _is_taken_back(self, name: str) -> bool:
         """Whether the module went with a change that waited for `confirm`. `module remove` is refused meanwhile."""
@@ -120,11 +146,11 @@ class RemovedMirrors:
     def _units(self, name: str) -> tuple[str, ...]:
         """The systemd units whose settings the module has overridden, also if it did not run on this server."""
         with suppress(FarmError):
-            return load_any(store.earlier(self._farm_toml, name)).units
+            return (self._moved.get(name) or load_any(store.earlier(self._farm_toml, name))).units
         return ()
 
     async def _drop(self, name: str, units: list[str]) -> None:
-        failure = None
+        failure, disabled = None, disabled_units(self._mirrors.folder(name)) if units else []
         try:
             for unit in reversed(units):
                 # A database may need longer to write its data out. `systemd.start` below waits until it has stopped.
@@ -144,5 +170,7 @@ class RemovedMirrors:
             await systemd.start(unit)
         if failure is not None:
             raise failure
+        if units and disabled:
+            await systemd.set_enabled(disabled, is_enabled=True)
         if units:
             self._emit(name, "module.let_go", f"is no longer a module: systemd runs {', '.join(units)} as before")

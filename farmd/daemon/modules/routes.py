@@ -11,6 +11,7 @@ from ipaddress import ip_address
 from starlette.requests import Request
 
 from farmd.daemon.modules.manager import ModuleManager
+from farmd.daemon.modules.owners import ids_here
 from farmd.daemon.runtime.routes import ApiRoute, Query
 from farmd.findings.catalogue.api import (
     ACCEPT_NEEDS_ADMIN,
@@ -22,8 +23,9 @@ from farmd.findings.catalogue.api import (
 )
 from farmd.model.answers import DirectoriesData, ModuleFitnessData, Operation, OutputData, PlanData
 from farmd.model.callers import AccessRole
+from farmd.model.mirror_change import MirrorChangePlan, OwnerIdsData
 from farmd.model.resources import ResourceState
-from farmd.model.wishes import ReadyWishes
+from farmd.model.wishes import MirrorWishes, ReadyWishes
 
 ADMIN = AccessRole.ADMIN
 _SEVERITIES = ("info", "warning", "error")
@@ -73,6 +75,26 @@ class DirectoriesBody:
     directories: str = ""
 
 
+@dataclass(frozen=True, slots=True)
+class ChangePlanBody:
+    """A change of a module's mirror. The first four have one directory or pattern on each line."""
+
+    add: str = ""
+    drop: str = ""
+    exclude: str = ""
+    include: str = ""
+    image: str = ""
+    with_: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class OwnerNamesBody:
+    """One name on each line."""
+
+    users: str = ""
+    groups: str = ""
+
+
 def paths(host: ModuleManager) -> tuple[ApiRoute, ...]:
     """All paths of modules."""
 
@@ -99,6 +121,13 @@ def paths(host: ModuleManager) -> tuple[ApiRoute, ...]:
     async def plan(request: Request, body: PlanBody) -> PlanData:
         return await host.plan(_name(request), _wishes(body))
 
+    async def plan_change(request: Request, body: ChangePlanBody) -> MirrorChangePlan:
+        add, drop, exclude, include = map(_lines, (body.add, body.drop, body.exclude, body.include))
+        return await host.plan_change(_name(request), MirrorWishes(add, drop, exclude, include, body.image, body.with_))
+
+    async def owner_ids(_: Request, body: OwnerNamesBody) -> OwnerIdsData:
+        return await ids_here(_lines(body.users), _lines(body.groups))
+
     async def weigh(_: Request, body: DirectoriesBody) -> DirectoriesData:
         return await host.weigh(_lines(body.directories))
 
@@ -113,6 +142,10 @@ def paths(host: ModuleManager) -> tuple[ApiRoute, ...]:
         ApiRoute("/v1/catalogue", "ModuleCatalogue", lambda _: host.catalogue()),
         ApiRoute("/v1/catalogue/{module}", "ModulePlan", plan, "POST", is_command=False),
         ApiRoute("/v1/directories", "Directories", weigh, "POST", ADMIN, is_command=False),
+        ApiRoute("/v1/owner-ids", "OwnerIds", owner_ids, "POST", ADMIN, is_command=False),
+        ApiRoute("/v1/modules/{module}/change-plan", "MirrorChangePlan", plan_change, "POST", ADMIN, is_command=False),
+        ApiRoute("/v1/modules/{module}/change", "MirrorChange", lambda ask: host.change_state(_name(ask))),
+        ApiRoute("/v1/modules/{module}/change", "Operation", lambda ask: host.change(_name(ask)), "POST", ADMIN),
         ApiRoute("/v1/modules", "ModuleList", lambda _: host.modules()),
         ApiRoute("/v1/modules/{module}", "Module", lambda request: host.module(_name(request))),
         ApiRoute("/v1/modules/{module}/clients", "ModuleClients", lambda ask: host.clients(_name(ask)), least=ADMIN),

@@ -69,6 +69,8 @@ class StandbyTrial:
             "within_s": config.guard.script_s,
             "environment": self._supervisor.scripts.environment,
         }
+        if config.pair is not None:
+            wanted |= {"user_ids": config.pair.user_ids, "group_ids": config.pair.group_ids}
         replace_file(self._folder / TRIAL_WANTED, request_line("trial", 1, wanted))
         self._running = True
         self._asked.set()

@@ -135,7 +135,7 @@ STANDBY_PORT_TAKEN = error(
 STANDBY_USER_DIFFERS = error(
     "standby-user-differs",
     "{user} has the uid {uid} here, but its files from {primary} have the uid {owner}",
-    "Give the user the same uid on both servers: see `farmctl help switchover-refused`",
+    "Make sure that the user exists here, then run `farmctl module change NAME` on the primary",
     runbook="switchover-refused",
 )
 STANDBY_LACKS_OWNER = STANDBY_USER_DIFFERS.variant(

@@ -36,6 +36,11 @@ _LOOP_CTL_GET_FREE, _LOOP_CONFIGURE, _LOOP_GET_STATUS64, _STATUS_BYTES = 0x4C82,
 _AUTOCLEAR, _DIRECT_IO = 4, 16
 _FS_IOC_SHUTDOWN, _WRITE_ALL_FIRST, _NO_LOG_FLUSH = 0x8004587D, 0, 2
 _FITHAW = 0xC0045878
+_LOOP_SET_CAPACITY, _EXT4_IOC_RESIZE_FS = 0x4C07, 0x40086610
+_SUPERBLOCK_AT, _BLOCK_COUNT = 1024, struct.Struct("<4xI328xI")
+"""The low and the high half of an ext4's size in blocks."""
+_UNUSED_BYTES = 8 << 20
+"""An ext4 leaves up to this much of its device unused, if that is too little for another group of blocks."""
 _CONFIG = struct.Struct("=II40xIIII64s64x32x16x64x")
 """struct loop_config of <linux/loop.h>; the fields that stay zero are padding here."""
 _READ_ONLY = {"ro", "emergency_ro"}
@@ -82,6 +87,27 @@ class Image:
                 self._loop = os.readlink(f"/proc/self/fd/{device}")
                 mount_device(self._loop, self._directory)
             return True
+
+    def grow(self, size_bytes: int) -> None:
+        """Enlarge the file, then the mounted ext4 in it, unless they are so large already. Raises KernelError.
+
+        Both replicas have the larger file before the ext4 uses it, and the ext4 journals its own steps. So after a
+        crash either node mounts the image, and calls this again.
+        """
+        try:
+            with self._mounting, self._root() as root, open(self._loop, "rb", buffering=0) as loop:
+                with scoped(open_image(self.point / self._file.parent, os.O_RDWR)) as file:
+                    if os.fstat(file).st_size < size_bytes:
+                        os.ftruncate(file, size_bytes)
+                        os.fsync(file)
+                if size_bytes - _ext4_bytes(loop.fileno()) > _UNUSED_BYTES:
+                    fcntl.ioctl(loop, _LOOP_SET_CAPACITY)
+                    fcntl.ioctl(root, _EXT4_IOC_RESIZE_FS, struct.pack("=Q", size_bytes // BLOCK_BYTES))
+        except OSError as error:
+            step = "See the kernel's log (`dmesg`), and `df` on both nodes"
+            if error.errno == errno.EPERM:
+                step = "The kernel wants CAP_SYS_RESOURCE for that, and an ext4 without errors: see `dmesg`"
+            raise KernelError(f"{self._directory}/{IMAGE_FILE}", f"it cannot grow ({error.strerror})", step) from error
 
     def unmount(self) -> None:
         """Sync and unmount the ext4. Raises KernelError while programs use it."""
@@ -188,6 +214,11 @@ class Image:
         except OSError as error:
             cause = f"it cannot be set up ({reason_and_file(error)})"
             raise KernelError("the image's loop device", cause, "Run `modprobe loop`") from error
+
+
+def _ext4_bytes(device: int) -> int:
+    low, high = _BLOCK_COUNT.unpack(os.pread(device, _BLOCK_COUNT.size, _SUPERBLOCK_AT))
+    return int(high << 32 | low) * BLOCK_BYTES
 
 
 def open_image(folder: Path, flags: int) -> int:

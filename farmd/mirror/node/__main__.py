@@ -25,6 +25,7 @@ from farmd.mirror.node.arbitration.addresses import AddressWatch
 from farmd.mirror.node.calls import ORDER_S, AgentCalls
 from farmd.mirror.node.local import absence
 from farmd.mirror.node.local.files import AgentFiles, core_settings
+from farmd.mirror.node.local.layout import take_next_layout
 from farmd.mirror.node.monitors import shutdown
 from farmd.mirror.node.monitors.hanging_disk import watch_for_hanging_disk, watch_for_hanging_receiver
 from farmd.mirror.protocol.commands import MirrorEventType, PublishEvent
@@ -32,6 +33,7 @@ from farmd.mirror.protocol.orders import Stop
 
 
 async def _run(folder: Path) -> None:
+    take_next_layout(folder)
     config = load(folder)
     wall_offset_ns = core_settings(config).wall_offset_ns
     agent = Agent(config, folder, AgentFiles(config, folder))

@@ -30,6 +30,7 @@ from farmd.findings.finding import reworded
 from farmd.mirror.connection.control import MESSAGE_NAME
 from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.packing import pack
+from farmd.mirror.node import changing
 from farmd.mirror.node.agent import Agent
 from farmd.mirror.node.local.absence import last_write_s
 from farmd.mirror.node.local.disk import refuse_read_only, why_shut_down
@@ -148,7 +149,20 @@ class AgentCalls:
         if verb in _HANDOVER_REQUESTS:
             self._agent.peer.say({MESSAGE_NAME: _HANDOVER_REQUESTS[verb]})
             return {"text": _DONE[verb]}
-        return await self._give_to_core(verb, body, until_s)
+        return await self._change(verb, body) or await self._give_to_core(verb, body, until_s)
+
+    async def _change(self, verb: str, body: Message) -> Message | None:
+        """Carry out a step of `farmctl module change`; None if the order is no such step."""
+        if verb == "check-change":
+            await changing.refuse_without_arbiter(self._agent)
+        elif verb == "grow" and "image_bytes" in body:
+            await changing.grow_image(self._agent, int(body["image_bytes"]))
+        elif verb == "stop" and body.get("alone"):
+            async with changing.without_peer(self._agent):
+                return {**await self._give_to_core(verb, body, math.inf), "alone": True}
+        else:
+            return None
+        return {"text": "done"}
 
     async def _give_to_core(self, verb: str, body: Message, until_s: float) -> Message:
         """Check the order, and have the core carry it out. After `until_s` its caller is gone: raise TimedOut."""

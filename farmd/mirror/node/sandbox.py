@@ -24,13 +24,14 @@ import subprocess
 import sys
 import time
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from farmd.base import libc
 from farmd.base.errors import FarmError, KernelError, reason_and_file
 from farmd.base.files.handles import scoped, through
 from farmd.base.files.links import open_folder
+from farmd.base.files.owners import IdsByName, give_to_local_owners
 from farmd.base.net.rpc_format import Message, answer_line
 from farmd.mirror.datapath.image import mount_device
 from farmd.mirror.datapath.kernel_mounts import bind, remount
@@ -57,6 +58,8 @@ class Sandbox:
     within_s: float
     clones: Mapping[str, CheckedPath]
     """For each replicated directory, where its clone is: a folder, or the loop device of an image."""
+    user_ids: IdsByName = field(default_factory=dict)
+    group_ids: IdsByName = field(default_factory=dict)
 
 
 def main() -> None:
@@ -90,6 +93,9 @@ def _set_up_mounts_and_loopback(sandbox: Sandbox) -> Path:
         if folder.is_dir() and not folder.is_symlink():
             _cover_with_tmpfs(folder)
     mounted = [_mount(clone, path) for path, clone in clones.items()]
+    for place in mounted:
+        with scoped(os.open(place, os.O_PATH)) as top:
+            give_to_local_owners(top, sandbox.user_ids, sandbox.group_ids)
     with socket.socket() as sock:
         fcntl.ioctl(sock, _SIOCSIFFLAGS, struct.pack("16sh14x", b"lo", _IFF_UP))
     return mounted[0]

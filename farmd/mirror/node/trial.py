@@ -104,7 +104,8 @@ def _run_trial(folder: Path, config: MirrorConfig, wanted: Message) -> Message:
         paused_ms = asyncio.run(_clone_one_moment(folder, clones))
         output = held.enter_context(log.open("wb"))
         places = {each.path: _place_of(one, held) for each, one in zip(config.directories, clones, strict=True)}
-        sandbox = Sandbox(wanted["script"], wanted["environment"], wanted["within_s"], places)
+        ids = wanted.get("user_ids", {}), wanted.get("group_ids", {})
+        sandbox = Sandbox(wanted["script"], wanted["environment"], wanted["within_s"], places, *ids)
         request = request_line("run", 1, {"sandbox": asdict(sandbox)})
         ended = subprocess.run(_START_SANDBOX, input=request, stdout=subprocess.PIPE, stderr=output, check=False)
     words = log.read_text(errors="replace").strip().splitlines() or ["it said nothing"]

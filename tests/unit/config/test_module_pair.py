@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from farmd.base.clock import boot_id
 from farmd.base.errors import BadRequest, ConfigError, Refused
 from farmd.cluster.engine.settings.fingerprint import check_change
 from farmd.config.farm import reader
@@ -17,13 +18,19 @@ from farmd.config.farm.values import FarmConfig
 from farmd.config.mirror import reader as mirror_reader
 from farmd.config.mirror.reader import check
 from farmd.config.module import store as modulestore
+from farmd.config.module.folder import load_modules
 from farmd.config.module.pair import mirror_of
 from farmd.config.module.reader import parse_module
 from farmd.config.module.writer import render_module
+from farmd.daemon.changes import rules
 from farmd.daemon.changes.edits import with_module
+from farmd.daemon.changes.host_rules import unsafe_moves
+from farmd.daemon.changes.initial_data import check_new_pairs
+from farmd.daemon.changes.proposal import Proposal, Via
 from farmd.mirror.node.arbitration import arbiters
 from farmd.mirror.protocol.arbiter import Claim, ClaimReason
 from farmd.mirror.protocol.generation import Generation
+from farmd.modules import memory
 from farmd.revisions.files import ClusterFiles
 
 FARM = '[farm]\nname = "web"\n' + "".join(
@@ -77,7 +84,7 @@ def test_its_text_can_be_written_again() -> None:
     assert parse_module(render_module(module), Path("/m/db/module.toml")) == module
 
 
-def test_the_first_directory_can_be_in_an_image_that_stays_as_it_is() -> None:
+def test_the_first_directory_can_be_in_an_image_that_can_only_grow() -> None:
     plain = PAIR.replace('"/srv/db"', '"/srv/db", "/etc/db"')
     text = f'{plain}image = "2G"\n'
     config = farm(text)
@@ -89,8 +96,13 @@ def test_the_first_directory_can_be_in_an_image_that_stays_as_it_is() -> None:
     assert parse_module(render_module(module), module.file) == module
     assert "not a size" in problems(f'{plain}image = "1M"\n')
     assert "nothing can be excluded" in problems(f'{text}exclude = ["*.pid"]\n')
-    with pytest.raises(Refused, match="its image cannot"):
+    with pytest.raises(Refused, match="whether it has an image cannot change"):
         check_change(farm(plain), config)
+    check_change(config, larger := farm(text.replace("2G", "3G")))
+    with pytest.raises(Refused, match="cannot shrink"):
+        check_change(larger, config)
+    with pytest.raises(Refused, match="cannot take a larger image"):
+        rules.check(Proposal(Via.UNDO, larger, config))
 
 
 def test_two_servers_without_a_third_leave_it_to_a_person() -> None:
@@ -120,13 +132,58 @@ def test_two_servers_with_a_third_vote_ask_its_store(tmp_path: Path) -> None:
     assert check(store).arbiter == "https://store.example/votes"
 
 
-def test_other_directories_are_refused_while_the_mirror_has_the_old_ones() -> None:
+def test_all_directories_but_the_first_and_the_exclusions_may_change() -> None:
     before = farm(PAIR)
-    check_change(before, farm(PAIR + CLIENTS))
+    for other in (PAIR + CLIENTS, PAIR + 'exclude = ["*.log"]', PAIR.replace('"/srv/db"', '"/srv/db", "/srv/ts"')):
+        check_change(before, farm(other))
     check_change(before, farm())
-    for other in (PAIR.replace("/srv/db", "/srv/data"), PAIR + 'exclude = ["*.log"]'):
-        with pytest.raises(Refused, match=r"undo that edit first.*module remove db1"):
-            check_change(before, farm(other))
+    for other in ('"/srv/data"', '"/srv/ts", "/srv/db"'):
+        with pytest.raises(Refused, match=r"first directory.*undo that edit first.*module remove db1"):
+            check_change(before, farm(PAIR.replace('"/srv/db"', other)))
+
+
+def test_no_number_may_have_two_owners() -> None:
+    (module,) = farm(PAIR + "user_ids = { db = [105, 108] }\ngroup_ids = { other = [105, 9] }").modules
+    assert parse_module(render_module(module), module.file) == module
+    assert "108 is a number of db, too" in problems(PAIR + "user_ids = { db = [105, 108], other = [108, 110] }")
+
+
+def test_a_module_that_names_no_port_gets_a_free_one_and_keeps_it(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(reader, "parse", partial(reader.parse, host_name="node1"))
+    (farm_toml := tmp_path / "farm.toml").write_text(FARM)
+    for name in ("one", "two", "two", "one"):
+        (source := tmp_path / "sources" / name).mkdir(parents=True, exist_ok=True)
+        (source / "module.toml").write_text(PAIR.replace("/srv/db", str(source)))
+        modulestore.add(farm_toml, source)
+    assert {one.name: one.pair.port for one in load_modules(farm_toml)} == {"one": 7800, "two": 7801}
+
+
+@pytest.mark.parametrize(
+    ("me", "was", "cause"),
+    [
+        ("node1", {"settled": True}, ""),
+        ("node1", {"wanted": True}, "is not its primary"),
+        ("node2", {"wanted": False}, ""),
+        ("node2", {"wanted": True}, "could still take it over"),
+        ("node2", {"wanted": False, "settled": True}, "could still take it over"),
+    ],
+)
+def test_a_standby_moves_only_if_it_is_stopped_and_the_other_node_serves(tmp_path: Path, me, was, cause) -> None:
+    before, after = farm(PAIR), farm(PAIR.replace("node2", "node3"))
+    after = replace(after, state_dir=tmp_path, me=next(one for one in after.members if one.name == me))
+    memory.save(tmp_path / "modules/db1", memory.ModuleMemory(boot=boot_id(), **was))
+    assert [cause in str(one) for one in unsafe_moves(after, before)] == [True] * bool(cause)
+
+
+def test_a_standby_moves_only_if_both_future_nodes_agree_and_not_by_an_edit_before_a_start() -> None:
+    before, after = farm(PAIR), farm(PAIR.replace("node2", "node3"))
+    one, two, three = (member.id for member in after.members[:3])
+    check_new_pairs(before, after, {one, three})
+    for agreed, away in (({one, two}, "node3"), ({two, three}, "node1")):
+        with pytest.raises(Refused, match=away):
+            check_new_pairs(before, after, agreed)
+    with pytest.raises(Refused, match="only its standby can move"):
+        rules.check(Proposal(Via.START_MODULES, before, after))
 
 
 def test_a_mistyped_directory_is_not_replicated_instead_of_the_data(tmp_path: Path) -> None:
@@ -183,17 +240,15 @@ def test_what_is_wrong_in_this_farm_is_said_of_the_module() -> None:
 @pytest.mark.parametrize(
     ("old", "new", "cause"),
     [
-        ('"node1", "node2"', '"node2", "node1"', "in another order"),
-        ('"node1", "node2"', '"node2", "node3"', "nodes cannot change"),
-        ('"node1", "node2"', '"node3", "node2"', "nodes cannot change"),
-        ('"node1", "node2"', '"node1", "node3"', "nodes cannot change"),
+        ('"node1", "node2"', '"node2", "node1"', "another place.*order: node1, node2"),
+        ('"node1", "node2"', '"node2", "node3"', "another place.*order: node3, node2"),
         ("mode =", "mirror_port = 7805\nmode =", "mirror_port"),
     ],
 )
 def test_a_mirror_keeps_its_numbers_and_its_port(old: str, new: str, cause: str) -> None:
     """1. Somebody adds a module again, on its other node. 2. After its next restart no copy would know its record."""
     with pytest.raises(Refused, match=cause):
-        check_change(farm(PAIR), farm(PAIR.replace(old, new)))
+        rules.check(Proposal(Via.DIFF, farm(PAIR), farm(PAIR.replace(old, new))))
 
 
 @pytest.mark.parametrize(("mode", "port", "goes"), [(PAIR, 5432, True), (PAIR, 80, False), ("", 5432, False)])

@@ -4,6 +4,8 @@
 from __future__ import annotations
 
 import asyncio
+import errno
+import os
 import subprocess
 import sys
 from collections.abc import Sequence
@@ -180,8 +182,8 @@ def test_add_says_how_the_application_is_taken_out_of_the_boot(monkeypatch: pyte
     monkeypatch.setattr(datafolders, "ask", AsyncMock(return_value=["/srv/data"]))
     wanted = ReadyWishes("192.0.2.100", "postgresql@15-main", ("9/udp",), "node2", ("/srv/data",))
     notes = asyncio.run(catalogue.plan("postgresql", wanted, "node1", {})).notes
-    said = [note.partition("So run ")[2] for note in notes if "at boot" in note]
-    assert said == [f"`systemctl disable {enabled.removesuffix('.service')}` on node1 and node2"] * ("sql" in enabled)
+    said = [note.partition(":")[0] for note in notes if "disables" in note]
+    assert said == [f"farmd disables {enabled.removesuffix('.service')} on node1 and node2"] * ("sql" in enabled)
 
 
 STAND_IN = "import sys; files = [open(name, 'w') for name in sys.stdin.readline().split()]; print(flush=True); input()"
@@ -333,3 +335,20 @@ def test_a_module_that_is_replaced_needs_no_first_copy(monkeypatch: pytest.Monke
 
     install.add(Session(Path()), folder, config=tmp_path / "farm.toml")
     assert put_in_force.call_args.args[2] == "module db is replaced: see `farmctl module show db`"
+
+
+def test_a_folder_is_found_below_a_dead_mount(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (dead := tmp_path / "15/main").mkdir(parents=True)
+
+    def failing(real):
+        def call(path, **more):
+            if Path(path) == dead:
+                raise OSError(errno.ENOTCONN, "Transport endpoint is not connected")
+            return real(path, **more)
+
+        return call
+
+    for name in ("stat", "lstat"):
+        monkeypatch.setattr(os, name, failing(getattr(os, name)))
+    patterns = [f"{tmp_path}/%I", f"{tmp_path}/*/*", f"{tmp_path}/missing"]
+    assert catalogue._places(patterns, "postgresql@15-main") == [str(dead)] * 2

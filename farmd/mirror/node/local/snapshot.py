@@ -47,7 +47,7 @@ from farmd.mirror.protocol.record import MirrorRecord, encode_slot
 from farmd.mirror.resync.checksum import ChecksumRun, Options, PassMode
 
 FICLONE = 0x40049409
-_FILES = "farmd-files"
+FILES = "farmd-files"
 _WAIT_S = 2.0
 """Seconds that the agent's main loop waits at most for a snapshot. If the snapshot takes longer, this node refuses
 the resync, and the primary tries again. The work on the snapshot goes on meanwhile."""
@@ -187,7 +187,7 @@ class CopySnapshot:
     def _opened(self) -> Iterator[list[Path]]:
         """For each directory, a path to the snapshot's files that no other user can redirect. Raises OSError."""
         with ExitStack() as stack:
-            yield [stack.enter_context(private_folder(place, make=False)) / _FILES for place in self._places]
+            yield [stack.enter_context(private_folder(place, make=False)) / FILES for place in self._places]
 
     def _make(self, record: MirrorRecord) -> None:
         self._remove()
@@ -196,7 +196,7 @@ class CopySnapshot:
                 made: list[Path] = []
                 for each, place in zip(self._config.directories, self._places, strict=True):
                     if each.own_mount or not mkdir_and_test_sharing(
-                        files := stack.enter_context(private_folder(place)) / _FILES
+                        files := stack.enter_context(private_folder(place)) / FILES
                     ):
                         self._remove()
                         return
@@ -239,7 +239,7 @@ class CopySnapshot:
         self._is_damaged, self.lost = False, ""
         for place in self._places:
             with suppress(OSError):
-                remove_private(place, _FILES)
+                remove_private(place, FILES)
 
     def _restore(self) -> None:
         with ExitStack() as stack:

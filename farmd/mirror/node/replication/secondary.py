@@ -223,8 +223,8 @@ class SecondarySide:
         names = [name for name in mine | theirs if theirs.get(name) != mine.get(name)]
         said = [f"this node has {_setting(mine, name)}, the peer has {_setting(theirs, name)}" for name in names]
         step = (
-            "if this mirror belongs to a module, remove that module while both servers are on, and add it again on the "
-            "server with the right data. If it has no module, stop and remove this mirror on the node with the wrong "
+            "a module's standby follows `farmctl module change` by itself, or `farmctl status` on the two nodes says "
+            "what is missing. If it has no module, stop and remove this mirror on the node with the wrong "
             "settings, and create it there again with its old --id"
         )
         return f"the two nodes were not created alike ({'; '.join(said)}): {step}"

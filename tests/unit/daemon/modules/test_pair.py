@@ -233,6 +233,7 @@ def test_two_servers_without_a_third_vote_are_told_that_a_person_has_to_decide()
 def test_an_application_whose_mirror_has_died_ends_before_the_mirror_is_started_again() -> None:
     """Else its restarts, which cannot help, would stop the module for good."""
     mirrors, keeper, engine = FakeAgent(), MagicMock(), AsyncMock()
+    mirrors.folder = MagicMock()
     mirrors.status.return_value = {"role": "stopped"}
     engine.report.side_effect = PeerError("the engine", "away", "")
     module = module_with(mirrors, keeper, engine)

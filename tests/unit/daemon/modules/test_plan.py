@@ -53,12 +53,12 @@ def look_at(other: Other, home: Path) -> plan.OtherData:
     ("there", "here", "note", "loses"),
     [
         (0, 41 * GB, "node2 has nothing in these directories", ""),
-        (39_000_000, 41 * GB, "WARNING: node2 loses the 39.0 MB", ""),
-        (56_000_000, 39_000_000, "WARNING: node2 loses the 56.0 MB", ""),  # Both are new.
+        (39_000_000, 41 * GB, "WARNING: node2 sets aside the 39.0 MB", ""),
+        (56_000_000, 39_000_000, "WARNING: node2 sets aside the 56.0 MB", ""),  # Both are new.
         (
             41 * GB,
             39_000_000,
-            "WARNING: node2 loses the 41.0 GB",
+            "WARNING: node2 sets aside the 41.0 GB",
             "node2 has more data there (41.0 GB) than this server",
         ),
         (None, GB, "farmd cannot find out how much: it does not answer", ""),

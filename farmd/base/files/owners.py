@@ -1,0 +1,87 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Gives files to their owner by name, where a user or group has another number on each server."""
+
+from __future__ import annotations
+
+import grp
+import os
+import pwd
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+
+IdsByName = Mapping[str, Sequence[int]]
+"""For each user, or each group: the numbers that it has on a module's servers."""
+_DYNAMIC = range(61184, 65520)
+"""systemd lends these numbers to units with DynamicUser=, and gives such a unit its files at each start."""
+_NOBODY = 65534
+
+
+def is_lent(number: int) -> bool:
+    """Whether systemd, and not this server's list of users, decides who has this number."""
+    return number in _DYNAMIC or number == _NOBODY
+
+
+def user_id(name: str) -> int | None:
+    """The user's number on this server; None if there is no such user."""
+    with suppress(KeyError):
+        return pwd.getpwnam(name).pw_uid
+    return None
+
+
+def group_id(name: str) -> int | None:
+    """The group's number on this server; None if there is no such group."""
+    with suppress(KeyError):
+        return grp.getgrnam(name).gr_gid
+    return None
+
+
+def to_local(ids: IdsByName, local_id: Callable[[str], int | None]) -> dict[int, int]:
+    """This server's number for each number of another server.
+
+    A name whose number here is not listed is left out: the other server could not undo that change.
+    """
+    here = {name: local_id(name) for name in ids}
+    return {one: own for name, own in here.items() if own in ids[name] and own for one in ids[name] if one != own}
+
+
+def give_to_local_owners(top: int, user_ids: IdsByName, group_ids: IdsByName) -> None:
+    """Give the open folder `top` and all below it the numbers that their owners have on this server. Raises OSError.
+
+    No link is followed. It may be interrupted and repeated on either server: no number has two names.
+    """
+    users, groups = to_local(user_ids, user_id), to_local(group_ids, group_id)
+
+    def fail(error: OSError) -> None:
+        if not isinstance(error, FileNotFoundError):
+            raise error
+
+    for _, folders, files, fd in os.fwalk(".", onerror=fail, dir_fd=top) if users or groups else ():
+        for name in (".", *folders, *files):  # A link to a folder is among `folders`.
+            with suppress(FileNotFoundError):
+                about = os.stat(name, dir_fd=fd, follow_symlinks=False)
+                if about.st_uid in users or about.st_gid in groups:
+                    uid, gid = users.get(about.st_uid, -1), groups.get(about.st_gid, -1)
+                    os.chown(name, uid, gid, dir_fd=fd, follow_symlinks=False)
+
+
+def owners_of(folders: Iterable[str], users: Iterable[str]) -> tuple[dict[str, int], dict[str, int]]:
+    """The users and the groups, with their numbers, that own `folders` or are `users`. Raises OSError.
+
+    Left out are root, numbers without a name, and those that systemd lends.
+    """
+    found = [(about.st_uid, about.st_gid) for about in map(os.stat, folders)]
+    for name in users:
+        with suppress(KeyError):
+            found.append(((account := pwd.getpwnam(name)).pw_uid, account.pw_gid))
+    return (
+        _named((uid for uid, _ in found), lambda uid: pwd.getpwuid(uid).pw_name),
+        _named((gid for _, gid in found), lambda gid: grp.getgrgid(gid).gr_name),
+    )
+
+
+def _named(numbers: Iterable[int], name_of: Callable[[int], str]) -> dict[str, int]:
+    named = {}
+    for number in (one for one in numbers if one and not is_lent(one)):
+        with suppress(KeyError):
+            named[name_of(number)] = number
+    return named

@@ -1,0 +1,46 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`farmctl module change`: another directory, exclusion, image size or standby for a module of mode mirror."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+from farmd.base.places import DEFAULT_CONFIG
+from farmd.cli.module.install import ConfigOption, TerminalOperator
+from farmd.cli.session import Session, verb
+from farmd.model.wishes import MirrorWishes
+from farmd.operations.mirror_change import change_mirror
+
+Words = list[str] | None
+
+
+@verb()
+def change(
+    session: Session,
+    module: Annotated[str, typer.Argument(metavar="MODULE", help="A module of mode mirror")],
+    add: Annotated[Words, typer.Option("--add-directory", metavar="PATH", help="Mirror it, too; repeatable")] = None,
+    drop: Annotated[
+        Words, typer.Option("--drop-directory", metavar="PATH", help="Stop mirroring it; its files stay; repeatable")
+    ] = None,
+    exclude: Annotated[
+        Words, typer.Option("--exclude", metavar="PATTERN", help="Keep such files on their node; repeatable")
+    ] = None,
+    include: Annotated[
+        Words, typer.Option("--drop-exclude", metavar="PATTERN", help="Mirror such files again; repeatable")
+    ] = None,
+    image: Annotated[str, typer.Option("--image", metavar="SIZE", help="Grow its image to this size, e.g. 200G")] = "",
+    other: Annotated[str, typer.Option("--with", metavar="NODE", help="Move its standby to this node")] = "",
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask")] = False,
+    config: ConfigOption = DEFAULT_CONFIG,
+) -> None:
+    """Change what a module mirrors, grow its image, or move its standby. Run it on the module's primary.
+
+    Other directories or exclusions restart the application once. An image grows, and the standby moves, while the
+    application serves.
+
+    Without options, it carries out what the module's files say already, and compares user ids with the standby.
+    """
+    wanted = MirrorWishes(tuple(add or ()), tuple(drop or ()), tuple(exclude or ()), tuple(include or ()), image, other)
+    session.follow(change_mirror(session, config, module, wanted, TerminalOperator(session, yes)))

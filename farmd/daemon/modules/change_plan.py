@@ -1,0 +1,113 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What `farmctl module change` would write into a module.toml, and what a person should know before that."""
+
+from __future__ import annotations
+
+import asyncio
+import posixpath
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+
+from farmd.base.errors import FarmError
+from farmd.base.phrases import in_bytes, listed
+from farmd.config.farm.values import FarmConfig
+from farmd.config.mirror.reader import size
+from farmd.config.module.pair import check_contents, check_directories
+from farmd.config.module.reader import MODULE_FILE
+from farmd.config.module.values import ModuleConfig, PairConfig
+from farmd.config.toml_text import read_text, with_top_values
+from farmd.daemon.modules.owners import owner_ids
+from farmd.daemon.modules.pair import MirrorModule
+from farmd.daemon.modules.plan import look_there, refuse_closed_ports, refuse_unfit_standby, undecided
+from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.findings.catalogue.mirror_changes import BAD_MIRROR_CHANGE, CHANGE_ON_STANDBY
+from farmd.findings.catalogue.module_commands import IMAGE_TOO_LARGE
+from farmd.host import datafolders
+from farmd.model.mirror_change import MirrorChangePlan
+from farmd.model.wishes import MirrorWishes
+
+
+async def plan_change(
+    module: ModuleConfig, here: MirrorModule, wanted: MirrorWishes, config: FarmConfig, nodes: ClusterNodes
+) -> MirrorChangePlan:
+    """Plan the change on the module's primary. The text is "" if module.toml stays as it is. Raises FarmError."""
+    old, me = module.pair, config.me.name
+    assert old is not None
+    if not here.is_primary:
+        raise CHANGE_ON_STANDBY.error(module=module.name, me=me)
+    if module.source != MODULE_FILE and wanted != MirrorWishes():
+        step = f"Change the package with `farmctl module edit {module.name}`, then run this command without options"
+        raise BAD_MIRROR_CHANGE.error(option=f"module {module.name}", cause="it is a SafeKit package", remedy=step)
+    standby = wanted.other or here.peer
+    new = changed(old, wanted, here.peer)
+    check_contents(module.name, old, new)
+    check_directories(replace(module, pair=new))
+    data = MirrorChangePlan(text="", notes=[], restarts=False, loses="")
+    if new.image_bytes > old.image_bytes:
+        # The image hides its own disk at the directory's path.
+        if why := await datafolders.ask("holds", await here.backing_directory(), str(new.image_bytes)):
+            raise IMAGE_TOO_LARGE.error(image=wanted.image, directory=old.directories[0], cause=why)
+        data["notes"].append(f"the image grows to {in_bytes(new.image_bytes)}. {standby} needs that much room, too")
+    lacking = [one for one in new.directories if one not in old.directories or one in here.change.not_yet_mirrored]
+    if standby != here.peer:
+        refuse_unfit_standby(config, standby)
+        await refuse_closed_ports(config, standby, new.port)
+        lacking = list(new.directories)
+        data["notes"].append(f"{here.peer} stops being the standby, and keeps its files as they are then")
+        data["notes"] += [str(one)] if (one := undecided(config, module.name, new.nodes)) else []
+    if lacking:
+        there = await look_there(nodes, standby, lacking, config.path, is_new=False)
+        data["notes"].append(there.note)
+        data["loses"] = there.loses
+    if module.source == MODULE_FILE:
+        if here.is_serving:  # Only then do the files surely have this server's numbers.
+            found = await owner_ids(nodes, standby, new.directories, module.services)
+            new = replace(new, user_ids=found.users, group_ids=found.groups) if found.is_known else new
+            data["notes"] += found.notes if (new.user_ids, new.group_ids) != (old.user_ids, old.group_ids) else []
+        data["text"] = await asyncio.to_thread(_text, module.file, old, new, wanted.image)
+    has_layout = ({*new.directories}, new.exclude) == ({*old.directories}, old.exclude)
+    data["restarts"] = not has_layout or here.change.data()["is_due"]
+    if data["restarts"]:
+        data["notes"].append(f"{listed(module.services) or 'the application'} restarts once, so clients must reconnect")
+    if data["restarts"] or standby != here.peer:
+        data["notes"].append(f"there is no failover until all files are compared, and {standby} is in sync")
+    return data
+
+
+def changed(old: PairConfig, wanted: MirrorWishes, standby: str) -> PairConfig:
+    """`old` after the change. What is so already is no mistake: a command may be repeated. Raises BadRequest."""
+    add, drop = _paths("--add-directory", wanted.add), _paths("--drop-directory", wanted.drop)
+    kept = [one for one in old.directories if posixpath.normpath(one) not in drop]
+    known = set(map(posixpath.normpath, old.directories))
+    for option, given, there in (("--drop-directory", drop, known), ("--drop-exclude", wanted.include, old.exclude)):
+        if unknown := [one for one in given if one not in there]:
+            cause, has = f"the module does not have {listed(unknown)}", listed(sorted(there)) or "none"
+            raise BAD_MIRROR_CHANGE.error(option=option, cause=cause, remedy=f"It has {has}")
+    other = wanted.other or standby
+    return replace(
+        old,
+        directories=(*kept, *(one for one in add if one not in known)),
+        exclude=tuple(dict.fromkeys(one for one in (*old.exclude, *wanted.exclude) if one not in wanted.include)),
+        image_bytes=size(wanted.image) if wanted.image else old.image_bytes,
+        nodes=tuple(other if one == standby else one for one in old.nodes),
+        default_primary=other if old.default_primary == standby else old.default_primary,
+    )
+
+
+def _paths(option: str, given: Sequence[str]) -> list[str]:
+    for path in (one for one in given if not one.startswith("/")):
+        raise BAD_MIRROR_CHANGE.error(option=option, cause=f"{path} is not a full path", remedy="Begin it with /")
+    return list(dict.fromkeys(map(posixpath.normpath, given)))
+
+
+def _text(file: Path, old: PairConfig, new: PairConfig, image: str) -> str:
+    """The module.toml for `new`, with all that people have written into it; "" if nothing changes."""
+    keys = ("nodes", "directories", "exclude", "default_primary", "user_ids", "group_ids")
+    values = {key: getattr(new, key) for key in keys if getattr(new, key) != getattr(old, key)}
+    values |= {"image": image} if new.image_bytes != old.image_bytes else {}
+    try:
+        return with_top_values(read_text(file), values) if values else ""
+    except ValueError as error:
+        step = f"Write it as `{error} = ...` above the first table, with `farmctl module edit`"
+        raise FarmError(str(file), f"farmd cannot rewrite its key {error}", step) from None

@@ -1,0 +1,231 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Gives a module's mirror on this node what its module.toml names: a larger image, or another *layout*.
+
+A layout is the directories and their exclusions. A change of module.toml alone changes no layout. The primary takes it
+at a person's command, which also says that the primary's files in an added directory are the ones that count:
+
+1. The application stops.
+2. The agent drops the standby, and stops when the register says that the standby is stale.
+3. The agent starts with the new layout (`farmd.mirror.node.local.layout`), and is promoted. The application starts.
+
+The standby takes a layout when it sees a primary that has it. A resync needs equal layouts, and only a resync ends the
+standby's staleness. So whenever the power fails, no node is promoted by itself with a directory that it has not got.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any
+
+from farmd.base.errors import BadRequest, FarmError, reason_and_file
+from farmd.base.files.durable import replace_file
+from farmd.base.phrases import in_bytes, listed
+from farmd.config.mirror.reader import NEXT, NEXT_REFUSED, MirrorConfig, as_text, load
+from farmd.daemon.mirrors.manager import Mirrors
+from farmd.daemon.mirrors.symlinks import with_real_paths
+from farmd.daemon.modules.services import ApplicationCheckpoint
+from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.findings.catalogue.mirror_changes import (
+    CHANGE_NEEDS_NEW_AGENT,
+    DIRECTORY_NOT_YET_MIRRORED,
+    IMAGE_NOT_GROWN,
+    LAYOUT_NOT_IN_FORCE,
+    MIRROR_NOT_PRIMARY,
+    STANDBY_KEEPS_LAYOUT,
+)
+from farmd.findings.finding import Finding
+from farmd.model.agent_status import AgentStatus
+from farmd.model.mirror_change import MirrorChangeData
+from farmd.modules.outside import EmitWithCause
+from farmd.modules.supervisor import ModuleSupervisor
+
+_ASK_S = 1.0
+_AGAIN_S = 20.0
+"""Seconds after which a standby tries a layout again, and a primary the growth of its image."""
+
+
+def layout_of(status: Mapping[str, Any]) -> dict[str, list[str]]:
+    """The exclusions by directory. Paths may differ between the nodes, but names do not, and the first one stays."""
+    found = enumerate(status["directories"])
+    return {each["name"] if number else "": list(each["exclude"]) for number, each in found}
+
+
+def with_layout(now: MirrorConfig, wanted: MirrorConfig) -> MirrorConfig:
+    """`wanted`, in which each directory that the mirror has `now` keeps what was found about it at its creation."""
+    first, *others = wanted.directories
+    known = {first.name: now.directories[0]} | {each.name: each for each in now.directories[1:]}
+    return replace(
+        wanted,
+        directories=tuple(
+            replace(each, path=old.path, own_mount=old.own_mount) if (old := known.get(each.name)) else each
+            for each in (first, *others)
+        ),
+    )
+
+
+class MirrorChange:
+    """One module on one of its two nodes. `MirrorModule` calls `tend` at each of its steps."""
+
+    def __init__(
+        self,
+        wanted: MirrorConfig,
+        mirrors: Mirrors,
+        supervisor: ModuleSupervisor,
+        nodes: ClusterNodes,
+        peer: str,
+        emit: EmitWithCause,
+        wake: Callable[[], None],
+    ) -> None:
+        self._wanted, self._mirrors, self._supervisor = wanted, mirrors, supervisor
+        self._nodes, self._peer, self._emit, self._wake = nodes, peer, emit, wake
+        self._name, self._layout = wanted.name, layout_of(wanted.identity)
+        self._in_force = self._layout
+        """The agent's layout at the last step."""
+        self._checkpoint = ApplicationCheckpoint(supervisor.config.services, wake)
+        self._is_primary = self._is_commanded = self._is_grown = False
+        self._failure = self._growth_failure = ""
+        self._growing: asyncio.Task[None] | None = None
+        self._next_try_s = 0.0
+
+    @property
+    def holds_application(self) -> bool:
+        """Whether the application has to be stopped for a change."""
+        return self._is_commanded and self._checkpoint.is_over()
+
+    @property
+    def not_yet_mirrored(self) -> list[str]:
+        """The directories of module.toml that the mirror on this node lacks."""
+        return [each.path for each in self._wanted.directories[1:] if each.name not in self._in_force]
+
+    def data(self) -> MirrorChangeData:
+        """For `farmctl module change`."""
+        is_growing = bool(self._wanted.image_bytes and self._is_primary and not self._is_grown)
+        return MirrorChangeData(
+            peer=self._peer,
+            directories=[each.path for each in self._wanted.directories],
+            exclude=self._layout[""],
+            image_bytes=self._wanted.image_bytes,
+            is_due=self._in_force != self._layout,
+            is_running=self._is_commanded or (is_growing and not self._growth_failure),
+            failure=self._failure or self._growth_failure,
+        )
+
+    def findings(self) -> Iterator[Finding]:
+        """What of module.toml is not in force here."""
+        if self._growth_failure and self._is_primary:
+            size = in_bytes(self._wanted.image_bytes)
+            yield IMAGE_NOT_GROWN(module=self._name, size=size, cause=self._growth_failure)
+        if self._in_force == self._layout or self._is_commanded:
+            return
+        if self._is_primary:
+            kind = DIRECTORY_NOT_YET_MIRRORED if self.not_yet_mirrored else LAYOUT_NOT_IN_FORCE
+            yield kind(module=self._name, folders=self.not_yet_mirrored, standby=self._peer, cause=self._failure)
+        elif self._failure:
+            yield STANDBY_KEEPS_LAYOUT(module=self._name, cause=self._failure)
+
+    async def begin(self) -> None:
+        """A person wants the change made now. Raises Refused before the application stops."""
+        status = await self._mirrors.status(self._name)
+        if status["role"] != "primary":
+            raise MIRROR_NOT_PRIMARY.error(mirror=self._name)
+        self._note(status)
+        self._is_grown, self._growth_failure, self._next_try_s = False, "", 0.0
+        if self._in_force != self._layout:
+            try:
+                await self._mirrors.order(self._name, "check-change", {})
+            except BadRequest:
+                raise CHANGE_NEEDS_NEW_AGENT.error(module=self._name) from None
+            self._failure, self._is_commanded = "", True
+        self._wake()
+
+    async def tend(self, status: AgentStatus) -> bool:
+        """Do what is due. Returns whether that may have stopped the agent, so that `status` is outdated."""
+        if status["role"] in ("silent", "starting") or not status.get("directories"):
+            return False
+        self._note(status)
+        if self._is_primary and self._wanted.image_bytes and not (self._is_grown or self._is_commanded):
+            self._grow_if_due(status)
+        if self._in_force == self._layout:
+            self._failure = ""
+        elif self._is_primary and self._is_commanded:
+            if not self.holds_application or self._supervisor.machine.runs:
+                return False
+            await self._restart(as_primary=True)
+            self._end_command()
+            return True
+        elif await self._has_primary_changed(status):
+            await self._restart(as_primary=False)
+            self._next_try_s = time.monotonic() + _AGAIN_S
+            return True
+        self._end_command()
+        return False
+
+    def _note(self, status: AgentStatus) -> None:
+        if self._is_primary != (status["role"] == "primary"):
+            self._is_primary, self._is_grown = not self._is_primary, False
+        self._in_force = layout_of(status)
+
+    def _end_command(self) -> None:
+        self._is_commanded = False
+        self._checkpoint.forget()
+
+    async def _has_primary_changed(self, status: AgentStatus) -> bool:
+        """Whether this node is no primary, and the other one is, with the layout that module.toml names."""
+        if status["role"] not in ("waiting", "target") or not status["peer"].get("primary"):
+            return False
+        with suppress(FarmError):
+            if time.monotonic() >= self._next_try_s and not self._supervisor.machine.runs:
+                said = (await self._nodes.call(self._peer, "GET", f"/v1/mirrors/{self._name}", within_s=_ASK_S)).data
+                return said["role"] == "primary" and layout_of(said) == self._layout
+        return False
+
+    async def _restart(self, *, as_primary: bool) -> None:
+        """Restart the agent with the new layout. After a failure it has the old one, and `_failure` says why."""
+        folder, before = self._mirrors.folder(self._name), self._failure
+        try:
+            new = with_layout(load(folder), await with_real_paths(self._wanted))
+            (folder / NEXT_REFUSED).unlink(missing_ok=True)
+            # The application has ended: another process with open files there must not keep the module from serving.
+            how = {"alone": True, "force": True, "lossless": True} if as_primary else {"for_removal": True}
+            is_alone = (await self._mirrors.stop(self._name, how)).get("alone")
+            if as_primary and not is_alone:
+                raise MIRROR_NOT_PRIMARY.error(mirror=self._name)
+            await asyncio.to_thread(replace_file, folder / NEXT, as_text(new).encode())
+            await self._mirrors.keep_running(self._wanted)
+            self._failure = (folder / NEXT_REFUSED).read_text() if (folder / NEXT_REFUSED).exists() else ""
+        except (FarmError, OSError) as error:
+            self._failure = reason_and_file(error)
+        if as_primary:
+            with suppress(FarmError):  # The takeover machine does the same, but first waits for the other node.
+                await self._mirrors.order(self._name, "promote", {"by_itself": True})
+        if not self._failure:
+            self._in_force = self._layout
+            self._emit("module.mirror_changed", f"mirrors {listed([*map(str, self._wanted.paths)])} from now on")
+        elif self._failure != before:
+            self._emit("module.change_failed", f"cannot change its mirror: {self._failure}", self._failure)
+
+    def _grow_if_due(self, status: AgentStatus) -> None:
+        """Try it after each promotion: the last primary may have died halfway."""
+        if (self._growing is None or self._growing.done()) and time.monotonic() >= self._next_try_s:
+            self._growing = asyncio.create_task(self._grow(status["image_bytes"]), name=f"image of {self._name}")
+
+    async def _grow(self, had_bytes: int) -> None:
+        size_bytes = self._wanted.image_bytes
+        try:
+            await self._mirrors.order(self._name, "grow", {"image_bytes": size_bytes})
+        except BadRequest:  # The agent is of the previous release.
+            self._growth_failure = str(CHANGE_NEEDS_NEW_AGENT(module=self._name)) if had_bytes < size_bytes else ""
+        except FarmError as error:
+            # A promotion that has not mounted the image yet is no failure: the next step tries again.
+            self._growth_failure = "" if MIRROR_NOT_PRIMARY.matches(error) else reason_and_file(error)
+            self._next_try_s = time.monotonic() + (_AGAIN_S if self._growth_failure else 0.0)
+            return
+        else:
+            self._growth_failure = ""
+            if had_bytes < size_bytes:
+                self._emit("module.mirror_changed", f"has an image of {in_bytes(size_bytes)} from now on")
+        self._is_grown = True

@@ -1,0 +1,78 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Finds the owners of a module's files who have another number on its standby: `user_ids` and `group_ids`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+
+from farmd.base.errors import FarmError
+from farmd.base.files.owners import group_id, user_id
+from farmd.base.phrases import listed
+from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.host import datafolders, systemd
+from farmd.model.mirror_change import OwnerIdsData
+
+_ASK_S = 5.0
+
+Ids = dict[str, tuple[int, ...]]
+
+
+@dataclass(frozen=True, slots=True)
+class OwnerIds:
+    """Only names whose numbers differ, each with both numbers."""
+
+    users: Ids = field(default_factory=dict)
+    groups: Ids = field(default_factory=dict)
+    notes: Sequence[str] = ()
+    is_known: bool = True
+    """False: the standby has not answered."""
+
+
+async def ids_here(users: Sequence[str], groups: Sequence[str]) -> OwnerIdsData:
+    """The numbers of those of these names that this server knows."""
+
+    def look_up() -> OwnerIdsData:  # The names may come from the network.
+        return OwnerIdsData(
+            users={name: number for name in users if (number := user_id(name))},
+            groups={name: number for name in groups if (number := group_id(name))},
+        )
+
+    return await asyncio.to_thread(look_up)
+
+
+async def owner_ids(nodes: ClusterNodes, standby: str, directories: Sequence[str], units: Sequence[str]) -> OwnerIds:
+    """Compare the owners of `directories`, and the users of `units`, with the names on `standby`. Raises FarmError."""
+    runners = [(await systemd.show(unit)).user for unit in units] if systemd.present() else []
+    users, groups = await datafolders.ask("owners", ",".join(filter(None, runners)), *directories)
+    if not (users or groups):
+        return OwnerIds()
+    try:
+        body = {"users": "\n".join(users), "groups": "\n".join(groups)}
+        there = (await nodes.call(standby, "POST", "/v1/owner-ids", body, within_s=_ASK_S)).data
+    except FarmError:  # It is away, or of the previous release. As standby it reports a number that differs.
+        return OwnerIds(is_known=False)
+    return compared((users, groups), (there["users"], there["groups"]), standby)
+
+
+def compared(here: Sequence[Mapping[str, int]], there: Sequence[Mapping[str, int]], standby: str) -> OwnerIds:
+    """`here` and `there` are the users, then the groups."""
+    found: list[Ids] = []
+    notes = []
+    for kind, mine, theirs in zip(("user", "group"), here, there, strict=True):
+        both = {name: tuple(sorted({number, theirs.get(name, number)})) for name, number in mine.items()}
+        uses = Counter(number for numbers in both.values() for number in numbers)
+        unclear = [name for name, numbers in both.items() if numbers[1:] and any(uses[one] > 1 for one in numbers)]
+        found.append({name: numbers for name, numbers in both.items() if numbers[1:] and name not in unclear})
+        if lacking := [name for name in mine if name not in theirs]:
+            notes.append(f"{standby} has no {kind} {listed(lacking)}: install the application there")
+        if unclear:
+            notes.append(
+                f"the {kind} {listed(unclear)} has a number on one server that another owner of these files has on the "
+                "other. farmd cannot tell their files apart: see `farmctl help switchover-refused`"
+            )
+    if names := sorted({*found[0], *found[1]}):
+        notes.append(f"{listed(names)} has other ids on {standby}, so farmd changes the files' owners at each failover")
+    return OwnerIds(found[0], found[1], notes)

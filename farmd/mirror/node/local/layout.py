@@ -1,0 +1,95 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Before an agent starts: gives its mirror the *layout* (directories and exclusions) that farmd has left in NEXT.
+
+The new layout is tried first. If it cannot be opened, the mirror starts with the old one, and NEXT_REFUSED says why.
+Otherwise NEXT becomes mirror.toml by one rename. After a crash before that rename, the next start does it all again.
+The record stays as it is, and no file in the directories is touched.
+
+farmd writes NEXT only when the register keeps this change from costing data: see `farmd.daemon.modules.layout`.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+
+from farmd.base.errors import FarmError, reason_and_file
+from farmd.base.files.durable import replace_file, sync_folder
+from farmd.base.files.handles import scoped
+from farmd.config.mirror.reader import FILE, NEXT, NEXT_REFUSED, STARTED_WITH, MirrorConfig, clash, load, parse
+from farmd.config.toml_text import read_text
+from farmd.findings.catalogue.mirror_changes import DIRECTORY_IS_ANOTHER
+from farmd.mirror.datapath import covers, directories, directory_identity
+from farmd.mirror.datapath.beneath import remove_private
+from farmd.mirror.datapath.copy_state import SNAPSHOT, beside, read_record
+from farmd.mirror.datapath.flag_file import FlagFile
+from farmd.mirror.datapath.image import Image
+from farmd.mirror.node.local.journal import NodeJournal
+from farmd.mirror.node.local.own_files import OwnFiles
+from farmd.mirror.node.local.snapshot import FILES
+
+
+def take_next_layout(folder: Path) -> None:
+    """Do nothing unless `folder` has the file NEXT. Raises FarmError or OSError; the next start tries again."""
+    if not (folder / NEXT).exists():
+        return
+    with scoped(directories.lock(folder / "lock")):
+        old, new = load(folder), parse(read_text(folder / NEXT), folder / NEXT)
+        if old.image_bytes:  # A killed agent has left its mounts.
+            Image(Path(old.directory), folder, old.directories[0].name).drop()
+        directories.clear(old, folder)
+        try:
+            _try(old, new, folder)
+        except (FarmError, OSError) as error:
+            with suppress(OSError):  # A full disk must not keep the mirror from starting.
+                replace_file(folder / NEXT_REFUSED, reason_and_file(error).encode(errors="replace"))
+            (folder / NEXT).unlink()
+        else:
+            _change(old, new, folder)
+        sync_folder(folder)
+
+
+def _without(config: MirrorConfig, other: MirrorConfig) -> MirrorConfig:
+    """`config` with only those directories that `other` lacks."""
+    return replace(config, directories=tuple(each for each in config.directories if Path(each.path) not in other.paths))
+
+
+def _try(old: MirrorConfig, new: MirrorConfig, folder: Path) -> None:
+    """Cover and open the new layout as an agent would. Raises FarmError or OSError; then nothing more is covered."""
+    added = _without(new, old)
+    kept = _without(new, added)
+    if (refused := clash(new, folder.parent)) is not None:
+        raise refused
+    directories.refuse_subvolumes(added)
+    covers.note_unmounted_covers(kept, folder)
+    bypass = FlagFile(folder / covers.BYPASSED)
+    was_bypassed = bypass.is_set
+    try:
+        os.close(directories.open_root(new, folder))
+        for each in kept.directories if (folder / directory_identity.FILE).exists() else ():
+            if not directory_identity.is_remembered(folder, covers.backing(folder, each)):
+                raise DIRECTORY_IS_ANOTHER.error(path=each.path)
+    except (FarmError, OSError):
+        covers.uncover(added, folder)
+        if not was_bypassed:  # A program in a directory that is not mirrored yet has bypassed nothing.
+            bypass.clear()
+        raise
+    covers.close_copies(folder)
+
+
+def _change(old: MirrorConfig, new: MirrorConfig, folder: Path) -> None:
+    # The activity log knows nothing of the new files, and names the others by their directory's number.
+    NodeJournal(folder, bytes.fromhex(new.mirror), new.exclude).mark_everything()
+    OwnFiles(old, folder, read_record(folder / "record"))  # The previous release has not noted what was mirrored.
+    dropped = _without(old, new)
+    covers.uncover(dropped, folder)
+    for each in dropped.directories:
+        with suppress(OSError):
+            remove_private(beside(each, SNAPSHOT), FILES)
+    # Both describe the old layout, and the agent writes them again. `_try` has just checked the identities.
+    for file in (directory_identity.FILE, STARTED_WITH):
+        (folder / file).unlink(missing_ok=True)
+    sync_folder(folder)
+    (folder / NEXT).rename(folder / FILE)

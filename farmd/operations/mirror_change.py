@@ -1,0 +1,164 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Changes the directories, exclusions, image or standby of a module, on its primary."""
+
+from __future__ import annotations
+
+import shutil
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from farmd.base.errors import DaemonUnreachable, FarmError, Refused, TimedOut
+from farmd.findings.catalogue.mirror_changes import (
+    BAD_MIRROR_CHANGE,
+    CHANGE_FAILED,
+    CHANGE_REPLACES_DATA,
+    STANDBY_MOVE_WITHOUT_FARMD,
+)
+from farmd.findings.catalogue.module_commands import MIRROR_PORT_CLOSED
+from farmd.model.wishes import MirrorWishes
+from farmd.operations.change import commit
+from farmd.operations.clients import Clients
+from farmd.operations.module_change import is_managed, module_done, refuse_other_edits, wait_for_module
+from farmd.operations.module_condition import condition, require_started
+from farmd.operations.operator import Operator
+from farmd.operations.progress import Progress, Steps, wait, wait_until
+
+if TYPE_CHECKING:
+    from farmd.model.mirror_change import MirrorChangePlan
+
+_PLAN_S = 30.0
+_RELOAD_S = _STOP_S = _START_S = 60.0
+_CHANGE_S = 600.0
+"""The application's checkpoint and its stop may take minutes."""
+
+
+def change_mirror(cluster: Clients, config: Path, name: str, wanted: MirrorWishes, operator: Operator) -> Steps[None]:
+    """Write the change into the module's files beside `config`, put them in force, and have this node carry it out.
+
+    With nothing `wanted`, it carries out what the files say already.
+    """
+    refuse_other_edits(cluster, config, name)
+    plan = _plan(cluster, name, wanted, operator)
+    client = cluster.patient(_PLAN_S).client()
+    standby = client.module(name).data["peer"]
+    if plan["text"] and not is_managed(config):
+        step = f"Edit its module.toml and reload on each node, then run `farmctl module change {name}` here"
+        cause = "this cluster was set up by hand, so farmd cannot change the other nodes' files"
+        raise BAD_MIRROR_CHANGE.error(option=f"module {name}", cause=cause, remedy=step)
+    _refuse_own_directory(wanted)
+    leaves = standby if wanted.other not in ("", standby) else ""
+    yield from _propose(plan, name, wanted.other or standby, operator, asks=bool(plan["restarts"] or leaves))
+    if plan["text"]:
+        with _kept_from_taking_over(cluster, name, leaves):
+            yield from _write(cluster, config, name, plan["text"])
+        if leaves:
+            operator.offer_module_ports(config, name)
+    # farmd may be restarting for the new files. If it stays away, the wait below says so.
+    yield from wait(
+        lambda: client.order_module(name, "change").data["accepted"], _RELOAD_S, ignores=(DaemonUnreachable,)
+    )
+    if plan["restarts"]:
+        yield Progress("restart", f"{name} restarts")
+    what = f"the mirror of {name} to change"
+    if not (yield from wait(lambda: not client.mirror_change(name).data["is_running"], _CHANGE_S, what=what)):
+        raise TimedOut(f"module {name}", "its mirror has not changed yet", f"See `farmctl module status {name}`")
+    if plan["restarts"]:
+        yield from wait(lambda: _has_started(cluster, name), _START_S, what=f"{name} to start")
+    if (now := client.mirror_change(name).data)["is_due"] or now["failure"]:
+        raise CHANGE_FAILED.error(module=name, cause=now["failure"] or "farmd has restarted, or the module has moved")
+    is_changed = plan["text"] or plan["restarts"]
+    text = f"module {name} is changed" if is_changed else f"module {name} is like that already"
+    if plan["restarts"] or leaves:
+        text += f". `farmctl status --wait` returns when {wanted.other or standby} is in sync"
+    yield Progress("in-force", text, values={"module": name}, kind="result")
+    data = yield from wait_for_module(cluster, name, is_removed=False, patient=True)
+    if data is not None and data["wanted"]:
+        require_started(data)
+    yield module_done(condition(data) if data else "", data)
+
+
+def _plan(cluster: Clients, name: str, wanted: MirrorWishes, operator: Operator) -> MirrorChangePlan:
+    client = cluster.patient(_PLAN_S).client()
+    try:
+        return client.plan_mirror_change(name, wanted).data
+    except Refused as error:
+        if not MIRROR_PORT_CLOSED.matches(error):
+            raise
+        operator.offer_mirror_port(error.values["nodes"], error.values["mirror_port"])
+        return client.plan_mirror_change(name, wanted).data
+
+
+def _refuse_own_directory(wanted: MirrorWishes) -> None:
+    """The shell that has started this command would keep the mirror from covering the directory."""
+    with suppress(FileNotFoundError):
+        for path in (one for one in wanted.add if Path.cwd().is_relative_to(Path(one).resolve())):
+            raise BAD_MIRROR_CHANGE.error(option=path, cause="your shell is in it", remedy="Run `cd /` first")
+
+
+def _propose(plan: MirrorChangePlan, name: str, standby: str, operator: Operator, *, asks: bool) -> Steps[None]:
+    """Show the plan. Returns only if the operator wants it."""
+    if (loses := plan["loses"]) and operator.yes:
+        raise CHANGE_REPLACES_DATA.error(module=name, cause=loses, standby=standby)
+    for remark in plan["notes"]:
+        yield Progress("plan", remark, kind="remark")
+    if asks and not operator.yes:
+        operator.agree(f"{loses}. Overwrite the data on {standby}?" if loses else f"Change module {name}?")
+
+
+@contextmanager
+def _kept_from_taking_over(cluster: Clients, name: str, leaves: str) -> Iterator[None]:
+    """Stop the module on the standby that `leaves`, if any; after an error, start it there again.
+
+    Else: 1. the primary dies while the change spreads; 2. the standby takes over, and commits; 3. it ends its mirror.
+    """
+    there, was_wanted = cluster.on(leaves).client(), False
+    try:
+        was_wanted = bool(leaves) and there.module(name).data["wanted"]
+    except FarmError:
+        if cluster.client().mirror(name).data["peer"]["connected"]:
+            raise STANDBY_MOVE_WITHOUT_FARMD.error(module=name, leaves=leaves) from None
+    try:
+        if was_wanted:
+            there.order_module(name, "stop")
+            wait_until(lambda: there.module(name).data["state"] == "STOP", _STOP_S)
+        yield
+    except (FarmError, KeyboardInterrupt):
+        with suppress(FarmError):
+            if was_wanted:
+                there.order_module(name, "start")
+        raise
+
+
+def _write(cluster: Clients, config: Path, name: str, text: str) -> Steps[None]:
+    """Give all servers this module.toml, and wait until farmd here goes by it."""
+    from farmd.config.module import store
+    from farmd.config.module.folder import MODULES, load_any
+    from farmd.config.module.reader import MODULE_FILE
+
+    folder = config.absolute().parent / MODULES / name
+    with store.undone_if_refused(config, name), tempfile.TemporaryDirectory(prefix="farmctl-") as temporary:
+        draft = Path(shutil.copytree(folder, Path(temporary, name)))
+        (draft / MODULE_FILE).write_text(text)
+        with store.named_as(folder, draft):
+            store.add(config, draft, {}, name)
+        yield from commit(cluster)
+    pair = load_any(folder).pair
+    assert pair is not None
+
+    def is_loaded() -> bool:
+        now = cluster.client().mirror_change(name).data
+        has_peer = not pair.nodes or now["peer"] in pair.nodes
+        has = (tuple(now["directories"]), tuple(now["exclude"]), now["image_bytes"])
+        return has_peer and has == (pair.directories, pair.exclude, pair.image_bytes)
+
+    if not (yield from wait(is_loaded, _RELOAD_S, what="farmd to load the change")):
+        step = f"See `farmctl status`, then run `farmctl module change {name}`"
+        raise TimedOut(f"module {name}", "its new module.toml is not in force yet", step)
+
+
+def _has_started(cluster: Clients, name: str) -> bool:
+    data = cluster.client().module(name).data
+    return bool(data["serving"] or data["trouble"] or data.get("fails") or not data["wanted"])
