@@ -102,6 +102,8 @@ def mode(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False) -> Dia
     native = _is_native(facts, wanted)
     if kind == "bond" and not native:
         return ok("attach-mode", f"{facts.name}: generic, because a bond would pass a native filter to its NICs")
+    if kind == "bridge" and not native:
+        return ok("attach-mode", f"{facts.name}: generic, because a bridge has no other mode")
     if kind == "veth" and directed:
         how = (
             "native, because farm.toml says so"
