@@ -270,7 +270,7 @@ def test_a_stop_waits_for_the_agent_that_is_being_started(tmp_path: Path, monkey
 
     async def stop() -> None:
         async with mirrors._process("m")._starting:
-            stopping = asyncio.create_task(mirrors._stop("m", {}))
+            stopping = asyncio.create_task(mirrors.stop("m", {}))
             await asyncio.sleep(0)
             order.assert_not_awaited()
         await stopping
