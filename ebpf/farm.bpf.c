@@ -99,11 +99,13 @@ static __always_inline struct farm_outcome judge_bucket(struct xdp_md *ctx, cons
 static __always_inline struct farm_outcome judge_packet(struct xdp_md *ctx, const struct farm_table *t,
 							const struct packet *p, enum entry entry)
 {
-	const struct farm_rule *rule = &t->rules[0]; // none: by client-ip, in group 0
+	const struct farm_rule *rule; // none: by client-ip, in group 0
 
 	if (p->protocol == IPPROTO_TCP || p->protocol == IPPROTO_UDP)
 		rule = p->segment == LOST_FRAGMENT ? find_fragment_rule(t, p->vip, p->protocol)
 						   : find_rule(t, p->vip, p->protocol, p->vip_port);
+	else
+		rule = find_floating_rule(t, p->vip);
 	if (!rule->number && !is_icmp(p)) {
 		if (p->segment == LOST_FRAGMENT)
 			return outcome(FARM_DROP_FRAGMENT_UNKNOWN, 0);

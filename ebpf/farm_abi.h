@@ -75,6 +75,12 @@ enum farm_affinity {
 	FARM_PACKET_ID,	     // the client's address and the packet's identification; IPv4 only
 };
 
+// A bit in farm_table.orphans of a VIP's TCP service. That rule then takes all protocols, and its group's owner
+// answers neighbours with its own MAC address.
+enum farm_vip_flag {
+	FARM_FLOATING = 0x8000,
+};
+
 // Why a frame is passed, answered, sent on or dropped. The order gives the verdict: not for a VIP, accepted (pass),
 // answered or sent on (out through the interface on which it came in), dropped.
 enum farm_reason {

@@ -7,6 +7,8 @@
 // In directed delivery the answer names the interface's own address. Neighbours ask one node alone to see whether their
 // entry still holds. That node sends the question on to the owner. The frame then no longer comes from the asker, so
 // the owner answers to the address that the question itself names.
+//
+// For a floating VIP only its owner answers, with its own address. So it also gets what neighbours route by way of it.
 #ifndef FARM_NEIGHBOUR_H
 #define FARM_NEIGHBOUR_H
 
@@ -87,16 +89,17 @@ static __always_inline enum farm_reason refuse_asker(struct xdp_md *ctx, const s
 						     enum farm_reason otherwise)
 {
 	__u32 bucket = bucket_of(t, asker, FARM_CLIENT_IP);
-	__u8 state = bucket_state(0, bucket);
+	__u32 group = find_floating_rule(t, asker->vip)->group;
+	__u8 state = bucket_state(group, bucket);
 	__u8 owner = *(volatile const __u8 *)&farm_targets[0].owner[bucket & (FARM_BUCKETS - 1)];
 
 	if (lease_over())
 		otherwise = FARM_DROP_LEASE_OVER;
-	else if (state & FARM_OWN || owner == FARM_NOBODY)
+	else if (state & FARM_OWN || (owner == FARM_NOBODY && !group))
 		return FARM_UNDECIDED;
 	if (!(state & FARM_SEND_ON) || !asker_mac || !came_alone(ctx))
 		return otherwise;
-	return forward(ctx, t, find_taker(ctx, t, 0, bucket, state, DATAGRAM, outcome(otherwise, 0))).reason;
+	return forward(ctx, t, find_taker(ctx, t, group, bucket, state, DATAGRAM, outcome(otherwise, 0))).reason;
 }
 
 // The address that our answers name for a VIP; NULL on an interface that we do not know.
@@ -105,6 +108,12 @@ static __always_inline const __u8 *announced_mac(const struct farm_table *t, con
 	__u32 place = interface_slot(t, ctx);
 
 	return place < FARM_INTERFACES ? t->interfaces[place & (FARM_INTERFACES - 1)].announced : NULL;
+}
+
+// The same for the answer about one VIP.
+static __always_inline const __u8 *answered_mac(const struct farm_table *t, const struct xdp_md *ctx, __u32 vip)
+{
+	return find_floating_rule(t, vip)->number ? interface_mac(t, ctx) : announced_mac(t, ctx);
 }
 
 // The bits in which `mac` differs from the address at which VIPs are. The farm's spare address differs in SPARE_BIT
@@ -141,7 +150,8 @@ __noinline int farm_judge_arp(struct xdp_md *ctx, __u32 offset)
 		return FARM_NOT_VIP;
 	sender = load_ipv4(arp->sender);
 	target = load_ipv4(arp->target);
-	if (!find_ipv4_vip(t, target))
+	asker.vip = find_ipv4_vip(t, target);
+	if (!asker.vip)
 		return FARM_NOT_VIP;
 	// No node sends from the virtual MAC, nor from the spare one. farmd hears such a frame in the stack, and says
 	// who does it.
@@ -161,7 +171,7 @@ __noinline int farm_judge_arp(struct xdp_md *ctx, __u32 offset)
 	refused = refuse_asker(ctx, t, &asker, arp->sender_mac, FARM_ARP_NOT_OWNER);
 	if (refused != FARM_UNDECIDED)
 		return refused;
-	mac = announced_mac(t, ctx);
+	mac = answered_mac(t, ctx, asker.vip);
 	if (!mac)
 		return FARM_DROP_NO_INTERFACE;
 	arp->operation = bpf_htons(ARP_REPLY);
@@ -260,8 +270,10 @@ __noinline int farm_judge_nd(struct xdp_md *ctx, __u32 offset)
 	const __u8 *mac;
 	__u64 asker_mac = 0;
 
-	if (!ip || ip->version != 6 || !question || question->icmp.type != ICMP6_SOLICITATION ||
-	    !find_ipv6_vip(t, address_of_ipv6(&question->target)))
+	if (!ip || ip->version != 6 || !question || question->icmp.type != ICMP6_SOLICITATION)
+		return FARM_UNDECIDED;
+	asker.vip = find_ipv6_vip(t, address_of_ipv6(&question->target));
+	if (!asker.vip)
 		return FARM_UNDECIDED;
 	if (lease_over() && !t->directed)
 		return FARM_DROP_LEASE_OVER;
@@ -274,7 +286,7 @@ __noinline int farm_judge_nd(struct xdp_md *ctx, __u32 offset)
 	refused = refuse_asker(ctx, t, &asker, source ? source->mac : NULL, FARM_ND_NOT_OWNER);
 	if (refused != FARM_UNDECIDED)
 		return refused;
-	mac = announced_mac(t, ctx);
+	mac = answered_mac(t, ctx, asker.vip);
 	if (!mac)
 		return FARM_DROP_NO_INTERFACE;
 	copy_mac(&asker_mac, source && trail_of(t, eth) ? source->mac : eth->from);

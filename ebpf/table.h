@@ -89,6 +89,14 @@ static __always_inline const struct farm_rule *find_fragment_rule(const struct f
 	return &t->rules[t->orphans[service_of(vip, protocol)] & (FARM_RULE_ROOM - 1)];
 }
 
+// The one rule of a floating VIP. For another VIP, the rule with number 0 and group 0.
+static __always_inline const struct farm_rule *find_floating_rule(const struct farm_table *t, __u32 vip)
+{
+	__u32 number = t->orphans[service_of(vip, IPPROTO_TCP)];
+
+	return &t->rules[number & FARM_FLOATING ? number & (FARM_RULE_ROOM - 1) : 0];
+}
+
 // The index in the table of an interface; FARM_INTERFACES: none that we know.
 static __always_inline __u32 slot_of_interface(const struct farm_table *t, __u32 ifindex)
 {

@@ -18,7 +18,7 @@ from farmd.checks.postgresql import PostgresqlCheck
 from farmd.checks.probe import CheckContext, ModuleProbe
 from farmd.checks.process import ProcessCheck
 from farmd.checks.redis import RedisCheck
-from farmd.checks.script import ScriptCheck
+from farmd.checks.script import CommandCheck, ScriptCheck
 from farmd.checks.service import ServiceCheck
 from farmd.checks.tcp import DatabaseProbe, TcpCheck
 from farmd.config.module.values import CheckKind, ModuleCheck, host_port
@@ -73,4 +73,7 @@ _MAKERS: dict[CheckKind, Callable[[ModuleCheck, CheckContext], ModuleProbe]] = {
     CheckKind.SCRIPT: _script,
     CheckKind.MODULE: lambda one, around: ModuleStateCheck(one.target, around.module_state),
     CheckKind.DNS: _dns,
+    CheckKind.COMMAND: lambda one, around: CommandCheck(
+        one.name, one.target, one.user, around.environment, around.group
+    ),
 }

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a script of the module says: exit status 0 means healthy; otherwise its last line of output tells why not."""
+"""What a script or a command line says: exit status 0 means healthy; otherwise its last line tells why not."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 
 from farmd.base.phrases import last_line
 from farmd.checks.probe import CheckFailed, ModuleProbe
-from farmd.host import processes, systemd
+from farmd.host import processes, shell, systemd
 from farmd.host.cgroups import ControlGroup
 from farmd.host.command import cut_off
 
@@ -40,31 +40,46 @@ class ScriptCheck(ModuleProbe):
         """The script's last line."""
         if not os.access(self._path, os.X_OK):
             raise CheckFailed(f"{self._path.name} cannot be run: the file is missing, or is not executable")
-        self._group.make()
-        command = self._group.command(self._argv)
-        process = await asyncio.create_subprocess_exec(
-            *systemd.unconfined(command, f"farmd check {self._path.name}", self._path.parent, self._environment),
-            stdin=asyncio.subprocess.DEVNULL,
-            stdout=asyncio.subprocess.PIPE,
-            stderr=asyncio.subprocess.STDOUT,
-            env=dict(os.environ) | dict(self._environment),
-        )
-        assert process.stdout is not None
-        reading = asyncio.create_task(_end_of(process.stdout))
-        try:
-            await processes.end_of(process.pid)
-            self._group.end()  # Processes that the script left behind would keep the pipe open.
-            output = await reading
-        except asyncio.CancelledError:
-            cut_off(process)
-            raise
-        finally:
-            reading.cancel()
-            self._group.end()
-            status = await process.wait()
-        last = last_line(output)[:200]
-        if status:
-            raise CheckFailed(
-                f"{self._path.name} says: {last}" if last else f"{self._path.name} ended with status {status}"
-            )
-        return last or f"{self._path.name} says it is healthy"
+        command, name = self._group.command(self._argv), self._path.name
+        argv = systemd.unconfined(command, f"farmd check {name}", self._path.parent, self._environment)
+        return await _judge(name, argv, self._environment, self._group)
+
+
+class CommandCheck(ModuleProbe):
+    """Runs a command line at each look. People know it by `name`, because the line may hold a password."""
+
+    def __init__(self, name: str, command: str, user: str, environment: Mapping[str, str], group: ControlGroup) -> None:
+        self._name, self._command, self._user, self._environment, self._group = name, command, user, environment, group
+
+    async def look(self) -> str:
+        """The command's last line."""
+        argv, environment = shell.launcher(self._command, self._user, self._group, self._environment)
+        return await _judge(self._name, argv, environment, self._group)
+
+
+async def _judge(name: str, argv: Sequence[str], environment: Mapping[str, str], group: ControlGroup) -> str:
+    group.make()
+    process = await asyncio.create_subprocess_exec(
+        *argv,
+        stdin=asyncio.subprocess.DEVNULL,
+        stdout=asyncio.subprocess.PIPE,
+        stderr=asyncio.subprocess.STDOUT,
+        env=dict(os.environ) | dict(environment),
+    )
+    assert process.stdout is not None
+    reading = asyncio.create_task(_end_of(process.stdout))
+    try:
+        await processes.end_of(process.pid)
+        group.end()  # Processes that the script left behind would keep the pipe open.
+        output = await reading
+    except asyncio.CancelledError:
+        cut_off(process)
+        raise
+    finally:
+        reading.cancel()
+        group.end()
+        status = await process.wait()
+    last = last_line(output)[:200]
+    if status:
+        raise CheckFailed(f"{name} says: {last}" if last else f"{name} ended with status {status}")
+    return last or f"{name} says it is healthy"

@@ -198,7 +198,8 @@ class CheckWatch:
 
     async def _pause(self, interval_s: float | None) -> None:
         if interval_s is None:
-            interval_s = self._pace.interval_s if self._steady.settled else self._pace.interval_s / _QUICKER
+            keeps_pace = self._steady.settled or (self._pace.is_even and self.state is not ResourceState.INIT)
+            interval_s = self._pace.interval_s if keeps_pace else self._pace.interval_s / _QUICKER
         interval_s *= random.uniform(0.9, 1.1)  # Or all checks would look in the same moment forever.
         if interval_s > 5 * _TOGETHER_S:
             interval_s = to_next(_TOGETHER_S, interval_s)
@@ -218,3 +219,5 @@ class LookPace:
     fall: int
     first_s: float = 0.0
     """For this time after the start, bad looks do not count until the state is known: an application starts slowly."""
+    is_even: bool = False
+    """Once the state is known, looks never come sooner: `fall` times the interval is how long a fault may last."""

@@ -118,6 +118,8 @@ def encode(
     numbers = {vip: number for number, vip in enumerate(vips, 1)}
     _fill_vips(table, numbers)
     _fill_rules(table, numbers, config.rules, config.fenced)
+    for vip in config.floating_vips:
+        table.orphans[service_of(numbers[vip], Protocol.TCP)] |= int(lib.FARM_FLOATING)
     return bytes(ffi.buffer(table))
 
 

@@ -11,7 +11,7 @@ from farmd.checks.looping import LoopingScript
 from farmd.checks.probe import BrokenCheck, CheckContext
 from farmd.checks.watch import CheckWatch, LookPace, WasHeld, never_held
 from farmd.config.module.review import build_fault
-from farmd.config.module.values import CheckPhase, ModuleAction, ModuleCheck, ModuleConfig
+from farmd.config.module.values import CheckKind, CheckPhase, ModuleAction, ModuleCheck, ModuleConfig
 from farmd.host.cgroups import ControlGroup
 from farmd.model.resources import ResourceState
 from farmd.modules.decisions import ANSWERS
@@ -145,7 +145,7 @@ class ModuleChecks:
     def _built(self, check: ModuleCheck, patience: int) -> CheckWatch | LoopingScript:
         environment = self._scripts.environment
         group = ControlGroup(f"{self._group}/{check.resource.replace('/', '_')}")
-        first_s = _FIRST_GOOD_S * patience if check.kind in ANSWERS else 0.0
+        first_s = _FIRST_GOOD_S * patience if check.kind in ANSWERS and not self._is_condition(check) else 0.0
         was_held = self._was_held if self._config.pair and check.kind in ANSWERS else None
         if check.goes_on:
             script = self._config.scripts / check.target
@@ -153,10 +153,16 @@ class ModuleChecks:
             return LoopingScript(argv, group, environment, self._looked, first_s, was_held)
         daemon = self._outside
         around = CheckContext(self._config.scripts, environment, daemon.module_state, group, daemon.reached)
-        pace = LookPace(check.interval_s, check.timeout_s, check.rise, check.fall, first_s)
+        pace = LookPace(check.interval_s, check.timeout_s, check.rise, check.fall, first_s, self._is_condition(check))
+        subject = check.name if check.kind is CheckKind.COMMAND else check.target
         return CheckWatch(
-            build(check, around), pace, lambda: self._news(check.resource), check.target, was_held or never_held
+            build(check, around), pace, lambda: self._news(check.resource), subject, was_held or never_held
         )
+
+    def _is_condition(self, check: ModuleCheck) -> bool:
+        """Whether it says where the module should run, and is not about an application that farmd has started."""
+        is_chosen_by = self._config.floating or check.weight or check.elects or check.kind is CheckKind.COMMAND
+        return check.phase is CheckPhase.BEFORE and bool(is_chosen_by)
 
     async def _was_held(self, within_s: float) -> bool:
         return await self.was_held(within_s)

@@ -13,7 +13,7 @@ from farmd.model.resources import ResourceState
 Resources = Mapping[str, ResourceState]
 """`class.id` -> state."""
 
-ANSWERS = (CheckKind.TCP, CheckKind.HTTP, CheckKind.DNS, CheckKind.SCRIPT)
+ANSWERS = (CheckKind.TCP, CheckKind.HTTP, CheckKind.DNS, CheckKind.SCRIPT, CheckKind.COMMAND)
 """Kinds of checks that ask the application itself."""
 _CLASS_LABELS = {
     CheckKind.INTERFACE: "interface_failure",

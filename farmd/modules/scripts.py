@@ -19,7 +19,7 @@ from farmd.base.phrases import last_line_of
 from farmd.config.module.values import ModuleConfig
 from farmd.config.safekit.document import render_xml
 from farmd.config.safekit.package import is_package, load_package
-from farmd.host import processes, systemd
+from farmd.host import processes, shell, systemd
 from farmd.host.cgroups import ControlGroup
 from farmd.modules.memory import MAKE_ROOM
 
@@ -97,6 +97,19 @@ class ScriptRunner:
 
     async def run(self, script: str, arguments: Sequence[str], timeout_s: float) -> ScriptEnd:
         """Run a script to its end; if that takes too long, end everything in the group. Raises FarmError."""
+        argv = self.group.command([str(self._config.scripts / script), *arguments])
+        description = f"farmd module {self._config.name}: {script}"
+        command = systemd.unconfined(argv, description, self._config.scripts, self.environment)
+        return await self._run(script, command, self.environment, self._config.scripts, timeout_s)
+
+    async def run_command(self, name: str, command: str, user: str, timeout_s: float) -> ScriptEnd:
+        """`run` for a command line, whose log is called `name`."""
+        argv, environment = shell.launcher(command, user, self.group, self.environment)
+        return await self._run(name, argv, environment, Path("/"), timeout_s)
+
+    async def _run(
+        self, script: str, command: Sequence[str], environment: Mapping[str, str], folder: Path, timeout_s: float
+    ) -> ScriptEnd:
         self.group.make()
         self.complaint = ""
         try:
@@ -104,10 +117,7 @@ class ScriptRunner:
         except OSError:
             log = Path(os.devnull)  # farmd must be able to stop an application even if the disk takes no new file.
         began = time.monotonic()
-        argv = self.group.command([str(self._config.scripts / script), *arguments])
-        description = f"farmd module {self._config.name}: {script}"
-        command = systemd.unconfined(argv, description, self._config.scripts, self.environment)
-        process = await asyncio.to_thread(self._spawn, command, log)
+        process = await asyncio.to_thread(self._spawn, command, log, environment, folder)
         timed_out = False
         try:
             async with asyncio.timeout(timeout_s):
@@ -123,7 +133,9 @@ class ScriptRunner:
         if self.complaint is not None:
             self.complaint = text
 
-    def _spawn(self, argv: Sequence[str], log: Path) -> subprocess.Popen[bytes]:
+    def _spawn(
+        self, argv: Sequence[str], log: Path, environment: Mapping[str, str], folder: Path
+    ) -> subprocess.Popen[bytes]:
         # The output goes into the file without us: a restart of farmd must not break a running application's pipe.
         with log.open("ab") as output:
             return subprocess.Popen(
@@ -131,8 +143,8 @@ class ScriptRunner:
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,
-                cwd=self._config.scripts,
-                env=self.environment,
+                cwd=folder,
+                env=environment,
                 start_new_session=True,
             )
 

@@ -8,7 +8,8 @@ the view names the first. The other then stops the application. Clients have one
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 
 from farmd.model.nodes import NodeId
 from farmd.modules.machine import ModuleState, Readiness, WaitReason
@@ -34,12 +35,18 @@ class OwnerSeen:
     """Members that could run it: not drained, the module neither stopped nor broken there."""
     is_orphaned: bool = False
     """A node outside the view has the weight, so it has not said that the application has ended there."""
+    owner_weight: int = 0
+    """The owner's priority; see `farmd.modules.preference`."""
 
 
 @dataclass(slots=True)
 class SingleOwner:
     """Whether this node may run the application. Times are seconds of any one clock."""
 
+    priorities: Mapping[NodeId, int] = field(default_factory=dict)
+    """The highest is chosen, and of equal ones the lowest node."""
+    is_follower: bool = False
+    """The application has its leader on the owner, and may make this node its leader later."""
     why: str = "it is not known yet which node runs it"
     """What keeps the application from running here; "" if nothing does."""
     is_elsewhere: bool = False
@@ -57,7 +64,8 @@ class SingleOwner:
 
     def standing(self, state: ModuleState, readiness: Readiness) -> tuple[ModuleState, Readiness]:
         """The module's state for people: SECOND if this node could run the module, but another node is chosen."""
-        if state is ModuleState.WAIT and readiness is Readiness.NOT_READY and self.why and self._is_able:
+        stands_by = self._is_able or self.is_follower
+        if state is ModuleState.WAIT and readiness is Readiness.NOT_READY and self.why and stands_by:
             return ModuleState.SECOND, Readiness.READY
         return state, readiness
 
@@ -75,7 +83,7 @@ class SingleOwner:
         self._lease_s = now_s
         self._is_able = seen.me in seen.able
         # An owner that cannot run the module any more must give its clients up before another node is chosen.
-        chosen = min(seen.owners or seen.able, default=None)
+        chosen = min(seen.owners or seen.able, key=lambda node: (-self.priorities.get(node, 0), node), default=None)
         if not seen.is_orphaned or seen.owners:
             self._orphaned_s = None
         elif self._orphaned_s is None:

@@ -80,7 +80,10 @@ class ModuleSupervisor:
         self.since = self._file.now.since if is_known else utc_text()
         """When the module's scripts last started or stopped the application."""
         group = f"{config.name}-{self._file.now.group}"
+        self.identity = group
+        """Differs from that of an earlier module of the same name."""
         self.scripts = ScriptRunner(config, ControlGroup(group), folder, outside.socket)
+        self.hook_scripts = ScriptRunner(config, ControlGroup(f"{group}-hooks"), folder, outside.socket)
         untried = UntriedChecks(config, self._file)
         self.checks = ModuleChecks(config, self.scripts, outside, f"{group}-checks", untried, self._judge)
         self._application = ApplicationRunner(config, self.scripts, outside.emit)
@@ -302,6 +305,14 @@ class ModuleSupervisor:
         return self._file.now.paused
 
     @property
+    def is_follower(self) -> bool:
+        """Whether the module waits only because the application has its leader on another node."""
+        electing = {check.resource for check in self.config.checks if check.elects}
+        if not (electing and self.machine.waits_for):
+            return False
+        return all(name in electing for verdict in self._due().verdicts for name, _ in verdict.causes)
+
+    @property
     def at_boot(self) -> BootPolicy:
         """What the module does when this server starts."""
         return BootPolicy(self._file.now.at_boot or self.config.boot)
@@ -323,6 +334,8 @@ class ModuleSupervisor:
             step = f"When its files are in order, run `farmctl module resume {self.config.name}`"
             return WaitReason("it has failed, and farmd does not start it again during the pause", step)
         missing = self.wait_reason or (self.machine.waits_for and self._due().waits_for) or self.machine.rests_for
+        if self.standing[0] is ModuleState.SECOND and self.is_follower:
+            missing = ""
         if missing or self.elsewhere is None or self.standing[0] is not ModuleState.WAIT:
             return WaitReason(missing)
         return self.elsewhere.wait_reason

@@ -43,6 +43,8 @@ class UntriedChecks:
         }
         known, new_counts = before.checks or {}, before.checks is None or not before.wanted
         untried = {name for name, digest in self._digests.items() if not known.get(digest, new_counts)}
+        if config.floating:  # Such a check may fail on a standby for good, and must keep the VIP away from it.
+            untried -= {check.resource for check in config.checks if check.phase is CheckPhase.BEFORE}
         if before.wanted:
             untried |= broken & {check.resource for check in config.checks if check.phase is CheckPhase.RUNNING}
         self._keep(frozenset(untried))

@@ -134,7 +134,7 @@ class Engine:
         self._directed = None
         if controls.planes is not None and controls.routes is not None:
             self._directed = Directed(config, controls.planes, controls.routes, names, transport.ask, self._send)
-        places = Whereabouts(config.vips, names if config.filters else (), config.shared_mac)
+        places = Whereabouts(config.shared_vips, names if config.filters else (), config.shared_mac)
         self._announcer = Announcer(places, self._filter.has_lease, lambda: self._node.speaks)
         self._replayer = None if controls.syns is None else Replayer(controls.syns, self._tell)
         self._listeners = None

@@ -36,11 +36,12 @@ AGREED = (
     "outside_vips",
     "third_vote",
     "shared_paths",
+    "floating_vips",
 )
 """Fields of `FarmConfig` that say who serves what: they come into force on all nodes at one moment. The others need
 not. These are a node's own table `[node]`, and what is shared but serves nobody: `[metrics]`, `[health]`, `[notify]`,
 and the scripts of modules."""
-_SINCE = {"third_vote": "", "shared_paths": ()}
+_SINCE = {"third_vote": "", "shared_paths": (), "floating_vips": ()}
 """Fields that came after the first release, with their default. There they do not count, so that nodes of two releases
 give one file the same number, and a rolling upgrade serves."""
 
@@ -62,7 +63,7 @@ def placement(config: FarmConfig, hash_key: bytes) -> tuple[Placed, ...]:
         for rule in config.placing_rules()
     ]
     without_rule = (0, ways[Affinity.CLIENT_IP])
-    for vip in config.vips:
+    for vip in config.shared_vips:
         found.append(Placed(f"{vip} icmp", 0, 0, *without_rule))
         if not config.drop_without_rule:
             found.append(Placed(f"{vip} other", 0, 0, *without_rule))

@@ -73,7 +73,9 @@ def parse(
         if problems := (*merge.problems(found), *pair_problems(file, modules)):
             raise ConfigError(problems)
         file = merge.file
-    config = replace(_config(file, path, host_name), modules=tuple(modules))
+    config = _config(file, path, host_name)
+    floating = tuple(vip for module in modules if module.floating for vip in module.vips)
+    config = replace(config, modules=tuple(one.on_node(config.me.name) for one in modules), floating_vips=floating)
     return _with_shared(config, [table.value() for table in file.shared], text)
 
 

@@ -24,6 +24,8 @@ METRICS_PORT = 4805
 """TCP port of /metrics, beside it: the range that Prometheus exporters share, 9100 to 9999, has no number left."""
 HEALTH_PORT = 4806
 """TCP port of the health URLs."""
+THIS_NODE = "this-node"
+"""In a check, the host name for the first address of the node that runs it."""
 MAX_VOTERS = 7
 """Up to this many nodes all vote; in larger farms the lowest numbers do."""
 
@@ -235,6 +237,18 @@ class ApplicationsConfig:
     """Of farm.toml and of all modules."""
     shared_paths: tuple[str, ...] = ()
     """Their paths. Nodes must agree on these, or one that was away could serve without knowing that it lacks files."""
+    floating_vips: tuple[Address, ...] = ()
+    """VIPs that belong to one node with all protocols, and are at its own MAC address."""
+
+    @property
+    def service_rules(self) -> tuple[Rule, ...]:
+        """The rules that name a service's ports. Those of a floating VIP do not: perhaps nothing listens there."""
+        return tuple(rule for rule in self.rules if rule.vip not in self.floating_vips)
+
+    @property
+    def shared_vips(self) -> tuple[Address, ...]:
+        """The VIPs that the cluster announces as a whole. A floating one is announced by its owner."""
+        return tuple(vip for vip in self.vips if vip not in self.floating_vips)
 
     @property
     def single(self) -> frozenset[str]:
@@ -286,6 +300,8 @@ class FarmConfig(ClusterConfig, ApplicationsConfig):
 
     def reached(self, host: str) -> str:
         """Where this node serves the clients of `host`: at its own address, if a balancer outside has that VIP."""
+        if host == THIS_NODE:
+            return str(self.me.addresses[0])
         outside = next((vip for vip in self.outside_vips if str(vip) == host), None)
         if outside is None:
             return host

@@ -20,10 +20,12 @@ from farmd.config.module.values import (
     ModuleAction,
     ModuleCheck,
     ModuleConfig,
+    ModuleHook,
     ModuleMode,
     ModuleRule,
     PairConfig,
     Safeguards,
+    floating_rules,
     host_port,
     service_checks,
 )
@@ -48,6 +50,7 @@ _ONLY_FOR = {
     "at_least": ("process",),
     "at_most": ("process",),
     "arguments": ("process", "script"),
+    "user": ("command",),
 }
 """Keys of a check that mean something for some kinds only."""
 
@@ -94,9 +97,9 @@ def _module(file: ModuleFile, folder: FilePath) -> ModuleConfig:
         mode=file.mode,
         services=tuple(file.services),
         vips=vips,
-        rules=rules,
+        rules=floating_rules(vips) if file.floating else rules,
         weights=file.weights,
-        checks=(*service_checks(file.services), *(_check(table) for table in file.check)),
+        checks=(*service_checks(file.services), *(_check(table, file) for table in file.check)),
         failover=file.failover,
         default_rules=file.default_rules,
         boot=file.boot,
@@ -107,6 +110,14 @@ def _module(file: ModuleFile, folder: FilePath) -> ModuleConfig:
         environment=file.environment,
         unit_settings=file.settings,
         pair=_pair(file) if file.mode is ModuleMode.MIRROR else None,
+        floating=file.floating,
+        priorities=file.priorities,
+        failback=file.failback,
+        failback_delay_s=file.failback_delay,
+        hooks=tuple(
+            ModuleHook(one.command, tuple(one.on), one.user, one.instance, one.group, tuple(one.nodes))
+            for one in file.hook
+        ),
         shared=tuple(table.value() for table in file.shared),
     )
 
@@ -137,7 +148,7 @@ def usual_check(kind: CheckKind, target: str, interval_s: float | None, phase: C
         action = ModuleAction.STOPSTART
     return ModuleCheck(
         kind=kind,
-        name=_default_name(target),
+        name=_default_name(target.split()[0].rpartition("/")[2] if kind is CheckKind.COMMAND else target),
         target=target,
         phase=CheckPhase.BEFORE if waits else CheckPhase.RUNNING,
         action=action,
@@ -147,14 +158,16 @@ def usual_check(kind: CheckKind, target: str, interval_s: float | None, phase: C
     )
 
 
-def _check(table: CheckTable) -> ModuleCheck:
+def _check(table: CheckTable, file: ModuleFile) -> ModuleCheck:
     key, target = _target(table)
-    usual = usual_check(_kinds()[key], target, table.interval, table.when)
+    # The service behind a floating VIP runs on every node, and is not farmd's to restart.
+    is_before = table.weight or table.elects or (file.floating and not file.services)
+    usual = usual_check(_kinds()[key], target, table.interval, table.when or (CheckPhase.BEFORE if is_before else None))
     return replace(
         usual,
         name=table.name or usual.name,
         # A restart makes no certificate younger, and clients are better served than not.
-        action=table.action or (usual.action if table.certificate is None else ModuleAction.NONE),
+        action=table.action or (usual.action if table.certificate is None and not table.weight else ModuleAction.NONE),
         timeout_s=table.timeout or usual.timeout_s,
         rise=table.rise,
         fall=table.fall or usual.fall,
@@ -166,6 +179,10 @@ def _check(table: CheckTable) -> ModuleCheck:
         at_least=table.at_least,
         at_most=table.at_most,
         arguments=table.arguments,
+        user=table.user,
+        weight=table.weight,
+        elects=table.elects,
+        nodes=tuple(table.nodes),
     )
 
 
@@ -208,6 +225,7 @@ def _mistakes(file: ModuleFile) -> Iterator[Mistake]:
                 yield Mistake(("settings", unit, name), f'"{name[:40]}" is not a setting of a service', step)
     yield from shared_mistakes([table.value() for table in file.shared], None)
     yield from _pair_mistakes(file)
+    yield from _light_mistakes(file)
     yield from _check_mistakes(file)
     yield from _rule_mistakes(file)
 
@@ -262,6 +280,29 @@ def _pair_mistakes(file: ModuleFile) -> Iterator[Mistake]:
             yield Mistake(("exclude", i), fault, 'Write one such as "*.tmp" or "/cache".')
 
 
+def _light_mistakes(file: ModuleFile) -> Iterator[Mistake]:
+    places: list[tuple[str | int, ...]] = [
+        (key,) for key in ("floating", "priorities", "failback", "failback_delay", "hook") if getattr(file, key)
+    ]
+    places += [
+        ("check", i, key) for i, one in enumerate(file.check) for key in ("weight", "elects") if getattr(one, key)
+    ]
+    for place in places if file.mode is not ModuleMode.LIGHT else ():
+        yield Mistake(place, f'"{place[-1]}" means nothing in mode "{file.mode}"', 'Add mode = "light", or remove it.')
+    if file.floating and file.rule:
+        yield Mistake(("rule", 0), "a floating VIP has all ports", 'Remove the rules, or "floating".')
+    if file.failback_delay and not file.failback:
+        yield Mistake(("failback_delay",), "there is a delay but no failback", "Add failback = true.")
+    for i, table in enumerate(file.check):
+        if table.weight and (table.action or table.elects or table.when is CheckPhase.RUNNING):
+            step = 'Remove "action", "elects" and "when", or the weight.'
+            yield Mistake(("check", i, "weight"), "a check with a weight only shifts the node's priority", step)
+    for i, hook in enumerate(file.hook):
+        if sum(map(bool, (hook.on, hook.instance, hook.group))) > 1:
+            cause = 'a hook has only one of "on", "instance" and "group"'
+            yield Mistake(("hook", i), cause, 'With "on" it gets no arguments. Remove the others.')
+
+
 def _check_mistakes(file: ModuleFile) -> Iterator[Mistake]:
     names: set[str] = set()
     for i, table in enumerate(file.check):
@@ -281,7 +322,7 @@ def _check_mistakes(file: ModuleFile) -> Iterator[Mistake]:
                 )
         if table.certificate is not None and target.startswith("http:"):
             yield Mistake(("check", i, "certificate"), "http:// has no certificate", "Write https://, or remove it.")
-        check = _check(table)
+        check = _check(table, file)
         if (check.phase is CheckPhase.BEFORE) != (
             check.action is ModuleAction.WAIT
         ) and check.action is not ModuleAction.NONE:

@@ -83,14 +83,14 @@ def check_rules(module: ModuleConfig) -> None:
 
 def _about_values(module: ModuleConfig) -> Iterator[Finding]:
     file = module.source
-    if not (module.pair or module.vips or module.checks or called_scripts(module)):
+    if not (module.pair or module.vips or module.checks or module.hooks or called_scripts(module)):
         yield found.DOES_NOTHING(file=file)
     if module.vips and not module.rules:
         yield found.NO_RULE()
     if sum(path.stat().st_size for path in module.folder.rglob("*") if path.is_file()) > MOST_BYTES:
         yield found.TOO_LARGE(file=file, most_kib=MOST_BYTES >> 10)
     directories = module.pair.directories if module.pair else ()
-    for value in (*(check.target for check in module.checks), *directories):
+    for value in (*(check.target for check in module.checks if check.kind is not CheckKind.COMMAND), *directories):
         if odd := odd_character(value, typographic=False) or "a space at its start or end" * (value != value.strip()):
             yield found.ODD_VALUE(file=file, value=value[:80], odd=odd)
     for name, value in module.environment.items():
@@ -106,7 +106,7 @@ def _about_checks(module: ModuleConfig) -> Iterator[Finding]:
     for check in module.checks:
         if fault := build_fault(check):
             yield fault.kind(file=module.source, **fault.values)
-        elif odd := odd_character(check.arguments or ""):
+        elif odd := odd_character(check.target if check.kind is CheckKind.COMMAND else check.arguments or ""):
             yield found.TYPOGRAPHIC_ARGUMENTS(check=check.resource, odd=odd)
 
 

@@ -28,11 +28,13 @@ from farmd.config.farm.schema import (
 from farmd.config.mirror.reader import MAX_TIMEOUT_S, MIN_DISK_TIMEOUT_S, MIN_IMAGE_BYTES, MIN_STANDBY_TIMEOUT_S, size
 from farmd.config.mirror.schema import MAX_DIRECTORIES
 from farmd.config.module.values import (
+    MAX_PRIORITY,
     MIRROR_PORT,
     AllFail,
     BootPolicy,
     CheckKind,
     CheckPhase,
+    HookState,
     ModuleAction,
     ModuleMode,
 )
@@ -50,6 +52,7 @@ CHECK_KEYS = {
     "script": CheckKind.SCRIPT,
     "module": CheckKind.MODULE,
     "dns": CheckKind.DNS,
+    "command": CheckKind.COMMAND,
 }
 """The key of a `[[check]]` that says what it looks at -> its kind."""
 MAX_CHECKS = 100
@@ -104,6 +107,28 @@ def _address_text(value: object) -> str:
     return value
 
 
+def _command(value: object) -> str:
+    if not isinstance(value, str) or not value.strip() or "\0" in value:
+        raise refuse(f"is {shown(value)}, not a command line", 'Write one such as "pidof haproxy".')
+    return value
+
+
+def _user(value: object) -> str:
+    if not isinstance(value, str) or not re.fullmatch(r"\w[\w.@$-]*(:\w[\w.@-]*)?", value):
+        raise refuse(f"is {shown(value)}, not a user", 'Write "NAME" or "NAME:GROUP".', trimmed(value))
+    return value
+
+
+def _failback(value: object) -> bool | tuple[str, ...]:
+    if isinstance(value, list) and all(isinstance(one, str) for one in value):
+        return tuple(value) or False
+    if not isinstance(value, bool):
+        raise refuse(f"is {shown(value)}, not true, false or a list of nodes", "Write failback = true.")
+    return value
+
+
+CommandLine = Annotated[str, PlainValidator(_command)]
+UserName = Annotated[str, PlainValidator(_user)]
 AddressText = Annotated[str, PlainValidator(_address_text)]
 Duration = Annotated[float, PlainValidator(_duration)]
 OwnerId = Annotated[int, Field(ge=1, lt=(1 << 32) - 1)]
@@ -139,6 +164,7 @@ class CheckTable(Table):
     script: FilePath | None = None
     module: Name | None = None
     dns: str | None = None
+    command: CommandLine | None = None
     name: Name | None = None
     when: Annotated[CheckPhase | None, choice(CheckPhase, tuple(CheckPhase))] = None
     action: Annotated[ModuleAction | None, choice(ModuleAction, _ACTIONS)] = None
@@ -154,6 +180,21 @@ class CheckTable(Table):
     at_least: Annotated[int, Field(ge=0, le=10000)] = 1
     at_most: Annotated[int | None, Field(ge=0, le=10000)] = None
     arguments: str | None = None
+    user: UserName = ""
+    weight: Annotated[int, Field(ge=-MAX_PRIORITY, le=MAX_PRIORITY)] = 0
+    elects: bool = False
+    nodes: list[Name] = Field(default=[])
+
+
+class HookTable(Table):
+    """`[[hook]]`: a command line for changes of state."""
+
+    command: CommandLine
+    on: list[Annotated[HookState, choice(HookState, tuple(HookState))]] = Field(default=[])
+    user: UserName = ""
+    instance: str = ""
+    group: str = ""
+    nodes: list[Name] = Field(default=[])
 
 
 class ModuleFile(Table):
@@ -186,7 +227,12 @@ class ModuleFile(Table):
     standby_timeout: Annotated[float, _timeout(MIN_STANDBY_TIMEOUT_S)] = 0.0
     disk_timeout: Annotated[float, _timeout(MIN_DISK_TIMEOUT_S)] = 0.0
     trial_at: Annotated[str, Field(pattern=r"^(([01]\d|2[0-3]):[0-5]\d)?$")] = ""
+    floating: bool = False
+    priorities: dict[str, Annotated[int, Field(ge=0, le=MAX_PRIORITY)]] = Field(default={})
+    failback: Annotated[bool | tuple[str, ...], PlainValidator(_failback)] = False
+    failback_delay: Duration = 0.0
     vip: Annotated[list[ModuleVipTable], Field(max_length=MAX_VIPS)] = Field(default=[])
     rule: Annotated[list[ModuleRuleTable], Field(max_length=200)] = Field(default=[])
     check: Annotated[list[CheckTable], Field(max_length=MAX_CHECKS)] = Field(default=[])
+    hook: Annotated[list[HookTable], Field(max_length=1000)] = Field(default=[])
     shared: Annotated[list[SharedTable], Field(max_length=MAX_SHARED)] = Field(default=[])

@@ -149,6 +149,7 @@ def _unnamed(module: ModuleConfig, called: list[Path], present: list[Path]) -> l
     """Those of `present` that neither the module's settings name, nor a script that runs, outside of comments."""
     settings = [value for unit in module.unit_settings.values() for value in unit.values()]
     settings += [*module.environment.values(), *(f"{one.target} {one.arguments}" for one in module.checks)]
+    settings += [hook.command for hook in module.hooks]
     texts = [" ".join(settings), *map(_code, called)]
     rest = [path for path in present if path not in called]
     while texts:

@@ -92,6 +92,9 @@ def fit(farm_toml: Path, staged: Path, macros: Mapping[str, str]) -> None:
     _settle_port(staged, farm_toml, is_given=PORT_MACRO in macros)
     config = reader.load_with(farm_toml, staged)
     _check_units(config, staged.name)
+    nodes = [node.name for node in config.nodes]
+    if unknown := load_any(staged).named_nodes.difference(nodes):  # Only here: a node may be removed later.
+        raise BadRequest(f"module {staged.name}", f"{min(unknown)} is no node", f"The nodes are {', '.join(nodes)}")
     _check_data(config, staged.name, farm_toml.absolute().parent / MODULES / staged.name)
 
 

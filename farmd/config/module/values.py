@@ -9,16 +9,18 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from ipaddress import ip_address
 from pathlib import Path
 
 from farmd.config.shared_paths import SharedPath
-from farmd.model.rules import Address, Affinity, Protocol
+from farmd.model.rules import ALL_PORTS, Address, Affinity, Protocol
 
 MIRROR_PORT = 7800
 """TCP port of a module's mirror unless the file says otherwise; each mirror on a server has its own."""
+DEFAULT_PRIORITY, MAX_PRIORITY = 100, 254
+"""As in VRRP."""
 
 
 class ModuleMode(StrEnum):
@@ -63,6 +65,16 @@ class CheckKind(StrEnum):
     SCRIPT = "custom"
     MODULE = "module"
     DNS = "dns"
+    COMMAND = "command"
+
+
+class HookState(StrEnum):
+    """Mode `light`: a module's state on a node, as its hooks know it. The words are keepalived's."""
+
+    MASTER = "master"
+    BACKUP = "backup"
+    FAULT = "fault"
+    STOP = "stop"
 
 
 class CheckPhase(StrEnum):
@@ -130,6 +142,14 @@ class ModuleCheck:
     """custom: the script never ends and sets its resource itself, as SafeKit's checkers do."""
     family: str = ""
     """The class of its resource if that is not `kind`: SafeKit calls services `proc`."""
+    user: str = ""
+    """command: who runs it, as `NAME` or `NAME:GROUP`; "": root."""
+    weight: int = 0
+    """Added to the node's priority: a positive one while the check passes, a negative one while it fails."""
+    elects: bool = False
+    """It passes only on the application's own leader, so its failure makes a node a standby."""
+    nodes: tuple[str, ...] = ()
+    """Where it runs; none: everywhere."""
 
     @property
     def resource(self) -> str:
@@ -162,6 +182,25 @@ class ModuleRule:
     protocol: Protocol
     ports: range
     affinity: Affinity = Affinity.CLIENT_IP
+
+
+def floating_rules(vips: Iterable[Address]) -> tuple[ModuleRule, ...]:
+    """The rules of floating VIPs: all ports."""
+    return tuple(ModuleRule(f"any-{protocol}", vip, protocol, ALL_PORTS) for vip in vips for protocol in Protocol)
+
+
+@dataclass(frozen=True, slots=True)
+class ModuleHook:
+    """A command line that runs when the module enters a state on this node."""
+
+    command: str
+    on: tuple[HookState, ...] = ()
+    """None: at each change, with keepalived's four arguments."""
+    user: str = ""
+    instance: str = ""
+    group: str = ""
+    """`instance` and `group`: the name in those arguments."""
+    nodes: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -243,6 +282,36 @@ class ModuleConfig:
     source: str = "module.toml"
     """The file in its folder that says all this."""
     shared: tuple[SharedPath, ...] = ()
+    floating: bool = False
+    """Mode `light`: its VIPs belong to its owner with all protocols, and are at the owner's own MAC address."""
+    priorities: Mapping[str, int] = field(default_factory=dict)
+    """Mode `light`: by node. The highest is chosen; 0: the module is not on that node."""
+    failback: bool | tuple[str, ...] = False
+    """Whether a node takes the module from one of a lower priority; or the nodes that do."""
+    failback_delay_s: float = 0.0
+    hooks: tuple[ModuleHook, ...] = ()
+
+    def priority_of(self, node: str) -> int:
+        """A node's priority, without the weights of checks."""
+        return self.priorities.get(node, DEFAULT_PRIORITY)
+
+    def is_on(self, node: str) -> bool:
+        """Whether it may ever run on `node`."""
+        return node in self.pair.nodes if self.pair else self.priority_of(node) > 0
+
+    def on_node(self, node: str) -> ModuleConfig:
+        """The module without the checks and hooks that are for other nodes."""
+        checks = tuple(one for one in self.checks if node in one.nodes or not one.nodes)
+        return replace(
+            self, checks=checks, hooks=tuple(one for one in self.hooks if node in one.nodes or not one.nodes)
+        )
+
+    @property
+    def named_nodes(self) -> set[str]:
+        """The nodes that its priorities, failback, checks and hooks name."""
+        failback = self.failback if isinstance(self.failback, tuple) else ()
+        lists = [*(check.nodes for check in self.checks), *(hook.nodes for hook in self.hooks)]
+        return {*self.priorities, *failback}.union(*lists)
 
     @property
     def has_one_owner(self) -> bool:

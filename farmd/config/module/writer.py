@@ -20,9 +20,11 @@ from farmd.config.module.values import (
     AllFail,
     BootPolicy,
     CheckKind,
+    CheckPhase,
     ModuleAction,
     ModuleCheck,
     ModuleConfig,
+    ModuleHook,
     ModuleMode,
     ModuleRule,
     PairConfig,
@@ -58,7 +60,7 @@ def render_module(module: ModuleConfig) -> str:
     lines = [*_settings(module)]
     for vip in module.vips:
         lines += ["", "[[vip]]", f'address = "{vip}"']
-    for rule, address in _rules(module):
+    for rule, address in () if module.floating else _rules(module):
         lines += ["", "[[rule]]", f"port = {_ports(rule.ports)}"]
         lines += [] if address is None else [f'vip = "{address}"']
         lines += [] if rule.protocol is Protocol.TCP else [f'protocol = "{rule.protocol}"']
@@ -66,7 +68,9 @@ def render_module(module: ModuleConfig) -> str:
     implied = service_checks(module.services)
     for check in module.checks:
         if check not in implied:
-            lines += ["", "[[check]]", *_check(check)]
+            lines += ["", "[[check]]", *_check(check, is_floating=module.floating and not module.services)]
+    for hook in module.hooks:
+        lines += ["", "[[hook]]", *_hook(hook)]
     return "\n".join(lines).strip() + "\n" + render_shared(module.shared)
 
 
@@ -116,6 +120,9 @@ def _settings(module: ModuleConfig) -> Iterator[str]:
     guard, usual = module.guard, Safeguards()
     given: dict[str, tuple[object, object]] = {
         "mode": (module.mode.value, ModuleMode.FARM.value),
+        "floating": (module.floating, False),
+        "failback": (module.failback, False),
+        "failback_delay": (_duration(module.failback_delay_s), _duration(0)),
         "services": (list(module.services), []),
         "boot": (module.boot.value, BootPolicy.AUTO.value),
         "boot_delay": (_duration(module.boot_delay_s), _duration(0)),
@@ -133,7 +140,8 @@ def _settings(module: ModuleConfig) -> Iterator[str]:
         if value != default:
             yield f"{name} = {_text(value) if name == 'failover' else inline(value)}"
     units = ((f"settings.{json.dumps(unit)}", table) for unit, table in module.unit_settings.items())
-    for name, table in (("environment", module.environment), ("weights", module.weights), *units):
+    by_node = ("weights", module.weights), ("priorities", module.priorities)
+    for name, table in (("environment", module.environment), *by_node, *units):
         if table:
             yield f"\n[{name}]"
             yield from (f"{json.dumps(key)} = {json.dumps(value, ensure_ascii=False)}" for key, value in table.items())
@@ -163,16 +171,23 @@ def _ports(ports: range) -> str:
     return str(ports[0]) if len(ports) == 1 else json.dumps(ports_text(ports))
 
 
-def _check(check: ModuleCheck) -> Iterator[str]:
+def _hook(hook: ModuleHook) -> Iterator[str]:
+    for name in ("on", "command", "user", "instance", "group", "nodes"):
+        if value := getattr(hook, name):
+            yield f"{name} = {json.dumps(value, ensure_ascii=False)}"
+
+
+def _check(check: ModuleCheck, *, is_floating: bool) -> Iterator[str]:
     key = next(key for key, kind in CHECK_KEYS.items() if kind is check.kind)
     target = check.target
     yield f"{key} = {json.dumps(target, ensure_ascii=False)}"
     usual = usual_check(check.kind, target, check.interval_s, check.phase)
     if check.name != usual.name:
         yield f"name = {json.dumps(check.name)}"
-    if check.phase is not usual_check(check.kind, target, check.interval_s, None).phase:
+    implied = CheckPhase.BEFORE if is_floating or check.weight or check.elects else None
+    if check.phase is not usual_check(check.kind, target, check.interval_s, implied).phase:
         yield f'when = "{check.phase}"'
-    if check.action is not (usual.action if check.certificate_s is None else ModuleAction.NONE):
+    if check.action is not (usual.action if check.certificate_s is None and not check.weight else ModuleAction.NONE):
         yield f'action = "{check.action}"'
     if check.interval_s != usual_check(check.kind, target, None, None).interval_s:
         yield f'interval = "{_duration(check.interval_s)}"'
@@ -189,6 +204,10 @@ def _check(check: ModuleCheck) -> Iterator[str]:
         ("at_least", check.at_least, 1),
         ("at_most", check.at_most, None),
         ("arguments", check.arguments, None),
+        ("user", check.user, ""),
+        ("weight", check.weight, 0),
+        ("elects", check.elects, False),
+        ("nodes", check.nodes, ()),
     ):
         if value != default:
             yield f"{name} = {json.dumps(value, ensure_ascii=False)}"

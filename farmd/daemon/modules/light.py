@@ -13,10 +13,14 @@ from contextlib import suppress
 
 from farmd.base.clock import boot_ns
 from farmd.base.phrases import listed
+from farmd.cluster.engine.kernel.announcer import Announcer, Whereabouts
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.protocol.values.commands import EventType
+from farmd.cluster.protocol.values.requests import SetWeight
 from farmd.config.farm.values import FarmConfig
+from farmd.config.module.values import HookState
 from farmd.daemon.modules.fence import ApplicationGroups
+from farmd.daemon.modules.hooks import ModuleHooks
 from farmd.daemon.modules.job_freezer import JobFreezer
 from farmd.daemon.modules.services import StraySweep
 from farmd.daemon.modules.shares import own_group
@@ -25,12 +29,15 @@ from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
 from farmd.modules.outside import EmitWithCause
+from farmd.modules.preference import STEP_DOWN, Preference
 from farmd.modules.single_owner import OwnerSeen, SingleOwner
 from farmd.modules.supervisor import ModuleSupervisor
 from farmd.stories.book import FORMER_OWNERS
 
 _ANSWER_S = 0.25
 """An engine that works answers sooner."""
+_HURRY_S, _HURRIED_S = 1.0, 0.05
+"""After a change, steps come this often for a while: no event says that a peer's health has changed."""
 WILLS = "light"
 """A folder beside the engine's socket. Its files say how to end this node's jobs while farmd does not run."""
 _BEGINS_S = 3.0
@@ -55,7 +62,16 @@ class LightModule(Controller):
         self._others = {unit for one in config.modules if one.name != supervisor.config.name for unit in one.services}
         """Units that other modules run."""
         self._names = {member.id: member.name for member in config.nodes}
-        self._owner = SingleOwner()
+        module = supervisor.config
+        self._owner = SingleOwner({node.id: module.priority_of(node.name) for node in config.nodes})
+        self._preference = Preference(module, config.me.name, sum(module.is_on(one.name) for one in config.nodes))
+        self._hooks = ModuleHooks(supervisor, config.run_dir, emit)
+        starts = map(supervisor.scripts.has, ("start_both", "start_prim", "start_sec"))
+        self._has_job = bool(module.services) or any(starts) or not module.floating
+        self._places = Whereabouts(module.vips if module.floating and config.filters else (), config.interfaces, None)
+        self._announcer = Announcer(self._places, may=self._is_owner, speaks=self._is_owner)
+        self._announced: object = None
+        self._hurries_until_s = 0.0
         self._seen = OwnerSeen(config.me.id, allowed=False, has_lease=False)
         self._will = config.engine_socket.with_name(WILLS) / supervisor.config.name
         self._strays = StraySweep(supervisor)
@@ -73,11 +89,23 @@ class LightModule(Controller):
         """Whether the module runs here, and another node would take it over if this node were drained."""
         return self._seen.me in self._seen.owners and bool(self._seen.able - {self._seen.me})
 
+    async def run(self) -> None:
+        """Take steps and run hooks until cancelled."""
+        hooks = asyncio.create_task(self._hooks.run(), name="hooks")
+        try:
+            await super().run()
+        finally:
+            hooks.cancel()
+            self._announcer.stop()
+
     async def step(self) -> StepResult:
         """Follow the view."""
+        before = self._seen
         await self._step(await self._report())
         self._freezer.follow(await self._groups.folders())
-        return StepResult()
+        if self._seen != before:
+            self._hurries_until_s = time.monotonic() + _HURRY_S
+        return StepResult(again_s=_HURRIED_S if time.monotonic() < self._hurries_until_s else None)
 
     async def _report(self) -> EngineReport:
         """The engine's report. Freezes the job if there is no lease, or if a silent engine's lease may have ended."""
@@ -106,6 +134,10 @@ class LightModule(Controller):
                 # So that other nodes do not wait for this node.
                 await self._engine.set_health(self._group, is_healthy=False)
             return
+        self._announce(report)
+        self._preference.weigh(self._supervisor.checks.for_rules())
+        self._preference.follow(time.monotonic(), seen)
+        self._owner.is_follower = bool(seen.owners) and self._supervisor.is_follower
         allowed = self._owner.look(time.monotonic(), seen, self._names)
         if allowed and not seen.allowed and self._before - {seen.me}:
             owners = [self._names[node] for node in sorted(self._before)]
@@ -119,9 +151,11 @@ class LightModule(Controller):
         self._leave_will(will and self._freezer.kill_commands() + will)
         machine = self._supervisor.machine
         steps_back = machine.rests_for and seen.able - {seen.me}  # farmd lacks the means to start it here.
-        able = machine.wanted and not machine.waits_for and not steps_back
-        if (seen.me in seen.able) is not able:
-            await self._engine.set_health(self._group, is_healthy=bool(able))
+        is_aside = self._preference.is_aside
+        able = machine.wanted and not machine.waits_for and not steps_back and not is_aside
+        # A new farmd does not call a node healthy again before its checks have answered.
+        if (seen.me in seen.able) is not able and not (able and machine.unsure):
+            await self._engine.set_health(self._group, is_healthy=bool(able), is_ordered=is_aside)
         if seen.has_lease:
             # The owner keeps its weight while its job runs. Otherwise: 1. The owner is told to stop and gives up the
             # weight, but its job needs a minute to end. 2. Another node starts the job beside it. For the same
@@ -129,7 +163,11 @@ class LightModule(Controller):
             begins = allowed and not seen.owners
             keeps = machine.runs and (seen.owners == {seen.me} or begins)
             keeps = keeps or (seen.me in seen.owners and able and allowed)
-            await own_group(self._engine, self._config, report, self._group, bool(self._supervisor.serving) or keeps)
+            serves, weight = bool(self._supervisor.serving) or keeps, self._preference.weight(seen)
+            await own_group(self._engine, self._config, report, self._group, serves, weight)
+        await self._fail_back(report)
+        if state := self._hook_state(report):
+            self._hooks.enter(state, self._preference.priority)
         await self._strays.look(is_forbidden=self._owner.is_elsewhere, but=self._others)
 
     def _allow(self, allowed: bool, *, has_lease: bool) -> None:
@@ -142,6 +180,45 @@ class LightModule(Controller):
             self._freezer.set_frozen(False)
         self._is_killed = not allowed and (kills or self._is_killed)
         self._supervisor.allow(allowed, at_once=kills)
+
+    def _is_owner(self) -> bool:
+        return self._seen.has_lease and self._seen.owners == {self._seen.me}
+
+    def _announce(self, report: EngineReport) -> None:
+        """Tell neighbours that floating VIPs are here. After any new view they may believe in another node."""
+        if not self._places.vips:
+            return
+        ballot = report.view.ballot if report.view and self._is_owner() else None
+        if ballot not in (None, self._announced):
+            self._announcer.announce()
+        self._announced = ballot
+        self._announcer.configure(self._places)  # It announces a new MAC address.
+
+    async def _fail_back(self, report: EngineReport) -> None:
+        seen, machine = self._seen, self._supervisor.machine
+        is_recovering = report.hindrance(seen.me, self._group) is Hindrance.RECOVERING
+        is_steady = machine.wanted and not (machine.unsure or machine.waits_for or is_recovering)
+        if self._preference.challenges(time.monotonic(), seen, is_steady=is_steady):
+            (owner,) = seen.owners
+            cause = f"its priority is {self._preference.priority}, and {self._names[owner]}'s is {seen.owner_weight}"
+            self._emit_about("module.fails_back", f"asks {self._names[owner]} to step down: {cause}", cause)
+            await self._engine.request(SetWeight(owner, STEP_DOWN, self._group))
+
+    def _hook_state(self, report: EngineReport) -> HookState | None:
+        """None while the module is between two states, or its checks have not answered."""
+        supervisor, seen = self._supervisor, self._seen
+        machine = supervisor.machine
+        if not machine.wanted:
+            return None if machine.runs else HookState.FAULT if machine.trouble else HookState.STOP
+        if not report.has_lease:
+            return HookState.FAULT if self._hooks.has_begun else None
+        if machine.waits_for and not supervisor.is_follower:
+            return HookState.FAULT
+        if not seen.has_lease or machine.unsure or not self._preference.is_sure:
+            return None
+        if seen.me not in seen.owners:
+            return HookState.BACKUP
+        return HookState.MASTER if supervisor.serving and self._is_owner() else None
 
     def _leave_will(self, text: str) -> None:
         """Write down how to end the job without farmd; an empty `text` removes the file.
@@ -161,6 +238,7 @@ class LightModule(Controller):
         if view is None or not self._engine.goes_by_our_config(report) or me not in view.members:
             return OwnerSeen(me, allowed, has_lease=False)
         well = {node for node in view.members if report.hindrance(node, self._group) is not Hindrance.NOT_WELL}
+        well -= {node for node, priority in self._owner.priorities.items() if not priority}
         return OwnerSeen(
             me,
             allowed,
@@ -169,5 +247,7 @@ class LightModule(Controller):
             able=frozenset(
                 well - view.drained or well
             ),  # If all healthy nodes are drained, one of them runs the module.
-            is_orphaned=any(view.weights[self._group][node] for node in self._names.keys() - view.members),
+            owner_weight=max(view.weights[self._group][node] for node in view.members),
+            is_orphaned=self._has_job
+            and any(view.weights[self._group][node] for node in self._names.keys() - view.members),
         )

@@ -126,9 +126,11 @@ class ModuleManager(Controller):
                 ),
             )
             for module in config.modules
-            if config.me.role is Role.NODE and (module.pair is None or config.me.name in module.pair.nodes)
+            if config.me.role is Role.NODE and module.is_on(config.me.name)
         }
         pairs = {module.name: module.pair.nodes for module in config.modules if module.pair is not None}
+        for light in (module for module in config.modules if module.priorities):
+            pairs[light.name] = tuple(node.name for node in config.nodes if light.is_on(node.name))
         self._others = {name: nodes for name, nodes in pairs.items() if name not in self._supervisors}
         self._early = {module.name for module in config.modules if not is_in_force(config, module)}
         """Modules whose VIPs or rules are not in force yet. farmd neither starts nor stops them by itself."""

@@ -245,15 +245,17 @@ def _decode(text: str) -> dict[str, Lowered]:
 
 
 async def own_group(
-    engine: EngineSupervisor, config: FarmConfig, report: EngineReport, group: int, serves: bool
+    engine: EngineSupervisor, config: FarmConfig, report: EngineReport, group: int, serves: bool, weight: int = _WHOLE
 ) -> None:
     """Ask for the weights of `owner_weights`. All requests go out at once, so that one view can hold them all."""
-    wanted = owner_weights(config, report, group, serves=serves).items()
+    wanted = owner_weights(config, report, group, serves=serves, own=weight).items()
     asked = (engine.request(SetWeight(member, weight, group)) for member, weight in wanted)
     await asyncio.gather(*asked)
 
 
-def owner_weights(config: FarmConfig, report: EngineReport, group: int, *, serves: bool) -> dict[NodeId, int]:
+def owner_weights(
+    config: FarmConfig, report: EngineReport, group: int, *, serves: bool, own: int = _WHOLE
+) -> dict[NodeId, int]:
     """The weights to ask for, by member, in a group that one node serves alone.
 
     If this node `serves`, it takes the weight from all others. Otherwise it only gives up its own weight. Without a
@@ -263,8 +265,8 @@ def owner_weights(config: FarmConfig, report: EngineReport, group: int, *, serve
     view, me = report.view, config.me.id
     if view is None or me not in view.members or not report.has_lease:
         return {}
-    wanted = {node.id: 0 for node in config.nodes if serves and node.id != me} | {me: _WHOLE if serves else 0}
-    again = {me: _WHOLE} if serves and _is_doubted(config, report, group) else {}
+    wanted = {node.id: 0 for node in config.nodes if serves and node.id != me} | {me: own if serves else 0}
+    again = {me: own} if serves and _is_doubted(config, report, group) else {}
     return {member: weight for member, weight in wanted.items() if view.weights[group][member] != weight} | again
 
 

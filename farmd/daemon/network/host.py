@@ -284,7 +284,7 @@ class HostController(Controller):
         found = watch.look(config.interfaces, config.host_vips, me.addresses, others)
         self._isolation, self._remedy, self._bridges = found.isolation, found.remedy, found.bridges
         # Where a balancer outside decides, a VIP may be on any interface.
-        return found if self._config.filters else replace(found, astray=frozenset())
+        return replace(found, astray=found.astray.difference(config.floating_vips) if config.filters else frozenset())
 
     async def _repair(self, picture: HostPicture) -> bool:
         """Set the host up again; whether that went well."""

@@ -15,7 +15,7 @@ from farmd.daemon.network.local_routes import before_vips
 from farmd.daemon.runtime.configs import LocalConfigs, with_interfaces
 from farmd.filter.control import Filter, purge
 from farmd.host.frames import reach
-from farmd.host.net import interfaces
+from farmd.host.net import addresses, interfaces
 from farmd.host.vips import answering, changes, local_routes, other_interfaces, setup
 from farmd.host.vips.local_routes import WayOut
 from farmd.model.interfaces import InterfaceFacts
@@ -96,4 +96,6 @@ def write_ahead(newest: KeyedConfig, filter_: Filter, facts: Sequence[InterfaceF
     config = with_interfaces(newest.config)
     with suppress(KernelError):  # A failure is reported once `newest` is in force.
         setup.prepare(config, facts)
-    filter_.stage(config, newest.ring.hash_key, facts, retired=current.vips, vips_at=reach.recall(config).virtual_mac)
+    there = addresses.places()  # A floating VIP may go back to keepalived, which has put it on an interface.
+    retired = [vip for vip in current.vips if vip in current.shared_vips or {"lo"}.issuperset(there.get(vip, ()))]
+    filter_.stage(config, newest.ring.hash_key, facts, retired=retired, vips_at=reach.recall(config).virtual_mac)

@@ -125,7 +125,7 @@ def shared_groups(config: FarmConfig) -> list[int]:
 
 def unserved(config: FarmConfig, rules: Sequence[Rule], served: Collection[Listener]) -> tuple[Rule, ...]:
     """The rules for which nothing listens on this node, although something should."""
-    expected = {rule.index for rule in with_listeners(config.rules)}
+    expected = {rule.index for rule in with_listeners(config.service_rules)}
     idle = {rule.index for rule in config.rules} - expected
     return tuple(
         rule

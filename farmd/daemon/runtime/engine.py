@@ -304,7 +304,7 @@ class EngineSupervisor(EngineClient):
 
     async def _tell_places(self, link: Line) -> None:
         if self._config.filters:
-            vips, mac = [str(vip) for vip in self._config.vips], self._config.shared_mac or b""
+            vips, mac = [str(vip) for vip in self._config.shared_vips], self._config.shared_mac or b""
             await link.ask("service", vips=vips, interfaces=self._config.interfaces, mac=mac.hex())
 
     async def _hand_over(self, link: Line) -> bool:

@@ -29,7 +29,7 @@ def of_config(config: FarmConfig, more: Sequence[Network] = ()) -> list[Opening]
         found += _for_networks(own, [*more, *others] if own == first else others, ports)
     if config.me.role is Role.NODE:
         elsewhere = {one.name for one in config.modules if one.pair and config.me.name not in one.pair.nodes}
-        for rule in (one for one in config.rules if config.groups[one.group].name not in elsewhere):
+        for rule in (one for one in config.service_rules if config.groups[one.group].name not in elsewhere):
             found += for_clients(config, rule.protocol, rule.ports, rule.vip.version)
     for module in config.modules:
         if module.pair and config.me.name in module.pair.nodes:

@@ -84,7 +84,7 @@ def heard(
     """The claims heard since the last call: first those for VIPs, then those for this server's addresses.
 
     `own` are this server's MAC addresses. Of a flood only a part is read. In a directed farm the claims for VIPs
-    include the nodes' own.
+    include the nodes' own. Floating VIPs are left out: only `rivals` can tell their owner from another host.
     """
     found = set()
     for ear in ears:
@@ -92,7 +92,7 @@ def heard(
             for _ in range(_AT_ONCE):
                 found.add(read_claim(ear.recv(_FRAME_BYTES), (*config.vips, *config.me.addresses)))
     stolen = {one for one in found if one and one[0] in config.me.addresses and one[1] not in own}
-    return {one for one in found if one and one[0] in config.vips and one[1] != config.virtual_mac}, stolen
+    return {one for one in found if one and one[0] in config.shared_vips and one[1] != config.virtual_mac}, stolen
 
 
 def rivals(config: FarmConfig, links: Sequence[InterfaceFacts]) -> dict[Address, set[bytes]]:
@@ -100,12 +100,15 @@ def rivals(config: FarmConfig, links: Sequence[InterfaceFacts]) -> dict[Address,
     found: dict[Address, set[bytes]] = {vip: set() for vip in config.vips}
     own = next((address for address in config.me.addresses if isinstance(address, IPv6Address)), None)
     farm = {config.virtual_mac, config.spare_mac}
+    # Peers rightly answer for these at their own MAC addresses.
+    at_nodes = set(config.vips if config.delivery is Delivery.DIRECTED else config.floating_vips) & found.keys()
     for link in links:
-        if config.delivery is Delivery.DIRECTED:  # Peers rightly announce VIPs at their own MAC addresses.
+        peers: set[bytes] = set()
+        if at_nodes:
             others = [address for member in config.members if member != config.me for address in member.addresses]
-            farm |= set().union(*claims(others, link, own).values())
+            peers = set().union(*claims(others, link, own).values())
         for vip, macs in claims(config.vips, link, own).items():
-            found[vip] |= macs - {*farm, link.mac}
+            found[vip] |= macs - {*farm, link.mac, *(peers if vip in at_nodes else ())}
     return found
 
 

@@ -105,7 +105,7 @@ def obstacles(config: FarmConfig) -> dict[Address, KernelError]:
     found, holders = {}, places()
     for vip in config.host_vips:
         there = set(holders.get(vip, ()))
-        if (astray := there - {"lo"}) and config.filters:
+        if (astray := there - {"lo"}) and config.filters and vip not in config.floating_vips:
             name = min(astray)
             cause = f"it is configured on {name}, so the kernel would announce this node's own MAC address for it"
             found[vip] = KernelError(f"VIP {vip}", cause, f"Remove it there: ip address flush dev {name} to {vip}")
@@ -268,7 +268,8 @@ def _addresses(route: Any, work: _Work, vips: Sequence[Address]) -> None:
         route.link("set", index=lo, state="up")
     present = places()
     for vip in vips:
-        if vip in present:
+        # While keepalived hands a floating VIP over, the VIP is on an interface as well.
+        if vip in present and (vip not in work.config.floating_vips or "lo" in present[vip]):
             continue
         if str(vip) not in work.record.addresses:
             work.record.addresses.append(str(vip))

@@ -12,7 +12,7 @@ from typing import Any, cast
 
 import pytest
 
-from farmd.config.module.values import ModuleMode
+from farmd.config.module.values import ModuleConfig, ModuleMode
 from farmd.daemon.modules import light
 from farmd.daemon.modules.light import LightModule
 from farmd.daemon.runtime.engine import EngineSupervisor
@@ -23,6 +23,7 @@ from farmd.model.rules import Group
 from farmd.model.view import weights_table
 from farmd.modules.loops import LoopCounter
 from farmd.modules.machine import ModuleMachine
+from farmd.modules.preference import STEP_DOWN
 from farmd.modules.single_owner import PATIENCE_S, SUCCESSOR_WAITS_S, OwnerSeen, SingleOwner
 from farmd.modules.supervisor import ModuleSupervisor
 from tests.unit import farms
@@ -56,10 +57,7 @@ def test_a_drained_owner_gives_it_up_before_the_next_one_begins() -> None:
 
 def test_a_drained_node_runs_it_only_if_nobody_else_can() -> None:
     """With three nodes of which this one is drained."""
-    config = replace(farms.config(), groups=(Group(0, "job"),))
-    keeper = SimpleNamespace(config=SimpleNamespace(name="job"), machine=SimpleNamespace(), subscribe=lambda _: None)
-    engine = SimpleNamespace(goes_by_our_config=lambda _: True)
-    module = LightModule(config, cast(ModuleSupervisor, keeper), cast(EngineSupervisor, engine), lambda *_: None)
+    module = Job().module
 
     def able(*members: int) -> frozenset[NodeId]:
         view = farms.view(nodes(*members), drained=nodes(0))
@@ -87,13 +85,18 @@ def test_the_successor_of_a_lost_node_waits_until_the_job_is_frozen_there() -> N
 class Job:
     """A module of mode `light` on node1 of three, and the view that it works with."""
 
-    def __init__(self, folder: Path = Path("/nowhere")) -> None:
+    def __init__(self, folder: Path = Path("/nowhere"), **settings: Any) -> None:
         config = replace(farms.config(folder), groups=(Group(0, "job"),))
         self.machine = ModuleMachine(ModuleMode.LIGHT, LoopCounter(3, 60.0))
         self.cleared = 0
         self.keeper = SimpleNamespace(
+            config=ModuleConfig("job", folder, ModuleMode.LIGHT, **settings),
+            scripts=SimpleNamespace(has=lambda _: True),
+            hook_scripts=None,
+            identity="job",
             subscribe=lambda _: None,
-            config=SimpleNamespace(name="job", rules=("a VIP",)),
+            checks=SimpleNamespace(for_rules=dict),
+            is_follower=False,
             machine=self.machine,
             has_begun=True,
             is_paused=False,
@@ -145,6 +148,33 @@ def test_nobody_else_starts_a_job_before_it_has_ended() -> None:
     assert job.hinders
     job.machine.finished("", 0.0)
     assert job.look() == set()
+
+
+def test_a_failback_ends_the_job_before_the_better_node_gets_it() -> None:
+    job = Job()
+    job.machine.start()
+    job.machine.finished("", 0.0)
+    job.look()
+    job.machine.finished("", 0.0)
+    job.weights[NodeId(0)] = STEP_DOWN
+    assert [job.look(), job.look()] == [{NodeId(0)}] * 2
+    assert job.machine.busy is not None
+    job.machine.finished("", 0.0)
+    assert job.look() == set()
+
+
+def test_a_better_node_asks_the_owner_to_step_down_and_does_not_start_yet() -> None:
+    job = Job(priorities={"node1": 150}, failback=True)
+    job.machine.start()
+    job.machine.finished("", 0.0)
+    job.weights[NodeId(1)] = 100
+    assert job.look() == {NodeId(1)}
+    assert (job.weights[NodeId(1)], job.machine.runs) == (STEP_DOWN, False)
+
+
+def test_a_node_of_priority_0_is_never_chosen() -> None:
+    module = Job(priorities={"node2": 0}).module
+    assert module._observe(farms.report(farms.view(nodes(0, 1), drained=nodes(0))), allowed=False).able == nodes(0)
 
 
 def test_a_node_that_lacks_processes_for_a_job_lets_another_have_it_until_its_rest_is_over() -> None:

@@ -63,7 +63,7 @@ class EngineConfig:
             names={member.id: member.name for member in config.members},
         )
         places = {member.id: tuple(map(str, member.addresses)) for member in config.members}
-        return cls(settings, Endpoints(config.port, places), config.rules, config.shared_mac)
+        return cls(settings, Endpoints(config.port, places), config.service_rules, config.shared_mac)
 
     def encode(self) -> dict[str, Any]:
         """As plain JSON values."""

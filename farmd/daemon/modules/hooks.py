@@ -1,0 +1,74 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Runs a module's hooks at each change of its state on this node, in order. Nothing waits for them."""
+
+from __future__ import annotations
+
+import shlex
+from collections import deque
+from pathlib import Path
+
+from farmd.base.errors import FarmError, reason
+from farmd.config.module.values import HookState, ModuleHook
+from farmd.daemon.runtime.controller import Controller, StepResult
+from farmd.daemon.runtime.state_file import StateFile
+from farmd.modules.outside import EmitWithCause
+from farmd.modules.supervisor import ModuleSupervisor
+
+_MOST_WAITING = 16
+"""If hooks are slower than the changes, the oldest changes are left out."""
+
+
+def hook_command(hook: ModuleHook, module: str, state: HookState, priority: int) -> str:
+    """What `hook` runs for `state`; "" if nothing. The arguments are those of keepalived's `notify`."""
+    if hook.on:
+        return hook.command if state in hook.on else ""
+    kind, name, priority = ("GROUP", hook.group, 0) if hook.group else ("INSTANCE", hook.instance or module, priority)
+    return f"{hook.command.rstrip()} {shlex.join([kind, name, state.upper(), str(priority)])}"
+
+
+class ModuleHooks(Controller):
+    """The hooks of one module. A restart of farmd repeats only those that it has cut off."""
+
+    name = "hooks"
+
+    def __init__(self, supervisor: ModuleSupervisor, run_dir: Path, emit: EmitWithCause) -> None:
+        super().__init__()
+        self._config, self._scripts, self._emit_about = supervisor.config, supervisor.hook_scripts, emit
+        self._file = StateFile[dict[str, str]](run_dir / f"hooks-{self._config.name}.json", {})
+        self._key = supervisor.identity
+        self._state = self._file.read().get(self._key, "")
+        self._waiting: deque[tuple[HookState, int]] = deque(maxlen=_MOST_WAITING)
+
+    def enter(self, state: HookState, priority: int) -> None:
+        """The module is in `state` now. As in keepalived, it leaves FAULT by way of BACKUP."""
+        is_news = state != self._state and (self._state or state is not HookState.STOP)
+        if not (self._config.hooks and is_news):
+            return
+        if state is HookState.MASTER and self._state in (HookState.FAULT, HookState.STOP):
+            self._waiting.append((HookState.BACKUP, priority))
+        self._waiting.append((state, priority))
+        self._state = state
+        self.wake()
+
+    @property
+    def has_begun(self) -> bool:
+        """Whether the module has had a state in this boot."""
+        return bool(self._state)
+
+    async def step(self) -> StepResult:
+        """Run what is waiting. Hooks for certain states come before those for all."""
+        while self._waiting:
+            state, priority = self._waiting.popleft()
+            for hook in sorted(self._config.hooks, key=lambda hook: not hook.on):
+                if command := hook_command(hook, self._config.name, state, priority):
+                    await self._run(f"hook-{state}", command, hook.user)
+            self._file.try_write({self._key: state})
+        return StepResult()
+
+    async def _run(self, name: str, command: str, user: str) -> None:
+        try:
+            trouble = (await self._scripts.run_command(name, command, user, self._config.guard.script_s)).trouble
+        except (FarmError, OSError, RuntimeError, ValueError) as error:
+            trouble = f"{name} cannot be run: {reason(error)}"
+        if trouble:
+            self._emit_about("module.script_failed", trouble, trouble)

@@ -1,0 +1,60 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Hooks and command checks, with real processes."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from types import SimpleNamespace
+
+import pytest
+
+from farmd.checks.probe import CheckFailed
+from farmd.checks.script import CommandCheck
+from farmd.config.module.values import HookState, ModuleConfig, ModuleHook
+from farmd.daemon.modules.hooks import ModuleHooks
+from farmd.host import systemd
+from farmd.host.cgroups import ControlGroup
+from farmd.modules.scripts import ScriptRunner
+
+pytestmark = pytest.mark.root
+
+
+@pytest.fixture
+def group(monkeypatch):
+    monkeypatch.setattr(systemd, "present", lambda: False)
+    made = ControlGroup(f"test-{secrets.token_hex(4)}")
+    yield made
+    made.remove()
+
+
+def test_hooks_run_in_order_once_for_each_change(tmp_path, group):
+    note, said = f">>{tmp_path}/calls echo", []
+    hooks = (ModuleHook(note), ModuleHook(note, group="G"), ModuleHook(f"{note} own; false", (HookState.MASTER,)))
+    config = ModuleConfig("m", tmp_path, hooks=hooks)
+    scripts = ScriptRunner(config, group, tmp_path, tmp_path / "socket")
+    supervisor = SimpleNamespace(config=config, hook_scripts=scripts, identity="m-1")
+
+    async def one_farmd(*states):
+        running = ModuleHooks(supervisor, tmp_path, lambda kind, *_: said.append(kind))
+        for state in states:
+            running.enter(state, 150)
+        await running.poll()
+        running._file._disk.finish(10)
+
+    asyncio.run(one_farmd(HookState.FAULT, HookState.FAULT, HookState.MASTER))
+    asyncio.run(one_farmd(HookState.MASTER))
+
+    calls = (tmp_path / "calls").read_text().splitlines()
+    assert calls[:4] == ["INSTANCE m FAULT 150", "GROUP G FAULT 0", "INSTANCE m BACKUP 150", "GROUP G BACKUP 0"]
+    assert calls[4:] == ["own", "INSTANCE m MASTER 150", "GROUP G MASTER 0"]
+    assert said == ["module.script_failed"]
+
+
+def test_a_command_runs_as_its_user(group):
+    assert asyncio.run(CommandCheck("who", "id -un | tr a-z A-Z", "nobody", {}, group).look()) == "NOBODY"
+
+
+def test_a_search_for_a_process_does_not_find_the_check_itself(group):
+    with pytest.raises(CheckFailed):
+        asyncio.run(CommandCheck("search", f"pgrep -f {group.path.name}", "", {}, group).look())
