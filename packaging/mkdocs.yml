@@ -21,6 +21,7 @@ nav:
       - how-to/test-failover.md
       - how-to/own-service.md
       - how-to/single-instance.md
+      - how-to/floating-vip.md
       - how-to/samba.md
       - how-to/nfs.md
       - how-to/containers.md

@@ -71,7 +71,8 @@ def build(arguments: Sequence[str] = ()) -> typer.Typer:
     command = OLD_NAMES.get(command, command)
     for name in [command] if command in known and command != "help" else known:
         task, place = known[name]
-        verb = getattr(import_module(f"farmd.cli.{place}"), name.replace("-", "_"))
+        module, _, function = place.partition(":")
+        verb = getattr(import_module(f"farmd.cli.{module}"), function or name.replace("-", "_"))
         if isinstance(verb, typer.Typer):
             app.add_typer(_family(verb, name), name=name, rich_help_panel=task)
         else:

@@ -21,6 +21,7 @@ TASKS: dict[str, dict[str, str]] = {
         "sync": "sync",
         "certbot": "certbot",
         "drill": "module.drill",
+        "import": "module.importing:import_",
         "weight": "cluster.weight",
     },
     "Settings": {
@@ -146,6 +147,8 @@ EXAMPLES = {
     "sync history": "",
     "sync rollback": "7",
     "sync discard": "--node node2",
+    "import keepalived": "node1=/etc/keepalived/keepalived.conf node2=node2/keepalived.conf",
+    "import take-over": "from-keepalived",
     "mirror keygen": "db --out keys",
     "mirror create": "db --directory /srv/db --node 1 --listen 192.0.2.1:7800 --peer 192.0.2.2:7800 --keys keys",
     "mirror start": "db",

@@ -1,0 +1,61 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The folder that an import writes: a folder for each module, and what the take-over must know besides."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from dataclasses import asdict, dataclass
+from pathlib import Path
+
+from farmd.base.errors import writing
+from farmd.config.keepalived.modules import Imported
+from farmd.config.keepalived.statements import LineFate
+from farmd.config.module.reader import MODULE_FILE, parse_module
+from farmd.config.module.writer import render_module
+from farmd.findings.catalogue.keepalived import NOT_AN_IMPORT, OUTPUT_EXISTS
+
+_FILE = "import.json"
+
+
+@dataclass(frozen=True, slots=True)
+class ImportRecord:
+    """What an import has found."""
+
+    modules: list[str]
+    nodes: list[str]
+    """Where keepalived runs."""
+    lost: list[str]
+    """The places of the lines that were not carried over."""
+    networks: list[str]
+    """The networks of the VIPs."""
+
+
+def write_import(folder: Path, imported: Imported, nodes: Sequence[str], *, overwrite: bool) -> None:
+    """Write the modules for root alone, because commands may hold passwords. Raises FarmError."""
+    texts = {folder / one.name / MODULE_FILE: render_module(one) for one in imported.modules}
+    record = ImportRecord(
+        modules=[one.name for one in imported.modules],
+        nodes=list(nodes),
+        lost=[f"{one.file}:{one.line}" for one in imported.notes if one.fate is LineFate.LOST],
+        networks=sorted({str(one.network) for one in imported.addresses if one.network.num_addresses > 1}),
+    )
+    with writing(folder, "Name another folder with --output"):
+        for path, text in texts.items():
+            parse_module(text, path)
+            if not overwrite and path.exists() and path.read_bytes() != text.encode():
+                raise OUTPUT_EXISTS.error(path=path)
+        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        for path, text in {**texts, folder / _FILE: json.dumps(asdict(record), indent=2) + "\n"}.items():
+            path.parent.mkdir(mode=0o700, exist_ok=True)
+            path.write_bytes(text.encode())
+
+
+def read_import(folder: Path) -> ImportRecord:
+    """What `write_import` has noted. Raises BadRequest."""
+    try:
+        return ImportRecord(
+            **{key: list(map(str, one)) for key, one in json.loads((folder / _FILE).read_text()).items()}
+        )
+    except (OSError, ValueError, TypeError, AttributeError):
+        raise NOT_AN_IMPORT.error(folder=folder, file=_FILE) from None

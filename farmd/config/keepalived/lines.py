@@ -1,0 +1,182 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The lines of a keepalived.conf as one node sees them: comments, `include`, `@node`, `$NAME`, `~SEQ` and `~LST`."""
+
+from __future__ import annotations
+
+import glob
+import re
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from farmd.base.errors import ConfigError, Problem
+from farmd.config.text_file import decode_anyhow, read_bytes
+
+USUAL_FOLDER = Path("/etc/keepalived")
+_MOST_LINES, _MOST_DEPTH, _MOST_CHARACTERS, _MOST_PATTERNS = 100_000, 40, 4096, 256
+_NAME = r"[A-Za-z_][A-Za-z0-9_]*"
+_DEFINITION = re.compile(rf"\$({_NAME})=[ \t]*(.*)")
+_USE = re.compile(rf"\$\{{({_NAME})\}}|\$({_NAME})(?=[ \t,)]|$)")
+_INCLUDE = re.compile(r"include([rmwba]?)[ \t]+(.+)")
+_LOOP = re.compile(r"~(SEQx?|LST)[ \t]*\(([^)]*)\)[ \t]*(.*)")
+_ESCAPED = {"${_HASH}": "#", "${_BANG}": "!"}
+
+
+@dataclass(frozen=True, slots=True)
+class ConfLine:
+    """A line without its comment, and where it was written."""
+
+    file: Path
+    number: int
+    code: str
+
+    def error(self, cause: str, next_step: str) -> ConfigError:
+        """The error for a mistake in this line."""
+        return ConfigError((Problem(str(self.file), self.number, 1, cause, next_step),))
+
+
+class ConfLines:
+    """Reads one node's file. It may be a copy: its folder stands for `home`, the folder that it has on its node."""
+
+    def __init__(self, path: Path, config_id: str, home: Path = USUAL_FOLDER) -> None:
+        self._path, self._id, self._home = path, config_id, home
+        self._values: dict[str, str | list[ConfLine]] = {"_INSTANCE": config_id}
+        self._open_files: list[Path] = []
+        self._count = 0
+        self.unmatched: list[ConfLine] = []
+        """Includes of a file that is not there. keepalived goes on without it."""
+        self.conditions: dict[str, ConfLine] = {}
+        """Each name behind an `@`, and its first line."""
+
+    def read(self) -> list[ConfLine]:
+        """All lines that count. Raises ConfigError."""
+        return list(self._file(self._path, 0))
+
+    def _file(self, path: Path, depth: int) -> Iterator[ConfLine]:
+        texts = decode_anyhow(read_bytes(path, "Name a keepalived.conf.")).replace("\r", "").split("\n")
+        # An empty line ends a definition of several lines, and a comment does not.
+        lines = (ConfLine(path, at, code) for at, text in enumerate(texts, 1) if (code := _decomment(text)) or not text)
+        self._open_files.append(path)
+        yield from self._lines(lines, depth)
+        self._open_files.pop()
+
+    def _lines(self, lines: Iterable[ConfLine], depth: int) -> Iterator[ConfLine]:
+        rest = iter(lines)
+        for line in rest:
+            yield from self._line(line, rest, depth)
+
+    def _line(self, line: ConfLine, rest: Iterator[ConfLine], depth: int) -> Iterator[ConfLine]:
+        self._count += 1
+        text = line.code
+        if self._count > _MOST_LINES:
+            raise line.error(f"the file grows to more than {_MOST_LINES} lines", "Import only a part of it.")
+        if depth > _MOST_DEPTH or len(text) > _MOST_CHARACTERS:
+            cause = f"this line is nested more than {_MOST_DEPTH} times, or has more than {_MOST_CHARACTERS} characters"
+            raise line.error(cause, "Look for a parameter that contains itself.")
+        if text.startswith("@"):
+            name, tail, *_ = (*text[1:].split(maxsplit=1), "", "")
+            self.conditions.setdefault(name.removeprefix("^"), line)
+            if (name.removeprefix("^") == self._id) is not name.startswith("^"):
+                yield from self._line(replace(line, code=tail), rest, depth + 1)
+        elif found := _DEFINITION.fullmatch(text):
+            self._values[found[1]] = _body(replace(line, code=found[2]), rest) if text.endswith("\\") else found[2]
+        elif text.startswith(("~SEQ", "~LST")):
+            yield from self._loop(line, depth)
+        elif (found := _USE.fullmatch(text)) and isinstance(body := self._values.get(found[1] or found[2]), list):
+            yield from self._lines(body, depth + 1)
+        elif (filled := _USE.sub(self._value, text)) != text:
+            yield from self._line(replace(line, code=filled.strip(" \t")), rest, depth + 1)
+        elif found := _INCLUDE.fullmatch(text):
+            for path in self._included(line, found[1], found[2].strip('"')):
+                yield from self._file(path, depth + 1)
+        elif text:
+            for name, character in _ESCAPED.items():
+                text = text.replace(name, character)
+            yield replace(line, code=text)
+
+    def _value(self, use: re.Match[str]) -> str:
+        """A parameter that is not defined stays as it is."""
+        name = use[1] or use[2]
+        if name == "_PWD" and name not in self._values:
+            folder, copy = self._open_files[-1].absolute().parent, self._path.absolute().parent
+            return str(self._home / folder.relative_to(copy) if folder.is_relative_to(copy) else folder)
+        value = self._values.get(name)
+        return value if isinstance(value, str) else use[0]
+
+    def _loop(self, line: ConfLine, depth: int) -> Iterator[ConfLine]:
+        try:
+            if not (found := _LOOP.fullmatch(line.code)):
+                raise ValueError
+            inside = _USE.sub(self._value, found[2])
+            for values in _list(inside) if found[1] == "LST" else _sequence(inside, is_hex=found[1] == "SEQx"):
+                self._values |= values
+                yield from self._line(replace(line, code=found[3]), iter(()), depth + 1)
+        except ValueError:
+            step = "Write it as ~SEQ(N, 1, 4) or ~LST(N, a, b), before the text to repeat."
+            raise line.error("this loop cannot be read", step) from None
+
+    def _included(self, line: ConfLine, variant: str, pattern: str) -> Iterator[Path]:
+        folder = self._open_files[-1].parent
+        if Path(pattern).is_relative_to(self._home):
+            folder, pattern = self._path.parent, str(Path(pattern).relative_to(self._home))
+        names = (name for one in _alternatives(pattern) for name in sorted(glob.glob(one, root_dir=folder)))
+        paths = [folder / name for name in names if (folder / name).is_file()]
+        if not paths and (variant in ("m", "w", "a") or not glob.has_magic(pattern)):
+            self.unmatched.append(line)
+        elif not paths and not list(glob.glob(str(Path(pattern).parent), root_dir=folder)):
+            self.unmatched.append(line)  # Probably only the main file was copied.
+        for path in paths:
+            if any(map(path.samefile, self._open_files)):
+                raise line.error(f"{path} includes itself", "Narrow the pattern, or remove this line.")
+            yield path
+
+
+def _decomment(text: str) -> str:
+    """`#` and `!` begin a comment outside of double quotes. A backslash at the end stays, even behind a comment."""
+    kept, is_quoted = "", False
+    for piece in re.findall(r"\\.|.", text):
+        if piece in ("#", "!") and not is_quoted:
+            return kept.strip(" \t") + "\\" * text.endswith("\\")
+        is_quoted ^= piece == '"'
+        kept += piece[1] if piece in ("\\#", "\\!") and not is_quoted else piece
+    return kept.strip(" \t")
+
+
+def _body(first: ConfLine, rest: Iterator[ConfLine]) -> list[ConfLine]:
+    """The lines of a definition, up to the first one without a backslash at its end."""
+    lines = [first]
+    while lines[-1].code.endswith("\\") and (following := next(rest, None)):
+        lines.append(following)
+    return [replace(line, code=line.code.removesuffix("\\").rstrip(" \t")) for line in lines]
+
+
+def _sequence(text: str, *, is_hex: bool) -> Iterator[dict[str, str]]:
+    """`N, [start, [step,]] end`. Raises ValueError."""
+    name, *words = (word.strip() for word in text.split(","))
+    *before, end = (int(word, 8 if re.fullmatch("-?0[0-7]+", word) else 0) for word in words)
+    if len(before) > 2:
+        raise ValueError
+    start = before[0] if before else 1 if end >= 0 else -1
+    step = before[1] if len(before) == 2 else 1 if end >= start else -1
+    for number in range(start, end + (1 if step > 0 else -1), step):
+        yield {name: f"{number:x}" if is_hex else str(number)}
+
+
+def _list(text: str) -> Iterator[dict[str, str]]:
+    """`N, a, b`, or `{N, M}, {a, b}, {c, d}`. Raises ValueError."""
+    groups = re.findall(r"\{([^}]*)\}", text) if text.lstrip().startswith("{") else text.split(",")
+    names, *rows = ([word.strip() for word in group.split(",")] for group in groups)
+    for row in rows:
+        yield dict.fromkeys(names, "") | dict(zip(names, row, strict=False))
+
+
+def _alternatives(pattern: str) -> list[str]:
+    """The patterns that `{a,b}` stands for."""
+    done, waiting = [], [pattern]
+    while waiting and len(done) < _MOST_PATTERNS:
+        one = waiting.pop(0)
+        if found := re.search(r"\{([^{}]*)\}", one):
+            waiting[:0] = [one[: found.start()] + part + one[found.end() :] for part in found[1].split(",")]
+        else:
+            done.append(one)
+    return list(dict.fromkeys(done))
