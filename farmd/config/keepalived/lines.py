@@ -172,7 +172,8 @@ def _list(text: str) -> Iterator[dict[str, str]]:
 
 def _alternatives(pattern: str) -> list[str]:
     """The patterns that `{a,b}` stands for."""
-    done, waiting = [], [pattern]
+    done: list[str] = []
+    waiting = [pattern]
     while waiting and len(done) < _MOST_PATTERNS:
         one = waiting.pop(0)
         if found := re.search(r"\{([^{}]*)\}", one):

@@ -69,6 +69,7 @@ class TrackedThings:
                 entry.mark(LineFate.UNNEEDED, "keepalived ignores a weighted check in a sync group, or at priority 255")
                 return None
             weight = 0
+        check: ModuleCheck | None
         if kind == "track_script":
             check = self._script(definition)
         elif kind == "track_file":
