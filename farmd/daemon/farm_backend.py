@@ -6,7 +6,7 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -35,6 +35,7 @@ from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.filter.control import Filter, Probe
 from farmd.filter.reasons import verdict_of
 from farmd.findings.catalogue.api import NO_SUCH_FARM_MEMBER, NO_SUCH_GROUP
+from farmd.findings.catalogue.footprint import DRAIN_WOULD_LOSE_DATA
 from farmd.findings.catalogue.member_commands import (
     ALONE_ONLY_LOCALLY,
     CANNOT_CALL_BACK,
@@ -86,6 +87,8 @@ class DaemonBackend(ServerBackend):
         self._movable = departure.movable
         self._nodes = nodes
         self.departure = departure
+        self.check_modules: Callable[[], Awaitable[None]] | None = None
+        """Raises Refused if this node's modules must not move."""
 
     async def status(self) -> FarmStatus:
         """The farm as this node sees it."""
@@ -108,8 +111,10 @@ class DaemonBackend(ServerBackend):
         )
 
     async def drain(self, member: str, force: bool, reason: str | None) -> Operation:
-        """Give `member` no new clients. Refused without `force` if no other node would serve them."""
+        """Give `member` no new clients. Refused without `force` if nobody would serve them, or data would be lost."""
         target = self._serving(member)
+        if target.id == self._config.me.id and self.check_modules and not force:
+            await self.check_modules()
         undone = None if force else await asyncio.to_thread(after_undo, self._config)
         report = await self._engine.report()
         movable = self._movable() if target.id == self._config.me.id else frozenset[str]()
@@ -119,8 +124,11 @@ class DaemonBackend(ServerBackend):
                 check(now)
         except Refused:
             if target.id != self._config.me.id:
-                with suppress(FarmError):  # Only the node itself knows which of its modules can move.
+                try:  # Only the node itself knows which of its modules can move.
                     return await self._pass_on(target, "drain", {"reason": reason})
+                except FarmError as error:
+                    if DRAIN_WOULD_LOSE_DATA.matches(error):
+                        raise
             raise
         why = f": {reason}" if reason else ""
         self._events.append(

@@ -16,6 +16,7 @@ from farmd.cluster.protocol.values.commands import EventType
 from farmd.config.farm.values import FarmConfig, Profile
 from farmd.daemon.admin.drills import Drills, TimedSwaps
 from farmd.daemon.admin.history import ConnectionHistory
+from farmd.daemon.admin.renewal import MirrorRenewal
 from farmd.daemon.admin.stories import Stories
 from farmd.daemon.api.health_server import HealthChecks
 from farmd.daemon.api.ports import MonitoringPorts
@@ -113,6 +114,8 @@ class LocalFarm:
         daemon.add(Stories(config, daemon, nodes))
         daemon.add(Drills(nodes, emit, config.state_dir / "drills.json"))
         daemon.add(TimedSwaps(config, self._modules, nodes))
+        if (mirrors := self._modules.mirrors) is not None:
+            daemon.add(MirrorRenewal(config.me.name, mirrors, self._modules, nodes, emit))
         daemon.add(ConnectionHistory(config, engine.report))
         self._votes: ThirdVoteController | None = None
         if configs.current.engine_config.settings.third_vote and config.me.role is Role.NODE:
@@ -125,6 +128,7 @@ class LocalFarm:
         self._ports = MonitoringPorts(config, checks, emit)
         daemon.add(self._ports)
         self.backend = DaemonBackend(daemon, configs, config, engine, filter_, departure, nodes)
+        self.backend.check_modules = self._modules.refuse_data_loss
         self.reloader = Reloader(configs, config, engine, self._write_filter)
         self._emit_start()
 

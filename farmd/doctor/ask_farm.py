@@ -23,6 +23,7 @@ from farmd.config.text_file import decode_anyhow
 from farmd.doctor.facts import KeyFacts, PeerFacts, PortFacts, PortHolder, VipFacts
 from farmd.doctor.finding import AS_ROOT
 from farmd.filter.routes import peer_macs
+from farmd.findings.catalogue.footprint import STANDBY_LACKS
 from farmd.findings.catalogue.host import MIRROR_PORT_CLOSED, PORT_CLOSED
 from farmd.host.frames import claims, gateway
 from farmd.host.net import interfaces, link_state
@@ -95,7 +96,7 @@ def daemon_states(config: ClusterConfig) -> dict[str, str] | None:
 
 
 def faults(config: ClusterConfig) -> list[tuple[str, ProblemData]]:
-    """The errors in `status` about firewalls and the store, each with its finding's name. Empty without a farmd."""
+    """The errors in `status` about firewalls, the store and data, each with its check. Empty without a farmd."""
     try:
         status = Client(config.api_socket, _API_TIMEOUT_S).status().data
     except FarmError:
@@ -104,7 +105,12 @@ def faults(config: ClusterConfig) -> list[tuple[str, ProblemData]]:
     found = [
         ("firewall", one) for one in status["problems"] if PORT_CLOSED.matches(one) or MIRROR_PORT_CLOSED.matches(one)
     ]
-    return found + [("third-vote", one) for one in store]
+    found += [("third-vote", one) for one in store]
+    problems = list(status["problems"])
+    for node in sorted({node for pair in status.get("pairs", {}).values() for node in pair} - {config.me.name}):
+        with suppress(FarmError):  # Only a primary knows what its application writes.
+            problems += Client(config.api_socket, _API_TIMEOUT_S, node).status().data["problems"]
+    return found + [("module-data", one) for one in problems if any(kind.matches(one) for kind in STANDBY_LACKS)]
 
 
 def mirrors(socket: Path) -> list[MirrorData]:

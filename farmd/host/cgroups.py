@@ -4,8 +4,10 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import shlex
 import time
+from collections.abc import Iterable
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
@@ -40,6 +42,16 @@ def processes_in(folder: Path) -> list[int]:
         for below in filter(Path.is_dir, folder.iterdir()):
             found += processes_in(below)
         found += map(int, (folder / "cgroup.procs").read_text().split())
+    return found
+
+
+def paths_by_id(groups: Iterable[str]) -> dict[int, str]:
+    """These control groups and all below them, by the kernel's id: the inode number of a group's folder."""
+    found = {}
+    for group in groups:
+        for folder, _, _ in os.walk(mount() / group.strip("/")):
+            with may_be_gone():
+                found[os.stat(folder).st_ino] = folder.removeprefix(str(mount()))
     return found
 
 

@@ -48,7 +48,7 @@ _CONTAINERS = ("/var/lib/containers", "/var/lib/docker", "/var/lib/rancher/k3s/a
 _NO_DATA = ("/dev", "/etc", "/proc", "/run", "/sys", "/tmp", "/usr", "/var/tmp", *_CONTAINERS)
 """Files below these folders are recreated, or are the same on each server."""
 _NETWORK = ("ceph", "cifs", "fuse.glusterfs", "gfs2", "nfs", "nfs4", "ocfs2", "smb3")
-_SHARED = ("/", "/home", "/mnt", "/opt", "/srv", "/var", "/var/lib", "/var/log")
+SHARED = ("/", "/etc", "/home", "/mnt", "/opt", "/root", "/srv", "/var", "/var/lib", "/var/log")
 """Folders that belong to no single service."""
 
 
@@ -80,8 +80,8 @@ def find(pid: int, usual: Iterable[str]) -> list[str]:
     names = [word[word.find("/") :] for word in said if "/" in word]
     place = next((name for name in (*names, *usual) if os.path.realpath(name) == works_in), works_in)
     found = linked([place.rstrip("/")])
-    for folder in sorted({os.path.dirname(path) for path in _written(_processes(pid))}):
-        if folder not in _SHARED and _is_new(folder, found):
+    for folder in sorted({os.path.dirname(path) for path in open_for_writing(_processes(pid))}):
+        if folder not in SHARED and _is_new(folder, found):
             found.append(folder)
     return found
 
@@ -205,15 +205,17 @@ def _processes(pid: int) -> list[int]:
     return processes_in(mount() / group_of(pid).strip("/"))
 
 
-def _written(processes: Iterable[int]) -> Iterator[str]:
+def open_for_writing(processes: Iterable[int], counts: Callable[[str], bool] = lambda _: True) -> Iterator[str]:
     """Files that `processes` have open for writing. Files opened for appending are taken for logs and left out."""
     for pid in processes:
         with may_be_gone():
             for file in os.listdir(f"/proc/{pid}/fd"):
                 with may_be_gone():
                     link = f"/proc/{pid}/fd/{file}"
+                    if not (path := os.readlink(link)).startswith("/") or not counts(path):
+                        continue
                     flags = int(Path(f"/proc/{pid}/fdinfo/{file}").read_text().split()[3], 8)
-                    path, about = os.readlink(link), os.stat(link)
+                    about = os.stat(link)
                     writes = flags & os.O_ACCMODE and not flags & os.O_APPEND and stat.S_ISREG(about.st_mode)
                     if writes and os.path.samestat(os.stat(path), about):  # A container's paths are not this server's.
                         yield path

@@ -1,11 +1,34 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Where a service has its settings."""
+"""Where a service has its settings, and digests by which two nodes compare them.
+
+    python -m farmd.host.settings_files SCOPE PATTERN...
+
+prints the digests as JSON. It is a program of its own because farmd may not read a file that only a service's user may.
+"""
 
 from __future__ import annotations
 
+import hashlib
+import json
+import os
+import re
+import sys
+from collections.abc import Iterable, Iterator
+from glob import glob
+from itertools import islice
 from pathlib import Path
 
+from farmd.base.lack import may_be_gone
+from farmd.host.writes import WriteScope, matches
+
 _ETC = Path("/etc")
+_IN_ETC = re.compile(r"(?<![^\s'\"=;])/etc/[^\s'\";]+")
+_NOT_READ = (
+    *(".*", "*~", "*.bak", "*.old", "*.orig", "*.dpkg-*", "*.ucf-*", "*.rpmnew", "*.rpmsave"),
+    "/etc/systemd/system.control",
+)
+"""What editors and package managers leave behind, and what `systemctl set-property` has set for one node."""
+_MOST_FILES, _MOST_BYTES = 1000, 1 << 20
 
 
 def own_folder(unit: str) -> str:
@@ -13,3 +36,35 @@ def own_folder(unit: str) -> str:
     name = unit.removesuffix(".service")
     folders = [_ETC / one for one in (name, name.removesuffix("-server"), name.removesuffix("d")) if one]
     return next((str(folder) for folder in folders if folder.is_dir() and "@" not in name), "")
+
+
+def named_in(text: str) -> list[str]:
+    """The paths below /etc in a unit's properties."""
+    return _IN_ETC.findall(text)
+
+
+def digests(scope: WriteScope, patterns: Iterable[str]) -> dict[str, str]:
+    """A digest of each file at or below `patterns` that is neither mirrored nor local. Comments do not count."""
+    files = (file for pattern in patterns for path in sorted(glob(pattern)) for file in _files(scope, path))
+    found = {}
+    for path in islice(files, _MOST_FILES):
+        with may_be_gone(), open(path, "rb") as file:
+            lines = [line.strip() for line in file.read(_MOST_BYTES).splitlines()]
+            settings = b"\n".join(line for line in lines if line and not line.startswith(b"#"))
+            if settings:
+                found[path] = hashlib.sha256(settings).hexdigest()
+    return found
+
+
+def _files(scope: WriteScope, path: str) -> Iterator[str]:
+    if not scope.is_outside(path) or not scope.is_outside(os.path.realpath(path)) or matches(path, _NOT_READ):
+        return
+    if os.path.isfile(path):
+        yield path
+    elif os.path.isdir(path) and not os.path.islink(path):
+        for name in sorted(os.listdir(path)):
+            yield from _files(scope, os.path.join(path, name))
+
+
+if __name__ == "__main__":
+    json.dump(digests(WriteScope(**json.loads(sys.argv[1])).resolved(), sys.argv[2:]), sys.stdout)

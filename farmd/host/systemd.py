@@ -156,6 +156,11 @@ async def set_enabled(units: Sequence[str], *, is_enabled: bool) -> None:
         raise KernelError(f"`{' '.join(argv)}`", end.trouble, "Run that command yourself")
 
 
+async def properties(unit: str, *names: str) -> str:
+    """The values of these properties, one on each line. Raises KernelError."""
+    return (await _systemctl("show", f"--property={','.join(names)}", "--value", "--", unit)).strip()
+
+
 async def running(pattern: str = "*", state: str = "running") -> list[str]:
     """The units in this state that fit a pattern such as `postgresql@*`, without `.service`."""
     words = ("list-units", "--type=service", f"--state={state}", "--plain", "--no-legend", "--", pattern)

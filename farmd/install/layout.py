@@ -20,6 +20,7 @@ PYTHON = HOME / "bin/python3"
 LIBRARIES = HOME / f"lib/python{PYTHONS[0]}/site-packages"
 SHARED = Path("/usr/share/farmd")
 NEEDRESTART = Path("/etc/needrestart/conf.d/farmd.conf")
+DPKG_HOOKS = Path("/etc/dpkg/dpkg.cfg.d/farmd")
 _KIND = HOME / "installed-from"
 
 _HERE = Path(__file__).parent
@@ -32,6 +33,8 @@ FILES = {
     Path("/usr/lib/systemd/logind.conf.d/50-farmd.conf"): _HERE / "conf/logind.conf",
     Path("/usr/lib/sysusers.d/farmd.conf"): _HERE / "conf/sysusers.conf",
     Path("/usr/lib/tmpfiles.d/farmd.conf"): _HERE / "conf/tmpfiles.conf",
+    HOME / "around-dpkg": _HERE / "scripts/around-dpkg",
+    DPKG_HOOKS: _HERE / "conf/dpkg.cfg",
     NEEDRESTART: _HERE / "conf/needrestart.conf",
 }
 """The place of each file, and its source. `files` adds the units."""

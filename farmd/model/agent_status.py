@@ -77,6 +77,7 @@ class AgentStatus(TypedDict, total=False):
     """Where this node's own files were put before a resync."""
     mounted: dict[str, str]
     data_path_pid: int | None
+    outdated: bool  # farmd was upgraded after this agent had started.
     events: list[dict[str, Any]]
 
     # What is wrong. `trouble` has the sentences of `findings`.

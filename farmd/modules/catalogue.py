@@ -20,15 +20,15 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-from farmd.base.errors import BadRequest, NotFound
+from farmd.base.errors import BadRequest, FarmError, NotFound
 from farmd.checks.dns import DnsCheck
 from farmd.checks.http import HttpCheck
 from farmd.checks.probe import CheckFailed
 from farmd.config.mirror.reader import overlap
 from farmd.config.module.values import MIRROR_PORT, ModuleMode
 from farmd.config.toml_text import read_text, tables
-from farmd.host import datafolders, settings_files, systemd
-from farmd.host.cgroups import group_of, mount
+from farmd.host import datafolders, settings_files, systemd, writes
+from farmd.host.cgroups import group_of, paths_by_id
 from farmd.host.net.listeners import listeners
 from farmd.model.rules import Address, Protocol, at_port
 from farmd.model.wishes import ReadyWishes
@@ -66,6 +66,8 @@ class ReadyModule:
     """Mode `mirror`: where its data usually are, perhaps behind a link. %i and %I are as in units."""
     settings_files: tuple[str, ...] = ()
     """Mode `mirror`: files that are not replicated, as packages own them, and have to be the same on both nodes."""
+    local: tuple[str, ...] = ()
+    """Mode `mirror`: what it writes for its own server, beside the module's `local`."""
     speaks: str = ""
     """See `ModuleCheck`."""
     opened_by: str = ""
@@ -131,6 +133,11 @@ async def found_here(taken: Collection[str]) -> dict[str, str]:
     return {name: unit for name, unit in found.items() if unit}
 
 
+def entries_for(unit: str) -> list[ReadyModule]:
+    """The entries that know `unit`."""
+    return [entry for entry in entries() if _fits(entry, unit)]
+
+
 def _fits(entry: ReadyModule, unit: str) -> bool:
     return any(fnmatch(unit, pattern) for pattern in entry.units)
 
@@ -172,7 +179,10 @@ def _script(services: Sequence[str], which: Callable[[ReadyModule], str]) -> str
 
 
 def settings_of(services: Sequence[str]) -> dict[str, str]:
-    """A digest of each settings file that these units read when they start, and that is not replicated."""
+    """A digest of each settings file that these units read when they start, and that is not replicated.
+
+    A standby of the previous release compares them with its own.
+    """
     patterns = {
         one for entry in entries() for one in entry.settings_files if any(_fits(entry, unit) for unit in services)
     }
@@ -235,6 +245,7 @@ async def plan(
         also = [one for one in _places(entry.also, unit) if not any(map(Path(one).is_relative_to, data))]
         directories = [*data, *also]
         directories += _settings_to_mirror(entry, unit, state.user, directories, notes)
+        notes += await _other_files(entry, unit, state.cgroup, directories)
         # A mirror keeps its port and the order of its nodes, whoever adds it again.
         port = taken.get(unit) or next(port for port in count(free_port) if port not in taken.values())
         pair = _pair(entry, sorted((me, wanted.other)), directories, port, wanted.image)
@@ -321,6 +332,16 @@ def _settings_to_mirror(
     return []
 
 
+async def _other_files(entry: ReadyModule, unit: str, cgroup: str, directories: Sequence[str]) -> list[str]:
+    """A note for each other folder in which the unit has a file open for writing."""
+    scope = writes.WriteScope([cgroup], list(directories), [*entry.local, *writes.ALWAYS_LOCAL])
+    folders: set[str] = set()
+    with suppress(FarmError, TimeoutError):  # `status` will report them.
+        folders = {os.path.dirname(path) for path, _ in await writes.ask_look(scope)} if cgroup else set()
+    step = "If it needs those files after a failover, add --directory; else list them in the module's `local`"
+    return [f"{unit} also writes in {folder}, which is not mirrored. {step}" for folder in sorted(folders)]
+
+
 def _outermost(folders: Sequence[str]) -> list[str]:
     """`folders` in their order, each once. A folder that lies in another one is replaced by that one."""
     real = {one: Path(os.path.realpath(one)) for one in folders}
@@ -376,7 +397,7 @@ def _containers(pid: int) -> Iterator[str]:
 
 def _open_ports(cgroups: Sequence[str], only: Collection[str], *, is_own: bool = False) -> tuple[str, ...]:
     """`80/tcp` for each port that control groups serve for other hosts, lowest first; `is_own`: for this one only."""
-    groups = _groups(cgroups)
+    groups = paths_by_id(filter(None, cgroups))
     found = {
         (one.port, one.protocol)
         for one in listeners(*((Protocol.TCP,) if is_own else Protocol))
@@ -384,13 +405,6 @@ def _open_ports(cgroups: Sequence[str], only: Collection[str], *, is_own: bool =
     }
     names = (f"{port}/{protocol}" for port, protocol in sorted(found))
     return tuple(name for name in names if not only or name in only)
-
-
-def _groups(cgroups: Sequence[str]) -> set[int]:
-    """The inode numbers of these control groups and of all below them: `listeners` names a group by that number."""
-    tops = [mount() / cgroup.strip("/") for cgroup in cgroups if cgroup]
-    folders = [folder for top in tops for folder in (top, *top.glob("**/"))]
-    return {folder.stat().st_ino for folder in folders if folder.is_dir()}
 
 
 def _settings(entry: ReadyModule, unit: str) -> Mapping[str, str]:

@@ -24,6 +24,8 @@ MAKE_ROOM = "Make room on its disk, or set another state_dir in farm.toml"
 _FILE = "state.json"
 FIRST = "first"
 """A person has chosen this server's files as the first copy of a new mirror. The file is there until it has begun."""
+WRITTEN = "written.json"
+"""The files that the application has written outside its mirror."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,7 +179,7 @@ def forget(folder: Path, *, is_left: bool = False) -> None:
     `is_left`: the module's mirror is still there. Then the state file stays: to end the mirror, farmd needs to know
     whether the module ran.
     """
-    for name in (FIRST,) if is_left else (_FILE, FIRST):
+    for name in (FIRST,) if is_left else (_FILE, FIRST, WRITTEN):
         (folder / name).unlink(missing_ok=True)
 
 

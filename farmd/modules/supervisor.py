@@ -66,6 +66,8 @@ class ModuleSupervisor:
         self.first_mark = folder / memory.FIRST
         self.hand_over: Callable[[], bool] = lambda: False
         """Begins to hand the module over to its other node. Returns False if that node cannot take it now."""
+        self.is_updated: Callable[[], bool] = lambda: False
+        """Whether a package manager updates the application now. That counts as a pause."""
         self.has_begun = False
         """`begin` has ended: the keeper knows whether the application runs, and whether it should run."""
         self.wait_reason = ""
@@ -249,6 +251,13 @@ class ModuleSupervisor:
             self._far = resources
             self._judge()
 
+    def after_update(self, *, is_stopped: bool) -> None:
+        """The package manager has ended. Checks begin anew, as after a start: what they saw meanwhile is no failure."""
+        self.checks.end()
+        self._started = True
+        self._execute(self.machine.order(ModuleAction.RESTART) if is_stopped and self.machine.serves else [])
+        self._end_rest()
+
     def set_at_boot(self, policy: BootPolicy) -> None:
         """Set what the module does at boot on this node. This overrides module.toml until a person changes it."""
         self._file.write(replace(self._file.now, at_boot="" if policy is self.config.boot else policy))
@@ -369,7 +378,7 @@ class ModuleSupervisor:
 
     def _end_rest(self) -> None:
         """Try a failed start again, but not during a pause: a person may be restoring the application's files."""
-        if not self.is_paused:
+        if not (self.is_paused or self.is_updated()):
             self._execute(self.machine.rested())
 
     async def _run(self, row: object, rest_s: float) -> None:
@@ -439,7 +448,7 @@ class ModuleSupervisor:
 
     def _judge(self) -> None:
         """A check has news."""
-        if self.is_paused and self.machine.state in RUNNING:
+        if self.machine.state in RUNNING and (self.is_paused or self.is_updated()):
             self._settle_share()
             return
         due = self._due()

@@ -20,6 +20,7 @@ from farmd.base.errors import (
 )
 from farmd.base.phrases import listed
 from farmd.findings.catalogue.operations import NODE_WITHOUT_PACKAGE, PACKAGE_MISSING, UPGRADE_UNHEALTHY
+from farmd.findings.catalogue.updates import MIRROR_OUTDATED
 from farmd.install import package
 from farmd.install.layout import Kind
 from farmd.model.nodes import SILENT
@@ -35,6 +36,7 @@ _SERVER_S = 600.0
 _POLL_S = 0.5
 _START_S = 60.0
 _ANSWER_S = 30.0
+_RENEWAL_S = 300.0
 _AWAY = (DaemonUnreachable, KernelError, PeerError, TimedOut)
 _DONE, _FAILURES = "done", ("went back", "failed")
 """The codes with which `farmd/install/scripts/upgrade-server` ends. Its state is `CODE` or `CODE: reason`."""
@@ -60,7 +62,25 @@ def upgrade_all(cluster: Clients, files: Sequence[Path], *, force: bool = False)
         yield Progress("away", f"{name} is away and keeps its version: run this again when it is back", name)
     for name, client in clients.items():
         yield from _upgrade_one(client, name, fitting[name], offered[fitting[name]])
+    if not away:
+        yield from _renew_mirrors(clients)
     yield done(f"all servers {f'but {listed(away)} ' if away else ''}run the new version")
+
+
+def _renew_mirrors(clients: Mapping[str, Client]) -> Steps[None]:
+    """Wait while farmd replaces the mirrors' processes (`farmd.daemon.admin.renewal`), and say what it has left."""
+    statuses: dict[str, Mapping[str, Any]] = {}
+
+    def is_over() -> bool:
+        statuses.update({name: client.status().data for name, client in clients.items()})
+        return not any(status.get("renewals") for status in statuses.values())
+
+    what = "the mirrors to run the new version"
+    if not (yield from wait(is_over, _RENEWAL_S, what=what, every_s=_POLL_S)):
+        yield Progress("mirrors", f"farmd is still waiting for {what}: see `farmctl status`", kind="warning")
+    for name, status in statuses.items():
+        for problem in filter(MIRROR_OUTDATED.matches, status["problems"]):
+            yield Progress("mirrors", f"{name}: {problem['text']}. {problem['next_step']}", name, kind="warning")
 
 
 def _upgrade_one(client: Client, name: str, new: package.Package, data: bytes) -> Steps[None]:

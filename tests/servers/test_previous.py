@@ -121,36 +121,31 @@ def test_either_version_changes_the_configuration_of_both_and_orders_the_other(l
         wait_healthy(lab)
 
 
-def test_the_previous_release_upgrades_the_cluster_and_nobody_notices(lab: Lab, package: Path, tmp_path: Path) -> None:
+def test_the_previous_release_upgrades_the_cluster_with_one_switchover(lab: Lab, package: Path, tmp_path: Path) -> None:
+    """The standby's new agent is resynced by the old one, and then takes over from it."""
     lab.server("node1").path("/var/tmp/new.deb").write_bytes(package.read_bytes())
     before = agents(lab)
 
     with committing_clients(lab, tmp_path) as commits, nobody_notices(lab):
         ctl(lab, "node1", "upgrade", "/var/tmp/new.deb")
+        Farm(lab).wait("both agents are new", lambda: not {*before, "0\n"} & {*agents(lab)}, seconds=90)
+        in_order(lab, "node2")
         wait_healthy(lab)
 
-    assert " lost " not in (tmp_path / "ledger").read_text(), "no client lost its connection"
-    assert len({commit.server for commit in commits.seen()}) == 1
-    assert agents(lab) == before
+    assert len({commit.server for commit in commits.seen()}) == 2
     for node in NODES:
         installed = must(lab, node, "dpkg-query", "--showformat=${Version}", "--show", "farmd")
         assert installed == package.name.split("_")[1]
 
 
-def test_agents_of_the_previous_release_hand_over_and_take_over(lab: Lab, tmp_path: Path) -> None:
-    before = agents(lab)
+def test_the_new_agents_take_over_from_each_other(lab: Lab, tmp_path: Path) -> None:
     with committing_clients(lab, tmp_path) as commits:
-        swap_there_and_back(lab, commits)
-        assert agents(lab) == before
-        database.lose_power(lab, "node1")
-        database.wait_state(lab, "node2", "ALONE (Ready)")
+        database.lose_power(lab, "node2")
+        database.wait_state(lab, "node1", "ALONE (Ready)")
         goes_on(lab, commits)
-        database.get_power(lab, "node1")  # Its agent is of this version now, and gets a resync from the old one.
-        in_order(lab, "node2")
-        ctl(lab, "node2", "module", "swap", "db")
+        database.get_power(lab, "node2")
         in_order(lab, "node1")
         ctl(lab, "node1", "mirror", "verify", "db")
-    assert agents(lab)[1] == before[1]
 
 
 def test_the_answers_have_only_gained_keys(lab: Lab, recorded: Path) -> None:
@@ -169,3 +164,15 @@ def test_a_primary_that_goes_back_serves_on_and_can_hand_over(lab: Lab, previous
         assert must(lab, "node1", "psql", "-h", str(VIP), "-U", "postgres", "-Atc", "SELECT 1") == "1\n"
         assert len({commit.server for commit in commits.seen()}) == 1
         swap_there_and_back(lab, commits)
+
+
+def test_this_version_ends_its_upgrade_when_the_agents_are_new(lab: Lab, package: Path, tmp_path: Path) -> None:
+    """node1 has gone back, and gets the package again."""
+    lab.server("node2").path("/var/tmp/new.deb").write_bytes(package.read_bytes())
+    in_order(lab, "node1")
+    before = agents(lab)
+
+    with committing_clients(lab, tmp_path):
+        ctl(lab, "node2", "upgrade", "/var/tmp/new.deb")
+        assert agents(lab)[0] not in (before[0], "0\n")
+        assert database.state(lab, "node2") in database.SERVES

@@ -59,6 +59,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "registers": COMMON | {"cluster.protocol", "mirror.protocol", "mirror.connection"},
     "joining": COMMON | {"client", "host", "revisions"},
     "install": COMMON | {"host"},
+    "install.dpkg_hook": COMMON | {"client", "host", "modules", "mirror.datapath"},
     "operations": COMMON | {"client", "install", "joining", "revisions"},
     "console": COMMON | {"client", "install", "joining"},
     "web": COMMON | {"client", "joining", "revisions", "console"},

@@ -32,8 +32,11 @@ def upgrade(
 ) -> None:
     """Install another version of farmd, server after server.
 
-    No client notices. farmctl checks each server before it upgrades the next server. If a server has a new problem
-    after its upgrade, that server goes back to the old version by itself, and the upgrade ends there. If this command
-    is interrupted, run it again: it skips the servers that have the new version.
+    farmctl checks each server before it upgrades the next server. If a server has a new problem after its upgrade,
+    that server goes back to the old version by itself, and the upgrade ends there. If this command is interrupted, run
+    it again: it skips the servers that have the new version.
+
+    Each module of mode mirror is switched over once, so that its mirror runs the new version; a paused module is not.
+    No other client notices.
     """
     session.follow(upgrade_all(session, packages, force=force))

@@ -128,6 +128,7 @@ def _pair(file: ModuleFile) -> PairConfig:
         directories=tuple(file.directories),
         exclude=tuple(file.exclude),
         works_in=file.works_in,
+        local=tuple(file.local),
         port=file.mirror_port,
         by_itself=file.takeover == "auto",
         default_primary=file.default_primary,
@@ -238,6 +239,7 @@ PAIR_KEYS = (
     "user_ids",
     "group_ids",
     "works_in",
+    "local",
     "mirror_port",
     "takeover",
     "default_primary",
@@ -273,6 +275,10 @@ def _pair_mistakes(file: ModuleFile) -> Iterator[Mistake]:
             if (other := names.setdefault(number, name)) != name:
                 step = "Give one of them another number on one node: farmd could not tell their files apart."
                 yield Mistake((key, name), f"{number} is a number of {other}, too", step)
+    for i, pattern in enumerate(file.local):
+        if not pattern.strip("/.") or "\0" in pattern or ".." in pattern.split("/"):
+            step = 'Write one such as "/srv/cache" or "*.tmp".'
+            yield Mistake(("local", i), f"{pattern[:60]!r} is not a path or a pattern", step)
     if file.image and file.exclude:
         yield Mistake(("exclude",), "nothing can be excluded from an image", 'Remove "exclude" or "image".')
     for i, pattern in enumerate(file.exclude):

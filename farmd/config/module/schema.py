@@ -221,6 +221,7 @@ class ModuleFile(Table):
     user_ids: dict[str, list[OwnerId]] = Field(default={})
     group_ids: dict[str, list[OwnerId]] = Field(default={})
     works_in: str = ""
+    local: Annotated[list[str], Field(max_length=200)] = Field(default=[])
     mirror_port: Annotated[int, Field(ge=1, le=65535)] = MIRROR_PORT
     takeover: Annotated[str, choice(str, TAKEOVERS)] = TAKEOVERS[0]
     default_primary: str = ""

@@ -243,6 +243,8 @@ class PairConfig:
     user_ids: Mapping[str, tuple[int, ...]] = field(default_factory=dict)
     """Owners of its files who have another number on each node, with those numbers (`farmd.base.files.owners`)."""
     group_ids: Mapping[str, tuple[int, ...]] = field(default_factory=dict)
+    local: tuple[str, ...] = ()
+    """What the application writes or reads outside `directories`, and does not need on the other node."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -106,6 +106,7 @@ def _pair(pair: PairConfig) -> dict[str, tuple[object, object]]:
         "image": (str(pair.image_bytes), "0"),
         "user_ids": (dict(pair.user_ids), {}),
         "group_ids": (dict(pair.group_ids), {}),
+        "local": (list(pair.local), []),
         "works_in": (pair.works_in, ""),
         "mirror_port": (pair.port, MIRROR_PORT),
         "takeover": (TAKEOVERS[not pair.by_itself], TAKEOVERS[0]),

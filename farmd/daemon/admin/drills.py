@@ -94,7 +94,7 @@ class Drills(Controller):
             module, first, second, only_standby, by = await self._asked.get()
             self._running = module
             try:
-                await (self._try(module, second, by) if only_standby else self._drill(module, first, second, by))
+                await (self._try if only_standby else self._drill)(module, first, second, by)
             except FarmError as error:
                 states = await self._states(module)
                 now = _said(states)
@@ -172,7 +172,10 @@ class Drills(Controller):
             raise DRILL_NO_ANSWER.error(node=node, trouble=way["trouble"] or f"no answer came within {_ANSWER_S:g} s")
         return way
 
-    async def _try(self, module: str, node: str, by: Caller) -> None:
+    async def _try(self, module: str, primary: str, node: str, by: Caller) -> None:
+        if lacks := await self._standby_lacks(module, primary):  # The application would start, but with other data.
+            self._emit(FAILED, lacks, {"module": module})
+            return
         await self._nodes.call(node, "POST", f"{module_path(module)}/trial", {}, caller=by)
         while True:
             await asyncio.sleep(_TRIAL_POLL_S)
@@ -181,6 +184,13 @@ class Drills(Controller):
                 break
         if node in self._nodes.others:  # A trial on this node has logged its own event.
             self._emit(PASSED if trial["good"] else FAILED, trial["text"], {"module": module})
+
+    async def _standby_lacks(self, module: str, primary: str) -> str:
+        """What the primary finds now that its standby lacks; "" if nothing."""
+        with suppress(FarmError):  # A primary of the previous release does not check that.
+            said = await self._nodes.call(primary, "GET", f"{module_path(module)}/footprint", within_s=_REACH_S)
+            return next((f"{one['text']}. {one['next_step']}" for one in said.data["problems"]), "")
+        return ""
 
     async def _pair(self, module: str) -> tuple[str, str]:
         """The names of the primary and the secondary. Raises Refused unless both are Ready and the module serves."""

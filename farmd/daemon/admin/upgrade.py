@@ -9,6 +9,7 @@ import binascii
 import hashlib
 import platform
 import shutil
+import time
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -114,6 +115,7 @@ class PackageUpgrade(Controller):
             "architecture": platform.machine(),
             "runs": systemd.present() and (await systemd.show(UNIT)).runs,
             "state": self._said("state"),
+            "state_age_s": self._state_age_s(),
             "of_all": record.text.strip(),
             "steps": record.steps,
             "of_all_at": self._progress_changed_at(),
@@ -124,6 +126,12 @@ class PackageUpgrade(Controller):
             return (self._folder / name).read_text(errors="replace").strip()
         except OSError:
             return ""
+
+    def _state_age_s(self) -> int:
+        try:
+            return abs(round(time.time() - (self._folder / "state").stat().st_mtime))
+        except OSError:
+            return 0
 
     def _progress_changed_at(self) -> str:
         try:

@@ -195,7 +195,7 @@ class Mirrors(Controller):
 
     async def step(self) -> StepResult:
         """Begin to look after new mirrors."""
-        for name in self._names():
+        for name in self.names():
             if name not in self._running:
                 work = self._process(name).run(partial(self._is_wanted, name))
                 self._running[name] = asyncio.create_task(work, name=f"mirror {name}")
@@ -206,7 +206,7 @@ class Mirrors(Controller):
 
     async def show(self) -> ControllerStatus:
         """Every mirror of this server, and its problems."""
-        found = await asyncio.gather(*(self.status(name) for name in self._names()))
+        found = await asyncio.gather(*(self.status(name) for name in self.names()))
         found = await asyncio.gather(*(self._outside.added_to(each, self._modules) for each in found))
         stopped = {name for name, module in self._modules.items() if module.is_stopped()}
         found = [with_stopped_module(each) if each["name"] in stopped else each for each in found]
@@ -232,6 +232,11 @@ class Mirrors(Controller):
         await self.update(config)
         await self._start(config.name)
 
+    async def restart(self, name: str) -> None:
+        """Give a secondary a new agent. Raises FarmError."""
+        await self._stop(name, {})
+        await self._start(name)
+
     async def update(self, config: MirrorConfig) -> None:
         """Save `config` if it has changed. A running agent adopts only new addresses and a new arbiter."""
         old = self._config(config.name)
@@ -246,7 +251,7 @@ class Mirrors(Controller):
     def of_modules(self, keys: Path) -> list[str]:
         """Names of the mirrors that were made for modules: their keys are below the folder `keys`."""
         found = []
-        for name in self._names():
+        for name in self.names():
             with suppress(FarmError):  # A mirror.toml with a mistake was not written for a module.
                 found += [name] if str(self._config(name).keys or "").startswith(f"{keys}/") else []
         return found
@@ -274,7 +279,7 @@ class Mirrors(Controller):
         """Everything is checked before anything is written."""
         folder = self._folder / config.name
         check_keys(config)
-        if config.name in self._names():
+        if config.name in self.names():
             save(folder, load(folder))  # Raises, because the mirror exists already.
         if (refused := clash(config, self._folder)) is not None:
             raise refused
@@ -411,6 +416,7 @@ class Mirrors(Controller):
         wanted, process = self._is_wanted(name), self._process(name)
         try:
             told = (await process.ask("status", within_s=within_s))["data"]
+            told.setdefault("outdated", True)  # An agent of the previous release does not say it.
         except DaemonUnreachable:
             told = stopped_status(self.folder(name))
             if wanted:
@@ -424,12 +430,13 @@ class Mirrors(Controller):
         said = {key: self._named(name, told[key]) for key in ("why", "trouble") if told.get(key)}
         return cast(AgentStatus, {**told, **said, "wanted": wanted, "serving": is_serving(told)})
 
-    def _names(self) -> list[str]:
+    def names(self) -> list[str]:
+        """All mirrors of this server."""
         return reader.mirror_names(self._folder)
 
     def _name_in(self, request: Request) -> str:
         name = str(request.path_params["name"])
-        if name not in (names := self._names()):
+        if name not in (names := self.names()):
             has = f"It has {', '.join(names)}" if names else "It has no mirrors: see `farmctl mirror create`"
             raise NO_SUCH_MIRROR.error(mirror=name, remedy=has)
         return name

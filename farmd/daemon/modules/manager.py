@@ -32,6 +32,7 @@ from farmd.daemon.runtime.controller import Controller, ControllerStatus, StepRe
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.filter.control import Filter
+from farmd.findings.catalogue.footprint import DRAIN_WOULD_LOSE_DATA, LOSES_DATA
 from farmd.findings.catalogue.module_commands import (
     MODULE_IS_ELSEWHERE,
     MODULE_IS_STOPPED,
@@ -41,6 +42,7 @@ from farmd.findings.catalogue.module_commands import (
     NOT_A_MIRROR_MODULE,
 )
 from farmd.findings.catalogue.modules import NOT_IN_FORCE
+from farmd.findings.finding import Severity
 from farmd.model.answers import (
     CatalogueData,
     DirectoriesData,
@@ -62,6 +64,8 @@ from farmd.modules.outside import DaemonCalls, EmitWithCause
 from farmd.modules.supervisor import ModuleSupervisor
 from farmd.modules.warming import keep_warm
 
+_DRAIN_CHECK_S = 2.5
+"""Seconds for a check before a drain. Its caller waits twice as long."""
 _AGAIN_S = 5.0
 """Seconds between two attempts to manage a module."""
 _FIRST_S, _FIRST_POLL_S = 4.0, 0.02
@@ -134,13 +138,13 @@ class ModuleManager(Controller):
         self._others = {name: nodes for name, nodes in pairs.items() if name not in self._supervisors}
         self._early = {module.name for module in config.modules if not is_in_force(config, module)}
         """Modules whose VIPs or rules are not in force yet. farmd neither starts nor stops them by itself."""
-        self._mirrors = next((controller for controller in daemon.controllers if isinstance(controller, Mirrors)), None)
+        self.mirrors = next((controller for controller in daemon.controllers if isinstance(controller, Mirrors)), None)
         self._trials: dict[str, StandbyTrial] = {}
         self._pairs = dict(self._join_mirrors(config, engine, nodes, filter_, keys))
         self._former: RemovedMirrors | None = None
-        if self._mirrors is not None:
+        if self.mirrors is not None:
             known, moved = self._pairs.keys(), [one for one in config.modules if one.name in self._others]
-            self._former = RemovedMirrors(self._mirrors, keys, known, config.path, folder, self._emit_about, moved)
+            self._former = RemovedMirrors(self.mirrors, keys, known, config.path, folder, self._emit_about, moved)
         self._lights = {
             name: LightModule(config, supervisor, engine, self._emitter(name))
             for name, supervisor in self._supervisors.items()
@@ -161,12 +165,12 @@ class ModuleManager(Controller):
     ) -> Iterator[tuple[str, MirrorModule]]:
         for name, supervisor in self._supervisors.items():
             mirror = mirror_of(config, supervisor.config, keys)
-            if mirror is not None and self._mirrors is not None:
+            if mirror is not None and self.mirrors is not None:
                 self._trials[name] = StandbyTrial(
-                    supervisor, self._mirrors.folder(name), self._daemon.launcher, self._emitter(name)
+                    supervisor, self.mirrors.folder(name), self._daemon.launcher, self._emitter(name)
                 )
                 emit = self._emitter(name)
-                pair = MirrorModule(config, supervisor, mirror, engine, self._mirrors, nodes, emit, filter_)
+                pair = MirrorModule(config, supervisor, mirror, engine, self.mirrors, nodes, emit, filter_)
                 has_rival = pair.readiness.has_rival if mirror.arbiter == "operator" else None
                 self.shares.add_pair(name, pair.readiness.is_replaced, has_rival)
                 yield name, pair
@@ -180,6 +184,15 @@ class ModuleManager(Controller):
         """Modules that run here, and go to their other node when this one is drained."""
         joined: dict[str, MirrorModule | LightModule] = {**self._pairs, **self._lights}
         return frozenset(name for name, one in joined.items() if one.can_move)
+
+    async def refuse_data_loss(self) -> None:
+        """Raises Refused if a drain of this node would move a module away from some of its data."""
+        for pair in (pair for pair in self._pairs.values() if pair.can_move):
+            if pair.footprint.findings:  # New faults are seen at once, but a repair is not.
+                await pair.footprint.errors(_DRAIN_CHECK_S)
+            for found in pair.findings():
+                if found.kind.severity is Severity.ERROR and any(kind.matches(found) for kind in LOSES_DATA):
+                    raise DRAIN_WOULD_LOSE_DATA.error(node=self._me, cause=found.text, remedy=found.remedy)
 
     def belong_elsewhere(self) -> bool:
         """Whether this server is alone, is primary of no module, and must leave some module to its silent peer."""

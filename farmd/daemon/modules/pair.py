@@ -20,6 +20,7 @@ from farmd.config.mirror.reader import MirrorConfig, load
 from farmd.daemon.mirrors.manager import Mirrors, MirrorsModule
 from farmd.daemon.mirrors.status import disk_advice
 from farmd.daemon.modules.boot import disable_once
+from farmd.daemon.modules.footprint import FootprintMonitor
 from farmd.daemon.modules.layout import MirrorChange
 from farmd.daemon.modules.pair_clients import PairClients
 from farmd.daemon.modules.plan import undecided
@@ -34,6 +35,7 @@ from farmd.daemon.modules.replica import (
     without_register,
 )
 from farmd.daemon.modules.services import ApplicationCheckpoint, StraySweep
+from farmd.daemon.modules.updating import ApplicationUpdate
 from farmd.daemon.network.firewall import firewall_problem
 from farmd.daemon.policy.snapshot import Snapshot
 from farmd.daemon.runtime.controller import Controller, StepResult
@@ -41,6 +43,7 @@ from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.filter.control import Filter
 from farmd.findings.catalogue.directories import IMAGE_NOT_FILLED, NO_ROOM_TO_COPY
+from farmd.findings.catalogue.footprint import STANDBY_LACKS_FILES
 from farmd.findings.catalogue.host import START_FAILED
 from farmd.findings.catalogue.module_commands import (
     MIRROR_UNREACHABLE,
@@ -50,6 +53,7 @@ from farmd.findings.catalogue.module_commands import (
     SWITCHOVER_STANDBY_DRAINED,
     SWITCHOVER_STANDBY_STOPPED,
 )
+from farmd.findings.catalogue.updates import APPLICATION_UPDATING
 from farmd.findings.finding import Finding
 from farmd.findings.legacy import is_about_image
 from farmd.host import datafolders
@@ -84,6 +88,7 @@ _ASK_S = 1.5
 _MANUAL = '{peer} was primary last, and the module has takeover = "manual"'
 _START_AGAIN_S = 2.0
 """Seconds between two attempts."""
+_UPDATED = WaitReason("its package is being updated")
 _STARTS = WaitReason("its mirror is still starting")
 _FAILS = "its mirror does not start"
 """Keep this short: headlines, tables and stories repeat it. The reason goes into the advice, and into an event."""
@@ -128,6 +133,9 @@ class MirrorModule(Controller):
             supervisor.config, mirrors, nodes, self._peer.name, emit, lambda: self._seen.copy.role
         )
         self.clients = PairClients(config, supervisor.config.name, self._peer.name, nodes, filter_, self.is_standby)
+        names = config.me.name, self._peer.name
+        self.footprint = FootprintMonitor(supervisor, nodes, names, lambda: can_hand_over(self._seen), emit)
+        self.update = ApplicationUpdate(supervisor, mirrors.folder(mirror.name), emit)
         self._checkpoint = ApplicationCheckpoint(supervisor.config.services, self.wake)
         self._shall_leave = False
         """A person wants the other node to be primary, and the application has not written everything yet."""
@@ -181,6 +189,9 @@ class MirrorModule(Controller):
         yield from self.change.findings()
         if self.readiness.finding is not None:
             yield self.readiness.finding
+        yield from self.footprint.findings
+        if self.update.manager_pid:
+            yield APPLICATION_UPDATING(module=self._supervisor.config.name, pid=self.update.manager_pid)
         if self._seen.copy.role is CopyRole.PRIMARY and not self._seen.peer_wanted:
             yield self.readiness.unwilling_peer(self._peer_said, is_paused=self._supervisor.is_paused)
         name, pair = self._supervisor.config.name, self._supervisor.config.pair
@@ -238,6 +249,7 @@ class MirrorModule(Controller):
             await self._mirrors.update(self._mirror)
         name = self._supervisor.config.name
         beside = [asyncio.create_task(self.readiness.run(), name=f"readiness of {name}")]
+        beside.append(asyncio.create_task(self.footprint.run(), name=f"footprint of {name}"))
         if self._filter is not None:
             beside.append(asyncio.create_task(self.clients.run(), name=f"clients of {name}"))
         try:
@@ -279,6 +291,8 @@ class MirrorModule(Controller):
             await self.readiness.refuse_unfit_peer(
                 await firewall_problem(self._config, self._supervisor.config, self._peer)
             )
+            for found in await self.footprint.errors():
+                raise STANDBY_LACKS_FILES.error(action=f"switchover of {module}", cause=found.text, remedy=found.remedy)
         self._shall_leave = True
         self.wake()
 
@@ -311,7 +325,9 @@ class MirrorModule(Controller):
         for command in commands:
             match command:
                 case AllowApplication(allowed, at_once):
-                    self._supervisor.allow(allowed and not self.change.holds_application, at_once=at_once)
+                    is_updated = self.update.manager_pid and not self._supervisor.machine.runs
+                    is_held = is_updated or self.change.holds_application
+                    self._supervisor.allow(allowed and not is_held, at_once=at_once)
                 case TellPair(kind, _, cause, refused) as news:
                     data = None if refused is None else {"verb": refused.name.lower()}
                     self._emit_about(kind, news.text, cause, self._takeover_data() if kind == TAKEOVER else data)
@@ -377,6 +393,7 @@ class MirrorModule(Controller):
     async def _observe(self) -> PairSeen:
         in_view, peer_in_view, peer_wanted, drained = False, False, True, frozenset[NodeId]()
         has_clients = peer_has_clients = False
+        await self.update.follow()
         with suppress(FarmError):
             report = await self._engine.report()
             view = report.view
@@ -399,6 +416,8 @@ class MirrorModule(Controller):
         self.peer_has_clients = peer_has_clients
         if peer_has_clients:
             copy = beside_serving_peer(copy, self._peer.name, self._mirror)
+        if self.update.manager_pid and not copy.wait_reason:
+            copy = replace(copy, wait_reason=_UPDATED)
         if copy.peer_serves or copy.role is CopyRole.PRIMARY:
             self._led_s = time.monotonic()
         peer_wanted = peer_wanted and not copy.runs_there
@@ -407,7 +426,8 @@ class MirrorModule(Controller):
 
     async def _exchange_wanted(self, report: EngineReport) -> bool:
         """Say in heartbeats whether the module should run here. Returns the same for the peer; True if unknown."""
-        group, wanted = self._group, self._supervisor.machine.wanted
+        group = self._group
+        wanted = self._supervisor.machine.wanted and (self.is_primary or not self.update.manager_pid)
         if group is None or not self._engine.goes_by_our_config(report):
             return True
         if (report.hindrance(self._config.me.id, group) is Hindrance.NOT_WELL) is wanted:

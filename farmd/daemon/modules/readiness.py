@@ -51,7 +51,6 @@ from farmd.findings.catalogue.modules import (
     STANDBY_LACKS_SERVICE,
     STANDBY_LACKS_USER,
     STANDBY_PORT_TAKEN,
-    STANDBY_SETTINGS_DIFFER,
     STANDBY_USER_DIFFERS,
 )
 from farmd.findings.finding import Finding
@@ -226,10 +225,7 @@ class PairReadiness(Controller):
 
     async def _check_as_secondary(self) -> str:
         """Returns why the application could not start on this server, or ""."""
-        if found := await self._unfit():
-            self._show(found, "could not start on this server: ")
-        else:
-            self._show(found := await self._other_settings(), "might not start on this server: ")
+        self._show(found := await self._unfit(), "could not start on this server: ")
         return found.text if found else ""
 
     async def _check_as_primary(self) -> None:
@@ -263,13 +259,11 @@ class PairReadiness(Controller):
 
     def _not_copied(self) -> Finding:
         """This server has data outside of the mirror."""
-        units = self._config.services
         return (DATA_NOT_MIRRORED if self._needs_links else LINK_NOT_MIRRORED)(
             module=self._config.name,
             folders=self._held,
             standby=self._peer,
-            start=shlex.join(["systemctl", "start", *units]) if units else "",
-            options=" ".join(f"--directory {shlex.quote(one)}" for one in (*self._directories(), *self._held)),
+            options=" ".join(f"--add-directory {shlex.quote(one)}" for one in self._held),
         )
 
     async def _wrong_settings(self) -> Finding | None:
@@ -285,7 +279,7 @@ class PairReadiness(Controller):
         return SETTINGS_INVALID(module=self._config.name, mistakes="; ".join(said.splitlines())) if said else None
 
     async def _outdated(self) -> Finding | None:
-        """Find a service whose program file was replaced. farmd may restart a service in the middle of an update."""
+        """Find a service whose program file was replaced. Not every update restarts it."""
         for unit in self._config.services:
             pid = (await systemd.show(unit)).main_pid
             argv = systemd.unconfined(
@@ -313,14 +307,6 @@ class PairReadiness(Controller):
         pair = self._config.pair
         owner = to_local(pair.user_ids if pair else {}, user_id).get(owner, owner)
         return whose(owner, user, self._peer, works_in=bool(pair and pair.works_in))
-
-    async def _other_settings(self) -> Finding | None:
-        """Which of the application's configuration files differ from the peer's."""
-        if not (mine := await asyncio.to_thread(catalogue.settings_of, self._config.services)):
-            return None
-        theirs = (await self._nodes.call(self._peer, "GET", module_path(self._config.name))).data.get("settings", mine)
-        differ = sorted(path for path in mine.keys() | theirs.keys() if mine.get(path) != theirs.get(path))
-        return STANDBY_SETTINGS_DIFFER(files=differ, primary=self._peer) if differ else None
 
 
 def whose(owner: int, user: str, primary: str, *, works_in: bool) -> Finding | None:

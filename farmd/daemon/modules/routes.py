@@ -10,6 +10,7 @@ from ipaddress import ip_address
 
 from starlette.requests import Request
 
+from farmd.daemon.modules.footprint import InstallationData, installation
 from farmd.daemon.modules.manager import ModuleManager
 from farmd.daemon.modules.owners import ids_here
 from farmd.daemon.runtime.routes import ApiRoute, Query
@@ -21,13 +22,15 @@ from farmd.findings.catalogue.api import (
     NOT_A_STATE,
     NOT_A_VIP,
 )
-from farmd.model.answers import DirectoriesData, ModuleFitnessData, Operation, OutputData, PlanData
+from farmd.findings.catalogue.footprint import STANDBY_LACKS
+from farmd.findings.finding import Severity
+from farmd.model.answers import DirectoriesData, ModuleFitnessData, Operation, OutputData, PlanData, ProblemData
 from farmd.model.callers import AccessRole
 from farmd.model.mirror_change import MirrorChangePlan, OwnerIdsData
 from farmd.model.resources import ResourceState
 from farmd.model.wishes import MirrorWishes, ReadyWishes
 
-ADMIN = AccessRole.ADMIN
+ADMIN, CONTROL = AccessRole.ADMIN, AccessRole.CONTROL
 _SEVERITIES = ("info", "warning", "error")
 
 
@@ -150,9 +153,14 @@ def paths(host: ModuleManager) -> tuple[ApiRoute, ...]:
         ApiRoute("/v1/modules/{module}", "Module", lambda request: host.module(_name(request))),
         ApiRoute("/v1/modules/{module}/clients", "ModuleClients", lambda ask: host.clients(_name(ask)), least=ADMIN),
         ApiRoute("/v1/modules/{module}/fitness", "ModuleFitness", lambda request: _fitness(host, request)),
+        ApiRoute("/v1/modules/{module}/footprint", "ModuleFootprint", lambda ask: _footprint(host, ask), least=CONTROL),
+        ApiRoute(
+            "/v1/modules/{module}/installation", "ModuleInstallation", lambda ask: _installation(host, ask), least=ADMIN
+        ),
+        ApiRoute("/v1/modules/{module}/before-update", "Operation", lambda ask: _before_update(host, ask), "POST"),
         ApiRoute("/v1/modules/{module}/resources", "Operation", set_resource, "POST", is_command=False),
         ApiRoute("/v1/modules/{module}/say", "Operation", say, "POST", is_command=False),
-        ApiRoute("/v1/modules/{module}/{verb}", "Operation", order, "POST", AccessRole.CONTROL),
+        ApiRoute("/v1/modules/{module}/{verb}", "Operation", order, "POST", CONTROL),
     )
 
 
@@ -161,6 +169,27 @@ async def _fitness(host: ModuleManager, request: Request) -> ModuleFitnessData:
     look = pair.readiness.as_standby() if pair.is_standby() else pair.readiness.missing()
     missing, blocked = await asyncio.gather(look, pair.readiness.blocked_mirror())
     return ModuleFitnessData(missing=missing, blocked=blocked)
+
+
+async def _footprint(host: ModuleManager, request: Request) -> dict[str, list[ProblemData]]:
+    """What the standby lacks of this primary's application, checked now."""
+    pair = host.pair(_name(request))
+    await pair.footprint.errors()
+    problems = (one.as_problem() for one in pair.findings() if any(kind.matches(one) for kind in STANDBY_LACKS))
+    return {"problems": [one for one in problems if one["severity"] == Severity.ERROR]}
+
+
+async def _installation(host: ModuleManager, request: Request) -> InstallationData:
+    update = host.pair(name := _name(request)).update
+    return {**await installation(host.supervisors[name].config), "updating": update.is_under_way()}
+
+
+async def _before_update(host: ModuleManager, request: Request) -> Operation:
+    """dpkg is about to update the module's application on this node: switch over, or refuse."""
+    pair = host.pair(name := _name(request))
+    await pair.update.follow()
+    await pair.update.refuse_move(await pair.footprint.standby_installation(), pair.peer)
+    return await host.order(name, "swap", "its package is updated")
 
 
 def _wishes(body: PlanBody) -> ReadyWishes:

@@ -86,7 +86,8 @@ _START_THERE = "Run `farmctl --node {peer} module start {module}`; if farmd does
 PEER_STOPPED = STANDBY_STOPPED.variant(
     severity=Severity.ERROR,
     text="module {module} is stopped on {peer}, so it would not take over",
-    remedy=_START_THERE + ". If failures have stopped it, {peer} tries it again only if the primary is lost",
+    remedy=_START_THERE + ". If failures have stopped it, {peer} tries it again only if the primary is lost. "
+    "If its package is being updated there, wait",
     action="",
 )
 PEER_STOPPED_FOR_RESTORE = PEER_STOPPED.variant(
@@ -142,19 +143,11 @@ STANDBY_LACKS_OWNER = STANDBY_USER_DIFFERS.variant(
     text="its files belong to user {owner} of {primary}, and this server has no such user"
 )
 STANDBY_LACKS_USER = STANDBY_USER_DIFFERS.variant(text="there is no user {user} here")
-STANDBY_SETTINGS_DIFFER = error(
-    "standby-settings-differ",
-    "{files:,} is not as on {primary}",
-    "Give both servers the same settings",
-    runbook="switchover-refused",
-)
 
 DATA_NOT_MIRRORED = error(
     "data-not-mirrored",
     "has data in {folders:,}, and {standby} gets no copy of that data",
-    "On the primary run `farmctl module remove {module}` (the application stops, its data stay)"
-    "{start:?, then `{start}`}, then your `farmctl module add` again with `{options}`. "
-    "If you wrote its module.toml, name these in `directories` instead",
+    "On the primary run `farmctl module change {module} {options}`",
     runbook="switchover-refused",
 )
 LINK_NOT_MIRRORED = DATA_NOT_MIRRORED.variant(severity=Severity.WARNING)

@@ -26,6 +26,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
+from farmd.base import installed_code
 from farmd.base.clock import boot_ns, utc_text
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.durable import sync_folder
@@ -34,7 +35,7 @@ from farmd.config.mirror.reader import MirrorConfig
 from farmd.findings.catalogue.agent import AGENT_STOPPED, ARBITER_FAILED, COMMAND_TIMED_OUT, RESYNC_FAILED
 from farmd.findings.finding import Finding, FindingKind
 from farmd.mirror.connection.peer import MirrorPeer
-from farmd.mirror.datapath import covers
+from farmd.mirror.datapath import covers, package_update
 from farmd.mirror.node.arbitration import arbiters
 from farmd.mirror.node.arbitration.questions import ArbiterQuestions
 from farmd.mirror.node.arbitration.readiness import FailoverCheck
@@ -78,6 +79,7 @@ class Agent:
 
     def __init__(self, config: MirrorConfig, folder: Path, files: AgentFiles) -> None:
         self.config = config
+        self.code_stamp = installed_code.stamp()
         self.folder = folder
         self.files = files
         self.events: deque[dict[str, Any]] = deque(maxlen=200)
@@ -327,7 +329,11 @@ class Agent:
         while True:
             await asyncio.sleep(_WATCH_S)
             if self.core.phase is not MirrorPhase.PRIMARY:  # On a primary, a new cover could hide the mirror's mount.
+                if package_update.manager(self.folder):
+                    continue
                 with contextlib.suppress(FarmError, OSError):
+                    for path in self.config.paths:  # The package manager was killed.
+                        package_update.drop_scratch(path)
                     for path in covers.renew_writable_covers(self.config, self.folder):
                         text = f"somebody made the cover of {path} writable; what was written there is not in the copy"
                         self.publish_event(do.PublishEvent(do.MirrorEventType.MOUNTED_AGAIN, text, {"path": path}))

@@ -12,6 +12,7 @@ from contextlib import suppress
 from dataclasses import asdict, replace
 from typing import Any, cast
 
+from farmd.base import installed_code
 from farmd.base.clock import utc_of_s
 from farmd.findings.catalogue.agent import (
     DATA_PATH_HANGS,
@@ -116,6 +117,7 @@ async def agent_status(agent: Agent) -> AgentStatus:
         "copies": {each.path: str(copy_path(agent.folder, each)) for each in config.directories},
         "set_aside": agent.own_files.places,
         "mounted": _mounted(agent) if is_primary else {},
+        "outdated": agent.code_stamp != installed_code.stamp(),
         "data_path_pid": agent.primary.data_path_pid,
         "engine_pid": agent.primary.data_path_pid,
         "events": list(agent.events)[-10:],

@@ -172,6 +172,7 @@ class SimAgent(agent.Agent):
     """The shipped agent without its loop, and without the parts that touch files."""
 
     def __init__(self, server: Server) -> None:
+        self.code_stamp = (0, 0)
         self.server, self.process = server, server.spawn()
         self.config, self.folder = server.mirror, Path("mirror")
         self.events, self.on_event = deque(maxlen=1), lambda _: None

@@ -148,7 +148,7 @@ class _Mirrors(Mirrors):
     async def ensure(self, config: MirrorConfig) -> None:
         may_fail()
 
-    def _names(self) -> list[str]:
+    def names(self) -> list[str]:
         return [NAME]
 
     def _config(self, name: str) -> MirrorConfig:

@@ -13,9 +13,11 @@ from farmd.base import waiting
 from farmd.base.files.writer import PatientWriter
 from farmd.checks import watch
 from farmd.daemon.membership import third_vote
+from farmd.daemon.modules.footprint import FootprintMonitor
 from farmd.daemon.modules.readiness import PairReadiness
 from farmd.daemon.network import firewall
 from farmd.daemon.runtime import process
+from farmd.daemon.runtime.controller import StepResult
 from farmd.host import systemd
 from farmd.host.cgroups import ControlGroup
 from farmd.mirror.connection.keys import Keys
@@ -35,6 +37,10 @@ _monotonic = time.monotonic
 def _now_s() -> float:
     loop = asyncio._get_running_loop()
     return _monotonic() if loop is None else loop.time()
+
+
+async def _no_findings(_: FootprintMonitor) -> StepResult:
+    return StepResult()
 
 
 async def _nothing(*_: object) -> None:
@@ -90,6 +96,8 @@ def surroundings(rng: random.Random) -> list[Patch]:
         (ScriptRunner, "has", lambda *_: False),
         (catalogue, "checkpoint_script", lambda _: ""),
         (catalogue, "is_database", lambda _: False),
+        (FootprintMonitor, "run", _nothing),
+        (FootprintMonitor, "step", _no_findings),
         (PairReadiness, "run", _nothing),
         (PairReadiness, "_check", _nothing),
         (firewall, "refusal", _nothing),

@@ -73,7 +73,7 @@ def test_a_database_that_answers_its_own_server_only_is_opened_or_refused(monkey
     """1. Its check asks at the VIP, where nobody answers. 2. It would be stopped for good on both servers."""
     group = SimpleNamespace(cgroup=7, address=ip_address("127.0.0.1"), port=5433, protocol="tcp")
     monkeypatch.setattr(catalogue, "listeners", lambda *_: [group])
-    monkeypatch.setattr(catalogue, "_groups", lambda _: {7})
+    monkeypatch.setattr(catalogue, "paths_by_id", lambda _: {7})
     state = systemd.UnitState("loaded", "active", "running", 0, "success", 0, 0)
     entries = {entry.name: entry for entry in catalogue.entries()}
 
@@ -91,7 +91,7 @@ def test_mysql_on_loopback_is_refused_if_its_unit_takes_no_options(monkeypatch: 
     places = {3306: "127.0.0.1", 33060: "::"}
     found = [SimpleNamespace(cgroup=7, address=ip_address(places[port]), port=port, protocol="tcp") for port in places]
     monkeypatch.setattr(catalogue, "listeners", lambda *_: found)
-    monkeypatch.setattr(catalogue, "_groups", lambda _: {7})
+    monkeypatch.setattr(catalogue, "paths_by_id", lambda _: {7})
     monkeypatch.setattr(datafolders, "ask", AsyncMock(return_value=["/srv/data"]))
     wanted = ReadyWishes("192.0.2.100", "mysql", (), "node2", ("/srv/data",))
 

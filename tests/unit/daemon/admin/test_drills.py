@@ -42,6 +42,8 @@ class ClusterOfThree:
         assert method == "GET" or caller.name.startswith("a drill by "), "stories name who gave the order"
         if path == "/v1/modules/db":
             return Answer({"serving": self.serving and self.states[node] == "PRIM"}, node, "", (), {})
+        if path == "/v1/modules/db/footprint":
+            return Answer({"problems": []}, node, "", (), {})
         if path == "/v1/status":
             return Answer({"problems": self.problems[node]}, node, "", (), {})
         if node == self.refuses:

@@ -29,7 +29,7 @@ from farmd.daemon.modules.shares import owner_weights
 from farmd.daemon.network import firewall
 from farmd.daemon.runtime.controller import ControllerStatus
 from farmd.findings.catalogue.directories import NO_ROOM_TO_COPY
-from farmd.findings.catalogue.modules import STANDBY_SETTINGS_DIFFER
+from farmd.findings.catalogue.modules import STANDBY_PORT_TAKEN
 from farmd.host.net.sockets import Connection, SocketState
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
@@ -120,9 +120,11 @@ def test_a_mirror_that_answers_late_is_not_taken_for_one_that_has_ended() -> Non
 def module_with(
     mirrors: FakeAgent, keeper: MagicMock, engine: AsyncMock, nodes: AsyncMock | None = None
 ) -> MirrorModule:
-    keeper.stop_strays = AsyncMock()
+    keeper.stop_strays, mirrors.folder = AsyncMock(), lambda _: Path("/nonexistent")
     keeper.config.name, keeper.config.pair.nodes = "heavy", ("node1", "node2")
-    return MirrorModule(farms.config(), keeper, MagicMock(), engine, mirrors, nodes or AsyncMock(), MagicMock(), None)
+    module = MirrorModule(farms.config(), keeper, MagicMock(), engine, mirrors, nodes or AsyncMock(), MagicMock(), None)
+    module.footprint = AsyncMock(findings=[], errors=AsyncMock(return_value=[]))
+    return module
 
 
 _TOLD = [(Hindrance.NONE, Hindrance.NOT_WELL), (Hindrance.NOT_WELL, Hindrance.NONE)]
@@ -577,7 +579,7 @@ def test_a_node_that_asks_for_a_handover_gives_a_cause_so_that_it_is_no_order() 
     assert daemon.emit.call_args.args[2] == {"module": "heavy", "cause": "node2 was not in the farm"}
 
 
-@pytest.mark.parametrize("reason", ["a firewall may drop clients, too", "my.cnf is not as on node1"])
+@pytest.mark.parametrize("reason", ["a firewall may drop clients, too", "another program listens on port 3306"])
 def test_a_swap_is_refused_only_while_the_standby_could_not_serve(monkeypatch: pytest.MonkeyPatch, reason: str) -> None:
     mirrors, keeper = FakeAgent(), MagicMock()
     mirrors.status.return_value = STATUS | {"role": "primary", "in_sync": True, "why": ""}
@@ -590,7 +592,7 @@ def test_a_swap_is_refused_only_while_the_standby_could_not_serve(monkeypatch: p
 
     def set_fault(fault: str) -> None:
         knock = TimeoutError() if "firewall" in fault else ConnectionRefusedError()
-        wrong = STANDBY_SETTINGS_DIFFER(files=["my.cnf"], primary="node1") if "my.cnf" in fault else None
+        wrong = STANDBY_PORT_TAKEN(port=3306) if "program" in fault else None
         monkeypatch.setattr(firewall, "refusal", AsyncMock(return_value=knock))
         monkeypatch.setattr(standby.readiness, "_unfit", AsyncMock(return_value=wrong))
 
@@ -629,7 +631,7 @@ def test_a_module_that_is_stopped_on_both_servers_needs_a_start_and_no_promotion
     mirrors = FakeAgent()
     module = module_with(mirrors, MagicMock(), AsyncMock())
     module._peer_said, name, why = there, module._mirror.name, f"nobody is primary; {advice}"
-    mirrors._names = lambda: [name]
+    mirrors.names = lambda: [name]
     mirrors.status.return_value = STATUS | {"name": name, "wanted": True, "serving": False, "why": why}
 
     shown = asyncio.run(mirrors.show())

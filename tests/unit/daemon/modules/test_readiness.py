@@ -27,8 +27,6 @@ from farmd.model.rules import Protocol
 from farmd.modules import catalogue
 from farmd.modules.takeover import CopyRole
 
-MARIADB = next(entry for entry in catalogue.entries() if entry.name == "mariadb")
-
 
 @pytest.mark.parametrize(
     ("owner", "user", "works_in", "wrong"),
@@ -64,10 +62,7 @@ def test_each_server_looks_at_its_own_part(tmp_path: Path, monkeypatch: pytest.M
     mirrors: Any = SimpleNamespace(
         status=AsyncMock(return_value={"copies": {"/srv/db": os.path.realpath("/etc/passwd")}})
     )
-    settings = replace(MARIADB, settings_files=(f"{tmp_path}/*.cnf",))
-    monkeypatch.setattr(catalogue, "entries", lambda: [settings])
-    theirs: dict[str, str] = {}
-    nodes: Any = SimpleNamespace(call=AsyncMock(return_value=SimpleNamespace(data={"settings": theirs})))
+    nodes = AsyncMock()
     told: list[str] = []
 
     fitness = PairReadiness(config, mirrors, nodes, "node2", lambda _, text, *__: told.append(text))
@@ -89,11 +84,7 @@ def test_each_server_looks_at_its_own_part(tmp_path: Path, monkeypatch: pytest.M
         fitness._config = replace(config, rules=(rule,))
         assert look(CopyRole.SECONDARY).endswith(f": another program listens on port {port}/tcp")
     assert look(CopyRole.SECONDARY) == ""
-    (tmp_path / "my.cnf").write_text("datadir=/data")
-    assert look(CopyRole.SECONDARY).endswith(f"{tmp_path}/my.cnf is not as on node2")
-    theirs |= catalogue.settings_of(config.services)
-    assert look(CopyRole.SECONDARY) == ""
-    assert len(told) == 4, "nothing is told twice"
+    assert len(told) == 3, "nothing is told twice"
 
 
 def test_a_database_that_runs_on_after_an_update_is_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -153,7 +144,7 @@ def test_data_outside_of_the_mirror_are_an_error_and_keep_the_module_where_they_
     assert fitness.finding is not None
     assert fitness.finding.kind.severity == "error"
     assert "harmless" not in fitness.finding.text
-    step = f"`--directory {tmp_path}/data --directory {tmp_path}/ts`" if has_data else "`farmctl switchover db`"
+    step = f"change db --add-directory {tmp_path}/ts`" if has_data else "`farmctl switchover db`"
     assert step in fitness.finding.remedy
 
     share = PairReadiness(replace(config, pair=replace(pair, works_in="")), AsyncMock(), nodes, "node2", Mock())

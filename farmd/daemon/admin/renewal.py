@@ -1,0 +1,126 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Replaces the mirrors' processes after an upgrade of farmd.
+
+A standby's agent is restarted, which no client notices. A primary's data path holds the application's open files, so
+its module is switched over first; it is then a standby. That disconnects clients, so it happens only right after
+`farmctl upgrade`. farmd does all this, not farmctl: the farmctl that runs an upgrade is the old one.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from contextlib import suppress
+from enum import Enum, auto
+from typing import Any
+
+from farmd.base.errors import FarmError, Refused
+from farmd.daemon.mirrors.manager import Mirrors
+from farmd.daemon.modules.manager import ModuleManager
+from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
+from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.findings.catalogue.updates import MIRROR_OUTDATED
+from farmd.model.agent_status import AgentStatus
+
+_AFTER_UPGRADE_S = 900.0
+"""For this long after `farmctl upgrade` has ended on one of its two nodes, a module may be switched over."""
+_IDLE_S = 30.0
+
+
+class RenewalStep(Enum):
+    """What to do about an agent that runs old code."""
+
+    RESTART = auto()
+    SWITCH_OVER = auto()
+    WAIT = auto()
+    """One of the two will be possible soon."""
+    LEAVE = auto()
+    """It needs a person, or the other node."""
+
+
+def standby_step(agent: AgentStatus, *, is_upgrading: bool) -> RenewalStep:
+    """`is_upgrading`: this node may still go back to the old version."""
+    if not agent["peer"].get("connected"):
+        return RenewalStep.LEAVE
+    is_free = agent["role"] == "secondary" and not agent.get("job") and not is_upgrading
+    return RenewalStep.RESTART if is_free else RenewalStep.WAIT
+
+
+def primary_step(
+    here: Mapping[str, Any], there: Mapping[str, Any], standby: Mapping[str, Any], *, can_move: bool
+) -> RenewalStep:
+    """`here` and `there` are the two nodes' answers at /v1/upgrade, and `standby` is the other agent's status."""
+    if here["runs"] or there.get("runs"):
+        return RenewalStep.WAIT
+    ages_s = [one.get("state_age_s", math.inf) for one in (here, there) if one["state"] == "done"]
+    if min(ages_s, default=math.inf) > _AFTER_UPGRADE_S:
+        return RenewalStep.LEAVE
+    has_other_package = any(here[key] != there.get(key) for key in ("kind", "architecture"))
+    is_same = here["version"] == there["version"] and (has_other_package or here["files"] == there.get("files"))
+    is_ready = is_same and standby.get("outdated") is False
+    return RenewalStep.SWITCH_OVER if is_ready and can_move else RenewalStep.WAIT
+
+
+class MirrorRenewal(Controller):
+    """Its data name the mirrors that it is still working on. An upgrade restarts farmd, so it can end for good."""
+
+    name = "renewals"
+    every_s = 2.0
+
+    def __init__(self, me: str, mirrors: Mirrors, modules: ModuleManager, nodes: ClusterNodes, emit: EmitEvent) -> None:
+        super().__init__(emit)
+        self._me, self._mirrors, self._modules, self._nodes = me, mirrors, modules, nodes
+        self._restarted: set[str] = set()
+        """Mirrors that are not in sync again yet."""
+        self._moved: dict[str, RenewalStep] = {}
+        """What follows for each module that was told to move. Each is told once."""
+
+    async def step(self) -> StepResult:
+        """Take the next step for each mirror."""
+        steps = {}
+        for name in self._mirrors.names():
+            agent = await self._mirrors.status(name)
+            if agent.get("in_sync"):
+                self._restarted.discard(name)
+            if agent.get("outdated"):
+                steps[name] = await self._renew(name, agent)
+            elif agent["role"] == "silent" or name in self._restarted:
+                steps[name] = RenewalStep.WAIT
+        busy = [{"mirror": name} for name, step in steps.items() if step is not RenewalStep.LEAVE]
+        left = [MIRROR_OUTDATED(mirror=name) for name, step in steps.items() if step is RenewalStep.LEAVE]
+        return StepResult(left, busy, None if busy else _IDLE_S if left else UNTIL_WOKEN)
+
+    async def _renew(self, name: str, agent: AgentStatus) -> RenewalStep:
+        if agent["role"] == "primary":
+            return await self._move(name)
+        step = standby_step(agent, is_upgrading=(await self._get(self._me, "/v1/upgrade"))["runs"])
+        if step is RenewalStep.RESTART:
+            self._emit("mirror.renewed", f"{name} is restarted, to run the upgraded farmd", {"mirror": name})
+            self._restarted.add(name)
+            await self._mirrors.restart(name)
+        return step
+
+    async def _move(self, name: str) -> RenewalStep:
+        supervisor = self._modules.supervisors.get(name)
+        if not (supervisor and supervisor.config.pair and supervisor.config.pair.by_itself) or supervisor.is_paused:
+            return RenewalStep.LEAVE
+        if name in self._moved:
+            return self._moved[name]
+        pair, step = self._modules.pair(name), RenewalStep.LEAVE
+        here = await self._get(self._me, "/v1/upgrade")
+        with suppress(FarmError):
+            there = await self._get(pair.peer, "/v1/upgrade")
+            standby = await self._get(pair.peer, f"/v1/mirrors/{name}")
+            step = primary_step(here, there, standby, can_move=pair.can_move)
+        if step is RenewalStep.SWITCH_OVER:
+            self._moved[name] = RenewalStep.LEAVE
+            try:
+                await self._modules.order(name, "swap", "its mirror has to run the upgraded farmd")
+                self._moved[name] = RenewalStep.WAIT
+            except Refused as error:
+                self._emit("module.refused", f"{name} cannot move for the upgrade: {error.cause}", {"module": name})
+        return step
+
+    async def _get(self, node: str, path: str) -> Mapping[str, Any]:
+        data: Mapping[str, Any] = (await self._nodes.call(node, "GET", path)).data
+        return data

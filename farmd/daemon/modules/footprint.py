@@ -1,0 +1,321 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Whether the standby has all that a running application depends on: its *footprint*.
+
+The primary checks that the module's own processes answer at its ports, that the files which they write are mirrored or
+declared local, and that the standby has the same settings and packages.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import shlex
+import time
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import asdict
+from fnmatch import fnmatch
+from pathlib import Path, PurePath
+from typing import NotRequired, TypedDict, cast
+
+from farmd.base.errors import FarmError
+from farmd.client import module_path
+from farmd.config.mirror.reader import overlap
+from farmd.config.module.values import ModuleConfig
+from farmd.daemon.runtime.controller import Controller, StepResult
+from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.daemon.runtime.state_file import StateFile
+from farmd.findings.catalogue.footprint import (
+    FOREIGN_LISTENER,
+    STANDBY_SETTINGS_DIFFER,
+    STANDBY_VERSION_DIFFERS,
+    WRITES_NOT_MIRRORED,
+)
+from farmd.findings.finding import Finding, Severity
+from farmd.host import cgroups, command, datafolders, dpkg, settings_files, systemd, writes
+from farmd.host.net.listeners import listeners
+from farmd.host.writes import WriteScope, WrittenFile
+from farmd.modules import catalogue, memory
+from farmd.modules.outside import EmitWithCause
+from farmd.modules.supervisor import ModuleSupervisor
+
+_AGAIN_S, _MENDED_S = 300.0, 30.0
+"""Seconds between two full checks if nothing is seen to change; shorter while a problem is open."""
+_ASK_S = 10.0
+_MOST_FOLDERS, _FILES_PER_FOLDER, _MOST_SHOWN = 50, 4, 5
+_ROOT_GROUP_ID = 1
+_PROXIES = ("/init.scope", "*/docker.service", "*/containerd.service", "*/libpod-*", "*/docker-*")
+"""Control groups that listen for a service: systemd's socket units, and container engines."""
+
+
+class InstallationData(TypedDict):
+    """kind ModuleInstallation: what a node has of a module outside its mirror."""
+
+    settings: dict[str, str]  # A digest for each file.
+    packages: dict[str, str]  # The version of each.
+    updating: NotRequired[bool]  # A package manager works on them now.
+
+
+class FootprintMonitor(Controller):
+    """Checks one module while its application runs on this node."""
+
+    every_s = 3.0
+    tolerates = (FarmError, OSError)
+
+    def __init__(
+        self,
+        supervisor: ModuleSupervisor,
+        nodes: ClusterNodes,
+        names: tuple[str, str],
+        has_standby: Callable[[], bool],
+        emit: EmitWithCause,
+    ) -> None:
+        """`names` are those of this node and of the other one. `has_standby`: that one could take over now."""
+        super().__init__(lambda kind, text, data=None: emit(kind, f"would not fail over whole: {text}", text, data))
+        self.name = f"footprint of {supervisor.config.name}"
+        self._supervisor, self._config, self._nodes = supervisor, supervisor.config, nodes
+        self._me, self._peer = names
+        self._has_standby = has_standby
+        self._written = WrittenFiles(supervisor.first_mark.with_name(memory.WRITTEN), emit)
+        self._here: list[Finding] = []
+        self._there: list[Finding] = []
+        self._seen: object = None
+        """What was cheap to see at the last full check. A change calls for another one."""
+        self._due_s = 0.0
+        self._polling = asyncio.Lock()
+
+    async def run(self) -> None:
+        """Take steps until cancelled."""
+        try:
+            await super().run()
+        finally:
+            self._written.stop()
+
+    async def poll(self) -> float:
+        """`errors` polls too."""
+        async with self._polling:
+            return await super().poll()
+
+    async def errors(self, within_s: float = _ASK_S) -> list[Finding]:
+        """Check everything now. If that takes long the last check counts: a disk that hangs is a reason to move."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(within_s), self._polling:
+                self._due_s = 0.0
+                await super().poll()
+        return [one for one in self.findings if one.kind.severity is Severity.ERROR]
+
+    async def step(self) -> StepResult:
+        """Check everything if something has changed, or if that is due."""
+        if not self._supervisor.machine.serves:
+            self._written.stop()
+            self._seen, self._here, self._there = None, [], []
+            return StepResult()
+        ports = _listening(self._config)
+        seen = (self._supervisor.since, self._has_standby(), ports)
+        is_due = seen != self._seen or time.monotonic() >= self._due_s
+        if is_due:
+            self._seen, self._due_s = seen, time.monotonic() + _MENDED_S
+        if is_due or self._written.has_news:
+            self._written.has_news = False
+            self._here = await self._check_here(ports)
+        if is_due:
+            self._there = await self._differences()
+            if not self.findings:
+                self._due_s = time.monotonic() + _AGAIN_S
+        elif self.findings:
+            self._due_s = min(self._due_s, time.monotonic() + _MENDED_S)
+        return StepResult(self.findings)
+
+    @property
+    def findings(self) -> list[Finding]:
+        """What the last checks have found, the gravest first."""
+        return [*self._here, *self._there]
+
+    async def standby_installation(self) -> InstallationData | None:
+        """What the other node has; None if it does not say, as one of the previous release does not."""
+        with suppress(FarmError):
+            path = f"{module_path(self._config.name)}/installation"
+            return cast(InstallationData, (await self._nodes.call(self._peer, "GET", path, within_s=_ASK_S)).data)
+        return None
+
+    async def _check_here(self, ports: dict[int, str]) -> list[Finding]:
+        config, about = self._config, {"module": self._config.name, "standby": self._peer}
+        groups = [(await systemd.show(unit)).cgroup for unit in config.units]
+        groups.append(f"/{self._supervisor.scripts.group.path.relative_to(cgroups.mount())}")
+        scope = scope_of(config, [group for group in groups if group])
+        self._written.watch(scope, self._supervisor.since)
+        files = await self._written.current(scope)
+        found = [unmirrored(files, config.pair.directories if config.pair else (), **about)] if files else []
+        # A module of scripts may start any unit, so nobody knows which processes are its own.
+        if config.services and config.strict_scripts:
+            strangers = await asyncio.to_thread(foreign_groups, ports.keys(), scope.groups)
+            found += [FOREIGN_LISTENER(port=ports[number], program=name, **about) for number, name in strangers.items()]
+        return found
+
+    async def _differences(self) -> list[Finding]:
+        if not self._has_standby():
+            return []
+        ours, theirs = await asyncio.gather(installation(self._config), self.standby_installation())
+        if theirs is None or theirs.get("updating"):
+            return []
+        return compared(ours, theirs, self._config.name, self._me, self._peer)
+
+
+class WrittenFiles:
+    """The files that a module has written outside its mirror: the latest few of each folder."""
+
+    def __init__(self, file: Path, emit: EmitWithCause) -> None:
+        self.has_news = False
+        """A file was written in a folder that `current` has not reported."""
+        self._reported: set[str] = set()
+        self._file: StateFile[list[WrittenFile]] = StateFile(file, [], _decode)
+        self._saved = self._file.read()
+        self._by_folder: dict[str, dict[str, int]] = {}
+        for path, inode in self._saved:
+            self._note(path, inode)
+        self._emit = emit
+        self._watching: asyncio.Task[None] | None = None
+        self._watched: tuple[WriteScope, str] | None = None
+        self._has_complained = False
+
+    def watch(self, scope: WriteScope, since: str) -> None:
+        """Watch the application that was started at `since`. Each start may have mounts of its own."""
+        if self._watching is None or self._watching.done() or self._watched != (scope, since):
+            self.stop()
+            self._watched, self._watching = (scope, since), asyncio.create_task(self._watch(scope), name="writes")
+
+    def stop(self) -> None:
+        """End the watch. What it has found stays."""
+        if self._watching is not None:
+            self._watching.cancel()
+            self._watching = None
+
+    async def current(self, scope: WriteScope) -> list[str]:
+        """Forget the files that are gone, mirrored or local by now, add those that are open, and return all."""
+        known = self._all()
+        files = await writes.ask_look(scope, known)
+        meanwhile = [one for one in self._all() if one not in known]
+        self._by_folder.clear()
+        self._reported = {os.path.dirname(path) for path, _ in files}
+        self.has_news = any(os.path.dirname(path) not in self._reported for path, _ in meanwhile)
+        for path, inode in (*files, *meanwhile):
+            self._note(path, inode)
+        if self._all() != self._saved:
+            self._saved = self._all()
+            self._file.try_write(self._saved)
+        return [path for path, _ in files]
+
+    def _all(self) -> list[WrittenFile]:
+        return [one for files in self._by_folder.values() for one in files.items()]
+
+    def _note(self, path: str, inode: int) -> None:
+        folder = os.path.dirname(path)
+        files = self._by_folder[folder] = self._by_folder.pop(folder, {})
+        files[path] = inode
+        if len(files) > _FILES_PER_FOLDER:
+            del files[list(files)[1]]  # The oldest stays: it has lasted, and newer ones may be temporary.
+        if len(self._by_folder) > _MOST_FOLDERS:
+            del self._by_folder[list(self._by_folder)[_MOST_FOLDERS // 2]]
+
+    async def _watch(self, scope: WriteScope) -> None:
+        argv, pipe = writes.as_root(writes.__name__, "watch", json.dumps(asdict(scope))), asyncio.subprocess.PIPE
+        with suppress(OSError):  # The next check tries again.
+            process = await asyncio.create_subprocess_exec(*argv, stdin=pipe, stdout=pipe, stderr=pipe)
+            assert process.stdout is not None
+            assert process.stderr is not None
+            try:
+                async for line in process.stdout:
+                    if file := json.loads(line):
+                        self._note(*file)
+                        self.has_news |= os.path.dirname(file[0]) not in self._reported
+                if (
+                    cause := (await process.stderr.read()).decode(errors="replace").strip()
+                ) and not self._has_complained:
+                    self._has_complained = True
+                    self._emit("module.unwatched", f"is checked only for files that stay open: fanotify says: {cause}")
+            finally:
+                command.cut_off(process)  # The program ends with its input.
+
+
+def _decode(text: str) -> list[WrittenFile]:
+    return [(str(path), int(inode)) for path, inode in json.loads(text)]
+
+
+def scope_of(config: ModuleConfig, groups: Sequence[str] = ()) -> WriteScope:
+    """Which files of the module need no other care."""
+    assert config.pair is not None
+    of_templates = [one for unit in config.units for entry in catalogue.entries_for(unit) for one in entry.local]
+    local = [*config.pair.local, *of_templates, *writes.ALWAYS_LOCAL]
+    return WriteScope(list(groups), list(config.pair.directories), local)
+
+
+async def installation(config: ModuleConfig) -> InstallationData:
+    """The module's settings and packages on this node, whether it runs or not. Raises FarmError."""
+    scope = scope_of(config)
+    patterns = [one for unit in config.services for one in await _settings_places(unit, scope.mirrored)]
+    settings = await writes.ask(settings_files.__name__, json.dumps(asdict(scope)), *patterns) if patterns else {}
+    return InstallationData(
+        settings=settings, packages=await dpkg.versions(await dpkg.packages_of(config.services, ()))
+    )
+
+
+async def _settings_places(unit: str, mirrored: Sequence[str]) -> list[str]:
+    """What the unit names below /etc, and what its template lists; without such a list, its own folder there."""
+    named = await systemd.properties(unit, "FragmentPath", "DropInPaths", "EnvironmentFiles", "ExecStart")
+    listed = [one for entry in catalogue.entries_for(unit) for one in entry.settings_files]
+    folder = settings_files.own_folder(unit)
+    is_own = folder and not listed and not any(overlap(folder, one) for one in mirrored)
+    return [*settings_files.named_in(named), *listed, *([folder] if is_own else [])]
+
+
+def compared(ours: InstallationData, theirs: InstallationData, module: str, me: str, peer: str) -> list[Finding]:
+    """How the standby differs. A package that only one node has may be another major version that nothing uses."""
+    here, there = ours["settings"], theirs["settings"]
+    found = []
+    if files := sorted(path for path in here.keys() | there.keys() if here.get(path) != there.get(path)):
+        found.append(STANDBY_SETTINGS_DIFFER(module=module, files=files[:_MOST_SHOWN], primary=me, standby=peer))
+    if packages := sorted(name for name, one in ours["packages"].items() if theirs["packages"].get(name, one) != one):
+        found.append(STANDBY_VERSION_DIFFERS(module=module, packages=packages, standby=peer))
+    return found
+
+
+def unmirrored(files: Iterable[str], mirrored: Sequence[str], **about: str) -> Finding:
+    """The finding for `files`. It names a file itself if its folder is everybody's, or holds a mirrored one."""
+    places: dict[str, str] = {}
+    for file in sorted(files, key=lambda one: (one.count("/"), one)):
+        if not any(map(PurePath(file).is_relative_to, places)):
+            folder = os.path.dirname(file)
+            is_shared = folder in datafolders.SHARED or any(PurePath(one).is_relative_to(folder) for one in mirrored)
+            places[file if is_shared else folder] = file
+    shown = list(places.items())[:_MOST_SHOWN]
+    return WRITES_NOT_MIRRORED(
+        files=[file for _, file in shown],
+        options=" ".join(f"--add-directory {shlex.quote(place)}" for place, file in shown if place != file),
+        local=[json.dumps(place) for place, _ in shown],
+        **about,
+    )
+
+
+def _listening(config: ModuleConfig) -> dict[int, str]:
+    """For each control group that listens at one of the module's ports, by its id: that port.
+
+    Ranges are left out, as other programs get their ephemeral ports from them.
+    """
+    rules = [rule for rule in config.rules if len(rule.ports) == 1]
+    return {
+        one.cgroup: f"{one.port}/{one.protocol}"
+        for one in listeners(*{rule.protocol for rule in rules})
+        if any(one.takes(rule.protocol, rule.vip, rule.ports) for rule in rules)
+    }
+
+
+def foreign_groups(ids: Iterable[int], own: Sequence[str]) -> dict[int, str]:
+    """The names of those control groups that are not at or below `own`, and do not listen for another program."""
+    unknown = {one for one in ids if one > _ROOT_GROUP_ID} - cgroups.paths_by_id(own).keys()
+    paths = cgroups.paths_by_id(["/"]) if unknown else {}
+    return {
+        one: PurePath(paths.get(one, "")).name or "another program"
+        for one in unknown
+        if not any(fnmatch(paths.get(one, ""), proxy) for proxy in _PROXIES)
+    }

@@ -1,0 +1,55 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Findings about what an application has on its primary and lacks on its standby."""
+
+from farmd.findings.catalogue.modules import DATA_NOT_MIRRORED
+from farmd.findings.finding import error, refusal, warning
+
+_LOCAL = "with `farmctl module edit {module}`"
+
+WRITES_NOT_MIRRORED = error(
+    "writes-not-mirrored",
+    "module {module} has written {files:,}, and {standby} gets no copy",
+    "{options:?If it needs that after a failover, run `farmctl module change {module} {options}` on the primary. }"
+    "If {standby} can do without, add {local:,} to `local` "
+    + _LOCAL
+    + ". If it writes there no more, delete the files",
+    runbook="switchover-refused",
+    logged_as="module.unfit",
+    varying=("files",),
+    caused_by=(DATA_NOT_MIRRORED,),
+)
+FOREIGN_LISTENER = error(
+    "foreign-listener",
+    "module {module} does not answer at its port {port}: {program} does, and {standby} may get no copy of its data",
+    "Stop {program}, or add it to `services` "
+    + _LOCAL
+    + ". After a major upgrade, see `farmctl help update-application`",
+    runbook="switchover-refused",
+    logged_as="module.unfit",
+)
+STANDBY_SETTINGS_DIFFER = error(
+    "standby-settings-differ",
+    "module {module} would run with other settings on {standby}: {files:,} is not as on {primary}",
+    "Give both servers the same settings, or mirror their directory with `farmctl module change {module} "
+    "--add-directory`. If they have to differ, add the file to `local` " + _LOCAL,
+    runbook="switchover-refused",
+    logged_as="module.unfit",
+)
+STANDBY_VERSION_DIFFERS = warning(
+    "standby-version-differs",
+    "module {module} has another version of {packages} on {standby}",
+    "Install the update on both servers",
+    runbook="update-application",
+)
+LOSES_DATA = (DATA_NOT_MIRRORED, WRITES_NOT_MIRRORED, FOREIGN_LISTENER)
+"""With one of these errors, a module that moves leaves data behind."""
+STANDBY_LACKS = (*LOSES_DATA, STANDBY_SETTINGS_DIFFER)
+
+STANDBY_LACKS_FILES = refusal("standby-lacks-files", "{action}", "{cause}", "{remedy}", runbook="switchover-refused")
+DRAIN_WOULD_LOSE_DATA = refusal(
+    "drain-would-lose-data",
+    "drain {node}",
+    "{cause}",
+    "{remedy}. To move it without that, use --force",
+    runbook="switchover-refused",
+)

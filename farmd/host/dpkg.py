@@ -1,0 +1,91 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Asks dpkg which packages bring a service, and which packages a run of dpkg works on."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+import shutil
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from pathlib import Path
+
+from farmd.host import command, systemd
+
+_STEP = "Check dpkg's installation"
+_SHELLS = ("sh", "dash", "bash", "env")
+_UNFINISHED = ("half-installed", "unpacked", "half-configured")
+_ELSEWHERE = ("--root", "--instdir", "--admindir")
+
+
+async def packages_of(units: Iterable[str], directories: Iterable[str]) -> set[str]:
+    """The packages that bring these units and their programs, or have files in these directories.
+
+    The program of a unit that no package brings does not count: an update of Python or Podman restarts no such unit.
+    """
+    if not shutil.which("dpkg-query"):
+        return set()
+    found = await _owners(directories)
+    for unit in units:
+        if owners := await _owners([await systemd.properties(unit, "FragmentPath")]) - {"farmd"}:
+            programs = [one for one in await systemd.programs(unit) if os.path.basename(one) not in _SHELLS]
+            found |= owners | await _owners(programs)
+    return found
+
+
+async def _owners(paths: Iterable[str]) -> set[str]:
+    """dpkg knows a file by the name in its package, which may be /lib/x or /usr/lib/x."""
+    names = {name for path in paths if path for name in (path, f"/usr{path}", path.removeprefix("/usr"))}
+    if not names:
+        return set()
+    patterns = [re.sub(r"[][*?\\]", r"\\\g<0>", name) for name in sorted(names)]
+    lines = (await command.run(["dpkg-query", "--search", "--", *patterns], _STEP)).output.splitlines()
+    owners = (one for line in lines for one in line.partition(": ")[0].split(", "))
+    return {one.partition(":")[0] for one in owners if " " not in one}  # Blanks are in the lines about diversions.
+
+
+async def _field(packages: Collection[str], field: str) -> dict[str, str]:
+    if not packages:
+        return {}
+    shown = f"--showformat=${{Package}} ${{{field}}}\n"
+    lines = (await command.run(["dpkg-query", "--show", shown, "--", *sorted(packages)], _STEP)).output.splitlines()
+    return {name: value for name, _, value in (line.partition(" ") for line in lines)}
+
+
+async def versions(packages: Collection[str]) -> dict[str, str]:
+    """The installed version of each package."""
+    return await _field(packages, "Version")
+
+
+async def unfinished(packages: Collection[str]) -> set[str]:
+    """Those of `packages` whose installation has begun and has not ended."""
+    return {name for name, state in (await _field(packages, "db:Status-Status")).items() if state in _UNFINISHED}
+
+
+async def has_older(theirs: Mapping[str, str], ours: Mapping[str, str]) -> bool:
+    """Whether a package has a lower version in `theirs` than in `ours`."""
+    for name in theirs.keys() & ours.keys():
+        if not (await command.run(["dpkg", "--compare-versions", "--", theirs[name], "lt", ours[name]], _STEP)).status:
+            return True
+    return False
+
+
+async def worked_on(arguments: Sequence[str], packages: Collection[str]) -> set[str]:
+    """Those of `packages` that dpkg unpacks or configures when it is called with `arguments`."""
+    if any(word.startswith(_ELSEWHERE) and not word.endswith("=/") for word in arguments):
+        return set()
+    found = await unfinished(packages)
+    for archive in await asyncio.to_thread(_archives, arguments):
+        # apt names an archive [NUMBER-]PACKAGE_VERSION_ARCHITECTURE.deb. Opening hundreds of them would be slow.
+        if named := re.fullmatch(r"(\d+-)?([^_]+)_[^_]+_[^_]+\.deb", archive.name):
+            found |= {named[2], (named[1] or "") + named[2]}
+        else:
+            found.add((await command.run(["dpkg-deb", "--field", str(archive), "Package"], _STEP)).output.strip())
+    return found & set(packages)
+
+
+def _archives(arguments: Sequence[str]) -> list[Path]:
+    paths = [Path(word).absolute() for word in arguments if not word.startswith("-")]
+    if any(re.fullmatch(r"--recursive|-[a-zA-Z]*R[a-zA-Z]*", word) for word in arguments):
+        return [file for folder in paths for file in folder.rglob("*.deb")]
+    return [path for path in paths if path.is_file()]
