@@ -104,7 +104,8 @@ def offer_for_module(session: Session, config: Path, name: str, *, yes: bool) ->
         if module.pair and module.pair.nodes:
             offer_for_mirror(session, module.pair.nodes, module.pair.port, yes=yes)
         nodes = module.pair.nodes if module.pair else [member.name for member in farm.nodes]
-        ports = [f"{one.ports[0]}-{one.ports[-1]}/{one.protocol}{'6' * (one.vip.version == 6)}" for one in module.rules]
+        rules = () if module.floating else module.rules  # Those of a floating VIP would open every port.
+        ports = [f"{one.ports[0]}-{one.ports[-1]}/{one.protocol}{'6' * (one.vip.version == 6)}" for one in rules]
         offer({node: _examine_on(session, node, ports, "") for node in nodes if ports}, yes=yes)
 
 

@@ -3,16 +3,20 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from farmd.base.errors import ConfigError
+from farmd.cli.cluster import firewall
+from farmd.config.farm import reader
 from farmd.config.module.reader import parse_module
 from farmd.config.module.writer import render_module
 from farmd.model.resources import ResourceState
 from farmd.modules.preference import STEP_DOWN, Preference
 from farmd.modules.single_owner import OwnerSeen, SingleOwner
+from tests.unit import farms
 
 UP, DOWN, INIT = ResourceState.UP, ResourceState.DOWN, ResourceState.INIT
 WEIGHTED = """
@@ -113,3 +117,12 @@ def test_a_mistake_has_its_place(text):
     with pytest.raises(ConfigError) as caught:
         parse_module(text, Path("m/module.toml"))
     assert caught.value.problems[0].line > 0
+
+
+def test_adding_a_floating_vip_opens_no_port_of_a_firewall(monkeypatch):
+    floating = module('floating = true\n[[vip]]\naddress = "192.0.2.1"')
+    offered = []
+    monkeypatch.setattr(reader, "load", lambda _: replace(farms.config(), modules=(floating,)))
+    monkeypatch.setattr(firewall, "offer", lambda nodes, yes: offered.extend(nodes))
+    firewall.offer_for_module(None, Path("farm.toml"), "m", yes=True)
+    assert offered == []
