@@ -234,7 +234,7 @@ class Mirrors(Controller):
 
     async def restart(self, name: str) -> None:
         """Give a secondary a new agent. Raises FarmError."""
-        await self._stop(name, {})
+        await self.stop(name, {})
         await self._start(name)
 
     async def update(self, config: MirrorConfig) -> None:
