@@ -19,8 +19,8 @@ from farmd.base.errors import KernelError
 from farmd.host import cgroups, processes
 from farmd.host.cgroups import ControlGroup
 from farmd.host.frames import gateway
-from farmd.host.net import ethtool, link_ioctl
-from farmd.host.vips import changes, watch
+from farmd.host.net import ethtool, interfaces, link_ioctl
+from farmd.host.vips import changes
 from farmd.model.interfaces import InterfaceFacts
 from farmd.modules import memory
 from tests.unit.host.test_watch import descriptors
@@ -31,7 +31,7 @@ LACK = OSError(errno.ENOMEM, "Cannot allocate memory")
 @pytest.mark.parametrize(
     "look",
     [
-        lambda _: watch._bridge_of(1),
+        lambda _: interfaces.top_of("lo"),
         lambda _: ethtool.driver_of("lo"),
         lambda _: link_ioctl.number_of("lo"),
         changes.load,

@@ -730,7 +730,7 @@ def test_a_vip_that_another_host_has_is_refused(tmp_path: Path, monkeypatch: pyt
         asked.extend(config.vips)
         return {vip: {bytes(6)} if vip.packed[-1] == 213 else set() for vip in config.vips}
 
-    monkeypatch.setattr("farmd.host.net.interfaces.facts", lambda _: ())
+    monkeypatch.setattr("farmd.host.net.interfaces.for_clients", lambda _: ())
     monkeypatch.setattr("farmd.host.frames.claims.rivals", rivals)
     text = keeper.newest().files.farm_toml
     site = Site(tmp_path, endpoints)

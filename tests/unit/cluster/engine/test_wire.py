@@ -24,6 +24,7 @@ A, B, C = NodeId(0), NodeId(1), NodeId(2)
 MEMBERS = frozenset({A, B, C})
 SECOND = 1_000_000_000
 RING = KeyRing({1: bytes(32), 2: bytes(range(32))}, 1, bytes(16))
+BY_UDP = SimpleNamespace(is_only_way=False)
 
 
 def channel(me: NodeId, boot: int, ring: KeyRing = RING, farm: str = "web") -> Channel:
@@ -144,7 +145,7 @@ def test_a_member_whose_key_was_made_apart_is_named(number: int) -> None:
     """Its server and ours hear nothing of each other, as behind a firewall."""
     ours, other = channel(A, 11), channel(B, 22, KeyRing({number: b"x" * 32}, number, bytes(16)))
     transport: Any = SimpleNamespace(
-        thefts=Thefts(), nodes_at=lambda source: frozenset({B} if source[0] == "192.0.2.12" else ())
+        segment=BY_UDP, thefts=Thefts(), nodes_at=lambda source: frozenset({B} if source[0] == "192.0.2.12" else ())
     )
     receiver = Receiver(transport, ours, {A: "node1", B: "node2"}.__getitem__, *[lambda *_: None] * 3)
     datagram, own = other.seal(Fetch())[0], SimpleNamespace()
@@ -162,7 +163,7 @@ def test_a_member_whose_key_was_made_apart_is_named(number: int) -> None:
 
 def test_whoever_forges_a_members_number_makes_nobody_break_a_good_file() -> None:
     """The number in a datagram's head is not sealed. So there is doubt, and first files are to be compared."""
-    transport: Any = SimpleNamespace(thefts=Thefts(), nodes_at=lambda source: frozenset({B}))
+    transport: Any = SimpleNamespace(segment=BY_UDP, thefts=Thefts(), nodes_at=lambda source: frozenset({B}))
     receiver = Receiver(transport, channel(A, 11), {A: "node1", B: "node2"}.__getitem__, *[lambda *_: None] * 3)
     datagram = channel(A, 22).seal(Fetch())[0]
     receiver._refuse(SimpleNamespace(), ("192.0.2.12", 4804), datagram, Dropped(DropReason.MISNUMBERED))  # type: ignore[arg-type]
