@@ -146,7 +146,7 @@ class FootprintMonitor(Controller):
         scope = scope_of(config, [group for group in groups if group])
         self._written.watch(scope, self._supervisor.since)
         files = await self._written.current(scope)
-        found = [unmirrored(files, config.pair.directories if config.pair else (), **about)] if files else []
+        found = [unmirrored(files, scope.mirrored, await _linked(scope.mirrored), **about)] if files else []
         # A module of scripts may start any unit, so nobody knows which processes are its own.
         if config.services and config.strict_scripts:
             strangers = await asyncio.to_thread(foreign_groups, ports.keys(), scope.groups)
@@ -280,12 +280,22 @@ def compared(ours: InstallationData, theirs: InstallationData, module: str, me: 
     return found
 
 
-def unmirrored(files: Iterable[str], mirrored: Sequence[str], **about: str) -> Finding:
-    """The finding for `files`. It names a file itself if its folder is everybody's, or holds a mirrored one."""
+async def _linked(mirrored: Sequence[str]) -> list[str]:
+    """The folders outside to which links in the mirror lead, such as tablespaces."""
+    with suppress(FarmError):
+        return cast(list[str], (await datafolders.ask("outside", *mirrored))[0])
+    return []
+
+
+def unmirrored(files: Iterable[str], mirrored: Sequence[str], linked: Sequence[str] = (), **about: str) -> Finding:
+    """The finding for `files`. It names a file itself if its folder is everybody's, or holds a mirrored one.
+
+    A `linked` folder is named whole, also if only one folder in it was written so far.
+    """
     places: dict[str, str] = {}
     for file in sorted(files, key=lambda one: (one.count("/"), one)):
         if not any(map(PurePath(file).is_relative_to, places)):
-            folder = os.path.dirname(file)
+            folder = next(filter(PurePath(file).is_relative_to, linked), os.path.dirname(file))
             is_shared = folder in datafolders.SHARED or any(PurePath(one).is_relative_to(folder) for one in mirrored)
             places[file if is_shared else folder] = file
     shown = list(places.items())[:_MOST_SHOWN]

@@ -31,7 +31,7 @@ STANDBY_SETTINGS_DIFFER = error(
     "standby-settings-differ",
     "module {module} would run with other settings on {standby}: {files:,} is not as on {primary}",
     "Give both servers the same settings, or mirror their directory with `farmctl module change {module} "
-    "--add-directory`. If they have to differ, add the file to `local` " + _LOCAL,
+    "--add-directory PATH`. If they have to differ, add the file to `local` " + _LOCAL,
     runbook="switchover-refused",
     logged_as="module.unfit",
 )

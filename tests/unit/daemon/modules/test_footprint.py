@@ -30,6 +30,14 @@ def test_the_remedy_mirrors_the_outermost_folders_and_never_a_shared_one() -> No
     assert found.values["local"] == ['"/etc/shop.conf"', '"/srv/a b"', '"/var/lib/shop/state"']
 
 
+def test_the_remedy_names_a_tablespace_whole() -> None:
+    files = ["/srv/ts/PG_15/5/16388", "/srv/ts/PG_15/7/16400"]
+
+    found = unmirrored(files, ["/var/lib/postgresql/15/main"], ["/srv/ts"], module="db", standby="node2")
+
+    assert found.values["options"] == "--add-directory /srv/ts"
+
+
 def test_a_listener_is_foreign_unless_it_is_the_modules_or_a_proxy(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
