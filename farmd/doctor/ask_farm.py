@@ -113,6 +113,14 @@ def faults(config: ClusterConfig) -> list[tuple[str, ProblemData]]:
     return found + [("module-data", one) for one in problems if any(kind.matches(one) for kind in STANDBY_LACKS)]
 
 
+def errors(socket: Path) -> list[ProblemData]:
+    """All errors in this node's `status`. Empty without a farmd."""
+    try:
+        return [one for one in Client(socket, _API_TIMEOUT_S).status().data["problems"] if one["severity"] == "error"]
+    except FarmError:
+        return []
+
+
 def mirrors(socket: Path) -> list[MirrorData]:
     """This server's mirrors, but no idle one of a stopped module. Raises FarmError if farmd does not answer.
 

@@ -70,6 +70,11 @@ def daemon_and_mirrors(server: ServerConfig, *, is_in_farm: bool) -> Iterator[Di
             yield from map(farm.unasked_mirror, names)
 
 
+def errors_of_status(server: ServerConfig) -> Iterator[Diagnosis]:
+    """What farmd itself finds wrong. For when no check has failed: the doctor must not contradict `status`."""
+    return (of_problem("status", one) for one in ask_farm.errors(server.api_socket))
+
+
 def flooding(config: FarmConfig, seconds: float) -> Iterator[Diagnosis]:
     """The flooding test on every interface of the filter, one after another."""
     if config.delivery is Delivery.EXTERNAL:

@@ -105,7 +105,7 @@ def firewall(data: FirewallData) -> Diagnosis:
         return found("firewall", FIREWALL_LACKS_RULES(firewall=data["firewall"], ports=", ".join(data["closed"])))
     if data["firewall"]:
         return ok("firewall", f"{data['firewall']} has a rule for each port that this server needs")
-    return ok("firewall", "neither firewalld, ufw nor nftables closes ports")
+    return ok("firewall", "neither firewalld, ufw nor nftables closes ports by default")
 
 
 def key_file(facts: KeyFacts) -> Diagnosis:

@@ -73,7 +73,10 @@ def _network(text: str) -> Network:
 
 def _report(data: FirewallData) -> str:
     if not data["firewall"]:
-        return "Neither firewalld, ufw nor nftables closes ports on this server."
+        return (
+            "Neither firewalld, ufw nor nftables closes ports by default on this server.\n"
+            "farmd leaves rules that drop single ports alone: see `nft list ruleset` and `iptables-save`."
+        )
     if not data["closed"]:
         return f"{data['firewall']} has a rule for each port that this server needs."
     if data["opened"]:

@@ -37,7 +37,8 @@ def doctor(
     """Check whether this node is set up correctly.
 
     It looks at the kernel, the network, the other nodes, farmd and the mirrors. Each finding is ok, warn or fail, and
-    says what to do. Needs root and changes nothing. Only the mirrors' check needs farmd. Exit 3 if a finding is fail.
+    says what to do. An error in `status` fails, too. Needs root and changes nothing; most checks need no farmd. Exit 3
+    if a finding is fail.
     """
     from farmd.config.farm import reader
     from farmd.doctor import examine
@@ -52,6 +53,8 @@ def doctor(
         wait_for_start(server.api_socket)
         findings = list(examine.bare() if alone else examine.examine(reader.load(config)))
         findings += examine.daemon_and_mirrors(server, is_in_farm=not alone)
+        if not alone and worst(findings) is not Level.FAIL:
+            findings += examine.errors_of_status(server)
     level = worst(findings)
     report = {"level": level, "findings": [asdict(finding) for finding in findings]}
     session.tell("DoctorReport", report, render(findings, session.style), node=server.name)

@@ -44,7 +44,8 @@ FRAMES_DIVERTED = warning(
 HEARTBEAT_PORT_CLOSED = warning(
     "heartbeat-port-closed",
     "no heartbeat of {peers} reaches UDP port {port} of this node, so they come in broadcast frames",
-    "Run `farmctl firewall --open` on both nodes. Do that before you add a tiebreaker or a third node",
+    "Run `farmctl firewall --open` on both nodes; if that finds nothing to open, see `nft list ruleset`. Do that "
+    "before you add a tiebreaker or a third node",
     action="firewall",
     runbook="firewall",
 )

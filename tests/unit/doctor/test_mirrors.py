@@ -14,6 +14,8 @@ from farmd.config.mirror.reader import FILE, Directory, MirrorConfig, save
 from farmd.daemon.runtime.events import EventLog
 from farmd.doctor import ask_farm, examine
 from farmd.doctor.farm import silent_daemon
+from farmd.findings.catalogue.engine import HEARTBEAT_PORT_CLOSED
+from farmd.findings.catalogue.network import HOST_CANNOT_ANSWER
 from farmd.model.nodes import ENGINE
 
 
@@ -71,3 +73,14 @@ def test_a_typo_in_the_file_of_a_running_mirror_is_a_warning(tmp_path: Path, mon
 def test_nobody_is_told_to_start_a_farmd_that_only_lacks_its_engine() -> None:
     found = silent_daemon(DaemonUnreachable(ENGINE, "it does not run", "Look again in a few seconds"), has_run=True)
     assert found.fix.startswith("Look again")
+
+
+def test_an_error_that_only_farmd_sees_fails_the_doctor(monkeypatch: pytest.MonkeyPatch) -> None:
+    client = Mock()
+    findings = (HOST_CANNOT_ANSWER(cause="there is no route", remedy="Add one"), HEARTBEAT_PORT_CLOSED())
+    client.status().data = {"problems": [one.as_problem() for one in findings]}
+    monkeypatch.setattr(ask_farm, "Client", lambda *_: client)
+
+    found = examine.errors_of_status(ServerConfig("node1", Path("api.sock"), Path()))
+
+    assert [(one.level, one.code) for one in found] == [("fail", "host-cannot-answer")]
