@@ -22,6 +22,7 @@ nav:
       - how-to/own-service.md
       - how-to/single-instance.md
       - how-to/floating-vip.md
+      - how-to/patroni-kubernetes.md
       - how-to/samba.md
       - how-to/nfs.md
       - how-to/containers.md

@@ -24,6 +24,7 @@ from farmd.base.errors import BadRequest, FarmError, NotFound
 from farmd.checks.dns import DnsCheck
 from farmd.checks.http import HttpCheck
 from farmd.checks.probe import CheckFailed
+from farmd.config.farm.values import THIS_NODE
 from farmd.config.mirror.reader import overlap
 from farmd.config.module.values import MIRROR_PORT, ModuleMode
 from farmd.config.toml_text import read_text, tables
@@ -90,6 +91,9 @@ class ReadyModule:
     """Mode `mirror`: a shell command after which little is left to write when the application ends."""
     mistakes: str = ""
     """Mode `mirror`: a shell command that prints what in the running application's settings would fail a start."""
+    checks: str = ""
+    """For a floating VIP before an application that farmd does not start: its `[[check]]` tables. `{at}` stands for the
+    address and port at which a node asks its own instance."""
     layout: tuple[Mapping[str, Any], ...] = ()
     """Other values of these fields for a unit whose command line has the word `command_has`, as another distribution
     packages it. `program` is a pattern for the program in that line, which `settings` name as `{program}`."""
@@ -217,6 +221,8 @@ async def plan(
         command = f"farmctl module add mirror --service {wanted.service or 'UNIT'} --with {wanted.other}"
         step = f"To have its data on two servers, run `{command} --vip {wanted.vip}`; otherwise leave --with out"
         raise BadRequest("--with", f"{name} copies no data to another server", step)
+    if entry.checks:
+        return _floating(entry, wanted)
     if not wanted.service and not entry.units:
         raise BadRequest("--service", f"{name} needs the name of a systemd unit", "Add --service UNIT")
     if is_mirror and not wanted.other:
@@ -258,6 +264,18 @@ async def plan(
     notes += [entry.settings_note] if settings and entry.settings_note else []
     start_s = entry.start_s if "ExecStart" in settings else state.start_s
     return ModulePlan(text, tuple(notes), start_s, tuple(directories), port, unit)
+
+
+def _floating(entry: ReadyModule, wanted: ReadyWishes) -> ModulePlan:
+    """A port that the person names is the one that the checks ask."""
+    port = int((wanted.ports or entry.ports)[0].partition("/")[0])
+    bound = [one.address for one in listeners(Protocol.TCP) if one.port == port]
+    is_local = not bound or any(address.is_unspecified or str(address) == "127.0.0.1" for address in bound)
+    checks = entry.checks.replace("{at}", f"{'127.0.0.1' if is_local else THIS_NODE}:{port}")
+    notes = [entry.note] if entry.note else []
+    notes += [] if bound else [f"nothing listens on port {port} here now. If the checks must ask another, add --port"]
+    head = f'# {entry.title}\nmode = "light"\nfloating = true\n\n[[vip]]\naddress = "{ip_address(wanted.vip)}"\n'
+    return ModulePlan(f"{head}\n{checks}", tuple(notes))
 
 
 async def _boot_notes(unit: str, me: str, other: str) -> list[str]:

@@ -87,7 +87,8 @@ async def plan(name: str, wanted: ReadyWishes, config: FarmConfig, nodes: Cluste
 
 async def _propose_shared(data: PlanData, name: str, config: FarmConfig, nodes: ClusterNodes) -> None:
     """Add the ready module's shared paths to a plan. A module that is added again keeps those that it has."""
-    unit = tables(data["text"])["services"][0]
+    if (unit := next(iter(tables(data["text"]).get("services", ())), None)) is None:
+        return
     if own := [one for module in config.modules if unit in module.services for one in module.shared]:
         data["text"] += sharing.render_shared(own)
         return

@@ -16,6 +16,7 @@ from subprocess import PIPE
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock, MagicMock
+from urllib.parse import urlsplit
 
 import pytest
 
@@ -58,9 +59,10 @@ def test_what_it_writes_is_a_module(entry: catalogue.ReadyModule, monkeypatch: p
     text = asyncio.run(catalogue.plan(entry.name, wanted, "node3", {"other": 7800})).text
     module = parse_module(text, Path("module.toml"))
     assert module.mode == entry.mode
-    assert {rule.ports[0] for rule in module.rules} == {
-        int(port.split("/")[0]) for port in entry.ports or ("8099/tcp",)
-    }
+    ports = (
+        {urlsplit(one.target).port for one in module.checks} if module.floating else {r.ports[0] for r in module.rules}
+    )
+    assert ports == {int(port.split("/")[0]) for port in entry.ports or ("8099/tcp",)}
     assert [str(vip) for vip in module.vips] == ["192.0.2.100"]
     assert (module.pair is not None) == is_mirror
     if module.pair is not None:
