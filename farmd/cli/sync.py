@@ -69,16 +69,20 @@ def status(session: Session) -> None:
     rows = []
     for name in names:
         try:
-            nodes[name] = data = (here if name == here.node else session.on(name).client().sync()).data
+            nodes[name] = (here if name == here.node else session.on(name).client().sync()).data
         except FarmError as error:
             rows.append(("", name, "", "unknown", error.cause))
-        else:
-            rows += [(one["path"], name, str(one["version"] or ""), one["state"], _why(one)) for one in data["paths"]]
+    paths = [(name, one) for name, data in nodes.items() for one in data["paths"]]
+    for name, one in paths:
+        # A node that has just come back has not yet heard of newer versions.
+        is_behind = any(other["path"] == one["path"] and other["version"] > one["version"] for _, other in paths)
+        state = "behind" if is_behind and one["state"] == "current" else one["state"]
+        rows.append((one["path"], name, str(one["version"] or ""), state, _why(one)))
     head = ("PATH", "NODE", "VERSION", "STATE", "")
     text = table(
         head, sorted(rows, key=lambda row: row[0] or "~"), right=["VERSION"], style=session.style, colours=_COLOURS
     )
-    if not any(data["paths"] for data in nodes.values()):
+    if not paths:
         text = "No path is shared. `farmctl help sync-files` says how."
     session.tell("SyncNodes", {"nodes": nodes}, text, node=here.node)
 

@@ -33,6 +33,7 @@ FILES = {
     Path("/usr/lib/systemd/logind.conf.d/50-farmd.conf"): _HERE / "conf/logind.conf",
     Path("/usr/lib/sysusers.d/farmd.conf"): _HERE / "conf/sysusers.conf",
     Path("/usr/lib/tmpfiles.d/farmd.conf"): _HERE / "conf/tmpfiles.conf",
+    HOME / "reload-nginx": _HERE / "scripts/reload-nginx",
     HOME / "around-dpkg": _HERE / "scripts/around-dpkg",
     DPKG_HOOKS: _HERE / "conf/dpkg.cfg",
     NEEDRESTART: _HERE / "conf/needrestart.conf",

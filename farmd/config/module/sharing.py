@@ -13,13 +13,17 @@ _SETTINGS = {
     "apache": {"/etc/apache2": "apache2ctl -t", "/etc/httpd": "httpd -t"},
 }
 """By ready module: where distributions keep its settings, and the command that validates them."""
+_RELOADS = {"nginx": "/usr/lib/farmd/reload-nginx", "apache": "systemctl try-reload-or-restart"}
+"""What reloads a unit. It succeeds on a node where the unit is stopped."""
 
 
 def proposed(ready: str, unit: str) -> list[SharedPath]:
     """What the ready module `ready` may share, if these directories exist."""
-    reload = f"systemctl try-reload-or-restart {unit}"  # It succeeds on a node where the unit is stopped.
-    settings = [SharedPath(path, validate=check, reload=reload) for path, check in _SETTINGS.get(ready, {}).items()]
-    return [*settings, SharedPath("/var/www")] if settings else []
+    if ready not in _SETTINGS:
+        return []
+    reload = f"{_RELOADS[ready]} {unit}"
+    settings = [SharedPath(path, validate=check, reload=reload) for path, check in _SETTINGS[ready].items()]
+    return [*settings, SharedPath("/var/www")]
 
 
 def certbot_module(timer: str, others: Sequence[SharedPath]) -> str:
