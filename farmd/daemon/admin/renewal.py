@@ -18,6 +18,7 @@ from farmd.base.errors import FarmError, Refused
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.modules.manager import ModuleManager
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
+from farmd.daemon.runtime.events import given
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.findings.catalogue.updates import MIRROR_OUTDATED
 from farmd.model.agent_status import AgentStatus
@@ -115,7 +116,8 @@ class MirrorRenewal(Controller):
         if step is RenewalStep.SWITCH_OVER:
             self._moved[name] = RenewalStep.LEAVE
             try:
-                await self._modules.order(name, "swap", "its mirror has to run the upgraded farmd")
+                with given("farmd"):  # Programs expect `by` in the event of a command.
+                    await self._modules.order(name, "swap", "its mirror has to run the upgraded farmd")
                 self._moved[name] = RenewalStep.WAIT
             except Refused as error:
                 self._emit("module.refused", f"{name} cannot move for the upgrade: {error.cause}", {"module": name})
