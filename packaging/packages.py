@@ -167,7 +167,8 @@ def _deb(tree: Path, architecture: str, words: dict[str, str], out: Path, compre
     files = list(_files(tree / "usr"))
     sums = (f"{hashlib.md5(file.read_bytes()).hexdigest()}  {file.relative_to(tree)}\n" for file in files)
     _write(control / "md5sums", "".join(sums).encode())
-    (control / "conffiles").write_text(f"{layout.DPKG_HOOKS}\n{layout.NEEDRESTART}\n")
+    # Not dpkg's hooks: a conffile stays listed after a downgrade, and earlier releases then cannot upgrade that node.
+    (control / "conffiles").write_text(f"{layout.NEEDRESTART}\n")
     shutil.copyfile(debian / "triggers", control / "triggers")
     for script in ("preinst", "postinst", "prerm", "postrm"):
         (control / script).write_text(layout.scriptlet(Kind.DEB, (debian / script).read_text()))
