@@ -75,6 +75,7 @@ def test_pins_are_for_root_only(rig: Rig) -> None:
         *("filter", "explain", "renew", "replay", "fence"),
         "image",
         f"link-{rig.facts.ifindex}",
+        f"qdisc-{rig.facts.ifindex}",
     }
 
 
