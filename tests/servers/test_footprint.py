@@ -98,6 +98,7 @@ def test_a_sandboxed_service_is_watched_too(lab: Lab) -> None:
 
 def test_a_cluster_that_pg_upgradecluster_has_put_at_the_vip_is_an_error(lab: Lab) -> None:
     """Debian 12 has one major version. For a new name pg_upgradecluster takes the same steps."""
+    must(lab, "node1", "pg_conftool", "15", "main", "set", "listen_addresses", "*")  # conf.d is not carried over.
     must(lab, "node1", "sh", "-ec", "farmctl --node node2 module stop db; farmctl module pause db")
     must(lab, "node1", "pg_upgradecluster", "-v", "15", "--rename", "new", "15", "main")
     must(lab, "node1", "sh", "-ec", "farmctl module resume db; farmctl --node node2 module start db")
