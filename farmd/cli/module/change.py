@@ -35,7 +35,7 @@ def change(
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask")] = False,
     config: ConfigOption = DEFAULT_CONFIG,
 ) -> None:
-    """Change what a module mirrors, grow its image, or move its standby. Run it on the module's primary.
+    """Change the directories, image or standby of a module. Run it on the module's primary.
 
     Other directories or exclusions restart the application once. An image grows, and the standby moves, while the
     application serves.
