@@ -69,6 +69,8 @@ def newer(package: Path, folder: Path, version: str = "9.9.9", *, breaks: bool =
     subprocess.run(["dpkg-deb", "-R", package, folder / "tree"], check=True)
     control = folder / "tree" / "DEBIAN" / "control"
     control.write_text(re.sub(r"(?m)^Version: .*$", f"Version: {version}", control.read_text()))
+    for source in (folder / "tree").rglob("*.py"):
+        source.touch()  # As in a new build.
     if breaks:
         (folder / "tree/usr/sbin/farmd").write_text("#!/bin/sh\nexit 1\n")
     file = folder / f"farmd_{version}.deb"

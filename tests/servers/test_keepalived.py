@@ -42,12 +42,12 @@ def test_two_commands_replace_keepalived(make_servers: MakeServers, package: Pat
     farm = Farm(lab)
     for node in PAIR:
         lab.server(node).path("/etc/keepalived/keepalived.conf").write_text(CONF)
-        lab.server(node).path("/usr/local/bin/note").write_text('#!/bin/sh\necho "$*" >>/root/calls\n')
+        lab.server(node).path("/usr/local/bin/note").write_text('#!/bin/sh\necho "$*" >>/var/tmp/calls\n')
         must(lab, node, "chmod +x /usr/local/bin/note; systemctl enable keepalived; systemctl restart keepalived")
     form_farm(lab, package)
 
     def is_master(node: str, priority: int) -> bool:
-        is_told = must(lab, node, "tail -n 1 /root/calls").strip() == f"INSTANCE front MASTER {priority}"
+        is_told = must(lab, node, "tail -n 1 /var/tmp/calls").strip() == f"INSTANCE front MASTER {priority}"
         return is_told and curl(farm, "client1", f"http://{FLOATING}/", "-m", "1")[1] == node
 
     try:
@@ -66,5 +66,5 @@ def test_two_commands_replace_keepalived(make_servers: MakeServers, package: Pat
         farm.wait("the VIP goes back", lambda: is_master("node1", 150))
     finally:
         for node in PAIR:
-            report = "cat /root/calls; farmctl status; farmctl module status; journalctl -n 40 -o cat -u farmd"
+            report = "cat /var/tmp/calls; farmctl status; farmctl module status; journalctl -n 40 -o cat -u farmd"
             print(lab.server(node).run(["sh", "-c", report]).stdout)

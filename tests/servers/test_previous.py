@@ -19,7 +19,7 @@ from farmd.lab.lab import Lab
 from farmd.lab.plan import GATEWAY, VIP
 from tests.released import recordings
 from tests.servers import database
-from tests.servers.conftest import MakeServers
+from tests.servers.conftest import MakeServers, newer
 from tests.servers.database import NODES, PAIR, committing_clients, goes_on, in_order, must, other
 from tests.servers.test_cluster import ctl, nobody_notices
 
@@ -167,8 +167,8 @@ def test_a_primary_that_goes_back_serves_on_and_can_hand_over(lab: Lab, previous
 
 
 def test_this_version_ends_its_upgrade_when_the_agents_are_new(lab: Lab, package: Path, tmp_path: Path) -> None:
-    """node1 has gone back, and gets the package again."""
-    lab.server("node2").path("/var/tmp/new.deb").write_bytes(package.read_bytes())
+    """node1 has gone back. Its agent still runs the code of `package`, so only a later build replaces it."""
+    lab.server("node2").path("/var/tmp/new.deb").write_bytes(newer(package, tmp_path).read_bytes())
     in_order(lab, "node1")
     before = agents(lab)
 
