@@ -38,9 +38,9 @@ if TYPE_CHECKING:
     )
     from farmd.model.explanation import Explanation
     from farmd.model.mirror_change import MirrorChangeData, MirrorChangePlan
+    from farmd.model.module_options import MirrorOptions, ReadyOptions
     from farmd.model.storydata import StoryData, StoryList
     from farmd.model.sync import SyncData, SyncHistory, SyncJob
-    from farmd.model.wishes import MirrorWishes, ReadyWishes
 
 DEFAULT_TIMEOUT_S = 5.0
 _SEND_S = 60.0
@@ -259,14 +259,14 @@ class Client:
         """The ready modules: templates that come with farmd."""
         return self._call("GET", "/v1/catalogue", "ModuleCatalogue")
 
-    def plan_module(self, name: str, wanted: ReadyWishes) -> Answer[PlanData]:
+    def plan_module(self, name: str, wanted: ReadyOptions) -> Answer[PlanData]:
         """The `module.toml` of a ready module for the node behind this socket."""
         body = {"vip": wanted.vip, "service": wanted.service, "with": wanted.other}
         body |= {"image": wanted.image} if wanted.image else {}
         body |= {"ports": " ".join(wanted.ports), "directories": "\n".join(wanted.directories)}
         return self._call("POST", f"/v1/catalogue/{quote(name, safe='')}", "ModulePlan", body)
 
-    def plan_mirror_change(self, name: str, wanted: MirrorWishes) -> Answer[MirrorChangePlan]:
+    def plan_mirror_change(self, name: str, wanted: MirrorOptions) -> Answer[MirrorChangePlan]:
         """The `module.toml` of a module after a change of its mirror; "" if it stays. Ask the module's primary."""
         lists = {"add": wanted.add, "drop": wanted.drop, "exclude": wanted.exclude, "include": wanted.include}
         body = {key: "\n".join(words) for key, words in lists.items()} | {"image": wanted.image, "with": wanted.other}

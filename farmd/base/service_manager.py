@@ -16,13 +16,13 @@ HANG_S = 30.0
 
 async def show_life(slack: int = 1) -> None:
     """Until cancelled. systemd ends a process whose event loop has stood still for `slack` times `HANG_S`."""
-    tell_systemd(f"WATCHDOG_USEC={slack * HANG_S * 1e6:.0f}")
+    notify_systemd(f"WATCHDOG_USEC={slack * HANG_S * 1e6:.0f}")
     while True:
-        tell_systemd("WATCHDOG=1")
+        notify_systemd("WATCHDOG=1")
         await asyncio.sleep(to_next(HANG_S / 10))
 
 
-def tell_systemd(text: str) -> None:
+def notify_systemd(text: str) -> None:
     """Does nothing where systemd has not started this process, and never waits."""
     if place := os.environ.get("NOTIFY_SOCKET"):
         with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify:

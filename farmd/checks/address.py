@@ -20,7 +20,7 @@ class AddressCheck(ModuleProbe):
     def __init__(self, address: Address) -> None:
         self._address = address
 
-    async def look(self) -> str:
+    async def poll(self) -> str:
         """Says that this server has the address."""
         family = socket.AF_INET if self._address.version == 4 else socket.AF_INET6
         with socket.socket(family, socket.SOCK_DGRAM) as probe:

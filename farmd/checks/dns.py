@@ -28,7 +28,7 @@ class DnsCheck(ModuleProbe):
         self._port = port
         self._expected = expected
 
-    async def look(self) -> str:
+    async def poll(self) -> str:
         """Says that the server answers for the name."""
         version = 4 if self._expected is None else self._expected.version
         ident = secrets.randbits(16)

@@ -47,13 +47,13 @@ class HttpCheck(ModuleProbe):
         self._slow_s = slow_s
         self._lasts_s = lasts_s
 
-    async def look(self) -> str:
+    async def poll(self) -> str:
         """The status and how long the answer took."""
         began = time.monotonic()
         reader, writer = await self._connect()
         try:
             if self._lasts_s is not None:
-                self._look_at_certificate(writer)
+                self._check_certificate(writer)
             headers = {"Host": self._name, "User-Agent": "farmd", "Connection": "close"}
             answer = await HttpLine((reader, writer), cut_at=_MOST_BYTES).exchange("GET", self._path, headers)
         except OSError as error:
@@ -77,7 +77,7 @@ class HttpCheck(ModuleProbe):
             return await connect(self._host, self._port)
         return await connect(self._host, self._port, ssl=tls.unchecked(), server_hostname=self._host)
 
-    def _look_at_certificate(self, writer: asyncio.StreamWriter) -> None:
+    def _check_certificate(self, writer: asyncio.StreamWriter) -> None:
         from cryptography.x509 import load_der_x509_certificate  # Slow to import, and few checks need it.
 
         seen = writer.get_extra_info("ssl_object").getpeercert(binary_form=True)

@@ -19,7 +19,7 @@ class InterfaceCheck(ModuleProbe):
         self._target = target
         self._name = "" if _is_address(target) else target
 
-    async def look(self) -> str:
+    async def poll(self) -> str:
         """Says that the interface is up and has a carrier."""
         if not self._name:
             try:

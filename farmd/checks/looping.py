@@ -19,7 +19,7 @@ from farmd.model.resources import ResourceState
 
 _AGAIN_S = 5.0
 """The wait before a checker that has ended is started again."""
-_LOOK_S = 10.0
+_POLL_S = 10.0
 """How often farmd looks whether a signal has stopped the checker, and whether the checker is silent."""
 _SILENT_S = 60.0
 """A checker that has said nothing for this long counts as good until it speaks: it may speak only at a fault."""
@@ -40,7 +40,7 @@ class LoopingScript:
         first_s: float = 0.0,
         was_held: WasHeld | None = None,
     ) -> None:
-        """`group`: where the script and what it starts run; nothing else does. `first_s`: as in `LookPace`."""
+        """`group`: where the script and what it starts run; nothing else does. `first_s`: as in `PollPace`."""
         self._argv = argv
         self._group = group
         self._environment = environment
@@ -117,7 +117,7 @@ class LoopingScript:
     async def _end_of(self, pid: int) -> None:
         while True:
             with suppress(TimeoutError):
-                async with asyncio.timeout(_LOOK_S):
+                async with asyncio.timeout(_POLL_S):
                     return await processes.end_of(pid)
             with suppress(OSError):  # The next round looks again.
                 if any(processes.state_of(pid) == "T" for pid in self._group.processes()):

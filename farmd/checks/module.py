@@ -16,7 +16,7 @@ class ModuleStateCheck(ModuleProbe):
         self._name = name
         self._state = state
 
-    async def look(self) -> str:
+    async def poll(self) -> str:
         """The other module's state, if that module is ready."""
         other = self._state(self._name)
         if not other.is_ready:

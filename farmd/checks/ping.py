@@ -26,7 +26,7 @@ class PingCheck(ModuleProbe):
         self._address = address
         self._sequence = 0
 
-    async def look(self) -> str:
+    async def poll(self) -> str:
         """Says that the address has answered."""
         family, protocol = _FAMILY[self._address.version]
         request, reply = _ECHO[self._address.version]

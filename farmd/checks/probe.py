@@ -23,7 +23,7 @@ class ComingBack(CheckFailed):
 class ModuleProbe:
     """One look at one thing."""
 
-    async def look(self) -> str:
+    async def poll(self) -> str:
         """What was seen, in a few words. Raises CheckFailed. The caller bounds the time."""
         raise NotImplementedError
 
@@ -38,7 +38,7 @@ class BrokenCheck(ModuleProbe):
     def __init__(self, cause: str) -> None:
         self._cause = cause
 
-    async def look(self) -> str:
+    async def poll(self) -> str:
         """Raises CheckFailed."""
         raise CheckFailed(self._cause)
 

@@ -26,7 +26,7 @@ class ProcessCheck(ModuleProbe):
         self._came = False
         """A look has found enough processes. A script that ends with `program &` returns before the program runs."""
 
-    async def look(self) -> str:
+    async def poll(self) -> str:
         """The number of processes, if it is right."""
         found = self._pids
         if self._ended or self._at_most is not None or not self._enough():

@@ -36,7 +36,7 @@ class ScriptCheck(ModuleProbe):
         self._environment = environment
         self._group = group
 
-    async def look(self) -> str:
+    async def poll(self) -> str:
         """The script's last line."""
         if not os.access(self._path, os.X_OK):
             raise CheckFailed(f"{self._path.name} cannot be run: the file is missing, or is not executable")
@@ -51,7 +51,7 @@ class CommandCheck(ModuleProbe):
     def __init__(self, name: str, command: str, user: str, environment: Mapping[str, str], group: ControlGroup) -> None:
         self._name, self._command, self._user, self._environment, self._group = name, command, user, environment, group
 
-    async def look(self) -> str:
+    async def poll(self) -> str:
         """The command's last line."""
         argv, environment = shell.launcher(self._command, self._user, self._group, self._environment)
         return await _judge(self._name, argv, environment, self._group)

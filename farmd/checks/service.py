@@ -20,7 +20,7 @@ class ServiceCheck(ModuleProbe):
         self._unit = unit
         self._pid = 0
 
-    async def look(self) -> str:
+    async def poll(self) -> str:
         """The main process, if the unit is active."""
         lives = bool(self._pid and processes.find(self._pid))
         try:

@@ -25,7 +25,7 @@ class TcpCheck(ModuleProbe):
     def __init__(self, host: str, port: int, timeout_s: float = 2.0) -> None:
         self._host, self._port, self._timeout_s = host, port, timeout_s
 
-    async def look(self) -> str:
+    async def poll(self) -> str:
         """Says that the port accepts connections."""
         try:
             await self._knock()
@@ -68,7 +68,7 @@ class DatabaseProbe(ModuleProbe):
         """Returns if the database takes clients. Raises CheckFailed, OSError, EOFError."""
         raise NotImplementedError
 
-    async def look(self) -> str:
+    async def poll(self) -> str:
         """Says that the database takes clients."""
         source = None if self._from_afar else _loopback(self._host)
         reader, writer = await connect(self._host, self._port, local_addr=source)

@@ -115,7 +115,7 @@ class CheckWatch:
     def __init__(
         self,
         check: ModuleProbe,
-        pace: LookPace,
+        pace: PollPace,
         news: Callable[[], None],
         subject: str = "it",
         was_held: WasHeld = never_held,
@@ -147,9 +147,9 @@ class CheckWatch:
         loop = asyncio.get_running_loop()
         patient_until, began_s = 0.0, loop.time()
         while True:
-            before, look_began_s = (self.good, self.state), loop.time()
-            good, text, coming_back = await self._look()
-            if not good and await self._was_held(loop.time() - look_began_s + _CATCH_UP_S):
+            before, poll_began_s = (self.good, self.state), loop.time()
+            good, text, coming_back = await self._poll()
+            if not good and await self._was_held(loop.time() - poll_began_s + _CATCH_UP_S):
                 self.text = f"{text}, but that does not count while the mirror holds writes up"
                 await self._pause(None)
                 continue
@@ -165,25 +165,25 @@ class CheckWatch:
                 self._news()
             await self._pause(_LEAST_S if loop.time() < patient_until else None)
 
-    async def _look(self) -> tuple[bool, str, bool]:
+    async def _poll(self) -> tuple[bool, str, bool]:
         """One look: whether the subject is healthy, what was seen in words, and whether the subject is coming back."""
         went_s = 0.0
         for _ in range(_TRIES):
             with Standstill() as standstill:
-                outcome = await self._look_once()
+                outcome = await self._poll_once()
             went_s += standstill.went_s
             if outcome[0] or standstill.part < _STOOD or went_s >= _CERTAIN_S:
                 break
             await asyncio.sleep(_LEAST_S)
         return outcome
 
-    async def _look_once(self) -> tuple[bool, str, bool]:
+    async def _poll_once(self) -> tuple[bool, str, bool]:
         now_s = asyncio.get_running_loop().time
         while True:
             began_s = now_s()
             try:
                 async with asyncio.timeout(self._pace.timeout_s):
-                    seen = await self._check.look()
+                    seen = await self._check.poll()
                 self.took_ms.append(round(1000 * (now_s() - began_s), 1))
                 return True, seen, False
             except TimeoutError:
@@ -210,7 +210,7 @@ class CheckWatch:
 
 
 @dataclass(frozen=True, slots=True)
-class LookPace:
+class PollPace:
     """How often to look, how long to wait, and how many looks make a state."""
 
     interval_s: float

@@ -42,7 +42,7 @@ def check_config(
         if session.json:
             say_json(envelope("ConfigReport", {"valid": False, "problems": [_problem(p) for p in error.problems]}))
         raise
-    session.tell("ConfigReport", {"valid": True, "problems": []}, f"{file}: valid. {_summary(config)}")
+    session.emit("ConfigReport", {"valid": True, "problems": []}, f"{file}: valid. {_summary(config)}")
 
 
 @verb()
@@ -58,7 +58,7 @@ def keygen(
 
     write_new(file, KeyRing.new().render().encode())
     text = f"{file}: new key. Copy it to every member of a new farm, mode 0600.\n{_IF_IT_RUNS}"
-    session.tell("KeyFile", {"path": str(file)}, text)
+    session.emit("KeyFile", {"path": str(file)}, text)
 
 
 def write_new(path: Path, data: bytes) -> None:

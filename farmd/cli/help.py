@@ -64,7 +64,7 @@ def help(  # noqa: A001 - the command's name
         raise NotFound(f"help {asked}", "there is no such command, code or topic", step)
     text = "\n\n".join(filter(None, parts))
     if session.json:
-        session.tell("Help", {"topic": asked, "text": text}, text)
+        session.emit("Help", {"topic": asked, "text": text}, text)
     else:
         say(text)
 
@@ -124,4 +124,4 @@ def version(session: Session) -> None:
         if session.node is not None:
             raise
         told = f"farmd cannot be asked: {error.cause}"
-    session.tell("Versions", {"farmctl": __version__, "farmd": running}, f"farmctl {__version__}\n{told}", node)
+    session.emit("Versions", {"farmctl": __version__, "farmd": running}, f"farmctl {__version__}\n{told}", node)

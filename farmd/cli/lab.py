@@ -155,7 +155,7 @@ def status(session: Session, name: NameOption = "lab") -> None:
     rows = [(one.host.name, one.host.kind, str(one.host.addresses[0].ip), one.summary) for one in seen.hosts]
     cuts = [f"cut: {source} -> {target}" for source, target in seen.cuts]
     shown = "\n".join([table(("HOST", "KIND", "ADDRESS", "RUNS"), rows), *cuts])
-    session.tell("LabStatus", _status_data(seen), shown)
+    session.emit("LabStatus", _status_data(seen), shown)
 
 
 @verb(name="exec", context_settings={"allow_interspersed_args": False})
@@ -293,7 +293,7 @@ def _lab(name: str) -> Lab:
 
 
 def _done(session: Session, name: str, change: str, text: str) -> None:
-    session.tell("Lab", {"name": name, "change": change}, text)
+    session.emit("Lab", {"name": name, "change": change}, text)
 
 
 def _status_data(seen: LabStatus) -> dict[str, Any]:

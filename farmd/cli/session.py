@@ -91,7 +91,7 @@ class Session(Clients):
             warn(answer.warnings)
             say(text)
 
-    def tell(self, kind: str, data: Mapping[str, Any], text: str, node: str = "") -> None:
+    def emit(self, kind: str, data: Mapping[str, Any], text: str, node: str = "") -> None:
         """Say `text`; with --json, `data` in the form of the API's answers."""
         if self.json:
             say_json(envelope(kind, data, node=node))
@@ -100,7 +100,7 @@ class Session(Clients):
 
     def done(self, text: str, node: str = "") -> None:
         """Say what was done."""
-        self.tell("Operation", {"accepted": True, "text": text}, text, node)
+        self.emit("Operation", {"accepted": True, "text": text}, text, node)
 
 
 @cache

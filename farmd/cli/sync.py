@@ -84,7 +84,7 @@ def status(session: Session) -> None:
     )
     if not paths:
         text = "No path is shared. `farmctl help sync-files` says how."
-    session.tell("SyncNodes", {"nodes": nodes}, text, node=here.node)
+    session.emit("SyncNodes", {"nodes": nodes}, text, node=here.node)
 
 
 def _why(one: SharedPathData) -> str:

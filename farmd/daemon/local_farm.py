@@ -92,7 +92,7 @@ class LocalFarm:
             emit,
             daemon.launcher,
             maps_are_new=is_new,
-            before_roll=None if registers is None else registers.before_roll,
+            before_voter_set=None if registers is None else registers.before_voter_set,
         )
         self._census = SocketCensus(config, self._hash_key, engine, emit)
         self._host = self._add_serving_controllers(nodes) if config.me.role is Role.NODE else None
@@ -256,6 +256,6 @@ class LocalFarm:
             self._on_in_force()
         elif config_id == configs.newest.id:
             if self._filter is not None:
-                telling = self._census.tell_filter(configs.newest.config, configs.newest.ring.hash_key)
+                telling = self._census.update_filter(configs.newest.config, configs.newest.ring.hash_key)
                 self._telling_filter = asyncio.create_task(telling, name="last census")
             self._daemon.start_again()

@@ -19,7 +19,7 @@ from farmd.base.clock import refuse_time_namespace
 from farmd.base.errors import ConfigError, FarmError
 from farmd.base.log import log, log_libraries
 from farmd.base.places import DEFAULT_CONFIG
-from farmd.base.service_manager import tell_systemd
+from farmd.base.service_manager import notify_systemd
 from farmd.cluster.engine.config_store import KeyedConfig
 from farmd.config import excerpt
 from farmd.config.farm import reader
@@ -27,7 +27,7 @@ from farmd.config.farm.values import FarmConfig, Member, ServerConfig
 from farmd.daemon.admin.certificate import ServerCertificate
 from farmd.daemon.admin.load import ServerLoad
 from farmd.daemon.admin.openid import OpenIdRoutes
-from farmd.daemon.admin.operations import Errands
+from farmd.daemon.admin.operations import OperationRoutes
 from farmd.daemon.admin.scheduler import Scheduler
 from farmd.daemon.admin.support import SupportRoutes
 from farmd.daemon.admin.upgrade import PackageUpgrade
@@ -180,7 +180,7 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
 def _add_cluster_parts(daemon: Daemon, config: FarmConfig, coordinator: ChangeCoordinator, nodes: ClusterNodes) -> None:
     daemon.add(ClusterAdmission(coordinator, config, daemon.emit))
     daemon.add(ServerCertificate(config, daemon.emit))
-    daemon.add(Errands(config, daemon.launcher))
+    daemon.add(OperationRoutes(config, daemon.launcher))
     daemon.add(Scheduler(config, nodes, lambda: daemon.guard.accounts, daemon.emit))
 
 
@@ -221,7 +221,7 @@ def _run(daemon: Daemon, on_left: Callable[[], None] = lambda: None) -> None:
                 RevisionArchive(daemon.server.state_dir).note_checked(daemon.checked)
     if ending is Ending.LEFT or (daemon.left is not None and not daemon.joins_again):
         words.append(_LEFT)
-    tell_systemd(f"WATCHDOG_USEC={_LOADING_S * 1_000_000}")
+    notify_systemd(f"WATCHDOG_USEC={_LOADING_S * 1_000_000}")
     os.execv(sys.executable, [sys.executable, "-P", "-m", "farmd.daemon", *words])
 
 

@@ -27,8 +27,8 @@ from farmd.findings.catalogue.health import (
 )
 from farmd.findings.catalogue.mirrors import NOT_IN_SYNC, SPLIT_BRAIN
 from farmd.findings.finding import Finding, Severity
-from farmd.model.hindrance import MEANINGS, Hindrance
 from farmd.model.nodes import MemberState, Role
+from farmd.model.unavailability import MEANINGS, Unavailability
 
 if TYPE_CHECKING:
     from farmd.model.answers import FarmStatus, MemberData, ProblemData
@@ -139,9 +139,9 @@ def _of_member(member: MemberData) -> Iterator[Finding]:
         why, group = share.get("hindrance"), share["group"]
         if why and not share["effective_weight"]:
             yield NODE_UNAVAILABLE(peer=name, group=group, why=MEANINGS.get(why, why))
-        elif why == Hindrance.UNATTENDED.word:
+        elif why == Unavailability.UNATTENDED.word:
             yield NODE_UNATTENDED(peer=name, group=group)
-        elif why and why != Hindrance.RECOVERING.word:
+        elif why and why != Unavailability.RECOVERING.word:
             yield NODES_UNAVAILABLE(group=group, why=MEANINGS.get(why, why))
 
 

@@ -26,8 +26,8 @@ from farmd.host.progress import StartProgress
 
 _T = TypeVar("_T")
 _START_S = 20.0
-_LOOK_S, _SLOW_LOOK_S = 0.02, 1.0
-_REAP_S, _REAP_LOOKS = 1.0, 50
+_POLL_S, _SLOW_POLL_S = 0.02, 1.0
+_REAP_S, _REAP_POLLS = 1.0, 50
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +89,7 @@ async def launch(
             await launcher.end(program)  # Else it might come up later, beside the next one.
             raise START_HANGS.error(process=name, why=progress.verdict(), see_log=see_log)
         # Each look runs systemctl, which takes processor time from a start that is slow already.
-        await asyncio.sleep(min(max(_LOOK_S, (now_s() - began_s) / 30), _SLOW_LOOK_S))
+        await asyncio.sleep(min(max(_POLL_S, (now_s() - began_s) / 30), _SLOW_POLL_S))
     return found
 
 
@@ -155,10 +155,10 @@ def _begin(program: LastingProcess) -> subprocess.Popen[bytes]:
 async def reap(pid: int) -> None:
     """Reap a process that is just ending, if it is a child of ours. farmd has such children after a reload, too."""
     with contextlib.suppress(ChildProcessError):
-        for _ in range(_REAP_LOOKS):
+        for _ in range(_REAP_POLLS):
             if os.waitpid(pid, os.WNOHANG)[0]:  # noqa: ASYNC222 - it does not wait
                 return
-            await asyncio.sleep(_REAP_S / _REAP_LOOKS)
+            await asyncio.sleep(_REAP_S / _REAP_POLLS)
 
 
 class SystemdUnits:

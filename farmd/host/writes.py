@@ -112,7 +112,7 @@ async def ask_look(scope: WriteScope, known: Sequence[WrittenFile] = ()) -> list
     return [(path, inode) for path, inode in files]
 
 
-def look(scope: WriteScope, known: Iterable[WrittenFile]) -> list[WrittenFile]:
+def poll(scope: WriteScope, known: Iterable[WrittenFile]) -> list[WrittenFile]:
     """The files outside the mirror: those of `known` that still exist, and those that are open for writing."""
     table, found = MountTable(), {}
     files = [*known, *((path, 0) for path in open_for_writing(scope.processes(), scope.is_outside))]
@@ -232,7 +232,7 @@ def main() -> None:
     scope = WriteScope(**json.loads(words[0])).resolved()
     try:
         if verb == "look":
-            json.dump(look(scope, json.loads(words[1])), sys.stdout)
+            json.dump(poll(scope, json.loads(words[1])), sys.stdout)
             return
         with suppress(OSError):  # It has to run before a short-lived writer has ended.
             os.setpriority(os.PRIO_PROCESS, 0, -20)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The view: the one thing that the nodes of a farm agree on. The roll: the voters that must agree to a view."""
+"""The view: the one thing that the nodes of a farm agree on. The voter set: the voters that must agree to a view."""
 
 from __future__ import annotations
 
@@ -34,21 +34,21 @@ NO_BALLOT = Ballot(0, NodeId(0), BootId(0))
 
 
 @dataclass(frozen=True, slots=True)
-class Roll:
+class VoterSet:
     """Who must agree to a view, and what a voter keeps on its disk about that.
 
-    A roll has one list of voters, and more while a change is under way; a quorum is a majority of *each*. A node adopts
-    a view with another roll only when that roll is on the node's disk. It replaces the roll on its disk only by a roll
+    A set has one list of voters, and more while a change is under way; a quorum is a majority of *each*. A node adopts
+    a view with another set only when that set is on the node's disk. It replaces the set on its disk only by a set
     that *covers* it:
 
-    1. *Add.* A new list goes behind the others. They stay, so the new roll covers the old one.
-    2. *End.* When a lease was granted under a roll, the next roll may keep only its last list. The next roll names that
-       roll as `settled`, and so covers every roll that is not newer than that.
-    3. *Found.* The first roll asks for everybody. Once a lease was granted under it, everybody has it on disk, and a
+    1. *Add.* A new list goes behind the others. They stay, so the new set covers the old one.
+    2. *End.* When a lease was granted under a set, the next set may keep only its last list. The next set names that
+       set as `settled`, and so covers every set that is not newer than that.
+    3. *Found.* The first set asks for everybody. Once a lease was granted under it, everybody has it on disk, and a
        majority of all is enough: a farm that has just begun can give up a server without that server's consent.
 
-    **Why a farm stays one.** Say a lease was granted under a roll R. A majority of each of its lists has adopted a view
-    with R, and has R on disk, until a roll that covers R replaces it. A proposer that gathers a quorum for another roll
+    **Why a farm stays one.** Say a lease was granted under a set R. A majority of each of its lists has adopted a view
+    with R, and has R on disk, until a set that covers R replaces it. A proposer that gathers a quorum for another set
     Q that shares a list with R meets one of these voters, which refuses unless Q covers R. So Q has R's last list too,
     or was made from an heir of R. Either way R's heirs and Q share a list, and two majorities of one list meet.
     """
@@ -80,7 +80,7 @@ class Roll:
             tops.append(ranked[len(voters) // 2])
         return min(tops)
 
-    def covers(self, old: Roll) -> bool:
+    def covers(self, old: VoterSet) -> bool:
         """May this one take the place of `old` on a disk?"""
         if self.settled > NO_BALLOT and old.since <= self.settled:
             return True
@@ -88,51 +88,53 @@ class Roll:
             return True
         return self == old or set(old.lists) <= set(self.lists)
 
-    def founded(self) -> Roll:
-        """The roll of a farm that has begun, made from its `first_roll`: one list of all members."""
-        return Roll(NO_BALLOT, (self.voters,))
+    def founded(self) -> VoterSet:
+        """The voter set of a farm that has begun, made from its `first_voter_set`: one list of all members."""
+        return VoterSet(NO_BALLOT, (self.voters,))
 
-    def adding(self, ballot: Ballot, *more: Voters) -> Roll:
+    def adding(self, ballot: Ballot, *more: Voters) -> VoterSet:
         """With `more` behind the lists that it has."""
         kept = tuple(voters for voters in self.lists if voters not in more)
-        return Roll(ballot, (*kept, *dict.fromkeys(more)), self.settled)
+        return VoterSet(ballot, (*kept, *dict.fromkeys(more)), self.settled)
 
-    def covering(self, ballot: Ballot, others: Iterable[Roll], target: Voters) -> Roll:
-        """With the lists of `others` too, so that it covers each of these rolls.
+    def covering(self, ballot: Ballot, others: Iterable[VoterSet], target: Voters) -> VoterSet:
+        """With the lists of `others` too, so that it covers each of these sets.
 
         The last list is `target` if any of them has that, else the same as before.
         """
-        lists = dict.fromkeys(voters for roll in (self, *others) for voters in roll.lists)
-        return Roll(ballot, tuple(lists), self.settled).adding(ballot, target if target in lists else self.lists[-1])
+        lists = dict.fromkeys(voters for voter_set in (self, *others) for voters in voter_set.lists)
+        return VoterSet(ballot, tuple(lists), self.settled).adding(
+            ballot, target if target in lists else self.lists[-1]
+        )
 
-    def ended(self, ballot: Ballot) -> Roll:
-        """Only the newest list is left. A lease must have been granted under this roll."""
-        return Roll(ballot, self.lists[-1:], self.since)
+    def ended(self, ballot: Ballot) -> VoterSet:
+        """Only the newest list is left. A lease must have been granted under this voter set."""
+        return VoterSet(ballot, self.lists[-1:], self.since)
 
 
 ABOVE_ALL = 1_000_000
 """A node that goes on without a lost majority raises its counters by this, above any that the majority has used."""
 
 
-def roll_of_one(node: NodeId, latest: Ballot) -> Roll:
-    """The roll by which `node` decides alone, on a person's order. It covers all earlier rolls of the farm.
+def voter_set_of_one(node: NodeId, latest: Ballot) -> VoterSet:
+    """The voter set by which `node` decides alone, on a person's order. It covers all earlier sets of the farm.
 
     `latest`: the highest ballot that `node` knows.
     """
     ballot = Ballot(latest.counter + ABOVE_ALL, node, latest.boot)
-    return Roll(ballot, (frozenset({node}),), ballot)
+    return VoterSet(ballot, (frozenset({node}),), ballot)
 
 
-NO_ROLL = Roll(NO_BALLOT, (frozenset(),))
+NO_VOTER_SET = VoterSet(NO_BALLOT, (frozenset(),))
 """Nobody is a majority of it."""
 
 
-def first_roll(everyone: frozenset[NodeId]) -> Roll:
-    """The roll of a new farm: every member must agree once, also members that will not vote.
+def first_voter_set(everyone: frozenset[NodeId]) -> VoterSet:
+    """The voter set of a new farm: every member must agree once, also members that will not vote.
 
     A server with an empty disk cannot know whether the others have long been a farm without it. Only they know.
     """
-    return Roll(NO_BALLOT, tuple(frozenset({node}) for node in sorted(everyone)))
+    return VoterSet(NO_BALLOT, tuple(frozenset({node}) for node in sorted(everyone)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,7 +167,7 @@ class View:
     owners: tuple[bytes, ...]
     config_id: ConfigId = NO_CONFIG
     """The configuration in force: by it buckets are counted."""
-    roll: Roll = NO_ROLL
+    voter_set: VoterSet = NO_VOTER_SET
     lacking: frozenset[NodeId] = frozenset()
     """Members that do not have that configuration: they own nothing and keep their connections."""
     lease_ns: int = 0

@@ -21,7 +21,7 @@ async def why_unanswered(check: ModuleCheck, *, from_afar: bool) -> str:
     """Ask once; "" if the application has answered. `from_afar`: it runs on another server."""
     try:
         async with asyncio.timeout(check.timeout_s):
-            await build(check, CheckContext(from_afar=from_afar)).look()
+            await build(check, CheckContext(from_afar=from_afar)).poll()
     except CheckFailed as error:
         return str(error)
     except TimeoutError:

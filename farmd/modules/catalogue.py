@@ -31,11 +31,11 @@ from farmd.config.toml_text import read_text, tables
 from farmd.host import datafolders, settings_files, systemd, writes
 from farmd.host.cgroups import group_of, paths_by_id
 from farmd.host.net.listeners import listeners
+from farmd.model.module_options import ReadyOptions
 from farmd.model.rules import Address, Protocol, at_port
-from farmd.model.wishes import ReadyWishes
 
 _FOLDER = Path(__file__).parent / "ready"
-_LOOK_S = 2.0
+_POLL_S = 2.0
 _NAMES = "53/udp"
 _USUAL_HTTPS = r'http = "https://([\d.]+|\[.*\])/"'
 _OWN_NAME = "localhost"
@@ -202,7 +202,7 @@ def _digest(path: Path) -> str:
 
 
 async def plan(
-    name: str, wanted: ReadyWishes, me: str, taken: Mapping[str, int], free_port: int = MIRROR_PORT
+    name: str, wanted: ReadyOptions, me: str, taken: Mapping[str, int], free_port: int = MIRROR_PORT
 ) -> ModulePlan:
     """The ready module `name` for this server, whose name is `me`. `taken` are the mirrors' ports by their first unit.
 
@@ -266,7 +266,7 @@ async def plan(
     return ModulePlan(text, tuple(notes), start_s, tuple(directories), port, unit)
 
 
-def _floating(entry: ReadyModule, wanted: ReadyWishes) -> ModulePlan:
+def _floating(entry: ReadyModule, wanted: ReadyOptions) -> ModulePlan:
     """A port that the person names is the one that the checks ask."""
     port = int((wanted.ports or entry.ports)[0].partition("/")[0])
     bound = [one.address for one in listeners(Protocol.TCP) if one.port == port]
@@ -296,7 +296,7 @@ def _behind_link(path: str, state: systemd.UnitState) -> str:
 
 
 def _ports(
-    entry: ReadyModule, unit: str, state: systemd.UnitState, wanted: ReadyWishes, notes: list[str]
+    entry: ReadyModule, unit: str, state: systemd.UnitState, wanted: ReadyOptions, notes: list[str]
 ) -> tuple[str, ...]:
     """The module's ports: those that the person named, else those that the unit listens on, else the usual ones."""
     groups = [state.cgroup, *_containers(state.main_pid)]
@@ -466,8 +466,8 @@ async def _check(vip: Address, port: str, notes: list[str]) -> str:
     place = at_port(vip, number)
     for scheme, usual in (("http", ":80"), ("https", ":443")):
         try:
-            async with asyncio.timeout(_LOOK_S):
-                await HttpCheck(f"{scheme}://127.0.0.1:{number}/").look()
+            async with asyncio.timeout(_POLL_S):
+                await HttpCheck(f"{scheme}://127.0.0.1:{number}/").poll()
         except (CheckFailed, TimeoutError):
             continue
         return f'http = "{scheme}://{place.removesuffix(usual)}/"'
@@ -478,8 +478,8 @@ async def _check(vip: Address, port: str, notes: list[str]) -> str:
 async def _name_check(vip: Address, notes: list[str]) -> str:
     """A DNS check; "" if the server does not answer it now. A TCP check would also pass when the server hangs."""
     try:
-        async with asyncio.timeout(_LOOK_S):
-            await DnsCheck(_OWN_NAME, "127.0.0.1", 53, None).look()
+        async with asyncio.timeout(_POLL_S):
+            await DnsCheck(_OWN_NAME, "127.0.0.1", 53, None).poll()
     except (CheckFailed, TimeoutError):
         notes.append(f'the server does not resolve {_OWN_NAME}: add a check such as dns = "www.example.com@{vip}"')
         return ""

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from farmd.checks.kinds import build
 from farmd.checks.looping import LoopingScript
 from farmd.checks.probe import BrokenCheck, CheckContext
-from farmd.checks.watch import CheckWatch, LookPace, WasHeld, never_held
+from farmd.checks.watch import CheckWatch, PollPace, WasHeld, never_held
 from farmd.config.module.review import build_fault
 from farmd.config.module.values import CheckKind, CheckPhase, ModuleAction, ModuleCheck, ModuleConfig
 from farmd.host.cgroups import ControlGroup
@@ -139,7 +139,7 @@ class ModuleChecks:
                 return self._built(check, patience)
             except Exception as error:
                 fault = f"the check cannot be built: {type(error).__name__}: {error}"
-        pace = LookPace(check.interval_s, check.timeout_s, rise=1, fall=1)
+        pace = PollPace(check.interval_s, check.timeout_s, rise=1, fall=1)
         return CheckWatch(BrokenCheck(fault), pace, lambda: self._news(check.resource))
 
     def _built(self, check: ModuleCheck, patience: int) -> CheckWatch | LoopingScript:
@@ -150,10 +150,10 @@ class ModuleChecks:
         if check.goes_on:
             script = self._config.scripts / check.target
             argv = [str(script), self._config.name, check.resource, *check.argument_words()]
-            return LoopingScript(argv, group, environment, self._looked, first_s, was_held)
+            return LoopingScript(argv, group, environment, self._polled, first_s, was_held)
         daemon = self._outside
         around = CheckContext(self._config.scripts, environment, daemon.module_state, group, daemon.reached)
-        pace = LookPace(check.interval_s, check.timeout_s, check.rise, check.fall, first_s, self._is_condition(check))
+        pace = PollPace(check.interval_s, check.timeout_s, check.rise, check.fall, first_s, self._is_condition(check))
         subject = check.name if check.kind is CheckKind.COMMAND else check.target
         return CheckWatch(
             build(check, around), pace, lambda: self._news(check.resource), subject, was_held or never_held
@@ -171,9 +171,9 @@ class ModuleChecks:
         if resource in self._watches:
             watch = self._watches[resource][1]
             self._outside.note("module.check", f"{resource} is {watch.state}: {watch.text}")
-        self._looked()
+        self._polled()
 
-    def _looked(self) -> None:
+    def _polled(self) -> None:
         watches = self._watches.items()
         self.untried.passed({name for name, (_, one) in watches if one.good and one.state is not ResourceState.DOWN})
         self._on_news()

@@ -31,7 +31,7 @@ class LoopCounter:
         self.in_a_row += 1
         return True
 
-    def mended(self) -> None:
+    def repaired(self) -> None:
         """The application is healthy again: from now on, all actions against that fault count as one."""
         if self.in_a_row:
             del self._at[-self.in_a_row : -1]

@@ -253,7 +253,7 @@ class ModuleMachine:
 
     def well(self) -> None:
         """Its application has answered every check."""
-        self.loops.mended()
+        self.loops.repaired()
         self.left_ill, self._in_vain = False, 0
 
     def note_others(self, *, can: bool) -> list[ModuleCommand]:

@@ -69,7 +69,7 @@ class SingleOwner:
             return ModuleState.SECOND, Readiness.READY
         return state, readiness
 
-    def look(self, now_s: float, seen: OwnerSeen, names: dict[NodeId, str]) -> bool:
+    def poll(self, now_s: float, seen: OwnerSeen, names: dict[NodeId, str]) -> bool:
         """Whether the application may run here now.
 
         Without a lease the last decision holds for PATIENCE_S, so a short loss of the network restarts nothing.

@@ -242,7 +242,7 @@ class TakeoverMachine:
         """A person or a failover rule wants the other node to be primary."""
         self._handing = True
 
-    def look(self, now_s: float, seen: PairSeen) -> list[PairCommand]:
+    def poll(self, now_s: float, seen: PairSeen) -> list[PairCommand]:
         """The commands that follow from what this node sees now."""
         if seen.copy.role is CopyRole.SILENT:
             if self.state is PairState.SECOND:

@@ -17,7 +17,7 @@ from farmd.base.errors import FarmError
 from farmd.host import command, systemd
 
 _AGAIN_S = 60.0
-_LOOK_S = 3.0
+_POLL_S = 3.0
 _LIBRARY = re.compile(r"=> (/\S+) \(")
 
 
@@ -30,7 +30,7 @@ async def keep_warm(services: Sequence[str], is_standby: Callable[[], bool]) -> 
         if is_standby():
             with suppress(FarmError, OSError):  # To ask for the units each time keeps systemctl in memory, too.
                 await asyncio.to_thread(_read, await _files(services))
-        await asyncio.sleep(_AGAIN_S if is_standby() else _LOOK_S)
+        await asyncio.sleep(_AGAIN_S if is_standby() else _POLL_S)
 
 
 async def _files(services: Sequence[str]) -> set[str]:

@@ -57,7 +57,7 @@ exit 0
 
 
 @dataclass(frozen=True, slots=True)
-class TakeOverWishes:
+class TakeOverOptions:
     """`folder` is what the import has written. The commands stop and start keepalived on a node."""
 
     folder: Path
@@ -66,7 +66,7 @@ class TakeOverWishes:
     force: bool = False
 
 
-def take_over(cluster: Clients, config: Path, wanted: TakeOverWishes, operator: Operator) -> Steps[None]:
+def take_over(cluster: Clients, config: Path, wanted: TakeOverOptions, operator: Operator) -> Steps[None]:
     """Put the imported modules in keepalived's place. Run again after an interruption, it goes on."""
     record = read_import(wanted.folder)
     modules = [review(wanted.folder / name, lambda _: None) for name in record.modules]
@@ -117,7 +117,7 @@ class _TakeOver:
     """The steps, and their way back."""
 
     def __init__(
-        self, cluster: Clients, config: Path, wanted: TakeOverWishes, modules: list[ModuleConfig], nodes: list[str]
+        self, cluster: Clients, config: Path, wanted: TakeOverOptions, modules: list[ModuleConfig], nodes: list[str]
     ) -> None:
         self._cluster, self._config, self._wanted, self._modules, self._nodes = cluster, config, wanted, modules, nodes
         self._masters: set[str] = set()
@@ -219,7 +219,7 @@ class _TakeOver:
             step = "If systemd does not run it, add --stop-command and --start-command"
             raise FarmError(f"keepalived on {node}", cause, step)
 
-    def _look(self, module: ModuleConfig) -> dict[str, ModuleData]:
+    def _poll(self, module: ModuleConfig) -> dict[str, ModuleData]:
         nodes = filter(module.is_on, dict.fromkeys([*self._nodes, *module.priorities]))
         return {node: self._cluster.on(node).client().module(module.name).data for node in nodes}
 
@@ -229,7 +229,7 @@ class _TakeOver:
         seen: dict[str, ModuleData] = {}
 
         def has_owner(module: ModuleConfig) -> bool:
-            seen.update(self._look(module))
+            seen.update(self._poll(module))
             owners[module.name] = _owner(seen)
             return bool(owners[module.name])
 
@@ -246,14 +246,14 @@ class _TakeOver:
         yield Progress("watch", "watching the modules' checks")
         yield from wait(lambda: time.monotonic() > until_s, _WATCH_S[1])
         for module in self._modules:
-            seen = self._look(module)
+            seen = self._poll(module)
             if not _owner(seen):
                 raise _unserved(module, seen, "See whether a notify script stops the service when keepalived ends")
             if node := _holder(seen):
                 raise FarmError(f"keepalived on {node}", "it still has the VIP", "Check --stop-command")
 
     def _is_back(self) -> bool:
-        return all(_holder(seen) or not _owner(seen) for seen in map(self._look, self._modules))
+        return all(_holder(seen) or not _owner(seen) for seen in map(self._poll, self._modules))
 
 
 def _quiet(module: ModuleConfig, action: ModuleAction) -> ModuleConfig:

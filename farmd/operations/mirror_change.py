@@ -18,7 +18,7 @@ from farmd.findings.catalogue.mirror_changes import (
     STANDBY_MOVE_WITHOUT_FARMD,
 )
 from farmd.findings.catalogue.module_commands import MIRROR_PORT_CLOSED
-from farmd.model.wishes import MirrorWishes
+from farmd.model.module_options import MirrorOptions
 from farmd.operations.change import commit
 from farmd.operations.clients import Clients
 from farmd.operations.module_change import is_managed, module_done, refuse_other_edits, wait_for_module
@@ -35,7 +35,7 @@ _CHANGE_S = 600.0
 """The application's checkpoint and its stop may take minutes."""
 
 
-def change_mirror(cluster: Clients, config: Path, name: str, wanted: MirrorWishes, operator: Operator) -> Steps[None]:
+def change_mirror(cluster: Clients, config: Path, name: str, wanted: MirrorOptions, operator: Operator) -> Steps[None]:
     """Write the change into the module's files beside `config`, put them in force, and have this node carry it out.
 
     With nothing `wanted`, it carries out what the files say already.
@@ -80,7 +80,7 @@ def change_mirror(cluster: Clients, config: Path, name: str, wanted: MirrorWishe
     yield module_done(condition(data) if data else "", data)
 
 
-def _plan(cluster: Clients, name: str, wanted: MirrorWishes, operator: Operator) -> MirrorChangePlan:
+def _plan(cluster: Clients, name: str, wanted: MirrorOptions, operator: Operator) -> MirrorChangePlan:
     client = cluster.patient(_PLAN_S).client()
     try:
         return client.plan_mirror_change(name, wanted).data
@@ -91,7 +91,7 @@ def _plan(cluster: Clients, name: str, wanted: MirrorWishes, operator: Operator)
         return client.plan_mirror_change(name, wanted).data
 
 
-def _refuse_own_directory(wanted: MirrorWishes) -> None:
+def _refuse_own_directory(wanted: MirrorOptions) -> None:
     """The shell that has started this command would keep the mirror from covering the directory."""
     with suppress(FileNotFoundError):
         for path in (one for one in wanted.add if Path.cwd().is_relative_to(Path(one).resolve())):

@@ -20,7 +20,7 @@ from farmd.base.terminal import printable
 from farmd.findings.catalogue.module_commands import MIRROR_PORT_CLOSED
 from farmd.findings.catalogue.operations import MODULE_EXISTS, MODULE_HAS_OTHER_VIPS, PLAN_LOSES_FILES
 from farmd.model import forecast
-from farmd.model.wishes import ReadyWishes
+from farmd.model.module_options import ReadyOptions
 from farmd.operations.change import patient_client
 from farmd.operations.clients import Clients
 from farmd.operations.module_change import (
@@ -47,7 +47,7 @@ class NewModule:
     source: Path
     name: str = ""
     """By default that of `source`."""
-    wanted: ReadyWishes = field(default_factory=ReadyWishes)
+    wanted: ReadyOptions = field(default_factory=ReadyOptions)
     macros: Mapping[str, str] = field(default_factory=dict)
 
 
@@ -64,7 +64,7 @@ def add_module(cluster: Clients, config: Path, new: NewModule, operator: Operato
     with store.undone_if_refused(config, name):
         if not is_source(source):
             yield from _add_ready(cluster, config, source, name, wanted, operator)
-        elif wanted == ReadyWishes():
+        elif wanted == ReadyOptions():
             found: list[Finding] = []
             try:
                 store.add(config, source.absolute(), new.macros, name, found.append)
@@ -103,7 +103,7 @@ def _backup_remark(folder: Path) -> str:
 
 
 def _add_ready(
-    cluster: Clients, config: Path, source: Path, name: str, wanted: ReadyWishes, operator: Operator
+    cluster: Clients, config: Path, source: Path, name: str, wanted: ReadyOptions, operator: Operator
 ) -> Steps[None]:
     """Write the ready module `source` beside `config` as `name`. The person sees only a plan that passed the checks."""
     from farmd.config.module import store
@@ -136,7 +136,7 @@ def refuse_lost_vips(modules: Sequence[ModuleData], name: str, vip: str) -> None
         raise MODULE_HAS_OTHER_VIPS.error(module=name, lost=lost, vip=vip)
 
 
-def _plan(cluster: Clients, name: str, module: str, wanted: ReadyWishes) -> PlanData:
+def _plan(cluster: Clients, name: str, module: str, wanted: ReadyOptions) -> PlanData:
     """What farmd would write on this server for the ready module `name`, which is to be called `module`."""
     client = cluster.patient(_PLAN_S).client()
     if not wanted.vip:
@@ -152,7 +152,7 @@ def _plan(cluster: Clients, name: str, module: str, wanted: ReadyWishes) -> Plan
     return client.plan_module(name, wanted).data
 
 
-def _propose(plan: PlanData, wanted: ReadyWishes, operator: Operator) -> Steps[None]:
+def _propose(plan: PlanData, wanted: ReadyOptions, operator: Operator) -> Steps[None]:
     """Show the plan. Returns only if the operator wants it."""
     loses = plan.get("loses", "")
     if loses and operator.yes:

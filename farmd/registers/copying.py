@@ -6,16 +6,16 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 
 from farmd.model.nodes import NodeId
-from farmd.model.view import NO_BALLOT, Ballot, Roll
-from farmd.registers.majority import NOBODY, Change, majority_remembers, roll_in_force
+from farmd.model.view import NO_BALLOT, Ballot, VoterSet
+from farmd.registers.majority import NOBODY, Change, majority_remembers, voter_set_in_force
 from farmd.registers.voter import VoterAnswer, VoterAsk, needs_same_quorum
 
 
 class CopyRegisters:
     """Asks the voters which registers exist, then reads each register. Reading copies its value to a quorum.
 
-    Use this class like a `Change`. To copy before a voter writes a roll that drops an old list of voters, pass the new
-    roll's field `settled`. To fill a new disk, pass that disk's voter in `needed`.
+    Use this class like a `Change`. To copy before a voter writes a voter set that drops an old list of voters, pass the
+    new set's field `settled`. To fill a new disk, pass that disk's voter in `needed`.
     """
 
     def __init__(
@@ -25,8 +25,8 @@ class CopyRegisters:
         self._random_bits, self._settled, self._needed = random_bits, settled, needed
         self._seen: dict[NodeId, VoterAnswer] = {}
         """Answers to the question which registers there are."""
-        self._roll: Roll | None = None
-        """The roll in force when the voters named their registers; None until enough voters have done that."""
+        self._voter_set: VoterSet | None = None
+        """The voter set in force when the voters named their registers; None until enough voters have done that."""
         self._changes: dict[str, Change] = {}
 
     def restart(self) -> None:
@@ -37,7 +37,7 @@ class CopyRegisters:
 
     def asks(self) -> Iterator[VoterAsk]:
         """What to send to all voters now."""
-        if self._roll is None:
+        if self._voter_set is None:
             yield VoterAsk("")
         yield from (change.ask for change in self._left())
 
@@ -48,26 +48,28 @@ class CopyRegisters:
 
     def take_answer(self, voter: NodeId, answer: VoterAnswer) -> None:
         """Handle one voter's answer."""
-        if self._settled > NO_BALLOT and answer.roll.settled >= self._settled:
-            self.done = True  # That voter copied all registers before it wrote its roll.
+        if self._settled > NO_BALLOT and answer.voter_set.settled >= self._settled:
+            self.done = True  # That voter copied all registers before it wrote its voter set.
         elif answer.ask.name:
             if (change := self._changes.get(answer.ask.name)) is not None:
                 change.take_answer(voter, answer)
-        elif self._roll is None:
+        elif self._voter_set is None:
             self._seen[voter] = answer
             self._find_names()
-        self.done |= self._roll is not None and not self._left()
+        self.done |= self._voter_set is not None and not self._left()
 
     def _left(self) -> list[Change]:
         return [change for change in self._changes.values() if not change.done]
 
     def _find_names(self) -> None:
         """A register that was ever written is on a quorum, so a quorum knows all names."""
-        roll = roll_in_force(self._seen)
-        if roll is None or roll.since < self._settled:
+        voter_set = voter_set_in_force(self._seen)
+        if voter_set is None or voter_set.since < self._settled:
             return
-        there = {voter: answer for voter, answer in self._seen.items() if needs_same_quorum(roll, answer.roll)}
-        if majority_remembers(roll, there) or there.keys() >= roll.voters:
-            self._roll = roll
+        there = {
+            voter: answer for voter, answer in self._seen.items() if needs_same_quorum(voter_set, answer.voter_set)
+        }
+        if majority_remembers(voter_set, there) or there.keys() >= voter_set.voters:
+            self._voter_set = voter_set
             names = frozenset[str]().union(*(answer.names for answer in self._seen.values()))
             self._changes = {name: Change(name, None, b"", self._random_bits, self._needed) for name in sorted(names)}

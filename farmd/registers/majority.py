@@ -18,7 +18,7 @@ machine.
 **Assumptions.** What a disk reported as written is there. A voter that has lost its disk says so (rule 5). Messages may
 be lost, late, repeated, in any order; every process may die at any time.
 
-**Rules.** They are those of CASPaxos (Rystsov, 2018); the voters change by the farm's roll (`farmd.model.view.Roll`).
+**Rules.** They are those of CASPaxos (Rystsov, 2018); the voters change by the farm's set (`VoterSet`).
 
 1. *Promise.* Each attempt has a ballot of its own. A voter promises to refuse lower ballots, and tells what it has
    accepted.
@@ -26,18 +26,18 @@ be lost, late, repeated, in any order; every process may die at any time.
    that is the expected value, the caller sends the new value to be accepted. Otherwise it sends the value that it
    found: so far only a minority may have that value, and a "no" must not rest on a value that can still vanish.
 3. *Accept.* When a quorum has the value on disk, the change is done. No voter answers before its disk has it.
-4. *Roll.* A voter promises and accepts only if the question has the same lists of voters as the roll on its disk. The
-   rolls' numbers may differ. A voter writes a roll that drops an old list only after every register was copied to a
-   quorum of both the old and the new list (`copying`). If copying fails, one change of voters may go ahead without it,
-   provided that every old majority shares a voter with every new one. The next change must wait for a copy.
-5. *Forgotten.* A voter that lost its disk has forgotten its promises. So it does not count towards a majority until it
-   has every register, and old changes have timed out. If too few voters remember, the register is blank, and a change
-   is done only when *every* voter has written it.
+4. *Voter set.* A voter promises and accepts only if the question has the same lists of voters as the set on its disk.
+The sets' numbers may differ. A voter writes a set that drops an old list only after every register was copied to a
+quorum of both the old and the new list (`copying`). If copying fails, one change of voters may go ahead without it,
+provided that every old majority shares a voter with every new one. The next change must wait for a copy. 5.
+*Forgotten.* A voter that lost its disk has forgotten its promises. So it does not count towards a majority until it has
+every register, and old changes have timed out. If too few voters remember, the register is blank, and a change is done
+only when *every* voter has written it.
 
-**Why it is safe.** Under one roll any two quorums share a voter. So a later caller sees what was accepted, or has made
+**Why it is safe.** Under one set any two quorums share a voter. So a later caller sees what was accepted, or has made
 it impossible. Say the lists change from V to V and W, then to W. A value written under V is on a majority of V. The
 first attempt under both lists hears from a voter of that majority, and copies the value to a majority of W. No change
-can succeed under V alone any more, because a majority of V has the newer roll.
+can succeed under V alone any more, because a majority of V has the newer set.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 
 from farmd.model.nodes import BootId, NodeId
-from farmd.model.view import Ballot, Roll, Voters
+from farmd.model.view import Ballot, Voters, VoterSet
 from farmd.registers.voter import VoterAnswer, VoterAsk, needs_same_quorum
 
 NOBODY: frozenset[NodeId] = frozenset()
@@ -110,9 +110,9 @@ class Change:
     @property
     def is_outbid(self) -> bool:
         """Too many voters have refused: only `restart` helps."""
-        roll = self.ask.roll
+        voter_set = self.ask.voter_set
         refused = {voter for voter, answer in self._answers.items() if not answer.granted}
-        return roll is not None and bool(refused) and not roll.quorum(roll.voters - refused)
+        return voter_set is not None and bool(refused) and not voter_set.quorum(voter_set.voters - refused)
 
     def take_answer(self, voter: NodeId, answer: VoterAnswer) -> None:
         """Handle one voter's answer.
@@ -123,37 +123,43 @@ class Change:
             return
         self._answers[voter] = answer
         self._highest = max(self._highest, answer.cell.promised.counter)
-        roll, granted = self.ask.roll, {each: one for each, one in self._answers.items() if one.granted}
-        if roll is None:
-            self._after_look()
+        voter_set, granted = self.ask.voter_set, {each: one for each, one in self._answers.items() if one.granted}
+        if voter_set is None:
+            self._after_poll()
         elif self.ask.value is None:
-            self._after_promises(roll, granted)
-        elif self._is_settled(roll, granted):
+            self._after_promises(voter_set, granted)
+        elif self._is_settled(voter_set, granted):
             self.value = self.ask.value
 
-    def _after_look(self) -> None:
+    def _after_poll(self) -> None:
         """Ask for promises. A caller that only reads is done already if a quorum has accepted the same ballot.
 
         In that case no newer change was complete before these voters were asked, so the reader need not write.
         """
-        if (roll := roll_in_force(self._answers)) is None:
+        if (voter_set := voter_set_in_force(self._answers)) is None:
             return
         if self._expected is None:
-            there = {voter: answer for voter, answer in self._answers.items() if needs_same_quorum(roll, answer.roll)}
+            there = {
+                voter: answer
+                for voter, answer in self._answers.items()
+                if needs_same_quorum(voter_set, answer.voter_set)
+            }
             for cell in dict.fromkeys(answer.cell for answer in there.values()):
                 same = {voter: answer for voter, answer in there.items() if answer.cell.accepted == cell.accepted}
-                if self._is_settled(roll, same):
+                if self._is_settled(voter_set, same):
                     self.value = cell.value
                     return
-        self._next_round(VoterAsk(self._name, roll, Ballot(self._highest + 1, NodeId(0), BootId(self._random_bits()))))
+        self._next_round(
+            VoterAsk(self._name, voter_set, Ballot(self._highest + 1, NodeId(0), BootId(self._random_bits())))
+        )
 
-    def _after_promises(self, roll: Roll, granted: Answers) -> None:
+    def _after_promises(self, voter_set: VoterSet, granted: Answers) -> None:
         """Once enough voters have promised, choose the value that they should accept (rule 2)."""
-        if majority_remembers(roll, granted):
+        if majority_remembers(voter_set, granted):
             held = max((answer.cell for answer in granted.values()), key=lambda cell: cell.accepted).value
-        elif granted.keys() >= roll.voters:  # Rule 5: too few voters remember the register's old value.
+        elif granted.keys() >= voter_set.voters:  # Rule 5: too few voters remember the register's old value.
             cells = {answer.cell.accepted: answer.cell.value for answer in granted.values()}
-            held, self._must_have = next(iter(cells.values())) if len(cells) == 1 else b"", roll.voters
+            held, self._must_have = next(iter(cells.values())) if len(cells) == 1 else b"", voter_set.voters
         else:
             return
         order = self._new if held == self._expected else held
@@ -163,27 +169,31 @@ class Change:
     def _next_round(self, ask: VoterAsk) -> None:
         self.ask, self._answers = ask, {}
 
-    def _is_settled(self, roll: Roll, having: Answers) -> bool:
+    def _is_settled(self, voter_set: VoterSet, having: Answers) -> bool:
         """Whether enough voters have a value on disk. `having` holds the answers of the voters that have it."""
-        return having.keys() >= roll.voters or (having.keys() >= self._must_have and majority_remembers(roll, having))
+        return having.keys() >= voter_set.voters or (
+            having.keys() >= self._must_have and majority_remembers(voter_set, having)
+        )
 
 
-def roll_in_force(answers: Answers) -> Roll | None:
-    """The newest roll for which a quorum of its voters has the same lists on disk.
+def voter_set_in_force(answers: Answers) -> VoterSet | None:
+    """The newest set for which a quorum of its voters has the same lists on disk.
 
     At most one set of lists can be in force.
     """
-    known = dict.fromkeys(answer.roll for answer in answers.values())
-    for roll in sorted(known, key=lambda roll: roll.since, reverse=True):
-        if roll.quorum({voter for voter, answer in answers.items() if needs_same_quorum(roll, answer.roll)}):
-            return roll
+    known = dict.fromkeys(answer.voter_set for answer in answers.values())
+    for voter_set in sorted(known, key=lambda voter_set: voter_set.since, reverse=True):
+        if voter_set.quorum(
+            {voter for voter, answer in answers.items() if needs_same_quorum(voter_set, answer.voter_set)}
+        ):
+            return voter_set
     return None
 
 
-def majority_remembers(roll: Roll, answers: Answers) -> bool:
+def majority_remembers(voter_set: VoterSet, answers: Answers) -> bool:
     """Whether the answering voters are a majority of each list. Voters that lost their disk do not count (rule 5)."""
 
     def count(voters: Voters) -> int:
         return sum(voter in voters and voters not in answer.forgot for voter, answer in answers.items())
 
-    return all(2 * count(voters) > len(voters) for voters in roll.lists)
+    return all(2 * count(voters) > len(voters) for voters in voter_set.lists)

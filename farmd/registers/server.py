@@ -4,7 +4,7 @@
     python -m farmd.registers.server --listen HOST:PORT --folder FOLDER --keys FOLDER [--alone]
 
 A caller sends a request of `farmd.base.net.rpc_format` over mutual TLS 1.3, and gets the answer when it is durable. In
-a farm a majority of the voters decides (`farmd.registers.majority`); the file with the roll of voters lies beside
+a farm a majority of the voters decides (`farmd.registers.majority`); the file with the voter set of voters lies beside
 FOLDER. With `--alone` this server is the only voter. It then answers only the mirror's two nodes, and a node may write
 only a new value that names that node as the holder.
 """
@@ -36,7 +36,7 @@ TIMEOUT_S = 3.0
 _LINE = 4096
 _IDLE_S = 30.0
 """Seconds after which an idle connection is closed. Only callers with a valid certificate can keep one open."""
-_LOOK_S = 1.0
+_POLL_S = 1.0
 """Seconds between two looks for new keys."""
 _PROBE_S = 10.0
 """Seconds between two trial writes."""
@@ -131,7 +131,7 @@ class RegisterServer:
 async def _wait_for_new_keys(keys: Keys, written_ns: int) -> None:
     """Wait until the keys written at `written_ns` are replaced. New keys lock out a server that was removed."""
     while True:
-        await asyncio.sleep(_LOOK_S)
+        await asyncio.sleep(_POLL_S)
         if keys.written_ns() not in (0, written_ns):
             return
 

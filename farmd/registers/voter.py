@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
-from farmd.model.view import NO_BALLOT, Ballot, Roll, Voters
+from farmd.model.view import NO_BALLOT, Ballot, Voters, VoterSet
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,14 +22,15 @@ class Cell:
 
 @dataclass(frozen=True, slots=True)
 class VoterAsk:
-    """A question to a voter. Without a `roll`, the voter only tells what its disk has.
+    """A question to a voter. Without a `voter_set`, the voter only tells what its disk has.
 
-    With a `roll`, the voter should promise `ballot`. If there is also a `value`, it should accept that under `ballot`.
+    With a `voter_set`, the voter should promise `ballot`. If there is also a `value`, it should accept that under
+    `ballot`.
     """
 
     name: str
     """The name of the register."""
-    roll: Roll | None = None
+    voter_set: VoterSet | None = None
     ballot: Ballot = NO_BALLOT
     value: bytes | None = None
 
@@ -44,7 +45,7 @@ class VoterAnswer:
 
     ask: VoterAsk
     cell: Cell
-    roll: Roll
+    voter_set: VoterSet
     names: frozenset[str]
     """All registers on this disk."""
     forgot: frozenset[Voters] = frozenset()
@@ -53,15 +54,15 @@ class VoterAnswer:
     @property
     def granted(self) -> bool:
         """The voter did what it was asked."""
-        return needs_same_quorum(self.ask.roll, self.roll) and self.cell.promised == self.ask.ballot
+        return needs_same_quorum(self.ask.voter_set, self.voter_set) and self.cell.promised == self.ask.ballot
 
 
-def needs_same_quorum(roll: Roll | None, other: Roll) -> bool:
-    """Whether two rolls have the same lists.
+def needs_same_quorum(voter_set: VoterSet | None, other: VoterSet) -> bool:
+    """Whether two sets have the same lists.
 
     Their numbers may differ: an abandoned change of voters leaves the same lists under another number.
     """
-    return roll is not None and roll.lists == other.lists
+    return voter_set is not None and voter_set.lists == other.lists
 
 
 class Voter:
@@ -72,21 +73,21 @@ class Voter:
 
     def __init__(
         self,
-        roll: Roll,
+        voter_set: VoterSet,
         cells: dict[str, Cell],
         write: Callable[[str, Cell], None],
         forgot: frozenset[Voters] = frozenset(),
     ) -> None:
-        self.roll, self.cells, self.forgot = roll, cells, forgot
+        self.voter_set, self.cells, self.forgot = voter_set, cells, forgot
         self._write = write
 
     def answer(self, ask: VoterAsk) -> VoterAnswer:
-        """Promise or accept, unless a higher ballot was promised or the question is for another roll."""
+        """Promise or accept, unless a higher ballot was promised or the question is for another set."""
         cell = self.cells.get(ask.name, Cell())
-        if needs_same_quorum(ask.roll, self.roll) and ask.ballot >= cell.promised:
+        if needs_same_quorum(ask.voter_set, self.voter_set) and ask.ballot >= cell.promised:
             value = ask.value
             new = replace(cell, promised=ask.ballot) if value is None else Cell(ask.ballot, ask.ballot, value)
             if new != cell:
                 self._write(ask.name, new)
                 self.cells[ask.name] = cell = new
-        return VoterAnswer(ask, cell, self.roll, frozenset(self.cells), self.forgot)
+        return VoterAnswer(ask, cell, self.voter_set, frozenset(self.cells), self.forgot)

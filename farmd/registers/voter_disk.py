@@ -2,8 +2,8 @@
 """Keeps in files what this server, as a voter, must remember of the registers (see `farmd.registers.voter.Voter`).
 
 `FOLDER/cells/NAME` has what was promised and accepted for a register. `FOLDER/new` exists until a replaced disk has all
-registers again. Registers and the farm's views use the same file for the roll of voters, so a voter never acts under
-two different rolls.
+registers again. Registers and the farm's views use the same file for the voter set of voters, so a voter never acts
+under two different sets.
 """
 
 from __future__ import annotations
@@ -19,18 +19,18 @@ from pathlib import Path
 from farmd.base.errors import reason
 from farmd.base.files.durable import replace_file, sync_folder
 from farmd.base.files.slots import read_slots, write_slots
-from farmd.cluster.protocol.values.binary import mask_of, nodes_of, read_roll
+from farmd.cluster.protocol.values.binary import mask_of, nodes_of, read_voter_set
 from farmd.model.nodes import NodeId
-from farmd.model.view import ABOVE_ALL, NO_BALLOT, Roll, Voters
+from farmd.model.view import ABOVE_ALL, NO_BALLOT, Voters, VoterSet
 from farmd.registers.voter import Cell, Voter, VoterAnswer, VoterAsk
 from farmd.registers.voter_json import cell_data, read_cell
 
-ROLL = "voters"
-"""The roll's file, beside the folder of the registers."""
+VOTER_SET_FILE = "voters"
+"""The voter set's file, beside the folder of the registers."""
 _NAME = re.compile(r"[0-9a-f]{32}")
 """The name of a register: the identity of its mirror, in hexadecimal."""
-ALONE = Roll(NO_BALLOT, (frozenset({NodeId(1)}),))
-"""The roll of a witness: it is the only voter."""
+ALONE = VoterSet(NO_BALLOT, (frozenset({NodeId(1)}),))
+"""The voter set of a witness: it is the only voter."""
 
 
 class VoterDisk:
@@ -39,17 +39,17 @@ class VoterDisk:
     It reads the disk again for each question, because the server may have joined another cluster meanwhile.
     """
 
-    def __init__(self, folder: Path, roll: Roll | None = None) -> None:
-        """Without `roll`, the roll is read from its file for each question."""
-        self._folder, self._roll = folder, roll
+    def __init__(self, folder: Path, voter_set: VoterSet | None = None) -> None:
+        """Without `voter_set`, the voter set is read from its file for each question."""
+        self._folder, self._voter_set = folder, voter_set
 
     def answer(self, ask: VoterAsk) -> VoterAnswer:
         """Promise or accept; durable on return. Raises OSError or ValueError if the disk cannot do its part."""
         if ask.name and not _NAME.fullmatch(ask.name):
             raise ValueError("not the name of a register")
         cells = {path.name: _read(path) for path in self._folder.glob("cells/*") if _NAME.fullmatch(path.name)}
-        roll = self._roll or read_roll((self._folder.with_name(ROLL)).read_text())
-        return Voter(roll_for_registers(roll), cells, self._write, self.forgot()).answer(ask)
+        voter_set = self._voter_set or read_voter_set((self._folder.with_name(VOTER_SET_FILE)).read_text())
+        return Voter(voter_set_for_registers(voter_set), cells, self._write, self.forgot()).answer(ask)
 
     def migrate(self) -> None:
         """Take over the registers that the first release's witness has kept as `FOLDER/NAME`. Raises OSError."""
@@ -113,9 +113,9 @@ class VoterDisk:
         write_slots(path, f"{text}\n{zlib.crc32(text.encode()):08x}\n".encode())
 
 
-def roll_for_registers(roll: Roll) -> Roll:
-    """The roll as registers use it: a majority is enough, even if the farm's first roll requires all voters."""
-    return roll.founded() if roll.since == NO_BALLOT else roll
+def voter_set_for_registers(voter_set: VoterSet) -> VoterSet:
+    """The voter set as registers use it: a majority is enough, even if the farm's first set requires all voters."""
+    return voter_set.founded() if voter_set.since == NO_BALLOT else voter_set
 
 
 def _read(path: Path) -> Cell:
@@ -123,8 +123,8 @@ def _read(path: Path) -> Cell:
         text, checksum = read_slots(path).splitlines()
         if int(checksum, 16) == zlib.crc32(text):
             return read_cell(json.loads(text))
-    roll = path.parents[2] / ROLL
-    step = f"Delete it and {roll}, and restart farmd: this server then votes as one with a new disk"
-    if not roll.exists():  # A mirror's own witness.
+    voter_set = path.parents[2] / VOTER_SET_FILE
+    step = f"Delete it and {voter_set}, and restart farmd: this server then votes as one with a new disk"
+    if not voter_set.exists():  # A mirror's own witness.
         step = "Delete it: the mirror's primary writes it again"
     raise ValueError(f"{path} is damaged. {step}")

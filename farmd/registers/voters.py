@@ -95,7 +95,7 @@ class VoterConnections:
         for task in waiting:
             self._asked.add(task)
             task.add_done_callback(self._asked.discard)
-        patience_s = _WRITE_S if any(ask.roll is not None for ask in asks) else _ROUND_S
+        patience_s = _WRITE_S if any(ask.voter_set is not None for ask in asks) else _ROUND_S
         while waiting and answered and not caller.is_outbid:
             answered, waiting = await asyncio.wait(waiting, timeout=patience_s, return_when=asyncio.FIRST_COMPLETED)
             for task in answered:

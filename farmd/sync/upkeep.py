@@ -22,7 +22,7 @@ from farmd.sync.versions import PeerVersions
 
 QUIET_S = 2.0
 """`auto` publishes when nothing has changed for so long. Displaced files stay as long, for requests under way."""
-_LOOK_S = 0.25
+_POLL_S = 0.25
 _ASK_S, _ASK_SOON_S = 5.0, 0.25
 _RETRY_S = 15.0
 _SCAN_S, _BLIND_SCAN_S = 600.0, 30.0
@@ -48,7 +48,7 @@ class SyncUpkeep:
 
     def start(self) -> None:
         """Run until the process ends."""
-        for step, event in ((self.follow_others, self._woken), (self.look, None), (self.survey, self._news)):
+        for step, event in ((self.follow_others, self._woken), (self.poll, None), (self.survey, self._news)):
             threading.Thread(target=self._repeat, args=(step, event or threading.Event()), daemon=True).start()
 
     def _repeat(self, step: Callable[[], float], woken: threading.Event) -> None:
@@ -106,7 +106,7 @@ class SyncUpkeep:
             name for name, one in heard if any(one.held[path] < node.ledger[path].version for path in one.held)
         )
 
-    def look(self, now_s: float | None = None) -> float:
+    def poll(self, now_s: float | None = None) -> float:
         """Notice changes here, clear up after a transaction, repeat a failed reload, and publish for `auto`."""
         node, now_s = self._node, now_s or time.monotonic()
         for tree in node.trees.values():
@@ -120,7 +120,7 @@ class SyncUpkeep:
         due = [tree for tree in node.trees.values() if self._is_due(tree, now_s)]
         if due:
             self._publish(due, now_s)
-        return _LOOK_S
+        return _POLL_S
 
     def _look_at(self, tree: SharedTree, now_s: float) -> None:
         node = self._node

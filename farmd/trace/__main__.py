@@ -25,7 +25,7 @@ from farmd.trace import tracer
 def main(argv: Sequence[str]) -> int:
     """Trace as `argv` says; 0 if the trace ran to one of its bounds."""
     arguments = _parse(argv)
-    wishes = tracer.TraceRequest(
+    options = tracer.TraceRequest(
         client=arguments.client,
         vip=arguments.vip,
         verdicts=frozenset(arguments.verdict or Verdict),
@@ -35,7 +35,7 @@ def main(argv: Sequence[str]) -> int:
         pcap=arguments.pcap,
     )
     try:
-        tracer.run(reader.load(arguments.config), wishes, _tell)
+        tracer.run(reader.load(arguments.config), options, _tell)
     except FarmError as error:
         parts = {"code": error.code, "subject": error.subject, "cause": error.cause, "next_step": error.next_step}
         _tell({"type": "error", **parts})

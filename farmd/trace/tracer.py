@@ -54,7 +54,7 @@ class TraceRequest:
     pcap: Path | None = None
 
 
-def run(config: FarmConfig, wishes: TraceRequest, tell: Tell) -> None:
+def run(config: FarmConfig, options: TraceRequest, tell: Tell) -> None:
     """Trace, and `tell` every event; first one of type "start", last one "summary".
 
     Errors: FarmError with the package to install without bcc or headers; KernelError without root, BTF, or a filter
@@ -62,14 +62,14 @@ def run(config: FarmConfig, wishes: TraceRequest, tell: Tell) -> None:
     """
     if config.delivery is Delivery.EXTERNAL:
         raise NO_FILTER_TO_TRACE.error()
-    vips = config.vips if wishes.vip is None else (wishes.vip,)
+    vips = config.vips if options.vip is None else (options.vip,)
     if not set(vips) <= set(config.vips):
-        raise NotFound(f"VIP {wishes.vip}", "the farm has no such VIP", f"It has {', '.join(map(str, config.vips))}")
+        raise NotFound(f"VIP {options.vip}", "the farm has no such VIP", f"It has {', '.join(map(str, config.vips))}")
     with ExitStack() as stack:
-        tap = stack.enter_context(Tap(config.pin_dir, _wish(wishes)))
-        pcap = None if wishes.pcap is None else stack.enter_context(PcapFile(wishes.pcap, HEAD_BYTES))
+        tap = stack.enter_context(Tap(config.pin_dir, _wish(options)))
+        pcap = None if options.pcap is None else stack.enter_context(PcapFile(options.pcap, HEAD_BYTES))
         types = btf.running_kernel()
-        probes, headers = _compile(types, wishes, vips)
+        probes, headers = _compile(types, options, vips)
         stack.callback(probes.cleanup)
         daemon = Client(config.api_socket, _API_TIMEOUT_S)
         places = ClientPlaces(config, daemon, time.monotonic_ns)
@@ -77,18 +77,18 @@ def run(config: FarmConfig, wishes: TraceRequest, tell: Tell) -> None:
         sampler = Sampler(config, places, names)
         tell(_start(config, headers))
         before = _counters(daemon)
-        pace = _watch(probes, tap, sampler, wishes, tell, pcap)
+        pace = _watch(probes, tap, sampler, options, tell, pcap)
         tell(_summary(probes, tap, pace, before, _counters(daemon)))
 
 
-def _compile(types: btf.Types, wishes: TraceRequest, vips: tuple[Address, ...]) -> tuple[Any, str]:
+def _compile(types: btf.Types, options: TraceRequest, vips: tuple[Address, ...]) -> tuple[Any, str]:
     """bcc's object with the probes attached, and which headers it took."""
     bcc = loader.load_bcc()
     scope = program.Scope(
         namespace=os.stat("/proc/thread-self/ns/net").st_ino,
         vips=vips,
-        client=wishes.client,
-        events_per_s=wishes.rate,
+        client=options.client,
+        events_per_s=options.rate,
     )
     try:
         symbols = _KALLSYMS.read_text().splitlines()
@@ -107,22 +107,22 @@ def _compile(types: btf.Types, wishes: TraceRequest, vips: tuple[Address, ...]) 
     return probes, headers
 
 
-def _wish(wishes: TraceRequest) -> WantedPackets:
-    mask, client = (struct.pack("=QQ", *words) for words in program.client_words(wishes.client))
-    vip = bytes(16) if wishes.vip is None else program.mapped(wishes.vip)
-    return WantedPackets(wishes.verdicts, mask, client, vip, wishes.rate)
+def _wish(options: TraceRequest) -> WantedPackets:
+    mask, client = (struct.pack("=QQ", *words) for words in program.client_words(options.client))
+    vip = bytes(16) if options.vip is None else program.mapped(options.vip)
+    return WantedPackets(options.verdicts, mask, client, vip, options.rate)
 
 
 def _watch(
-    probes: Any, tap: Tap, sampler: Sampler, wishes: TraceRequest, tell: Tell, pcap: PcapFile | None
+    probes: Any, tap: Tap, sampler: Sampler, options: TraceRequest, tell: Tell, pcap: PcapFile | None
 ) -> LineLimit:
     """Poll until a bound is met; says how many events were told."""
     raw: list[bytes] = []
     probes["records"].open_ring_buffer(lambda _context, data, size: raw.append(ctypes.string_at(data, size)))
     epoch_ns = time.time_ns() - time.monotonic_ns()
-    end_ns = time.monotonic_ns() + int(wishes.seconds * 1e9)
+    end_ns = time.monotonic_ns() + int(options.seconds * 1e9)
     follow_ns = 0
-    pace = LineLimit(wishes.rate)
+    pace = LineLimit(options.rate)
     while (now_ns := time.monotonic_ns()) < end_ns:
         if now_ns >= follow_ns:
             tap.follow()
@@ -138,7 +138,7 @@ def _watch(
             tell({"at_ns": epoch_ns + event.at_ns, **event.data})
             if pcap is not None and event.head:
                 pcap.write(epoch_ns + event.at_ns, event.head, event.length)
-            if pace.told == wishes.limit:
+            if pace.told == options.limit:
                 return pace
     return pace
 

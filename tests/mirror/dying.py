@@ -3,19 +3,19 @@
 
 from __future__ import annotations
 
-from farmd.mirror.activitylog import log_keeper
+from farmd.mirror.activitylog import log_manager
 from farmd.mirror.datapath.filesystem import DataEvent
 from farmd.mirror.node.worker import main
 
-_apply = log_keeper.LogKeeper._apply
+_apply = log_manager.LogManager._apply
 
 
-def _die(keeper: log_keeper.LogKeeper, event: DataEvent) -> bool:
+def _die(keeper: log_manager.LogManager, event: DataEvent) -> bool:
     if event.name == b"deadly":
         raise AssertionError("a defect")
     return _apply(keeper, event)
 
 
 if __name__ == "__main__":
-    log_keeper.LogKeeper._apply = _die  # type: ignore
+    log_manager.LogManager._apply = _die  # type: ignore
     main()

@@ -19,7 +19,7 @@ from typing import Any
 from farmd.mirror.activitylog import journal_file
 from farmd.mirror.activitylog.extents import Bitmap
 from farmd.mirror.activitylog.journal import JournalDamaged
-from farmd.mirror.activitylog.log_keeper import CHECKPOINT_S
+from farmd.mirror.activitylog.log_manager import CHECKPOINT_S
 from farmd.mirror.datapath.native import excludes
 from farmd.mirror.node.local.journal import as_memory_file
 from farmd.mirror.resync.log_resync import differences_by_path

@@ -31,15 +31,15 @@ import pytest
 from farmd.base.errors import DaemonUnreachable, TimedOut
 from farmd.cli.mirror.render import summary
 from farmd.client import Client
-from farmd.cluster.protocol.values.binary import roll_text
+from farmd.cluster.protocol.values.binary import voter_set_text
 from farmd.config.mirror.reader import FILE, WANTED, load
 from farmd.mirror.datapath import covers
 from farmd.mirror.datapath.covers import is_covered
 from farmd.mirror.datapath.directories import cover_all
 from farmd.mirror.datapath.mount_places import BACKING, fuse_point, mounts
 from farmd.model.nodes import NodeId
-from farmd.model.view import first_roll
-from farmd.registers.voter_disk import ROLL
+from farmd.model.view import first_voter_set
+from farmd.registers.voter_disk import VOTER_SET_FILE
 from tests.mirror.power import Disk
 from tests.mirror.trees import differences
 from tests.promises import never
@@ -428,7 +428,9 @@ class TwoNodes:
         command += ["--listen", f"{self.one.address}:{port}", "--folder", str(folder)]
         command += ["--keys", str(self.base / "keys/witness")]
         if f":{port}" in VOTERS:
-            folder.with_name(ROLL).write_text(roll_text(first_roll(frozenset(map(NodeId, (1, 2, 3))))))
+            folder.with_name(VOTER_SET_FILE).write_text(
+                voter_set_text(first_voter_set(frozenset(map(NodeId, (1, 2, 3)))))
+            )
         else:
             command.append("--alone")
         self._witnesses[port] = subprocess.Popen(command, stderr=subprocess.DEVNULL)

@@ -380,7 +380,7 @@ def test_a_folder_whose_path_cannot_be_found_ends_only_the_resync(pair: HookedPa
 
 def test_a_journal_that_cannot_be_written_is_named(tmp_path: Path) -> None:
     lines = "log_resync._FEW_EXTENTS = log_resync._SYNC_BYTES = -1\n"
-    lines += "log_resync.LogKeeper.await_tally = lambda *_: None"
+    lines += "log_resync.LogManager.await_tally = lambda *_: None"
     pair = HookedPair(tmp_path, lines=lines)
     with pair:
         pair.linked("a")

@@ -36,14 +36,14 @@ DEADLOCK_S = 8
 """What the agent makes of the times in `impatient`."""
 
 LOCKS_TWICE = """
-from farmd.mirror.activitylog.log_keeper import LogKeeper
+from farmd.mirror.activitylog.log_manager import LogManager
 
-def _apply(keeper, event, apply=LogKeeper._apply):
+def _apply(keeper, event, apply=LogManager._apply):
     if event.name == b"deadly":
         keeper._lock.acquire()
     return apply(keeper, event)
 
-LogKeeper._apply = _apply
+LogManager._apply = _apply
 """
 
 

@@ -222,13 +222,13 @@ def test_the_filter_leaves_the_driver_when_jumbo_frames_are_switched_on(node: Ri
     node.node.ip("link add card type veth")
     card, config = replace(node.interface_facts("card", ""), driver="mlx5_core"), replace(node.config, interfaces=())
     node.run(node.filter.follow, config, KEY, [node.facts, card])
-    before = node.run(watch.look, ["card"], ())
+    before = node.run(watch.poll, ["card"], ())
     assert node.run(xdp_presence, card.ifindex).native
 
     node.node.ip("link set card mtu 9000")
     node.run(node.filter.follow, config, KEY, [node.facts, replace(card, mtu=9000)])
 
-    assert node.run(watch.look, ["card"], ()) != before
+    assert node.run(watch.poll, ["card"], ()) != before
     assert node.run(xdp_presence, card.ifindex).generic
 
 

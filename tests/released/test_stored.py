@@ -53,7 +53,7 @@ def test_the_configuration_is_the_same_one_for_the_protocol(loaded, state, said)
     assert loaded.id == store.in_force()
     assert store.find(loaded.id, loaded.config) is not None
     assert f"{loaded.id:016x}" == said["/v1/status"]["config_hash"]
-    assert store.roll() == (state / "voters").read_text()
+    assert store.voter_set() == (state / "voters").read_text()
 
 
 def test_all_revisions_are_there_and_the_files_are_the_newest(loaded, state, said):

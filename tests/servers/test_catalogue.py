@@ -120,7 +120,7 @@ def asked(lab: Lab, seconds: float) -> tuple[int, int]:
         while time.monotonic() < end:
             try:
                 async with asyncio.timeout(0.5):
-                    await DnsCheck("localhost", str(VIP), 53, None).look()
+                    await DnsCheck("localhost", str(VIP), 53, None).poll()
                 found.append(True)
             except (CheckFailed, TimeoutError):
                 found.append(False)

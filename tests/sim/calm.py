@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from farmd.cluster.protocol.values.commands import EventType, NodeStatus
 from farmd.model.nodes import NodeId
-from farmd.model.view import roll_of_one
+from farmd.model.view import voter_set_of_one
 from tests.sim.world import MS, SECOND, Farm, World
 
 
@@ -49,7 +49,7 @@ def give_up_the_others(world: World, name: int) -> None:
     """As `EngineSupervisor.go_on_alone`: a person says that they are lost for good."""
     host = world.hosts[NodeId(name)]
     assert host.node is not None
-    known = host.roll
+    known = host.voter_set
     assert known is not None
-    host.roll = roll_of_one(host.id, max(known.since, host.node.view.ballot))
-    world.written(host, host.node, host.roll)
+    host.voter_set = voter_set_of_one(host.id, max(known.since, host.node.view.ballot))
+    world.written(host, host.node, host.voter_set)

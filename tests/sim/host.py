@@ -11,7 +11,7 @@ from farmd.cluster.protocol.values.messages import ClusterMessage
 from farmd.cluster.protocol.values.settings import Orders, Settings
 from farmd.model.nodes import NodeId
 from farmd.model.planes import Planes
-from farmd.model.view import NO_CONFIG, ConfigId, Roll
+from farmd.model.view import NO_CONFIG, ConfigId, VoterSet
 
 MILLION = 1_000_000
 
@@ -58,8 +58,8 @@ class Host:
     halted: bool = False
     files: dict[ConfigId, Settings] = field(default_factory=dict)
     """On disk: farm.toml as it was and as it is."""
-    writing: Roll | None = None
-    roll: Roll | None = None
+    writing: VoterSet | None = None
+    voter_set: VoterSet | None = None
     """On disk: the last `Remember`."""
     orders: Orders = field(default_factory=Orders)
     """On disk: what the last started view said of nodes. Few tests have it."""

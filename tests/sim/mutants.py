@@ -14,7 +14,7 @@ from farmd.cluster.protocol.values.commands import Command, Send
 from farmd.cluster.protocol.values.messages import Heard
 from farmd.cluster.protocol.values.settings import NEVER_NS, Settings
 from farmd.model.nodes import BootId, NodeId
-from farmd.model.view import Ballot, Roll
+from farmd.model.view import Ballot, VoterSet
 from tests.sim.patching import Patch, patched
 
 
@@ -56,19 +56,19 @@ def _extend_early(self: Lease, now_ns: int, voter: NodeId, seq: int, clear: bool
     early: set[NodeId] = self.__dict__.setdefault("clear_voters", set())
     if clear:
         early.add(voter)
-    self.proven = proven or (self.proven and self._roll.quorum(early & set(self._echoed)))
+    self.proven = proven or (self.proven and self._voter_set.quorum(early & set(self._echoed)))
     return moved or self.proven != proven
 
 
-def _forget_early(self: Lease, roll: Roll, length_ns: int) -> None:
-    self._roll, self._length_ns = roll, length_ns
+def _forget_early(self: Lease, voter_set: VoterSet, length_ns: int) -> None:
+    self._voter_set, self._length_ns = voter_set, length_ns
     self._echoed.clear()
     self.proven = False
     self.__dict__["clear_voters"] = set()
 
 
-def _still_proven(self: Lease, roll: Roll, length_ns: int) -> None:
-    self._roll, self._length_ns = roll, length_ns
+def _still_proven(self: Lease, voter_set: VoterSet, length_ns: int) -> None:
+    self._voter_set, self._length_ns = voter_set, length_ns
     self._echoed.clear()
 
 

@@ -59,14 +59,14 @@ class Orders:
             world.at(world.now_ns + rng.randrange(_STORM_NS), self._deafen)
         while world.now_ns < end_ns:
             wait(world, 4 * MS)
-            self._look()
+            self._poll()
             for person in self._people:
                 if world.now_ns >= person.next_ns and (person.asked is None or rng.random() < 0.01):
                     self._order(person)
         network.loss = network.late = 0.0
         while world.now_ns < end_ns + _AFTER_NS:
             wait(world, 50 * MS)
-            self._look()
+            self._poll()
         assert [person for person in self._people if person.asked is not None] == []
 
     def _order(self, person: Person) -> None:
@@ -81,7 +81,7 @@ class Orders:
         drain = Drain(person.node) if wanted else Ready(person.node)
         world.request(name, SetWeight(person.node, wanted, None) if person.is_weight else drain, is_lasting=True)
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         running = (name for name in self._names if self.world.hosts[name].node is not None)
         started = {name: said for name in running if (said := status(self.world, name)).started}
         for person in self._people:

@@ -46,8 +46,8 @@ def next_file(world: World, rng: random.Random) -> File:
             named = sorted(nodes | witnesses)
             voters = frozenset(rng.sample(named, rng.randint(1, len(named))))
     everyone = frozenset(nodes | witnesses)
-    if not any(world.hosts[name].roll for name in everyone):  # That would be another farm.
-        nodes.add(min(name for name in world.nodes if world.hosts[name].roll))
+    if not any(world.hosts[name].voter_set for name in everyone):  # That would be another farm.
+        nodes.add(min(name for name in world.nodes if world.hosts[name].voter_set))
         everyone = frozenset(nodes | witnesses)
     if voters is None or not voters <= everyone:
         voters = frozenset(sorted(everyone)[:7])

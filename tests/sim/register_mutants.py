@@ -5,10 +5,10 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-from farmd.model.view import Roll
+from farmd.model.view import VoterSet
 from farmd.registers import copying, majority
 from farmd.registers.copying import CopyRegisters
-from farmd.registers.majority import Answers, Change, roll_in_force
+from farmd.registers.majority import Answers, Change, voter_set_in_force
 from farmd.registers.voter import Voter, VoterAnswer, VoterAsk
 from tests.sim.patching import Patch
 
@@ -23,7 +23,7 @@ class RegisterMutant(StrEnum):
     UNKNOWN_IS_NO = "a change that somebody else may have carried through is told as refused"
 
 
-_answer, _after_look = Voter.answer, Change._after_look
+_answer, _after_poll = Voter.answer, Change._after_poll
 
 
 def _forgets_promises(self: Voter, ask: VoterAsk) -> VoterAnswer:
@@ -37,26 +37,26 @@ def _forgets_promises(self: Voter, ask: VoterAsk) -> VoterAnswer:
 
 
 def _takes_any_roll(self: Voter, ask: VoterAsk) -> VoterAnswer:
-    own, self.roll = self.roll, ask.roll or self.roll
+    own, self.voter_set = self.voter_set, ask.voter_set or self.voter_set
     try:
         return _answer(self, ask)
     finally:
-        self.roll = own
+        self.voter_set = own
 
 
 def _believes_the_newest(self: Change) -> None:
-    if self._expected is None and roll_in_force(self._answers) is not None:
+    if self._expected is None and voter_set_in_force(self._answers) is not None:
         self.value = max((answer.cell for answer in self._answers.values()), key=lambda cell: cell.accepted).value
     else:
-        _after_look(self)
+        _after_poll(self)
 
 
-def _all_count(roll: Roll, answers: Answers) -> bool:
-    return roll.quorum(answers.keys())
+def _all_count(voter_set: VoterSet, answers: Answers) -> bool:
+    return voter_set.quorum(answers.keys())
 
 
 def _copies_nothing(self: CopyRegisters) -> None:
-    self._roll = roll_in_force(self._seen)
+    self._voter_set = voter_set_in_force(self._seen)
 
 
 def _says_no(self: Change) -> bool | None:
@@ -64,11 +64,11 @@ def _says_no(self: Change) -> bool | None:
 
 
 PATCHES: dict[RegisterMutant, list[Patch]] = {
-    RegisterMutant.READ_ONLY: [(Change, "_after_look", _believes_the_newest)],
+    RegisterMutant.READ_ONLY: [(Change, "_after_poll", _believes_the_newest)],
     RegisterMutant.PROMISE_IN_MEMORY: [(Voter, "answer", _forgets_promises)],
     RegisterMutant.NOTHING_COPIED: [(CopyRegisters, "_find_names", _copies_nothing)],
     RegisterMutant.NEW_DISK_COUNTS: [(module, "majority_remembers", _all_count) for module in (majority, copying)],
     RegisterMutant.UNKNOWN_IS_NO: [(Change, "granted", property(_says_no))],
 }
 ANY_ROLL: list[Patch] = [(Voter, "answer", _takes_any_roll)]
-"""Voters of any roll take part (rule 4). Chance alone hardly ever finds out."""
+"""Voters of any set take part (rule 4). Chance alone hardly ever finds out."""

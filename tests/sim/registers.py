@@ -13,7 +13,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 
 from farmd.model.nodes import BootId, NodeId
-from farmd.model.view import NO_BALLOT, Ballot, Roll, Voters
+from farmd.model.view import NO_BALLOT, Ballot, Voters, VoterSet
 from farmd.registers.copying import CopyRegisters
 from farmd.registers.majority import Change
 from farmd.registers.voter import Cell, Voter, VoterAnswer, VoterAsk
@@ -31,7 +31,7 @@ class NotLinearizable(AssertionError):
 class VoterDisk:
     """What survives a crash."""
 
-    roll: Roll
+    voter_set: VoterSet
     cells: dict[str, Cell] = field(default_factory=dict)
     forgot: frozenset[Voters] = frozenset()
     harm: str = ""
@@ -46,7 +46,7 @@ class VoterDisk:
 
     def voter(self) -> Voter:
         """The process that serves it, after a start."""
-        return Voter(self.roll, dict(self.cells), self.write, self.forgot)
+        return Voter(self.voter_set, dict(self.cells), self.write, self.forgot)
 
 
 @dataclass(slots=True, eq=False)
@@ -79,17 +79,17 @@ class RegisterWorld:
         self.rng = rng = random.Random(seed)
         count = rng.choice((1, 3, 3, 3, 4, 5))
         voters = frozenset(map(NodeId, range(count)))
-        self.roll = Roll(NO_BALLOT, (voters,))
+        self.voter_set = VoterSet(NO_BALLOT, (voters,))
         """The newest that anybody proposed."""
-        self.disks = {name: VoterDisk(self.roll) for name in voters}
+        self.disks = {name: VoterDisk(self.voter_set) for name in voters}
         self.voters = {name: disk.voter() for name, disk in self.disks.items()}
         self.post: list[tuple[NodeId, Caller, VoterAsk | VoterAnswer]] = []
         self.running: list[Operation] = []
         self.history: list[Operation] = []
         self.copies: dict[NodeId, CopyRegisters] = {}
-        """What a disk waits for before it takes a roll, or counts again."""
-        self.wanted: dict[NodeId, Roll] = {}
-        """Which roll that is."""
+        """What a disk waits for before it takes a voter set, or counts again."""
+        self.wanted: dict[NodeId, VoterSet] = {}
+        """Which set that is."""
         self.step = self.tags = self.moves = self.losses = 0
 
     def run(self, steps: int = STEPS) -> None:
@@ -183,7 +183,7 @@ class RegisterWorld:
     def _lose(self, lost: NodeId) -> None:
         """A new disk takes the place of one, when all that began before is over. A majority keeps theirs."""
         new = {lost} | {name for name, disk in self.disks.items() if disk.forgot}
-        if not all(disk.roll.quorum(disk.roll.voters - new) for disk in self.disks.values()):
+        if not all(disk.voter_set.quorum(disk.voter_set.voters - new) for disk in self.disks.values()):
             return
         self.losses += 1
         self.history += self.running
@@ -194,60 +194,64 @@ class RegisterWorld:
             needed = frozenset[NodeId]() if name in self.wanted else frozenset({name})
             settled = self.wanted[name].settled if name in self.wanted else NO_BALLOT
             self.copies[name] = CopyRegisters(self._draw, settled, needed)
-        rolls = [disk.roll for name, disk in self.disks.items() if name != lost and disk.roll != self.roll]
-        in_force = self.roll if not rolls or self.rng.random() < 0.5 else rolls[0]
-        roll = in_force if self._is_in_force(in_force) else self.disks[lost].roll
-        self.disks[lost] = VoterDisk(roll, forgot=frozenset(voters for voters in roll.lists if lost in voters))
+        voter_sets = [
+            disk.voter_set for name, disk in self.disks.items() if name != lost and disk.voter_set != self.voter_set
+        ]
+        in_force = self.voter_set if not voter_sets or self.rng.random() < 0.5 else voter_sets[0]
+        voter_set = in_force if self._is_in_force(in_force) else self.disks[lost].voter_set
+        self.disks[lost] = VoterDisk(
+            voter_set, forgot=frozenset(voters for voters in voter_set.lists if lost in voters)
+        )
         self._start(lost)
 
-    def _is_in_force(self, roll: Roll) -> bool:
-        return roll.quorum({name for name, disk in self.disks.items() if disk.roll == roll})
+    def _is_in_force(self, voter_set: VoterSet) -> bool:
+        return voter_set.quorum({name for name, disk in self.disks.items() if disk.voter_set == voter_set})
 
     # ---- voters change, as the farm's views do it ----
 
     def _reform(self) -> None:
         """One step; it takes many until all disks have followed."""
         self._spread()
-        if not self._is_in_force(self.roll) or (len(self.roll.lists) == 1 and self.rng.random() < 0.9):
+        if not self._is_in_force(self.voter_set) or (len(self.voter_set.lists) == 1 and self.rng.random() < 0.9):
             return
         self.moves += 1
         ballot = Ballot(self.moves, NodeId(0), BootId(self.moves))
-        if len(self.roll.lists) > 1 and self.rng.random() < 0.9:
-            self.roll = self.roll.ended(ballot)
+        if len(self.voter_set.lists) > 1 and self.rng.random() < 0.9:
+            self.voter_set = self.voter_set.ended(ballot)
             return
-        voters = set(self.roll.lists[-1])
+        voters = set(self.voter_set.lists[-1])
         while len(voters) > 1 and self.rng.random() < 0.5:
             voters.discard(self.rng.choice(sorted(voters)))
         while len(voters) < 5 and self.rng.random() < 0.6:
             new = NodeId(len(self.disks))
             if new >= 60:
                 break
-            self.disks[new] = VoterDisk(self.roll)
+            self.disks[new] = VoterDisk(self.voter_set)
             self._start(new)
             voters.add(new)
-        self.roll = self.roll.adding(ballot, frozenset(voters))
+        self.voter_set = self.voter_set.adding(ballot, frozenset(voters))
 
     def _spread(self) -> None:
-        """Disks take the newest roll: at once if it has all old lists, else when all registers are copied."""
+        """Disks take the newest set: at once if it has all old lists, else when all registers are copied."""
         for name, disk in self.disks.items():
-            if disk.roll == self.roll or not self.roll.covers(disk.roll) or self.rng.random() < 0.3:
+            if disk.voter_set == self.voter_set or not self.voter_set.covers(disk.voter_set) or self.rng.random() < 0.3:
                 continue
-            if set(disk.roll.lists) <= set(self.roll.lists):
+            if set(disk.voter_set.lists) <= set(self.voter_set.lists):
                 self._take(name)
             elif name not in self.copies:
-                self.wanted[name] = self.roll
-                self.copies[name] = CopyRegisters(self._draw, self.roll.settled)
+                self.wanted[name] = self.voter_set
+                self.copies[name] = CopyRegisters(self._draw, self.voter_set.settled)
 
     def _copied(self, name: NodeId) -> None:
         del self.copies[name]
         if name not in self.wanted:
             self.disks[name].forgot = frozenset()
             self._start(name)
-        elif self.roll == self.wanted.pop(name):
+        elif self.voter_set == self.wanted.pop(name):
             self._take(name)
 
     def _take(self, name: NodeId) -> None:
-        self.disks[name].roll = self.roll
+        self.disks[name].voter_set = self.voter_set
         self._start(name)
 
     # ---- the judge ----

@@ -231,7 +231,7 @@ def test_who_started_alone_lets_the_other_one_in_for_good() -> None:
     world.gateway(N0, True)
     wait(world, 10 * SECOND)
 
-    assert {world.hosts[node].roll is not None for node in (N0, N1)} == {True}, "without it no change is possible"
+    assert {world.hosts[node].voter_set is not None for node in (N0, N1)} == {True}, "without it no change is possible"
 
 
 def start(world: World, node: NodeId) -> None:
@@ -252,7 +252,7 @@ def test_a_new_server_takes_the_place_of_a_lost_one(lost: NodeId) -> None:
     world, survivor = two_nodes(), NodeId(1 - lost)
     world.power_off(lost)
     wait(world, 3 * SECOND)
-    world.hosts[lost].roll = None
+    world.hosts[lost].voter_set = None
     start(world, lost)
     for _ in range(100):
         wait(world, 50 * MS)

@@ -8,8 +8,8 @@ from dataclasses import replace
 from farmd.cluster.protocol.values.commands import EventType
 from farmd.cluster.protocol.values.requests import Drain
 from farmd.model.buckets import BUCKETS
-from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
+from farmd.model.unavailability import Unavailability
 from farmd.model.view import ConfigId
 from tests.sim.calm import darkest_gap_ns, formed, status, told, wait
 from tests.sim.host import Service
@@ -108,9 +108,9 @@ def test_after_restarts_in_turn_no_node_gets_the_clients_of_all() -> None:
     """A person orders them, so nobody waits longer because of the restarts of yesterday."""
     world = formed(Farm(3))
     for node in (N0, N1, N2) * 3:
-        world.hinder(node, 0, True, Hindrance.NOT_WELL, is_ordered=True)
+        world.hinder(node, 0, True, Unavailability.NOT_WELL, is_ordered=True)
         wait(world, 30 * MS)
-        world.hinder(node, 0, False, Hindrance.NOT_WELL)
+        world.hinder(node, 0, False, Unavailability.NOT_WELL)
         wait(world, 500 * MS)
         assert min(owned(world, 0).values()) > BUCKETS // 4
 
@@ -153,10 +153,10 @@ def test_what_nobody_serves_makes_no_node_worse_than_another() -> None:
 def test_where_nobody_serves_anything_of_a_group_it_stays() -> None:
     world = formed(Farm(3))
     for node in (N1, N0):
-        world.hinder(node, 0, True, Hindrance.NOT_WELL)
+        world.hinder(node, 0, True, Unavailability.NOT_WELL)
         wait(world, SECOND)
     epoch = status(world, 0).view.epoch
-    world.hinder(N2, 0, True, Hindrance.NOT_WELL)
+    world.hinder(N2, 0, True, Unavailability.NOT_WELL)
     wait(world, SECOND)
     assert owned(world, 0) == {N0: 0, N1: 0, N2: BUCKETS}
     assert status(world, 0).view.epoch == epoch, "moving clients around would help nobody"

@@ -10,7 +10,7 @@ import pytest
 from farmd.cluster.protocol import asking
 from farmd.cluster.protocol.asking import Inbox, fold
 from farmd.cluster.protocol.memory.state import State
-from farmd.cluster.protocol.values.intent import Wishes
+from farmd.cluster.protocol.values.intent import ViewIntent
 from farmd.cluster.protocol.values.messages import Ask
 from farmd.cluster.protocol.values.requests import Drain, Ready, RequestId, SetWeight, carried_out
 from farmd.model.nodes import NodeId
@@ -33,7 +33,7 @@ def test_no_view_undoes_the_last_order() -> None:
 _put, _is_done = Inbox.put, asking._is_done
 
 
-def _forgetting(view: View, _: tuple[RequestId, ...], asks: list[Ask]) -> Wishes:
+def _forgetting(view: View, _: tuple[RequestId, ...], asks: list[Ask]) -> ViewIntent:
     return fold(view, (), asks)
 
 

@@ -16,7 +16,7 @@ from farmd.cluster.protocol.values.requests import Drain, Leave
 from farmd.config.farm.values import TIMINGS
 from farmd.model.buckets import BUCKETS
 from farmd.model.nodes import NodeId
-from farmd.model.view import ConfigId, Roll, roll_of_one
+from farmd.model.view import ConfigId, VoterSet, voter_set_of_one
 from tests.sim import reform
 from tests.sim.batches import batches
 from tests.sim.calm import darkest_gap_ns, formed, status, told, wait
@@ -64,9 +64,9 @@ class Watch:
         end_ns = self.world.now_ns + for_ns
         while self.world.now_ns < end_ns:
             self.world.run(self.world.now_ns + step_ns)
-            self.look(step_ns)
+            self.poll(step_ns)
 
-    def look(self, step_ns: int) -> None:
+    def poll(self, step_ns: int) -> None:
         new = 0
         for host in self.world.hosts.values():
             if not host.services or host.deadline_ns <= self.world.now_ns:
@@ -202,7 +202,7 @@ def test_servers_are_added_in_one_go(added: int) -> None:
     roll_out(world, watch, nodes=everyone, voters=everyone)
     watch.run(4 * SECOND)
     assert world.whole()
-    assert status(world, 0).view.roll.lists == (everyone,)
+    assert status(world, 0).view.voter_set.lists == (everyone,)
     assert (watch.cut, watch.reset) == (set(), set())
     assert watch.darkest_ns <= 200 * MS, "a slow disk holds a view up that brings new voters, but nobody is cut off"
 
@@ -234,7 +234,7 @@ def test_a_voter_whose_disk_has_dropped_the_proposer_does_not_outbid_it(seed: in
     world.disk_ns, before = (max(MS, slowest_ns // 4), slowest_ns), status(world, 0).view.epoch
     roll_out(world, voters=names(2, 3, 4))
     wait(world, 3 * SECOND + 4 * slowest_ns)
-    assert status(world, 0).view.roll.lists == (names(2, 3, 4),)
+    assert status(world, 0).view.voter_set.lists == (names(2, 3, 4),)
     assert status(world, 0).view.epoch - before <= 4
     assert all(EventType.LEASE_LOST not in told(world, name) for name in range(5))
 
@@ -244,13 +244,15 @@ def test_one_slow_disk_is_asked_for_the_same_list_until_it_has_that(monkeypatch:
     world = formed(Farm(3))
     written, until_ns = world.written, world.now_ns + 6 * SECOND
 
-    def late(host: Host, node: Node, roll: Roll) -> None:
-        written(host, node, roll) if host.id != 1 else world.at(max(until_ns, world.now_ns), written, host, node, roll)
+    def late(host: Host, node: Node, voter_set: VoterSet) -> None:
+        written(host, node, voter_set) if host.id != 1 else world.at(
+            max(until_ns, world.now_ns), written, host, node, voter_set
+        )
 
     monkeypatch.setattr(world, "written", late)
     roll_out(world, nodes=names(0, 1), voters=names(0, 1))
     wait(world, 12 * SECOND)
-    assert status(world, 0).view.roll.lists == (names(0, 1),)
+    assert status(world, 0).view.voter_set.lists == (names(0, 1),)
     assert status(world, 0).view.epoch < 10
 
 
@@ -262,7 +264,7 @@ def test_a_disk_that_had_the_new_list_first_is_waited_for_when_it_is_slow_later(
     world.file = replace(world.file, id=ConfigId(2), voters=names(0))
     for name in sorted(world.file.everyone):
         world.give(name, world.settings(name))
-    while len(status(world, 0).view.roll.lists) < 2:
+    while len(status(world, 0).view.voter_set.lists) < 2:
         world.run(world.now_ns + MS)
     world.disk_ns = (4 * SECOND, 9 * SECOND)
     wait(world, 12 * SECOND)
@@ -289,7 +291,7 @@ def test_who_dies_while_voters_are_written_to_slow_disks_keeps_nobody_waiting(lo
     world.file = replace(world.file, id=ConfigId(2), voters=names(0, 1, 2))
     for name in sorted(world.file.everyone):
         world.give(name, world.settings(name))
-    while len(status(world, 0).view.roll.lists) < lists:
+    while len(status(world, 0).view.voter_set.lists) < lists:
         world.run(world.now_ns + MS)
     world.disk_ns = (SECOND, 40 * SECOND)
     wait(world, 3 * SECOND)
@@ -341,7 +343,7 @@ def test_no_bucket_is_served_twice_whatever_files_come(batch: int) -> None:
 
 
 def test_voters_change_though_a_disk_has_both_lists_under_a_newer_ballot() -> None:
-    """That disk takes the present roll, so it is no refuser. But it would never write the roll with one list."""
+    """That disk takes the present set, so it is no refuser. But it would never write the voter set with one list."""
     outcome = reform.ride(557)
     assert (outcome.violation, outcome.stuck) == (None, None)
 
@@ -382,12 +384,12 @@ def test_the_last_of_three_goes_on_by_order_and_the_others_come_back() -> None:
     for node in lost:
         world.power_off(node)
     wait(world)
-    known = world.hosts[last].roll
+    known = world.hosts[last].voter_set
     assert known is not None
     assert world.served() == 0
 
     world.crash(last)
-    world.hosts[last].roll = roll_of_one(last, known.since)
+    world.hosts[last].voter_set = voter_set_of_one(last, known.since)
     world.boot(last)
     wait(world)
     assert world.served() == 1
@@ -403,7 +405,7 @@ def test_the_last_of_three_goes_on_by_order_and_the_others_come_back() -> None:
 
 @pytest.mark.parametrize("seed", range(6))
 def test_a_roll_that_reaches_a_slow_disk_too_late_costs_no_lease(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Node 2 is removed and added again. One disk gets the roll without it only when nobody wants that any more."""
+    """Node 2 is removed and added again. One disk gets the set without it only when nobody wants that any more."""
     rng, world = random.Random(seed), formed(Farm(3, timing=TIMINGS["default"]), seed)
     gone, stay, with_all = NodeId(2), frozenset(map(NodeId, (0, 1))), world.file
     slow, written = rng.choice(sorted(stay)), world.written
@@ -424,7 +426,7 @@ def test_a_roll_that_reaches_a_slow_disk_too_late_costs_no_lease(seed: int, monk
     world.boot(gone)
     wait(world, 10 * SECOND)
     assert [event.text for _, node, event in world.events[seen:] if node in stay and event.type == "lease.lost"] == []
-    for node in world.hosts:  # A disk with a roll that is not in force would lock its node out.
+    for node in world.hosts:  # A disk with a voter set that is not in force would lock its node out.
         world.power_off(node)
         world.boot(node)
         wait(world, 8 * SECOND)
@@ -432,19 +434,19 @@ def test_a_roll_that_reaches_a_slow_disk_too_late_costs_no_lease(seed: int, monk
 
 
 def write_the_next_roll(world: World, *nodes: int) -> None:
-    """A proposer had these disks write a roll with one more list, and then made no view with it."""
+    """A proposer had these disks write a voter set with one more list, and then made no view with it."""
     view = status(world, 0).view
-    roll = view.roll.adding(view.ballot._replace(counter=view.ballot.counter + 1), world.nodes - {NodeId(2)})
+    voter_set = view.voter_set.adding(view.ballot._replace(counter=view.ballot.counter + 1), world.nodes - {NodeId(2)})
     for host in (world.hosts[NodeId(node)] for node in nodes):
-        host.roll = roll
+        host.voter_set = voter_set
         if host.node is not None:
-            world.written(host, host.node, roll)
+            world.written(host, host.node, voter_set)
 
 
 def test_a_server_whose_disk_has_the_next_roll_gets_no_clients_before_it_can_serve_them(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Its restart took the view with the present roll from it. Slow disks delay the next roll."""
+    """Its restart took the view with the present set from it. Slow disks delay the next voter set."""
     world = formed(Farm(5))
     written, until_ns = world.written, world.now_ns + 8 * SECOND
     world.power_off(NodeId(4))
@@ -458,7 +460,7 @@ def test_a_server_whose_disk_has_the_next_roll_gets_no_clients_before_it_can_ser
 
 
 def test_a_farm_comes_back_whose_majority_restarted_with_the_next_roll() -> None:
-    """The last node has a view that never started. That view's roll has no majority any more."""
+    """The last node has a view that never started. That view's voter set has no majority any more."""
     world = formed(Farm(3))
     last = world.hosts[NodeId(0)]
     assert last.node is not None
@@ -478,32 +480,34 @@ def test_every_node_knows_who_holds_a_change_of_the_voters_up(monkeypatch: pytes
     world = formed(Farm(3))
     written, until_ns = world.written, world.now_ns + 7 * SECOND
 
-    def late(host: Host, node: Node, roll: Roll) -> None:
-        written(host, node, roll) if host.id != 2 else world.at(max(until_ns, world.now_ns), written, host, node, roll)
+    def late(host: Host, node: Node, voter_set: VoterSet) -> None:
+        written(host, node, voter_set) if host.id != 2 else world.at(
+            max(until_ns, world.now_ns), written, host, node, voter_set
+        )
 
     monkeypatch.setattr(world, "written", late)
     roll_out(world, voters=names(0))
     wait(world, 6 * SECOND)
     for name, host in world.hosts.items():
         voters = status(world, name).voters
-        assert (voters.roll.lists, voters.late) == ((names(0, 1, 2),), names(2))
+        assert (voters.voter_set.lists, voters.late) == ((names(0, 1, 2),), names(2))
         assert voters.differs_since_ns is not None
         assert 5 * SECOND < host.clock.local(world.now_ns) - voters.differs_since_ns < 7 * SECOND
     wait(world, 3 * SECOND)
     for name in world.hosts:
         voters = status(world, name).voters
-        assert (voters.roll.lists, voters.late, voters.differs_since_ns) == ((names(0),), names(), None)
+        assert (voters.voter_set.lists, voters.late, voters.differs_since_ns) == ((names(0),), names(), None)
 
 
 def test_a_node_that_was_asked_just_now_is_not_late_however_long_the_change_has_taken(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """One node takes 4 s for each of the two rolls. The change ends, though the other disks are much quicker."""
+    """One node takes 4 s for each of the two sets. The change ends, though the other disks are much quicker."""
     world = formed(Farm(3))
     written = world.written
 
-    def slow(host: Host, node: Node, roll: Roll) -> None:
-        world.at(world.now_ns + 4 * SECOND * (host.id == 2), written, host, node, roll)
+    def slow(host: Host, node: Node, voter_set: VoterSet) -> None:
+        world.at(world.now_ns + 4 * SECOND * (host.id == 2), written, host, node, voter_set)
 
     monkeypatch.setattr(world, "written", slow)
     roll_out(world, voters=names(0))

@@ -8,7 +8,7 @@ from collections import Counter
 import pytest
 
 from farmd.model.nodes import BootId, NodeId
-from farmd.model.view import NO_BALLOT, Ballot, Roll
+from farmd.model.view import NO_BALLOT, Ballot, VoterSet
 from farmd.registers.majority import Change
 from farmd.registers.voter import Voter
 from tests.sim.patching import patched
@@ -44,13 +44,13 @@ def test_a_missing_rule_is_noticed(mutant: RegisterMutant) -> None:
 def _late_caller() -> list[bool | None]:
     """Somebody asks the only voter, and goes on when another one has taken its place. Who got the register?"""
     old, new = (frozenset({NodeId(number)}) for number in (1, 2))
-    rolls = [Roll(NO_BALLOT, (old,)), Roll(Ballot(2, NodeId(1), BootId(1)), (new,))]
+    voter_sets = [VoterSet(NO_BALLOT, (old,)), VoterSet(Ballot(2, NodeId(1), BootId(1)), (new,))]
     late, other = (Change("name", b"", value, lambda: 7) for value in (b"late", b"other"))
-    before = Voter(rolls[0], {}, VoterDisk(rolls[0]).write)
+    before = Voter(voter_sets[0], {}, VoterDisk(voter_sets[0]).write)
     for _ in range(2):
         late.take_answer(NodeId(1), before.answer(late.ask))
-    before.roll = rolls[1]
-    after = Voter(rolls[1], {}, VoterDisk(rolls[1]).write)
+    before.voter_set = voter_sets[1]
+    after = Voter(voter_sets[1], {}, VoterDisk(voter_sets[1]).write)
     for _ in range(3):
         other.take_answer(NodeId(2), after.answer(other.ask))
     late.take_answer(NodeId(1), before.answer(late.ask))
@@ -66,8 +66,8 @@ def test_who_goes_by_an_old_roll_gets_nothing() -> None:
 def test_voters_with_one_list_under_different_numbers_are_a_majority() -> None:
     """A change of the voters that came to nothing leaves another number on some disks, for good."""
     everyone = frozenset(map(NodeId, range(3)))
-    rolls = [Roll(Ballot(number, NodeId(0), BootId(number)), (everyone,)) for number in range(1, 4)]
-    voters = [Voter(roll, {}, VoterDisk(roll).write) for roll in rolls]
+    voter_sets = [VoterSet(Ballot(number, NodeId(0), BootId(number)), (everyone,)) for number in range(1, 4)]
+    voters = [Voter(voter_set, {}, VoterDisk(voter_set).write) for voter_set in voter_sets]
     change = Change("name", b"", b"new", lambda: 7)
     while not change.done:
         ask = change.ask

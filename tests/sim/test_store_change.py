@@ -55,7 +55,7 @@ class MovingPair(World):
         """The power fails before farmd has noted the new configuration on its disk. See `EngineStart`."""
         self.power_off(name)
         host = self.hosts[name]
-        host.node = Node(host.files[OLD], BootId(7), self._local(name), roll=host.roll, older=host.files[NEW])
+        host.node = Node(host.files[OLD], BootId(7), self._local(name), voter_set=host.voter_set, older=host.files[NEW])
         self._offer(host, host.node)
 
     def ask(self, name: NodeId, *, has_restarted: bool = True) -> None:

@@ -95,7 +95,7 @@ def test_an_order_given_while_the_switch_is_away_resets_no_connection(carrier: b
         before = status(world, 0).view
         watch.run(off_ms * MS // 2 + SECOND, 10 * MS)
         watch.cut.clear()
-        watch.look(0)
+        watch.poll(0)
         assert (watch.cut, watch.reset) == (set(), set()), seed
         assert status(world, 0).view.owners != before.owners, seed
 

@@ -7,7 +7,7 @@ import pytest
 
 from farmd.cluster.protocol.values.commands import EventType
 from farmd.model.nodes import NodeId
-from farmd.model.view import roll_of_one
+from farmd.model.view import voter_set_of_one
 from tests.sim.calm import formed, wait
 from tests.sim.storm import CALM_NS, STORM_NS, Storm, draw_farm, ride
 from tests.sim.world import MS, SECOND, Farm
@@ -45,11 +45,11 @@ def test_who_was_wrong_to_go_on_alone_shares_with_the_others_by_one_view(number:
     others = world.nodes - {alone}
     world.network.cut |= {(alone, other) for other in others} | {(other, alone) for other in others}
     wait(world, 2 * SECOND)
-    known = world.hosts[alone].roll
+    known = world.hosts[alone].voter_set
     assert known is not None
     world.is_torn = True
     world.crash(alone)
-    world.hosts[alone].roll = roll_of_one(alone, known.since)
+    world.hosts[alone].voter_set = voter_set_of_one(alone, known.since)
     world.boot(alone)
     wait(world, 3 * SECOND)
     assert all(world.hosts[node].planes[0].own for node in world.nodes)

@@ -33,11 +33,11 @@ from farmd.cluster.protocol.values.requests import Request, SetWeight
 from farmd.cluster.protocol.values.settings import FAR_NS, Settings
 from farmd.config.farm.values import Profile, Timing
 from farmd.model.buckets import BUCKETS
-from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import BootId, NodeId, Role
 from farmd.model.placement import Placed
 from farmd.model.planes import CLOSED
-from farmd.model.view import NO_CONFIG, ConfigId, Roll, weights_table
+from farmd.model.unavailability import Unavailability
+from farmd.model.view import NO_CONFIG, ConfigId, VoterSet, weights_table
 from tests.sim.host import Clock, Host, Service
 from tests.sim.wiring import Wiring
 
@@ -208,7 +208,9 @@ class World:
         host.tables = {host.active, *host.files}
         local = host.clock.local(self.now_ns)
         newest = replace(newest, orders=host.orders)
-        host.node = Node(newest, boot, local, roll=host.roll, older=older[0] if older else None, handover=handover)
+        host.node = Node(
+            newest, boot, local, voter_set=host.voter_set, older=older[0] if older else None, handover=handover
+        )
         self._tick(host)
 
     def hand_over(self, name: NodeId, gap_ns: int) -> bool:
@@ -257,15 +259,15 @@ class World:
         host.tables = {host.active, *host.files}
         self._execute(host, node.offer(self._local(host.id), *known))
 
-    def written(self, host: Host, node: Node, roll: Roll) -> None:
+    def written(self, host: Host, node: Node, voter_set: VoterSet) -> None:
         """A write ends."""
         if host.node is not node:
             return
         if host.stalled_until_ns > self.now_ns:
-            self.at(host.stalled_until_ns + 1, self.written, host, node, roll)
+            self.at(host.stalled_until_ns + 1, self.written, host, node, voter_set)
         else:
-            host.roll, host.writing = roll, None
-            self._execute(host, node.remembered(self._local(host.id), roll))
+            host.voter_set, host.writing = voter_set, None
+            self._execute(host, node.remembered(self._local(host.id), voter_set))
 
     def crash(self, name: NodeId) -> None:
         """Kill the engine; planes and lease stay in the kernel."""
@@ -273,7 +275,7 @@ class World:
         host.node = None
         host.wake_ns = 0
         if host.writing is not None and self.random.random() < 0.5:
-            host.roll = host.writing
+            host.voter_set = host.writing
         host.writing = None
 
     def fail(self, host: Host) -> None:
@@ -335,7 +337,7 @@ class World:
         name: NodeId,
         group: int,
         count: int,
-        hindrance: Hindrance = Hindrance.NO_LISTENER,
+        hindrance: Unavailability = Unavailability.NO_LISTENER,
         *,
         is_ordered: bool = False,
     ) -> None:
@@ -417,10 +419,10 @@ class World:
                 self._check(host)
             elif isinstance(command, Remember):
                 assert host.writing is None, "one at a time"
-                host.writing = command.roll
+                host.writing = command.voter_set
                 late = self.random.choice((1, 1, 1, 1, 30))
                 at_ns = self.now_ns + self.random.randrange(*self.disk_ns) * late
-                self.at(at_ns, self.written, host, host.node, command.roll)
+                self.at(at_ns, self.written, host, host.node, command.voter_set)
             elif isinstance(command, Happened):
                 self._note(host.id, command.event)
             elif isinstance(command, Halt):
@@ -552,7 +554,7 @@ class World:
             view = status.view
             if not status.started or view.members != file.nodes or view.config_id != file.id or view.lacking:
                 return False
-            if view.roll.lists != (file.voters,):
+            if view.voter_set.lists != (file.voters,):
                 return False
             views.add(status.view.ballot)
         opened = [0] * len(file.groups)

@@ -53,7 +53,7 @@ def backup(
     write_new(file, json.dumps(saved.encode() | {"others": others}, indent=1).encode())
     text = f"{file} has the configuration, modules, keys and accounts of farm {config.farm}. "
     text += "Store the file outside of the cluster."
-    session.tell("Backup", {"path": str(file)}, text)
+    session.emit("Backup", {"path": str(file)}, text)
 
 
 @verb()

@@ -61,7 +61,7 @@ def firewall(
         step = "`farmctl init` and `join` open its ports. For members behind a router, add --from NETWORK"
         raise BadRequest("this server", "it is in no cluster", step)
     data = control.examine(openings, opens=opens)
-    session.tell("Firewall", data, _report(data))
+    session.emit("Firewall", data, _report(data))
 
 
 def _network(text: str) -> Network:

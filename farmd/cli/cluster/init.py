@@ -104,7 +104,7 @@ def init(
         f"{serves}.\n\n"
         f"The console is at https://{own}:{PORT}. Make an account for yourself first: farmctl user add NAME\n\n"
     )
-    session.tell("Invitation", invited, text + invitation(invited), node=me.name)
+    session.emit("Invitation", invited, text + invitation(invited), node=me.name)
 
 
 @verb(any_node=True)

@@ -55,7 +55,7 @@ def _show(session: Session, node: str, group: str | None) -> None:
     warn(answer.warnings)
     head = ("GROUP", "WEIGHT", "NOW", "BUCKETS", "SHARE")
     shown = table(head, [_row(share) for share in shares], right=head[1:], style=session.style)
-    session.tell("MemberWeights", {"member": node, "groups": shares}, shown, node=answer.node)
+    session.emit("MemberWeights", {"member": node, "groups": shares}, shown, node=answer.node)
 
 
 def _row(share: GroupShare) -> tuple[str, ...]:

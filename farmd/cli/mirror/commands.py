@@ -80,7 +80,7 @@ def keygen(
         f"keys are in {out}. Copy {out}/node-1 to server 1 and {out}/node-2 to server 2, for instance as\n"
         f"/etc/farmd/{name}, and name that folder there: farmctl mirror create {name} --keys /etc/farmd/{name} ..."
     )
-    session.tell("MirrorKeys", {"folders": [str(folder) for folder in folders]}, text)
+    session.emit("MirrorKeys", {"folders": [str(folder) for folder in folders]}, text)
 
 
 @verb()
@@ -171,7 +171,7 @@ def cover(
     flag_uncovered_copies(state.resolve(), at_boot=at_boot)
     found = list(cover_all(state.resolve()))
     covered = [path for path, error in found if error is None]
-    session.tell("Covers", {"paths": covered}, "\n".join(f"{path} is covered" for path in covered))
+    session.emit("Covers", {"paths": covered}, "\n".join(f"{path} is covered" for path in covered))
     if failed := [f"{path} is not covered: {str(error).removeprefix(f'{path}: ')}" for path, error in found if error]:
         raise GUARD_MOUNTS_FAILED.error(cause="; ".join(failed))
 
@@ -344,7 +344,7 @@ def resync(
     if data["trouble"] not in ("", warned):
         warn([data["trouble"]])
     moved = data["last_resync"] or {}
-    session.tell("MirrorResync", moved, f"in sync; {moved.get('bytes_moved', 0) / 1e6:,.1f} MB differed")
+    session.emit("MirrorResync", moved, f"in sync; {moved.get('bytes_moved', 0) / 1e6:,.1f} MB differed")
 
 
 def _check_resync(name: str, data: dict[str, Any]) -> None:
@@ -415,7 +415,7 @@ def _compare(session: Session, name: str, what: str, body: dict[str, Any] | None
     if job["state"] == "failed" or job["number"] != number:
         cause = result.get("error", f"another {what} began").removeprefix(f"{what}: ")
         raise FarmError(f"{what} of {name}", cause, "Try again")
-    session.tell(f"Mirror{what.capitalize()}", result, findings(what, result))
+    session.emit(f"Mirror{what.capitalize()}", result, findings(what, result))
     return result
 
 

@@ -171,7 +171,7 @@ def findings(what: str, result: dict[str, Any]) -> str:
     compared = f"{counted(counters['files_seen'], 'name')} compared"
     if what == "verify":
         verdict = "both copies are equal" if result["equal"] else counted(result["differences"], "differs", "differ")
-        lines.append(f"{compared}: {verdict}" + ("; now made equal" if _mended(result) else ""))
+        lines.append(f"{compared}: {verdict}" + ("; now made equal" if _is_repaired(result) else ""))
     else:
         differ = counted(counters["files_differing"], "name differs", "names differ")
         moved = f"{differ}, {in_bytes(counters['bytes_differing'])} would be sent"
@@ -201,7 +201,7 @@ def step_after_verify(name: str, result: dict[str, Any], *, repaired: bool) -> s
     return "A program kept changing or holding the files marked `changing`. Run it again when they are not in use"
 
 
-def _mended(result: dict[str, Any]) -> bool:
+def _is_repaired(result: dict[str, Any]) -> bool:
     return bool(result["repaired"] and result["differences"])
 
 

@@ -45,7 +45,7 @@ def new(session: Session, name: ModuleNameArgument) -> None:
         (path.parent / "bin").mkdir(parents=True, exist_ok=True)
         with path.open("x") as file:
             file.write(FIRST.format(name=name))
-    session.tell(
+    session.emit(
         "ModuleFiles", {"path": str(path)}, f"{path} is written. Edit it, then run `farmctl module add {name}/`"
     )
 
@@ -126,7 +126,7 @@ def convert(session: Session, source: SourceArgument, settings: SetOption = None
     with store.copied(source, parse_settings(settings or []), warn_of) as staged:
         module = load_any(staged)
     text, lost = render_module(as_plain(module)), list(lost_in_toml(module))
-    session.tell("ModulePlan", {"text": text, "notes": lost}, text.rstrip())
+    session.emit("ModulePlan", {"text": text, "notes": lost}, text.rstrip())
     for remark in lost:
         note(printable(f"farmctl: {remark}"))
 
@@ -146,7 +146,7 @@ def package(
     with writing(path, "Remove it, or name another file with --output"):
         pack(_folder(config, module), path)
     text = f"{path} is written. On another server: farmctl module add {path.name}"
-    session.tell("ModuleFiles", {"path": str(path)}, text)
+    session.emit("ModuleFiles", {"path": str(path)}, text)
 
 
 def _folder(config: Path, module: str) -> Path:

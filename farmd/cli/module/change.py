@@ -10,7 +10,7 @@ import typer
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.cli.module.install import ConfigOption, TerminalOperator
 from farmd.cli.session import Session, verb
-from farmd.model.wishes import MirrorWishes
+from farmd.model.module_options import MirrorOptions
 from farmd.operations.mirror_change import change_mirror
 
 Words = list[str] | None
@@ -42,5 +42,7 @@ def change(
 
     Without options, it carries out what the module's files say already, and compares user ids with the standby.
     """
-    wanted = MirrorWishes(tuple(add or ()), tuple(drop or ()), tuple(exclude or ()), tuple(include or ()), image, other)
+    wanted = MirrorOptions(
+        tuple(add or ()), tuple(drop or ()), tuple(exclude or ()), tuple(include or ()), image, other
+    )
     session.follow(change_mirror(session, config, module, wanted, TerminalOperator(session, yes)))

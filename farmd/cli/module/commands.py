@@ -260,7 +260,7 @@ def waitstate(
     if not target:
         raise BadRequest("STATE", f"there is no state {wanted!r}", f"Give one of {', '.join(known)}")
     data = _wait(session, module, target, wait, ends_early=False)
-    session.tell("Module", data, condition(data))
+    session.emit("Module", data, condition(data))
 
 
 def _wait(session: Session, module: str, target: str, wait_s: float, *, ends_early: bool) -> ModuleData:
@@ -389,7 +389,7 @@ def log(
     answer = session.client().events(-_LOG_EVENTS, _LOG_EVENTS)
     found = [event for event in answer.data["events"] if event["data"].get("module") == module][-limit:]
     lines = [f"{local_clock(event['at'])}  {printable(event['text'])}" for event in found]
-    session.tell("EventList", {"events": found}, "\n".join(lines) or f"nothing has happened to {module} lately")
+    session.emit("EventList", {"events": found}, "\n".join(lines) or f"nothing has happened to {module} lately")
 
 
 module = family(

@@ -59,5 +59,5 @@ def _print_result(session: Session, module: str, last: int) -> None:
             if event["type"] in (*_GOOD, *_BAD) and event["data"]["module"] == module:
                 if event["type"] in _BAD:
                     raise FarmError("the drill", event["text"], f"See `farmctl module events {module}`")
-                session.tell("Drill", event["data"], event["text"])
+                session.emit("Drill", event["data"], event["text"])
                 return

@@ -61,7 +61,7 @@ def keepalived(
         "lines": [asdict(one) for one in imported.notes],
         "advice": list(imported.advice),
     }
-    session.tell("KeepalivedImport", report, _explained(imported, output))
+    session.emit("KeepalivedImport", report, _explained(imported, output))
 
 
 @verb(name="take-over")
@@ -80,7 +80,7 @@ def take_over(
     """
     from farmd.operations import from_keepalived as steps
 
-    wanted = steps.TakeOverWishes(folder, stop or steps.STOP, start or steps.START, force)
+    wanted = steps.TakeOverOptions(folder, stop or steps.STOP, start or steps.START, force)
     if not force:
         _refuse_foreign_networks(folder)
     session.follow(steps.take_over(session, config, wanted, TerminalOperator(session, yes)))

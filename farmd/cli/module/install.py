@@ -20,7 +20,7 @@ from farmd.cli.cluster.firewall import offer_for_mirror, offer_for_module
 from farmd.cli.options import agree
 from farmd.cli.output import note, table
 from farmd.cli.session import Session, verb
-from farmd.model.wishes import ReadyWishes
+from farmd.model.module_options import ReadyOptions
 from farmd.operations.module_add import NewModule, add_module
 from farmd.operations.module_remove import remove_module
 
@@ -145,7 +145,7 @@ def check(
     if scripts:
         placed = [f"{name} (on the standby)" if name in STANDBY else name for name in scripts]
         text += printable(f"\nfarmd calls {listed(placed)}.")
-    session.tell("ModuleReport", report, text)
+    session.emit("ModuleReport", report, text)
 
 
 def warn_of(finding: Finding) -> None:
@@ -182,7 +182,7 @@ def add(
     if source is None:
         show_ready(session)
         return
-    wanted = ReadyWishes(vip, service, tuple(port or ()), other, tuple(directory or ()), image)
+    wanted = ReadyOptions(vip, service, tuple(port or ()), other, tuple(directory or ()), image)
     request = NewModule(source, name, wanted, parse_settings(settings or []))
     session.follow(add_module(session, config, request, TerminalOperator(session, yes)))
 

@@ -57,7 +57,7 @@ def doctor(
             findings += examine.errors_of_status(server)
     level = worst(findings)
     report = {"level": level, "findings": [asdict(finding) for finding in findings]}
-    session.tell("DoctorReport", report, render(findings, session.style), node=server.name)
+    session.emit("DoctorReport", report, render(findings, session.style), node=server.name)
     if level is Level.FAIL:
         failed = sum(finding.level is Level.FAIL for finding in findings)
         cause = f"{failed} check{'' if failed == 1 else 's'} failed"

@@ -37,4 +37,4 @@ def support(
     path = file or Path(found["name"])
     write_new(path, b64decode(found["file"]))
     text = f"{path} is written. Read it before you give it away: it names servers and clients."
-    session.tell("SupportFile", {"path": str(path), "nodes": found["nodes"]}, text)
+    session.emit("SupportFile", {"path": str(path), "nodes": found["nodes"]}, text)

@@ -17,14 +17,14 @@ from farmd.cluster.engine.net.transport import is_taken
 from farmd.cluster.engine.settings.engine_config import EngineConfig, has_third_vote
 from farmd.cluster.engine.settings.fingerprint import fingerprint
 from farmd.cluster.engine.settings.key_file import read_key_file
-from farmd.cluster.protocol.values.binary import read_roll
+from farmd.cluster.protocol.values.binary import read_voter_set
 from farmd.cluster.protocol.values.settings import Orders
 from farmd.config.farm import reader
 from farmd.config.farm.config_id import agreed_text, config_id, with_agreed
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
 from farmd.model.nodes import NodeId
-from farmd.model.view import NO_CONFIG, ConfigId, Roll
+from farmd.model.view import NO_CONFIG, ConfigId, VoterSet
 
 if TYPE_CHECKING:
     from farmd.filter.generations import Generations
@@ -119,24 +119,25 @@ class ConfigStore:
         }
         replace_file(self._orders, json.dumps(data).encode())
 
-    def roll(self) -> str | None:
-        """The voters' roll on this disk, as `write_roll` got it. None: there is none, or it is damaged or unreadable.
+    def voter_set(self) -> str | None:
+        """The voter set on this disk, as `write_voter_set` got it. None: there is none, or it is damaged or
+        unreadable.
 
         Raises OSError for a lack of descriptors or memory.
         """
         with may_be_gone(), suppress(ValueError):
             text = self._voters.read_text()
-            read_roll(text)
+            read_voter_set(text)
             return text
         return None
 
     @property
-    def has_roll(self) -> bool:
-        """There is a roll on this disk, even if it cannot be read now."""
+    def has_voter_set(self) -> bool:
+        """There is a voter set on this disk, even if it cannot be read now."""
         return os.path.exists(self._voters)
 
-    def write_roll(self, text: str) -> None:
-        """Write the roll durably. Raises OSError."""
+    def write_voter_set(self, text: str) -> None:
+        """Write the voter set durably. Raises OSError."""
         self._voters.parent.mkdir(parents=True, exist_ok=True)
         replace_file(self._voters, text.encode())
 
@@ -149,8 +150,8 @@ class EngineStart:
     """What farm.toml says, and behind it the configuration that was in force last if that is another one.
     If their ports differ, the order is reversed: the new port has not passed its trial (`offers`).
     So it is if farm.toml gives up the store of the third vote: the peer may still ask that store."""
-    roll: Roll | None = None
-    """The voters' roll on this node's disk."""
+    voter_set: VoterSet | None = None
+    """The voter set on this node's disk."""
 
     @classmethod
     def read(cls, newest: KeyedConfig, tables: Generations | None) -> Self:
@@ -161,14 +162,14 @@ class EngineStart:
         if older is not None and fingerprint(older.config) != fingerprint(newest.config):
             older = None  # This host is set up for `newest`. Under `older` it would own clients that it cannot answer.
         known = [one for one in (newest, older) if one is not None and (tables is None or tables.has(one.id))]
-        text = shelf.roll()
+        text = shelf.voter_set()
         configs = [one.engine_config for one in known]
         if older is not None and _needs_peers(older.config, newest.config):
             configs.reverse()
         if configs:
             orders = shelf.orders(configs[0].settings.config_id)
             configs[0] = replace(configs[0], settings=replace(configs[0].settings, orders=orders))
-        return cls(tuple(configs), None if text is None else read_roll(text))
+        return cls(tuple(configs), None if text is None else read_voter_set(text))
 
     def without_taken_port(self, newest: FarmConfig) -> tuple[Self, FarmConfig]:
         """This start, and `newest` with the port to open first. A waiting port that a process holds is left out."""

@@ -73,7 +73,7 @@ class NatWatch:
             self._next_count_s = began + _COUNT_REST * (monotonic() - began)
         return self._counted
 
-    def look(self, ballot: Ballot | None, now_ns: int) -> None:
+    def poll(self, ballot: Ballot | None, now_ns: int) -> None:
         """Buckets are in transition, under the view of this ballot. Raises KernelError or OSError."""
         if ballot == self._ballot and monotonic() < self._next_s:
             return
@@ -109,5 +109,5 @@ def watch_for_ever(config: FarmConfig) -> None:
     watch = NatWatch(known.config, known.ring.hash_key)
     while True:
         with suppress(FarmError, OSError):
-            watch.look(None, boot_ns())
+            watch.poll(None, boot_ns())
         sleep(_AGAIN_S)

@@ -118,7 +118,7 @@ class Offers:
         if trial is not self._trial:
             return
         new, status = trial.known[0], self._node.config_status
-        is_enough = trial.is_undo and self._node.view.roll.quorum(status.voters.difference(trial.silent))
+        is_enough = trial.is_undo and self._node.view.voter_set.quorum(status.voters.difference(trial.silent))
         if not trial.silent or is_enough or status.tables == new.settings.config_id:
             self._trial = None
             self._execute(self._node.offer(self._begin(), *(config.settings for config in trial.known)))

@@ -51,7 +51,7 @@ from farmd.cluster.engine.succession import OPTION, claim, hand_over
 from farmd.cluster.engine.unattended import Unattended
 from farmd.cluster.protocol.core import Node
 from farmd.cluster.protocol.handover import Handover
-from farmd.cluster.protocol.values.binary import read_roll, roll_text
+from farmd.cluster.protocol.values.binary import read_voter_set, voter_set_text
 from farmd.cluster.protocol.values.commands import (
     Announce,
     Command,
@@ -73,8 +73,8 @@ from farmd.cluster.protocol.values.requests import Leave, Request
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
 from farmd.findings.finding import Finding
-from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import BootId, NodeId
+from farmd.model.unavailability import Unavailability
 from farmd.model.view import NO_BALLOT, ConfigId
 
 _SUSPEND_TOLERANCE_NS = 50_000_000
@@ -108,7 +108,7 @@ class Engine:
             self._boot,
             now,
             controls.plane_of,
-            roll=start.roll,
+            voter_set=start.voter_set,
             older=before,
             handover=handover,
             promised_until_ns=self._promises.read(now),
@@ -286,7 +286,7 @@ class Engine:
                     self._stop.set()
         self._alarm.set(self._node.next_wakeup_ns())
 
-    def _hinder(self, group: int, hindrance: Hindrance, count: int, *, is_ordered: bool = False) -> None:
+    def _hinder(self, group: int, hindrance: Unavailability, count: int, *, is_ordered: bool = False) -> None:
         self._execute(self._node.hinder(boot_ns(), group, hindrance, count, is_ordered=is_ordered))
 
     def _tell(self, event: Event) -> None:
@@ -335,15 +335,19 @@ class Engine:
                 pass  # The answer proves that we live. What was counted under an older view is counted again.
             case "hinder":
                 is_ordered = arguments.get("ordered", False)
-                self._hinder(arguments["group"], Hindrance.NOT_WELL, arguments["there"], is_ordered=is_ordered)
+                self._hinder(arguments["group"], Unavailability.NOT_WELL, arguments["there"], is_ordered=is_ordered)
             case "silent" if self._listeners is not None:
                 self._listeners.examine(arguments["rules"])
             case "unanswered" if self._listeners is not None:
                 self._listeners.set_unanswered(arguments["rules"])
             case "unwritten":
-                return {"roll": None if (roll := self._node.config_status.unwritten) is None else roll_text(roll)}
+                return {
+                    "roll": None
+                    if (voter_set := self._node.config_status.unwritten) is None
+                    else voter_set_text(voter_set)
+                }
             case "written":
-                self._execute(self._node.remembered(now, read_roll(arguments["roll"])))
+                self._execute(self._node.remembered(now, read_voter_set(arguments["roll"])))
             case "withdraw":
                 self._execute(self._offers.withdraw(now))
                 return {"file": self._node.config_status.tables}
@@ -433,7 +437,7 @@ def main() -> None:
             go_realtime()
             handover = claim(arguments.heir)
         start, config = start.without_taken_port(config)  # After `claim`: the old engine has closed its ports.
-        transport = open_transport(config, newest.ring, start.roll, is_heir=handover is not None)
+        transport = open_transport(config, newest.ring, start.voter_set, is_heir=handover is not None)
         asyncio.run(Engine(config, newest.ring, controls, transport, start, handover).run())
     except Exception as error:
         log("engine", "engine.failed", str(error) if isinstance(error, FarmError) else traceback.format_exc())

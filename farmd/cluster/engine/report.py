@@ -11,16 +11,16 @@ from functools import lru_cache
 from itertools import repeat
 from typing import Any, Self
 
-from farmd.cluster.protocol.values.binary import read_roll, roll_text
-from farmd.cluster.protocol.values.commands import PeerStatus, RollStatus
+from farmd.cluster.protocol.values.binary import read_voter_set, voter_set_text
+from farmd.cluster.protocol.values.commands import PeerStatus, VoterSetStatus
 from farmd.findings.catalogue.engine import ENGINE_KINDS
 from farmd.findings.finding import Finding
 from farmd.findings.legacy import engine_warning
 from farmd.model.buckets import PLANE_BYTES, plane_bytes
-from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import SILENT, BootId, MemberState, NodeId
 from farmd.model.planes import Planes
-from farmd.model.view import NO_ROLL, Ballot, ConfigId, Departures, View
+from farmd.model.unavailability import Unavailability
+from farmd.model.view import NO_VOTER_SET, Ballot, ConfigId, Departures, View
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +35,7 @@ class PeerReport:
     held_connections: int | None
     config_ids: tuple[ConfigId, ...] = ()
     """The configurations that the member could use. The first is that of its present farm.toml."""
-    hindered: tuple[Hindrance, ...] = ()
+    hindered: tuple[Unavailability, ...] = ()
     """By group, why it takes no new clients there; groups beyond the end are fine."""
     leased: bool = False
     """It may accept packets, as far as it has said."""
@@ -43,7 +43,7 @@ class PeerReport:
     @classmethod
     def of(cls, peer: PeerStatus) -> Self:
         """What the protocol's core says of it."""
-        hindered = tuple(map(Hindrance, peer.hindered))
+        hindered = tuple(map(Unavailability, peer.hindered))
         return cls(
             peer.node,
             peer.state,
@@ -81,7 +81,7 @@ class EngineReport:
     """Rules, by index, that nobody on this node listens for any more, and since when."""
     founded: bool = True
     """False while this node knows of no first view of the farm. That view needs every server."""
-    voters: RollStatus = field(default_factory=RollStatus)
+    voters: VoterSetStatus = field(default_factory=VoterSetStatus)
     is_asking: bool = False
     """A request that this engine got is neither carried out nor given up yet."""
     unanswered: frozenset[int] | None = None
@@ -103,10 +103,10 @@ class EngineReport:
         """Whether this node, `me`, has no lease and hears nobody."""
         return not self.has_lease and self.heard <= {me}
 
-    def hindrance(self, node: NodeId, group: int) -> Hindrance:
+    def hindrance(self, node: NodeId, group: int) -> Unavailability:
         """What `node` last said about `group`."""
         said = next((peer.hindered for peer in self.peers if peer.id == node), ())
-        return said[group] if group < len(said) else Hindrance.NONE
+        return said[group] if group < len(said) else Unavailability.NONE
 
 
 def encode_report(report: EngineReport) -> dict[str, Any]:
@@ -176,7 +176,7 @@ def decode_report(data: dict[str, Any]) -> EngineReport:
                 live,
                 held,
                 tuple(files),
-                tuple(map(Hindrance, hindered)),
+                tuple(map(Unavailability, hindered)),
                 leased,
             )
             for node, state, since, heard, live, held, files, hindered, leased in data["peers"]
@@ -192,14 +192,18 @@ def decode_report(data: dict[str, Any]) -> EngineReport:
     )
 
 
-def _encode_voters(voters: RollStatus) -> list[Any] | None:
-    if voters.roll == NO_ROLL:
+def _encode_voters(voters: VoterSetStatus) -> list[Any] | None:
+    if voters.voter_set == NO_VOTER_SET:
         return None
-    return [roll_text(voters.roll), voters.differs_since_ns, sorted(voters.late)]
+    return [voter_set_text(voters.voter_set), voters.differs_since_ns, sorted(voters.late)]
 
 
-def _decode_voters(data: list[Any] | None) -> RollStatus:
-    return RollStatus() if data is None else RollStatus(read_roll(data[0]), data[1], frozenset(map(NodeId, data[2])))
+def _decode_voters(data: list[Any] | None) -> VoterSetStatus:
+    return (
+        VoterSetStatus()
+        if data is None
+        else VoterSetStatus(read_voter_set(data[0]), data[1], frozenset(map(NodeId, data[2])))
+    )
 
 
 def _encode_view(view: View) -> dict[str, Any]:

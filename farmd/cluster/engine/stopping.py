@@ -23,7 +23,7 @@ from farmd.model.view import ConfigId
 
 DRAIN_NS = 25_000_000_000
 """As before a reboot."""
-_LOOK_S = 0.1
+_POLL_S = 0.1
 
 
 class GentleStop:
@@ -54,7 +54,7 @@ class GentleStop:
             return
         self._began_ns = boot_ns()
         self._request(Depart(self._me))
-        self._look(self._began_ns)
+        self._poll(self._began_ns)
 
     def _may_wait(self) -> bool:
         """Without another member a drain moves nobody. Without farmd a database moves only when this node is gone."""
@@ -67,7 +67,7 @@ class GentleStop:
     def _has_data(self) -> bool:
         return has_data(self._node.view, self._me, self._configs)
 
-    def _look(self, began_ns: int) -> None:
+    def _poll(self, began_ns: int) -> None:
         view, waited_ns = self._node.view, boot_ns() - began_ns
         if self._watcher is None and self._me in view.drained and self._may_wait():
             vips = {rule.vip for rule in self._configs[view.config_id].rules}
@@ -77,9 +77,9 @@ class GentleStop:
         if is_done or waited_ns > DRAIN_NS or not self._may_wait():
             self._request(Leave())
         else:
-            asyncio.get_running_loop().call_later(_LOOK_S, self._look, began_ns)
+            asyncio.get_running_loop().call_later(_POLL_S, self._poll, began_ns)
 
 
 def _await_no_connections(vips: Collection[Address]) -> None:
     while any(not one.lingering for one in sockets.connections(vips)) or any(conntrack.all_passed_on(vips).values()):
-        time.sleep(5 * _LOOK_S)
+        time.sleep(5 * _POLL_S)

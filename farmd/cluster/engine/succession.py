@@ -20,7 +20,7 @@ from contextlib import suppress
 
 from farmd.base.errors import FarmError
 from farmd.base.net.rpc_format import Message
-from farmd.base.service_manager import tell_systemd
+from farmd.base.service_manager import notify_systemd
 from farmd.cluster.protocol.handover import Handover
 
 OPTION = "--heir"
@@ -58,7 +58,7 @@ async def hand_over(bequeath: Callable[[], Handover | None], path: str) -> Messa
             heir.wait()
             raise FarmError(*_FAILED)
         try:
-            tell_systemd(f"MAINPID={heir.pid}")  # The unit goes on with another process.
+            notify_systemd(f"MAINPID={heir.pid}")  # The unit goes on with another process.
             ours.setblocking(True)
             ours.sendall(json.dumps(handover).encode())
         finally:

@@ -39,9 +39,9 @@ from farmd.cluster.protocol.values.commands import Event, EventType, NodeStatus
 from farmd.host.net.addresses import places
 from farmd.host.net.link_ioctl import number_of
 from farmd.host.net.routes import KernelWay, way
-from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import SILENT, MemberState, NodeId
 from farmd.model.rules import Address
+from farmd.model.unavailability import Unavailability
 from farmd.model.view import ConfigId, View
 
 DEPUTY_S = 3.0
@@ -53,10 +53,10 @@ GRACE_S = 30.0
 """Long enough for a daemon to be restarted or upgraded on a server that is overloaded."""
 FAREWELL_S = 60.0
 """As `farmctl leave` gives connections by default. Nobody counts them here, so the node waits that long in any case."""
-_LOOK_S = 1.0
+_POLL_S = 1.0
 _MOST_ASKED = 64
 """VIPs in one look, by turns. Each takes 20 us, in which the engine sends no heartbeat."""
-_MEND_LOOKS = 5
+_REPAIR_POLLS = 5
 """A daemon that is healthy puts a VIP back within a second, or says itself that it cannot."""
 _SILENT = SILENT | {MemberState.UNHEARD}
 _NO_FILTER = FilterControls()
@@ -65,7 +65,7 @@ _NO_FILTER = FilterControls()
 class HinderGroup(Protocol):
     """Says of a group whether a hindrance is there."""
 
-    def __call__(self, group: int, hindrance: Hindrance, count: int, *, is_ordered: bool = False) -> None:
+    def __call__(self, group: int, hindrance: Unavailability, count: int, *, is_ordered: bool = False) -> None:
         """See `Node.hinder`."""
 
 
@@ -108,7 +108,7 @@ class Unattended:
         self._deputy = Deputy(controls.nat)
         self._is_unpinned, self._is_displaced = controls.is_unpinned, controls.is_displaced
         self._silence: asyncio.TimerHandle | None = None
-        self._look: asyncio.TimerHandle | None = None
+        self._poll: asyncio.TimerHandle | None = None
         self._farewell: asyncio.TimerHandle | None = None
 
     @property
@@ -120,7 +120,7 @@ class Unattended:
     @property
     def lacks_vip(self) -> bool:
         """Whether a daemon is there, and yet does not put back a VIP that has vanished."""
-        return self._missed >= _MEND_LOOKS * self._slack
+        return self._missed >= _REPAIR_POLLS * self._slack
 
     @property
     def is_unfit(self) -> bool:
@@ -135,7 +135,7 @@ class Unattended:
     @expected.setter
     def expected(self, told: Whereabouts) -> None:
         self._places, self._vips = told, deque(told.vips)
-        self._look_again()  # At once, or a VIP might vanish before the engine has ever seen it.
+        self._poll_again()  # At once, or a VIP might vanish before the engine has ever seen it.
 
     def watch(self) -> None:
         """From now on a daemon has `GRACE_S` to ask something; one that is connected, `HANG_S`."""
@@ -144,26 +144,26 @@ class Unattended:
         self._deputy.end()
         self._is_alone = False
         self._silence = asyncio.get_running_loop().call_later(DEPUTY_S, self._deputize)
-        if self._look is None:
-            self._look_again()
+        if self._poll is None:
+            self._poll_again()
 
     def _deputize(self) -> None:
         self._deputy.begin()
         self._is_alone = True
         self._silence = asyncio.get_running_loop().call_later(HANG_S * self._slack - DEPUTY_S, self._doubt)
-        self._look_again()
+        self._poll_again()
 
-    def _look_again(self) -> None:
-        if self._look is not None:
-            self._look.cancel()
-        self._look = asyncio.get_running_loop().call_later(_LOOK_S, self._look_again)
+    def _poll_again(self) -> None:
+        if self._poll is not None:
+            self._poll.cancel()
+        self._poll = asyncio.get_running_loop().call_later(_POLL_S, self._poll_again)
         with suppress(OSError, KernelError):  # A look that fails finds nothing.
             self._miss_vips()
             self._compare_macs()
             self._miss_filter()
-        self._look_at_undo()
+        self._poll_undo()
 
-    def _look_at_undo(self) -> None:
+    def _poll_undo(self) -> None:
         now_ns = boot_ns()
         is_late = self._undo_due_ns is not None and now_ns >= self._undo_due_ns + LATE_NS
         steps_aside = is_late and should_step_aside(self._node.status(now_ns), self._me)
@@ -243,7 +243,7 @@ class Unattended:
         # systemd starts a daemon again that has failed. So one that stays away was most likely stopped by a person.
         is_ordered = not self._server.is_called
         for group in range(len(self._node.status(boot_ns()).planes)):
-            self._hinder(group, Hindrance.UNATTENDED, there, is_ordered=is_ordered)
+            self._hinder(group, Unavailability.UNATTENDED, there, is_ordered=is_ordered)
 
 
 def has_data(view: View, me: NodeId, configs: Mapping[ConfigId, EngineConfig]) -> bool:
@@ -255,6 +255,8 @@ def has_data(view: View, me: NodeId, configs: Mapping[ConfigId, EngineConfig]) -
 def is_spared(status: NodeStatus) -> bool:
     """Whether the nodes that have a daemon are a majority. This node reports UNATTENDED, so it does not count."""
     well = {
-        peer.node for peer in status.peers if peer.state not in _SILENT and Hindrance.UNATTENDED not in peer.hindered
+        peer.node
+        for peer in status.peers
+        if peer.state not in _SILENT and Unavailability.UNATTENDED not in peer.hindered
     }
-    return status.view.roll.quorum(well)
+    return status.view.voter_set.quorum(well)

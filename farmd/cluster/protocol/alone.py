@@ -12,11 +12,11 @@ from dataclasses import replace
 
 from farmd.cluster.protocol.asking import Inbox
 from farmd.cluster.protocol.memory.state import State
-from farmd.cluster.protocol.news import tell_view
+from farmd.cluster.protocol.news import emit_view
 from farmd.cluster.protocol.next_view import recast
-from farmd.cluster.protocol.serving import adopt, close, direct, renew, tell_neighbours
+from farmd.cluster.protocol.serving import adopt, announce_vips, close, direct, renew
 from farmd.cluster.protocol.values.commands import EventType, WantVote
-from farmd.cluster.protocol.values.intent import Wishes
+from farmd.cluster.protocol.values.intent import ViewIntent
 from farmd.cluster.protocol.values.messages import Propose
 from farmd.cluster.protocol.values.settings import FAR_NS
 from farmd.model.view import NO_BALLOT, Ballot, ConfigId, successor
@@ -50,12 +50,12 @@ def step(state: State, now_ns: int, inbox: Inbox) -> None:
         return
     if state.alone:
         if _silent(state, now_ns):
-            wishes = inbox.wishes(state, now_ns)
-            if wishes.differ(state.view) or _config_id(state) != state.view.config_id:
-                _serve_all(state, now_ns, wishes)
+            view_intent = inbox.view_intent(state, now_ns)
+            if view_intent.differ(state.view) or _config_id(state) != state.view.config_id:
+                _serve_all(state, now_ns, view_intent)
         return
     if allowed and now_ns >= lost_ns(state):
-        _serve_all(state, now_ns, inbox.wishes(state, now_ns))
+        _serve_all(state, now_ns, inbox.view_intent(state, now_ns))
         exclusive = state.settings.third_vote
         state.tell(EventType.ALONE_STARTED, "the other node is lost: this one serves everything", exclusive=exclusive)
 
@@ -150,21 +150,23 @@ def lost_ns(state: State) -> int:
     return lost
 
 
-def _serve_all(state: State, now_ns: int, wishes: Wishes) -> None:
+def _serve_all(state: State, now_ns: int, view_intent: ViewIntent) -> None:
     """Serve everything: make and start a view with this node as its only member."""
     ballot = Ballot(max(state.top_counter, state.view.ballot.counter) + 1, state.me, state.boot)
     members = frozenset({state.me})
     config_id = _config_id(state)
     known = config_id in state.configs
-    before = recast(state, config_id, wishes.weights) if known else replace(state.view, weights=wishes.weights)
-    view = successor(replace(before, departures=wishes.departures), ballot, members, drained=wishes.drained)
+    before = (
+        recast(state, config_id, view_intent.weights) if known else replace(state.view, weights=view_intent.weights)
+    )
+    view = successor(replace(before, departures=view_intent.departures), ballot, members, drained=view_intent.drained)
     state.alone = False  # Otherwise `adopt` would report that serving alone has ended.
-    adopt(state, now_ns, Propose(view, True, wishes.answered))
+    adopt(state, now_ns, Propose(view, True, view_intent.answered))
     state.alone = True
     state.started, state.started_ns = True, now_ns
     direct(state, ())
-    tell_neighbours(state)
-    tell_view(state, now_ns)
+    announce_vips(state)
+    emit_view(state, now_ns)
     extend(state, now_ns)
 
 

@@ -18,7 +18,7 @@ from dataclasses import dataclass, replace
 from farmd.cluster.protocol.memory.state import State
 from farmd.cluster.protocol.serving import vouch
 from farmd.cluster.protocol.values.commands import EventType, Send
-from farmd.cluster.protocol.values.intent import Wishes
+from farmd.cluster.protocol.values.intent import ViewIntent
 from farmd.cluster.protocol.values.messages import Ask
 from farmd.cluster.protocol.values.requests import (
     PROMPT_NS,
@@ -42,10 +42,10 @@ LEAVE_LIFE_NS = 3_000_000_000
 _INBOX_LIFE_NS = 2_000_000_000
 
 
-def as_it_is(state: State) -> Wishes:
+def as_it_is(state: State) -> ViewIntent:
     """The wishes that the adopted view fulfils."""
     view = state.view
-    return Wishes(view.drained, view.weights, frozenset(), state.answered, view.hindered, view.departures)
+    return ViewIntent(view.drained, view.weights, frozenset(), state.answered, view.hindered, view.departures)
 
 
 def describe(state: State, node: NodeId, request: Request) -> str:
@@ -95,7 +95,7 @@ def _is_configured(state: State, ask: Ask) -> bool:
             return ask.id.node in state.settings.everyone
 
 
-def fold(view: View, answered: tuple[RequestId, ...], asks: Sequence[Ask]) -> Wishes:
+def fold(view: View, answered: tuple[RequestId, ...], asks: Sequence[Ask]) -> ViewIntent:
     """Apply `asks` to `view` in order. `answered`: the last request of each node that `view` has carried out."""
     drained, waiting = set(view.drained_by_order), set(view.departures.waiting)
     leaving: set[NodeId] = set()
@@ -121,7 +121,7 @@ def fold(view: View, answered: tuple[RequestId, ...], asks: Sequence[Ask]) -> Wi
     to_drain = _spare_the_last(view, tables, view.members - leaving - drained, frozenset(waiting - drained))
     departures = Departures(frozenset(waiting), to_drain)
     answered = tuple(last.values())
-    return Wishes(to_drain | drained, tables, frozenset(leaving), answered, view.hindered, departures, bool(asks))
+    return ViewIntent(to_drain | drained, tables, frozenset(leaving), answered, view.hindered, departures, bool(asks))
 
 
 def _spare_the_last(
@@ -150,7 +150,7 @@ class Inbox:
         self._asks = {key: one for key, one in self._asks.items() if now_ns - one[0] <= _INBOX_LIFE_NS}
         self._asks[ask.id] = (now_ns, ask)
 
-    def wishes(self, state: State, now_ns: int) -> Wishes:
+    def view_intent(self, state: State, now_ns: int) -> ViewIntent:
         """What the next view should say. Requests that are old, or that a started view has answered, are dropped."""
         view = state.view
         if not self._asks and not view.departures.waiting:

@@ -8,14 +8,14 @@ from collections.abc import Mapping
 from farmd.cluster.protocol.memory.fitness import FULL_BURDEN, RULE_BURDEN
 from farmd.cluster.protocol.memory.state import State
 from farmd.cluster.protocol.values.commands import GuardClients
-from farmd.cluster.protocol.values.intent import Hindered, Wishes
+from farmd.cluster.protocol.values.intent import Hindered, ViewIntent
 from farmd.cluster.protocol.values.messages import Heartbeat
-from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
+from farmd.model.unavailability import Unavailability
 
 
 def hinder(
-    state: State, now_ns: int, group: int, hindrance: Hindrance, count: int, *, is_ordered: bool = False
+    state: State, now_ns: int, group: int, hindrance: Unavailability, count: int, *, is_ordered: bool = False
 ) -> None:
     """See `Fitness.change`; the filter hears of it, too."""
     state.fitness.change(now_ns, group, hindrance, count, is_ordered=is_ordered)
@@ -51,7 +51,7 @@ def _burdens(state: State, now_ns: int, group: int, nodes: frozenset[NodeId]) ->
     return known | {node: FULL_BURDEN if node in before else max(serves, 0) for node in nodes - known.keys()}
 
 
-def hindered(state: State, now_ns: int, members: frozenset[NodeId], wishes: Wishes) -> Hindered:
+def hindered(state: State, now_ns: int, members: frozenset[NodeId], view_intent: ViewIntent) -> Hindered:
     """Which nodes should count as weight 0 in the next view.
 
     A group goes to the nodes that lack the fewest of its rules, preferably not recovering ones. A drained node serves
@@ -63,10 +63,10 @@ def hindered(state: State, now_ns: int, members: frozenset[NodeId], wishes: Wish
         if not any(last.hindered for last in peers if last is not None):
             return ()
     found = []
-    for group, table in enumerate(wishes.weights):
+    for group, table in enumerate(view_intent.weights):
         able = frozenset(node for node in members if table[node])
         out = state.view.hindered[group] if state.view.hindered else frozenset()
-        found.append(worse_nodes(_burdens(state, now_ns, group, able), wishes.drained, out))
+        found.append(worse_nodes(_burdens(state, now_ns, group, able), view_intent.drained, out))
     return tuple(found) if any(found) else ()
 
 

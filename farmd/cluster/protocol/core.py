@@ -32,16 +32,16 @@ ballots carry the boot id of their proposer.
    passed meanwhile closes everything before anything else is done.
 9. *Leave.* Ask the proposer for a view without me, and adopt it, so nobody waits for a promise; then say goodbye.
 10. *Shares.* `farmd.model.view.successor`: exact balance by weight, fewest moves.
-11. *Roll.* A majority is one of each list of the view's roll (`farmd.model.view.Roll`). A node adopts a view with
-   another roll only when that roll is on the node's disk. A disk replaces its roll only by a roll that covers it: the
-   new roll has all lists of the old one, or was made after the old one had been replaced for good.
+11. *Voter set.* A majority is one of each list of the view's set (`VoterSet`). A node adopts a view with
+   another set only when that set is on the node's disk. A disk replaces its set only by a set that covers it: the
+   new set has all lists of the old one, or was made after the old one had been replaced for good.
 12. *Configuration.* A view names the configuration by which buckets are counted and leases last. A node that does not
    have it owns nothing. If a new configuration hashes a group's clients differently, adopting it closes the whole
    group, because the buckets mean other clients now. Connections stay on the node that has their socket. A new
    configuration comes into force when all members want it.
 
 **Why it is safe.** Say i has a valid lease under b and j one under b' > b, and a bucket is open at both. Some voter v
-is in both majorities: under one roll any two majorities share a voter; for two rolls see `farmd.model.view.Roll`. If v
+is in both majorities: under one set any two majorities share a voter; for two sets see `VoterSet`. If v
 echoed i before it adopted b', then v became clear under b' only when its promise to i was over, and then i's lease is
 over as well (rule 3 counts from the sending, the promise from the receipt); or when i adopted b', and then i has
 released what b' gives to j (rule 5). If v echoed j first and i later, v has restarted in between, since ballots only
@@ -94,10 +94,10 @@ from farmd.cluster.protocol.values.requests import Leave, Request
 from farmd.cluster.protocol.values.settings import FAR_NS, NEVER_NS, Settings
 from farmd.cluster.protocol.voting import on_prevote, reply, support
 from farmd.model.buckets import PlaneOf, plane_of
-from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import BootId, NodeId
 from farmd.model.routes import spokesman
-from farmd.model.view import Roll, View
+from farmd.model.unavailability import Unavailability
+from farmd.model.view import View, VoterSet
 
 
 class Node:
@@ -110,14 +110,14 @@ class Node:
         now_ns: int,
         plane_of: PlaneOf = plane_of,
         *,
-        roll: Roll | None = None,
+        voter_set: VoterSet | None = None,
         older: Settings | None = None,
         handover: Handover | None = None,
         promised_until_ns: int = NEVER_NS,
     ) -> None:
-        """`roll`: the last `Remember` on the disk. `older`: the configuration last in force, if farm.toml is newer.
-        `handover`: the state of the engine that this engine replaces. `promised_until_ns`: see `State`."""
-        self._state = state = State(settings, boot, now_ns, plane_of, roll)
+        """`voter_set`: the last `Remember` on the disk. `older`: the configuration last in force, if farm.toml is
+        newer. `handover`: the state of the engine that this engine replaces. `promised_until_ns`: see `State`."""
+        self._state = state = State(settings, boot, now_ns, plane_of, voter_set)
         state.promised_until_ns = promised_until_ns
         if older is not None:
             state.learn(older)
@@ -238,12 +238,12 @@ class Node:
         withdraw(self._state, now_ns)
         return self.tick(now_ns)
 
-    def remembered(self, now_ns: int, roll: Roll) -> list[Command]:
-        """`roll` is durably on the disk: after a `Remember`, or because a person has given the other voters up."""
+    def remembered(self, now_ns: int, voter_set: VoterSet) -> list[Command]:
+        """`voter_set` is durably on the disk: after a `Remember`, or because a person has given the other voters up."""
         state = self._state
-        state.disk, state.writing = roll, None
-        state.know(roll.since)
-        if state.waiting is not None and state.waiting[1].view.roll == roll:
+        state.disk, state.writing = voter_set, None
+        state.know(voter_set.since)
+        if state.waiting is not None and state.waiting[1].view.voter_set == voter_set:
             (sender, proposal), state.waiting = state.waiting, None
             expire(state, now_ns)
             self._on_propose(now_ns, sender, proposal)
@@ -277,7 +277,7 @@ class Node:
         return self.tick(now_ns)
 
     def hinder(
-        self, now_ns: int, group: int, hindrance: Hindrance, count: int, *, is_ordered: bool = False
+        self, now_ns: int, group: int, hindrance: Unavailability, count: int, *, is_ordered: bool = False
     ) -> list[Command]:
         """This node cannot serve new clients of `count` rules of `group`: see `Fitness.change`."""
         hinder(self._state, now_ns, group, hindrance, count, is_ordered=is_ordered)
@@ -380,13 +380,13 @@ class Node:
         elif (
             ballot > state.view.ballot
             and (proposal.started or self._election.accepts(ballot))
-            and state.agrees(proposal.view.roll, started=proposal.started)
+            and state.agrees(proposal.view.voter_set, started=proposal.started)
         ):
-            if state.has_roll(proposal.view.roll):
+            if state.has_voter_set(proposal.view.voter_set):
                 adopt(state, now_ns, proposal)
             elif state.writing is None:
                 state.waiting = (sender, proposal)
-                state.remember(proposal.view.roll)
+                state.remember(proposal.view.voter_set)
         elif state.voting and (not proposal.started or ballot > state.view.ballot):
             if proposal.started:
                 self._election.passed(proposal.view)

@@ -26,17 +26,17 @@ from farmd.cluster.protocol.next_view import (
 )
 from farmd.cluster.protocol.serving import adopt, begin, start_of
 from farmd.cluster.protocol.values.commands import Send
-from farmd.cluster.protocol.values.intent import Wishes
+from farmd.cluster.protocol.values.intent import ViewIntent
 from farmd.cluster.protocol.values.messages import Fetch, PreVote, PreVoteReply, Promise, Propose
 from farmd.cluster.protocol.values.settings import FAR_NS, NEVER_NS
 from farmd.model.nodes import NodeId
-from farmd.model.view import NO_BALLOT, NO_ROLL, Ballot, Roll, View, successor
+from farmd.model.view import NO_BALLOT, NO_VOTER_SET, Ballot, View, VoterSet, successor
 
 _PATIENCE = 3
-"""After this many failed attempts the proposer no longer waits for every node that it hears to write a new roll."""
+"""After this many failed attempts the proposer no longer waits for every node that it hears to write a voter set."""
 _CALM_PATIENCE_NS = 600_000_000_000
 """How long the proposer waits for those disks if all is fine. Every farmd may still be starting, and a node without
-the roll delays all leases. An engine that has lost its farmd for good leaves the farm much sooner."""
+the voter set delays all leases. An engine that has lost its farmd for good leaves the farm much sooner."""
 
 
 class Stage(Enum):
@@ -66,15 +66,15 @@ class Election:
         self._resend_ns = 0
         self._fetch_ns = NEVER_NS
         self._past = NO_BALLOT
-        """The highest view that we were sent and cannot adopt, because our disk has a later roll than that view."""
+        """The highest view that we were sent and cannot adopt, because our disk has a later voter set."""
         self._poll = Poll()
         self._promised: dict[NodeId, Promise] = {}
-        self._roll = NO_ROLL
-        """The roll in our question."""
-        self._refusers: dict[NodeId, Roll] = {}
-        """Voters that refuse our roll, with the rolls on their disks."""
+        self._voter_set = NO_VOTER_SET
+        """The voter set in our question."""
+        self._refusers: dict[NodeId, VoterSet] = {}
+        """Voters that refuse our set, with the voter sets on their disks."""
         self._latest = NO_BALLOT
-        """The newest roll on any disk that we heard of."""
+        """The newest set on any disk that we heard of."""
         self._blocked = False
         """Without the refusing voters there was no quorum."""
 
@@ -104,14 +104,14 @@ class Election:
         if state.waits_outside(now_ns):
             self.stage, self._needed_ns = Stage.IDLE, NEVER_NS
             return
-        wishes = self._inbox.wishes(state, now_ns)
-        if not self._needed(now_ns, wishes):
+        view_intent = self._inbox.view_intent(state, now_ns)
+        if not self._needed(now_ns, view_intent):
             self.stage, self._needed_ns = Stage.IDLE, NEVER_NS
             self.wake_ns = next_suspicion_ns(state)
             if self.wake_ns <= now_ns:  # A new view's proposer has its time, even if a node becomes suspect meanwhile.
                 self.wake_ns = now_ns + state.settings.retry_ns
             return
-        unhurried = self._only_disks(now_ns, wishes)
+        unhurried = self._only_disks(now_ns, view_intent)
         if self._needed_ns == NEVER_NS or (self._unhurried and not unhurried):
             self._needed_ns = now_ns
             if self._unhurried:
@@ -124,28 +124,28 @@ class Election:
             self.wake_ns = min(start_ns, max(next_suspicion_ns(state), now_ns + state.settings.retry_ns))
             return
         if self.stage is Stage.IDLE:
-            self._ask(now_ns, wishes)
-        self._count(now_ns, wishes)
+            self._ask(now_ns, view_intent)
+        self._count(now_ns, view_intent)
 
-    def _needed(self, now_ns: int, wishes: Wishes) -> bool:
+    def _needed(self, now_ns: int, view_intent: ViewIntent) -> bool:
         """Something about the adopted view should change, as far as can be told without asking."""
         state = self._state
         if not state.started or ahead(state, now_ns):
             return self._stuck(now_ns)
         if next_suspicion_ns(state) <= now_ns:
             return True
-        return self._steps(now_ns, wishes) or next_view(state, now_ns, wishes, None).changes(state)
+        return self._steps(now_ns, view_intent) or next_view(state, now_ns, view_intent, None).changes(state)
 
-    def _only_disks(self, now_ns: int, wishes: Wishes) -> bool:
-        """Only the roll should change. If several voters proposed that, they would outbid each other on slow disks."""
+    def _only_disks(self, now_ns: int, view_intent: ViewIntent) -> bool:
+        """Only the voter set should change. Several voters that proposed it would outbid each other on slow disks."""
         state = self._state
         if not state.started or ahead(state, now_ns) or next_suspicion_ns(state) <= now_ns:
             return False
-        return not next_view(state, now_ns, wishes, None).changes(state)
+        return not next_view(state, now_ns, view_intent, None).changes(state)
 
-    def _steps(self, now_ns: int, wishes: Wishes) -> bool:
-        """The roll is not yet what it should be."""
-        return self._next_roll(now_ns, wishes) != self._state.view.roll
+    def _steps(self, now_ns: int, view_intent: ViewIntent) -> bool:
+        """The voter set is not yet what it should be."""
+        return self._next_voter_set(now_ns, view_intent) != self._state.view.voter_set
 
     def _stuck(self, now_ns: int) -> bool:
         """Whether the newest view has waited too long for its START. A live proposer gets more time."""
@@ -154,13 +154,13 @@ class Election:
         proposer = state.view.ballot.proposer
         there = proposer != state.me and proposer in state.peers and state.alive(now_ns, proposer)
         if state.view.ballot == NO_BALLOT:
-            return next_view(state, now_ns, self._inbox.wishes(state, now_ns), None).changes(state)
+            return next_view(state, now_ns, self._inbox.view_intent(state, now_ns), None).changes(state)
         return now_ns - state.adopted_ns >= (3 * heartbeat_ns if there else heartbeat_ns)
 
     def _rank(self, now_ns: int) -> int:
         """How many voters with a lower number may lead. One that only our disk has dropped may be leading just that."""
         state = self._state
-        lower = (node for node in state.roll.voters | state.present_roll.voters if node < state.me)
+        lower = (node for node in state.voter_set.voters | state.present_voter_set.voters if node < state.me)
         silent_ns = state.promise_ns - state.heartbeat_ns // 2
         return sum(
             1
@@ -172,16 +172,16 @@ class Election:
 
     # ---- asking ----
 
-    def _ask(self, now_ns: int, wishes: Wishes) -> None:
+    def _ask(self, now_ns: int, view_intent: ViewIntent) -> None:
         state = self._state
         self.stage = Stage.ASKING
         if not self._is_good():
             self._ballot = self._new_ballot()
-        roll = self._next_roll(now_ns, wishes)
-        if self._roll.since == self._ballot and roll != self._roll:
-            self._ballot = self._new_ballot()  # A ballot names one roll.
-            roll = self._next_roll(now_ns, wishes)
-        self._roll = roll
+        voter_set = self._next_voter_set(now_ns, view_intent)
+        if self._voter_set.since == self._ballot and voter_set != self._voter_set:
+            self._ballot = self._new_ballot()  # A ballot names one voter set.
+            voter_set = self._next_voter_set(now_ns, view_intent)
+        self._voter_set = voter_set
         state.know(self._ballot)
         state.reserved = self._ballot
         self._begun_ns = now_ns
@@ -198,30 +198,45 @@ class Election:
         state = self._state
         return Ballot(max(state.top_counter, state.reserved.counter) + 1, state.me, state.boot)
 
-    def _next_roll(self, now_ns: int, wishes: Wishes) -> Roll:
-        """The roll in force, or one step nearer to the one that farm.toml wants (`farmd.model.view.Roll`)."""
-        state, ballot, asked = self._state, self._ballot, self._roll
-        base, target = state.roll, state.settings.voters
+    def _next_voter_set(self, now_ns: int, view_intent: ViewIntent) -> VoterSet:
+        """The voter set in force, or one step nearer to the one that farm.toml wants (`farmd.model.view.VoterSet`)."""
+        state, ballot, asked = self._state, self._ballot, self._voter_set
+        base, target = state.voter_set, state.settings.voters
         if state.disk is None or state.is_invited(now_ns):
-            return base if state.disk is None else state.present_roll
+            return base if state.disk is None else state.present_voter_set
         if self._blocked:
-            more = [voters for roll in self._refusers.values() if not base.covers(roll) for voters in roll.lists]
+            more = [
+                voters
+                for voter_set in self._refusers.values()
+                if not base.covers(voter_set)
+                for voters in voter_set.lists
+            ]
             if more:
                 return base.adding(ballot, *(voters for voters in more if voters not in base.lists))
-        # Write a real roll at once: a restarted node with only the first roll on its disk would wait for every server.
+        # Write a real set at once: a restarted node with only the first one on its disk would wait for every server.
         if base.since == NO_BALLOT:
             return base.adding(ballot) if state.proven == NO_BALLOT else base
-        strays = [roll for node, roll in self._refusers.items() if state.alive(now_ns, node) and not base.covers(roll)]
-        if not strays and base.lists == (target,) and base == state.view.roll:
+        strays = [
+            voter_set
+            for node, voter_set in self._refusers.items()
+            if state.alive(now_ns, node) and not base.covers(voter_set)
+        ]
+        if not strays and base.lists == (target,) and base == state.view.voter_set:
             return base
-        # Never change the roll while buckets move: nobody would serve them until all disks have written.
-        if not state.started or not is_calm(state, now_ns) or next_view(state, now_ns, wishes, None).changes(state):
-            return base if self._blocked else state.quickest_roll(now_ns)
+        # Never change the voter set while buckets move: nobody would serve them until all disks have written.
+        if (
+            not state.started
+            or not is_calm(state, now_ns)
+            or next_view(state, now_ns, view_intent, None).changes(state)
+        ):
+            return base if self._blocked else state.quickest_voter_set(now_ns)
         if asked.since == ballot and asked != base and asked in self._refusers.values():
-            return asked  # Some disk has this roll. With a new roll each time, slow disks would never catch up.
-        proven = base == state.view.roll and state.proven == base.since
-        if strays:  # These rolls never came into force. A disk gives such a roll up for a newer roll that did.
-            if any(roll.since > base.since for roll in strays):
+            return (
+                asked  # Some disk has this voter set. With a new voter set each time, slow disks would never catch up.
+            )
+        proven = base == state.view.voter_set and state.proven == base.since
+        if strays:  # These sets never came into force. A disk gives such a voter set up for a newer voter set that did.
+            if any(voter_set.since > base.since for voter_set in strays):
                 return base.covering(ballot, strays, target)
             return self._ended(base) if proven else base
         if base.lists[-1] != target:
@@ -234,36 +249,38 @@ class Election:
             return base.adding(ballot, target) if 2 * len(here) > len(target) else base
         return self._ended(base) if proven else base
 
-    def _ended(self, base: Roll) -> Roll:
-        """`base` without its old lists. While some disk has a newer roll and would refuse that, return `base` with all
-        its lists under our ballot instead.
+    def _ended(self, base: VoterSet) -> VoterSet:
+        """`base` without its old lists. While some disk has a newer voter set and would refuse that, return `base` with
+        all its lists under our ballot instead.
 
-        A disk that has written the very roll that we ask for does not count as newer. Otherwise quick disks would make
-        us ask for a new roll each time, and a slow disk would never catch up.
+        A disk that has written the very set that we ask for does not count as newer. Otherwise quick disks would make
+        us ask for a new voter set each time, and a slow disk would never catch up.
         """
         ended = base.ended(self._ballot)
         disks = [peer.disk for peer in self._state.peers.values() if peer.disk is not None]
-        is_asked = ended == self._roll and all(map(ended.covers, (*self._refusers.values(), *disks)))
+        is_asked = ended == self._voter_set and all(map(ended.covers, (*self._refusers.values(), *disks)))
         return base.adding(self._ballot) if self._latest > base.since and not is_asked else ended
 
     def on_reply(self, now_ns: int, sender: NodeId, reply: PreVoteReply) -> None:
         """A voter answered our question, or refused our proposal."""
         state = self._state
         state.know(reply.highest)
-        state.peers[sender].disk = reply.roll
-        if reply.roll is not None:
-            self._latest = max(self._latest, reply.roll.since)
-            # A voter that wrote the roll we ask for is not a refuser, unless it had a stray roll before: then it stays
-            # listed, so that our roll is still proposed.
-            if state.roll.covers(reply.roll) or (reply.roll == self._roll and sender not in self._refusers):
+        state.peers[sender].disk = reply.voter_set
+        if reply.voter_set is not None:
+            self._latest = max(self._latest, reply.voter_set.since)
+            # A voter that wrote the set we ask for is not a refuser, unless it had a stray set before: then it stays
+            # listed, so that our set is still proposed.
+            if state.voter_set.covers(reply.voter_set) or (
+                reply.voter_set == self._voter_set and sender not in self._refusers
+            ):
                 self._refusers.pop(sender, None)
             else:
-                self._refusers[sender] = reply.roll
-                state.know(reply.roll.since)
+                self._refusers[sender] = reply.voter_set
+                state.know(reply.voter_set.since)
         if reply.ballot != self._ballot:
             return
         if not reply.granted and reply.highest < self._ballot:
-            pass  # The voter refuses our roll, not our ballot: the other voters may be enough.
+            pass  # The voter refuses our set, not our ballot: the other voters may be enough.
         elif not reply.granted:
             self._outbid = max(self._outbid, reply.highest)
             if self.stage is not Stage.IDLE:
@@ -272,20 +289,20 @@ class Election:
             self._poll.add(now_ns, sender, reply)
         self.step(now_ns)
 
-    def _count(self, now_ns: int, wishes: Wishes) -> None:
+    def _count(self, now_ns: int, view_intent: ViewIntent) -> None:
         """Enough answers? Then propose, or wait until just before a silent node loses its majority of promises."""
-        state, settings, roll = self._state, self._state.settings, self._roll
-        steps = state.started and roll != state.view.roll
-        beside = state.beside(now_ns)  # Their disks write our roll while they serve.
-        others = roll.voters.union(beside, state.view.members if steps else ()) - {state.me}
+        state, settings, voter_set = self._state, self._state.settings, self._voter_set
+        steps = state.started and voter_set != state.view.voter_set
+        beside = state.beside(now_ns)  # Their disks write our set while they serve.
+        others = voter_set.voters.union(beside, state.view.members if steps else ()) - {state.me}
         missing = [node for node in others if node not in self._poll.replies and not state.peers[node].left]
         waited = now_ns - self._begun_ns
         absent_count = sum(not state.alive(now_ns, node) for node in missing)
         replies = self._poll.replies
-        granted = roll.quorum({state.me, *replies})
+        granted = voter_set.quorum({state.me, *replies})
         agreeing = {node for node, reply in replies.items() if reply.adopted <= max(state.view.ballot, self._past)}
-        refusing = {node for node, disk in self._refusers.items() if node not in replies and not roll.covers(disk)}
-        slow = not refusing & set(missing)  # A node that refuses the roll never writes it.
+        refusing = {node for node, disk in self._refusers.items() if node not in replies and not voter_set.covers(disk)}
+        slow = not refusing & set(missing)  # A node that refuses the voter set never writes it.
         calm = next_suspicion_ns(state) > now_ns  # A node that was silent for a moment is no reason to hurry.
         unhurried = slow and calm and now_ns - self._needed_ns < _CALM_PATIENCE_NS
         patient = (steps and unhurried) or ((steps or beside) and self._failures < _PATIENCE)
@@ -293,8 +310,8 @@ class Election:
         self.wake_ns = self._resend_ns = self._repeat(now_ns, missing)
         if granted and complete:
             self._blocked = False
-            if roll.quorum({state.me, *agreeing}):
-                self._decide(now_ns, wishes)
+            if voter_set.quorum({state.me, *agreeing}):
+                self._decide(now_ns, view_intent)
                 return
             self._fetch(now_ns)
         if waited >= settings.timing.heartbeat_ns * 2:
@@ -306,7 +323,7 @@ class Election:
         if now_ns < self._resend_ns:
             return self._resend_ns
         for node in missing:
-            self._state.out.append(Send(node, PreVote(self._ballot, self._roll)))
+            self._state.out.append(Send(node, PreVote(self._ballot, self._voter_set)))
         return now_ns + self._state.settings.retry_ns
 
     def _fetch(self, now_ns: int) -> None:
@@ -318,11 +335,11 @@ class Election:
         newest = max(self._poll.replies, key=lambda node: self._poll.replies[node].adopted)
         self._state.out.append(Send(newest, Fetch()))
 
-    def _decide(self, now_ns: int, wishes: Wishes) -> None:
+    def _decide(self, now_ns: int, view_intent: ViewIntent) -> None:
         state = self._state
-        plan = next_view(state, now_ns, wishes, self._poll)
+        plan = next_view(state, now_ns, view_intent, self._poll)
         view = state.view
-        if self._roll != view.roll and state.opened and plan.members >= view.members and state.has_config:
+        if self._voter_set != view.voter_set and state.opened and plan.members >= view.members and state.has_config:
             plan = unchanged(state)  # The farm serves: no bucket should wait for disks.
         if plan.config_id not in state.configs:
             self._pause(now_ns)  # A node with that configuration will propose, or soon no change is needed.
@@ -330,7 +347,9 @@ class Election:
             self.wake_ns = min(self.wake_ns, plan.not_before_ns)
             if now_ns - self._begun_ns >= state.heartbeat_ns * 2:
                 self.stage = Stage.IDLE
-        elif plan.changes(state) or self._roll != state.view.roll or not state.started or ahead(state, now_ns):
+        elif (
+            plan.changes(state) or self._voter_set != state.view.voter_set or not state.started or ahead(state, now_ns)
+        ):
             self._propose(now_ns, plan)
         else:
             # A silent node that a majority still hears: ask again, but not at once.
@@ -342,30 +361,32 @@ class Election:
         state = self._state
         self.stage = Stage.IDLE
         self._failures = min(self._failures + 1, 3)
-        place = sum(node < state.me for node in state.roll.voters)
+        place = sum(node < state.me for node in state.voter_set.voters)
         wait_ns = (1 + place) * state.heartbeat_ns // 2 << (self._failures - 1)
         self._pause_until_ns = self.wake_ns = now_ns + wait_ns
 
     # ---- proposing ----
 
     def _propose(self, now_ns: int, plan: NextView) -> None:
-        state, wishes, roll = self._state, plan.wishes, self._roll
-        if not state.has_roll(roll):
-            state.remember(roll)
+        state, view_intent, voter_set = self._state, plan.view_intent, self._voter_set
+        if not state.has_voter_set(voter_set):
+            state.remember(voter_set)
             return
-        before = replace(recast(state, plan.config_id, wishes.weights), roll=roll, departures=wishes.departures)
+        before = replace(
+            recast(state, plan.config_id, view_intent.weights), voter_set=voter_set, departures=view_intent.departures
+        )
         view = successor(
             before,
             self._ballot,
             plan.members,
-            drained=wishes.drained,
+            drained=view_intent.drained,
             lacking=plan.lacking,
-            hindered=wishes.hindered,
+            hindered=view_intent.hindered,
         )
         self.stage = Stage.PROPOSING
         self._begun_ns = self._resend_ns = now_ns
         self._promised = {}
-        adopt(state, now_ns, Propose(view, False, wishes.answered))
+        adopt(state, now_ns, Propose(view, False, view_intent.answered))
         self._drive(now_ns)
 
     def accepts(self, ballot: Ballot) -> bool:
@@ -377,9 +398,9 @@ class Election:
         return own or ballot >= self._state.reserved
 
     def passed(self, view: View) -> None:
-        """Our disk refuses `view`. If the disk has a later roll, the next view need not build on `view`."""
+        """Our disk refuses `view`. If the disk has a later voter set, the next view need not build on `view`."""
         disk = self._state.disk
-        if disk is not None and disk.covers(view.roll):
+        if disk is not None and disk.covers(view.voter_set):
             self._past = max(self._past, view.ballot)
 
     def on_promise(self, now_ns: int, sender: NodeId, promise: Promise) -> None:
@@ -398,7 +419,7 @@ class Election:
         expected = [node for node in missing if state.alive(now_ns, node) and not state.peers[node].left]
         voting = {state.me, *(node for node, promise in self._promised.items() if promise.voting)}
         waited = now_ns - self._begun_ns
-        if state.view.roll.quorum(voting) and (not expected or waited >= settings.timing.heartbeat_ns // 2):
+        if state.view.voter_set.quorum(voting) and (not expected or waited >= settings.timing.heartbeat_ns // 2):
             self._start(now_ns)
         elif waited >= settings.timing.lease_ns:
             self._pause(now_ns)

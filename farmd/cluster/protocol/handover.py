@@ -20,12 +20,12 @@ from farmd.cluster.protocol.burden import guard
 from farmd.cluster.protocol.memory.peers import Peer
 from farmd.cluster.protocol.memory.state import State
 from farmd.cluster.protocol.serving import direct
-from farmd.cluster.protocol.values.binary import WireError, read_roll, roll_text
+from farmd.cluster.protocol.values.binary import WireError, read_voter_set, voter_set_text
 from farmd.cluster.protocol.values.commands import WantVote, WriteLease, WritePlanes, WriteTables
 from farmd.cluster.protocol.values.messages import ClusterMessage, Heartbeat, Propose, Start, decode, encode
-from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import BootId, NodeId
 from farmd.model.planes import Planes
+from farmd.model.unavailability import Unavailability
 from farmd.model.view import NO_CONFIG, Ballot, ConfigId, View
 
 Handover = NewType("Handover", dict[str, Any])
@@ -56,7 +56,7 @@ def bequeath(state: State) -> Handover | None:
         "promises": [[*key, until_ns, ballot] for key, (until_ns, ballot) in state.promises.given.items()],
         "reserved": state.reserved,
         "proven": state.proven,
-        "disk": state.disk and roll_text(state.disk),
+        "disk": state.disk and voter_set_text(state.disk),
         "view": _packed(Propose(state.view, state.started, state.answered)),
         "start": _packed(state.start),
         "last_started": _packed_view(state.last_started),
@@ -65,7 +65,9 @@ def bequeath(state: State) -> Handover | None:
         "planes": [astuple(planes) for planes in state.planes],
         "tables": NO_CONFIG if state.tables is None else state.tables.config_id,
         # The heir checks for missing listeners and for a missing farmd by itself.
-        "hindrances": [[*key, count] for key, count in state.fitness.there.items() if key[1] is Hindrance.NOT_WELL],
+        "hindrances": [
+            [*key, count] for key, count in state.fitness.there.items() if key[1] is Unavailability.NOT_WELL
+        ],
         "peers": {
             node: {name: getattr(peer, name) for name in _PLAIN_OF_PEER}
             | {"last": _packed(peer.last), "supported_ballot": peer.supported_ballot}
@@ -89,7 +91,7 @@ def inherit(state: State, now_ns: int, handover: Handover) -> None:
     state.line = BootId(handover["line"])
     state.reserved = Ballot(*handover["reserved"])
     state.proven = handover["proven"] and Ballot(*handover["proven"])
-    state.disk = handover["disk"] and read_roll(handover["disk"])
+    state.disk = handover["disk"] and read_voter_set(handover["disk"])
     proposal = _unpacked(handover["view"], Propose)
     if proposal is None:
         raise WireError("a handover without a view")
@@ -99,7 +101,7 @@ def inherit(state: State, now_ns: int, handover: Handover) -> None:
     for node, known in handover["peers"].items():
         state.peers[NodeId(int(node))] = _peer(NodeId(int(node)), known)
     for group, hindrance, count in handover["hindrances"]:
-        state.fitness.change(now_ns, group, Hindrance(hindrance), count)
+        state.fitness.change(now_ns, group, Unavailability(hindrance), count)
     _take_filter(state, handover)
     # The core sends this only on a change, and the heir's shell has not heard it yet.
     state.out.append(WantVote(state.wants_vote))
@@ -116,7 +118,7 @@ def _take_filter(state: State, handover: Handover) -> None:
     if state.view.config_id == state.settings.config_id:
         state.shares = state.view.shares(state.me, state.plane_of)
     state.vouched = frozenset(name for name, its in zip(state.settings.groups, state.planes, strict=False) if its.own)
-    state.add_peers(state.view.roll.voters)
+    state.add_peers(state.view.voter_set.voters)
     state.keep_time()
     state.lease.deadline_ns, state.lease.proven = state.written_deadline_ns, state.opened
     state.out += [WritePlanes(state.planes), WriteLease(state.written_deadline_ns)]

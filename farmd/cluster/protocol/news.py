@@ -10,7 +10,7 @@ from farmd.model.nodes import NodeId
 from farmd.model.view import View
 
 
-def tell_view(state: State, now_ns: int) -> None:
+def emit_view(state: State, now_ns: int) -> None:
     """The adopted view has started: tell what differs from the last one that did, and count failures (hold-down)."""
     view, before = state.view, state.last_started
     state.last_started, state.replaced = view, before
@@ -62,7 +62,7 @@ def _gone(state: State, now_ns: int, node: NodeId) -> None:
     state.tell(EventType.MEMBER_FAILED, text, member=node, epoch=state.view.epoch, **more)
 
 
-def tell_failover(state: State, now_ns: int) -> None:
+def emit_failover(state: State, now_ns: int) -> None:
     """Our share is open: if a node failed, say how long that took since the last message from it."""
     heard_ns, started_ns, state.failed_heard_ns = state.failed_heard_ns, state.started_ns, None
     if heard_ns is None or started_ns is None:

@@ -13,12 +13,12 @@ from dataclasses import dataclass, field, replace
 from farmd.cluster.protocol.asking import as_it_is
 from farmd.cluster.protocol.burden import hindered, told
 from farmd.cluster.protocol.memory.state import State
-from farmd.cluster.protocol.values.intent import Hindered, Wishes
+from farmd.cluster.protocol.values.intent import Hindered, ViewIntent
 from farmd.cluster.protocol.values.messages import PreVoteReply
 from farmd.cluster.protocol.values.settings import FAR_NS, NEVER_NS
 from farmd.model.buckets import NO_OWNERS
-from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
+from farmd.model.unavailability import Unavailability
 from farmd.model.view import NO_BALLOT, ConfigId, View
 
 
@@ -40,7 +40,7 @@ class NextView:
     """The members to propose, not before the given time."""
 
     members: frozenset[NodeId]
-    wishes: Wishes
+    view_intent: ViewIntent
     not_before_ns: int
     config_id: ConfigId
     lacking: frozenset[NodeId]
@@ -50,10 +50,10 @@ class NextView:
         view = state.view
         if (self.config_id, self.lacking) != (view.config_id, view.lacking):
             return True
-        return self.members != view.members or self.wishes.differ(view)
+        return self.members != view.members or self.view_intent.differ(view)
 
 
-def next_view(state: State, now_ns: int, wishes: Wishes, poll: Poll | None) -> NextView:
+def next_view(state: State, now_ns: int, view_intent: ViewIntent, poll: Poll | None) -> NextView:
     """What the next view should be. Without a `poll` only nodes that said goodbye are gone: use that before asking."""
     members = state.view.members
     left = frozenset(node for node in members if node != state.me and state.peers[node].left)
@@ -61,7 +61,7 @@ def next_view(state: State, now_ns: int, wishes: Wishes, poll: Poll | None) -> N
     if poll is not None:
         voted, not_before_ns = _gone(state, now_ns, members - left, poll)
         gone |= voted
-    stay = _fit(state, now_ns, members - gone - wishes.leaving)
+    stay = _fit(state, now_ns, members - gone - view_intent.leaving)
     calm = not any(_unsettled(state, now_ns, node) for node in stay)
     forced = bool(gone) or not state.started
     if not calm and not forced:
@@ -69,14 +69,14 @@ def next_view(state: State, now_ns: int, wishes: Wishes, poll: Poll | None) -> N
     config_id = _config_id(state, now_ns, stay)
     stay &= state.configs[config_id].nodes
     # Forget the drain of a server that was removed, so that it is not drained when it is added again.
-    if wishes.drained or wishes.departures.waiting:
-        wishes = wishes.among(state.configs[config_id].nodes)
-    joiners = _joiners(state, now_ns, stay, config_id, poll) - wishes.leaving
+    if view_intent.drained or view_intent.departures.waiting:
+        view_intent = view_intent.among(state.configs[config_id].nodes)
+    joiners = _joiners(state, now_ns, stay, config_id, poll) - view_intent.leaving
     lacking = frozenset(node for node in stay if _lacks(state, node, config_id))
     members = stay | joiners
-    idle = _by_name(state, config_id, hindered(state, now_ns, members - lacking, wishes))
-    wishes = wishes if wishes.hindered == idle else replace(wishes, hindered=idle)
-    return NextView(members, wishes, not_before_ns, config_id, lacking)
+    idle = _by_name(state, config_id, hindered(state, now_ns, members - lacking, view_intent))
+    view_intent = view_intent if view_intent.hindered == idle else replace(view_intent, hindered=idle)
+    return NextView(members, view_intent, not_before_ns, config_id, lacking)
 
 
 def is_calm(state: State, now_ns: int) -> bool:
@@ -163,7 +163,7 @@ def ahead(state: State, now_ns: int) -> bool:
         and not (peer.last is not None and peer.last.alone)
         and not peer.left
         and state.alive(now_ns, node)
-        and node in state.roll.voters
+        and node in state.voter_set.voters
         for node, peer in state.peers.items()
     ) and (now_ns - state.adopted_ns >= settle_ns)
 
@@ -235,9 +235,9 @@ def _gone(state: State, now_ns: int, members: frozenset[NodeId], poll: Poll) -> 
 
 def _free_ns(state: State, node: NodeId, poll: Poll) -> int:
     """When fewer than a majority can still stand by `node`, minus `lead_ns`; FAR_NS if that time is not known."""
-    roll = state.view.roll
+    voter_set = state.view.voter_set
     ends: dict[NodeId, int] = {}
-    for voter in roll.voters:
+    for voter in voter_set.voters:
         if voter == state.me:
             ends[voter] = state.promises.until(node)
         elif state.peers[voter].left:
@@ -247,7 +247,7 @@ def _free_ns(state: State, node: NodeId, poll: Poll) -> int:
         else:
             ends[voter] = poll.until_ns[voter].get(node, NEVER_NS)
     # The majority-th longest promise is the one that decides.
-    deciding_ns = roll.reached(ends)
+    deciding_ns = voter_set.reached(ends)
     return deciding_ns if deciding_ns == FAR_NS else deciding_ns - state.settings.lead_ns
 
 
@@ -256,7 +256,7 @@ def _joiners(
 ) -> frozenset[NodeId]:
     """Nodes to let in: steadily heard for their hold-down, or at once if nobody serves.
 
-    A node that serves `beside` us is let in at once, too, when its disk has our roll. Before that it could not adopt
+    A node that serves `beside` us is let in at once, too, when its disk has our set. Before that it could not adopt
     the view.
     """
     settings = state.configs[config_id]
@@ -273,8 +273,8 @@ def _joiners(
         peer = state.peers[node]
         if peer.last is None or peer.left or peer.last.leaving or not state.alive(now_ns, node):
             continue
-        # A node that refuses the roll would get buckets and never open them. It comes in after the next roll.
-        if (serving and (peer.last.unfit or peer.refuses(state.view.roll))) or not state.has(node, config_id):
+        # A node that refuses the voter set would get buckets and never open them. It comes in after the next voter set.
+        if (serving and (peer.last.unfit or peer.refuses(state.view.voter_set))) or not state.has(node, config_id):
             continue
         # Two nodes that each serve alone answer every client twice: the sooner they share a view, the better.
         both_alone = (state.alone and peer.last.alone) or node in beside
@@ -294,7 +294,7 @@ def _hold_down_ns(state: State, now_ns: int, node: NodeId, stay: frozenset[NodeI
     view, in_force = state.view, state.configs.get(state.view.config_id)
     said, waits_ns = told(state.peers[node].last)[0], [state.hold_down.needed_ns(now_ns, node)]
     for group, nodes in in_force.copies.items() if in_force is not None else ():
-        is_willing = node in nodes and (group >= len(said) or said[group] <= Hindrance.RECOVERING)
+        is_willing = node in nodes and (group >= len(said) or said[group] <= Unavailability.RECOVERING)
         if is_willing and not any(view.weights[group][member] for member in stay):
             waits_ns.append(state.settings.timing.hold_down_ns if view.weights[group][node] and nodes & stay else 0)
     return min(waits_ns)

@@ -12,7 +12,7 @@ from itertools import zip_longest
 from farmd.cluster.protocol.burden import guard
 from farmd.cluster.protocol.memory.peers import Peer
 from farmd.cluster.protocol.memory.state import State
-from farmd.cluster.protocol.news import is_dismissed, tell_failover, tell_view
+from farmd.cluster.protocol.news import emit_failover, emit_view, is_dismissed
 from farmd.cluster.protocol.replaying import replay, replay_elsewhere
 from farmd.cluster.protocol.values.commands import (
     Announce,
@@ -199,8 +199,8 @@ def begin(state: State, now_ns: int, start: Start) -> None:
     if state.has_config:
         state.contested = start.contested
     direct(state, start.holders)
-    tell_neighbours(state)
-    tell_view(state, now_ns)
+    announce_vips(state)
+    emit_view(state, now_ns)
     guard(state)
     open_share(state, now_ns)
     replay_elsewhere(state, now_ns)
@@ -216,7 +216,7 @@ def direct(state: State, holders: tuple[tuple[bytes, ...], ...]) -> None:
     state.out.append(WriteRoutes(owners, asked))
 
 
-def tell_neighbours(state: State) -> None:
+def announce_vips(state: State) -> None:
     """Let one node announce where the VIPs are. In a directed farm that draws the neighbours to this node, so it is
     done only if they may be wrong: in the first view, in the first directed view, and when a member is lost.
     """
@@ -321,7 +321,7 @@ def open_share(state: State, now_ns: int) -> None:
     before = tuple(planes.own for planes in state.planes)
     write(state, now_ns, opened)
     replay(state, now_ns, before)
-    tell_failover(state, now_ns)
+    emit_failover(state, now_ns)
     if state.lost:
         state.lost = False
         state.tell(EventType.LEASE_REGAINED, "lease regained: this node serves its share again", epoch=state.view.epoch)

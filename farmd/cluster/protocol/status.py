@@ -5,13 +5,13 @@ from __future__ import annotations
 
 from farmd.cluster.protocol.memory.peers import Peer
 from farmd.cluster.protocol.memory.state import State
-from farmd.cluster.protocol.values.commands import NodeStatus, PeerStatus, Phase, RollStatus
+from farmd.cluster.protocol.values.commands import NodeStatus, PeerStatus, Phase, VoterSetStatus
 from farmd.cluster.protocol.values.settings import NEVER_NS
 from farmd.model.nodes import MemberState, NodeId
-from farmd.model.view import NO_ROLL
+from farmd.model.view import NO_VOTER_SET
 
 _WRITE_NS = 5_000_000_000
-"""A node may take so long for a roll, because its farmd starts again before it writes one."""
+"""A node may take so long for a voter set, because its farmd starts again before it writes one."""
 
 
 class MemberStates:
@@ -21,16 +21,18 @@ class MemberStates:
         self._since: dict[NodeId, tuple[MemberState, int]] = {}
         self._differs_since_ns: int | None = None
         self._writing_since_ns: dict[NodeId, int] = {}
-        self._roll = NO_ROLL
+        self._voter_set = NO_VOTER_SET
 
     def note(self, state: State, now_ns: int) -> None:
-        """Look at every member again, and at the roll."""
-        if state.view.roll.lists == (state.settings.voters,):
+        """Look at every member again, and at the voter set."""
+        if state.view.voter_set.lists == (state.settings.voters,):
             self._differs_since_ns = None
         elif self._differs_since_ns is None:
             self._differs_since_ns = now_ns
-        if state.view.roll != self._roll:  # A write of the next roll may follow without a gap that heartbeats show.
-            self._roll, self._writing_since_ns = state.view.roll, {}
+        if (
+            state.view.voter_set != self._voter_set
+        ):  # A write of the next voter set may follow without a gap that heartbeats show.
+            self._voter_set, self._writing_since_ns = state.view.voter_set, {}
         self._writing_since_ns = {node: self._writing_since_ns.get(node, now_ns) for node in _writing(state, now_ns)}
         for node in sorted(state.settings.everyone):
             now = _member_state(state, now_ns, node)
@@ -51,7 +53,7 @@ class MemberStates:
             planes=state.planes,
             peers=tuple(self._peer(state, now_ns, node) for node in sorted(state.settings.everyone)),
             founded=state.disk is not None,
-            voters=RollStatus(state.view.roll, self._differs_since_ns, late),
+            voters=VoterSetStatus(state.view.voter_set, self._differs_since_ns, late),
             is_asking=is_asking,
         )
 

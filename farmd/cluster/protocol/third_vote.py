@@ -29,7 +29,7 @@ from farmd.model.view import ConfigId
 GRANT_NS = 10_000_000_000
 """V. Long enough for a restart of farmd and for a store that is away for a moment."""
 RENEW_NS = GRANT_NS // 4
-LOOK_NS = 30_000_000_000
+POLL_NS = 30_000_000_000
 """How often the store is read while nobody needs it: so that a person learns in time that it is away."""
 RETRY_NS = 200_000_000
 WAY_NS = 3_000_000_000
@@ -196,7 +196,7 @@ class ThirdVote:
         record = self._record
         if record is not None and not pause_ns:
             if not self._wanted and record.holder != self._me:
-                pause_ns = LOOK_NS
+                pause_ns = POLL_NS
             elif self._wanted and record.holder not in (self._me, NOBODY):
                 pause_ns = RETRY_NS
         self._next_ns = now_ns + pause_ns

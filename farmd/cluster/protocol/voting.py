@@ -29,23 +29,23 @@ def support(state: State, now_ns: int, peer: Peer, heartbeat: Heartbeat) -> None
 
 
 def on_prevote(state: State, now_ns: int, sender: NodeId, message: PreVote) -> None:
-    """Agree to ballots above all that was seen, if our disk agrees to the roll; refuse lower ones from then on."""
+    """Agree to ballots above all that was seen, if our disk agrees to the voter set; refuse lower ones from then on."""
     state.know(message.ballot)
     if not state.voting or state.alone_blocks(now_ns):
         return
     granted = message.ballot > state.view.ballot and message.ballot >= state.reserved
-    granted = granted and state.agrees(message.roll, started=False)
+    granted = granted and state.agrees(message.voter_set, started=False)
     if granted:
         state.reserved = message.ballot
-    if granted and state.disk is not None and not state.has_roll(message.roll):
+    if granted and state.disk is not None and not state.has_voter_set(message.voter_set):
         # Write it before the view comes, so that nobody's lease waits for a disk then. The proposer asks again soon.
-        state.remember(message.roll)
+        state.remember(message.voter_set)
         return
     reply(state, now_ns, sender, message.ballot, granted=granted)
 
 
 def reply(state: State, now_ns: int, to: NodeId, ballot: Ballot, *, granted: bool) -> None:
-    """Tell a proposer whether we agree, with our ballots, our remaining promises and the roll on our disk."""
+    """Tell a proposer whether we agree, with our ballots, our remaining promises and the voter set on our disk."""
     # A view that one node made alone binds nobody: the proposer must not fetch it and close everything for it.
     adopted = NO_BALLOT if state.alone else state.view.ballot
     highest = max(state.reserved, state.view.ballot)

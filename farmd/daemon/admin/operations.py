@@ -38,7 +38,7 @@ async def begin(launcher: Launcher, unit: str, socket: Path, output: Path, words
     await launcher.detach(unit, "farmd.operations", [*options, *words], output)
 
 
-class Errands(Controller):
+class OperationRoutes(Controller):
     """Starts them as separate processes, because farmd may restart meanwhile, and shows their progress."""
 
     def __init__(self, config: FarmConfig, launcher: Launcher) -> None:

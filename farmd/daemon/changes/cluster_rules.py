@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from farmd.base.phrases import listed
 from farmd.cluster.engine.config_store import ConfigStore
 from farmd.cluster.engine.settings.fingerprint import needing_new_engine
-from farmd.cluster.protocol.values.binary import read_roll
+from farmd.cluster.protocol.values.binary import read_voter_set
 from farmd.config.farm.values import ClusterConfig, FarmConfig, Member
 from farmd.findings.catalogue.changes import (
     AGREEING_VOTERS_AWAY,
@@ -37,13 +37,13 @@ def check_members(before: FarmConfig, after: FarmConfig) -> None:
         raise TOO_FEW_VOTERS_LEFT.error(gone=gone)
 
 
-def check_roll(before: FarmConfig, after: FarmConfig, store: ConfigStore) -> None:
-    """As `check_members`, for the roll on this disk: the voters of `before` may not be in force yet."""
-    stay, text = {member.id for member in after.members}, store.roll()
-    if text is not None and (roll := read_roll(text)).since > NO_BALLOT:
-        gone = [member.name for member in before.members if member.id in roll.voters - stay]
+def check_voter_set(before: FarmConfig, after: FarmConfig, store: ConfigStore) -> None:
+    """As `check_members`, for the voter set on this disk: the voters of `before` may not be in force yet."""
+    stay, text = {member.id for member in after.members}, store.voter_set()
+    if text is not None and (voter_set := read_voter_set(text)).since > NO_BALLOT:
+        gone = [member.name for member in before.members if member.id in voter_set.voters - stay]
         # A removed server never gets the new files. If it alone could change the view, they would never be in force.
-        if gone and not roll.quorum(stay):
+        if gone and not voter_set.quorum(stay):
             raise VOTER_CHANGE_UNFINISHED.error(gone=gone)
 
 

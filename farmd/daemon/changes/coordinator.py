@@ -27,7 +27,7 @@ from farmd.cluster.engine.config_store import ConfigStore
 from farmd.cluster.engine.settings.fingerprint import check_change
 from farmd.config.farm import reader
 from farmd.config.farm.values import FarmConfig, Member
-from farmd.daemon.changes.cluster_rules import HeardNodes, check_agreed, check_members, check_roll
+from farmd.daemon.changes.cluster_rules import HeardNodes, check_agreed, check_members, check_voter_set
 from farmd.daemon.changes.files import install, parse_here
 from farmd.daemon.changes.host_rules import new_faults, refuse_former_mirrors
 from farmd.daemon.changes.initial_data import NO_CONTENT, MirrorContent, check_content, check_new_pairs, new_mirrors
@@ -349,7 +349,7 @@ class ChangeCoordinator:
             check_members(before, after)
             mirrors = new_mirrors(before, after, after.me)
             await asyncio.to_thread(refuse_former_mirrors, self._state_dir, after.me.name, mirrors)
-            await asyncio.to_thread(check_roll, before, after, ConfigStore(self._state_dir))
+            await asyncio.to_thread(check_voter_set, before, after, ConfigStore(self._state_dir))
         return before, after
 
     def _check_in_time(self, old: Revision, confirms: bool) -> None:

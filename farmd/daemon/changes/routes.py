@@ -14,7 +14,7 @@ from starlette.requests import Request
 from farmd.base.errors import FarmError
 from farmd.base.phrases import listed
 from farmd.cluster.engine.config_store import ConfigStore
-from farmd.cluster.protocol.values.binary import read_roll
+from farmd.cluster.protocol.values.binary import read_voter_set
 from farmd.config.farm.values import FarmConfig
 from farmd.config.store_url import part_of
 from farmd.daemon.changes import packages
@@ -176,9 +176,9 @@ class ConfigurationRoutes(Controller):
         return unfit[1] if is_only_archived else self._held_up()
 
     def _is_settled(self) -> bool:
-        """Whether the voters' roll on this server is free of former members."""
-        roll = ConfigStore(self._config.state_dir).roll()
-        return roll is None or read_roll(roll).voters <= self._config.voters
+        """Whether the voter set on this server is free of former members."""
+        voter_set = ConfigStore(self._config.state_dir).voter_set()
+        return voter_set is None or read_voter_set(voter_set).voters <= self._config.voters
 
     async def _all(self, _: Request) -> Mapping[str, Any]:
         archive = self._coordinator.archive

@@ -15,7 +15,7 @@ from pathlib import Path
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.durable import replace_file
 from farmd.base.net.tcp_probe import refusal
-from farmd.cluster.protocol.values.binary import read_roll
+from farmd.cluster.protocol.values.binary import read_voter_set
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
 from farmd.config.mirror.reader import MODULE_KEYS, address
@@ -28,7 +28,7 @@ from farmd.mirror.connection.keys import WITNESS, Keys, make_from_farm
 from farmd.model.nodes import NodeId
 from farmd.model.view import NO_BALLOT, Voters
 from farmd.registers.copying import CopyRegisters
-from farmd.registers.voter_disk import VoterDisk, roll_for_registers
+from farmd.registers.voter_disk import VoterDisk, voter_set_for_registers
 from farmd.registers.voters import VoterConnections, random_bits
 
 UNIT = "farm-registers.service"
@@ -103,26 +103,30 @@ class Registers(Controller):
                 findings.append(VOTER_IS_NEW(wait_s=_NEW_DISK_S))
         return ControllerStatus(findings=findings)
 
-    async def before_roll(self, old: str | None, new: str) -> bool:
-        """Prepare to replace the roll (list of voters) `old` by `new`. False: not yet, the registers are not copied."""
-        roll = read_roll(new)
+    async def before_voter_set(self, old: str | None, new: str) -> bool:
+        """Prepare to replace the voter set `old` by `new`. False: not yet, the registers are not copied."""
+        voter_set = read_voter_set(new)
         if old is None:
-            is_first = roll.since == NO_BALLOT and all(len(voters) == 1 for voters in roll.lists)
-            was_voter = self._me in roll.lists[0] and not is_first
-            forgot = frozenset(voters for voters in roll.lists if was_voter and self._me in voters)
+            is_first = voter_set.since == NO_BALLOT and all(len(voters) == 1 for voters in voter_set.lists)
+            was_voter = self._me in voter_set.lists[0] and not is_first
+            forgot = frozenset(voters for voters in voter_set.lists if was_voter and self._me in voters)
             with suppress(OSError):  # The farm must serve even if its disks refuse writes.
                 await asyncio.to_thread(self._disk.forget, forgot)
             return True
-        if roll.since == NO_BALLOT or set(roll_for_registers(read_roll(old)).lists) <= set(roll.lists):
+        if voter_set.since == NO_BALLOT or set(voter_set_for_registers(read_voter_set(old)).lists) <= set(
+            voter_set.lists
+        ):
             return True
-        if await self._copied(CopyRegisters(random_bits, roll.settled)):
+        if await self._copied(CopyRegisters(random_bits, voter_set.settled)):
             return True
         # The copy failed. That is safe if old and new majorities always overlap, as when one server came or went.
-        meet = all(_always_meet(voters, roll.lists[-1]) for voters in roll_for_registers(read_roll(old)).lists)
+        meet = all(
+            _always_meet(voters, voter_set.lists[-1]) for voters in voter_set_for_registers(read_voter_set(old)).lists
+        )
         return meet and await asyncio.to_thread(self._go_without_copy, old)
 
     def _go_without_copy(self, old: str) -> bool:
-        """Note that the roll `old` is left without a copy. False if an earlier roll was, too: the changes add up."""
+        """Note that the voter set `old` is left without a copy. False if an earlier one was, too: changes add up."""
         with suppress(OSError):
             if not self._uncopied.exists():
                 replace_file(self._uncopied, old.encode())

@@ -25,18 +25,18 @@ from farmd.findings.catalogue.mirror_changes import BAD_MIRROR_CHANGE, CHANGE_ON
 from farmd.findings.catalogue.module_commands import IMAGE_TOO_LARGE
 from farmd.host import datafolders
 from farmd.model.mirror_change import MirrorChangePlan
-from farmd.model.wishes import MirrorWishes
+from farmd.model.module_options import MirrorOptions
 
 
 async def plan_change(
-    module: ModuleConfig, here: MirrorModule, wanted: MirrorWishes, config: FarmConfig, nodes: ClusterNodes
+    module: ModuleConfig, here: MirrorModule, wanted: MirrorOptions, config: FarmConfig, nodes: ClusterNodes
 ) -> MirrorChangePlan:
     """Plan the change on the module's primary. The text is "" if module.toml stays as it is. Raises FarmError."""
     old, me = module.pair, config.me.name
     assert old is not None
     if not here.is_primary:
         raise CHANGE_ON_STANDBY.error(module=module.name, me=me)
-    if module.source != MODULE_FILE and wanted != MirrorWishes():
+    if module.source != MODULE_FILE and wanted != MirrorOptions():
         step = f"Change the package with `farmctl module edit {module.name}`, then run this command without options"
         raise BAD_MIRROR_CHANGE.error(option=f"module {module.name}", cause="it is a SafeKit package", remedy=step)
     standby = wanted.other or here.peer
@@ -75,7 +75,7 @@ async def plan_change(
     return data
 
 
-def changed(old: PairConfig, wanted: MirrorWishes, standby: str) -> PairConfig:
+def changed(old: PairConfig, wanted: MirrorOptions, standby: str) -> PairConfig:
     """`old` after the change. What is so already is no mistake: a command may be repeated. Raises BadRequest."""
     add, drop = _paths("--add-directory", wanted.add), _paths("--drop-directory", wanted.drop)
     kept = [one for one in old.directories if posixpath.normpath(one) not in drop]

@@ -40,7 +40,7 @@ from farmd.modules import catalogue, memory
 from farmd.modules.outside import EmitWithCause
 from farmd.modules.supervisor import ModuleSupervisor
 
-_AGAIN_S, _MENDED_S = 300.0, 30.0
+_AGAIN_S, _REPAIRED_S = 300.0, 30.0
 """Seconds between two full checks if nothing is seen to change; shorter while a problem is open."""
 _ASK_S = 10.0
 _MOST_FOLDERS, _FILES_PER_FOLDER, _MOST_SHOWN = 50, 4, 5
@@ -115,7 +115,7 @@ class FootprintMonitor(Controller):
         seen = (self._supervisor.since, self._has_standby(), ports)
         is_due = seen != self._seen or time.monotonic() >= self._due_s
         if is_due:
-            self._seen, self._due_s = seen, time.monotonic() + _MENDED_S
+            self._seen, self._due_s = seen, time.monotonic() + _REPAIRED_S
         if is_due or self._written.has_news:
             self._written.has_news = False
             self._here = await self._check_here(ports)
@@ -124,7 +124,7 @@ class FootprintMonitor(Controller):
             if not self.findings:
                 self._due_s = time.monotonic() + _AGAIN_S
         elif self.findings:
-            self._due_s = min(self._due_s, time.monotonic() + _MENDED_S)
+            self._due_s = min(self._due_s, time.monotonic() + _REPAIRED_S)
         return StepResult(self.findings)
 
     @property

@@ -26,8 +26,8 @@ from farmd.daemon.modules.services import StraySweep
 from farmd.daemon.modules.shares import own_group
 from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
-from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
+from farmd.model.unavailability import Unavailability
 from farmd.modules.outside import EmitWithCause
 from farmd.modules.preference import STEP_DOWN, Preference
 from farmd.modules.single_owner import OwnerSeen, SingleOwner
@@ -138,7 +138,7 @@ class LightModule(Controller):
         self._preference.weigh(self._supervisor.checks.for_rules())
         self._preference.follow(time.monotonic(), seen)
         self._owner.is_follower = bool(seen.owners) and self._supervisor.is_follower
-        allowed = self._owner.look(time.monotonic(), seen, self._names)
+        allowed = self._owner.poll(time.monotonic(), seen, self._names)
         if allowed and not seen.allowed and self._before - {seen.me}:
             owners = [self._names[node] for node in sorted(self._before)]
             who = listed(owners)
@@ -168,7 +168,7 @@ class LightModule(Controller):
         await self._fail_back(report)
         if state := self._hook_state(report):
             self._hooks.enter(state, self._preference.priority)
-        await self._strays.look(is_forbidden=self._owner.is_elsewhere, but=self._others)
+        await self._strays.poll(is_forbidden=self._owner.is_elsewhere, but=self._others)
 
     def _allow(self, allowed: bool, *, has_lease: bool) -> None:
         """A frozen job goes on only if it is still this node's. An owner that only gives it up stops it in order."""
@@ -196,7 +196,7 @@ class LightModule(Controller):
 
     async def _fail_back(self, report: EngineReport) -> None:
         seen, machine = self._seen, self._supervisor.machine
-        is_recovering = report.hindrance(seen.me, self._group) is Hindrance.RECOVERING
+        is_recovering = report.hindrance(seen.me, self._group) is Unavailability.RECOVERING
         is_steady = machine.wanted and not (machine.unsure or machine.waits_for or is_recovering)
         if self._preference.challenges(time.monotonic(), seen, is_steady=is_steady):
             (owner,) = seen.owners
@@ -237,7 +237,7 @@ class LightModule(Controller):
         me, view = self._config.me.id, report.view
         if view is None or not self._engine.goes_by_our_config(report) or me not in view.members:
             return OwnerSeen(me, allowed, has_lease=False)
-        well = {node for node in view.members if report.hindrance(node, self._group) is not Hindrance.NOT_WELL}
+        well = {node for node in view.members if report.hindrance(node, self._group) is not Unavailability.NOT_WELL}
         well -= {node for node, priority in self._owner.priorities.items() if not priority}
         return OwnerSeen(
             me,

@@ -54,9 +54,9 @@ from farmd.model.answers import (
     PlanData,
 )
 from farmd.model.mirror_change import MirrorChangeData, MirrorChangePlan
+from farmd.model.module_options import MirrorOptions, ReadyOptions
 from farmd.model.nodes import Role
 from farmd.model.resources import ResourceState
-from farmd.model.wishes import MirrorWishes, ReadyWishes
 from farmd.modules import catalogue, memory
 from farmd.modules.application import end_old_settings
 from farmd.modules.machine import ModuleState, Readiness
@@ -404,11 +404,11 @@ class ModuleManager(Controller):
         modes = {one.name: one.mode for one in entries}
         return CatalogueData(modules={one.name: one.title for one in entries}, modes=modes, here=here)
 
-    async def plan(self, name: str, wanted: ReadyWishes) -> PlanData:
+    async def plan(self, name: str, wanted: ReadyOptions) -> PlanData:
         """What adding the ready module `name` would write."""
         return await moduleplan.plan(name, wanted, self._config, self._nodes)
 
-    async def plan_change(self, name: str, wanted: MirrorWishes) -> MirrorChangePlan:
+    async def plan_change(self, name: str, wanted: MirrorOptions) -> MirrorChangePlan:
         """What changing the mirror of the module `name` would write."""
         await self._roles_known()
         return await plan_change(self._supervisor(name).config, self.pair(name), wanted, self._config, self._nodes)

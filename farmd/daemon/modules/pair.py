@@ -59,8 +59,8 @@ from farmd.findings.legacy import is_about_image
 from farmd.host import datafolders
 from farmd.mirror.datapath.covers import backing
 from farmd.model.agent_status import AgentStatus
-from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
+from farmd.model.unavailability import Unavailability
 from farmd.modules.machine import ModuleState, WaitReason
 from farmd.modules.outside import EmitWithCause
 from farmd.modules.supervisor import ModuleSupervisor
@@ -146,7 +146,7 @@ class MirrorModule(Controller):
         self.readiness.not_yet_mirrored = lambda: self.change.not_yet_mirrored
         self._alone_since_s = time.monotonic()
         self._unanswered_requests = 0
-        self._peer_said = Hindrance.NONE
+        self._peer_said = Unavailability.NONE
         self._led_s: float | None = None
         """When this farmd last saw a primary, on either node."""
         self._has_said_packing = False
@@ -164,7 +164,7 @@ class MirrorModule(Controller):
 
     def _is_stopped(self) -> bool:
         """On both servers."""
-        return not self._seen.wanted and self._peer_said is Hindrance.NOT_WELL
+        return not self._seen.wanted and self._peer_said is Unavailability.NOT_WELL
 
     @property
     def peer(self) -> str:
@@ -320,7 +320,7 @@ class MirrorModule(Controller):
 
     async def _step(self) -> bool:
         """Ask the machine once, and carry out its commands. Returns whether one of them was a `DirectMirror`."""
-        commands = self._machine.look(time.monotonic(), self._after_checkpoint(await self._observe()))
+        commands = self._machine.poll(time.monotonic(), self._after_checkpoint(await self._observe()))
         self._supervisor.note_others(can=can_hand_over(self._seen))
         for command in commands:
             match command:
@@ -430,11 +430,11 @@ class MirrorModule(Controller):
         wanted = self._supervisor.machine.wanted and (self.is_primary or not self.update.manager_pid)
         if group is None or not self._engine.goes_by_our_config(report):
             return True
-        if (report.hindrance(self._config.me.id, group) is Hindrance.NOT_WELL) is wanted:
+        if (report.hindrance(self._config.me.id, group) is Unavailability.NOT_WELL) is wanted:
             await self._engine.set_health(group, is_healthy=wanted, is_ordered=True)
         is_heard = report.view is not None and self._peer.id in report.view.members
-        self._peer_said = report.hindrance(self._peer.id, group) if is_heard else Hindrance.NONE
-        return self._peer_said < Hindrance.NOT_WELL
+        self._peer_said = report.hindrance(self._peer.id, group) if is_heard else Unavailability.NONE
+        return self._peer_said < Unavailability.NOT_WELL
 
     def _copy_of(self, status: AgentStatus) -> CopySeen:
         is_consistent = not (status.get("split") or status.get("half_synced"))
@@ -453,7 +453,7 @@ class MirrorModule(Controller):
         seen, is_barred = self._copy_of(status), bool(status.get("barred"))
         # Barred: the agent takes no connection, as after somebody has unmounted a cover.
         with suppress(FarmError):  # The application may then run in the backing directory.
-            await self._strays.look(is_forbidden=is_barred or seen.role in REPLACED, at_once=is_barred)
+            await self._strays.poll(is_forbidden=is_barred or seen.role in REPLACED, at_once=is_barred)
             if status.get("old_application") and not self._supervisor.machine.runs:
                 await self._mirrors.order(self._mirror.name, "application-ended", {})
         if not (is_new := status.get("generation", BLANK) == BLANK):

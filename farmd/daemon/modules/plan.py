@@ -37,7 +37,7 @@ from farmd.findings.finding import Finding
 from farmd.host import datafolders
 from farmd.joining.caller import PORT
 from farmd.model.answers import DirectoriesData, PlanData
-from farmd.model.wishes import ReadyWishes
+from farmd.model.module_options import ReadyOptions
 from farmd.modules import catalogue
 from farmd.revisions.change_lock import has_majority
 
@@ -61,7 +61,7 @@ class OtherData:
     """Why those data may be the better ones, so that a person must agree to their loss; or ""."""
 
 
-async def plan(name: str, wanted: ReadyWishes, config: FarmConfig, nodes: ClusterNodes) -> PlanData:
+async def plan(name: str, wanted: ReadyOptions, config: FarmConfig, nodes: ClusterNodes) -> PlanData:
     """Plan the module on this server. Raises as `catalogue.plan` does, and Refused if the mirror could not start."""
     if wanted.other:
         refuse_unfit_standby(config, wanted.other)

@@ -57,7 +57,7 @@ from farmd.findings.finding import Finding
 from farmd.host import command, datafolders, systemd
 from farmd.host.net import listeners
 from farmd.model.answers import ProblemData
-from farmd.model.hindrance import Hindrance
+from farmd.model.unavailability import Unavailability
 from farmd.modules import catalogue
 from farmd.modules.machine import ModuleState
 from farmd.modules.outside import EmitWithCause
@@ -117,10 +117,10 @@ class PairReadiness(Controller):
             await self._check(role)
         return StepResult()
 
-    def unwilling_peer(self, said: Hindrance, *, is_paused: bool = False) -> Finding:
+    def unwilling_peer(self, said: Unavailability, *, is_paused: bool = False) -> Finding:
         """The problem that the primary shows while the peer would not run the module. Its heartbeats `said` why."""
-        kind = PEER_WITHOUT_FARMD if said is Hindrance.UNATTENDED else OLD_APPLICATION_RUNS
-        if said is Hindrance.NOT_WELL:
+        kind = PEER_WITHOUT_FARMD if said is Unavailability.UNATTENDED else OLD_APPLICATION_RUNS
+        if said is Unavailability.NOT_WELL:
             kind = PEER_STOPPED_FOR_RESTORE if is_paused else PEER_STOPPED
         return kind(module=self._config.name, peer=self._peer)
 

@@ -27,8 +27,8 @@ from farmd.findings.finding import Severity
 from farmd.model.answers import DirectoriesData, ModuleFitnessData, Operation, OutputData, PlanData, ProblemData
 from farmd.model.callers import AccessRole
 from farmd.model.mirror_change import MirrorChangePlan, OwnerIdsData
+from farmd.model.module_options import MirrorOptions, ReadyOptions
 from farmd.model.resources import ResourceState
-from farmd.model.wishes import MirrorWishes, ReadyWishes
 
 ADMIN, CONTROL = AccessRole.ADMIN, AccessRole.CONTROL
 _SEVERITIES = ("info", "warning", "error")
@@ -122,11 +122,13 @@ def paths(host: ModuleManager) -> tuple[ApiRoute, ...]:
         return await host.say(_name(request), severity, body.text[:2000])
 
     async def plan(request: Request, body: PlanBody) -> PlanData:
-        return await host.plan(_name(request), _wishes(body))
+        return await host.plan(_name(request), _options(body))
 
     async def plan_change(request: Request, body: ChangePlanBody) -> MirrorChangePlan:
         add, drop, exclude, include = map(_lines, (body.add, body.drop, body.exclude, body.include))
-        return await host.plan_change(_name(request), MirrorWishes(add, drop, exclude, include, body.image, body.with_))
+        return await host.plan_change(
+            _name(request), MirrorOptions(add, drop, exclude, include, body.image, body.with_)
+        )
 
     async def owner_ids(_: Request, body: OwnerNamesBody) -> OwnerIdsData:
         return await ids_here(_lines(body.users), _lines(body.groups))
@@ -192,7 +194,7 @@ async def _before_update(host: ModuleManager, request: Request) -> Operation:
     return await host.order(name, "swap", "its package is updated")
 
 
-def _wishes(body: PlanBody) -> ReadyWishes:
+def _options(body: PlanBody) -> ReadyOptions:
     try:
         ip_address(body.vip)
     except ValueError:
@@ -200,7 +202,7 @@ def _wishes(body: PlanBody) -> ReadyWishes:
     ports = tuple(f"{one}/tcp" if one.isdecimal() else one for one in body.ports.split())
     if wrong := [one for one in ports if not re.fullmatch(r"[1-9][0-9]{0,4}/(tcp|udp)", one)]:
         raise NOT_A_PORT.error(port=repr(wrong[0]))
-    return ReadyWishes(body.vip, body.service, ports, body.with_, _lines(body.directories), body.image)
+    return ReadyOptions(body.vip, body.service, ports, body.with_, _lines(body.directories), body.image)
 
 
 def _lines(text: str) -> tuple[str, ...]:

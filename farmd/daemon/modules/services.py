@@ -64,7 +64,7 @@ class StraySweep:
         self._supervisor = supervisor
         self._due_s = 0.0
 
-    async def look(self, *, is_forbidden: bool, at_once: bool = False, but: Set[str] = frozenset()) -> None:
+    async def poll(self, *, is_forbidden: bool, at_once: bool = False, but: Set[str] = frozenset()) -> None:
         """While the application `is_forbidden` here, stop its services: now, then every `_POLL_S`. Raises FarmError.
 
         Spares the units in `but`. Does nothing while farmd runs the module here, or while its checks are paused.

@@ -41,9 +41,9 @@ from farmd.findings.finding import Finding
 from farmd.host.launch import LastingProcess
 from farmd.joining import certificates, founding
 from farmd.mirror.connection.keys import make_from_farm
-from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import Role
 from farmd.model.sync import CONSOLE_LINK, SyncData
+from farmd.model.unavailability import Unavailability
 from farmd.sync.gate import SyncGate, SyncStatus
 from farmd.sync.settings import SyncSettings
 
@@ -156,7 +156,7 @@ class SharedPaths(Controller):
         self._engine.withheld = frozenset(groups)
         modules = {module.name for module in config.modules}
         for group in config.groups if config.me.role is Role.NODE else ():
-            is_hindered = report.hindrance(config.me.id, group.index) >= Hindrance.NOT_WELL
+            is_hindered = report.hindrance(config.me.id, group.index) >= Unavailability.NOT_WELL
             if group.index in groups:
                 if self._gate.is_closed and not is_hindered:
                     await self._engine.set_health(group.index, is_healthy=False, is_ordered=True)

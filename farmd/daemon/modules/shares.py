@@ -26,8 +26,8 @@ from farmd.daemon.policy.snapshot import Snapshot
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.state_file import StateFile
-from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
+from farmd.model.unavailability import Unavailability
 
 _STEPS = 4
 """A slow start gives a node its share back in this many steps."""
@@ -148,7 +148,7 @@ class ModuleShares(Controller):
             return
         self._note_others(intent.module.name, Snapshot(self._config, report).others_serve(group))
         me = self._config.me.id
-        is_hindered = report.hindrance(me, group) is Hindrance.NOT_WELL
+        is_hindered = report.hindrance(me, group) is Unavailability.NOT_WELL
         if is_hindered and group in self._engine.withheld:  # So that `when_all_fail` holds for old files, too.
             intent = replace(intent, serves=False)
         if is_hindered is intent.serves:
@@ -222,7 +222,7 @@ class ModuleShares(Controller):
         elif module.when_all_fail is AllFail.REFUSE and report.view is not None:
             # If all nodes are hindered, clients stay where they are. Weight 0 sends them away even then.
             me = self._config.me.id
-            is_last = report.view.weight(group, me) and report.hindrance(me, group) is Hindrance.NOT_WELL
+            is_last = report.view.weight(group, me) and report.hindrance(me, group) is Unavailability.NOT_WELL
             wanted = 0 if is_last else now
         if wanted != now:
             self._keep(module.name, Lowered(now, wanted, full))

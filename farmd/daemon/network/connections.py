@@ -165,7 +165,7 @@ class OldConnections:
         if (lost := self._lost) is not None and epoch <= lost[0] + 1:
             self._lost = None
 
-    def look(self, report: EngineReport) -> None:
+    def poll(self, report: EngineReport) -> None:
         """End the old connections once `report` shows that this node was left out of a view. Raises KernelError."""
         if (lost := self._lost) is None or report.view is None:
             return
@@ -259,7 +259,7 @@ class SocketCensus(Controller):
         if self._nat_polls and not self._has_moved:
             with suppress(*self.tolerates):
                 async with self._counting:
-                    await asyncio.to_thread(self._nat.look, self._nat_polls.pop(), boot_ns())
+                    await asyncio.to_thread(self._nat.poll, self._nat_polls.pop(), boot_ns())
             return StepResult(again_s=to_next(_HOLDING_EVERY_S) if self._nat_polls else 0)
         self._has_moved, self._nat_polls, is_holding = False, [], False
         report = await self._engine.report()
@@ -275,7 +275,7 @@ class SocketCensus(Controller):
         async with self._counting:
             return await asyncio.to_thread(self._take, report)
 
-    async def tell_filter(self, config: FarmConfig, hash_key: bytes) -> None:
+    async def update_filter(self, config: FarmConfig, hash_key: bytes) -> None:
         """`config` has come into force, and buckets may move: tell the filter which connections NAT passes on here.
 
         Otherwise they would stall until the next farmd has started and counted.
@@ -283,12 +283,12 @@ class SocketCensus(Controller):
         with suppress(FarmError, OSError, RuntimeError):
             async with self._counting:
                 watch = self._nat.under(config, hash_key)
-                await asyncio.to_thread(watch.look, None, boot_ns())
+                await asyncio.to_thread(watch.poll, None, boot_ns())
                 if watch.finds:  # The filter now notes new connections itself, but some began during the first look.
-                    await asyncio.to_thread(watch.under(config, hash_key).look, None, boot_ns())
+                    await asyncio.to_thread(watch.under(config, hash_key).poll, None, boot_ns())
 
     async def _count(self, report: EngineReport) -> bool:
-        await asyncio.to_thread(self._old.look, report)
+        await asyncio.to_thread(self._old.poll, report)
         if not self._engine.goes_by_our_config(report):
             return False
         census = await self.take(report)
@@ -321,7 +321,7 @@ class SocketCensus(Controller):
             return count_behind_balancer(sockets.connections(places), config.rules, report.planes)
         found = sockets.connections(config.vips)
         if report.view is not None and any(plane.held | plane.fresh for plane in report.planes):
-            self._nat.look(report.view.ballot, report.at_ns)
+            self._nat.poll(report.view.ballot, report.at_ns)
             noted = sessions_since(config.pin_dir, report.at_ns - _SESSION_NS)
             heard = choose_sessions(noted, self._nat.found, self._rules, report.planes)
         else:

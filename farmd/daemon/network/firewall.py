@@ -40,9 +40,9 @@ from farmd.host.firewall import control, needs
 from farmd.host.firewall.openings import Opening, port_range
 from farmd.host.net.listeners import Listener
 from farmd.model.answers import ProblemData, ServiceData
-from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
 from farmd.model.rules import Protocol
+from farmd.model.unavailability import Unavailability
 
 _AGAIN_S = 5.0
 """A silent port is tried again after this long: the server may just be busy."""
@@ -231,7 +231,8 @@ def served_ports(
             and (
                 config.groups[rule.group].name in mirrored
                 or (
-                    view.weight(rule.group, member.id) > 0 and report.hindrance(member.id, rule.group) is Hindrance.NONE
+                    view.weight(rule.group, member.id) > 0
+                    and report.hindrance(member.id, rule.group) is Unavailability.NONE
                 )
             )
         }

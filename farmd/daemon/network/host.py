@@ -49,10 +49,10 @@ from farmd.host.vips import setup, watch
 from farmd.host.vips.answering import AnswerWatch
 from farmd.host.vips.watch import HostPicture
 from farmd.model.answers import ServiceData
-from farmd.model.hindrance import Hindrance
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import SILENT
 from farmd.model.rules import Rule
+from farmd.model.unavailability import Unavailability
 
 if TYPE_CHECKING:
     import socket
@@ -188,7 +188,7 @@ class HostController(Controller):
         """Move the VIPs to the spare virtual MAC while a switch sends the usual MAC to one port only; then back."""
         if self._reach is None:
             return
-        mac = self._reach.look()
+        mac = self._reach.poll()
         # Peers' frames are missing if a host has taken the virtual MAC, but also while a switch reboots. Heartbeats
         # tell the two apart, so check them now: once the switch is back, they show nothing of the gap.
         is_cut_off = self._isolation or self._bridges
@@ -223,7 +223,7 @@ class HostController(Controller):
             return False
         members = frozenset() if report.view is None else report.view.members - {self._config.me.id}
         heard = (peer for peer in report.peers if peer.id in members and peer.state not in SILENT)
-        return sum(Hindrance.UNATTENDED not in peer.hindered for peer in heard) > 1
+        return sum(Unavailability.UNATTENDED not in peer.hindered for peer in heard) > 1
 
     @property
     def _has_moved(self) -> bool:
@@ -256,7 +256,7 @@ class HostController(Controller):
             await self._keep_answering()
         with suppress(KernelError, OSError):  # What the last round has found still stands.
             await self._prove_safeguards()
-        await self._tell_engine(picture)
+        await self._notify_engine(picture)
         await self._unserved.poll()
         return StepResult()
 
@@ -270,7 +270,7 @@ class HostController(Controller):
 
     async def _keep_answering(self) -> None:
         before = self._answers.faults
-        if changes := await asyncio.to_thread(self._answers.look, self._config, monotonic()):
+        if changes := await asyncio.to_thread(self._answers.poll, self._config, monotonic()):
             self._emit("host.mended", f"something else had changed this host: {'; '.join(changes)}")
         for fault in self._answers.faults:
             if fault not in before:
@@ -281,7 +281,7 @@ class HostController(Controller):
     def _picture(self) -> HostPicture:
         config, me = self._config, self._config.me
         others = {address: one.name for one in config.members if one != me for address in one.addresses}
-        found = watch.look(config.interfaces, config.host_vips, me.addresses, others)
+        found = watch.poll(config.interfaces, config.host_vips, me.addresses, others)
         self._isolation, self._remedy, self._bridges = found.isolation, found.remedy, found.bridges
         # Where a balancer outside decides, a VIP may be on any interface.
         return replace(found, astray=found.astray.difference(config.floating_vips) if config.filters else frozenset())
@@ -328,7 +328,7 @@ class HostController(Controller):
         interfaces.facts(config.interfaces)  # Raises an error that names a missing interface.
         return changes
 
-    async def _tell_engine(self, picture: HostPicture) -> None:
+    async def _notify_engine(self, picture: HostPicture) -> None:
         """Tell the engine whether this host can serve. A fault that clients do not feel does not count."""
         present = {ifindex for _, ifindex, _ in picture.links if ifindex}
         filtered = self._filter is None or present <= {one.ifindex for one in self._filter.attachments}

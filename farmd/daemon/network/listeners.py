@@ -18,8 +18,8 @@ from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.state_file import StateFile
 from farmd.filter.control import Filter
 from farmd.host.net.listeners import Listener
-from farmd.model.hindrance import Hindrance
 from farmd.model.rules import Protocol, Rule
+from farmd.model.unavailability import Unavailability
 
 _TRY_S, _CONNECT_S = 10.0, 0.5
 """How often a service without a socket is tried, and for how long."""
@@ -144,7 +144,7 @@ class UnservedRules:
         me = self._config.me.id
         is_in = report.view is not None and me in report.view.members
         has_share = self._config.weights[rule.group].get(me, 0) > 0 and rule.group not in self._moving
-        return not is_in and has_share and report.hindrance(me, rule.group) is Hindrance.NONE
+        return not is_in and has_share and report.hindrance(me, rule.group) is Unavailability.NONE
 
     async def _without_led(self, empty: tuple[Rule, ...], has_clients: Callable[[Rule], bool]) -> tuple[Rule, ...]:
         """`empty` without the rules that NAT leads to a service. Only a test connection can find those."""

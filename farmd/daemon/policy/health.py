@@ -71,7 +71,7 @@ def judge_module(
     served: Collection[Listener],
 ) -> Health:
     """As `judge`, for a module. `here` is None on a node that never runs it."""
-    if why := _node_trouble(config, report, now_ns):
+    if why := _node_findings(config, report, now_ns):
         return Health(False, why)
     if here is None:
         return Health(False, f"module {asked.name} is not on {config.me.name}")
@@ -107,11 +107,11 @@ def judge(
 
     The node must be able to serve all of `rules`. Without rules, it must have a share in all shared groups.
     """
-    if why := _node_trouble(config, report, now_ns):
+    if why := _node_findings(config, report, now_ns):
         return Health(False, why)
     groups = sorted({rule.group for rule in rules}) or shared_groups(config)
     for group in groups:
-        if why := _share_trouble(config, report, group):
+        if why := _share_findings(config, report, group):
             return Health(False, why)
     for rule in unserved(config, rules, served):
         return Health(False, silence(config, rule))
@@ -155,7 +155,7 @@ def _reached_at(config: ClusterConfig, rule: Rule) -> tuple[Address, ...]:
     return (rule.vip, *config.me.addresses)
 
 
-def _node_trouble(config: ClusterConfig, report: EngineReport, now_ns: int) -> str:
+def _node_findings(config: ClusterConfig, report: EngineReport, now_ns: int) -> str:
     name, view = config.me.name, report.view
     if config.me.role is not Role.NODE:
         return f"{name} is a witness and serves nothing"
@@ -169,9 +169,9 @@ def _node_trouble(config: ClusterConfig, report: EngineReport, now_ns: int) -> s
     return f"{name} has no lease: it hears no majority of the voters" if report.deadline_ns <= now_ns else ""
 
 
-def _share_trouble(config: FarmConfig, report: EngineReport, group: int) -> str:
+def _share_findings(config: FarmConfig, report: EngineReport, group: int) -> str:
     name = config.me.name
-    assert report.view is not None  # `_node_trouble` has checked that
+    assert report.view is not None  # `_node_findings` has checked that
     if report.view.weight(group, config.me.id) == 0:
         if config.me.id in report.view.drained:
             return f"{name} is drained"

@@ -21,12 +21,12 @@ from farmd.cluster.protocol.values.messages import Ask
 from farmd.cluster.protocol.values.requests import Request, RequestId
 from farmd.config.farm.values import ClusterConfig, FarmConfig, Profile
 from farmd.model.answers import FailureForecast
-from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import BootId, NodeId, Quorum
 from farmd.model.rules import Group, Rule
-from farmd.model.view import Roll, View, weights_table
+from farmd.model.unavailability import Unavailability
+from farmd.model.view import View, VoterSet, weights_table
 
-_BURDENS = {Hindrance.NONE: 0, Hindrance.RECOVERING: 1, Hindrance.NO_LISTENER: RULE_BURDEN}
+_BURDENS = {Unavailability.NONE: 0, Unavailability.RECOVERING: 1, Unavailability.NO_LISTENER: RULE_BURDEN}
 """The least burden behind each hindrance: a report does not say how many rules lack a listener."""
 
 
@@ -50,11 +50,11 @@ class Prediction:
         """Once a view has carried out these requests of this node."""
         view, me = self.view, self.config.me.id
         asks = [Ask(RequestId(me, BootId(0), number), request) for number, request in enumerate(requests)]
-        wishes = fold(view, (), asks)
-        drained = wishes.drained | (view.departures.drained & wishes.departures.waiting)
-        departures = replace(wishes.departures, drained=wishes.departures.drained | (drained - wishes.drained))
-        view = replace(view, drained=drained, weights=wishes.weights, departures=departures)
-        return replace(self, view=view).without(*wishes.leaving)
+        options = fold(view, (), asks)
+        drained = options.drained | (view.departures.drained & options.departures.waiting)
+        departures = replace(options.departures, drained=options.departures.drained | (drained - options.drained))
+        view = replace(view, drained=drained, weights=options.weights, departures=departures)
+        return replace(self, view=view).without(*options.leaving)
 
     def without(self, *nodes: NodeId) -> Prediction:
         """Once these nodes have failed or left."""
@@ -111,15 +111,15 @@ def has_tiebreaker(config: ClusterConfig) -> bool:
     return config.profile is Profile.AVAILABLE or has_third_vote(config)
 
 
-def quorum_of(config: ClusterConfig, roll: Roll, staying: AbstractSet[NodeId]) -> Quorum:
+def quorum_of(config: ClusterConfig, voter_set: VoterSet, staying: AbstractSet[NodeId]) -> Quorum:
     """How the members `staying` can go on by themselves."""
-    if roll.quorum(staying):
+    if voter_set.quorum(staying):
         return Quorum.MAJORITY
     return Quorum.TIEBREAKER if staying and has_tiebreaker(config) else Quorum.LOST
 
 
 def if_each_fails(
-    config: FarmConfig, roll: Roll, heard: AbstractSet[NodeId], now: Prediction | None
+    config: FarmConfig, voter_set: VoterSet, heard: AbstractSet[NodeId], now: Prediction | None
 ) -> dict[str, FailureForecast]:
     """For each member, what follows if it alone fails. `now` is None without a view: then nobody serves."""
     serving = {} if now is None else {group.index: now.weights(group.index).keys() for group in now.groups}
@@ -132,7 +132,7 @@ def if_each_fails(
 
     return {
         member.name: FailureForecast(
-            quorum=quorum_of(config, roll, heard - {member.id}),
+            quorum=quorum_of(config, voter_set, heard - {member.id}),
             unserved=[group.name for group in config.groups if not is_served(group.index, member.id)],
         )
         for member in config.members

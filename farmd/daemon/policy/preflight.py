@@ -22,15 +22,15 @@ from farmd.findings.catalogue.member_commands import (
     UNSERVED_AFTER_UNDO,
     WOULD_LOSE_QUORUM,
 )
-from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import SILENT, MemberState
 from farmd.model.rules import Group
+from farmd.model.unavailability import Unavailability
 
 _UNHINDER = {
-    Hindrance.NO_LISTENER: "Nothing listens on a port of that group on {}: first start the service there",
-    Hindrance.NOT_WELL: "The group's module is not healthy on {}: first fix what `farmctl status` shows there",
-    Hindrance.UNATTENDED: "farmd does not run on {}: first run `systemctl start farmd` there",
-    Hindrance.RECOVERING: "The service has just come back on {}: wait until `farmctl status` shows a share there",
+    Unavailability.NO_LISTENER: "Nothing listens on a port of that group on {}: first start the service there",
+    Unavailability.NOT_WELL: "The group's module is not healthy on {}: first fix what `farmctl status` shows there",
+    Unavailability.UNATTENDED: "farmd does not run on {}: first run `systemctl start farmd` there",
+    Unavailability.RECOVERING: "The service has just come back on {}: wait until `farmctl status` shows a share there",
 }
 
 
@@ -124,7 +124,7 @@ def _remedy(now: Snapshot, prediction: Prediction, group: Group, target: Member)
     if any(module.name == group.name and module.pair is not None for module in config.modules):
         return f"Its other node must be able to take it over: see `farmctl module show {group.name}` there"
     weighted = [node for node in config.nodes if node.id != target.id and view.weights[group.index][node.id]]
-    hindered: dict[Hindrance, list[str]] = {}
+    hindered: dict[Unavailability, list[str]] = {}
     for node in () if group.name in config.single else weighted:  # A standby is always hindered.
         if node.id in view.members:
             hindered.setdefault(now.report.hindrance(node.id, group.index), []).append(node.name)

@@ -10,8 +10,8 @@ from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.protocol.values.requests import Request
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.daemon.policy.prediction import Prediction
-from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
+from farmd.model.unavailability import Unavailability
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +42,7 @@ class Snapshot:
 
     def able(self, group: int) -> list[Member]:
         """Those of `serving` that can answer their clients."""
-        return [one for one in self.serving(group) if self.report.hindrance(one.id, group) <= Hindrance.RECOVERING]
+        return [one for one in self.serving(group) if self.report.hindrance(one.id, group) <= Unavailability.RECOVERING]
 
     def others_serve(self, group: int) -> bool:
         """Whether another node than this one has clients of the group, or could have them at once."""

@@ -12,7 +12,7 @@ from farmd.config.farm.values import FarmConfig, Listen, Member, Profile
 from farmd.daemon.policy.prediction import if_each_fails
 from farmd.daemon.policy.snapshot import Snapshot
 from farmd.daemon.policy.traffic import traffic_findings
-from farmd.daemon.policy.voters import is_overdue, no_vote_to_spare, roll_in_force, too_few_votes, voter_change
+from farmd.daemon.policy.voters import is_overdue, no_vote_to_spare, too_few_votes, voter_change, voter_set_in_force
 from farmd.findings.catalogue.configuration import (
     CONFIG_DIFFERS,
     CONFIG_DIFFERS_IN_PORT,
@@ -64,9 +64,9 @@ from farmd.model.answers import (
     ViewData,
 )
 from farmd.model.buckets import BUCKETS
-from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import SILENT, MemberState, NodeId, Role
 from farmd.model.rules import at_port
+from farmd.model.unavailability import Unavailability
 from farmd.model.view import NO_CONFIG, ConfigId
 
 SEND_ERRORS = "send-errors"
@@ -135,7 +135,10 @@ def farm_status(config: FarmConfig, report: EngineReport, now_ns: int, local: Lo
         ],
         problems=[one.as_problem() for one in without_consequences(_without_second_database(findings))],
         if_fails=if_each_fails(
-            config, roll_in_force(config, report), report.heard | {config.me.id}, Snapshot(config, report).predict()
+            config,
+            voter_set_in_force(config, report),
+            report.heard | {config.me.id},
+            Snapshot(config, report).predict(),
         ),
         engine=_engine(report),
         config_hash=f"{local.config_id:016x}",
@@ -189,7 +192,7 @@ def _member(
         address=str(member.addresses[0]),
         number=member.id,
         role=member.role,
-        voter=member.id in roll_in_force(config, report).voters,
+        voter=member.id in voter_set_in_force(config, report).voters,
         self=member.id == config.me.id,
         state=MemberState.UNSEEN if peer is None else peer.state,
         since=None if since_ns is None else utc_of_boot_ns(since_ns),
@@ -272,7 +275,7 @@ def _stuck_undo(config: FarmConfig, report: EngineReport, late: Sequence[str]) -
 
 def _without_farmd(config: FarmConfig, report: EngineReport, names: Sequence[str]) -> list[str]:
     """Those of `names` whose engine says that its farmd is gone or hangs."""
-    unattended = [node.name for node in config.nodes if report.hindrance(node.id, 0) is Hindrance.UNATTENDED]
+    unattended = [node.name for node in config.nodes if report.hindrance(node.id, 0) is Unavailability.UNATTENDED]
     return [name for name in names if name in unattended]
 
 
@@ -347,7 +350,7 @@ def _without_lease(config: FarmConfig, report: EngineReport, members: Sequence[M
     if report.founded and report.view is None and report.at_ns - since_ns < _JUST_STARTED_S * 10**9:
         return NO_LEASE_JUST_STARTED(**facts, away=away, within_s=_JUST_STARTED_S)
     heard = {NodeId(member["number"]) for member in members if member["state"] not in SILENT}
-    if not report.founded or (away and roll_in_force(config, report).quorum(heard)):
+    if not report.founded or (away and voter_set_in_force(config, report).quorum(heard)):
         return NO_LEASE(**facts)
     mirrors = [module.name for module in config.modules if module.pair is not None and me in module.pair.nodes]
     return (NO_LEASE_VOTERS_AWAY if away else NO_LEASE_VOTER_REMOVED)(**facts, away=away, mirrors=mirrors)

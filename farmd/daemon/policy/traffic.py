@@ -23,9 +23,9 @@ from farmd.findings.catalogue.traffic import (
     PEER_LACKS_PORT,
 )
 from farmd.findings.finding import Finding
-from farmd.model.hindrance import MEANINGS, Hindrance
 from farmd.model.nodes import NodeId
 from farmd.model.rules import Rule
+from farmd.model.unavailability import MEANINGS, Unavailability
 
 
 def traffic_findings(config: FarmConfig, report: EngineReport) -> Iterator[Finding]:
@@ -44,18 +44,18 @@ def traffic_findings(config: FarmConfig, report: EngineReport) -> Iterator[Findi
             serves = now.serves(member.id, group.index)
             if serves and report.view is not None and member.id in report.view.drained:
                 yield DRAINED_NODE_SERVES(node=member.name, group=group.name)
-            if said is Hindrance.RECOVERING and not serves and report.view and member.id in report.view.members:
+            if said is Unavailability.RECOVERING and not serves and report.view and member.id in report.view.members:
                 first_s, most_s = config.timing.hold_down_ns / 1e9, config.timing.hold_down_max_ns / 1e9
                 yield NODE_RECOVERING(peer=member.name, group=group.name, first_s=first_s, most_s=most_s)
-            if member.id == config.me.id or said <= Hindrance.RECOVERING:
+            if member.id == config.me.id or said <= Unavailability.RECOVERING:
                 continue
-            if serves and said is Hindrance.NO_LISTENER and group.index in missing:
+            if serves and said is Unavailability.NO_LISTENER and group.index in missing:
                 continue  # This node lacks a listener, too, which is reported above.
-            kind = FARMD_STOPPED_IN_GROUP if said is Hindrance.UNATTENDED else PEER_CANNOT_SERVE
-            if serves and said is Hindrance.NO_LISTENER:
+            kind = FARMD_STOPPED_IN_GROUP if said is Unavailability.UNATTENDED else PEER_CANNOT_SERVE
+            if serves and said is Unavailability.NO_LISTENER:
                 kind = PEER_LACKS_PORT
             outcome = _outcome(config, report, group.index)
-            yield kind(peer=member.name, why=MEANINGS[said.word], is_unwell=said is Hindrance.NOT_WELL, **outcome)
+            yield kind(peer=member.name, why=MEANINGS[said.word], is_unwell=said is Unavailability.NOT_WELL, **outcome)
 
 
 def _unattended(config: FarmConfig, report: EngineReport) -> Iterator[Finding]:
@@ -63,10 +63,10 @@ def _unattended(config: FarmConfig, report: EngineReport) -> Iterator[Finding]:
 
     This node has a farmd. So its own engine says UNATTENDED only if it cannot write to the filter.
     """
-    if report.hindrance(config.me.id, 0) is Hindrance.UNATTENDED:
+    if report.hindrance(config.me.id, 0) is Unavailability.UNATTENDED:
         yield FILTER_LOST(me=config.me.name)
     for member in () if shared_groups(config) else config.nodes:
-        if member != config.me and report.hindrance(member.id, 0) is Hindrance.UNATTENDED:
+        if member != config.me and report.hindrance(member.id, 0) is Unavailability.UNATTENDED:
             yield FARMD_STOPPED(peer=member.name)
 
 
@@ -85,14 +85,14 @@ def _unserved_pairs(config: FarmConfig, report: EngineReport) -> Iterator[Findin
         ):
             continue
         there = [one for one in config.nodes if one.name in module.pair.nodes and one.id in view.members]
-        if not there or any(report.hindrance(one.id, group) is not Hindrance.NOT_WELL for one in there):
+        if not there or any(report.hindrance(one.id, group) is not Unavailability.NOT_WELL for one in there):
             servers = [one.name for one in there] or module.pair.nodes
             yield MODULE_UNSERVED(module=name, pair=module.pair.nodes, servers=servers)
 
 
 def refusal(config: FarmConfig, report: EngineReport, rule: Rule, owner: NodeId) -> str:
     """What happens to a new client of `rule` if `owner` lacks a listener; "" if that is not known."""
-    if report.hindrance(owner, rule.group) is not Hindrance.NO_LISTENER:
+    if report.hindrance(owner, rule.group) is not Unavailability.NO_LISTENER:
         return ""
     if _is_dead(config, report, rule.group) or (owner == config.me.id and rule.index in report.missing):
         return "nothing listens there, so the client is refused; "
@@ -107,7 +107,7 @@ def _is_dead(config: FarmConfig, report: EngineReport, group: int) -> bool:
     serving = Snapshot(config, report).serving(group)
     lack = {report.hindrance(member.id, group) for member in serving}
     is_all = all(rule.index in report.missing for rule in config.rules if rule.group == group)
-    return is_all and config.me in serving and lack == {Hindrance.NO_LISTENER}
+    return is_all and config.me in serving and lack == {Unavailability.NO_LISTENER}
 
 
 def _no_listener(config: FarmConfig, report: EngineReport, rules: Sequence[Rule]) -> Finding:

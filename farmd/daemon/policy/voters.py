@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """What `status` says of the voters: who votes now, and why that is not yet what farm.toml wants. Pure.
 
-The voters change only when every live member has the new roll on its disk. Until then the farm depends on the old ones.
+The voters change only when every live member has the new voter set on its disk. Until then the farm depends on the old
+ones.
 """
 
 from __future__ import annotations
@@ -25,17 +26,17 @@ from farmd.findings.catalogue.members import (
 )
 from farmd.findings.finding import Finding
 from farmd.model.nodes import SILENT, MemberState, NodeId
-from farmd.model.view import NO_BALLOT, NO_ROLL, Roll
+from farmd.model.view import NO_BALLOT, NO_VOTER_SET, VoterSet
 
 _USUAL_NS = 5_000_000_000
-"""A change of the voters may take so long, because each farmd starts again before it writes the roll."""
+"""A change of the voters may take so long, because each farmd starts again before it writes the voter set."""
 
 
-def roll_in_force(config: FarmConfig, report: EngineReport) -> Roll:
-    """The roll of the present voters. If the farm has never begun, it has the voters of farm.toml."""
-    roll = report.voters.roll
-    is_known = roll != NO_ROLL and (roll.since > NO_BALLOT or report.view is not None)
-    return roll if is_known else Roll(NO_BALLOT, (config.voters,))
+def voter_set_in_force(config: FarmConfig, report: EngineReport) -> VoterSet:
+    """The voter set of the present voters. If the farm has never begun, it has the voters of farm.toml."""
+    voter_set = report.voters.voter_set
+    is_known = voter_set != NO_VOTER_SET and (voter_set.since > NO_BALLOT or report.view is not None)
+    return voter_set if is_known else VoterSet(NO_BALLOT, (config.voters,))
 
 
 def voter_change(config: FarmConfig, report: EngineReport) -> Finding | None:
@@ -43,10 +44,10 @@ def voter_change(config: FarmConfig, report: EngineReport) -> Finding | None:
 
     It is only a warning if the cause is that half of those voters or more are away: `status` reports each of them.
     """
-    roll = roll_in_force(config, report)
-    if roll.lists == (config.voters,):
+    voter_set = voter_set_in_force(config, report)
+    if voter_set.lists == (config.voters,):
         return None
-    needs = " and of ".join(f"({listed(_names(config, voters))})" for voters in roll.lists)
+    needs = " and of ".join(f"({listed(_names(config, voters))})" for voters in voter_set.lists)
     away = config.voters & {peer.id for peer in report.peers if peer.state in SILENT}
     if report.voters.late:
         # Only that server knows why: its disk may be full, but its farmd may also be slow to start.
@@ -73,12 +74,17 @@ def no_vote_to_spare(config: FarmConfig, report: EngineReport) -> Iterator[Findi
     With a mirror module it is an error, like all else that prevents a failover. Other farms get a warning. If they
     have three voters, it names only one that has left, because a clean shutdown looks harmless.
     """
-    roll, states = roll_in_force(config, report), {peer.id: peer.state for peer in report.peers}
+    voter_set, states = voter_set_in_force(config, report), {peer.id: peer.state for peer in report.peers}
     heard = {node for node, state in states.items() if state not in SILENT}
-    voters = [member for member in config.members if member.id in roll.voters]
+    voters = [member for member in config.members if member.id in voter_set.voters]
     named = (MemberState.LEFT, MemberState.UNSEEN) if len(voters) > 3 or config.has_database else (MemberState.LEFT,)
     away = [one.name for one in voters if states.get(one.id, MemberState.UNSEEN) in named]
-    if len(voters) > 2 and away and roll.quorum(heard) and not all(roll.quorum(heard - {one}) for one in heard):
+    if (
+        len(voters) > 2
+        and away
+        and voter_set.quorum(heard)
+        and not all(voter_set.quorum(heard - {one}) for one in heard)
+    ):
         yield (NO_SPARE_VOTE_FOR_MIRROR if config.has_database else NO_SPARE_VOTE)(away=away)
 
 

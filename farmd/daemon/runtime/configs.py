@@ -3,7 +3,7 @@
 
 A changed farm.toml comes into force by a view, for all nodes in one step, once all of them have it. Until then this
 server uses the old one. So the texts of both are kept in the state folder: farm.toml may change, and power may fail,
-at any time. The voters' roll lies beside them.
+at any time. The voter set lies beside them.
 """
 
 from __future__ import annotations

@@ -28,7 +28,7 @@ from farmd.cluster.engine.report import EngineReport, decode_report
 from farmd.cluster.engine.settings.engine_config import UNWRITTEN
 from farmd.cluster.engine.settings.fingerprint import fingerprint
 from farmd.cluster.engine.succession import LOAD_S
-from farmd.cluster.protocol.values.binary import read_roll, roll_text
+from farmd.cluster.protocol.values.binary import read_voter_set, voter_set_text
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.configs import LocalConfigs
 from farmd.daemon.runtime.controller import EmitEvent
@@ -39,7 +39,7 @@ from farmd.host.launch import LastingProcess, Launcher, reap
 from farmd.model.buckets import NO_OWNERS
 from farmd.model.nodes import ENGINE, MAX_NODES
 from farmd.model.planes import CLOSED
-from farmd.model.view import NO_BALLOT, Roll, roll_of_one
+from farmd.model.view import NO_BALLOT, VoterSet, voter_set_of_one
 from farmd.registers.voter_disk import VoterDisk
 from farmd.revisions import folder
 from farmd.revisions.archive import RevisionArchive
@@ -67,7 +67,7 @@ class EngineSupervisor(EngineClient):
         launcher: Launcher,
         *,
         maps_are_new: bool = False,
-        before_roll: Callable[[str | None, str], Awaitable[bool]] | None = None,
+        before_voter_set: Callable[[str | None, str], Awaitable[bool]] | None = None,
     ) -> None:
         """`config` is that of `configs.current`, with the interfaces by name."""
         self._configs = configs
@@ -94,11 +94,11 @@ class EngineSupervisor(EngineClient):
         self._writing: asyncio.Task[None] | None = None
         self._disk = asyncio.Lock()
         self._not_kept = ""
-        """Why the last write of the roll failed. farmd tries again each second, but tells each cause once."""
+        """Why the last write of the voter set failed. farmd tries again each second, but tells each cause once."""
         self.glance = SharedAnswer(self.report, 0.0).get
         """`report`, with one answer shared by simultaneous callers: dozens of modules ask twice a second."""
-        self.before_roll = before_roll
-        """Called with the old and the new roll before the new roll is written. False: do not write it yet."""
+        self.before_voter_set = before_voter_set
+        """Called with the old and the new voter set before the new voter set is written. False: do not write it yet."""
         self._ended_by_command: Line | None = None
         self.withheld: frozenset[int] = frozenset()
         """Groups that stay hindered, if they are, whatever their modules say: this node may lack their shared files."""
@@ -120,7 +120,7 @@ class EngineSupervisor(EngineClient):
                 elif await self._take_over(link):
                     self._link = link
                     self._found.set()
-                    self._writing = asyncio.create_task(self._keep_roll(), name="voters' roll")
+                    self._writing = asyncio.create_task(self._keep_voter_set(), name="voter set")
                     await link.lost.wait()
                     self._link = None
                     await reap(link.pid)
@@ -169,65 +169,65 @@ class EngineSupervisor(EngineClient):
 
     def _hear(self, event: dict[str, Any]) -> None:
         if event["type"] == UNWRITTEN:
-            self._writing = asyncio.create_task(self._keep_roll(), name="voters' roll")
+            self._writing = asyncio.create_task(self._keep_voter_set(), name="voter set")
         else:
             self._on_event(event)
 
-    async def _keep_roll(self) -> None:
-        """Write the voters' roll if the engine waits for that. Meanwhile the engine serves by its present view."""
+    async def _keep_voter_set(self) -> None:
+        """Write the voter set if the engine waits for that. Meanwhile the engine serves by its present view."""
         async with self._disk:
             with suppress(FarmError):  # The engine is gone; the next one asks again.
                 while (text := (await self.ask("unwritten"))["roll"]) is not None:
                     try:
-                        await self._write_roll(text)
+                        await self._write_voter_set(text)
                     except (OSError, RuntimeError):  # Out of descriptors or threads.
                         await asyncio.sleep(_RESTART_PAUSE_S)
 
-    async def _write_roll(self, text: str) -> None:
-        if self.before_roll is not None and not await self.before_roll(self._configs.store.roll(), text):
+    async def _write_voter_set(self, text: str) -> None:
+        if self.before_voter_set is not None and not await self.before_voter_set(self._configs.store.voter_set(), text):
             await asyncio.sleep(_RESTART_PAUSE_S)
             return
         try:
-            await asyncio.to_thread(self._configs.store.write_roll, text)
+            await asyncio.to_thread(self._configs.store.write_voter_set, text)
         except OSError as error:
-            if self._configs.store.has_roll:
+            if self._configs.store.has_voter_set:
                 cause = f"the new list of voters cannot be written, so this node keeps the old one: {reason(error)}"
                 if cause != self._not_kept:
                     self._not_kept = cause
                     self._emit("voters.not-kept", cause)
                 await asyncio.sleep(_RESTART_PAUSE_S)
                 return
-            # No older roll is on disk, so a restart would begin as this start did. Serving matters more than saving.
+            # No older set is on disk, so a restart would begin as this start did. Serving matters more than saving.
             self._emit("voters.not-kept", f"the list of voters is kept in memory only: {reason(error)}")
         self._not_kept = ""
-        await self.ask("written", roll=text)
+        await self.ask("written", voter_set=text)
 
     async def go_on_alone(self) -> None:
         """Make this node the only voter: the other voters are lost.
 
         In a farm of two the node may serve already, by the third vote or the gateway's word; its clients then notice
-        nothing. Otherwise the engine is ended, and the next engine begins with the new roll. Raises Refused if there is
-        a majority, KernelError if the roll cannot be written.
+        nothing. Otherwise the engine is ended, and the next engine begins with the new voter set. Raises Refused if
+        there is a majority, KernelError if the voter set cannot be written.
         """
         link = await self._running()
         report, me = await _report(link), self._config.me
         serves = report.has_lease
         async with self._disk:
-            known = self._configs.store.roll()
-            roll = Roll(NO_BALLOT, (self._config.voters,)) if known is None else read_roll(known)
-            if serves and roll.quorum({me.id, *report.heard}):
+            known = self._configs.store.voter_set()
+            voter_set = VoterSet(NO_BALLOT, (self._config.voters,)) if known is None else read_voter_set(known)
+            if serves and voter_set.quorum({me.id, *report.heard}):
                 raise QUORUM_IS_THERE.error(me=me.name)
-            ballots = [roll.since]
+            ballots = [voter_set.since]
             latest = max(ballots if report.view is None else [*ballots, report.view.ballot])
             with writing(self._config.state_dir, "Make room on its disk"):
                 try:
                     await asyncio.to_thread(VoterDisk(self._config.state_dir / "registers").raise_ballots)
                 except ValueError as error:
                     raise BALLOTS_NOT_RAISED.error(cause=str(error)) from error
-                text = roll_text(roll_of_one(me.id, latest))
-                await asyncio.to_thread(self._configs.store.write_roll, text)
+                text = voter_set_text(voter_set_of_one(me.id, latest))
+                await asyncio.to_thread(self._configs.store.write_voter_set, text)
             if serves:
-                await link.ask("written", roll=text)
+                await link.ask("written", voter_set=text)
                 return
         self._ended_by_command = link
         link.end()
@@ -296,13 +296,13 @@ class EngineSupervisor(EngineClient):
     async def move(self, virtual_mac: bytes) -> None:
         """Have the engine announce the VIPs at another virtual MAC."""
         self._config = replace(self._config, virtual_mac=virtual_mac)
-        await self._tell_places(await self._running())
+        await self._send_places(await self._running())
 
     async def _instruct(self, link: Line) -> None:
         await self.offer(link)
-        await self._tell_places(link)
+        await self._send_places(link)
 
-    async def _tell_places(self, link: Line) -> None:
+    async def _send_places(self, link: Line) -> None:
         if self._config.filters:
             vips, mac = [str(vip) for vip in self._config.shared_vips], self._config.shared_mac or b""
             await link.ask("service", vips=vips, interfaces=self._config.interfaces, mac=mac.hex())
@@ -328,10 +328,10 @@ class EngineSupervisor(EngineClient):
 def waits_in_vain(report: EngineReport, config: FarmConfig) -> bool:
     """Whether the engine wants to found the farm with a member that `config` lacks. It chose them when it started.
 
-    Such an engine has no roll on disk, no view and no clients. So nothing is lost if a new engine takes its place.
+    Such an engine has no voter set on disk, no view and no clients. So nothing is lost if a new engine takes its place.
     """
     is_new = not report.founded and report.view is None and not any(peer.leased for peer in report.peers)
-    return is_new and not report.voters.roll.voters <= {member.id for member in config.members}
+    return is_new and not report.voters.voter_set.voters <= {member.id for member in config.members}
 
 
 async def _report(link: Line) -> EngineReport:

@@ -150,7 +150,7 @@ class Reach:
             wire.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, _QUEUE_BYTES)
             self._wires.append((wire, mac))
 
-    def look(self) -> bytes:
+    def poll(self) -> bytes:
         """End a round and begin the next one; the address at which neighbours should know the VIPs."""
         before, runs = self._siege, self._seals.runs
         heard = {found for wire, _ in self._wires for found in self._read(wire)}

@@ -27,7 +27,7 @@ from farmd.host.net.routes import FAR, KernelWay, advertised_s, knows_a_router, 
 from farmd.host.vips import setup, unfiltered
 from farmd.model.rules import Address
 
-_MEND_S = 0.5
+_REPAIR_S = 0.5
 """A new IPv6 address gets its local route a moment later."""
 _BELIEVE_S = 5.0
 """A network manager that sets an interface up again has put its routes back by then."""
@@ -82,7 +82,7 @@ class AnswerWatch:
                 "that was lost before this start of farmd. See `ip route`"
             )
 
-    def look(self, config: FarmConfig, now_s: float) -> list[str]:
+    def poll(self, config: FarmConfig, now_s: float) -> list[str]:
         """Look at this network namespace; returns what was repaired. Raises KernelError."""
         try:
             with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ask:
@@ -101,7 +101,7 @@ class AnswerWatch:
         self._tried &= set(found)
         changes = []
         for fault, since_s in self._since_s.items():
-            if fault in self._tried or now_s - since_s < _MEND_S:
+            if fault in self._tried or now_s - since_s < _REPAIR_S:
                 continue
             self._tried.add(fault)  # Once only: a VIP that came and went each second would harm its clients.
             if fault.arpless:

@@ -52,7 +52,7 @@ class HostPicture:
         return not self.missing and any(ifindex for _, ifindex, _ in self.links)
 
 
-def look(
+def poll(
     interfaces: Sequence[str],
     vips: Sequence[Address],
     own: Sequence[Address] = (),

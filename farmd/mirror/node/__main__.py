@@ -29,7 +29,7 @@ from farmd.mirror.node.local.layout import take_next_layout
 from farmd.mirror.node.monitors import shutdown
 from farmd.mirror.node.monitors.hanging_disk import watch_for_hanging_disk, watch_for_hanging_receiver
 from farmd.mirror.protocol.commands import MirrorEventType, PublishEvent
-from farmd.mirror.protocol.orders import Stop
+from farmd.mirror.protocol.requests import Stop
 
 
 async def _run(folder: Path) -> None:

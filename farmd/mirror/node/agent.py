@@ -57,7 +57,7 @@ from farmd.mirror.node.replication.throttle import Throttle
 from farmd.mirror.protocol import commands as do
 from farmd.mirror.protocol import events as on
 from farmd.mirror.protocol.core import MirrorCore
-from farmd.mirror.protocol.orders import GiveUp, Order, Promote, Stop
+from farmd.mirror.protocol.requests import GiveUp, Promote, Request, Stop
 from farmd.mirror.protocol.state import MirrorPhase
 
 _S = 1_000_000_000
@@ -90,7 +90,7 @@ class Agent:
         self._urgent: on.MirrorInput | None = None
         """The event CopyIsIntact that StopReceiving may cause. The core gets it before the events in the queue.
         Otherwise an order to promote could come first, and the core would refuse an unchanged copy as half-synced."""
-        self._orders: dict[int, tuple[Order, asyncio.Future[None]]] = {}
+        self._orders: dict[int, tuple[Request, asyncio.Future[None]]] = {}
         """By `id(order)`: the order, and the future on which the caller of `order` waits."""
         self._tasks = Tasks(self._task_failed)
         """Tasks that are cancelled only when the agent stops."""
@@ -112,7 +112,7 @@ class Agent:
         lost = do.MirrorEventType.SNAPSHOT_LOST
         self.snapshot.on_lost = lambda why: self.publish_event(do.PublishEvent(lost, f"this copy: {why}", {}))
         self.own_files = OwnFiles(config, folder, files.record.record)
-        self.own_files.on_set_aside = self._tell_set_aside
+        self.own_files.on_set_aside = self._emit_set_aside
         self.journal = NodeJournal(folder, mirror, tuple(config.exclude), root)
         self._spare = SpareChild(root, files.lock, files.receiver_folder)
         self.primary = PrimarySide(config, folder, files, self._spare.take, self.post, self.peer, self.journal)
@@ -158,7 +158,9 @@ class Agent:
             covers.close_copies(self.folder)
         stopped = AGENT_STOPPED.error()
         for order, _ in self._orders.values():
-            self._answer_order(do.OrderDone(order) if isinstance(order, Stop) else do.OrderRefused(order, stopped))
+            self._answer_request(
+                do.RequestDone(order) if isinstance(order, Stop) else do.RequestRefused(order, stopped)
+            )
 
     # ---- the loop ----
 
@@ -171,7 +173,7 @@ class Agent:
                 event = event or await self._queue.get()
         if isinstance(event, on.PeerConnected):
             self.questions.end_delay()
-            self.failover.tell_peer()
+            self.failover.notify_peer()
             # Tell the peer now what the last verify found. A resync would do so, but the finding may prevent a resync.
             if self.core.phase is MirrorPhase.PRIMARY:
                 self.resync.last_verify.remind_peer()
@@ -251,8 +253,8 @@ class Agent:
                 self.journal.clear()
             case do.PublishEvent():
                 self.publish_event(command)
-            case do.OrderDone() | do.OrderRefused():
-                self._answer_order(command)
+            case do.RequestDone() | do.RequestRefused():
+                self._answer_request(command)
             case do.StopAgent():
                 self._halted = True
 
@@ -315,7 +317,7 @@ class Agent:
         self.secondary.hindrance = await self.own_files.set_aside(self.config.peer_timeout_s)
         self.secondary.receiving = has_snapshot and not self.secondary.hindrance
 
-    def _tell_set_aside(self, path: str, place: Path) -> None:
+    def _emit_set_aside(self, path: str, place: Path) -> None:
         text = f"this node's own files in {path} are set aside in {place}. Delete them when you do not need them"
         self.publish_event(do.PublishEvent(do.MirrorEventType.SET_ASIDE, text, {"path": path, "place": place}))
 
@@ -404,14 +406,14 @@ class Agent:
 
     # ---- orders, and events for farmd ----
 
-    async def order(self, order: Order, timeout_s: float) -> None:
+    async def order(self, order: Request, timeout_s: float) -> None:
         """Have the core carry out `order`. Raises its refusal, or TimedOut. A timeout does not cancel the order."""
         if isinstance(order, GiveUp) and self.own_files.trouble:  # Only these files keep the resync from beginning.
             self.own_files.forget()
             return
         answer = asyncio.get_running_loop().create_future()
         self._orders[id(order)] = order, answer
-        self.post(on.Ordered(order))
+        self.post(on.Requested(order))
         self.promotion_times.begin(order)
         try:
             async with asyncio.timeout(timeout_s):
@@ -424,10 +426,10 @@ class Agent:
         finally:
             del self._orders[id(order)]
 
-    def _answer_order(self, command: do.OrderDone | do.OrderRefused) -> None:
+    def _answer_request(self, command: do.RequestDone | do.RequestRefused) -> None:
         order = command.order
         mount_error = self._mount_error if isinstance(order, Promote) else None
-        error = command.error if isinstance(command, do.OrderRefused) else mount_error
+        error = command.error if isinstance(command, do.RequestRefused) else mount_error
         self.promotion_times.end(order, error)
         _, answer = self._orders.get(id(order), (order, None))
         if answer is None or answer.done():

@@ -38,7 +38,7 @@ from farmd.mirror.node.monitors.programs import who_uses
 from farmd.mirror.node.replication.primary import FORCED_IDLE_WAIT_S, IDLE_WAIT_S
 from farmd.mirror.node.status import agent_status, may_restore_snapshot
 from farmd.mirror.protocol.generation import BLANK, Generation
-from farmd.mirror.protocol.orders import Accept, Demote, GiveUp, Order, Promote, ResyncOrder, Stop
+from farmd.mirror.protocol.requests import Accept, Demote, GiveUp, Promote, Request, ResyncRequest, Stop
 from farmd.mirror.protocol.state import MirrorPhase
 from farmd.mirror.resync.checksum import PassMode
 from farmd.model.agent_status import PromotionAdvice
@@ -53,7 +53,7 @@ _SEARCH_S = 2.0
 """Seconds that a refusal waits for the time of the last write."""
 _CLAIM_S = 5.0
 """A person's promotion waits this long for the end of another one."""
-_LOOK_S = 0.05
+_POLL_S = 0.05
 
 
 class AgentCalls:
@@ -177,12 +177,12 @@ class AgentCalls:
         if isinstance(order, Promote):
             order = await self._prepared(order, force=bool(body.get("force")))
             # farmd tries a module's refused promotion again and again. A person's order must not fail because of that.
-            for _ in range(round(_CLAIM_S / _LOOK_S) if order.by_person else 0):
+            for _ in range(round(_CLAIM_S / _POLL_S) if order.by_person else 0):
                 if agent.core.phase is not MirrorPhase.CLAIMING:
                     break
-                await asyncio.sleep(_LOOK_S)
+                await asyncio.sleep(_POLL_S)
         was_primary, served = agent.core.phase is MirrorPhase.PRIMARY, bool(agent.primary.data_path_pid)
-        if isinstance(order, ResyncOrder) and was_primary and (cause := why_shut_down(agent.config, agent.folder)):
+        if isinstance(order, ResyncRequest) and was_primary and (cause := why_shut_down(agent.config, agent.folder)):
             raise REPLICA_UNREADABLE.error(verb=verb, cause=cause)
         if time.monotonic() > until_s:
             raise PREPARATION_TIMED_OUT.error(verb=verb, within_s=ORDER_S)
@@ -193,7 +193,7 @@ class AgentCalls:
             if verb == "demote" and was_primary and agent.stepped_down:  # for example, its disk failed the last sync
                 return {"text": agent.stepped_down}
             raise await self._with_last_write(refusal) from None
-        if isinstance(order, ResyncOrder):  # Else the status would blame this resync for earlier failures.
+        if isinstance(order, ResyncRequest):  # Else the status would blame this resync for earlier failures.
             agent.failure = None
             agent.resync.forget_failures()
         if isinstance(order, Demote | Stop) and served and agent.hanging_disk and agent.stepped_down:
@@ -296,7 +296,7 @@ class AgentCalls:
         while time.monotonic() < self._peer_deadline_s:
             if self._agent.peer.hello is not None:
                 return
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_S)
 
     async def _wait_for_peer_or_its_loss(self) -> None:
         """If the peer's last Hello said "primary", wait for its next message or heartbeat, or for its loss.
@@ -318,7 +318,7 @@ class AgentCalls:
         limit = f"sends at most {rate_bytes_s / 1e6:,.1f} MB/s" if rate_bytes_s else "has no limit"
         return {"text": f"from now on a resync from this node {limit}"}
 
-    def _order(self, verb: str, body: dict[str, Any]) -> Order:
+    def _order(self, verb: str, body: dict[str, Any]) -> Request:
         match verb:
             case "promote":
                 word = str(body.get("accept", "nothing")).upper()
@@ -333,7 +333,7 @@ class AgentCalls:
                 force = bool(body.get("force")) and not body.get("lossless")
                 return Stop(force) if verb == "stop" else Demote(verb == "swap", force)
             case "resync":
-                return GiveUp() if body.get("give_up") else ResyncOrder()
+                return GiveUp() if body.get("give_up") else ResyncRequest()
         raise NO_SUCH_MIRROR_COMMAND.error(verb=verb, known=_DONE)
 
     def _refuse_if_in_use(self, verb: str, until_s: float) -> None:

@@ -13,7 +13,7 @@ from farmd.mirror.node.agent import Agent
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.state import MirrorPhase
 
-_CLAIM_S, _LOOK_S = 10.0, 0.01
+_CLAIM_S, _POLL_S = 10.0, 0.01
 _BARRED = "this node stops to change the mirror's directories"
 
 
@@ -43,13 +43,13 @@ async def without_peer(agent: Agent) -> AsyncIterator[None]:
     agent.peer.barred = _BARRED
     agent.peer.drop(_BARRED)
     try:
-        for _ in range(round(_CLAIM_S / _LOOK_S)):
+        for _ in range(round(_CLAIM_S / _POLL_S)):
             now = agent.core.status()
             if now.phase is not MirrorPhase.PRIMARY:
                 raise MIRROR_NOT_PRIMARY.error(mirror=agent.config.name)
             if now.gate is AckGate.ALONE and not now.connected:
                 break
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_S)
         else:
             raise CHANGE_NEEDS_ARBITER.error(mirror=agent.config.name)
         yield

@@ -72,7 +72,7 @@ async def agent_status(agent: Agent) -> AgentStatus:
     """What `farmctl mirror status` shows."""
     with suppress(TimeoutError):  # A slow check of the snapshot goes on, and a later status shows its result.
         async with asyncio.timeout(_SNAPSHOT_CHECK_S):
-            await agent.snapshot.look()
+            await agent.snapshot.poll()
     status, config = _core_status(agent), agent.config
     with suppress(TimeoutError):  # If the data path is busy, show its last counters instead of waiting.
         async with asyncio.timeout(_COUNTERS_S):

@@ -30,8 +30,8 @@ from farmd.mirror.protocol.commands import (
 )
 from farmd.mirror.protocol.generation import BLANK, Cause, Generation, knows
 from farmd.mirror.protocol.messages import Done, Resigned
-from farmd.mirror.protocol.orders import Accept
 from farmd.mirror.protocol.refusals import denied
+from farmd.mirror.protocol.requests import Accept
 from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorState, PeerSync
 
 

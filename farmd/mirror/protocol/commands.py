@@ -19,8 +19,8 @@ from farmd.base.errors import FarmError
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.arbiter import Claim
 from farmd.mirror.protocol.messages import MirrorMessage
-from farmd.mirror.protocol.orders import Order
 from farmd.mirror.protocol.record import MirrorRecord
+from farmd.mirror.protocol.requests import Request
 
 
 @dataclass(frozen=True, slots=True)
@@ -227,17 +227,17 @@ class PublishEvent:
 
 
 @dataclass(frozen=True, slots=True)
-class OrderDone:
+class RequestDone:
     """The order is carried out."""
 
-    order: Order
+    order: Request
 
 
 @dataclass(frozen=True, slots=True)
-class OrderRefused:
+class RequestRefused:
     """The order was refused. The error says why and what to do."""
 
-    order: Order
+    order: Request
     error: FarmError
 
 
@@ -268,7 +268,7 @@ MirrorCommand = (
     | ClearActivityLog
     | Verify
     | PublishEvent
-    | OrderDone
-    | OrderRefused
+    | RequestDone
+    | RequestRefused
     | StopAgent
 )

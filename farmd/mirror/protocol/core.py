@@ -80,7 +80,6 @@ from farmd.mirror.protocol.events import (
     Flushed,
     LocalFailure,
     MirrorInput,
-    Ordered,
     PeerConnected,
     PeerLost,
     PeerSaid,
@@ -88,6 +87,7 @@ from farmd.mirror.protocol.events import (
     PeerUnwritable,
     Recovered,
     RegisterRead,
+    Requested,
     ResyncSent,
     ServingEnded,
     VerifyEnded,
@@ -95,9 +95,9 @@ from farmd.mirror.protocol.events import (
 from farmd.mirror.protocol.generation import knows
 from farmd.mirror.protocol.handshake import HandshakeResult, shake_hands
 from farmd.mirror.protocol.messages import BecomeTarget, Consistent, Done, Hello, MirrorMessage, Resigned, TargetReady
-from farmd.mirror.protocol.orders import Accept
 from farmd.mirror.protocol.record import MirrorRecord
 from farmd.mirror.protocol.refusals import half_synced, listed, wrong_role
+from farmd.mirror.protocol.requests import Accept
 from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorSettings, MirrorState, PeerSync
 from farmd.mirror.protocol.status import MirrorStatus, status_of
 
@@ -121,8 +121,8 @@ class MirrorCore:
         match event:
             case Recovered():
                 self._on_recovered(now_ns, event.log_usable)
-            case Ordered():
-                execution.on_order(state, now_ns, event.order)
+            case Requested():
+                execution.on_request(state, now_ns, event.order)
             case PeerConnected():
                 self._on_connected(now_ns, event.session)
             case PeerSaid():

@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from farmd.mirror.protocol.arbiter import Claim, Register, RegisterAnswer
 from farmd.mirror.protocol.generation import Generation
 from farmd.mirror.protocol.messages import MirrorMessage
-from farmd.mirror.protocol.orders import Order
 from farmd.mirror.protocol.record import MirrorRecord
+from farmd.mirror.protocol.requests import Request
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,10 +23,10 @@ class Recovered:
 
 
 @dataclass(frozen=True, slots=True)
-class Ordered:
+class Requested:
     """The administrator, farmd or the agent itself gave an order."""
 
-    order: Order
+    order: Request
 
 
 @dataclass(frozen=True, slots=True)
@@ -191,7 +191,7 @@ class PeerUnwritable:
 
 MirrorInput = (
     Recovered
-    | Ordered
+    | Requested
     | PeerConnected
     | PeerSaid
     | PeerLost

@@ -12,20 +12,20 @@ from farmd.mirror.protocol import claims, refusals, resigning, source
 from farmd.mirror.protocol.arbiter import ClaimReason, Register
 from farmd.mirror.protocol.commands import Verify
 from farmd.mirror.protocol.generation import BLANK
-from farmd.mirror.protocol.orders import Accept, Demote, GiveUp, Order, Promote, ResyncOrder, Stop, VerifyOrder
+from farmd.mirror.protocol.requests import Accept, Demote, GiveUp, Promote, Request, ResyncRequest, Stop, VerifyRequest
 from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
 
 
-def on_order(state: MirrorState, now_ns: int, order: Order) -> None:
+def on_request(state: MirrorState, now_ns: int, order: Request) -> None:
     """Begin to carry out the order, or refuse it."""
     match order:
         case Promote():
             _promote(state, now_ns, order)
         case Demote() | Stop():
-            resigning.on_order(state, now_ns, order)
-        case ResyncOrder():
+            resigning.on_request(state, now_ns, order)
+        case ResyncRequest():
             _resync(state, order)
-        case VerifyOrder():
+        case VerifyRequest():
             _verify(state, order)
         case GiveUp():
             _give_up(state, order)
@@ -66,7 +66,7 @@ def _refusal(state: MirrorState, order: Promote) -> FarmError | None:
         return refusals.wrong_role("promote", "still starting", "Try again in a moment.")
     if state.phase is MirrorPhase.CLAIMING:
         return refusals.wrong_role("promote", "being promoted already", "Wait for the arbiter's answer.")
-    if state.resign_order is not None:
+    if state.resign_request is not None:
         return refusals.wrong_role("promote", "resigning", "Try again when it is no longer primary.")
     if state.is_primary:
         return None
@@ -144,7 +144,7 @@ def _refusal_by_own_register(state: MirrorState) -> FarmError | None:
 # ---- resync, verify, giving up a copy ----
 
 
-def _resync(state: MirrorState, order: ResyncOrder) -> None:
+def _resync(state: MirrorState, order: ResyncRequest) -> None:
     if state.phase is not MirrorPhase.PRIMARY:
         state.refuse(order, refusals.wrong_role("resync", str(state.phase), "Give the order to the primary."))
         return
@@ -155,7 +155,7 @@ def _resync(state: MirrorState, order: ResyncOrder) -> None:
     state.done(order)
 
 
-def _verify(state: MirrorState, order: VerifyOrder) -> None:
+def _verify(state: MirrorState, order: VerifyRequest) -> None:
     if state.phase is MirrorPhase.PRIMARY and state.peer_sync is PeerSync.SYNCED and state.session is not None:
         state.out.append(Verify(state.session, order.repair))
         state.done(order)

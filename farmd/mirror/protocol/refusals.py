@@ -36,7 +36,7 @@ from farmd.findings.catalogue.roles import (
 )
 from farmd.mirror.protocol.arbiter import Register
 from farmd.mirror.protocol.generation import BLANK, History
-from farmd.mirror.protocol.orders import Accept, Promote
+from farmd.mirror.protocol.requests import Accept, Promote
 from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
 
 ONLY_IF_LATEST = "Only if they hold your latest data (a newly installed database has new dates, but no data)"
@@ -255,10 +255,10 @@ def peer_serves(state: MirrorState) -> FarmError:
 
 def disk_hangs(state: MirrorState) -> FarmError:
     """A data path still waits for this node's disk, and may yet change the copy."""
-    return PROMOTION_DISK_HANGS.error(repair=mend_the_disk(state))
+    return PROMOTION_DISK_HANGS.error(repair=disk_remedy(state))
 
 
-def mend_the_disk(state: MirrorState) -> str:
+def disk_remedy(state: MirrorState) -> str:
     """The next step for a node that is not primary, and whose disk hangs."""
     if state.record.peer_stale and state.newer_peer is None:
         return f"repair that disk: {state.peer_name} may lack what was written here"

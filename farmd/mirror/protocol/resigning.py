@@ -7,7 +7,7 @@ A `stop` does not resign if I/O is suspended, or if the node is resigning alread
 
 A primary whose disk hangs cannot sync it, but the disk may answer again. So the agent refuses `demote`, `swap` and
 `stop` without `force`. Two kinds of orders get past that check: an order given before the agent noticed the hang, and
-the `Stop` that the agent gives itself on a signal. Such an order waits in `resign_order` until the disk answers. The
+the `Stop` that the agent gives itself on a signal. Such an order waits in `resign_request` until the disk answers. The
 primary steps down instead of waiting if an order has `force`, or once the hang has lasted for
 `MirrorConfig.handover_s`.
 
@@ -29,16 +29,16 @@ from farmd.mirror.protocol.commands import (
 )
 from farmd.mirror.protocol.events import DiskHangs
 from farmd.mirror.protocol.messages import Hello, Resigned
-from farmd.mirror.protocol.orders import Demote, Stop
+from farmd.mirror.protocol.requests import Demote, Stop
 from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorState, PeerSync
 
 
-def on_order(state: MirrorState, now_ns: int, order: Demote | Stop) -> None:
+def on_request(state: MirrorState, now_ns: int, order: Demote | Stop) -> None:
     """Begin to carry out an order to demote, swap or stop, or refuse the order."""
-    if order.force and state.disk_hangs and (waiting := state.resign_order) is not None and waiting is not order:
+    if order.force and state.disk_hangs and (waiting := state.resign_request) is not None and waiting is not order:
         doing = "stepping down without waiting for its disk: a later order had --force"
         state.refuse(waiting, refusals.wrong_role("the earlier order", doing, "See `status` on this node."))
-        state.resign_order = order
+        state.resign_request = order
         _step_down_for_hanging_disk(state, now_ns)
     elif isinstance(order, Stop):
         _stop(state, now_ns, order)
@@ -48,7 +48,7 @@ def on_order(state: MirrorState, now_ns: int, order: Demote | Stop) -> None:
 
 def _demote(state: MirrorState, now_ns: int, order: Demote) -> None:
     verb = "swap" if order.handover else "demote"
-    if state.resign_order is not None and state.resign_order is not order:
+    if state.resign_request is not None and state.resign_request is not order:
         state.refuse(
             order, refusals.wrong_role(verb, "resigning already", "Wait until this node is no longer primary.")
         )
@@ -67,7 +67,7 @@ def _demote(state: MirrorState, now_ns: int, order: Demote) -> None:
 
 
 def _stop(state: MirrorState, now_ns: int, order: Stop) -> None:
-    if isinstance(waiting := state.resign_order, Demote):
+    if isinstance(waiting := state.resign_request, Demote):
         verb = "swap" if waiting.handover else "demote"
         state.refuse(waiting, refusals.wrong_role(verb, "being stopped", f"See `status` on {state.peer_name}."))
     if state.phase is MirrorPhase.PRIMARY and not state.io_suspended:
@@ -98,8 +98,8 @@ def _resign(state: MirrorState, now_ns: int, order: Demote | Stop) -> None:
 
     While the disk hangs, the order waits longer than `answer_ns`; with `force` the primary steps down at once.
     """
-    if state.resign_order is not order:
-        state.resign_order, state.resign_at_ns = order, now_ns + state.settings.answer_ns
+    if state.resign_request is not order:
+        state.resign_request, state.resign_at_ns = order, now_ns + state.settings.answer_ns
     waits = state.peer_sync is PeerSync.CONFIRMING or state.record.claim is not None
     if state.disk_hangs and order.force:
         _step_down_for_hanging_disk(state, now_ns)
@@ -119,17 +119,17 @@ def on_disk_hangs(state: MirrorState, now_ns: int, event: DiskHangs) -> None:
         state.publish(MirrorEventType.DISK_HANGS, event.cause)
     elif hung and not state.disk_hangs:
         state.publish(MirrorEventType.DISK_ANSWERS, "this node's disk answers again")
-    if state.resign_order is None:
+    if state.resign_request is None:
         is_due = event.is_overdue and state.can_peer_take_over and state.record.claim is None
     else:
-        is_due = event.is_overdue or state.resign_order.force
+        is_due = event.is_overdue or state.resign_request.force
     if state.disk_hangs and is_due:
         _step_down_for_hanging_disk(state, now_ns)
 
 
 def _step_down_for_hanging_disk(state: MirrorState, now_ns: int) -> None:
     """Step down, and then tell a peer in sync. The record stays as it is: it may be on the disk that hangs."""
-    order, state.resign_order = state.resign_order, None
+    order, state.resign_request = state.resign_request, None
     wants_handover = order is None or (isinstance(order, Demote) and order.handover)
     is_synced = state.peer_sync is PeerSync.SYNCED
     why = "its disk hung" + f", so {state.peer_name} was told to take over" * (is_synced and wants_handover)
@@ -141,8 +141,8 @@ def _step_down_for_hanging_disk(state: MirrorState, now_ns: int) -> None:
 
 def resign_if_due(state: MirrorState, now_ns: int) -> None:
     """Retry an order to resign that waits for the peer, the arbiter or the disk. Called after each event and tick."""
-    if state.resign_order is not None and state.phase is not MirrorPhase.RESIGNING:
-        on_order(state, now_ns, state.resign_order)
+    if state.resign_request is not None and state.phase is not MirrorPhase.RESIGNING:
+        on_request(state, now_ns, state.resign_request)
 
 
 def on_serving_ended(state: MirrorState) -> None:
@@ -160,9 +160,13 @@ def _make_durable(state: MirrorState) -> None:
 
 def on_checkpoint_ended(state: MirrorState, now_ns: int) -> None:
     """Both copies are equal and durable, so the primary resigns. Either node may be promoted next."""
-    if state.phase is not MirrorPhase.RESIGNING or state.peer_sync is not PeerSync.SYNCED or state.resign_order is None:
+    if (
+        state.phase is not MirrorPhase.RESIGNING
+        or state.peer_sync is not PeerSync.SYNCED
+        or state.resign_request is None
+    ):
         return
-    handover = isinstance(state.resign_order, Demote) and state.resign_order.handover
+    handover = isinstance(state.resign_request, Demote) and state.resign_request.handover
     generation = state.record.generation
     _resigned(state, Resigned(generation, handover))
     if handover:
@@ -192,7 +196,7 @@ def on_flushed(state: MirrorState) -> None:
     If the primary had gone on alone, only this node may be promoted next. If the primary lost a peer in sync while it
     resigned, either node may be promoted.
     """
-    if state.phase is not MirrorPhase.RESIGNING or state.resign_order is None:
+    if state.phase is not MirrorPhase.RESIGNING or state.resign_request is None:
         return
     if state.peer_sync is PeerSync.SYNCED:
         # The peer has got in sync meanwhile: make both copies durable first.
@@ -211,7 +215,7 @@ def on_lost(state: MirrorState) -> None:
 
 
 def _resigned(state: MirrorState, message: Resigned | None) -> None:
-    order, state.resign_order = state.resign_order, None
+    order, state.resign_request = state.resign_request, None
     state.persist(was_primary=False)
     if message is not None:
         # Send the message first: closing the gate ends the stream, and may take long. Otherwise: 1. the peer sees the

@@ -15,17 +15,17 @@ from farmd.mirror.protocol.commands import (
     Flush,
     MirrorCommand,
     MirrorEventType,
-    OrderDone,
-    OrderRefused,
     Persist,
     PublishEvent,
+    RequestDone,
+    RequestRefused,
     SendToPeer,
     SetGate,
 )
 from farmd.mirror.protocol.generation import BLANK, Cause, HistoryEntry, extended, knows
 from farmd.mirror.protocol.messages import Done, Hello, MirrorMessage
-from farmd.mirror.protocol.orders import Accept, Demote, Order, Promote, Stop
 from farmd.mirror.protocol.record import MirrorRecord
+from farmd.mirror.protocol.requests import Accept, Demote, Promote, Request, Stop
 from farmd.model.nodes import NodeId
 from farmd.model.transitions import ANY, BEGIN, Transitions
 
@@ -186,7 +186,7 @@ class MirrorState:
     """
     promotion: Promote | None = None
     """The order to promote that waits for the arbiter. At a handover the core gives this order to itself."""
-    resign_order: Demote | Stop | None = None
+    resign_request: Demote | Stop | None = None
     """The order that makes this primary resign, now or when peer, arbiter and disk have answered: see `resigning`."""
     resign_at_ns: int = FAR_NS
     """When a primary that was ordered to resign stops waiting for the answers of peer and arbiter.
@@ -354,15 +354,15 @@ class MirrorState:
         """Report an event to people and scripts."""
         self.out.append(PublishEvent(kind, text, data))
 
-    def done(self, order: Order) -> None:
+    def done(self, order: Request) -> None:
         """Tell the agent that the order was carried out."""
-        self.out.append(OrderDone(order))
+        self.out.append(RequestDone(order))
 
-    def refuse(self, order: Order, error: FarmError) -> None:
-        """Tell the agent that the order is refused. If the order is `resign_order`, it no longer waits."""
-        if self.resign_order is order:
-            self.resign_order = None
-        self.out.append(OrderRefused(order, error))
+    def refuse(self, order: Request, error: FarmError) -> None:
+        """Tell the agent that the order is refused. If the order is `resign_request`, it no longer waits."""
+        if self.resign_request is order:
+            self.resign_request = None
+        self.out.append(RequestRefused(order, error))
 
     def refuse_promotion(self, error: FarmError) -> None:
         """End the promotion under way. An open claim stays open, as after a restart: it may have been granted."""

@@ -11,21 +11,21 @@ from farmd.mirror.protocol.arbiter import Register
 from farmd.mirror.protocol.generation import BLANK, History, Relation, newer
 from farmd.mirror.protocol.handshake import compare
 from farmd.mirror.protocol.messages import Hello
-from farmd.mirror.protocol.orders import Promote
 from farmd.mirror.protocol.record import MirrorRecord
 from farmd.mirror.protocol.refusals import (
     ONLY_IF_LATEST,
     accept_for_blank_copies,
     beside_half_synced,
     denied,
+    disk_remedy,
     give_up,
     given_up_mixed,
     half_synced,
-    mend_the_disk,
     promote_peer,
     restored,
     touched_advice,
 )
+from farmd.mirror.protocol.requests import Promote
 from farmd.mirror.protocol.source import is_resync_halted, why_no_resync
 from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
 from farmd.model.agent_status import PromotionAdvice
@@ -221,7 +221,7 @@ def _whom_to_promote(state: MirrorState, theirs: Hello) -> Why:
     if later is not None:
         return _conditional(f"this copy is stale: {promote_peer(state)}")
     if state.disk_hangs:
-        text = f"this node's disk hangs; {mend_the_disk(state)}"
+        text = f"this node's disk hangs; {disk_remedy(state)}"
         return Why(text) if state.record.peer_stale else _conditional(text)
     if theirs.hangs:
         return _conditional(f"the disk of {peer} hangs: repair it, or promote this node")

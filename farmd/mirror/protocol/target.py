@@ -15,7 +15,7 @@ from farmd.mirror.protocol.commands import (
 )
 from farmd.mirror.protocol.events import CopyIsIntact
 from farmd.mirror.protocol.messages import BecomeTarget, Consistent, Done, Plan, Resigned, TargetReady
-from farmd.mirror.protocol.orders import Promote
+from farmd.mirror.protocol.requests import Promote
 from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorState
 
 _MAY_FOLLOW = {MirrorPhase.WAITING, MirrorPhase.CLAIMING, MirrorPhase.SECONDARY, MirrorPhase.TARGET}

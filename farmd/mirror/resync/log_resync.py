@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from farmd.base.errors import FarmError, PeerError, reason
 from farmd.mirror.activitylog.extents import BLOCK_BYTES, BLOCKS_PER_EXTENT, EXTENT_BYTES, Bitmap, ExtentKind, Mark
 from farmd.mirror.activitylog.inode_paths import InodePaths, Unfindable, extents_of_names, names_of
-from farmd.mirror.activitylog.log_keeper import LogKeeper
+from farmd.mirror.activitylog.log_manager import LogManager
 from farmd.mirror.activitylog.ranges import Range
 from farmd.mirror.datapath.beneath import DISK_ERRORS
 from farmd.mirror.datapath.native import excludes
@@ -54,7 +54,7 @@ class LogResync:
 
     def __init__(
         self,
-        keeper: LogKeeper,
+        keeper: LogManager,
         root: int,
         link: FrameSocket,
         rate_bytes_s: Callable[[], int],
@@ -62,7 +62,7 @@ class LogResync:
         excluded: tuple[str, ...],
     ) -> None:
         """`rate_bytes_s`: the present limit while applications write; 0: none."""
-        self._keeper, self._root, self._link = keeper, root, link
+        self._log_manager, self._root, self._link = keeper, root, link
         self._rate_bytes_s, self._freeze_s, self._excluded = rate_bytes_s, freeze_s, excluded
         self._limiter = RateLimiter(time.monotonic_ns())
         self._frozen_at: float | None = None
@@ -88,7 +88,7 @@ class LogResync:
             ResyncStep.FREEZE: self._freeze,
             ResyncStep.ATTACH: attach,
             ResyncStep.THAW: self._thaw,
-            ResyncStep.GIVE_BACK: self._keeper.give_back,
+            ResyncStep.GIVE_BACK: self._log_manager.give_back,
         }
         try:
             for step in resync_steps(self):
@@ -121,7 +121,7 @@ class LogResync:
 
     def log_says_everything(self) -> bool:
         """See `ResyncProgress`."""
-        return self._keeper.everything
+        return self._log_manager.everything
 
     def has_little(self) -> bool:
         """See `ResyncProgress`. "Little" is at most `_FEW_EXTENTS` and `_FEW_BYTES`.
@@ -135,7 +135,7 @@ class LogResync:
         """
         rate = 0 if self.result.rounds else self._rate_bytes_s()
         few_bytes = min(_FEW_BYTES, int(rate * _QUICK_S)) if rate else _FEW_BYTES
-        return self._work.empty and self._keeper.has_little(_FEW_EXTENTS, few_bytes // BLOCK_BYTES)
+        return self._work.empty and self._log_manager.has_little(_FEW_EXTENTS, few_bytes // BLOCK_BYTES)
 
     def was_quick(self) -> bool:
         """See `ResyncProgress`."""
@@ -183,7 +183,7 @@ class LogResync:
         interruption the target's log might not name these paths.
         """
         if extents := list(extents_of_names(self._root, paths)):
-            with self._keeper.changing_for("the resync") as log:
+            with self._log_manager.changing_for("the resync") as log:
                 for extent in extents:
                     log.note_coarse(extent)
 
@@ -191,7 +191,7 @@ class LogResync:
         self._round_began = time.monotonic()
         frozen = self._frozen_at is not None
         self._sender = RoundSender(
-            self._root, self._link, self._keeper.take(), frozen=frozen, paced=self._paced, excluded=self._excluded
+            self._root, self._link, self._log_manager.take(), frozen=frozen, paced=self._paced, excluded=self._excluded
         )
 
     def _send(self) -> None:
@@ -208,18 +208,18 @@ class LogResync:
         self._sender.make_durable()
 
     def _forget_sent(self) -> None:
-        self._keeper.await_tally(lambda: not self._link.is_aborted)
-        with self._keeper.changing_for("the resync") as log:
+        self._log_manager.await_tally(lambda: not self._link.is_aborted)
+        with self._log_manager.changing_for("the resync") as log:
             log.forget_sent()
 
     def _freeze(self) -> None:
         self._frozen_at = time.monotonic()
         self._link.limit(self._freeze_s)
-        self._keeper.fs.freeze()
+        self._log_manager.fs.freeze()
 
     def _thaw(self) -> None:
         if self._frozen_at is not None:
-            self._keeper.fs.thaw()
+            self._log_manager.fs.thaw()
             self._link.limit(None)
             self.result.frozen_s = round(max(self.result.frozen_s, time.monotonic() - self._frozen_at), 4)
             self._frozen_at = None

@@ -219,7 +219,7 @@ class SimAgent(agent.Agent):
             server.mounted_ns = world.now_ns
         elif isinstance(command, do.PublishEvent):
             self.publish_event(command)
-        elif isinstance(command, do.ClaimRegister | do.ReadRegister | do.OrderDone | do.OrderRefused):
+        elif isinstance(command, do.ClaimRegister | do.ReadRegister | do.RequestDone | do.RequestRefused):
             self.process.start(self._carry_out(command))
         if world.failing and world.random.random() < 3 * world.failing:
             server.crash(self.process)

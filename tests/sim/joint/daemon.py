@@ -22,8 +22,8 @@ from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.modules.pair import MirrorModule
 from farmd.daemon.modules.shares import ModuleShares
 from farmd.daemon.runtime.engine_client import EngineClient
-from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import BootId
+from farmd.model.unavailability import Unavailability
 from farmd.model.view import NO_BALLOT
 from farmd.modules.outside import DaemonCalls
 from farmd.modules.supervisor import ModuleSupervisor
@@ -103,7 +103,7 @@ class _Engine(EngineClient):
             world.request(host.id, request_of(arguments))
         elif what == "hinder":
             count, is_ordered = arguments["there"], arguments["ordered"]
-            world.hinder(host.id, arguments["group"], count, Hindrance.NOT_WELL, is_ordered=is_ordered)
+            world.hinder(host.id, arguments["group"], count, Unavailability.NOT_WELL, is_ordered=is_ordered)
         elif "until_ns" in arguments:
             world._execute(host, node.vote(now_ns, arguments["until_ns"]))
         return {"wanted": self._server.wants_vote, "boot": host.boots}

@@ -25,7 +25,7 @@ from farmd.mirror.node.monitors.old_application import OldApplication
 from farmd.mirror.protocol.arbiter import Claim, Register, RegisterAnswer
 from farmd.mirror.protocol.state import MirrorPhase
 from farmd.model.nodes import NodeId
-from farmd.model.view import Roll
+from farmd.model.view import VoterSet
 from farmd.modules import takeover
 from farmd.modules.machine import ModuleCommand, ModuleMachine
 from farmd.modules.takeover import AllowApplication, CopyRole, PairCommand, PairSeen, TakeoverMachine
@@ -69,7 +69,7 @@ class JointMutant(StrEnum):
 
 _extend, _learn, _answer = Lease._extend, ThirdVote._learn, Voter.answer
 _is_replaced = AgentCalls._is_replaced
-_advance, _fail, _look = ModuleMachine._advance, ModuleMachine.fail, TakeoverMachine.look
+_advance, _fail, _poll = ModuleMachine._advance, ModuleMachine.fail, TakeoverMachine.poll
 
 
 def _extend_longer(self: Lease, now_ns: int, voter: NodeId, sent_ns: int | None) -> bool:
@@ -89,8 +89,8 @@ def _grants(register: Register, claim: Claim, node: NodeId) -> RegisterAnswer:
     return RegisterAnswer(True, Register(claim.new, node, register.moves + 1))
 
 
-def _any_roll(answers: Answers) -> Roll:
-    return next(iter(answers.values())).roll
+def _any_roll(answers: Answers) -> VoterSet:
+    return next(iter(answers.values())).voter_set
 
 
 def _writes_nothing(self: Voter, ask: VoterAsk) -> VoterAnswer:
@@ -123,12 +123,12 @@ def _counts_on_others(self: ModuleMachine, *what: Any, **how: Any) -> list[Modul
 
 
 def _without_kill(self: TakeoverMachine, now_s: float, seen: PairSeen) -> list[PairCommand]:
-    return [each for each in _look(self, now_s, seen) if not isinstance(each, AllowApplication) or each.allowed]
+    return [each for each in _poll(self, now_s, seen) if not isinstance(each, AllowApplication) or each.allowed]
 
 
 def _without_edge(self: TakeoverMachine, now_s: float, seen: PairSeen) -> list[PairCommand]:
     self._peer_was_there = False
-    return _look(self, now_s, seen)
+    return _poll(self, now_s, seen)
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,7 +161,9 @@ HUNTS: dict[JointMutant, Hunt] = {
         _with((arbiters, "decide", _grants)), aimed.old_copy_starts_first, Third.NODE, "without a synced write"
     ),
     _M.MINORITY: Hunt(
-        _with((majority, "roll_in_force", _any_roll), (majority, "majority_remembers", lambda _, some: bool(some))),
+        _with(
+            (majority, "voter_set_in_force", _any_roll), (majority, "majority_remembers", lambda _, some: bool(some))
+        ),
         aimed.cut_off,
         Third.WITNESS,
         "both nodes acknowledge alone",
@@ -207,8 +209,8 @@ HUNTS: dict[JointMutant, Hunt] = {
     _M.GIVES_UP: Hunt(
         _with((ModuleMachine, "fail", _counts_on_others)), aimed.fails_where_it_must_run, Third.STORE, _STUCK
     ),
-    _M.NOT_KILLED: Hunt(_with((TakeoverMachine, "look", _without_kill)), aimed.back_again, Third.WITNESS, _STUCK),
-    _M.NOT_TOLD: Hunt(_with((TakeoverMachine, "look", _without_edge)), aimed.power_cut, Third.NODE, _STUCK),
+    _M.NOT_KILLED: Hunt(_with((TakeoverMachine, "poll", _without_kill)), aimed.back_again, Third.WITNESS, _STUCK),
+    _M.NOT_TOLD: Hunt(_with((TakeoverMachine, "poll", _without_edge)), aimed.power_cut, Third.NODE, _STUCK),
     _M.LONELY: Hunt(_with((takeover, "BOOT_PATIENCE_S", 1e9)), JointHistory.lose_primary, Third.STORE, _STUCK),
     _M.NOT_NEEDED: Hunt(
         _with((TakeoverMachine, "_is_needed", lambda *_: False)), aimed.stopped_with_newest_copy, Third.STORE, _STUCK

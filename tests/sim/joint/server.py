@@ -25,7 +25,7 @@ from farmd.config.mirror.reader import MirrorConfig
 from farmd.config.module.pair import mirror_of
 from farmd.config.module.reader import parse_module
 from farmd.model.nodes import NodeId
-from farmd.model.view import NO_BALLOT, Roll
+from farmd.model.view import NO_BALLOT, VoterSet
 from farmd.modules.memory import ModuleMemory
 from farmd.registers.store import ANSWER_S, RegisterStore, StoredValue
 from farmd.registers.voter_json import answer_data, read_ask
@@ -124,7 +124,7 @@ class SimService(ModuleProbe):
             await asyncio.sleep(takes_s)
             self.end()
 
-    async def look(self) -> str:
+    async def poll(self) -> str:
         may_fail()
         if not self.runs:
             raise CheckFailed("it does not run")
@@ -156,7 +156,7 @@ class Server:
         # On its disk:
         self.memory = ModuleMemory(group="sim")
         self.wants_mirror = False
-        self.cells = VoterDisk(Roll(NO_BALLOT, (self.config.voters,)))
+        self.cells = VoterDisk(VoterSet(NO_BALLOT, (self.config.voters,)))
         self.voter = self.cells.voter()
 
     @property

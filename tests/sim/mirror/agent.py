@@ -19,12 +19,12 @@ from farmd.mirror.protocol.commands import (
     MarkEverything,
     MarkUnsyncedData,
     MayForget,
-    OrderDone,
-    OrderRefused,
     Persist,
     PublishEvent,
     ReadRegister,
     Recover,
+    RequestDone,
+    RequestRefused,
     SendToPeer,
     SetGate,
     StartReceiving,
@@ -99,9 +99,9 @@ def _execute(host: Host, command: Step) -> None:
                 data_path.go_alone()
         case StartServing():
             _promoted(host)
-        case OrderDone() | OrderRefused():
+        case RequestDone() | RequestRefused():
             host.answers.append(command)
-            host.world.counts["refused"] += isinstance(command, OrderRefused)
+            host.world.counts["refused"] += isinstance(command, RequestRefused)
         case PublishEvent():
             pass
         case StopAgent():

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from farmd.mirror.datapath.filesystem import MountState
 from farmd.mirror.protocol.commands import Flush, Persist, SendToPeer
 from farmd.mirror.protocol.messages import Done, MirrorMessage, TargetReady
-from farmd.mirror.protocol.orders import Demote, Promote, ResyncOrder, VerifyOrder
+from farmd.mirror.protocol.requests import Demote, Promote, ResyncRequest, VerifyRequest
 from farmd.mirror.protocol.state import MirrorPhase, PeerSync
 from tests.sim.mirror.datapath import Op
 from tests.sim.mirror.disk import CELLS, NAME, is_large
@@ -230,7 +230,7 @@ def whole_tree(history: History) -> Script:
     """Everything is compared while applications write, and then something breaks."""
     world = history.world
     first, second = _pair(history)
-    world.order(first, ResyncOrder())
+    world.order(first, ResyncRequest())
     yield lambda: second.phase is MirrorPhase.TARGET
     yield _later(history, 0.02)
     draw = history.random.random()
@@ -312,7 +312,7 @@ def rot(history: History) -> Script:
         return
     second.disk.rot(cell)
     world.rotten = second.disk.content[cell] != roles[0].disk.content[cell]
-    world.order(roles[0], VerifyOrder(repair=True))
+    world.order(roles[0], VerifyRequest(repair=True))
     if history.random.random() < 0.5:
         yield lambda: world.is_under_way("repair", second) or not world.rotten
         struck = history.random.choice((first, second))

@@ -97,7 +97,7 @@ class SimDataPath:
     # ---- mounting ----
 
     def mount(self, bounds: Bounds) -> None:
-        """Let applications in. The log begins with what the journal holds, as `LogKeeper` begins it."""
+        """Let applications in. The log begins with what the journal holds, as `LogManager` begins it."""
         bitmap = self.host.journal.read() or Bitmap(everything=True)
         if self.has_unsynced_data:
             bitmap.everything = False

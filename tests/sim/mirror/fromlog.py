@@ -2,7 +2,7 @@
 """Both ends of a resync from the log, as they are shipped: `LogResync` and `LogResyncTarget`, on the files of `files`.
 
 The primary pauses after each frame that it sends, and the target applies one frame a step. So applications write,
-connections break and nodes crash between any two frames. The model stands in for the socket and for `LogKeeper`.
+connections break and nodes crash between any two frames. The model stands in for the socket and for `LogManager`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, cast
 from farmd.base.errors import PeerError
 from farmd.mirror.activitylog.activitylog import ActivityLog, Batch
 from farmd.mirror.activitylog.extents import Bitmap
-from farmd.mirror.activitylog.log_keeper import LogKeeper
+from farmd.mirror.activitylog.log_manager import LogManager
 from farmd.mirror.resync import log_resync
 from farmd.mirror.resync.frames import FrameSocket, Meta, MustCompareAll, Op
 from farmd.mirror.resync.log_target import LogResyncTarget
@@ -82,7 +82,7 @@ def _wait_for(job: Job) -> None:
 
 
 class _Keeper:
-    """What `LogResync` needs of `LogKeeper`, and of its `fs`."""
+    """What `LogResync` needs of `LogManager`, and of its `fs`."""
 
     def __init__(self, data_path: SimDataPath, session: int) -> None:
         self._data_path, self._session, self._log = data_path, session, data_path.log_in(session)
@@ -141,7 +141,7 @@ class _DrawnResync(log_resync.LogResync):
 
 def send_resync(data_path: SimDataPath, session: int) -> Job:
     """Make the peer equal and attach the stream. Raises LinkBroken, MustCompareAll."""
-    keeper, chance = cast(LogKeeper, _Keeper(data_path, session)), data_path.host.world.random.random
+    keeper, chance = cast(LogManager, _Keeper(data_path, session)), data_path.host.world.random.random
     files = files_of(data_path.host.me)
     sock = data_path.resync_socket = ResyncSocket(data_path, data_path.send("announce"))
     resync = _DrawnResync(keeper, files.root, _FrameByFrame(cast(socket.socket, sock)), lambda: 0, math.inf, ())

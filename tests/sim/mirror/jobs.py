@@ -2,14 +2,14 @@
 """What a primary's data path does beside operations: resyncs, checkpoints and comparisons, each in many steps.
 
 A resync from the log is shipped code: see `fromlog`. Checkpoints and comparisons are models. They do what
-`farmd.mirror.activitylog.log_keeper` and `farmd.mirror.node.replication.resync` do in threads.
+`farmd.mirror.activitylog.log_manager` and `farmd.mirror.node.replication.resync` do in threads.
 """
 
 from __future__ import annotations
 
 from farmd.mirror.datapath.filesystem import MountState
-from farmd.mirror.protocol.events import CheckpointEnded, Ordered, ResyncSent, VerifyEnded
-from farmd.mirror.protocol.orders import ResyncOrder
+from farmd.mirror.protocol.events import CheckpointEnded, Requested, ResyncSent, VerifyEnded
+from farmd.mirror.protocol.requests import ResyncRequest
 from farmd.mirror.resync.frames import MustCompareAll
 from tests.sim.mirror.datapath import Job, SimDataPath
 from tests.sim.mirror.disk import CELLS, HANDLES
@@ -98,7 +98,7 @@ def checkpoint(data_path: SimDataPath, session: int, *, ordered: bool) -> Job:
 
 
 def make_room(data_path: SimDataPath) -> Job:
-    """Keep the number of hot extents low, as the thread of `LogKeeper` does."""
+    """Keep the number of hot extents low, as the thread of `LogManager` does."""
     log, done = data_path.log, list[bool]()
     if log is None or (log.is_quiet and not log.hot_extents):
         return
@@ -141,6 +141,6 @@ def verify(data_path: SimDataPath, session: int, *, repair: bool) -> Job:
         host.tell(VerifyEnded(session, 0 if repair else differences))
     except LinkBroken:
         if host.repairing:
-            host.tell(Ordered(ResyncOrder()))
+            host.tell(Requested(ResyncRequest()))
     finally:
         data_path.frozen = data_path.verifying = False

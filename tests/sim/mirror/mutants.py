@@ -19,7 +19,7 @@ from farmd.mirror.protocol.core import MirrorCore
 from farmd.mirror.protocol.events import MirrorInput, PeerSaid
 from farmd.mirror.protocol.generation import Cause, Generation
 from farmd.mirror.protocol.messages import BecomeTarget, Done
-from farmd.mirror.protocol.orders import Promote
+from farmd.mirror.protocol.requests import Promote
 from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
 from farmd.mirror.resync import log_resync, steps
 from farmd.mirror.resync import round as round_module

@@ -22,7 +22,7 @@ from farmd.mirror.protocol.commands import (
     StartResync,
     StartServing,
 )
-from farmd.mirror.protocol.orders import Accept, Demote, Promote, ResyncOrder, Stop, VerifyOrder
+from farmd.mirror.protocol.requests import Accept, Demote, Promote, ResyncRequest, Stop, VerifyRequest
 from farmd.mirror.protocol.state import MirrorPhase, PeerSync
 from tests.sim.mirror import agent
 from tests.sim.mirror.datapath import Op, SimDataPath
@@ -225,8 +225,8 @@ class History:
 
     def _some_order(self, host: Host) -> None:
         rng = self.random
-        check = VerifyOrder(repair=rng.random() < 0.5)
-        orders = (Promote(), Promote(), Demote(), Demote(True), Demote(True), ResyncOrder(), Stop(), check)
+        check = VerifyRequest(repair=rng.random() < 0.5)
+        orders = (Promote(), Promote(), Demote(), Demote(True), Demote(True), ResyncRequest(), Stop(), check)
         self.world.order(host, rng.choice(orders))
 
     def _anybody_serves(self) -> bool:

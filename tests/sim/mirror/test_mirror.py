@@ -14,7 +14,7 @@ from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.arbiter import Register
 from farmd.mirror.protocol.commands import ReadRegister
 from farmd.mirror.protocol.messages import Hello
-from farmd.mirror.protocol.orders import Demote, Promote
+from farmd.mirror.protocol.requests import Demote, Promote
 from farmd.mirror.protocol.state import PEER_SYNC_TRANSITIONS, ROLE_TRANSITIONS, MirrorPhase, MirrorState
 from farmd.model.transitions import BEGIN
 from tests.sim.arrows import differences, gone

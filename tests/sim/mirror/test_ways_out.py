@@ -7,9 +7,9 @@ import re
 
 import pytest
 
-from farmd.mirror.protocol.commands import OrderRefused
-from farmd.mirror.protocol.events import DiskFailed, Ordered
-from farmd.mirror.protocol.orders import Accept, Demote, GiveUp, Order, Promote
+from farmd.mirror.protocol.commands import RequestRefused
+from farmd.mirror.protocol.events import DiskFailed, Requested
+from farmd.mirror.protocol.requests import Accept, Demote, GiveUp, Promote, Request
 from farmd.mirror.protocol.state import MirrorPhase
 from tests.sim.batches import batches
 from tests.sim.mirror.ledger import Ledger
@@ -100,15 +100,15 @@ def _do(history: History, host: Host, text: str) -> tuple[Host, str]:
     return there, _order(history, there, Promote(Accept[(step["accept"] or "nothing").upper()]))
 
 
-def _order(history: History, host: Host, order: Order) -> str:
+def _order(history: History, host: Host, order: Request) -> str:
     """Give the order, wise or not, and wait. Returns the text of the refusal, or ""."""
     if isinstance(order, GiveUp) or (isinstance(order, Promote) and order.accept):
         history.world.ledger, host.half_synced = Ledger(), False  # The administrator has accepted the loss.
     host.answers.clear()
     if host.core is not None:
-        host.tell(Ordered(order))
+        host.tell(Requested(order))
     _rest(history)
-    return "".join(str(answer.error) for answer in host.answers if isinstance(answer, OrderRefused))
+    return "".join(str(answer.error) for answer in host.answers if isinstance(answer, RequestRefused))
 
 
 def _rest(history: History) -> None:

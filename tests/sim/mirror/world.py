@@ -12,21 +12,28 @@ from farmd.mirror.activitylog.extents import Bitmap
 from farmd.mirror.datapath.filesystem import MountState
 from farmd.mirror.protocol.acks import AckMode
 from farmd.mirror.protocol.arbiter import Register, RegisterAnswer, decide, decide_by_operator, own_register_after
-from farmd.mirror.protocol.commands import ClaimRegister, MirrorCommand, OrderDone, OrderRefused, Persist, ReadRegister
+from farmd.mirror.protocol.commands import (
+    ClaimRegister,
+    MirrorCommand,
+    Persist,
+    ReadRegister,
+    RequestDone,
+    RequestRefused,
+)
 from farmd.mirror.protocol.core import MirrorCore
 from farmd.mirror.protocol.events import (
     ClaimAnswered,
     MirrorInput,
-    Ordered,
     PeerConnected,
     PeerLost,
     PeerSaid,
     RegisterRead,
+    Requested,
 )
 from farmd.mirror.protocol.generation import Relation, relation
 from farmd.mirror.protocol.messages import MirrorMessage
-from farmd.mirror.protocol.orders import Order, Promote
 from farmd.mirror.protocol.record import MirrorRecord
+from farmd.mirror.protocol.requests import Promote, Request
 from farmd.mirror.protocol.state import MirrorPhase, MirrorSettings
 from farmd.model.nodes import NodeId
 from tests.sim.mirror.datapath import Op, SimDataPath
@@ -86,7 +93,7 @@ class Host:
     """This node's own register, if the arbiter is the operator's."""
     late: deque[tuple[int, MirrorMessage]] = field(default_factory=deque)
     """Messages of earlier sessions that were not delivered yet."""
-    answers: list[OrderDone | OrderRefused] = field(default_factory=list)
+    answers: list[RequestDone | RequestRefused] = field(default_factory=list)
 
     def tell(self, event: MirrorInput) -> None:
         self.inbox.append(event)
@@ -332,11 +339,11 @@ class World:
 
     # ---- people ----
 
-    def order(self, host: Host, order: Order) -> None:
+    def order(self, host: Host, order: Request) -> None:
         """The administrator gives an order, unless it is an unwise promotion."""
         if host.core is not None and not (isinstance(order, Promote) and self.unwise(host)):
             host.answers.clear()
-            host.tell(Ordered(order))
+            host.tell(Requested(order))
 
     def unwise(self, host: Host) -> bool:
         """Whether the administrator should not promote this node, because the other one is primary or has newer data.
@@ -348,7 +355,7 @@ class World:
             return False
         mine, theirs = host.record.content, other.record.content
         standing = relation(mine.generation, mine.history, theirs.generation, theirs.history)
-        ordered = any(isinstance(event, Ordered) for event in other.inbox)
+        ordered = any(isinstance(event, Requested) for event in other.inbox)
         idle = other.phase in {
             MirrorPhase.STOPPED,
             MirrorPhase.STARTING,

@@ -28,7 +28,7 @@ from farmd.checks.dns import DnsCheck, addresses
 from farmd.checks.kinds import build
 from farmd.checks.looping import LoopingScript
 from farmd.checks.probe import CheckContext, CheckFailed, ComingBack, ModuleProbe
-from farmd.checks.watch import CHECK_TRANSITIONS, CheckWatch, LookPace, Steadiness
+from farmd.checks.watch import CHECK_TRANSITIONS, CheckWatch, PollPace, Steadiness
 from farmd.config.module.values import CheckKind, ModuleCheck, OtherModule
 from farmd.host import systemd
 from farmd.host.cgroups import ControlGroup
@@ -50,7 +50,7 @@ def look(kind: CheckKind, target: str, around: CheckContext | None = None, **set
 async def said(check: ModuleProbe) -> str:
     try:
         async with asyncio.timeout(5):
-            return await check.look()
+            return await check.poll()
     except CheckFailed as error:
         return f"failed: {error}"
 
@@ -193,7 +193,7 @@ def test_a_postgresql_that_recovers_from_a_crash_gets_time() -> None:
         with pytest.raises(ComingBack):
             await build(
                 ModuleCheck(CheckKind.TCP, "x", f"127.0.0.1:{port}", speaks="postgresql"), CheckContext()
-            ).look()
+            ).poll()
 
     served(b"E\0\0\0\x12C57P03\0Mwait\0\0", test)
 
@@ -351,7 +351,7 @@ class Scripted(ModuleProbe):
         self.looks = 0
         self.event = asyncio.Event()
 
-    async def look(self) -> str:
+    async def poll(self) -> str:
         self.looks += 1
         if self.hangs:
             await asyncio.sleep(100)
@@ -373,7 +373,7 @@ async def until(condition: Callable[[], bool]) -> None:
 def test_a_check_that_hangs_or_breaks_is_a_failed_check() -> None:
     async def run() -> None:
         check = Scripted()
-        watch = CheckWatch(check, LookPace(60.0, 0.05, 1, 1), lambda: None)
+        watch = CheckWatch(check, PollPace(60.0, 0.05, 1, 1), lambda: None)
         await until(lambda: watch.state is ResourceState.UP)
 
         check.hangs = True
@@ -391,7 +391,7 @@ def test_a_check_that_hangs_or_breaks_is_a_failed_check() -> None:
 
 def test_a_checker_that_stands_still_or_says_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The first one is started again. The second one may speak only if something is wrong."""
-    monkeypatch.setattr(looping, "_LOOK_S", 0.1)
+    monkeypatch.setattr(looping, "_POLL_S", 0.1)
     monkeypatch.setattr(looping, "_AGAIN_S", 0.0)
     (script := tmp_path / "look").write_text(f"#!/bin/sh\necho >> {tmp_path}/runs\nexec sleep 60\n")
     script.chmod(0o755)
@@ -442,7 +442,7 @@ def test_what_farmd_itself_lacks_is_no_fault_of_the_application(
 
     async def run() -> None:
         check = Scripted()
-        watch = CheckWatch(check, LookPace(0.001, 1.0, 1, 1), lambda: None)
+        watch = CheckWatch(check, PollPace(0.001, 1.0, 1, 1), lambda: None)
         await until(lambda: watch.state is ResourceState.UP)
 
         refused = CheckFailed("it cannot be reached")
@@ -465,7 +465,7 @@ def test_a_farmd_that_stood_still_does_not_blame_the_application() -> None:
 
         asked = 0
 
-        async def look(self) -> str:
+        async def poll(self) -> str:
             began_s = time.monotonic()
             self.asked += 1
             await asyncio.sleep(0.02)
@@ -476,7 +476,7 @@ def test_a_farmd_that_stood_still_does_not_blame_the_application() -> None:
     async def run(timeout_s: float) -> None:
         news: list[str] = []
         check = Timed()
-        watch = CheckWatch(check, LookPace(0.05, timeout_s, 1, 1), lambda: news.append(watch.text))
+        watch = CheckWatch(check, PollPace(0.05, timeout_s, 1, 1), lambda: news.append(watch.text))
         for looks in (0, 1):
             while check.asked == looks:  # noqa: ASYNC110 - what is waited for is the code's own state
                 await asyncio.sleep(0.005)
@@ -494,7 +494,7 @@ def test_what_hangs_is_found_at_once_also_where_farmd_often_stands_still() -> No
     class Hangs(ModuleProbe):
         asked = 0
 
-        async def look(self) -> str:
+        async def poll(self) -> str:
             self.asked += 1
             while True:
                 time.sleep(0.03)  # noqa: ASYNC251 - a busy server
@@ -502,7 +502,7 @@ def test_what_hangs_is_found_at_once_also_where_farmd_often_stands_still() -> No
 
     async def run() -> None:
         check = Hangs()
-        watch = CheckWatch(check, LookPace(0.05, 1.0, 1, 1), lambda: None)
+        watch = CheckWatch(check, PollPace(0.05, 1.0, 1, 1), lambda: None)
         await until(lambda: watch.good is not None)
         watch.stop()
         assert (watch.good, check.asked) == (False, 1)
@@ -515,7 +515,7 @@ def test_what_was_just_started_may_take_a_while() -> None:
     answers = [CheckFailed("nothing listens")] * 4 + ["well"]
 
     class Slow(ModuleProbe):
-        async def look(self) -> str:
+        async def poll(self) -> str:
             answer = answers.pop(0) if len(answers) > 1 else answers[0]
             if isinstance(answer, Exception):
                 raise answer
@@ -523,7 +523,7 @@ def test_what_was_just_started_may_take_a_while() -> None:
 
     async def run(first_s: float) -> set[ResourceState]:
         states: set[ResourceState] = set()
-        watch = CheckWatch(Slow(), LookPace(0.05, 1.0, 1, 1, first_s), lambda: states.add(watch.state))
+        watch = CheckWatch(Slow(), PollPace(0.05, 1.0, 1, 1, first_s), lambda: states.add(watch.state))
         await until(lambda: watch.good is True)
         watch.stop()
         return states
@@ -537,7 +537,7 @@ def test_a_service_that_is_restarted_by_hand_has_time_to_come_back() -> None:
     async def run() -> None:
         news: list[tuple[bool | None, ResourceState]] = []
         check = Scripted()
-        watch = CheckWatch(check, LookPace(60.0, 1.0, 1, 1), lambda: news.append((watch.good, watch.state)))
+        watch = CheckWatch(check, PollPace(60.0, 1.0, 1, 1), lambda: news.append((watch.good, watch.state)))
         await until(lambda: watch.state is ResourceState.UP)
 
         check.says = ComingBack("nginx.service is activating")
@@ -559,7 +559,7 @@ def test_what_does_not_come_back_is_looked_at_as_seldom_as_anything(monkeypatch:
     async def run() -> None:
         check = Scripted()
         check.says = ComingBack("no process runs")
-        watch = CheckWatch(check, LookPace(60.0, 1.0, 1, 1), lambda: None)
+        watch = CheckWatch(check, PollPace(60.0, 1.0, 1, 1), lambda: None)
         await until(lambda: watch.state is ResourceState.DOWN)
         looks = check.looks
         await asyncio.sleep(0.3)
@@ -575,7 +575,7 @@ def test_a_process_that_comes_after_its_start_script_has_not_failed() -> None:
     async def run() -> None:
         states = set()
         check = build(ModuleCheck(CheckKind.PROCESS, "x", "sleep", arguments="87654"), CheckContext())
-        watch = CheckWatch(check, LookPace(60.0, 1.0, 1, 1), lambda: states.add(watch.state))
+        watch = CheckWatch(check, PollPace(60.0, 1.0, 1, 1), lambda: states.add(watch.state))
         await until(lambda: watch.good is False)
         process = await asyncio.create_subprocess_exec("sleep", "87654")
         await until(lambda: watch.good is True)
@@ -594,7 +594,7 @@ def test_the_end_of_a_process_is_known_at_once() -> None:
     async def run() -> None:
         await asyncio.sleep(0.2)
         check = build(ModuleCheck(CheckKind.PROCESS, "x", "python.*", arguments="sleep.987"), CheckContext())
-        watch = CheckWatch(check, LookPace(60.0, 1.0, 1, 1), lambda: None)
+        watch = CheckWatch(check, PollPace(60.0, 1.0, 1, 1), lambda: None)
         await until(lambda: watch.state is ResourceState.UP)
         await asyncio.sleep(0.1)
 

@@ -12,7 +12,7 @@ import pytest
 
 from farmd.checks import looping, watch
 from farmd.checks.looping import LoopingScript
-from farmd.checks.watch import CheckWatch, LookPace
+from farmd.checks.watch import CheckWatch, PollPace
 from farmd.model.resources import ResourceState
 
 
@@ -39,7 +39,7 @@ def test_a_bad_look_counts_only_after_the_freeze(monkeypatch: pytest.MonkeyPatch
 
     async def scenario() -> None:
         mirror, probe = Mirror(), SimpleNamespace(look=look, changed=asyncio.Event().wait)
-        check = CheckWatch(probe, LookPace(0.001, 0.001, rise=1, fall=1), Mock(), was_held=mirror.was_held)
+        check = CheckWatch(probe, PollPace(0.001, 0.001, rise=1, fall=1), Mock(), was_held=mirror.was_held)
         await until(lambda: mirror.questions > 3)
         assert (check.state, check.good) == (ResourceState.UP, True)
         mirror.is_frozen = False

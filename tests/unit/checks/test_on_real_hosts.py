@@ -21,7 +21,7 @@ def test_a_service_never_sees_a_plain_check() -> None:
     with Namespace() as host:
         host.ip(f"address add {VIP}/32 dev lo scope host")
         with host.run(socket.create_server, (VIP, 3307)) as listening:
-            assert "accepts" in host.run(asyncio.run, TcpCheck(VIP, 3307).look())
+            assert "accepts" in host.run(asyncio.run, TcpCheck(VIP, 3307).poll())
             listening.setblocking(False)
             with pytest.raises(BlockingIOError):
                 listening.accept()
@@ -32,7 +32,7 @@ def test_nonlocal_bind_gives_a_server_no_address(address) -> None:
     with Namespace() as host:
         host.run(sysctl.write, f"ipv{address.version}/ip_nonlocal_bind", 1)
         with pytest.raises(CheckFailed):
-            host.run(asyncio.run, AddressCheck(address).look())
+            host.run(asyncio.run, AddressCheck(address).poll())
 
         host.ip(f"address add {address} dev lo")
-        assert host.run(asyncio.run, AddressCheck(address).look())
+        assert host.run(asyncio.run, AddressCheck(address).poll())

@@ -7,7 +7,7 @@ from farmd.config.farm.values import Member, Profile
 from farmd.daemon.policy.prediction import Prediction, if_each_fails
 from farmd.model.nodes import SILENT, MemberState, Role
 from farmd.model.rules import Group
-from farmd.model.view import NO_BALLOT, Roll, weights_table
+from farmd.model.view import NO_BALLOT, VoterSet, weights_table
 from tests.unit import farms
 from tests.unit.fake_farmd import FakeFarmd
 
@@ -42,4 +42,4 @@ def _if_fails(status):
         drained=those(lambda one: one["state"] in (MemberState.DRAINING, MemberState.DRAINED)),
         weights=tuple(map(weights, status["groups"])),
     )
-    return if_each_fails(config, Roll(NO_BALLOT, (config.voters,)), heard, Prediction(config, view))
+    return if_each_fails(config, VoterSet(NO_BALLOT, (config.voters,)), heard, Prediction(config, view))

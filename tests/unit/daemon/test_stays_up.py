@@ -25,7 +25,7 @@ from farmd.cli.errors import ExitCode
 from farmd.cli.main import run
 from farmd.client import Client
 from farmd.cluster.engine.config_store import ConfigStore
-from farmd.cluster.protocol.values.binary import read_roll
+from farmd.cluster.protocol.values.binary import read_voter_set
 from farmd.config.farm import reader
 from farmd.daemon.changes.startup import load_at_start, undo_unfit_edit
 from farmd.daemon.runtime.engine import EngineSupervisor
@@ -269,9 +269,12 @@ def test_a_reload_does_not_end_a_server_whose_disk_takes_nothing_any_more(tmp_pa
     config, state = tmp_path / "farm.toml", tmp_path / "state"
     with farmd(tmp_path) as client:
         until("it serves", lambda: serves(client))
-        # A new farm writes a second roll just after its first lease. No view follows until that roll is on the disk.
+        # A new farm writes a second voter set just after its first lease. No view follows until that is on the disk.
         store = ConfigStore(state)
-        until("the second roll is written", lambda: bool((text := store.roll()) and read_roll(text).since.counter > 1))
+        until(
+            "the second roll is written",
+            lambda: bool((text := store.voter_set()) and read_voter_set(text).since.counter > 1),
+        )
         engine, before = engine_of(config), client.status().data["config_hash"]
         subprocess.run(["mount", "--bind", "--read-only", state, state], check=True)
         try:

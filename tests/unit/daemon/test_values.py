@@ -33,11 +33,11 @@ from farmd.filter.reasons import Reason, Verdict
 from farmd.host.net.sockets import Connection, SocketState
 from farmd.model.answers import CheckData, EventData
 from farmd.model.explanation import Explanation
-from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import MemberState, NodeId
 from farmd.model.planes import Planes
 from farmd.model.question import PacketKind, Question
 from farmd.model.rules import Address, Affinity, Protocol, Rule
+from farmd.model.unavailability import Unavailability
 from farmd.model.view import ConfigId
 from tests.native.buckets import bucket_of
 from tests.unit import farms
@@ -172,7 +172,7 @@ def test_a_new_farm_toml_that_is_not_everywhere_is_told_on_every_node() -> None:
 
 def test_a_change_that_waits_for_a_node_without_farmd_needs_no_second_apply() -> None:
     report = with_files(farms.report(farms.view()), ConfigId(1), ConfigId(1), farms.FILE)
-    stopped = replace(report.peers[2], hindered=(Hindrance.UNATTENDED,) * 2)
+    stopped = replace(report.peers[2], hindered=(Unavailability.UNATTENDED,) * 2)
     text, *_ = problems(replace(report, peers=(*report.peers[:2], stopped)))
     assert "other nodes have a different one. Run `systemctl start farmd` on node3" in text
 

@@ -13,8 +13,8 @@ from farmd.daemon.policy import preflight
 from farmd.daemon.policy.snapshot import Snapshot
 from farmd.daemon.policy.status import LocalFacts, farm_status
 from farmd.findings.verdict import verdict
-from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import MemberState, NodeId
+from farmd.model.unavailability import Unavailability
 from farmd.model.view import ConfigId
 from tests.unit import farms
 
@@ -39,7 +39,7 @@ def report_of(config, given):
         replace(
             peer,
             state=MemberState(given.get("states", {}).get(name, "up")),
-            hindered=tuple(Hindrance[word] for word in given.get("unavailable", {}).get(name, ())),
+            hindered=tuple(Unavailability[word] for word in given.get("unavailable", {}).get(name, ())),
             config_ids=tuple(map(ConfigId, given.get("files", {}).get(name, [farms.FILE]))),
         )
         for name, peer in zip(names, report.peers, strict=False)

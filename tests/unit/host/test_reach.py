@@ -87,7 +87,7 @@ def test_a_gap_does_not_count_if_the_peers_farmd_was_stopped(
 
     for at_s, sender in ((1.0, peer), (26.0, Seals(b"key") if was_stopped else peer)):
         clock.return_value, wire.recv.side_effect = at_s, [sender.frame(USUAL, ONE), BlockingIOError]
-        node.look()
+        node.poll()
 
     assert node.is_lost is not was_stopped
 

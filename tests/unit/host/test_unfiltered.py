@@ -61,7 +61,7 @@ def test_no_order_revision_or_restart_takes_the_wrong_card(server: Namespace, ed
 def test_a_server_with_the_wrong_card_says_so_and_takes_changes(server: Namespace, edited: FarmConfig) -> None:
     watch = AnswerWatch(edited.path.parent, pytest.fail)
     for now_s in (0, 6):
-        server.run(watch.look, edited, now_s)
+        server.run(watch.poll, edited, now_s)
     assert [(BOTH in one.text, one.is_sure) for one in watch.faults] == [(True, False)]
     assert BOTH in server.run(lambda: next(examine._data_path(edited))).text
     server.run(check_node_table, edited, edited)

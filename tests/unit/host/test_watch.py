@@ -24,19 +24,19 @@ def test_the_picture_is_that_of_ip() -> None:
     shown = json.loads(subprocess.run(["ip", "-j", "addr"], capture_output=True, check=True).stdout)
     (lo,) = (link for link in shown if link["ifname"] == "lo")
     here, nowhere = ip_address("127.0.0.1"), ip_address("192.0.2.1")
-    picture = watch.look(["lo", "gone0"], [here, nowhere])
+    picture = watch.poll(["lo", "gone0"], [here, nowhere])
     assert picture.links == (("lo", lo["ifindex"], bytes(6)), ("gone0", 0, bytes(6)))
     assert picture.missing == {nowhere}
     assert not picture.astray
     assert not picture.serves
-    assert watch.look(["lo"], [here]).serves
+    assert watch.poll(["lo"], [here]).serves
     others = [ip_address(one["local"]) for link in shown if link is not lo for one in link["addr_info"]]
-    assert watch.look(["lo"], others).astray == set(others)
+    assert watch.poll(["lo"], others).astray == set(others)
 
 
 def test_who_has_another_members_address_is_told_its_name() -> None:
     here, nowhere = ip_address("127.0.0.1"), ip_address("192.0.2.1")
-    picture = watch.look(["lo"], [], [nowhere], {here: "node3"})
+    picture = watch.poll(["lo"], [], [nowhere], {here: "node3"})
     assert picture.isolation == "this server has no address 192.0.2.1, but has an address of node3"
     assert 'name = "node3"' in picture.remedy
 
@@ -74,7 +74,7 @@ def descriptors(free: int) -> Iterator[None]:
 @pytest.mark.parametrize("free", range(3))
 @pytest.mark.parametrize(
     "look",
-    [lambda: watch.look(["lo"], []), lambda: routes.way(ip_address("127.0.0.1")), lambda: processes.find(os.getpid())],
+    [lambda: watch.poll(["lo"], []), lambda: routes.way(ip_address("127.0.0.1")), lambda: processes.find(os.getpid())],
     ids=["interface", "route", "process"],
 )
 def test_a_look_without_descriptors_fails_or_finds_the_truth(look: Callable[[], object], free: int) -> None:

@@ -84,7 +84,7 @@ def test_a_look_finds_files_that_stay_open(tmp_path: Path, group: ControlGroup) 
     argv = group.command(["sh", "-c", "exec 3<>data/a 4<>other/open; echo; read end"])
     with subprocess.Popen(argv, cwd=tmp_path, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as service:
         service.stdout.readline()
-        assert [path for path, _ in writes.look(scope, [])] == [f"{tmp_path}/other/open"]
+        assert [path for path, _ in writes.poll(scope, [])] == [f"{tmp_path}/other/open"]
         assert asyncio.run(writes.ask_look(replace(scope, local=[str(tmp_path)]))) == []
 
 
@@ -94,10 +94,10 @@ def test_a_file_counts_under_its_new_name_until_it_is_deleted_or_declared(tmp_pa
     file.touch()
     known = [(f"{tmp_path}/other/temporary", file.stat().st_ino)]
 
-    assert writes.look(scope, known) == [(str(file), file.stat().st_ino)]
-    assert writes.look(WriteScope([], [], [f"{tmp_path}/other"]), known) == []
+    assert writes.poll(scope, known) == [(str(file), file.stat().st_ino)]
+    assert writes.poll(WriteScope([], [], [f"{tmp_path}/other"]), known) == []
     file.unlink()
-    assert writes.look(scope, known) == []
+    assert writes.poll(scope, known) == []
 
 
 def test_only_settings_that_a_service_would_read_are_compared(tmp_path: Path) -> None:

@@ -26,7 +26,7 @@ from farmd.cli.session import Session
 from farmd.config.module.reader import parse_module
 from farmd.daemon.modules import routes
 from farmd.host import datafolders, systemd
-from farmd.model.wishes import ReadyWishes
+from farmd.model.module_options import ReadyOptions
 from farmd.modules import catalogue
 from farmd.operations import module_add
 from farmd.operations.module_add import refuse_lost_vips
@@ -48,7 +48,7 @@ def test_what_it_writes_is_a_module(entry: catalogue.ReadyModule, monkeypatch: p
     monkeypatch.setattr(systemd, "running", running)
     monkeypatch.setattr(systemd, "starter_at_boot", AsyncMock(return_value=""))
     is_mirror = entry.mode == "mirror"
-    wanted = ReadyWishes(
+    wanted = ReadyOptions(
         vip="192.0.2.100",
         service="" if entry.units else "shop",
         ports=() if entry.ports else ("8099/tcp",),
@@ -80,7 +80,7 @@ def test_a_database_that_answers_its_own_server_only_is_opened_or_refused(monkey
     entries = {entry.name: entry for entry in catalogue.entries()}
 
     def ports(name: str, unit: str) -> tuple[str, ...]:
-        return catalogue._ports(replace(entries[name], only=()), unit, state, ReadyWishes(), [])
+        return catalogue._ports(replace(entries[name], only=()), unit, state, ReadyOptions(), [])
 
     assert ports("postgresql", "postgresql@15-main") == ("5433/tcp",)
     assert ports("mariadb", "mariadb") == ("5433/tcp",)
@@ -95,7 +95,7 @@ def test_mysql_on_loopback_is_refused_if_its_unit_takes_no_options(monkeypatch: 
     monkeypatch.setattr(catalogue, "listeners", lambda *_: found)
     monkeypatch.setattr(catalogue, "paths_by_id", lambda _: {7})
     monkeypatch.setattr(datafolders, "ask", AsyncMock(return_value=["/srv/data"]))
-    wanted = ReadyWishes("192.0.2.100", "mysql", (), "node2", ("/srv/data",))
+    wanted = ReadyOptions("192.0.2.100", "mysql", (), "node2", ("/srv/data",))
 
     systemd_says(monkeypatch, ExecStart="{ argv[]=/usr/sbin/mysqld }")
     with pytest.raises(BadRequest, match="on its own server only"):
@@ -111,7 +111,7 @@ def test_a_stopped_database_is_named_as_it_can_be_started(monkeypatch: pytest.Mo
     monkeypatch.setattr(systemd, "show", AsyncMock(return_value=state))
     found = {"running": [], "inactive,failed": ["postgresql@15-main"]}
     monkeypatch.setattr(systemd, "running", AsyncMock(side_effect=lambda _, state="running": found[state]))
-    wanted = ReadyWishes(vip="192.0.2.100", other="node2")
+    wanted = ReadyOptions(vip="192.0.2.100", other="node2")
     with pytest.raises(BadRequest, match="does not run") as caught:
         asyncio.run(catalogue.plan("postgresql", wanted, "node3", {}))
     assert caught.value.next_step == "Start it: systemctl start postgresql@15-main"
@@ -119,7 +119,7 @@ def test_a_stopped_database_is_named_as_it_can_be_started(monkeypatch: pytest.Mo
 
 @pytest.mark.parametrize(("service", "named"), [("", "UNIT"), ("shop", "shop")])
 def test_a_container_with_a_second_server_is_sent_to_the_mirror(service: str, named: str) -> None:
-    wanted = ReadyWishes(vip="192.0.2.100", service=service, other="node2")
+    wanted = ReadyOptions(vip="192.0.2.100", service=service, other="node2")
     with pytest.raises(BadRequest, match="copies no data") as caught:
         asyncio.run(catalogue.plan("container", wanted, "node1", {}))
     assert f"`farmctl module add mirror --service {named} --with node2 --vip 192.0.2.100`" in caught.value.next_step
@@ -159,7 +159,7 @@ def test_add_says_how_long_clients_will_wait_and_what_it_sets(
     times = {"InactiveExitTimestampMonotonic": 1_000_000, "ActiveEnterTimestampMonotonic": 3_420_000}
     systemd_says(monkeypatch, Type=kind, **times)
     monkeypatch.setattr(datafolders, "ask", AsyncMock(return_value=["/srv/data"]))
-    wanted = ReadyWishes("192.0.2.100", unit, ("9/udp",), "node2", ("/srv/data",))
+    wanted = ReadyOptions("192.0.2.100", unit, ("9/udp",), "node2", ("/srv/data",))
     plan = asyncio.run(catalogue.plan(name, wanted, "node1", {}))
     data: Any = {"text": plan.text, "notes": plan.notes, "starts_in_seconds": plan.start_s}
 
@@ -182,7 +182,7 @@ def test_add_says_how_the_application_is_taken_out_of_the_boot(monkeypatch: pyte
 
     monkeypatch.setattr(systemd, "_systemctl", systemctl)
     monkeypatch.setattr(datafolders, "ask", AsyncMock(return_value=["/srv/data"]))
-    wanted = ReadyWishes("192.0.2.100", "postgresql@15-main", ("9/udp",), "node2", ("/srv/data",))
+    wanted = ReadyOptions("192.0.2.100", "postgresql@15-main", ("9/udp",), "node2", ("/srv/data",))
     notes = asyncio.run(catalogue.plan("postgresql", wanted, "node1", {})).notes
     said = [note.partition(":")[0] for note in notes if "disables" in note]
     assert said == [f"farmd disables {enabled.removesuffix('.service')} on node1 and node2"] * ("sql" in enabled)
@@ -212,7 +212,7 @@ def root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 def directories_of(root: Path, name: str, service: str = "", *given: str) -> list[str]:
     """What the module replicates that `module add` would write."""
-    wanted = ReadyWishes("192.0.2.100", service, ("9/udp",), "node2", tuple(f"{root}{one}" for one in given))
+    wanted = ReadyOptions("192.0.2.100", service, ("9/udp",), "node2", tuple(f"{root}{one}" for one in given))
     pair = parse_module(asyncio.run(catalogue.plan(name, wanted, "node1", {})).text, Path("module.toml")).pair
     assert pair is not None
     return [str(one).removeprefix(str(root)) for one in pair.directories]
@@ -299,20 +299,20 @@ def test_a_web_server_with_both_usual_ports_gets_a_check_for_each(vip: str, monk
     state = systemd.UnitState("loaded", "active", "running", 0, "success", 0, 0)
     monkeypatch.setattr(systemd, "show", AsyncMock(return_value=state))
 
-    text = asyncio.run(catalogue.plan("nginx", ReadyWishes(vip, ports=("80/tcp", "443/tcp")), "node1", {})).text
+    text = asyncio.run(catalogue.plan("nginx", ReadyOptions(vip, ports=("80/tcp", "443/tcp")), "node1", {})).text
 
     assert [one.kind for one in parse_module(text, Path("module.toml")).checks] == ["service", "http", "http"]
 
 
 def test_a_port_without_a_protocol_is_tcp() -> None:
-    assert routes._wishes(routes.PlanBody(vip="192.0.2.100", ports="8000 53/udp")).ports == ("8000/tcp", "53/udp")
+    assert routes._options(routes.PlanBody(vip="192.0.2.100", ports="8000 53/udp")).ports == ("8000/tcp", "53/udp")
 
 
 @pytest.mark.parametrize(("has", "why"), [("db", "it exists already"), ("other", "node2 does not answer")])
 def test_a_refused_add_shows_no_plan(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path, has: str, why: str
 ) -> None:
-    client, wanted = MagicMock(), ReadyWishes("192.0.2.100", other="node2")
+    client, wanted = MagicMock(), ReadyOptions("192.0.2.100", other="node2")
     client.modules().data = {"modules": [{"name": has, "mode": "mirror", "vips": [wanted.vip]}]}
     client.plan_module().data = {"text": "# the plan", "notes": ["node2 loses its files"]}
     client.compare_configuration.side_effect = Refused("module db", "node2 does not answer", "Bring it back")

@@ -42,9 +42,9 @@ def seen(me=0, owners=(1,), weight=100, able=(0, 1)):
 
 def test_the_highest_priority_is_chosen_but_an_owner_stays():
     owner = SingleOwner({0: 100, 1: 150})
-    assert owner.look(0, seen(1, owners=()), {})
-    assert not owner.look(0, seen(0, owners=()), {})
-    assert owner.look(0, seen(0, owners=(0,)), {})
+    assert owner.poll(0, seen(1, owners=()), {})
+    assert not owner.poll(0, seen(0, owners=()), {})
+    assert owner.poll(0, seen(0, owners=(0,)), {})
 
 
 @pytest.mark.parametrize(("failback", "asks"), [("false", False), ("true", True), ('["a"]', True), ('["b"]', False)])

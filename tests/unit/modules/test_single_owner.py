@@ -17,9 +17,9 @@ from farmd.daemon.modules import light
 from farmd.daemon.modules.light import LightModule
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.host.launch import PlainProcesses
-from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
 from farmd.model.rules import Group
+from farmd.model.unavailability import Unavailability
 from farmd.model.view import weights_table
 from farmd.modules.loops import LoopCounter
 from farmd.modules.machine import ModuleMachine
@@ -39,20 +39,20 @@ def nodes(*numbers: int) -> frozenset[NodeId]:
 def test_the_first_able_node_begins_and_keeps_it_when_others_come() -> None:
     owner = SingleOwner()
 
-    assert not owner.look(0.0, OwnerSeen(NodeId(1), False, has_lease=False), NAMES)
-    assert owner.look(1.0, OwnerSeen(NodeId(1), False, True, nodes(), nodes(1, 2)), NAMES)
-    assert owner.look(2.0, OwnerSeen(NodeId(1), False, True, nodes(1), nodes(0, 1, 2)), NAMES)
-    assert not owner.look(3.0, OwnerSeen(NodeId(1), False, True, nodes(0, 1), nodes(0, 1, 2)), NAMES)
+    assert not owner.poll(0.0, OwnerSeen(NodeId(1), False, has_lease=False), NAMES)
+    assert owner.poll(1.0, OwnerSeen(NodeId(1), False, True, nodes(), nodes(1, 2)), NAMES)
+    assert owner.poll(2.0, OwnerSeen(NodeId(1), False, True, nodes(1), nodes(0, 1, 2)), NAMES)
+    assert not owner.poll(3.0, OwnerSeen(NodeId(1), False, True, nodes(0, 1), nodes(0, 1, 2)), NAMES)
     assert owner.why == "node1 runs it"
 
 
 def test_a_drained_owner_gives_it_up_before_the_next_one_begins() -> None:
     old, new = SingleOwner(), SingleOwner()
 
-    assert old.look(0.0, OwnerSeen(NodeId(0), False, True, nodes(0), nodes(0, 1)), NAMES)
-    assert not old.look(1.0, OwnerSeen(NodeId(0), False, True, nodes(0), nodes(1)), NAMES)
-    assert not new.look(1.0, OwnerSeen(NodeId(1), False, True, nodes(0), nodes(1)), NAMES)
-    assert new.look(2.0, OwnerSeen(NodeId(1), False, True, nodes(), nodes(1)), NAMES)
+    assert old.poll(0.0, OwnerSeen(NodeId(0), False, True, nodes(0), nodes(0, 1)), NAMES)
+    assert not old.poll(1.0, OwnerSeen(NodeId(0), False, True, nodes(0), nodes(1)), NAMES)
+    assert not new.poll(1.0, OwnerSeen(NodeId(1), False, True, nodes(0), nodes(1)), NAMES)
+    assert new.poll(2.0, OwnerSeen(NodeId(1), False, True, nodes(), nodes(1)), NAMES)
 
 
 def test_a_drained_node_runs_it_only_if_nobody_else_can() -> None:
@@ -69,17 +69,17 @@ def test_a_drained_node_runs_it_only_if_nobody_else_can() -> None:
 
 def test_a_blink_of_the_network_restarts_nothing_and_a_lost_node_stops() -> None:
     owner = SingleOwner()
-    owner.look(0.0, OwnerSeen(NodeId(0), False, True, nodes(0), nodes(0, 1)), NAMES)
+    owner.poll(0.0, OwnerSeen(NodeId(0), False, True, nodes(0), nodes(0, 1)), NAMES)
 
-    assert owner.look(PATIENCE_S, OwnerSeen(NodeId(0), True, has_lease=False), NAMES)
-    assert not owner.look(PATIENCE_S + 0.1, OwnerSeen(NodeId(0), True, has_lease=False), NAMES)
+    assert owner.poll(PATIENCE_S, OwnerSeen(NodeId(0), True, has_lease=False), NAMES)
+    assert not owner.poll(PATIENCE_S + 0.1, OwnerSeen(NodeId(0), True, has_lease=False), NAMES)
     assert owner.why == "this node hears no majority of the farm"
 
 
 def test_the_successor_of_a_lost_node_waits_until_the_job_is_frozen_there() -> None:
     owner, seen = SingleOwner(), OwnerSeen(NodeId(1), False, True, nodes(), nodes(1), is_orphaned=True)
 
-    assert [owner.look(7 + after_s, seen, NAMES) for after_s in (0, 0.5, SUCCESSOR_WAITS_S)] == [False, False, True]
+    assert [owner.poll(7 + after_s, seen, NAMES) for after_s in (0, 0.5, SUCCESSOR_WAITS_S)] == [False, False, True]
 
 
 class Job:
@@ -121,12 +121,12 @@ class Job:
     async def _stop_strays(self, but: object) -> None:
         self.cleared += 1
 
-    def look(self) -> set[NodeId]:
+    def poll(self) -> set[NodeId]:
         """One look of node1; who has the job's clients then."""
         view = replace(farms.view(nodes(0, 1, 2)), weights=(weights_table(self.weights),))
         report = farms.report(view)
         me, *others = report.peers
-        me = replace(me, hindered=(Hindrance.NOT_WELL if self.hinders else Hindrance.NONE,))
+        me = replace(me, hindered=(Unavailability.NOT_WELL if self.hinders else Unavailability.NONE,))
         asyncio.run(self.module._step(replace(report, peers=(me, *others))))
         return {node for node, weight in self.weights.items() if weight}
 
@@ -136,31 +136,31 @@ def test_nobody_else_starts_a_job_before_it_has_ended() -> None:
     job = Job()
     job.machine.start()
     job.machine.finished("", 0.0)
-    assert job.look() == {NodeId(0)}
+    assert job.poll() == {NodeId(0)}
     assert job.machine.busy is not None
     job.machine.finished("", 0.0)
     job.keeper.serving = True
-    assert job.look() == {NodeId(0)}
+    assert job.poll() == {NodeId(0)}
 
     job.machine.stop()
     job.keeper.serving = False
-    assert job.look() == {NodeId(0)}
+    assert job.poll() == {NodeId(0)}
     assert job.hinders
     job.machine.finished("", 0.0)
-    assert job.look() == set()
+    assert job.poll() == set()
 
 
 def test_a_failback_ends_the_job_before_the_better_node_gets_it() -> None:
     job = Job()
     job.machine.start()
     job.machine.finished("", 0.0)
-    job.look()
+    job.poll()
     job.machine.finished("", 0.0)
     job.weights[NodeId(0)] = STEP_DOWN
-    assert [job.look(), job.look()] == [{NodeId(0)}] * 2
+    assert [job.poll(), job.poll()] == [{NodeId(0)}] * 2
     assert job.machine.busy is not None
     job.machine.finished("", 0.0)
-    assert job.look() == set()
+    assert job.poll() == set()
 
 
 def test_a_better_node_asks_the_owner_to_step_down_and_does_not_start_yet() -> None:
@@ -168,7 +168,7 @@ def test_a_better_node_asks_the_owner_to_step_down_and_does_not_start_yet() -> N
     job.machine.start()
     job.machine.finished("", 0.0)
     job.weights[NodeId(1)] = 100
-    assert job.look() == {NodeId(1)}
+    assert job.poll() == {NodeId(1)}
     assert (job.weights[NodeId(1)], job.machine.runs) == (STEP_DOWN, False)
 
 
@@ -181,15 +181,15 @@ def test_a_node_that_lacks_processes_for_a_job_lets_another_have_it_until_its_re
     job = Job()
     job.machine.start()
     job.machine.finished("", 0.0)
-    job.look()
+    job.poll()
     job.machine.finished("no process", 0.0, is_lack=True)
     for _ in range(4):
-        job.look()
+        job.poll()
         assert job.hinders
         job.machine.finished("", 0.0)
     assert not job.machine.allowed
     job.machine.rested()
-    job.look()
+    job.poll()
     assert not job.hinders
 
 
@@ -198,12 +198,12 @@ def test_what_ends_a_job_without_farmd_is_written_down_while_it_runs(tmp_path: P
     job.machine.start()
     job.machine.finished("", 0.0)
     for _ in range(2):
-        job.look()
+        job.poll()
     assert (tmp_path / "light" / "job").read_text() == "end it"
     job.machine.finished("", 0.0)
     job.machine.stop()
     job.machine.finished("", 0.0)
-    job.look()
+    job.poll()
     assert not (tmp_path / "light" / "job").exists()
 
 
@@ -212,7 +212,7 @@ def test_a_job_is_claimed_before_it_is_well() -> None:
     job = Job()
     job.machine.start()
     job.machine.finished("", 0.0)
-    assert job.look() == {NodeId(0)}
+    assert job.poll() == {NodeId(0)}
 
 
 def test_a_job_that_systemd_has_started_ends_where_another_node_runs_it() -> None:
@@ -220,13 +220,13 @@ def test_a_job_that_systemd_has_started_ends_where_another_node_runs_it() -> Non
     job.machine.start()
     job.machine.finished("", 0.0)
     job.weights[NodeId(1)] = 100
-    assert job.look() == {NodeId(1)}
+    assert job.poll() == {NodeId(1)}
     assert job.cleared == 1
-    job.look()
+    job.poll()
     assert job.cleared == 1  # It is looked for every ten seconds.
 
     owner = SingleOwner()  # If nobody runs it, a person may work with it here.
-    assert not owner.look(0.0, OwnerSeen(NodeId(0), False, True, nodes(), nodes()), NAMES)
+    assert not owner.poll(0.0, OwnerSeen(NodeId(0), False, True, nodes(), nodes()), NAMES)
     assert not owner.is_elsewhere
 
 
@@ -234,12 +234,12 @@ def test_others_do_not_wait_for_a_node_on_which_it_begins_slowly(monkeypatch: py
     """After a boot the module may wait there for minutes."""
     job = Job()
     job.keeper.has_begun = False
-    job.look()
+    job.poll()
     assert not job.hinders  # farmd was restarted.
     monkeypatch.setattr(light, "_BEGINS_S", -1.0)
     job = Job()
     job.keeper.has_begun = False
-    job.look()
+    job.poll()
     assert job.hinders
 
 
@@ -255,7 +255,7 @@ def most_at_once(seed: int) -> int:
         if owners and chance.random() < 0.3:
             able = able ^ {chance.choice(list(NAMES))}
         for node in chance.sample(list(NAMES), 3):
-            if machines[node].look(second, OwnerSeen(node, node in running, True, owners, able), NAMES):
+            if machines[node].poll(second, OwnerSeen(node, node in running, True, owners, able), NAMES):
                 running.add(node)
             else:
                 running.discard(node)
@@ -272,13 +272,13 @@ def test_it_never_runs_twice_in_one_view() -> None:
 
 def test_that_would_be_seen(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without the rule that an owner gives it up first."""
-    original = SingleOwner.look
+    original = SingleOwner.poll
 
     def hasty(self: SingleOwner, now_s: float, seen: OwnerSeen, names: dict[NodeId, str]) -> bool:
         owners = seen.owners & seen.able
         return original(self, now_s, OwnerSeen(seen.me, seen.allowed, seen.has_lease, owners, seen.able), names)
 
-    monkeypatch.setattr(SingleOwner, "look", hasty)
+    monkeypatch.setattr(SingleOwner, "poll", hasty)
     assert max(most_at_once(seed) for seed in range(300)) > 1
 
 

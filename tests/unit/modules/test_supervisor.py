@@ -744,7 +744,7 @@ def test_a_slow_application_gets_through_its_start_if_no_other_node_can_run_it(
         def __init__(self, *_: object) -> None:
             self.looks = 0
 
-        async def look(self) -> str:
+        async def poll(self) -> str:
             self.looks += 1
             if self.looks < 12:  # At least 50 ms apart.
                 raise CheckFailed("nothing listens")
@@ -787,7 +787,7 @@ def test_a_started_application_is_shown_as_ready_only_when_it_answers(
         data = data_of(keeper, [])
         assert (data["state"], data["readiness"]) == ("ALONE", "Transient")
         assert [one["severity"] for one in module_problems([{**data, "vips": ["192.0.2.1"]}])] == ["error"]
-        probe.look.side_effect = None
+        probe.poll.side_effect = None
         await until(lambda: bool(keeper.serving))
         assert data_of(keeper, [])["readiness"] == "Ready"
         await end(keeper)

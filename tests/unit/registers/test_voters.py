@@ -24,7 +24,7 @@ import pytest
 from farmd.base.errors import PeerError, Refused, TimedOut
 from farmd.base.net.rpc import Line
 from farmd.cluster.engine.config_store import ConfigStore
-from farmd.cluster.protocol.values.binary import roll_text
+from farmd.cluster.protocol.values.binary import voter_set_text
 from farmd.daemon.mirrors import registers
 from farmd.daemon.mirrors.registers import Registers
 from farmd.daemon.runtime import engine as supervisor
@@ -32,12 +32,12 @@ from farmd.host.launch import PlainProcesses
 from farmd.mirror.connection.keys import WITNESS, Keys, make
 from farmd.model.nodes import BootId, NodeId
 from farmd.model.rules import at_port
-from farmd.model.view import Ballot, Roll, Voters, first_roll, roll_of_one
+from farmd.model.view import Ballot, Voters, VoterSet, first_voter_set, voter_set_of_one
 from farmd.registers.copying import CopyRegisters
 from farmd.registers.majority import Change
 from farmd.registers.server import RegisterServer
 from farmd.registers.store import StoredValue
-from farmd.registers.voter_disk import ROLL, VoterDisk
+from farmd.registers.voter_disk import VOTER_SET_FILE, VoterDisk
 from farmd.registers.voters import Places, VoterConnections, VotersStore, random_bits
 from tests.unit.config.test_module_pair import PAIR, farm
 
@@ -49,9 +49,9 @@ def _disk(folder: Path, node: NodeId) -> VoterDisk:
     return VoterDisk(folder / f"state{node}/registers")
 
 
-def _take(folder: Path, node: NodeId, roll: Roll) -> None:
+def _take(folder: Path, node: NodeId, voter_set: VoterSet) -> None:
     (folder / f"state{node}").mkdir(exist_ok=True)
-    (folder / f"state{node}" / ROLL).write_text(roll_text(roll))
+    (folder / f"state{node}" / VOTER_SET_FILE).write_text(voter_set_text(voter_set))
 
 
 @asynccontextmanager
@@ -79,7 +79,7 @@ def folder(tmp_path: Path) -> Path:
     """A farm of three voters that has just begun, and a mirror's keys."""
     make(tmp_path / "keys", "db")
     for node in ALL:
-        _take(tmp_path, node, first_roll(ALL))
+        _take(tmp_path, node, first_voter_set(ALL))
     return tmp_path
 
 
@@ -134,15 +134,15 @@ def test_registers_go_along_with_the_voters_and_onto_a_new_disk(folder: Path, mo
             await voters.carry_out(CopyRegisters(random_bits, needed=frozenset({NodeId(3)})))
             _disk(folder, NodeId(3)).forget(frozenset())
 
-            both = first_roll(ALL).founded().adding(Ballot(5, NodeId(1), BootId(1)), frozenset({NodeId(3)}))
+            both = first_voter_set(ALL).founded().adding(Ballot(5, NodeId(1), BootId(1)), frozenset({NodeId(3)}))
             for node in ALL:
                 _take(folder, node, both)
             alone = both.ended(Ballot(6, NodeId(1), BootId(1)))
-            assert await _daemon_part(folder, places).before_roll(roll_text(both), roll_text(alone))
+            assert await _daemon_part(folder, places).before_voter_set(voter_set_text(both), voter_set_text(alone))
             _take(folder, NodeId(3), alone)
         monkeypatch.setattr(registers, "_COPY_S", 0.5)
         part = _daemon_part(folder, dict.fromkeys(ALL, ("127.0.0.1", 9)))
-        assert not await part.before_roll(roll_text(both), roll_text(alone))
+        assert not await part.before_voter_set(voter_set_text(both), voter_set_text(alone))
         assert "cannot be copied" in (await part.show()).problems[0]["text"]
         async with _asking(folder, NodeId(3)) as (_, store):
             assert await asyncio.to_thread(store.read, NAME) == value
@@ -156,21 +156,21 @@ def test_a_second_change_of_voters_waits_for_the_copy_that_the_first_one_lacks(
     """Else: 1. voters 1 and 3 have a value; 2. voter 4 comes and 3 goes; 3. voters 2 and 4 know only an older value."""
     monkeypatch.setattr(registers, "_COPY_S", 0.3)
     ballots = [Ballot(counter, NodeId(1), BootId(1)) for counter in range(5, 9)]
-    coming = first_roll(ALL).founded().adding(ballots[0], ALL | {NodeId(4)})
+    coming = first_voter_set(ALL).founded().adding(ballots[0], ALL | {NodeId(4)})
     going = coming.ended(ballots[1]).adding(ballots[2], ALL - {NodeId(3)} | {NodeId(4)})
-    first = roll_text(coming), roll_text(coming.ended(ballots[1]))
-    second = roll_text(going), roll_text(going.ended(ballots[3]))
+    first = voter_set_text(coming), voter_set_text(coming.ended(ballots[1]))
+    second = voter_set_text(going), voter_set_text(going.ended(ballots[3]))
 
     async def life() -> None:
         unreachable: Places = dict.fromkeys(ALL, ("127.0.0.1", 9))
-        assert await _daemon_part(folder, unreachable).before_roll(*first)
-        assert await _daemon_part(folder, unreachable).before_roll(*first), "the roll's write may have failed"
-        assert not await _daemon_part(folder, unreachable).before_roll(*second)
+        assert await _daemon_part(folder, unreachable).before_voter_set(*first)
+        assert await _daemon_part(folder, unreachable).before_voter_set(*first), "the roll's write may have failed"
+        assert not await _daemon_part(folder, unreachable).before_voter_set(*second)
         monkeypatch.setattr(registers, "_COPY_S", 60)  # This copy must succeed, however busy the machine is.
         async with _running(folder, *ALL) as places:
             await _daemon_part(folder, places)._catch_up()
         monkeypatch.setattr(registers, "_COPY_S", 0.3)
-        assert await _daemon_part(folder, unreachable).before_roll(*second)
+        assert await _daemon_part(folder, unreachable).before_voter_set(*second)
 
     asyncio.run(life())
 
@@ -231,7 +231,7 @@ def test_the_register_of_a_server_that_goes_on_alone_counts_also_when_others_are
                 assert known is not None
                 known = await asyncio.to_thread(store.swap, NAME, known, b"the lost ones know it")
 
-        alone = roll_of_one(NodeId(1), first_roll(ALL).since)
+        alone = voter_set_of_one(NodeId(1), first_voter_set(ALL).since)
         _disk(folder, NodeId(1)).raise_ballots()
         _take(folder, NodeId(1), alone)
         async with _asking(folder, NodeId(1)) as (_, store):
@@ -248,12 +248,16 @@ def test_the_register_of_a_server_that_goes_on_alone_counts_also_when_others_are
 
 def test_a_server_that_voted_before_and_has_no_list_of_voters_has_a_new_disk(folder: Path) -> None:
     part, disk = _daemon_part(folder, {}), _disk(folder, NodeId(1))
-    beginning, later = first_roll(ALL), first_roll(ALL).founded()
-    others = first_roll(ALL - {NodeId(1)}).founded()
+    beginning, later = first_voter_set(ALL), first_voter_set(ALL).founded()
+    others = first_voter_set(ALL - {NodeId(1)}).founded()
     joining = others.adding(Ballot(5, NodeId(2), BootId(1)), ALL)
 
-    for roll, forgot in ((beginning, frozenset[Voters]()), (later, frozenset({ALL})), (joining, frozenset[Voters]())):
-        assert asyncio.run(part.before_roll(None, roll_text(roll)))
+    for voter_set, forgot in (
+        (beginning, frozenset[Voters]()),
+        (later, frozenset({ALL})),
+        (joining, frozenset[Voters]()),
+    ):
+        assert asyncio.run(part.before_voter_set(None, voter_set_text(voter_set)))
         assert disk.forgot() == forgot
 
 
@@ -261,7 +265,7 @@ def test_a_disk_takes_the_list_of_voters_when_registers_are_copied(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(supervisor, "_RESTART_PAUSE_S", 0.0)
-    store, text = ConfigStore(tmp_path), roll_text(first_roll(ALL))
+    store, text = ConfigStore(tmp_path), voter_set_text(first_voter_set(ALL))
     configs: Any = SimpleNamespace(current=SimpleNamespace(config=farm(PAIR)), store=store)
     keeper = supervisor.EngineSupervisor(
         configs, configs.current.config, lambda _: None, lambda *_: None, PlainProcesses()
@@ -273,26 +277,26 @@ def test_a_disk_takes_the_list_of_voters_when_registers_are_copied(
         asked.append(what)
         return {"roll": None if "written" in asked else text}
 
-    async def before_roll(old: str | None, new: str) -> bool:
-        assert (old, new, store.roll()) == (None, text, None)
+    async def before_voter_set(old: str | None, new: str) -> bool:
+        assert (old, new, store.voter_set()) == (None, text, None)
         return next(copied)
 
     monkeypatch.setattr(keeper, "ask", ask)
-    keeper.before_roll = before_roll
-    asyncio.run(keeper._keep_roll())
+    keeper.before_voter_set = before_voter_set
+    asyncio.run(keeper._keep_voter_set())
 
     assert asked == ["unwritten", "unwritten", "written", "unwritten"]
-    assert store.roll() == text
+    assert store.voter_set() == text
 
 
 @pytest.mark.parametrize("error", [OSError(errno.EMFILE, "Too many open files"), OSError(errno.EIO, "I/O error")])
 def test_the_engine_is_not_told_that_a_roll_is_written_while_the_disk_has_the_old_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: OSError
 ) -> None:
-    """An old roll that could not be read passed for none. The next engine began with it, and was a majority alone."""
+    """An unreadable voter set must not pass for none: the next engine would be a majority alone."""
     monkeypatch.setattr(supervisor, "_RESTART_PAUSE_S", 0.0)
-    store, text = ConfigStore(tmp_path), roll_text(first_roll(ALL))
-    store.write_roll(roll_text(first_roll(frozenset({NodeId(1)}))))
+    store, text = ConfigStore(tmp_path), voter_set_text(first_voter_set(ALL))
+    store.write_voter_set(voter_set_text(first_voter_set(frozenset({NodeId(1)}))))
     configs: Any = SimpleNamespace(current=SimpleNamespace(config=farm(PAIR)), store=store)
     keeper = supervisor.EngineSupervisor(configs, farm(PAIR), lambda _: None, lambda *_: None, PlainProcesses())
     asked: list[str] = []
@@ -304,22 +308,22 @@ def test_the_engine_is_not_told_that_a_roll_is_written_while_the_disk_has_the_ol
         return {"roll": None if "written" in asked else text}
 
     monkeypatch.setattr(keeper, "ask", ask)
-    keeper.before_roll = AsyncMock(return_value=True)
+    keeper.before_voter_set = AsyncMock(return_value=True)
     with pytest.MonkeyPatch.context() as failing:
         failing.setattr(Path, "read_text", Mock(side_effect=error))
-        failing.setattr(store, "write_roll", Mock(side_effect=error))
-        asyncio.run(keeper._keep_roll())
-    assert store.roll() == text
+        failing.setattr(store, "write_voter_set", Mock(side_effect=error))
+        asyncio.run(keeper._keep_voter_set())
+    assert store.voter_set() == text
 
 
 def test_a_disk_that_refuses_the_roll_is_told_once_for_each_outage(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(supervisor, "_RESTART_PAUSE_S", 0.0)
     configs, tell, error = Mock(), Mock(), OSError(errno.EROFS, "Read-only file system")
-    configs.store.write_roll.side_effect = [error, error, error, None, error, error]
+    configs.store.write_voter_set.side_effect = [error, error, error, None, error, error]
     keeper = supervisor.EngineSupervisor(configs, farm(PAIR), lambda _: None, tell, PlainProcesses())
     monkeypatch.setattr(keeper, "ask", AsyncMock())
     for _ in range(6):
-        asyncio.run(keeper._write_roll(roll_text(first_roll(ALL))))
+        asyncio.run(keeper._write_voter_set(voter_set_text(first_voter_set(ALL))))
     assert [call.args[0] for call in tell.call_args_list] == ["voters.not-kept"] * 2
 
 
@@ -344,12 +348,12 @@ def test_a_server_goes_on_alone_only_without_a_majority(tmp_path: Path, monkeypa
     store, config = ConfigStore(tmp_path), replace(farm(PAIR), state_dir=tmp_path)
     configs: Any = SimpleNamespace(current=SimpleNamespace(config=config), store=store)
     keeper = supervisor.EngineSupervisor(configs, config, lambda _: None, lambda *_: None, PlainProcesses())
-    store.write_roll(roll_text(first_roll(ALL)))
+    store.write_voter_set(voter_set_text(first_voter_set(ALL)))
     ended: list[bool] = []
     told: dict[str, str] = {}
 
-    async def ask(what: str, roll: str) -> None:
-        told[what] = roll
+    async def ask(what: str, voter_set: str) -> None:
+        told[what] = voter_set
 
     engine = SimpleNamespace(end=lambda: ended.append(True), ask=ask)
     view = SimpleNamespace(ballot=Ballot(7, NodeId(2), BootId(1)))
@@ -359,18 +363,18 @@ def test_a_server_goes_on_alone_only_without_a_majority(tmp_path: Path, monkeypa
 
     with pytest.raises(Refused, match="a majority of the voters is there"):
         asyncio.run(keeper.go_on_alone())
-    assert (ended, store.roll()) == ([], roll_text(first_roll(ALL)))
+    assert (ended, store.voter_set()) == ([], voter_set_text(first_voter_set(ALL)))
 
     report.heard = set()
     asyncio.run(keeper.go_on_alone())
-    alone = roll_text(roll_of_one(config.me.id, Ballot(7, NodeId(2), BootId(1))))
+    alone = voter_set_text(voter_set_of_one(config.me.id, Ballot(7, NodeId(2), BootId(1))))
     assert (ended, told) == ([], {"written": alone}), "who serves by the third vote serves on"
 
-    store.write_roll(roll_text(first_roll(ALL)))
+    store.write_voter_set(voter_set_text(first_voter_set(ALL)))
     report.has_lease = False
     asyncio.run(keeper.go_on_alone())
     assert ended == [True]
-    assert store.roll() == alone
+    assert store.voter_set() == alone
 
 
 @pytest.mark.parametrize("wrong", ["keys", "keys/node-1"])
@@ -390,7 +394,7 @@ def test_a_voter_says_that_its_trial_writes_fail_and_still_tries_to_vote(
 ) -> None:
     node, probe = NodeId(1), folder / "state1/registers/probe"
     server = RegisterServer(_disk(folder, node))
-    _take(folder, node, first_roll(frozenset({node})))
+    _take(folder, node, first_voter_set(frozenset({node})))
     probe.mkdir(parents=True)
     monkeypatch.setattr("farmd.registers.server._PROBE_S", 0.01)
     monkeypatch.setattr(f"{__name__}.RegisterServer", lambda _: server)
@@ -418,7 +422,7 @@ def test_a_disk_without_room_for_the_trial_write_can_vote(folder: Path, monkeypa
 def test_a_voter_says_that_its_disk_hangs_until_the_write_ends(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     node, thawed = NodeId(1), threading.Event()
     server = RegisterServer(_disk(folder, node))
-    _take(folder, node, first_roll(frozenset({node})))
+    _take(folder, node, first_voter_set(frozenset({node})))
     monkeypatch.setattr("farmd.registers.voter_disk.write_slots", lambda *_: thawed.wait(30))
     monkeypatch.setattr("farmd.registers.server._HANGS_S", 0.01)
     monkeypatch.setattr(f"{__name__}.RegisterServer", lambda _: server)

@@ -63,11 +63,11 @@ class Agent:
         getattr(Publication(self.node, SyncRequest(**request), lambda *step: self.steps.append(step)), verb)()
         return self.steps
 
-    def look(self):
+    def poll(self):
         """As the agent does some seconds later."""
         with self.node.locked(SyncWork.LOOKING, 30):
             pass
-        self.upkeep.look(time.monotonic() + 20)
+        self.upkeep.poll(time.monotonic() + 20)
         self.upkeep.survey()
         return self.upkeep.paths[0] if self.upkeep.paths else None
 

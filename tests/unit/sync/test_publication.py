@@ -31,7 +31,7 @@ def refusal(agent, verb="publish", **request):
 
 def assert_equal(cluster, version):
     for one in cluster.agents:
-        said = one.look()
+        said = one.poll()
         assert (said["state"], said["version"], said["changes"]) == ("current", version, []), one.settings.me
         assert contents(one.site) == contents(cluster.agents[0].site) == contents(one.node.trees["site"].store.tree)
         assert not list(one.home.glob(".farmd-stage*"))
@@ -116,9 +116,9 @@ def test_changes_in_several_directories_arrive_in_one_rename(make_cluster):
     assert (two.site / "img/logo.svg").stat().st_ino == logo
     assert "piecewise" not in [step for step, *_ in steps]
     assert contents(two.site) == contents(one.site) | {"css/own.local": b"stays"}
-    two.look()
+    two.poll()
     two.write("img/icons/a.svg", "the new directories are watched")
-    assert two.look()["changes"] == [{"name": "img/icons/a.svg", "kind": "changed"}]
+    assert two.poll()["changes"] == [{"name": "img/icons/a.svg", "kind": "changed"}]
 
 
 def test_an_excluded_directory_stays_in_its_place(make_cluster):
@@ -147,7 +147,7 @@ def test_what_is_written_between_stage_and_switch_is_not_lost(make_cluster, monk
     one.write("css/site.css", "second")
     one.do()
 
-    assert two.look()["changes"] == [{"name": "img/late", "kind": "added"}]
+    assert two.poll()["changes"] == [{"name": "img/late", "kind": "added"}]
     assert [file.read_text() for file in two.home.glob("kept/*/index.html")] == ["late edit"]
 
 
@@ -164,9 +164,9 @@ def test_no_node_switches_if_one_rejects_the_version_that_it_sees_at_the_path(ma
     error = refusal(one)
 
     assert (error.finding, error.values["me"], error.values["said"]) == ("sync-invalid", "node3", "bad")
-    assert [each.look()["version"] for each in cluster.agents] == [1, 1, 1]
+    assert [each.poll()["version"] for each in cluster.agents] == [1, 1, 1]
     assert contents(two.site) == before == contents(two.node.trees["site"].store.tree)
-    assert one.look()["change_count"] == 2
+    assert one.poll()["change_count"] == 2
     one.write("index.html", " good")
     one.do()
     assert (two.home / "site.reloaded").read_text() == "first index.html good"
@@ -180,7 +180,7 @@ def test_a_failed_reload_is_told_and_tried_again(make_cluster):
     assert refusal(one).finding == "sync-incomplete"
     assert two.node.state_of(two.node.trees["site"]) == "not-reloaded"
     (two.home / "site.broken").unlink()
-    assert two.look()["state"] == "current"
+    assert two.poll()["state"] == "current"
 
 
 def test_an_unpublished_change_elsewhere_is_named_and_then_kept(make_cluster):
@@ -221,7 +221,7 @@ def test_an_empty_source_erases_nothing_and_can_be_restored(make_cluster, is_rem
         one.site.mkdir()
 
     assert refusal(one).finding == "sync-source-lost"
-    assert one.look()["state"] == "empty"
+    assert one.poll()["state"] == "empty"
     one.do("discard")
     assert_equal(cluster, 1)
     assert (one.site / "img/icons/a.svg").exists()
@@ -364,7 +364,7 @@ def test_a_node_that_was_away_is_behind_until_it_has_fetched_the_version(make_cl
     cluster.view(*cluster.agents)
 
     assert refusal(three).finding == "sync-stale"
-    assert three.look()["state"] == "behind"
+    assert three.poll()["state"] == "behind"
     three.upkeep.follow_others()
 
     assert_equal(cluster, 3)
@@ -390,7 +390,7 @@ def test_a_witness_tells_a_returning_node_that_it_is_behind(make_cluster):
 
     two.upkeep.follow_others()
 
-    assert (two.look()["state"], witness.site.exists()) == ("behind", False)
+    assert (two.poll()["state"], witness.site.exists()) == ("behind", False)
     two.do(accept=["stale"])
     cluster.view(*cluster.agents)
     one.upkeep.follow_others()
@@ -401,12 +401,12 @@ def test_a_witness_tells_a_returning_node_that_it_is_behind(make_cluster):
 def test_auto_publishes_when_the_directory_is_quiet(make_cluster):
     cluster = make_cluster(2, replace(SITE, auto=True))
     two = cluster.agents[1]
-    two.look()
+    two.poll()
     two.write("index.html", "second")
-    two.upkeep.look()
+    two.upkeep.poll()
     assert two.node.ledger["site"].version.number == 1
 
-    two.look()
+    two.poll()
 
     assert_equal(cluster, 2)
 
@@ -444,8 +444,8 @@ def test_a_crash_before_any_step_leaves_the_old_or_the_new_version_whole(make_cl
         shutil.rmtree(one.site / f"img/{steps - 1}", ignore_errors=True)
         one.do()
         cluster.view(one, two)
-        two.look()
-        one.look()
+        two.poll()
+        one.poll()
         left[0] = steps
         try:
             two.upkeep.follow_others()
@@ -455,7 +455,7 @@ def test_a_crash_before_any_step_leaves_the_old_or_the_new_version_whole(make_cl
         two.stop()
         two.start()
         cluster.view(one, two)
-        assert two.look()["changes"] == []
+        assert two.poll()["changes"] == []
         assert contents(two.site) in (old, contents(one.site))
         outcomes.add(contents(two.site) == old)
         two.upkeep.follow_others()

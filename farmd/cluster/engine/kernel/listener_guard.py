@@ -20,14 +20,14 @@ from farmd.base.clock import boot_ns
 from farmd.base.errors import KernelError
 from farmd.cluster.protocol.values.commands import Event, EventType, GuardClients
 from farmd.host.net.listeners import is_served
-from farmd.model.hindrance import Hindrance
 from farmd.model.rules import Address, Protocol, Rule, with_listeners
+from farmd.model.unavailability import Unavailability
 
 if TYPE_CHECKING:
     from farmd.cluster.engine.kernel.replayer import Replayer
     from farmd.filter.guard import KernelGuard
 
-_LOOK_EVERY_S = 0.05
+_POLL_EVERY_S = 0.05
 _REST = 20
 """The pause after a look is this many times as long as the look: hundreds of rules may be missing."""
 _RESTART_NS = 2_000_000_000
@@ -35,7 +35,7 @@ _RESTART_NS = 2_000_000_000
 _RANGE_AGAIN_S = 1.0
 """How long a range whose application lives raises no further alarm: a port scan may try all of its ports."""
 
-Hinder = Callable[[int, Hindrance, int], None]
+Hinder = Callable[[int, Unavailability, int], None]
 
 
 class ListenerGuard:
@@ -133,7 +133,7 @@ class ListenerGuard:
 
     def _say(self, group: int) -> None:
         missing = sum(self._rules[index].group == group for index in self.missing.keys() | self.unanswered)
-        self._hinder(group, Hindrance.NO_LISTENER, missing)
+        self._hinder(group, Unavailability.NO_LISTENER, missing)
 
     def _alarmed(self) -> None:
         self._lose(self._guard.alarms())
@@ -160,7 +160,7 @@ class ListenerGuard:
         for rule in lost:
             self._tell(Event(EventType.SERVICE_LOST, f"nothing listens on {rule.place} any more", {"rule": rule.name}))
         if self.missing and self._timer is None:
-            self._look_later()
+            self._poll_later()
 
     def _hear(self, index: int) -> None:
         """From now on a client at an unused port of this range raises an alarm again."""
@@ -176,10 +176,10 @@ class ListenerGuard:
         except KernelError:
             return unsure
 
-    def _look_later(self, after_s: float = _LOOK_EVERY_S) -> None:
-        self._timer = asyncio.get_running_loop().call_later(after_s, self._look)
+    def _poll_later(self, after_s: float = _POLL_EVERY_S) -> None:
+        self._timer = asyncio.get_running_loop().call_later(after_s, self._poll)
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         """Find listeners that are back. The filter must be told, so that it reports their next death."""
         self._timer = None
         begin_ns = boot_ns()
@@ -198,7 +198,7 @@ class ListenerGuard:
             self._say(group)
         if self.missing:
             self._write()  # The time for holding clients back may be over.
-            self._look_later(max(_LOOK_EVERY_S, _REST * (boot_ns() - begin_ns) / 1e9))
+            self._poll_later(max(_POLL_EVERY_S, _REST * (boot_ns() - begin_ns) / 1e9))
 
 
 def _service(rule: Rule) -> tuple[Address, Protocol, range]:

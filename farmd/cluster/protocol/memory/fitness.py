@@ -13,7 +13,7 @@ from __future__ import annotations
 from farmd.cluster.protocol.memory.hold_down import HoldDown
 from farmd.cluster.protocol.values.settings import FAR_NS, Settings
 from farmd.config.farm.values import Timing
-from farmd.model.hindrance import Hindrance
+from farmd.model.unavailability import Unavailability
 
 RULE_BURDEN = 2
 """The burden of each rule without a listener. A node that is recovering adds 1."""
@@ -25,7 +25,7 @@ class Fitness:
     """What this node says of itself."""
 
     def __init__(self, timing: Timing) -> None:
-        self.there: dict[tuple[int, Hindrance], int] = {}
+        self.there: dict[tuple[int, Unavailability], int] = {}
         """How many rules of a group are hindered, and by what."""
         self._until_ns: dict[int, int] = {}
         self._hold_down = HoldDown(timing)
@@ -34,7 +34,9 @@ class Fitness:
         self.burdens = b""
         """For heartbeats: the burden of each group, without zeros at the end."""
 
-    def change(self, now_ns: int, group: int, hindrance: Hindrance, count: int, *, is_ordered: bool = False) -> None:
+    def change(
+        self, now_ns: int, group: int, hindrance: Unavailability, count: int, *, is_ordered: bool = False
+    ) -> None:
         """`hindrance` now affects `count` rules of `group`; 0 or False: none.
 
         `is_ordered`: a person wants it, for example a restart. That makes no later hold-down longer.
@@ -65,16 +67,16 @@ class Fitness:
     def note(self, now_ns: int) -> bool:
         """Let hold-downs end; whether there is something new to say."""
         self._until_ns = {group: until_ns for group, until_ns in self._until_ns.items() if until_ns > now_ns}
-        worst = dict.fromkeys(self._until_ns, Hindrance.RECOVERING)
+        worst = dict.fromkeys(self._until_ns, Unavailability.RECOVERING)
         burdens = dict.fromkeys(self._until_ns, 1)
         for (group, hindrance), count in self.there.items():
             if count:
-                worst[group] = max(hindrance, worst.get(group, Hindrance.NONE))
-                more = RULE_BURDEN * count if hindrance is Hindrance.NO_LISTENER else FULL_BURDEN
+                worst[group] = max(hindrance, worst.get(group, Unavailability.NONE))
+                more = RULE_BURDEN * count if hindrance is Unavailability.NO_LISTENER else FULL_BURDEN
                 burdens[group] = min(burdens.get(group, 0) + more, FULL_BURDEN)
         before = self.said, self.burdens
         groups = range(max(worst, default=-1) + 1)
-        self.said = bytes(worst.get(group, Hindrance.NONE) for group in groups)
+        self.said = bytes(worst.get(group, Unavailability.NONE) for group in groups)
         self.burdens = bytes(burdens.get(group, 0) for group in groups)
         return (self.said, self.burdens) != before
 

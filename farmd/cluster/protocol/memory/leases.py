@@ -12,7 +12,7 @@ from collections.abc import Set as AbstractSet
 
 from farmd.cluster.protocol.values.settings import NEVER_NS
 from farmd.model.nodes import BootId, NodeId
-from farmd.model.view import NO_ROLL, Ballot, Roll
+from farmd.model.view import NO_VOTER_SET, Ballot, VoterSet
 
 _KEPT_SENDS = 256
 
@@ -79,9 +79,9 @@ class Promises:
 class Lease:
     """This node's right to serve: a deadline that a majority of voters has promised to respect (rule 3)."""
 
-    def __init__(self, length_ns: int = 0, roll: Roll = NO_ROLL) -> None:
+    def __init__(self, length_ns: int = 0, voter_set: VoterSet = NO_VOTER_SET) -> None:
         self._length_ns = length_ns
-        self._roll = roll
+        self._voter_set = voter_set
         self._sent: dict[int, int] = {}
         self._echoed: dict[NodeId, int] = {}
         self.deadline_ns = 0
@@ -113,9 +113,9 @@ class Lease:
         if from_ns is None or from_ns <= self._echoed.get(voter, NEVER_NS):
             return False
         self._echoed[voter] = from_ns
-        if not self._roll.quorum(self._echoed.keys()):
+        if not self._voter_set.quorum(self._echoed.keys()):
             return False
-        deadline = self._roll.reached(self._echoed) + self._length_ns
+        deadline = self._voter_set.reached(self._echoed) + self._length_ns
         if deadline <= now_ns:
             return False
         moved = deadline > self.deadline_ns or not self.proven
@@ -123,9 +123,9 @@ class Lease:
         self.proven = True
         return moved
 
-    def new_view(self, roll: Roll, length_ns: int) -> None:
+    def new_view(self, voter_set: VoterSet, length_ns: int) -> None:
         """Another view was adopted: the deadline stands, but only echoes under the new view can extend it (rule 5)."""
-        self._roll, self._length_ns = roll, length_ns
+        self._voter_set, self._length_ns = voter_set, length_ns
         self._echoed.clear()
         self.proven = False
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from farmd.cluster.protocol.values.messages import Heard, Heartbeat
 from farmd.cluster.protocol.values.settings import NEVER_NS
 from farmd.model.nodes import BootId, NodeId
-from farmd.model.view import NO_BALLOT, Ballot, Roll
+from farmd.model.view import NO_BALLOT, Ballot, VoterSet
 
 _SEARCH_NS, _DETOUR_NS = 30_000_000_000, 10_000_000_000
 """How long a silent peer gets broadcast frames, and how long they go on after the last reason for them."""
@@ -40,8 +40,8 @@ class Peer:
     """The newest of its heartbeats that we stand by as a voter, and under which view (rule 2)."""
     idle_ns: int = NEVER_NS
     """Since when it has said, under our view, that it holds no lease; NEVER_NS while that is not so."""
-    disk: Roll | None = None
-    """The roll on its disk, as it last told a proposer here."""
+    disk: VoterSet | None = None
+    """The voter set on its disk, as it last told a proposer here."""
     gone_boot: BootId | None = None
     """The incarnation that said goodbye."""
     failed: bool = False
@@ -76,9 +76,9 @@ class Peer:
         """It says that it may propose."""
         return self.last is not None and self.last.proposes
 
-    def refuses(self, roll: Roll) -> bool:
-        """The peer cannot adopt a view with `roll`: `roll` does not cover its disk's roll, and its view is older."""
-        return self.disk is not None and self.ballot < roll.since and not roll.covers(self.disk)
+    def refuses(self, voter_set: VoterSet) -> bool:
+        """The peer cannot adopt a view with `voter_set`: that does not cover its disk's set, and its view is older."""
+        return self.disk is not None and self.ballot < voter_set.since and not voter_set.covers(self.disk)
 
     def accept(self, now_ns: int, heartbeat: Heartbeat) -> bool:
         """Take in a heartbeat; False if it is older than what we have, or comes from an incarnation that has left."""

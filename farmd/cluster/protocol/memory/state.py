@@ -19,7 +19,7 @@ from farmd.cluster.protocol.values.settings import FAR_NS, NEVER_NS, RESTART_MAR
 from farmd.model.buckets import NO_OWNERS, PlaneOf
 from farmd.model.nodes import BootId, NodeId, Role
 from farmd.model.planes import CLOSED, Planes
-from farmd.model.view import NO_BALLOT, NO_CONFIG, Ballot, ConfigId, Roll, View, first_roll
+from farmd.model.view import NO_BALLOT, NO_CONFIG, Ballot, ConfigId, View, VoterSet, first_voter_set
 
 
 class Peers(dict[NodeId, Peer]):
@@ -38,7 +38,7 @@ class ConfigStatus(NamedTuple):
     """The configuration whose tables the filter uses; NO_CONFIG before the first view."""
     voters: frozenset[NodeId]
     """All nodes that may be needed for a majority."""
-    unwritten: Roll | None
+    unwritten: VoterSet | None
     """What should be written to the disk."""
 
 
@@ -50,8 +50,8 @@ class State:
     boot: BootId
     born_ns: int
     plane_of: PlaneOf
-    disk: Roll | None
-    """The roll that a power loss would leave here; None on a node that never wrote one."""
+    disk: VoterSet | None
+    """The voter set that a power loss would leave here; None on a node that never wrote one."""
     me: NodeId = field(init=False)
     peers: Peers = field(init=False)
     configs: dict[ConfigId, Settings] = field(init=False)
@@ -63,11 +63,11 @@ class State:
     tables_ns: int = NEVER_NS
     """Since when the filter uses them; NEVER_NS if it did before this engine came."""
     proven: Ballot | None = None
-    """`since` of the newest roll under which some node got a lease: that roll is in force."""
+    """`since` of the newest set under which some node got a lease: that voter set is in force."""
     waiting: tuple[NodeId, Propose] | None = None
-    """A proposal whose roll is on its way to the disk."""
-    writing: Roll | None = None
-    """The roll that is being written. Only one at a time, so that each roll covers the roll that it replaces."""
+    """A proposal whose voter set is on its way to the disk."""
+    writing: VoterSet | None = None
+    """The voter set that is being written. Only one at a time, so that each covers the one that it replaces."""
     promises: Promises = field(init=False)
     lease: Lease = field(init=False)
     hold_down: HoldDown = field(init=False)
@@ -171,9 +171,9 @@ class State:
         self.promises = Promises()
         self.hold_down = HoldDown(settings.timing)
         self.fitness = Fitness(settings.timing)
-        roll = self.disk or first_roll(settings.everyone)
+        voter_set = self.disk or first_voter_set(settings.everyone)
         self.lease = Lease()
-        self.add_peers(roll.voters)
+        self.add_peers(voter_set.voters)
         if self.disk is not None:
             self.reserved = self.disk.since
         self.top_counter = self.reserved.counter
@@ -185,7 +185,7 @@ class State:
             settings.orders.weights or settings.weights,
             owners,
             settings.config_id,
-            roll,
+            voter_set,
             lease_ns=settings.timing.lease_ns,
         )
         self.keep_time()
@@ -210,7 +210,7 @@ class State:
 
     @property
     def decides_alone(self) -> bool:
-        """The roll on disk makes this node a majority: the other voters were taken out, or a person gave them up."""
+        """The voter set on disk makes this node a majority: the others were taken out, or a person gave them up."""
         return self.disk is not None and self.disk.quorum({self.me})
 
     def beside(self, now_ns: int) -> frozenset[NodeId]:
@@ -240,7 +240,7 @@ class State:
         self.contact_ns = self.settings.contact_ns
         self.heartbeat_ns = timing.heartbeat_ns
         self.promise_ns = self.promises.length_ns = timing.promise_ns
-        self.lease.new_view(self.view.roll, timing.lease_ns)
+        self.lease.new_view(self.view.voter_set, timing.lease_ns)
 
     def alive(self, now_ns: int, node: NodeId) -> bool:
         """`node` hears us and we hear it."""
@@ -257,7 +257,10 @@ class State:
         if not self._can_plan(now_ns):
             return False
         alive = {node for node in (self.me, *self.peers) if self.alive(now_ns, node)}
-        return any(self.me in roll.voters and roll.quorum(alive) for roll in (self.roll, self.present_roll))
+        return any(
+            self.me in voter_set.voters and voter_set.quorum(alive)
+            for voter_set in (self.voter_set, self.present_voter_set)
+        )
 
     def alone_blocks(self, now_ns: int) -> bool:
         """This node serves alone, and can change no view by a majority until its peer is back."""
@@ -294,40 +297,40 @@ class State:
         return bool(before.members - self.view.members) or any(peer.failed for peer in self.peers.values())
 
     @property
-    def roll(self) -> Roll:
-        """The roll needed for a change. The disk's roll is ahead of the view's if a proposal failed after we wrote."""
-        roll = self.disk or self.view.roll
-        return roll.founded() if roll.since == NO_BALLOT == self.proven else roll
+    def voter_set(self) -> VoterSet:
+        """The voter set needed for a change. The disk's is ahead of the view's if a proposal failed after we wrote."""
+        voter_set = self.disk or self.view.voter_set
+        return voter_set.founded() if voter_set.since == NO_BALLOT == self.proven else voter_set
 
     @property
-    def present_roll(self) -> Roll:
-        """The roll needed for a change that must not wait for disks: that of the adopted view."""
+    def present_voter_set(self) -> VoterSet:
+        """The voter set needed for a change that must not wait for disks: that of the adopted view."""
         if self.decides_alone:
-            return self.roll
-        return self.view.roll if self.view.roll.since > NO_BALLOT < self.view.ballot else self.roll
+            return self.voter_set
+        return self.view.voter_set if self.view.voter_set.since > NO_BALLOT < self.view.ballot else self.voter_set
 
-    def quickest_roll(self, now_ns: int) -> Roll:
-        """`present_roll`, unless too few voters can agree to it. A voter that restarted knows only its disk's roll."""
-        present = self.present_roll
+    def quickest_voter_set(self, now_ns: int) -> VoterSet:
+        """`present_voter_set`, unless too few voters can agree to it. A voter that restarted knows only its disk's."""
+        present = self.present_voter_set
         able = {node for node in present.voters if self.alive(now_ns, node) and not self.peers[node].refuses(present)}
-        return present if present.quorum(able) else self.roll
+        return present if present.quorum(able) else self.voter_set
 
-    def has_roll(self, roll: Roll) -> bool:
-        """Whether a view with `roll` can be adopted without a write: it is the disk's roll or the adopted view's."""
+    def has_voter_set(self, voter_set: VoterSet) -> bool:
+        """Whether a view with `voter_set` can be adopted without a write: it is the disk's or the adopted view's."""
         if self.disk is None:  # A node that has served alone has a view, but nothing on its disk.
             return False
-        return roll == self.disk or (self.view.ballot > NO_BALLOT and roll == self.view.roll)
+        return voter_set == self.disk or (self.view.ballot > NO_BALLOT and voter_set == self.view.voter_set)
 
-    def agrees(self, roll: Roll, *, started: bool) -> bool:
-        """Whether a view with `roll` may be adopted. An empty disk takes only a started view or a farm's first view."""
-        founds = roll.since == NO_BALLOT
+    def agrees(self, voter_set: VoterSet, *, started: bool) -> bool:
+        """Whether a view with `voter_set` may be adopted. An empty disk takes only a started view or a farm's first."""
+        founds = voter_set.since == NO_BALLOT
         if self.disk is None:
             return started or founds
-        return self.has_roll(roll) or (roll.covers(self.disk) and not founds)
+        return self.has_voter_set(voter_set) or (voter_set.covers(self.disk) and not founds)
 
     def prove(self) -> None:
-        """A node has a lease under our view, so a majority of each list has adopted its roll."""
-        self.proven = self.view.roll.since
+        """A node has a lease under our view, so a majority of each list has adopted its voter set."""
+        self.proven = self.view.voter_set.since
 
     def learn(self, settings: Settings) -> None:
         """Note a configuration that this node could use, and listen to the nodes that it names."""
@@ -382,7 +385,7 @@ class State:
         nodes = self.configs[self.newest].nodes
         alive = (node for node in (self.me, *self.peers) if self.alive(now_ns, node))
         alike = {node for node in alive if self._offered(node)[:1] == (self.newest,)}
-        return not nodes & self.view.members and bool(nodes & alike) and self.roll.quorum(alike)
+        return not nodes & self.view.members and bool(nodes & alike) and self.voter_set.quorum(alike)
 
     def _can_plan(self, now_ns: int) -> bool:
         """We have the configuration in force or a ready successor. Otherwise a live peer that has it should lead."""
@@ -393,17 +396,17 @@ class State:
             return True
         return not any(self.alive(now_ns, node) and self.has(node, config_id) for node in self.peers)
 
-    def remember(self, roll: Roll) -> None:
-        """Have `roll` written, unless another is being written."""
+    def remember(self, voter_set: VoterSet) -> None:
+        """Have `voter_set` written, unless another is being written."""
         if self.writing is None:
-            self.add_peers(roll.voters)
-            self.writing = roll
-            self.out.append(Remember(roll))
+            self.add_peers(voter_set.voters)
+            self.writing = voter_set
+            self.out.append(Remember(voter_set))
 
     def config_status(self) -> ConfigStatus:
         """For the shell."""
         tables = NO_CONFIG if self.tables is None else self.tables.config_id
-        return ConfigStatus(self.configs.keys(), tables, self.roll.voters, self.writing)
+        return ConfigStatus(self.configs.keys(), tables, self.voter_set.voters, self.writing)
 
     def know(self, ballot: Ballot) -> None:
         """Remember the highest ballot counter seen anywhere, so that the next one is above it."""

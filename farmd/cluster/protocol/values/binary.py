@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Numbers, nodes, ballots and rolls as bytes, big-endian, and the reader that takes them off a message."""
+"""Numbers, nodes, ballots and voter sets as bytes, big-endian, and the reader that takes them off a message."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from collections.abc import Callable, Iterable
 from typing import TypeVar
 
 from farmd.model.nodes import MAX_NODES, BootId, NodeId
-from farmd.model.view import Ballot, Roll
+from farmd.model.view import Ballot, VoterSet
 
 BYTE = struct.Struct(">B")
 NUMBER = struct.Struct(">Q")
 BALLOT = struct.Struct(">IBQ")
 _MAX_LISTS = 70
-"""A farm's first roll has a list for each of up to 64 nodes."""
+"""A farm's first voter set has a list for each of up to 64 nodes."""
 
 T = TypeVar("T")
 
@@ -75,13 +75,13 @@ class Reader:
         """64 bits."""
         return self.take(NUMBER)[0]
 
-    def roll(self) -> Roll:
-        """The inverse of `pack_roll`."""
+    def voter_set(self) -> VoterSet:
+        """The inverse of `pack_voter_set`."""
         since, settled = self.ballot(), self.ballot()
         lists = self.many(_MAX_LISTS, lambda: nodes_of(self.number()))
         if not lists or not all(lists):
-            raise WireError("a roll with an empty list")
-        return Roll(since, lists, settled)
+            raise WireError("a voter set with an empty list")
+        return VoterSet(since, lists, settled)
 
     def end(self) -> None:
         """Nothing may be left."""
@@ -118,20 +118,22 @@ def pack_ballot(ballot: Ballot) -> bytes:
     return BALLOT.pack(ballot.counter, ballot.proposer, ballot.boot)
 
 
-def pack_roll(roll: Roll) -> bytes:
-    """A voters' roll; a set of nodes is a 64-bit mask."""
-    lists = (NUMBER.pack(mask_of(voters)) for voters in roll.lists)
-    return b"".join((pack_ballot(roll.since), pack_ballot(roll.settled), BYTE.pack(len(roll.lists)), *lists))
+def pack_voter_set(voter_set: VoterSet) -> bytes:
+    """A voter set; a set of nodes is a 64-bit mask."""
+    lists = (NUMBER.pack(mask_of(voters)) for voters in voter_set.lists)
+    return b"".join(
+        (pack_ballot(voter_set.since), pack_ballot(voter_set.settled), BYTE.pack(len(voter_set.lists)), *lists)
+    )
 
 
-def roll_text(roll: Roll) -> str:
-    """A voters' roll as one word, for the line and the disk."""
-    return pack_roll(roll).hex()
+def voter_set_text(voter_set: VoterSet) -> str:
+    """A voter set as one word, for the line and the disk."""
+    return pack_voter_set(voter_set).hex()
 
 
-def read_roll(text: str) -> Roll:
-    """The inverse of `roll_text`. Raises ValueError."""
+def read_voter_set(text: str) -> VoterSet:
+    """The inverse of `voter_set_text`. Raises ValueError."""
     reader = Reader(bytes.fromhex(text))
-    roll = reader.roll()
+    voter_set = reader.voter_set()
     reader.end()
-    return roll
+    return voter_set

@@ -9,7 +9,7 @@ from enum import StrEnum
 from farmd.cluster.protocol.values.messages import ClusterMessage
 from farmd.model.nodes import BootId, MemberState, NodeId
 from farmd.model.planes import Planes
-from farmd.model.view import NO_ROLL, Ballot, ConfigId, Roll, View
+from farmd.model.view import NO_VOTER_SET, Ballot, ConfigId, View, VoterSet
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,9 +58,9 @@ class WriteTables:
 
 @dataclass(frozen=True, slots=True)
 class Remember:
-    """Write `roll` to the disk, and call `Node.remembered` when it is durable. Later commands do not wait."""
+    """Write `voter_set` to the disk, and call `Node.remembered` when it is durable. Later commands do not wait."""
 
-    roll: Roll
+    voter_set: VoterSet
 
 
 @dataclass(frozen=True, slots=True)
@@ -192,19 +192,19 @@ class PeerStatus:
     config_ids: tuple[ConfigId, ...]
     """The configurations that the member could use. The first is that of its present farm.toml."""
     hindered: bytes = b""
-    """By group, the `Hindrance` that the member reports; groups beyond the end have none."""
+    """By group, the `Unavailability` that the member reports; groups beyond the end have none."""
 
 
 @dataclass(frozen=True, slots=True)
-class RollStatus:
+class VoterSetStatus:
     """Who votes, and what a change of the voters waits for."""
 
-    roll: Roll = NO_ROLL
+    voter_set: VoterSet = NO_VOTER_SET
     """That of the adopted view; before the first view, that on the disk."""
     differs_since_ns: int | None = None
-    """Since when `roll` is not what the configuration wants; None while it is."""
+    """Since when `voter_set` is not what the configuration wants; None while it is."""
     late: frozenset[NodeId] = frozenset()
-    """Live nodes that were asked to write a roll longer ago than usual, and have not written it."""
+    """Live nodes that were asked to write a voter set longer ago than usual, and have not written it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -223,7 +223,7 @@ class NodeStatus:
     peers: tuple[PeerStatus, ...]
     """By number."""
     founded: bool
-    """This node has a roll on its disk. Until then the farm's first view needs every server."""
-    voters: RollStatus
+    """This node has a voter set on its disk. Until then the farm's first view needs every server."""
+    voters: VoterSetStatus
     is_asking: bool
     """A request that this node got is neither carried out nor given up yet."""

@@ -16,7 +16,7 @@ Hindered = tuple[frozenset[NodeId], ...]
 
 
 @dataclass(frozen=True, slots=True)
-class Wishes:
+class ViewIntent:
     """What the next view should say besides its members."""
 
     drained: frozenset[NodeId]
@@ -34,7 +34,7 @@ class Wishes:
         said = (self.drained, self.weights, self.hindered) == (view.drained, view.weights, view.hindered)
         return not said or self.departures != view.departures or self.is_asked
 
-    def among(self, nodes: frozenset[NodeId]) -> Wishes:
+    def among(self, nodes: frozenset[NodeId]) -> ViewIntent:
         """These wishes with only the drains and departures of `nodes`."""
         departures = Departures(self.departures.waiting & nodes, self.departures.drained & nodes)
         return replace(self, drained=self.drained & nodes, departures=departures)

@@ -30,14 +30,14 @@ from farmd.cluster.protocol.values.binary import (
     node_of,
     nodes_of,
     pack_ballot,
-    pack_roll,
+    pack_voter_set,
 )
 from farmd.cluster.protocol.values.requests import Depart, Drain, Leave, Ready, Request, RequestId, SetWeight
 from farmd.model.buckets import BUCKETS, NOBODY
-from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import MAX_NODES, MAX_WEIGHT, BootId, NodeId
 from farmd.model.rules import MAX_GROUPS
-from farmd.model.view import Ballot, ConfigId, Departures, Roll, View
+from farmd.model.unavailability import Unavailability
+from farmd.model.view import Ballot, ConfigId, Departures, View, VoterSet
 
 # ---- messages ------------------------------------------------------------------------------------
 
@@ -88,7 +88,7 @@ class Heartbeat:
     config_ids: tuple[ConfigId, ...] = ()
     """The configurations that the sender could use. The first is that of its present farm.toml (`State.offers`)."""
     hindered: bytes = b""
-    """By group, why it cannot serve new clients there (`Hindrance`); groups beyond the end are fine."""
+    """By group, why it cannot serve new clients there (`Unavailability`); groups beyond the end are fine."""
     burdens: bytes = b""
     """By group, how much of it the node cannot serve (`fitness.py`)."""
     line: BootId = _UNKNOWN
@@ -97,7 +97,7 @@ class Heartbeat:
     deaf: bool = False
     """It hears others, but not on its service network: what is sent to it there may go elsewhere."""
     writing: bool = False
-    """It waits for its disk to take a roll. Only `status` reads this: it tells people whose disk holds a change up."""
+    """It waits for its disk to take a voter set. Only `status` reads this, to say whose disk holds a change up."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,8 +105,8 @@ class PreVote:
     """May I propose under `ballot`? A voter that agrees will adopt nothing lower from then on."""
 
     ballot: Ballot
-    roll: Roll
-    """The view's roll. A voter with a later one on its disk refuses."""
+    voter_set: VoterSet
+    """The view's voter set. A voter with a later one on its disk refuses."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,7 +122,7 @@ class PreVoteReply:
     adopted: Ballot
     highest: Ballot
     remaining: tuple[tuple[NodeId, int], ...]
-    roll: Roll | None = None
+    voter_set: VoterSet | None = None
     """What the voter's disk says."""
 
 
@@ -243,7 +243,7 @@ def _read_abilities(packed: bytes) -> dict[str, Any]:
     reader = Reader(packed)
     config_ids = tuple(map(ConfigId, reader.many(2, reader.number)))
     hindered = reader.block(reader.take(BYTE)[0])
-    if len(hindered) > MAX_GROUPS or max(hindered, default=0) > max(Hindrance):
+    if len(hindered) > MAX_GROUPS or max(hindered, default=0) > max(Unavailability):
         raise WireError(f"a heartbeat that is hindered by {hindered.hex()}")
     burdens = reader.block(reader.take(BYTE)[0])
     line = BootId(reader.number())
@@ -267,7 +267,7 @@ def _read_heartbeat(reader: Reader) -> Heartbeat:
 def _prevote_reply(message: PreVoteReply) -> bytes:
     remaining = (_REMAINING.pack(node, microseconds) for node, microseconds in message.remaining)
     ballots = (pack_ballot(ballot) for ballot in (message.ballot, message.adopted, message.highest))
-    disk = b"\0" if message.roll is None else b"\1" + pack_roll(message.roll)
+    disk = b"\0" if message.voter_set is None else b"\1" + pack_voter_set(message.voter_set)
     return b"".join((BYTE.pack(message.granted), *ballots, BYTE.pack(len(message.remaining)), *remaining, disk))
 
 
@@ -276,7 +276,7 @@ def _read_prevote_reply(reader: Reader) -> PreVoteReply:
     ballot, adopted, highest = reader.ballot(), reader.ballot(), reader.ballot()
     remaining = reader.many(MAX_NODES, lambda: reader.take(_REMAINING))
     pairs = tuple((node_of(node), microseconds) for node, microseconds in remaining)
-    return PreVoteReply(ballot, granted, adopted, highest, pairs, reader.roll() if reader.flag() else None)
+    return PreVoteReply(ballot, granted, adopted, highest, pairs, reader.voter_set() if reader.flag() else None)
 
 
 def _propose(message: Propose) -> bytes:
@@ -288,7 +288,9 @@ def _propose(message: Propose) -> bytes:
     idle = view.hindered or (frozenset(),) * len(view.weights)
     each = zip(view.weights, view.owners, idle, strict=True)
     groups = b"".join(weights + owners + NUMBER.pack(mask_of(nodes)) for weights, owners, nodes in each)
-    rules = b"".join(map(NUMBER.pack, (view.config_id, mask_of(view.lacking), view.lease_ns))) + pack_roll(view.roll)
+    rules = b"".join(map(NUMBER.pack, (view.config_id, mask_of(view.lacking), view.lease_ns))) + pack_voter_set(
+        view.voter_set
+    )
     return b"".join((pack_ballot(view.ballot), head, *answered, rules, zlib.compress(groups)))
 
 
@@ -300,13 +302,18 @@ def _read_propose(reader: Reader) -> Propose:
     requests = [_request_id(reader) for _ in range(count)]
     is_drained = {one.node: one.number for one in requests if one.boot == _UNKNOWN}
     departures = Departures(frozenset(is_drained), frozenset(filter(is_drained.get, is_drained)))
-    config_id, lacking, lease_ns, roll = ConfigId(reader.number()), reader.number(), reader.number(), reader.roll()
+    config_id, lacking, lease_ns, voter_set = (
+        ConfigId(reader.number()),
+        reader.number(),
+        reader.number(),
+        reader.voter_set(),
+    )
     groups = packing.inflate(reader.rest(), MAX_NODES + BUCKETS + NUMBER.size)
     weights = tuple(group[:MAX_NODES] for group in groups)
     owners = tuple(group[MAX_NODES : -NUMBER.size] for group in groups)
     hindered = tuple(nodes_of(*NUMBER.unpack(group[-NUMBER.size :])) for group in groups)
     view = View(
-        ballot, nodes_of(members), nodes_of(drained), weights, owners, config_id, roll, nodes_of(lacking), lease_ns
+        ballot, nodes_of(members), nodes_of(drained), weights, owners, config_id, voter_set, nodes_of(lacking), lease_ns
     )
     view = replace(view, hindered=hindered if any(hindered) else (), departures=departures)
     if any(set(group) - view.members - {NOBODY} for group in owners):
@@ -357,8 +364,8 @@ def encode(message: ClusterMessage) -> bytes:
     match message:
         case Heartbeat():
             return b"\x01" + _heartbeat(message)
-        case PreVote(ballot, roll):
-            return b"\x02" + pack_ballot(ballot) + pack_roll(roll)
+        case PreVote(ballot, voter_set):
+            return b"\x02" + pack_ballot(ballot) + pack_voter_set(voter_set)
         case PreVoteReply():
             return b"\x03" + _prevote_reply(message)
         case Fetch():
@@ -381,7 +388,7 @@ def encode(message: ClusterMessage) -> bytes:
 
 _READERS: dict[int, Callable[[Reader], ClusterMessage]] = {
     1: _read_heartbeat,
-    2: lambda reader: PreVote(reader.ballot(), reader.roll()),
+    2: lambda reader: PreVote(reader.ballot(), reader.voter_set()),
     3: _read_prevote_reply,
     4: lambda reader: Fetch(),
     5: _read_propose,

@@ -25,9 +25,9 @@ from farmd.mirror.protocol.events import ChangedToOperator, RegisterRead
 from farmd.mirror.protocol.generation import BLANK
 from farmd.mirror.protocol.state import MirrorPhase, PeerSync
 
-_LOOK_S = 2.0
+_POLL_S = 2.0
 _READ_S = 10.0
-"""Seconds between two readings of the register, while it holds this node's generation. Else `_LOOK_S` applies."""
+"""Seconds between two readings of the register, while it holds this node's generation. Else `_POLL_S` applies."""
 _WRONG_FILE = "this node runs with its old settings, and would not start again"
 _NOT_REPORTED = ("arbiter", "freeze_s", "rate_bytes_s", "slowdown")
 """`arbiter` is reported separately. No failover depends on the others."""
@@ -51,10 +51,10 @@ class AddressWatch:
         """Look for new addresses until cancelled."""
         while True:
             with contextlib.suppress(OSError, FarmError):
-                await self._look()
-            await asyncio.sleep(_LOOK_S)
+                await self._poll()
+            await asyncio.sleep(_POLL_S)
 
-    async def _look(self) -> None:
+    async def _poll(self) -> None:
         agent = self._agent
         try:
             new = await asyncio.to_thread(load, self._folder)
@@ -64,7 +64,7 @@ class AddressWatch:
             with contextlib.suppress(OSError, FarmError):
                 await self._follow_addresses(new)
             agent.failover.file_trouble = self._not_in_force(new)
-        agent.failover.tell_peer()
+        agent.failover.notify_peer()
         generation = agent.core.record.generation
         if agent.config.arbiter == "operator" and agent.failover.former_arbiters.left_at(generation):
             agent.post(ChangedToOperator(generation))

@@ -47,7 +47,7 @@ from farmd.mirror.protocol.acks import AckMode
 from farmd.mirror.protocol.arbiter import Register
 from farmd.mirror.protocol.events import PeerUnwritable
 from farmd.mirror.protocol.generation import BLANK
-from farmd.mirror.protocol.orders import Accept
+from farmd.mirror.protocol.requests import Accept
 from farmd.mirror.protocol.state import MirrorPhase
 
 _REGISTER = "register"
@@ -58,7 +58,7 @@ _READ_S = 5.0
 """A reading that takes longer counts as failed, as on a shared disk that hangs."""
 _CONNECT_S = 5.0
 """Seconds for which the first promotion of an empty copy waits for the peer to connect."""
-_LOOK_S = 0.005
+_POLL_S = 0.005
 _STRONGEST_FIRST = list(AckMode)
 _OPERATOR = "operator"
 _PAIRED = (MirrorPhase.PRIMARY, MirrorPhase.SECONDARY)
@@ -136,9 +136,9 @@ class FailoverCheck:
     def _note(self, arbiter: Arbiter, fault: str) -> None:
         if arbiter is self._agent.arbiter and fault != self._fault:
             self._fault = fault
-            self.tell_peer()
+            self.notify_peer()
 
-    def tell_peer(self, **more: int) -> None:
+    def notify_peer(self, **more: int) -> None:
         """Send the message `register`: this node's settings and faults. `more` may have `asks` or `answers`."""
         agent, config = self._agent, self._agent.config
         if not (agent.hanging_disk or agent.receiver_hang):  # On a hanging disk the check would block.
@@ -164,7 +164,7 @@ class FailoverCheck:
         agent = self._agent
         self._has_files = agent.core.record.is_blank and await asyncio.to_thread(has_files, agent.config, agent.folder)
         await self.read()
-        self.tell_peer(answers=question)
+        self.notify_peer(answers=question)
 
     async def _ask(self) -> bool:
         """Have the peer read the register now. Returns False if no answer comes.
@@ -174,11 +174,11 @@ class FailoverCheck:
         if not self._said("ack"):  # Earlier releases send no "ack".
             return True
         question = self._questions = self._questions + 1
-        self.tell_peer(asks=question)
+        self.notify_peer(asks=question)
         with suppress(TimeoutError):
             async with asyncio.timeout(_READ_S + self._agent.config.peer_timeout_s):
                 while self._answered < question and self.peer_arbiter:  # noqa: ASYNC110 - the peer may be lost, too
-                    await asyncio.sleep(_LOOK_S)
+                    await asyncio.sleep(_POLL_S)
         return self._answered >= question
 
     # ---- warnings and refusals ----
@@ -266,7 +266,7 @@ class FailoverCheck:
         with suppress(TimeoutError):  # The peer may have started a moment ago.
             async with asyncio.timeout(_CONNECT_S):
                 while not self.peer_arbiter:  # noqa: ASYNC110 - no event tells of the peer's first message
-                    await asyncio.sleep(_LOOK_S)
+                    await asyncio.sleep(_POLL_S)
         if not (await self._ask() and self.peer_arbiter):
             found, step = "does not answer. It may have files", "Start the mirror there, and try again"
         elif self._said("has_files"):

@@ -138,7 +138,7 @@ class ChildProcess:
                 if is_stopped and for_s >= STOPPED_S:
                     _log.warning("a signal has stopped %s (process %d); the agent continues it", _NAME, self.pid)
                     os.kill(self.pid, signal.SIGCONT)
-                if self.deadlock_s is not None and not self.is_frozen and watch.look() > self.deadlock_s:
+                if self.deadlock_s is not None and not self.is_frozen and watch.poll() > self.deadlock_s:
                     _log.error("%s (process %d) is deadlocked; the agent kills it", _NAME, self.pid)
                     os.kill(self.pid, signal.SIGKILL)
 
@@ -150,7 +150,7 @@ class ChildProcess:
         self.on_event({"type": "gone"})
 
 
-class LongOrders:
+class LongCommands:
     """Lets the agent wait for the end of a checkpoint or a resync.
 
     The data path answers these two orders at once. It sends an event when the work has ended.

@@ -42,7 +42,7 @@ class DeadlockWatch:
         The key is the thread's id and its count of context switches. That count changes when the thread sleeps again.
         """
 
-    def look(self) -> int:
+    def poll(self) -> int:
         """Call this once a second. Returns the seconds of the longest sleep on a lock that still lasts.
 
         Only sleeps of the main thread and the FUSE threads count, and only seconds in which no thread worked.

@@ -37,7 +37,7 @@ _NO_INODES = 100
 """With fewer free inodes a disk counts as full. For a disk with few inodes the limit is 1 % of them.
 
 Btrfs has no limit, and reports 0 of 0."""
-_LOOK_S = 1.0
+_POLL_S = 1.0
 
 
 def open_receiver_folder(folder: Path) -> int:
@@ -188,7 +188,7 @@ async def watch_room(
                 post(DiskSpace(is_full))
             if not is_full and image is not None and image.is_read_only():
                 post(LocalFailure("the file system in its image became read-only, as after a full disk"))
-        await asyncio.sleep(_LOOK_S)
+        await asyncio.sleep(_POLL_S)
 
 
 def is_image_full(config: MirrorConfig, image: Image | None) -> bool:

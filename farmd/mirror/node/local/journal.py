@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The journal (the activity log's file) of a node that has nothing mounted, and the node's flag files.
 
-From the mount until its own end, the data path's process writes the journal (`farmd.mirror.activitylog.log_keeper`).
+From the mount until its own end, the data path's process writes the journal (`farmd.mirror.activitylog.log_manager`).
 That includes a resigning primary's last checkpoint, which follows the unmount.
 At other times the agent itself reads and replaces it, as the core commands.
 """

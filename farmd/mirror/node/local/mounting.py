@@ -21,7 +21,7 @@ from farmd.base.files.handles import scoped
 from farmd.base.net.rpc_format import Message
 from farmd.findings.catalogue.replica import RESYNC_ENDED
 from farmd.mirror.activitylog.inode_paths import hides_unreadable, names_of
-from farmd.mirror.activitylog.log_keeper import LogKeeper
+from farmd.mirror.activitylog.log_manager import LogManager
 from farmd.mirror.connection.keys import Keys
 from farmd.mirror.connection.tls import secured
 from farmd.mirror.datapath.filesystem import (
@@ -43,7 +43,7 @@ class Mounting:
 
     def __init__(self, send: Callable[[Message], None]) -> None:
         self._send = send
-        self._mounted: LogKeeper | None = None
+        self._mounted: LogManager | None = None
         self._sending = Background("a resync", send)
         self._attaching = threading.Lock()
         """A resync holds this lock while it attaches its stream.
@@ -67,8 +67,8 @@ class Mounting:
             "freeze": self._freeze,
             "thaw": lambda _, __: self._fs.thaw(),
             "checkpoint": self._checkpoint,
-            "may-forget": lambda order, _: self._keeper.may_forget(order["number"]),
-            "stats": lambda _, __: {"stats": asdict(self._fs.stats()) | self._keeper.counts()},
+            "may-forget": lambda order, _: self._log_manager.may_forget(order["number"]),
+            "stats": lambda _, __: {"stats": asdict(self._fs.stats()) | self._log_manager.counts()},
             "resync": self._begin_resync,
             "end-resync": self._end_resync,
             "pace": self._pace,
@@ -77,14 +77,14 @@ class Mounting:
         }
 
     @property
-    def _keeper(self) -> LogKeeper:
+    def _log_manager(self) -> LogManager:
         if self._mounted is None:
             raise ValueError("nothing is mounted")
         return self._mounted
 
     @property
     def _fs(self) -> MirrorFileSystem:
-        return self._keeper.fs
+        return self._log_manager.fs
 
     def stop(self) -> None:
         """Unmount by force."""
@@ -113,13 +113,13 @@ class Mounting:
         fs = MirrorFileSystem(settings)
         fs.limit_stall(order.get("stall_ms", 0))
         try:
-            self._mounted = LogKeeper(
+            self._mounted = LogManager(
                 fs,
                 Path(log["path"]),
                 bytes.fromhex(log["mirror"]),
                 tell=self._tell,
                 failed=lambda why: self._send({"type": "log-failed", "text": why}),
-                synced=self._tell_synced,
+                synced=self._emit_synced,
                 has_unsynced_data=bool(log.get("logs_unsynced")),
             )
         except BaseException:
@@ -130,7 +130,7 @@ class Mounting:
     def _tell(self, event: DataEvent) -> None:
         self._send({"type": event.kind.value, "code": event.code, "text": event.text})
 
-    def _tell_synced(self, number: int) -> None:
+    def _emit_synced(self, number: int) -> None:
         self._send({"type": "disks-synced", "number": number})
 
     def _attach(self, order: Message, fds: list[int]) -> None:
@@ -160,11 +160,11 @@ class Mounting:
         self._fs.freeze()
 
     def _checkpoint(self, _: Message, __: list[int]) -> None:
-        threading.Thread(target=self._run_checkpoint, args=(self._keeper,), daemon=True).start()
+        threading.Thread(target=self._run_checkpoint, args=(self._log_manager,), daemon=True).start()
 
     def _change_log(self, order: Message, _: list[int]) -> Message:
         """Do what the order asks for: see the methods of `ActivityLog`. Answer whether the log says "everything"."""
-        with self._keeper.changing() as log:
+        with self._log_manager.changing() as log:
             if order.get("everything"):
                 log.mark_everything()
             if order.get("received_is_synced"):
@@ -213,7 +213,7 @@ class Mounting:
         for path in paths:
             self._fs.look_up(path)
 
-    def _run_checkpoint(self, keeper: LogKeeper) -> None:
+    def _run_checkpoint(self, keeper: LogManager) -> None:
         try:
             keeper.checkpoint()
             self._send({"type": "checkpoint"})
@@ -242,13 +242,13 @@ class Mounting:
     def _send_log(self, order: Message, link: FrameSocket, stream: int) -> LogResyncResult:
         """Send the peer what the log names, and attach the stream. Raises OSError, ValueError, FarmError."""
         self._raise_if_ended()
-        if hides_unreadable(self._root, *self._keeper.named()):  # A full comparison names the bad files.
+        if hides_unreadable(self._root, *self._log_manager.named()):  # A full comparison names the bad files.
             raise MustCompareAll(
                 "this node's copy", "a changed file or folder cannot be read", "farmd will compare everything"
             )
         tls = _tls(order, stream)
         rate, freeze_s = lambda: self._rate_bytes_s, order["freeze_s"]
-        resync = LogResync(self._keeper, self._root, link, rate, freeze_s, self._excluded)
+        resync = LogResync(self._log_manager, self._root, link, rate, freeze_s, self._excluded)
         self._find_names()
 
         def attach() -> None:
@@ -268,7 +268,7 @@ class Mounting:
         if self._link is not None:
             self._link.abort()
         self._sending.wait()
-        self._keeper.close()
+        self._log_manager.close()
         os.close(self._root)
         self._fs.close()
         self._mounted = None

@@ -69,7 +69,7 @@ class CopySnapshot:
         """The generation of the snapshot for which a resync waits. `make` clears it when it lets the resync begin."""
         self._is_given_up = False
         """The copy was given up, so its snapshot may still be in the making."""
-        self._next_look_s = 0.0
+        self._next_poll_s = 0.0
         self._is_damaged = False
         self.lost = ""
         """Why this resync's snapshot failed, is damaged or was given up.
@@ -138,10 +138,10 @@ class CopySnapshot:
         self._awaited = None
         return True
 
-    async def look(self) -> None:
+    async def poll(self) -> None:
         """For the status: call `check`, unless other work on the snapshot runs or the last check is too recent."""
         is_idle = self._work is None or self._work.done()
-        if is_idle and time.monotonic() >= self._next_look_s:
+        if is_idle and time.monotonic() >= self._next_poll_s:
             await self.check()
 
     async def check(self) -> None:
@@ -216,7 +216,7 @@ class CopySnapshot:
             damage = "" if is_same else "was changed by somebody"
         except OSError as error:
             damage = f"cannot be read ({error.strerror})"
-        self._next_look_s = began + (1 + _CHECK_PAUSE_FACTOR) * (time.monotonic() - began)
+        self._next_poll_s = began + (1 + _CHECK_PAUSE_FACTOR) * (time.monotonic() - began)
         if self._path.exists():  # else it was removed on purpose meanwhile
             # What is left of a damaged snapshot stays until the resync ends: people may want to rescue files from it.
             self._is_damaged = bool(damage)

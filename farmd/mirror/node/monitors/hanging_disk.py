@@ -29,7 +29,7 @@ class DiskWaits:
         self._waited_s: dict[tuple[str, str, str], int] = {}
         """Seconds waited, by thread name, id and count of context switches. So a thread that wakes up starts at 0."""
 
-    def look(self, threads: list[dict[str, str]]) -> None:
+    def poll(self, threads: list[dict[str, str]]) -> None:
         """Call this once a second."""
         waiting = (each for each in threads if each["State"].startswith("D"))
         waits = ((each["Name"], each["Pid"], each["voluntary_ctxt_switches"]) for each in waiting)
@@ -48,7 +48,7 @@ async def watch_for_hanging_disk(agent: Agent) -> None:
         limit_s = min(HANG_PEER_TIMEOUTS * agent.config.peer_timeout_s, agent.config.handover_s / 2)
         if primary.has_unreaped_data_path:
             continue
-        waits.look(threads_of(primary.data_path_pid) if primary.data_path_pid else [])
+        waits.poll(threads_of(primary.data_path_pid) if primary.data_path_pid else [])
         stuck, was_hanging = waits.stuck(limit_s), bool(agent.hanging_disk)
         primary.is_stuck, agent.hanging_disk = bool(stuck), _cause(agent, stuck, limit_s) if stuck else ""
         if stuck or was_hanging:
@@ -66,7 +66,7 @@ async def watch_for_hanging_receiver(agent: Agent) -> None:
     while True:
         await asyncio.sleep(1)
         child = agent.secondary.last_child
-        waits.look(threads_of(child.pid) if child and not child.is_reaped else [])
+        waits.poll(threads_of(child.pid) if child and not child.is_reaped else [])
         stuck = waits.stuck(limit_s)
         agent.receiver_hang = _cause(agent, stuck, limit_s) if stuck else ""
 

@@ -16,10 +16,10 @@ from contextlib import suppress
 from pathlib import Path
 
 from farmd.base.net.rpc_format import Message
-from farmd.base.service_manager import tell_systemd
+from farmd.base.service_manager import notify_systemd
 from farmd.mirror.protocol.commands import MirrorEventType
 
-_LOOK_S = 0.2
+_POLL_S = 0.2
 _ANSWER_S = 20.0
 _STOP_S = 60
 """Equals `TimeoutStopSec` of the agent's unit. While the agent waits, it keeps renewing this time limit."""
@@ -39,14 +39,14 @@ async def wait_for_other_services(serves: Callable[[], bool]) -> None:
     # Without systemd there is nothing to wait for. If it does not answer, resigning now is better than being killed.
     with suppress(OSError, subprocess.SubprocessError):
         while serves() and "shutdown.target" in (jobs := await asyncio.to_thread(_jobs)):
-            tell_systemd(f"EXTEND_TIMEOUT_USEC={_STOP_S * 1_000_000}")
+            notify_systemd(f"EXTEND_TIMEOUT_USEC={_STOP_S * 1_000_000}")
             running = {unit for unit, runs in jobs.items() if runs and not unit.startswith("farm-mirror@")}
             if not running and jobs == before:  # A listing may fall between the end of a job and the start of the next.
                 return
             if running - told:
                 _log.info("the server shuts down: this mirror waits for %s to stop", ", ".join(sorted(running - told)))
             before, told = jobs, told | running
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_S)
 
 
 def server_stays_up() -> bool:

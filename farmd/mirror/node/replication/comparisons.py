@@ -25,7 +25,7 @@ from farmd.mirror.node.replication.resync import (
 )
 from farmd.mirror.protocol import commands as do
 from farmd.mirror.protocol import events as on
-from farmd.mirror.protocol.orders import Order, ResyncOrder, VerifyOrder
+from farmd.mirror.protocol.requests import Request, ResyncRequest, VerifyRequest
 from farmd.mirror.resync.checksum import Difference, DifferenceKind, PassMode, Reads
 from farmd.mirror.resync.frames import WRITE_LESS
 from farmd.mirror.resync.recheck import is_unchanged_since, paths_to_recheck
@@ -56,7 +56,7 @@ class Comparisons:
         primary: PrimarySide,
         post: Callable[[on.MirrorInput], None],
         tasks: Tasks,
-        order: Callable[[Order, float], Awaitable[None]],
+        order: Callable[[Request, float], Awaitable[None]],
         epoch: Callable[[], int],
     ) -> None:
         """`tasks` end with the connection to the peer. `order` gives the core an order."""
@@ -85,7 +85,7 @@ class Comparisons:
             return job
         self._ordered = job
         try:
-            await self._order(VerifyOrder(repair), timeout_s)
+            await self._order(VerifyRequest(repair), timeout_s)
         except FarmError:
             self.job, self._ordered = before, None
             raise
@@ -131,7 +131,7 @@ class Comparisons:
             if self._repair_is_open:
                 # The repair was interrupted. No log names the files that are half repaired, so everything must be
                 # compared.
-                self._post(on.Ordered(ResyncOrder(by_person=False)))
+                self._post(on.Requested(ResyncRequest(by_person=False)))
         result = self._outcome(counters, found) | {"repaired": order.repair}
         not_compared = counters["errors"] + counters["files_changing"]
         differences = 0 if order.repair else result["differences"]

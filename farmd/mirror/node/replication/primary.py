@@ -24,7 +24,7 @@ from farmd.mirror.datapath import covers, directories
 from farmd.mirror.datapath.image import Image
 from farmd.mirror.datapath.kernel_mounts import bind, is_ours
 from farmd.mirror.datapath.mount_places import fuse_point
-from farmd.mirror.node.local.child import ChildProcess, LongOrders
+from farmd.mirror.node.local.child import ChildProcess, LongCommands
 from farmd.mirror.node.local.files import AgentFiles
 from farmd.mirror.node.local.journal import NodeJournal
 from farmd.mirror.protocol.acks import AckGate
@@ -42,7 +42,7 @@ from farmd.mirror.protocol.events import (
 
 _ENDED_HERE = "detached"
 """The data path gives this reason when this node itself has ended the *stream*, which brings changes to the peer."""
-_LOOK_S = 1.0
+_POLL_S = 1.0
 IDLE_WAIT_S = 10.0
 """Seconds that a resigning primary waits for programs to close their files. Then they get errors."""
 FORCED_IDLE_WAIT_S = 1.0
@@ -76,7 +76,7 @@ class PrimarySide:
         """The path of a directory does not lead to this node's copy."""
         self._gate = AckGate.CLOSED
         self._stall_s = config.stall_s
-        self._long_orders = LongOrders()
+        self._long_commands = LongCommands()
         self.is_stuck = False
         """The data path waits for a hanging disk: see `hanging_disk`."""
         self._abandoned: ChildProcess | None = None
@@ -201,7 +201,7 @@ class PrimarySide:
     async def watch(self, publish: Callable[[PublishEvent], None]) -> None:
         """Every second, check the covers and a primary's directory, and mount again what was unmounted."""
         while True:
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_S)
             try:
                 with contextlib.suppress(Refused):  # the status shows the reason (`peer.barred`)
                     await self.keep_covered()
@@ -273,7 +273,7 @@ class PrimarySide:
         if self._child is None:
             return
         try:
-            ended = self._long_orders.begin("checkpoint")
+            ended = self._long_commands.begin("checkpoint")
             await self._child.do("checkpoint")
             await ended  # Needs no timeout: the data path drops a slow peer, and `hanging_disk` watches the local disk.
             self._post(CheckpointEnded(session))
@@ -346,7 +346,7 @@ class PrimarySide:
         """Send the peer what the activity log names, then attach the stream. Raises MustCompareAll, FarmError."""
         child = self._data_path()
         pace = {"rate_bytes_s": rate_bytes_s, "freeze_s": self._config.freeze_s}
-        ended = self._long_orders.begin("resync")
+        ended = self._long_commands.begin("resync")
         try:
             await child.do("resync", link.fileno(), stream.fileno(), stream_id=token, epoch=epoch, **pace, **self._tls)
             return await ended
@@ -393,7 +393,7 @@ class PrimarySide:
     async def _end(self) -> None:
         child, self._child = self._child, None
         self._mounted = False
-        self._long_orders.end({"type": "resync-failed", "text": "the directory was unmounted"})
+        self._long_commands.end({"type": "resync-failed", "text": "the directory was unmounted"})
         if child is not None and self.is_stuck:
             child.abandon()
             self._abandoned = child
@@ -410,7 +410,7 @@ class PrimarySide:
             case "lost" if event.get("text") != _ENDED_HERE:
                 self._peer.on_stream_end(event["code"], event.get("text") or "the stream ended")
             case "checkpoint" | "checkpoint-failed" | "resync-ended" | "resync-failed":
-                self._long_orders.end(event)
+                self._long_commands.end(event)
             case "disks-synced":
                 self._post(DisksSynced(self._peer.session, event["number"]))
             case "disk-failed":

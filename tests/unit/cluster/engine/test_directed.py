@@ -32,7 +32,7 @@ from farmd.model.routes import following, holders
 from farmd.model.view import ConfigId, View
 from tests.unit import farms
 from tests.unit.cluster.engine.test_process import Filter
-from tests.unit.cluster.protocol.playbook import ALL, BOOTS, N0, N1, N2, ROLL, Playbook, ballot, view
+from tests.unit.cluster.protocol.playbook import ALL, BOOTS, N0, N1, N2, VOTER_SET_FILE, Playbook, ballot, view
 
 MAC1, MAC2 = bytes((2, 0, 0, 0, 0, 1)), bytes((2, 0, 0, 0, 0, 2))
 
@@ -43,7 +43,7 @@ class DirectedPlaybook(Playbook):
     def __init__(self, me: NodeId = N2) -> None:
         super().__init__(me)
         settings = replace(self.node._state.settings, directed=True)
-        self.node = Node(settings, BOOTS[me], self.now_ns, roll=ROLL)
+        self.node = Node(settings, BOOTS[me], self.now_ns, voter_set=VOTER_SET_FILE)
 
     def routes(self) -> list[WriteRoutes]:
         return [one for one in self.did if isinstance(one, WriteRoutes)]
@@ -232,7 +232,7 @@ def test_the_engine_hears_of_interfaces_by_name_although_farm_toml_has_none() ->
     configs: Any = SimpleNamespace(current=SimpleNamespace(config=unnamed))
     found = replace(unnamed, interfaces=("eth7",))
     keeper = EngineSupervisor(configs, found, lambda _: None, lambda *_: None, PlainProcesses())
-    asyncio.run(keeper._tell_places(cast(Line, SimpleNamespace(ask=ask))))
+    asyncio.run(keeper._send_places(cast(Line, SimpleNamespace(ask=ask))))
     assert asked[0]["interfaces"] == ("eth7",)
 
 

@@ -11,7 +11,7 @@ import json
 from dataclasses import replace
 
 from farmd.cluster.engine.report import EngineReport, PeerReport, decode_report, encode_report
-from farmd.cluster.protocol.values.binary import read_roll, roll_text
+from farmd.cluster.protocol.values.binary import read_voter_set, voter_set_text
 from farmd.cluster.protocol.values.messages import (
     Ask,
     ClusterMessage,
@@ -32,15 +32,15 @@ from farmd.cluster.protocol.values.requests import Drain, RequestId
 from farmd.findings.catalogue.engine import NO_REAL_TIME
 from farmd.findings.catalogue.network import ENGINE_WARNING
 from farmd.model.buckets import BUCKETS
-from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import MAX_NODES, BootId, MemberState, NodeId
 from farmd.model.planes import Planes
-from farmd.model.view import NO_BALLOT, Ballot, ConfigId, Roll, View
+from farmd.model.unavailability import Unavailability
+from farmd.model.view import NO_BALLOT, Ballot, ConfigId, View, VoterSet
 
 ONE, TWO = NodeId(1), NodeId(2)
 BALLOT = Ballot(7, ONE, BootId(11))
-ROLL = Roll(BALLOT, (frozenset({ONE, TWO}),))
-NO_ROLL = Roll(NO_BALLOT, (frozenset(),))
+VOTER_SET_FILE = VoterSet(BALLOT, (frozenset({ONE, TWO}),))
+NO_VOTER_SET = VoterSet(NO_BALLOT, (frozenset(),))
 VIEW = View(
     BALLOT,
     frozenset({ONE, TWO}),
@@ -48,17 +48,17 @@ VIEW = View(
     (bytes([100]) * MAX_NODES,),
     (bytes([ONE]) * BUCKETS,),
     ConfigId(5),
-    ROLL,
+    VOTER_SET_FILE,
     lease_ns=500,
 )
 FLAGS = (True, False, True, True, False, False, False, False, True)
 HEARTBEAT = Heartbeat(
-    BootId(11), 3, BALLOT, *FLAGS, 40, 2, (Heard(TWO, 9, 8, True),), (ConfigId(5),), bytes([Hindrance.NOT_WELL])
+    BootId(11), 3, BALLOT, *FLAGS, 40, 2, (Heard(TWO, 9, 8, True),), (ConfigId(5),), bytes([Unavailability.NOT_WELL])
 )
 MESSAGES: tuple[ClusterMessage, ...] = (
     HEARTBEAT,
-    PreVote(BALLOT, ROLL),
-    PreVoteReply(BALLOT, True, BALLOT, BALLOT, ((TWO, 99),), ROLL),
+    PreVote(BALLOT, VOTER_SET_FILE),
+    PreVoteReply(BALLOT, True, BALLOT, BALLOT, ((TWO, 99),), VOTER_SET_FILE),
     Fetch(),
     Propose(VIEW, True, (RequestId(TWO, BootId(12), 4),)),
     Promise(BALLOT, True, (5,)),
@@ -86,9 +86,9 @@ WRITTEN = (
     "0902000000000000000c00000004000100ff00000000",
     "0b020000000001",
 )
-PEER = PeerReport(TWO, MemberState.UP, 1, 2, 3, 4, (ConfigId(5),), (Hindrance.NOT_WELL,))
+PEER = PeerReport(TWO, MemberState.UP, 1, 2, 3, 4, (ConfigId(5),), (Unavailability.NOT_WELL,))
 REPORT = EngineReport(
-    *(9, 10, BootId(11), "a", "serving", True, replace(VIEW, roll=NO_ROLL, lease_ns=0), True, 12, 13),
+    *(9, 10, BootId(11), "a", "serving", True, replace(VIEW, voter_set=NO_VOTER_SET, lease_ns=0), True, 12, 13),
     *((Planes(own=5),), (PEER,), (ENGINE_WARNING(cause="slow", remedy=""),), {"forged": 1}, {0: 14}),
 )
 REPORTED = """
@@ -134,5 +134,5 @@ def test_a_warning_keeps_its_code_and_one_of_the_next_release_its_words() -> Non
 def test_a_voters_roll_on_the_disk_is_read() -> None:
     written = "0000000701000000000000000b00000000000000000000000000010000000000000006"
 
-    assert read_roll(written) == ROLL
-    assert roll_text(ROLL) == written
+    assert read_voter_set(written) == VOTER_SET_FILE
+    assert voter_set_text(VOTER_SET_FILE) == written

@@ -21,8 +21,8 @@ from farmd.cluster.engine.unattended import Unattended
 from farmd.cluster.protocol.values.commands import NodeStatus
 from farmd.daemon.policy.status import LocalFacts, farm_status
 from farmd.daemon.runtime.configs import ConfigUndo, LocalConfigs
-from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import MemberState
+from farmd.model.unavailability import Unavailability
 from farmd.model.view import ConfigId, View, weights_table
 from farmd.revisions import folder
 from tests.unit import farms
@@ -67,7 +67,7 @@ def test_the_engine_steps_aside_from_when_it_is_late_until_a_farmd_offers_the_un
 
         def is_unfit_after(what: str, **arguments: int) -> bool:
             watch.hear(what, arguments)
-            watch._look_again()
+            watch._poll_again()
             return watch.is_unfit
 
         assert not is_unfit_after("offer"), "an ordinary change waits for every node"
@@ -141,7 +141,10 @@ def test_a_server_that_cannot_write_the_undo_says_why(
 
 @pytest.mark.parametrize(
     ("hindered", "step"),
-    [((), "See `farmctl status` on node3: make room"), ((Hindrance.UNATTENDED,), "`systemctl start farmd` on node3")],
+    [
+        ((), "See `farmctl status` on node3: make room"),
+        ((Unavailability.UNATTENDED,), "`systemctl start farmd` on node3"),
+    ],
 )
 def test_the_other_nodes_say_where_the_undo_is_stuck_and_what_helps(hindered: Any, step: str) -> None:
     report = farms.report(VIEW)

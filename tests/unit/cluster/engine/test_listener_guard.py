@@ -19,8 +19,8 @@ from farmd.cluster.protocol.values.commands import Event, GuardClients
 from farmd.daemon.network.listeners import ListenerMemory
 from farmd.filter.guard import KernelGuard
 from farmd.host.net.listeners import Listener
-from farmd.model.hindrance import Hindrance
 from farmd.model.rules import Affinity, Protocol, Rule
+from farmd.model.unavailability import Unavailability
 from tests.unit import farms
 
 ONE = Rule(1, "one", farms.VIP4, Protocol.TCP, 80, Affinity.CLIENT_IP, 0)
@@ -69,7 +69,7 @@ def test_a_range_is_gone_when_none_of_its_ports_is_served(filter_: FakeGuard, mo
     there = [Listener(Protocol.TCP, farms.VIP4, 8042)]
     monkeypatch.setattr(listener_guard, "is_served", lambda *service: any(one.takes(*service) for one in there))
     monkeypatch.setattr(listener_guard, "_RANGE_AGAIN_S", 0.05)
-    said: list[tuple[int, Hindrance, int]] = []
+    said: list[tuple[int, Unavailability, int]] = []
     events: list[Event] = []
 
     async def work() -> None:
@@ -85,11 +85,11 @@ def test_a_range_is_gone_when_none_of_its_ports_is_served(filter_: FakeGuard, mo
         await asyncio.sleep(0.1)
         assert 2 in filter_.watched[1]  # it may raise an alarm again
         await filter_.alarm(2)
-        assert said == [(1, Hindrance.NO_LISTENER, 1)]
+        assert said == [(1, Unavailability.NO_LISTENER, 1)]
         assert filter_.watched == ({1, 2}, {1}, {1, 2})
         there.append(Listener(Protocol.TCP, farms.VIP4, 8001))
         await asyncio.sleep(0.2)
-        assert said[1:] == [(1, Hindrance.NO_LISTENER, 0)]
+        assert said[1:] == [(1, Unavailability.NO_LISTENER, 0)]
         guard.stop()
 
     asyncio.run(work())
@@ -100,7 +100,7 @@ def test_at_night_farmd_tells_of_a_dead_service(filter_: FakeGuard, monkeypatch:
     """No client comes who would have the filter look."""
     there = [Listener(Protocol.TCP, farms.VIP4, ONE.port)]
     monkeypatch.setattr(listener_guard, "is_served", lambda *service: any(one.takes(*service) for one in there))
-    said: list[tuple[int, Hindrance, int]] = []
+    said: list[tuple[int, Unavailability, int]] = []
 
     async def work() -> None:
         guard = ListenerGuard(filter_, lambda *what: said.append(what), lambda _: None)
@@ -110,7 +110,7 @@ def test_at_night_farmd_tells_of_a_dead_service(filter_: FakeGuard, monkeypatch:
         assert said == []  # It is back already.
         there.clear()
         guard.examine([1, 7])
-        assert said == [(0, Hindrance.NO_LISTENER, 1)]
+        assert said == [(0, Unavailability.NO_LISTENER, 1)]
         guard.stop()
 
     asyncio.run(work())
@@ -146,7 +146,7 @@ def test_who_is_refused_and_who_waits(filter_: FakeGuard, monkeypatch: pytest.Mo
 
 def test_who_is_served_by_nat_now_is_not_missed_any_more(filter_: FakeGuard, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(listener_guard, "is_served", lambda *_: False)
-    said: list[tuple[int, Hindrance, int]] = []
+    said: list[tuple[int, Unavailability, int]] = []
 
     async def work() -> None:
         guard = ListenerGuard(filter_, lambda *what: said.append(what), lambda _: None)
@@ -154,10 +154,10 @@ def test_who_is_served_by_nat_now_is_not_missed_any_more(filter_: FakeGuard, mon
         guard.start()
         await filter_.alarm(1)
         await asyncio.sleep(0.15)
-        assert said == [(0, Hindrance.NO_LISTENER, 1)]
+        assert said == [(0, Unavailability.NO_LISTENER, 1)]
         filter_.listened.clear()  # farmd has connected to it, though nobody listens
         await asyncio.sleep(0.15)
-        assert said[1:] == [(0, Hindrance.NO_LISTENER, 0)]
+        assert said[1:] == [(0, Unavailability.NO_LISTENER, 0)]
         guard.stop()
 
     asyncio.run(work())
@@ -166,7 +166,7 @@ def test_who_is_served_by_nat_now_is_not_missed_any_more(filter_: FakeGuard, mon
 def test_who_is_missing_stays_so_under_another_number(filter_: FakeGuard, monkeypatch: pytest.MonkeyPatch) -> None:
     """Another module has come first, and one that was missing is gone."""
     monkeypatch.setattr(listener_guard, "is_served", lambda *_: False)
-    said: list[tuple[int, Hindrance, int]] = []
+    said: list[tuple[int, Unavailability, int]] = []
     new = replace(ONE, name="new", port=81), replace(ONE, index=2, group=1), replace(UDP, group=2)
 
     async def work() -> None:
@@ -179,11 +179,15 @@ def test_who_is_missing_stays_so_under_another_number(filter_: FakeGuard, monkey
         assert guard.listened(new) == {2}
         guard.set_rules(new, 3)
         assert guard.missing == {2: since_ns}
-        assert said == [(0, Hindrance.NO_LISTENER, 0), (1, Hindrance.NO_LISTENER, 1), (2, Hindrance.NO_LISTENER, 0)]
+        assert said == [
+            (0, Unavailability.NO_LISTENER, 0),
+            (1, Unavailability.NO_LISTENER, 1),
+            (2, Unavailability.NO_LISTENER, 0),
+        ]
         assert filter_.watched[1] == {1, 3}
         said.clear()
         guard.set_rules((replace(ONE, group=2),), 3)
-        assert (1, Hindrance.NO_LISTENER, 0) in said, "a group that has no rules any more"
+        assert (1, Unavailability.NO_LISTENER, 0) in said, "a group that has no rules any more"
         guard.stop()
 
     asyncio.run(work())

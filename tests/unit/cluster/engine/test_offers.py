@@ -19,7 +19,7 @@ from farmd.cluster.protocol.memory.state import ConfigStatus
 from farmd.config.farm.keyring import KeyRing
 from farmd.daemon.changes.host_rules import taken_port
 from farmd.model.nodes import NodeId
-from farmd.model.view import NO_BALLOT, Roll
+from farmd.model.view import NO_BALLOT, VoterSet
 from tests.unit import farms
 
 
@@ -44,8 +44,8 @@ def test_the_core_asks_for_a_new_port_only_after_its_trial(
 ) -> None:
     old, new = old_and_new(tmp_path)
     configs, voters = {old.id: old.engine_config}, old.config.voters
-    roll = Roll(NO_BALLOT, (voters,))
-    core = Mock(config_status=ConfigStatus(configs.keys(), old.id, voters, None), view=Mock(roll=roll))
+    voter_set = VoterSet(NO_BALLOT, (voters,))
+    core = Mock(config_status=ConfigStatus(configs.keys(), old.id, voters, None), view=Mock(voter_set=voter_set))
     offers = Offers(core, configs, Mock(), Mock(), Mock(), Mock())
     with patch.object(asyncio, "get_running_loop") as loop:
         offers.offer(0, [new.engine_config, old.engine_config], is_undo=case == "undo")

@@ -27,7 +27,7 @@ from farmd.filter.planes import KernelPlanes
 from farmd.model.buckets import ALL_BUCKETS
 from farmd.model.nodes import BootId, NodeId, Role
 from farmd.model.planes import CLOSED, Planes
-from farmd.model.view import Ballot, Roll
+from farmd.model.view import Ballot, VoterSet
 from tests.unit import farms
 
 pytestmark = pytest.mark.timeout(60)
@@ -64,13 +64,13 @@ def alone(folder: Path) -> FarmConfig:
     return replace(farm, me=me, members=(me,), voters=frozenset({me.id}), port=port, interfaces=())
 
 
-def before(config: FarmConfig) -> Roll:
+def before(config: FarmConfig) -> VoterSet:
     """That of a farm that has been before: there is no daemon here that would write the first list of voters."""
-    return Roll(Ballot(1, config.me.id, BootId(1)), (config.voters,))
+    return VoterSet(Ballot(1, config.me.id, BootId(1)), (config.voters,))
 
 
 def engine_of(config: FarmConfig, filter_: Filter, transport: Transport) -> Engine:
-    return Engine(config, KeyRing.new(), FilterControls(filter_), transport, EngineStart(roll=before(config)))
+    return Engine(config, KeyRing.new(), FilterControls(filter_), transport, EngineStart(voter_set=before(config)))
 
 
 @asynccontextmanager

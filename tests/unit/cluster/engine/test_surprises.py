@@ -25,7 +25,7 @@ from farmd.cluster.engine.net.transport import Transport
 from farmd.cluster.engine.net.wire import HEADER, MAX_DATAGRAM, Channel, Dropped
 from farmd.cluster.engine.report import decode_report
 from farmd.cluster.protocol.core import Node
-from farmd.cluster.protocol.values.binary import roll_text
+from farmd.cluster.protocol.values.binary import voter_set_text
 from farmd.cluster.protocol.values.messages import Fetch
 from farmd.config.farm import reader
 from farmd.config.farm.keyring import KeyRing
@@ -43,7 +43,7 @@ pytestmark = pytest.mark.timeout(60)
 def engine(config: Path, error_output: int) -> Iterator[subprocess.Popen[bytes]]:
     command = [sys.executable, "-m", "farmd.cluster.engine.process", "--config", str(config)]
     farm = reader.load(config)
-    ConfigStore(farm.state_dir).write_roll(roll_text(before(farm)))
+    ConfigStore(farm.state_dir).write_voter_set(voter_set_text(before(farm)))
     process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stderr=error_output)
     try:
         yield process

@@ -31,10 +31,10 @@ from farmd.daemon.policy.traffic import traffic_findings
 from farmd.filter import waiting
 from farmd.findings.catalogue.traffic import FILTER_LOST
 from farmd.host.net.routes import KernelWay
-from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import MemberState, NodeId
 from farmd.model.rules import MAX_VIPS
-from farmd.model.view import Roll
+from farmd.model.unavailability import Unavailability
+from farmd.model.view import VoterSet
 from tests.unit import farms
 from tests.unit.cluster.engine.test_process import Filter, alone, before, engine_of, until
 
@@ -54,7 +54,7 @@ def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
 def gives_away(engine: Engine) -> bool:
     """It says so of every group."""
     (me,) = engine._node.status(boot_ns()).peers
-    return set(me.hindered) == {Hindrance.UNATTENDED}
+    return set(me.hindered) == {Unavailability.UNATTENDED}
 
 
 def test_it_serves_on_if_nobody_else_can(tmp_path: Path) -> None:
@@ -91,11 +91,11 @@ def test_it_leaves_only_if_the_others_are_a_majority(
         SimpleNamespace(
             node=NodeId(node),
             state=MemberState.FAILED if node in silent else MemberState.UP,
-            hindered=bytes([Hindrance.UNATTENDED] * (node in orphans)),
+            hindered=bytes([Unavailability.UNATTENDED] * (node in orphans)),
         )
         for node in range(3)
     ]
-    view = replace(farms.view(), roll=Roll(farms.view().ballot, (frozenset(farms.NODES),)))
+    view = replace(farms.view(), voter_set=VoterSet(farms.view().ballot, (frozenset(farms.NODES),)))
     assert unattended.is_spared(cast(NodeStatus, SimpleNamespace(peers=peers, view=view))) is leaves
 
 
@@ -180,7 +180,7 @@ def test_only_the_heir_takes_clients_if_the_filter_was_lost(
     async def scene() -> None:
         config, ring, filter_ = alone(tmp_path), KeyRing.new(), Filter()
         controls = FilterControls(filter_, is_displaced=lambda: waiting.is_displaced(tmp_path))
-        start = EngineStart(roll=before(config))
+        start = EngineStart(voter_set=before(config))
         engine = Engine(config, ring, controls, Transport(config), start)
         task = asyncio.create_task(engine.run())
         assert await until(filter_.accepts_everything)
@@ -226,7 +226,7 @@ def test_it_stays_where_a_database_runs(tmp_path: Path, has_database: bool, monk
 def test_it_waits_for_no_daemon_once_a_vip_has_vanished(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, had: object, is_urgent: bool
 ) -> None:
-    for name, seconds in (("HANG_S", 1000.0), ("GRACE_S", 1000.0), ("_LOOK_S", 0.05)):
+    for name, seconds in (("HANG_S", 1000.0), ("GRACE_S", 1000.0), ("_POLL_S", 0.05)):
         monkeypatch.setattr(unattended, name, seconds)
     there = {farms.VIP4, farms.VIP6, had}
     monkeypatch.setattr(unattended, "way", lambda vip: KernelWay.LOCAL if vip in there else KernelWay.NEIGHBOUR)
@@ -253,7 +253,7 @@ def test_it_waits_for_no_daemon_once_a_vip_has_vanished(
 def test_it_is_unfit_while_a_daemon_talks_and_does_not_put_a_vip_back(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, case: str
 ) -> None:
-    for name, seconds in (("DEPUTY_S", 1000.0), ("_LOOK_S", 0.02)):
+    for name, seconds in (("DEPUTY_S", 1000.0), ("_POLL_S", 0.02)):
         monkeypatch.setattr(unattended, name, seconds)
     vip = ip_address("192.0.2.1") if case == "is retired" else farms.VIP4
     there = set() if case == "never came" else {vip}
@@ -306,7 +306,7 @@ def test_it_asks_for_many_vips_by_turns_and_misses_none(monkeypatch: pytest.Monk
         def lacks_after(looks: int) -> bool:
             for _ in range(looks):
                 way.reset_mock()
-                watch._look_again()
+                watch._poll_again()
                 assert way.call_count <= 64
             return watch.lacks_vip
 
@@ -331,12 +331,12 @@ def test_new_clients_go_elsewhere_if_the_mac_address_changes_while_no_daemon_run
         watch = unattended.Unattended(server, MagicMock(), NodeId(0), {}, Mock(), Mock(), tell)
         watch.expected = Whereabouts((), ("eth0",), None)
         macs["eth0"] = b"second"
-        watch._look_again()
+        watch._poll_again()
         server.is_called = False
         watch._deputize()
         tell.assert_not_called()
         macs["eth0"] = b"third!"
-        watch._look_again()
+        watch._poll_again()
         assert "eth0 has a different MAC address" in tell.call_args.args[0].text
 
     asyncio.run(scene())
@@ -347,7 +347,7 @@ def test_a_daemon_that_was_stopped_makes_no_later_wait_longer(*, hangs: bool) ->
     node, hinder = Mock(), Mock()
     node.status.return_value.planes = [Mock()]
     unattended.Unattended(Mock(is_called=hangs), node, NodeId(0), {}, hinder, Mock(), Mock())._say(True)
-    hinder.assert_called_once_with(0, Hindrance.UNATTENDED, True, is_ordered=not hangs)
+    hinder.assert_called_once_with(0, Unavailability.UNATTENDED, True, is_ordered=not hangs)
 
 
 def test_a_signal_makes_the_deputy_write_nothing() -> None:

@@ -20,7 +20,7 @@ from farmd.cluster.protocol.values.settings import Settings
 from farmd.config.farm.values import Profile, Timing
 from farmd.model.buckets import NO_OWNERS
 from farmd.model.nodes import BootId, NodeId, Role
-from farmd.model.view import NO_BALLOT, Ballot, ConfigId, Roll, View, successor, weights_table
+from farmd.model.view import NO_BALLOT, Ballot, ConfigId, View, VoterSet, successor, weights_table
 
 MS = 1_000_000
 N0, N1, N2 = NodeId(0), NodeId(1), NodeId(2)
@@ -29,10 +29,10 @@ BOOTS = {N0: BootId(100), N1: BootId(101), N2: BootId(102)}
 TIMING = Timing(100 * MS, 500 * MS, hold_down_ns=400 * MS)
 RESTART_MS = 561
 WEIGHTS = (weights_table({N0: 100, N1: 100, N2: 100}),)
-ROLL = Roll(Ballot(0, N0, BootId(1)), (ALL,))
+VOTER_SET_FILE = VoterSet(Ballot(0, N0, BootId(1)), (ALL,))
 """On everybody's disk: this farm has been before."""
 FILE = ConfigId(7)
-EMPTY = View(NO_BALLOT, frozenset(), frozenset(), WEIGHTS, (NO_OWNERS,), FILE, ROLL, lease_ns=TIMING.lease_ns)
+EMPTY = View(NO_BALLOT, frozenset(), frozenset(), WEIGHTS, (NO_OWNERS,), FILE, VOTER_SET_FILE, lease_ns=TIMING.lease_ns)
 
 M = TypeVar("M")
 
@@ -66,7 +66,7 @@ class Playbook:
     def __init__(self, me: NodeId = N2, profile: Profile = Profile.EXCLUSIVE) -> None:
         self.me = me
         self.now_ns = 1_000_000 * MS
-        self.node = Node(settings(me, profile), BOOTS[me], self.now_ns, roll=ROLL)
+        self.node = Node(settings(me, profile), BOOTS[me], self.now_ns, voter_set=VOTER_SET_FILE)
         self.seqs = dict.fromkeys(ALL, 0)
         self.did: list[Command] = []
 

@@ -35,8 +35,8 @@ from tests.unit.cluster.protocol.playbook import (
     N1,
     N2,
     RESTART_MS,
-    ROLL,
     TIMING,
+    VOTER_SET_FILE,
     WEIGHTS,
     Playbook,
     ballot,
@@ -304,10 +304,10 @@ class TestRestart:
 
     def test_a_voter_is_silent_for_the_promise_and_a_little_more(self) -> None:
         play = Playbook().wait(RESTART_MS - 2).hear(N0)
-        assert play.receive(N0, PreVote(B1, ROLL)).did == []
+        assert play.receive(N0, PreVote(B1, VOTER_SET_FILE)).did == []
         assert not play.receive(N0, Propose(view(1), False, ())).sent(Promise).voting
         play.wait(3)
-        assert play.receive(N0, PreVote(B2, ROLL)).sent(PreVoteReply).granted
+        assert play.receive(N0, PreVote(B2, VOTER_SET_FILE)).sent(PreVoteReply).granted
 
 
 class TestProposing:
@@ -390,20 +390,20 @@ class TestVoting:
 
     def test_after_agreeing_to_a_ballot_it_refuses_lower_ones(self) -> None:
         play = Playbook().serving()
-        assert play.receive(N1, PreVote(ballot(5, N1), ROLL)).sent(PreVoteReply).granted
-        assert not play.receive(N0, PreVote(ballot(4), ROLL)).sent(PreVoteReply).granted
+        assert play.receive(N1, PreVote(ballot(5, N1), VOTER_SET_FILE)).sent(PreVoteReply).granted
+        assert not play.receive(N0, PreVote(ballot(4), VOTER_SET_FILE)).sent(PreVoteReply).granted
         assert not play.receive(N0, Propose(view(4), False, ())).sent(PreVoteReply).granted
-        assert play.receive(N0, PreVote(ballot(6), ROLL)).sent(PreVoteReply).granted
+        assert play.receive(N0, PreVote(ballot(6), VOTER_SET_FILE)).sent(PreVoteReply).granted
 
     def test_a_started_view_is_adopted_all_the_same(self) -> None:
         play = Playbook().serving()
-        play.receive(N1, PreVote(ballot(5, N1), ROLL))
+        play.receive(N1, PreVote(ballot(5, N1), VOTER_SET_FILE))
         play.receive(N0, Propose(view(4), True, ()))
         assert play.node.status(play.now_ns).view.ballot == ballot(4)
 
     def test_it_says_how_long_it_stands_by_whom(self) -> None:
         play = Playbook().serving().sleep(100)
-        remaining = dict(play.receive(N0, PreVote(B2, ROLL)).sent(PreVoteReply).remaining)
+        remaining = dict(play.receive(N0, PreVote(B2, VOTER_SET_FILE)).sent(PreVoteReply).remaining)
         assert set(remaining) == {N0, N1}
         assert all(409_000 <= left <= 411_000 for left in remaining.values())
 
@@ -487,5 +487,5 @@ def test_a_drain_that_was_only_for_leaving_ends_with_it() -> None:
     waiting = frozenset({N1})
     for for_leaving, drained in ((waiting, frozenset[NodeId]()), (frozenset[NodeId](), waiting)):
         before = replace(view(1), drained=waiting, departures=Departures(waiting, for_leaving))
-        wishes = fold(before, (), [Ask(RequestId(N1, BOOTS[N1], 1), Leave())])
-        assert (wishes.leaving, wishes.drained) == (waiting, drained)
+        options = fold(before, (), [Ask(RequestId(N1, BOOTS[N1], 1), Leave())])
+        assert (options.leaving, options.drained) == (waiting, drained)

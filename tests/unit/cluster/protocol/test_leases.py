@@ -12,7 +12,7 @@ from farmd.cluster.protocol.memory.peers import Peer
 from farmd.cluster.protocol.values.settings import NEVER_NS
 from farmd.config.farm.values import TIMINGS, Timing
 from farmd.model.nodes import BootId, NodeId
-from farmd.model.view import Ballot, Roll
+from farmd.model.view import Ballot, VoterSet
 
 N0, N1, N2 = NodeId(0), NodeId(1), NodeId(2)
 OLD, NEW = Ballot(1, N0, BootId(1)), Ballot(2, N0, BootId(1))
@@ -34,8 +34,8 @@ def test_a_promise_outlasts_the_lease_on_any_two_clocks(name: str, holder: float
     assert promise_over >= lease_over
 
 
-ONE = Roll(OLD, (frozenset({N0}),))
-TWO = Roll(OLD, (frozenset({N0, N1, N2}),))
+ONE = VoterSet(OLD, (frozenset({N0}),))
+TWO = VoterSet(OLD, (frozenset({N0, N1, N2}),))
 
 
 def test_a_promise_blocks_a_newer_view_until_it_is_over() -> None:

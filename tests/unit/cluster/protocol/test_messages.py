@@ -28,28 +28,28 @@ from farmd.cluster.protocol.values.messages import (
 )
 from farmd.cluster.protocol.values.requests import Depart, Drain, Leave, Ready, RequestId, SetWeight
 from farmd.model.buckets import ALL_BUCKETS, BUCKETS, NOBODY
-from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import MAX_NODES, BootId, NodeId
 from farmd.model.rules import MAX_GROUPS, MAX_SHARED_GROUPS
-from farmd.model.view import Ballot, ConfigId, Departures, Roll, View
+from farmd.model.unavailability import Unavailability
+from farmd.model.view import Ballot, ConfigId, Departures, View, VoterSet
 
 u32 = st.integers(0, 2**32 - 1)
 nodes = st.integers(0, MAX_NODES - 1).map(NodeId)
 boots = st.integers(0, 2**64 - 1).map(BootId)
 ballots = st.builds(Ballot, u32, nodes, boots)
 voters = st.frozensets(nodes, min_size=1, max_size=7)
-rolls = st.builds(Roll, ballots, st.lists(voters, min_size=1, max_size=3).map(tuple), ballots)
+voter_sets = st.builds(VoterSet, ballots, st.lists(voters, min_size=1, max_size=3).map(tuple), ballots)
 flags = st.booleans()
 files = st.integers(0, 2**64 - 1).map(ConfigId)
 heard = st.lists(st.builds(Heard, nodes, u32, u32, flags), max_size=63).map(tuple)
 heartbeats = st.builds(
     Heartbeat, boots, u32, ballots, flags, flags, flags, flags, flags, flags, flags, flags, flags, u32, u32, heard,
     st.lists(files, max_size=2).map(tuple),
-    st.lists(st.sampled_from(Hindrance), max_size=MAX_GROUPS).map(bytes),
+    st.lists(st.sampled_from(Unavailability), max_size=MAX_GROUPS).map(bytes),
     st.binary(max_size=MAX_GROUPS),
 )  # fmt: skip
 remaining = st.lists(st.tuples(nodes, u32), max_size=64).map(tuple)
-replies = st.builds(PreVoteReply, ballots, flags, ballots, ballots, remaining, st.none() | rolls)
+replies = st.builds(PreVoteReply, ballots, flags, ballots, ballots, remaining, st.none() | voter_sets)
 planes = st.lists(st.integers(0, ALL_BUCKETS), min_size=1, max_size=MAX_GROUPS).map(tuple)
 request_ids = st.builds(RequestId, nodes, boots.filter(bool), u32)
 groups = st.none() | st.integers(0, MAX_GROUPS - 1)
@@ -61,7 +61,7 @@ requests = (
     | st.just(Leave())
 )
 
-ROLL = Roll(Ballot(1, NodeId(0), BootId(1)), (frozenset({NodeId(0)}),))
+VOTER_SET_FILE = VoterSet(Ballot(1, NodeId(0), BootId(1)), (frozenset({NodeId(0)}),))
 
 
 @st.composite
@@ -77,15 +77,14 @@ def views(draw: st.DrawFn) -> View:
     waiting = draw(st.frozensets(nodes))
     departures = Departures(waiting, waiting - draw(some))
     return View(
-        draw(ballots), members, draw(some), weights, owners, draw(files), draw(rolls), draw(some), draw(u32), hindered,
-        departures,
-    )  # fmt: skip
+        draw(ballots), members, draw(some), weights, owners, draw(files), draw(voter_sets), draw(some), draw(u32),
+        hindered, departures, )  # fmt: skip
 
 
 proposals = st.builds(Propose, views(), flags, st.lists(request_ids, max_size=64).map(tuple))
 messages: st.SearchStrategy[ClusterMessage] = (
     heartbeats
-    | st.builds(PreVote, ballots, rolls)
+    | st.builds(PreVote, ballots, voter_sets)
     | replies
     | st.just(Fetch())
     | proposals
@@ -140,7 +139,9 @@ def test_the_largest_view_fits_into_one_datagram() -> None:
     single = [bytes([rng.choice(members)]) * BUCKETS for _ in range(MAX_GROUPS - MAX_SHARED_GROUPS)]
     owners = (*shared, *single)
     weights = tuple(rng.randbytes(64) if len(set(one)) > 1 else bytes(64) for one in owners)
-    view = View(Ballot(1, NodeId(0), BootId(1)), frozenset(members), frozenset(), weights, owners, roll=ROLL)
+    view = View(
+        Ballot(1, NodeId(0), BootId(1)), frozenset(members), frozenset(), weights, owners, voter_set=VOTER_SET_FILE
+    )
     assert len(encode(Propose(view, True, ()))) < 60_000
 
 
@@ -153,7 +154,7 @@ def test_a_bomb_is_not_unpacked() -> None:
 
 def test_a_view_whose_buckets_belong_to_strangers_is_refused() -> None:
     members, owners = frozenset({NodeId(1)}), (bytes([2]) * 4096,)
-    view = View(Ballot(1, NodeId(0), BootId(1)), members, frozenset(), (bytes(64),), owners, roll=ROLL)
+    view = View(Ballot(1, NodeId(0), BootId(1)), members, frozenset(), (bytes(64),), owners, voter_set=VOTER_SET_FILE)
     with pytest.raises(WireError, match="not members"):
         decode(encode(Propose(view, False, ())))
 

@@ -22,7 +22,7 @@ import pytest
 from farmd import __version__
 from farmd.base.errors import BadRequest, ConfigError, FarmError, KernelError, PeerError, Refused, TimedOut
 from farmd.cluster.engine.config_store import ConfigStore
-from farmd.cluster.protocol.values.binary import roll_text
+from farmd.cluster.protocol.values.binary import voter_set_text
 from farmd.config.farm import reader
 from farmd.config.farm.config_id import config_id
 from farmd.config.farm.keyring import KeyRing
@@ -42,7 +42,7 @@ from farmd.mirror.protocol.generation import Generation
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
 from farmd.model.nodes import BootId, NodeId
 from farmd.model.rules import Address
-from farmd.model.view import Ballot, ConfigId, Roll
+from farmd.model.view import Ballot, ConfigId, VoterSet
 from farmd.operations import progress
 from farmd.operations.change import _undoing, wait_in_force
 from farmd.registers.files import FolderStore
@@ -872,12 +872,12 @@ def test_a_server_is_not_removed_while_it_is_the_only_voter_in_force(cluster: Cl
     files = cluster.files("node0")
     without = replace(files, farm_toml=files.farm_toml.replace(members(3), members(2)))
     store = ConfigStore(cluster.keepers["node0"].farm_toml.with_name("state"))
-    roll = Roll(Ballot(7, NodeId(2), BootId(1)), (frozenset({NodeId(2)}),))
-    store.write_roll(roll_text(roll))
+    voter_set = VoterSet(Ballot(7, NodeId(2), BootId(1)), (frozenset({NodeId(2)}),))
+    store.write_voter_set(voter_set_text(voter_set))
     with pytest.raises(Refused, match="has not ended, so the farm still needs node2"):
         asyncio.run(cluster.change("node0", without, "ops", "a test"))
 
-    store.write_roll(roll_text(replace(roll, lists=(frozenset(map(NodeId, range(3))),))))
+    store.write_voter_set(voter_set_text(replace(voter_set, lists=(frozenset(map(NodeId, range(3))),))))
     assert asyncio.run(cluster.change("node0", without, "ops", "a test"))[0].number == 1
 
 

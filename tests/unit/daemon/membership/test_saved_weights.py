@@ -67,8 +67,8 @@ class ObedientEngine(EngineClient):
     def elsewhere(self, **order: Any) -> None:
         """The proposer carries an order out."""
         request = request_of({"member": ONE} | order)
-        wishes = fold(self.view, (), [Ask(RequestId(ONE, BootId(1), 1), request)])
-        self.said = replace(self.said, view=replace(self.view, drained=wishes.drained, departures=wishes.departures))
+        options = fold(self.view, (), [Ask(RequestId(ONE, BootId(1), 1), request)])
+        self.said = replace(self.said, view=replace(self.view, drained=options.drained, departures=options.departures))
 
 
 def keeper_of(config: FarmConfig, engine: ObedientEngine, wants_to_leave: Callable[[], bool] = bool) -> SavedWeights:

@@ -23,7 +23,7 @@ from farmd.daemon.mirrors.status import ServerNames
 from farmd.findings.legacy import agents_advice
 from farmd.host import datafolders
 from farmd.mirror.protocol import refusals
-from farmd.mirror.protocol.orders import Promote
+from farmd.mirror.protocol.requests import Promote
 from farmd.mirror.protocol.source import why_no_resync
 from farmd.mirror.protocol.state import MirrorSettings
 from farmd.mirror.protocol.status import _whom_to_promote, _why

@@ -52,9 +52,9 @@ def test_hooks_run_in_order_once_for_each_change(tmp_path, group):
 
 
 def test_a_command_runs_as_its_user(group):
-    assert asyncio.run(CommandCheck("who", "id -un | tr a-z A-Z", "nobody", {}, group).look()) == "NOBODY"
+    assert asyncio.run(CommandCheck("who", "id -un | tr a-z A-Z", "nobody", {}, group).poll()) == "NOBODY"
 
 
 def test_a_search_for_a_process_does_not_find_the_check_itself(group):
     with pytest.raises(CheckFailed):
-        asyncio.run(CommandCheck("search", f"pgrep -f {group.path.name}", "", {}, group).look())
+        asyncio.run(CommandCheck("search", f"pgrep -f {group.path.name}", "", {}, group).poll())

@@ -18,7 +18,7 @@ from farmd.daemon.modules import boot, layout
 from farmd.daemon.modules.change_plan import changed
 from farmd.daemon.modules.owners import compared
 from farmd.host import systemd
-from farmd.model.wishes import MirrorWishes
+from farmd.model.module_options import MirrorOptions
 
 OLD = MirrorConfig("db", "0" * 32, 1, (Directory("/disk/db", own_mount=True),), "a:1", "b:1")
 NEW = replace(OLD, directories=(Directory("/srv/db", "srv-db"), Directory("/srv/ts", "srv-ts")))
@@ -149,7 +149,7 @@ PAIR = PairConfig(("node1", "node2"), ("/srv/db", "/srv/old"), ("*.pid",), defau
 
 
 def test_a_change_keeps_the_place_of_the_node_that_stays_and_may_be_repeated():
-    wanted = MirrorWishes(add=("/srv/ts/", "/srv/db"), exclude=("*.tmp",), other="node3")
+    wanted = MirrorOptions(add=("/srv/ts/", "/srv/db"), exclude=("*.tmp",), other="node3")
     new = changed(PAIR, replace(wanted, drop=("/srv/old/",), include=("*.pid",)), "node1")
     assert new == PairConfig(("node3", "node2"), ("/srv/db", "/srv/ts"), ("*.tmp",), default_primary="node3")
     assert changed(new, wanted, "node3") == new
@@ -158,7 +158,7 @@ def test_a_change_keeps_the_place_of_the_node_that_stays_and_may_be_repeated():
 @pytest.mark.parametrize("wanted", [{"add": ("ts",)}, {"drop": ("/srv/olt",)}, {"include": ("*.x",)}, {"image": "big"}])
 def test_a_mistyped_change_is_refused(wanted):
     with pytest.raises(BadRequest):
-        changed(PAIR, MirrorWishes(**wanted), "node2")
+        changed(PAIR, MirrorOptions(**wanted), "node2")
 
 
 def test_only_numbers_that_differ_and_have_one_name_are_listed():

@@ -31,9 +31,9 @@ from farmd.daemon.runtime.controller import ControllerStatus
 from farmd.findings.catalogue.directories import NO_ROOM_TO_COPY
 from farmd.findings.catalogue.modules import STANDBY_PORT_TAKEN
 from farmd.host.net.sockets import Connection, SocketState
-from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
 from farmd.model.rules import ClientConnection, Protocol
+from farmd.model.unavailability import Unavailability
 from farmd.model.view import weights_table
 from farmd.modules.machine import ModuleState, Readiness, WaitReason
 from farmd.modules.takeover import CopyRole, PairState
@@ -127,25 +127,31 @@ def module_with(
     return module
 
 
-_TOLD = [(Hindrance.NONE, Hindrance.NOT_WELL), (Hindrance.NOT_WELL, Hindrance.NONE)]
+_TOLD = [(Unavailability.NONE, Unavailability.NOT_WELL), (Unavailability.NOT_WELL, Unavailability.NONE)]
 
 
 @pytest.mark.parametrize(("here", "there"), _TOLD)
-def test_the_two_nodes_know_of_each_other_where_the_module_is_stopped(here: Hindrance, there: Hindrance) -> None:
+def test_the_two_nodes_know_of_each_other_where_the_module_is_stopped(
+    here: Unavailability, there: Unavailability
+) -> None:
     """Else one would hand it over to a node that does not run it."""
     mirrors, keeper, engine = FakeAgent(), MagicMock(), FakeEngine()
     mirrors.status.return_value = STATUS | {"role": "primary", "in_sync": True, "why": ""}
     report = farms.report(farms.view())
     me, other, third = report.peers
-    peers = (replace(me, hindered=(Hindrance.NONE, here)), replace(other, hindered=(Hindrance.NONE, there)), third)
+    peers = (
+        replace(me, hindered=(Unavailability.NONE, here)),
+        replace(other, hindered=(Unavailability.NONE, there)),
+        third,
+    )
     engine.report.return_value = replace(report, peers=peers)
     module = module_with(mirrors, keeper, engine)
 
-    keeper.machine.wanted = here is not Hindrance.NONE
+    keeper.machine.wanted = here is not Unavailability.NONE
     asyncio.run(module._observe())
 
     engine.ask.assert_called_once_with("hinder", group=GROUP, there=not keeper.machine.wanted, ordered=True)
-    assert module._seen.peer_wanted is (there is Hindrance.NONE)
+    assert module._seen.peer_wanted is (there is Unavailability.NONE)
     module.readiness.finding = None
     told = [(one.kind.code, one.kind.severity, one.values["peer"]) for one in module.findings()]
     assert told == [("standby-stopped", "error", "node2")] * bool(there)
@@ -384,7 +390,7 @@ def test_clients_are_served_until_the_database_has_written_its_memory(
         assert await allowed(module) == [True, True]
         if stops_there:
             me, other, third = engine.report.return_value.peers
-            peers = (me, replace(other, hindered=(Hindrance.NONE, Hindrance.NOT_WELL)), third)
+            peers = (me, replace(other, hindered=(Unavailability.NONE, Unavailability.NOT_WELL)), third)
             engine.report.return_value = replace(engine.report.return_value, peers=peers)
         written.set()
         await asyncio.sleep(0)
@@ -494,11 +500,14 @@ def test_status_says_once_why_a_mirror_does_not_start(tmp_path: Path, *, is_want
 @pytest.mark.parametrize(
     ("there", "text"),
     [
-        (Hindrance.UNATTENDED, "farmd does not run on node2, so node2 would not take module heavy over"),
-        (Hindrance.NONE, "node2 would not take module heavy over: farmd there has not ended the old application yet"),
+        (Unavailability.UNATTENDED, "farmd does not run on node2, so node2 would not take module heavy over"),
+        (
+            Unavailability.NONE,
+            "node2 would not take module heavy over: farmd there has not ended the old application yet",
+        ),
     ],
 )
-def test_a_module_is_not_called_stopped_where_only_farmd_is(there: Hindrance, text: str) -> None:
+def test_a_module_is_not_called_stopped_where_only_farmd_is(there: Unavailability, text: str) -> None:
     mirrors, engine = FakeAgent(), FakeEngine()
     peer = STATUS["peer"] | {"old_application": not there}
     mirrors.status.return_value = STATUS | {"role": "primary", "why": "", "peer": peer}
@@ -625,9 +634,11 @@ def test_prim_is_refused_while_the_module_is_stopped() -> None:
     pair.promote.assert_called_once()
 
 
-@pytest.mark.parametrize("there", [Hindrance.NOT_WELL, Hindrance.NONE])
+@pytest.mark.parametrize("there", [Unavailability.NOT_WELL, Unavailability.NONE])
 @pytest.mark.parametrize("advice", ["promote either node", "the copies differ"])
-def test_a_module_that_is_stopped_on_both_servers_needs_a_start_and_no_promotion(there: Hindrance, advice: str) -> None:
+def test_a_module_that_is_stopped_on_both_servers_needs_a_start_and_no_promotion(
+    there: Unavailability, advice: str
+) -> None:
     mirrors = FakeAgent()
     module = module_with(mirrors, MagicMock(), AsyncMock())
     module._peer_said, name, why = there, module._mirror.name, f"nobody is primary; {advice}"
@@ -636,7 +647,7 @@ def test_a_module_that_is_stopped_on_both_servers_needs_a_start_and_no_promotion
 
     shown = asyncio.run(mirrors.show())
 
-    (problem,), is_stopped = shown.problems, there is Hindrance.NOT_WELL and "promote" in advice
+    (problem,), is_stopped = shown.problems, there is Unavailability.NOT_WELL and "promote" in advice
     assert shown.data[0]["why"] == ("nobody serves its module, which is stopped on both servers" if is_stopped else why)
     assert (problem["severity"], "module start" in problem["next_step"]) == ("error", is_stopped)
 

@@ -17,7 +17,7 @@ from farmd.config.module.values import AllFail, ModuleConfig, ModuleMode, PairCo
 from farmd.daemon.modules.shares import ModuleShares
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.engine_client import EngineClient
-from farmd.model.hindrance import Hindrance
+from farmd.model.unavailability import Unavailability
 from farmd.model.view import weights_table
 from tests.unit import farms
 from tests.unit.fake_engine import FakeEngine
@@ -57,8 +57,8 @@ class Weights(EngineClient):
             self.set(arguments["weight"])
         else:
             mine, *others = self.said.peers
-            why = Hindrance.NOT_WELL if arguments["there"] else Hindrance.NONE
-            self.said = replace(self.said, peers=(replace(mine, hindered=(Hindrance.NONE, why)), *others))
+            why = Unavailability.NOT_WELL if arguments["there"] else Unavailability.NONE
+            self.said = replace(self.said, peers=(replace(mine, hindered=(Unavailability.NONE, why)), *others))
 
     def set(self, weight: int) -> None:
         view = self.said.view
@@ -66,7 +66,7 @@ class Weights(EngineClient):
         table = weights_table(dict.fromkeys(farms.NODES, 100) | {ME: weight})
         self.said = replace(self.said, view=replace(view, weights=(view.weights[0], table)))
 
-    async def look(self) -> int:
+    async def poll(self) -> int:
         """This node's weight after two looks."""
         for _ in range(2):
             await self.shares._bring(GROUP, self.shares._intents["heavy"], self.said)
@@ -80,18 +80,18 @@ def test_a_slow_start_ends_at_the_weight_that_people_set(tmp_path: Path) -> None
         (tmp_path / "state").mkdir()
         engine.shares.want(SLOW, True, "", is_ordered=False)
         engine.set(50)
-        assert await engine.look() == 50, "a person's weight looks like a step"
+        assert await engine.poll() == 50, "a person's weight looks like a step"
         engine.set(100)
         engine.shares.want(SLOW, False, "", is_ordered=False)
         engine.shares.want(SLOW, True, "", is_ordered=False)
-        assert await engine.look() < 100
+        assert await engine.poll() < 100
         engine.farmd().want(SLOW, True, "", is_ordered=False)
-        assert await engine.look() == 100, "another farmd ends what the last one began"
+        assert await engine.poll() == 100, "another farmd ends what the last one began"
         engine.set(40)
         engine.shares.want(SLOW, True, "", is_ordered=False)
-        assert await engine.look() < 40
+        assert await engine.poll() < 40
         await asyncio.sleep(SLOW.slow_start_s)
-        assert await engine.look() == 40
+        assert await engine.poll() == 40
 
     asyncio.run(work())
 
@@ -101,12 +101,12 @@ def test_where_clients_are_refused_a_weight_of_nought_that_a_person_set_stays(tm
         engine = Weights(tmp_path)
         engine.shares.want(REFUSES, True, "", is_ordered=False)
         engine.set(0)
-        assert await engine.look() == 0
+        assert await engine.poll() == 0
         engine.set(70)
         engine.shares.want(REFUSES, False, "", is_ordered=False)
-        assert await engine.look() == 0
+        assert await engine.poll() == 0
         engine.shares.want(REFUSES, True, "", is_ordered=False)
-        assert await engine.look() == 70
+        assert await engine.poll() == 70
 
     asyncio.run(work())
 
@@ -115,11 +115,11 @@ def test_a_module_learns_when_no_other_node_serves_its_clients(tmp_path: Path) -
     async def work() -> None:
         engine = Weights(tmp_path)
         engine.shares.want(SLOW, True, "", is_ordered=False)
-        await engine.look()
+        await engine.poll()
         assert engine.others_serve
-        ill = (Hindrance.NONE, Hindrance.NOT_WELL)
+        ill = (Unavailability.NONE, Unavailability.NOT_WELL)
         engine.said = replace(engine.said, peers=tuple(replace(peer, hindered=ill) for peer in engine.said.peers))
-        await engine.look()
+        await engine.poll()
         assert not engine.others_serve
 
     asyncio.run(work())
@@ -220,10 +220,10 @@ def test_old_files_count_as_a_failure_where_clients_are_refused(tmp_path: Path) 
         engine = Weights(tmp_path)
         engine.shares.want(REFUSES, True, "", is_ordered=False)
         engine.withheld = frozenset({GROUP})
-        assert await engine.look() == 100, "a farmd that does not know yet moves no client"
+        assert await engine.poll() == 100, "a farmd that does not know yet moves no client"
         await engine.ask("hinder", there=True)
-        assert await engine.look() == 0
+        assert await engine.poll() == 0
         engine.withheld = frozenset()
-        assert await engine.look() == 100
+        assert await engine.poll() == 100
 
     asyncio.run(work())

@@ -80,7 +80,7 @@ def test_a_first_client_behind_nat_does_not_wait_for_the_next_count(fresh: int, 
     with (
         patch.object(census, "_count", AsyncMock(return_value=False)),
         patch("farmd.daemon.network.connections.to_next", return_value=0.001),
-        patch.object(NatWatch, "look") as look,
+        patch.object(NatWatch, "poll") as look,
         pytest.raises(asyncio.CancelledError),
     ):
         asyncio.run(census.run())
@@ -95,7 +95,7 @@ def test_a_look_that_had_to_wait_for_the_processor_does_not_delay_the_next() -> 
         return {}
 
     with patch.multiple("farmd.cluster.engine.nat", monotonic=clock, passed_on=slowly, thread_time=float):
-        watch.look(None, 0)
+        watch.poll(None, 0)
         clock.return_value += 0.25
-        watch.look(None, 0)
+        watch.poll(None, 0)
     assert clock.return_value == 2.25

@@ -25,9 +25,9 @@ from farmd.daemon.runtime.engine_client import EngineClient
 from farmd.daemon.runtime.offenders import Offenders
 from farmd.host.frames import reach
 from farmd.host.net.listeners import Listener
-from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import MemberState
 from farmd.model.rules import Affinity, Protocol, Rule
+from farmd.model.unavailability import Unavailability
 from farmd.model.view import View, successor
 from tests.unit import farms
 
@@ -177,7 +177,9 @@ def test_the_switch_is_not_blamed_for_frames_that_nobody_sent(monkeypatch: pytes
 
     assert [is_deaf_after(30, off), is_deaf_after(5, up), is_deaf_after(10, up)] == [False, False, True]
 
-    bare = replace(up, peers=(up.peers[0], *(replace(one, hindered=(Hindrance.UNATTENDED,)) for one in up.peers[1:])))
+    bare = replace(
+        up, peers=(up.peers[0], *(replace(one, hindered=(Unavailability.UNATTENDED,)) for one in up.peers[1:]))
+    )
     assert not is_deaf_after(1, bare), "their engines run, but only a farmd sends the frames"
     assert not is_deaf_after(30, bare)
     keeper._reach._silence.end(now_s)
@@ -241,7 +243,7 @@ def test_a_farm_that_has_moved_back_blames_nobody(monkeypatch: pytest.MonkeyPatc
     keeper._impostors.see("10.0.0.9")
     keeper._conflicts._believe({*claim})  # A peer moves first.
     for mac, problems in ((config.spare_mac, 1), (config.virtual_mac, 0)):
-        wire.look.return_value = mac
+        wire.poll.return_value = mac
         asyncio.run(keeper._stay_reachable())
         assert len(asyncio.run(keeper.show()).problems) == problems
     keeper._conflicts._believe({*claim})  # A peer moves back last.

@@ -32,7 +32,7 @@ def test_they_end_if_there_was_a_view_without_this_node(
     view = view if is_member else replace(view, members=view.members - {config.me.id})
     old = OldConnections(config)
     old.begin(view.epoch - views_later)
-    old.look(farms.report(view, deadline_ns=0))
+    old.poll(farms.report(view, deadline_ns=0))
     assert end.called == ends
 
 
@@ -47,9 +47,9 @@ def test_views_that_come_after_the_lease_is_back_end_none(
     view = farms.view()
     old = OldConnections(farms.config(tmp_path))
     old.begin(view.epoch - 2)
-    old.look(farms.report(replace(view, ballot=view.ballot._replace(counter=view.epoch - 2)), deadline_ns=0))
+    old.poll(farms.report(replace(view, ballot=view.ballot._replace(counter=view.epoch - 2)), deadline_ns=0))
     old.regained(view.epoch - 2 + regained_later)
-    old.look(farms.report(view))
+    old.poll(farms.report(view))
     assert end.called == ends
 
 

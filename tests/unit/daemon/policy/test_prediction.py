@@ -10,9 +10,9 @@ import pytest
 from farmd.cluster.protocol.values.requests import Drain, Ready
 from farmd.daemon.policy.prediction import Prediction, if_each_fails
 from farmd.daemon.policy.snapshot import Snapshot
-from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import MemberChange
-from farmd.model.view import NO_BALLOT, Departures, Roll, weights_table
+from farmd.model.unavailability import Unavailability
+from farmd.model.view import NO_BALLOT, Departures, VoterSet, weights_table
 from tests.unit import farms
 from tests.unit.daemon.membership.test_commands import backend_of
 
@@ -28,7 +28,7 @@ def test_a_node_that_is_drained_to_leave_is_not_counted_on() -> None:
 
 def test_an_undrained_node_gets_no_clients_that_it_could_not_answer() -> None:
     report = farms.report(farms.view(drained=frozenset({TWO})))
-    peers = tuple(replace(one, hindered=(Hindrance.NOT_WELL,) * (one.id == TWO)) for one in report.peers)
+    peers = tuple(replace(one, hindered=(Unavailability.NOT_WELL,) * (one.id == TWO)) for one in report.peers)
     then = Snapshot(FARM, replace(report, peers=peers)).predict(Ready(TWO))
     assert (set(then.weights(0)), set(then.weights(1))) == ({ONE, THREE}, {ONE, TWO, THREE})
 
@@ -57,10 +57,10 @@ def test_the_api_predicts_and_orders_nothing(member, change, weights) -> None:
 
 
 def test_a_drained_node_counts_for_the_failure_of_the_last_serving_one() -> None:
-    roll, everybody = Roll(NO_BALLOT, (FARM.voters,)), frozenset({ONE, TWO, THREE})
+    voter_set, everybody = VoterSet(NO_BALLOT, (FARM.voters,)), frozenset({ONE, TWO, THREE})
     now = Prediction(FARM, farms.view(drained=frozenset({TWO, THREE})))
-    assert if_each_fails(FARM, roll, everybody, now)["node1"] == {"quorum": "majority", "unserved": []}
+    assert if_each_fails(FARM, voter_set, everybody, now)["node1"] == {"quorum": "majority", "unserved": []}
 
-    alone = if_each_fails(FARM, roll, {ONE, TWO}, now.without(TWO, THREE))
+    alone = if_each_fails(FARM, voter_set, {ONE, TWO}, now.without(TWO, THREE))
     assert alone["node1"] == {"quorum": "lost", "unserved": ["default", "heavy"]}
     assert alone["node3"] == {"quorum": "majority", "unserved": []}

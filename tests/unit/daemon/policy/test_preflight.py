@@ -16,8 +16,8 @@ from farmd.daemon.changes.proposal import Proposal, Via
 from farmd.daemon.policy.prediction import Prediction
 from farmd.daemon.policy.preflight import check_drain, check_leave
 from farmd.daemon.policy.snapshot import Snapshot
-from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import MemberState, NodeId, Role
+from farmd.model.unavailability import Unavailability
 from farmd.model.view import weights_table
 from tests.unit import farms
 
@@ -133,13 +133,16 @@ def test_who_serves_though_it_is_drained_may_not_drain_those_that_are_away() -> 
 @pytest.mark.parametrize(
     ("why", "step"),
     [
-        (Hindrance.NO_LISTENER, "Nothing listens on a port of that group on node2 and node3: first start the service"),
-        (Hindrance.NOT_WELL, "The group's module is not healthy on node2 and node3"),
-        (Hindrance.UNATTENDED, "farmd does not run on node2 and node3"),
-        (Hindrance.RECOVERING, "The service has just come back on node2 and node3"),
+        (
+            Unavailability.NO_LISTENER,
+            "Nothing listens on a port of that group on node2 and node3: first start the service",
+        ),
+        (Unavailability.NOT_WELL, "The group's module is not healthy on node2 and node3"),
+        (Unavailability.UNATTENDED, "farmd does not run on node2 and node3"),
+        (Unavailability.RECOVERING, "The service has just come back on node2 and node3"),
     ],
 )
-def test_a_refusal_names_what_hinders_the_other_nodes(why: Hindrance, step: str) -> None:
+def test_a_refusal_names_what_hinders_the_other_nodes(why: Unavailability, step: str) -> None:
     report = farms.report(replace(farms.view(), hindered=(frozenset({TWO, THREE}), frozenset())))
     peers = tuple(peer if peer.id == ONE else replace(peer, hindered=(why,)) for peer in report.peers)
     with pytest.raises(Refused, match=step):

@@ -13,17 +13,17 @@ from farmd.daemon.policy.explain import _why
 from farmd.daemon.policy.status import LocalFacts, farm_status
 from farmd.daemon.policy.traffic import refusal
 from farmd.model.answers import FarmStatus
-from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
+from farmd.model.unavailability import Unavailability
 from farmd.model.view import successor, weights_table
 from tests.health import unhealthy
 from tests.unit import farms
 
 N1, N2, N3 = farms.NODES
-GONE = (Hindrance.NO_LISTENER,)
+GONE = (Unavailability.NO_LISTENER,)
 
 
-def report(said: dict[NodeId, tuple[Hindrance, ...]], missing: dict[int, int]) -> EngineReport:
+def report(said: dict[NodeId, tuple[Unavailability, ...]], missing: dict[int, int]) -> EngineReport:
     """The farm after those nodes have given group `default` away, as node1 sees it."""
     before = farms.report(farms.view())
     assert before.view is not None
@@ -71,13 +71,13 @@ def test_a_standby_needs_no_listener() -> None:
 
 def test_a_node_that_recovers() -> None:
     """While others serve its clients it waits; once it has clients again it is well."""
-    waits = status(report({N2: (Hindrance.RECOVERING,)}, {}))
+    waits = status(report({N2: (Unavailability.RECOVERING,)}, {}))
     (problem,) = (one for one in waits["problems"] if "serve group" in one["text"])
     assert problem["text"] == "node2 can serve group default again, and gets its clients back soon"
     assert problem["next_step"] == "Wait 3 s. Only a node that has failed repeatedly waits longer, at most 60 s"
     assert "node2 gets no new clients of group default (it has only just recovered)" in unhealthy(waits)
 
-    serves = status(report(dict.fromkeys(farms.NODES, (Hindrance.RECOVERING,)), {}))
+    serves = status(report(dict.fromkeys(farms.NODES, (Unavailability.RECOVERING,)), {}))
     assert not [one for one in serves["problems"] if "group" in one["text"]]
     assert not [one for one in unhealthy(serves) if "group" in one]
 
@@ -153,24 +153,24 @@ def test_a_server_without_the_database_says_that_nobody_serves_it() -> None:
     weights = (told.view.weights[0], weights_table({N3: 100}))
     view = replace(told.view, weights=weights, members=frozenset((N1, N2)))
 
-    def dark(hindrance: Hindrance) -> list[str]:
-        peers = tuple(replace(peer, hindered=(Hindrance.NONE, hindrance)) for peer in told.peers)
+    def dark(hindrance: Unavailability) -> list[str]:
+        peers = tuple(replace(peer, hindered=(Unavailability.NONE, hindrance)) for peer in told.peers)
         shown = farm_status(config, replace(told, view=view, peers=peers), boot_ns(), LocalFacts(()))
         return [one["text"] for one in shown["problems"] if "nobody serves" in one["text"]]
 
-    assert dark(Hindrance.NONE) == ["nobody serves heavy; its servers are node2 and node3"]
-    assert dark(Hindrance.NOT_WELL) == []  # Somebody stopped it on the one that is there.
+    assert dark(Unavailability.NONE) == ["nobody serves heavy; its servers are node2 and node3"]
+    assert dark(Unavailability.NOT_WELL) == []  # Somebody stopped it on the one that is there.
 
 
 def test_a_node_without_farmd_is_named_in_a_farm_that_shares_no_clients() -> None:
     modules = (ModuleConfig(name, Path(), mode=ModuleMode.LIGHT) for name in ("default", "heavy"))
-    config, told = replace(farms.config(), modules=tuple(modules)), report({N2: (Hindrance.UNATTENDED,) * 2}, {})
+    config, told = replace(farms.config(), modules=tuple(modules)), report({N2: (Unavailability.UNATTENDED,) * 2}, {})
     shown = farm_status(config, told, boot_ns(), LocalFacts(()))
     (problem,) = (one for one in shown["problems"] if "farmd does not run" in one["text"])
     assert problem["next_step"] == "Run `systemctl start farmd` on node2"
 
 
 def test_a_node_without_farmd_that_keeps_its_clients_is_no_outage() -> None:
-    shown = status(report(dict.fromkeys(farms.NODES, (Hindrance.UNATTENDED,)), {}))
+    shown = status(report(dict.fromkeys(farms.NODES, (Unavailability.UNATTENDED,)), {}))
     assert "farmd does not run on node2, which keeps the clients of group default" in unhealthy(shown)
     assert "no server can serve" not in str(unhealthy(shown))

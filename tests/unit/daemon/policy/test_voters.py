@@ -15,11 +15,11 @@ from farmd.cli.cluster import configuration
 from farmd.cli.report.status import _facts
 from farmd.cli.session import Session
 from farmd.cluster.engine.report import EngineReport, decode_report, encode_report
-from farmd.cluster.protocol.values.commands import RollStatus
+from farmd.cluster.protocol.values.commands import VoterSetStatus
 from farmd.daemon.policy.status import LocalFacts, farm_status
 from farmd.model.answers import FarmStatus
 from farmd.model.nodes import MemberState, NodeId
-from farmd.model.view import Roll
+from farmd.model.view import VoterSet
 from tests.health import unhealthy
 from tests.unit import farms
 
@@ -29,9 +29,11 @@ NOW_NS = 10**12 - 4 * 10**8
 def report(*lists: set[int], late: tuple[int, ...] = (), for_s: int = 6, away: tuple[int, ...] = ()) -> EngineReport:
     """Of a farm whose farm.toml wants the voters 0, 1 and 2."""
     told = farms.report(farms.view())
-    roll = Roll(farms.view().ballot, tuple(frozenset(map(NodeId, voters)) for voters in lists))
+    voter_set = VoterSet(farms.view().ballot, tuple(frozenset(map(NodeId, voters)) for voters in lists))
     peers = tuple(replace(peer, state=MemberState.FAILED) if peer.id in away else peer for peer in told.peers)
-    return replace(told, peers=peers, voters=RollStatus(roll, NOW_NS - for_s * 10**9, frozenset(map(NodeId, late))))
+    return replace(
+        told, peers=peers, voters=VoterSetStatus(voter_set, NOW_NS - for_s * 10**9, frozenset(map(NodeId, late)))
+    )
 
 
 def shown(told: EngineReport) -> FarmStatus:

@@ -17,7 +17,7 @@ from unittest.mock import Mock
 import pytest
 
 from farmd.base.errors import KernelError
-from farmd.mirror.activitylog import journal, log_keeper
+from farmd.mirror.activitylog import journal, log_manager
 from farmd.mirror.activitylog.activitylog import ActivityLog, Batch, Bounds
 from farmd.mirror.activitylog.extents import (
     Bitmap,
@@ -408,10 +408,12 @@ def test_a_failback_that_gave_up_waiting_takes_nothing_out_of_the_log(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its mark comes all the same, and what it took then would reach nobody."""
-    monkeypatch.setattr(log_keeper, "_WAIT_S", 0.05)
+    monkeypatch.setattr(log_manager, "_WAIT_S", 0.05)
     path = SlowEvents()
     clear(tmp_path / "journal", MIRROR)
-    keeper = log_keeper.LogKeeper(cast(MirrorFileSystem, path), tmp_path / "journal", MIRROR, print, pytest.fail, print)
+    keeper = log_manager.LogManager(
+        cast(MirrorFileSystem, path), tmp_path / "journal", MIRROR, print, pytest.fail, print
+    )
     path.report(EventKind.DATA, length=4096, handle=pack(1, b"file"))
     with pytest.raises(KernelError, match="does not answer"):
         keeper.take()
@@ -432,7 +434,7 @@ def test_nothing_of_a_damaged_journal_is_believed_later(tmp_path: Path, has_unsy
     path.is_stuck = False
     for _ in range(2):  # Both halves.
         clear(file := tmp_path / "journal", MIRROR)
-    keeper = log_keeper.LogKeeper(
+    keeper = log_manager.LogManager(
         cast(MirrorFileSystem, path), file, other, print, pytest.fail, print, has_unsynced_data=has_unsynced_data
     )
     with keeper.changing() as log:
@@ -453,7 +455,7 @@ def test_nobody_waits_for_a_log_whose_disk_has_failed(tmp_path: Path, monkeypatc
     path, failed = SlowEvents(), threading.Event()
     path.is_stuck = False
     clear(file := tmp_path / "journal", MIRROR)
-    keeper = log_keeper.LogKeeper(cast(MirrorFileSystem, path), file, MIRROR, print, lambda _: failed.set(), print)
+    keeper = log_manager.LogManager(cast(MirrorFileSystem, path), file, MIRROR, print, lambda _: failed.set(), print)
     with monkeypatch.context() as broken:
         broken.setattr(JournalFile, "append", fail)
         path.report(EventKind.DATA, length=4096, handle=pack(1, b"file"), waits=True)
@@ -472,7 +474,7 @@ def test_what_changes_in_a_hot_extent_after_a_failed_write_stays_in_the_journal(
     """Nobody takes its fine event, and no change waits for one."""
     path, failed, handle = SlowEvents(), threading.Event(), pack(1, b"file")
     clear(file := tmp_path / "journal", MIRROR)
-    keeper = log_keeper.LogKeeper(cast(MirrorFileSystem, path), file, MIRROR, print, lambda _: failed.set(), print)
+    keeper = log_manager.LogManager(cast(MirrorFileSystem, path), file, MIRROR, print, lambda _: failed.set(), print)
     with keeper.changing() as log:
         log.note_coarse(hot := Extent(ExtentKind.DATA, handle))
     monkeypatch.setattr(JournalFile, "_write", Mock(side_effect=OSError(errno.EIO, "the disk")))
@@ -491,7 +493,7 @@ def test_a_log_that_is_closed_does_not_say_that_the_peer_was_lost(tmp_path: Path
     path = SlowEvents()
     path.is_stuck = False
     clear(file := tmp_path / "journal", MIRROR)
-    keeper = log_keeper.LogKeeper(cast(MirrorFileSystem, path), file, MIRROR, print, pytest.fail, print)
+    keeper = log_manager.LogManager(cast(MirrorFileSystem, path), file, MIRROR, print, pytest.fail, print)
     keeper.close()
     with pytest.raises(KernelError, match="unmounted meanwhile"):
         keeper.await_tally(lambda: True)

@@ -50,9 +50,9 @@ from farmd.mirror.protocol.commands import (
     MarkEverything,
     MirrorCommand,
     MirrorEventType,
-    OrderDone,
     PublishEvent,
     ReadRegister,
+    RequestDone,
     SendToPeer,
     StartServing,
     Verify,
@@ -62,16 +62,16 @@ from farmd.mirror.protocol.events import (
     CheckpointEnded,
     ClaimAnswered,
     MirrorInput,
-    Ordered,
     PeerConnected,
     PeerSaid,
     Recovered,
+    Requested,
     ServingEnded,
 )
 from farmd.mirror.protocol.generation import Generation
 from farmd.mirror.protocol.messages import Hello, TargetReady, encode
-from farmd.mirror.protocol.orders import GiveUp, Order, Promote, Stop
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
+from farmd.mirror.protocol.requests import GiveUp, Promote, Request, Stop
 from farmd.mirror.protocol.state import MirrorPhase, MirrorSettings
 from farmd.mirror.resync.checksum import Difference, DifferenceKind, PassMode
 from farmd.model.nodes import NodeId
@@ -286,7 +286,7 @@ def test_the_last_checkpoint_waits_for_a_slow_disk(tmp_path: Path) -> None:
     async def check() -> None:
         side = _agent(tmp_path).primary
         side._post, side._child, side._config = events.append, AsyncMock(), replace(CONFIG, peer_timeout_s=0.001)
-        asyncio.get_running_loop().call_later(0.2, side._long_orders.end, {"type": "checkpoint"})
+        asyncio.get_running_loop().call_later(0.2, side._long_commands.end, {"type": "checkpoint"})
         await side.checkpoint(1)
 
     asyncio.run(check())
@@ -517,9 +517,9 @@ def test_a_node_that_waits_for_a_lost_store_asks_the_new_one(tmp_path: Path) -> 
         whole = MirrorRecord(MIRROR, NodeId(1), generation=Generation(1, 11), consistent=True)
         agent.core = MirrorCore(MirrorSettings(MIRROR, NodeId(1), NodeId(2)), whole, lambda: 5)
         agent.core.handle(0, Recovered(True))
-        agent.core.handle(0, Ordered(Promote()))
+        agent.core.handle(0, Requested(Promote()))
         assert agent.core.phase is MirrorPhase.CLAIMING
-        await AddressWatch(agent, tmp_path)._look()
+        await AddressWatch(agent, tmp_path)._poll()
         assert (agent.config.arbiter, agent.core.phase) == ("file:/new", MirrorPhase.WAITING)
 
     asyncio.run(story())
@@ -531,7 +531,7 @@ def test_a_mistake_in_mirror_toml_does_not_end_the_watch_over_the_register(tmp_p
         agent, arbiter = _agent(tmp_path), AsyncMock()
         arbiter.read.return_value = Register(Generation(1, 7), NodeId(1))
         agent.arbiter, agent.peer.control = cast(Arbiter, arbiter), _Connection()
-        await AddressWatch(agent, tmp_path)._look()
+        await AddressWatch(agent, tmp_path)._poll()
         arbiter.read.assert_called_once()
 
     asyncio.run(story())
@@ -560,10 +560,10 @@ def test_a_failed_mount_is_the_answer_only_to_the_promotion(tmp_path: Path, monk
     monkeypatch.setattr(PrimarySide, "mount", AsyncMock(side_effect=error))
 
     async def check() -> None:
-        agent, orders = _agent(tmp_path), list[Order]((Promote(), GiveUp(), Stop()))
+        agent, orders = _agent(tmp_path), list[Request]((Promote(), GiveUp(), Stop()))
         answers = asyncio.gather(*(agent.order(order, 30) for order in orders), return_exceptions=True)
         await asyncio.sleep(0)
-        await agent._carry_out_all([StartServing(), *map(OrderDone, orders)])
+        await agent._carry_out_all([StartServing(), *map(RequestDone, orders)])
         assert await answers == [error, None, None]
 
     asyncio.run(check())
@@ -584,9 +584,9 @@ def test_an_arbiter_that_cannot_be_made_is_not_named_to_the_peer(
             broken.setattr(
                 "farmd.mirror.node.arbitration.arbiters.make", Mock(side_effect=Refused("its key", "unreadable", ""))
             )
-            await watch._look()
+            await watch._poll()
         assert (agent.config.arbiter, ARBITER_NOT_CHANGED.matches(agent.failure)) == ("file:/old", True)
-        await watch._look()
+        await watch._poll()
         assert (agent.config.arbiter, agent.failure) == ("file:/new", None)
 
     asyncio.run(story())
@@ -768,7 +768,7 @@ def test_a_last_pass_that_is_too_slow_gets_more_time_until_the_resync_ends(
 
 @pytest.mark.root
 def test_a_long_freeze_is_not_taken_for_a_deadlock(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("farmd.mirror.node.local.child.DeadlockWatch.look", lambda _: 100)
+    monkeypatch.setattr("farmd.mirror.node.local.child.DeadlockWatch.poll", lambda _: 100)
 
     async def story() -> None:
         primary, child = _agent(tmp_path).primary, await ChildProcess.start()
@@ -857,7 +857,7 @@ def test_an_agent_follows_its_server_to_a_new_address(tmp_path: Path) -> None:
         agent.config = agent.peer.config = replace(CONFIG, listen=f"127.0.0.1:{port}")
         agent.peer.listen()
         save(tmp_path, replace(CONFIG, listen=f"127.0.0.2:{port}"))
-        await AddressWatch(agent, tmp_path)._look()
+        await AddressWatch(agent, tmp_path)._poll()
         (await asyncio.open_connection("127.0.0.2", port))[1].close()
         with pytest.raises(ConnectionRefusedError):
             await asyncio.open_connection("127.0.0.1", port)

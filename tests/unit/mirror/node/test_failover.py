@@ -34,7 +34,7 @@ def _pair() -> tuple[MagicMock, MagicMock]:
         agent.peer.say = lambda message, other=other: other.peer.handlers["register"](message)
         agent.failover = FailoverCheck(agent)
     for agent in (one, two):
-        agent.failover.tell_peer()
+        agent.failover.notify_peer()
     return one, two
 
 
@@ -49,7 +49,7 @@ def test_the_reading_shows_whether_an_arbiter_is_shared_and_its_name_does_not(
     two.config = replace(two.config, arbiter="file:/a/db" if not is_shared else "file:/mounted/elsewhere/db")
     two.arbiter.read.return_value = Register(found)
     asyncio.run(two.failover.read())
-    two.failover.tell_peer()
+    two.failover.notify_peer()
 
     assert [not each.failover.trouble() for each in (one, two)] == [is_shared] * 2
 
@@ -93,7 +93,7 @@ def test_a_peer_of_an_earlier_release_is_no_trouble_and_is_not_waited_for() -> N
 def test_a_primary_that_promised_more_does_not_hinder_a_promotion() -> None:
     one, two = _pair()
     two.config = replace(two.config, ack="async")
-    two.failover.tell_peer()
+    two.failover.notify_peer()
 
     two.failover.refuse_promotion()
     assert "node 2 has ack async" in one.failover.trouble()
@@ -105,8 +105,8 @@ def test_a_check_that_fails_does_not_make_an_unwritable_copy_look_good(monkeypat
     monkeypatch.setattr(
         "farmd.mirror.node.arbitration.readiness.why_unwritable", MagicMock(side_effect=["read-only", OSError])
     )
-    two.failover.tell_peer()
-    two.failover.tell_peer()
+    two.failover.notify_peer()
+    two.failover.notify_peer()
     assert one.failover.is_peer_copy_unwritable
 
 

@@ -49,7 +49,7 @@ from farmd.registers.files import FolderStore
 from farmd.registers.majority import Change
 from farmd.registers.server import RegisterServer
 from farmd.registers.voter import VoterAsk
-from farmd.registers.voter_disk import ALONE, VoterDisk, roll_for_registers
+from farmd.registers.voter_disk import ALONE, VoterDisk, voter_set_for_registers
 from farmd.registers.voters import VoterConnections, VotersStore, _VoterConnection
 from farmd.revisions.files import ClusterFiles
 from farmd.revisions.rekeying import KeyStep, after
@@ -411,7 +411,7 @@ def test_who_connects_to_registers_and_says_nothing_is_sent_away(
 
 def test_registers_go_by_new_keys_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The process outlives farmd, and a removed server must not."""
-    monkeypatch.setattr(server, "_LOOK_S", 0.1)
+    monkeypatch.setattr(server, "_POLL_S", 0.1)
     keys, removed = tmp_path / "keys", tmp_path / "removed"
     for folder in (keys, removed):
         make_from_farm(folder, "web", [b"old"])
@@ -497,7 +497,7 @@ def test_a_witness_takes_a_new_claim_only_from_the_node_that_it_names(
                 ONE, on.sockets[0].getsockname(), Keys(tmp_path / f"keys/node-{me}").client, WITNESS
             )
             for wrong, why in ((forged, f"not for {node_name(other)}"), (b"", "0 bytes"), (b"no register", "11 bytes")):
-                ask = VoterAsk(name, roll_for_registers(ALONE), Ballot(9, NodeId(0), BootId(7)), wrong)
+                ask = VoterAsk(name, voter_set_for_registers(ALONE), Ballot(9, NodeId(0), BootId(7)), wrong)
                 assert await line.ask(ask) == (ONE, None)
                 assert why in line.trouble
                 assert disk.answer(VoterAsk(name)).cell.value == theirs

@@ -13,7 +13,7 @@ def thread(state: str, switches: int) -> dict[str, str]:
 def test_a_thread_is_stuck_from_the_limit_until_it_wakes_up() -> None:
     waits, seen = DiskWaits(), []
     for switches in (1, 1, 1, 1, 2):
-        waits.look([thread("D (disk sleep)", switches)])
+        waits.poll([thread("D (disk sleep)", switches)])
         seen.append(waits.stuck(3))
     assert seen == [set(), set(), set(), {"worker"}, set()]
 
@@ -21,6 +21,6 @@ def test_a_thread_is_stuck_from_the_limit_until_it_wakes_up() -> None:
 def test_neither_a_busy_disk_nor_an_idle_thread_counts() -> None:
     busy, idle = DiskWaits(), DiskWaits()
     for second in range(60):
-        busy.look([thread("D (disk sleep)", second // 2)])
-        idle.look([thread("S (sleeping)", 1)])
+        busy.poll([thread("D (disk sleep)", second // 2)])
+        idle.poll([thread("S (sleeping)", 1)])
         assert not busy.stuck(3) | idle.stuck(3)

@@ -50,8 +50,8 @@ def test_only_a_primary_without_a_module_waits_for_other_services(
 ) -> None:
     agent, systemctl, told = _agent(tmp_path, **kind), MagicMock(side_effect=answers), MagicMock()
     monkeypatch.setattr(subprocess, "check_output", systemctl)
-    monkeypatch.setattr(shutdown, "tell_systemd", told)
-    monkeypatch.setattr(shutdown, "_LOOK_S", 0)
+    monkeypatch.setattr(shutdown, "notify_systemd", told)
+    monkeypatch.setattr(shutdown, "_POLL_S", 0)
 
     asyncio.run(program._stop_by_signal(agent))
 

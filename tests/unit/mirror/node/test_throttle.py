@@ -15,7 +15,7 @@ from farmd.mirror.node.monitors.promotion_times import PromotionTimes
 from farmd.mirror.node.replication import throttle
 from farmd.mirror.node.replication.throttle import Throttle
 from farmd.mirror.protocol import commands as do
-from farmd.mirror.protocol.orders import Demote, Promote
+from farmd.mirror.protocol.requests import Demote, Promote
 from farmd.mirror.resync.pace import Pace
 
 FLOOR = Pace().floor_bytes_s

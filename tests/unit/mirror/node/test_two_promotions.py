@@ -8,7 +8,7 @@ import math
 from unittest.mock import AsyncMock, MagicMock
 
 from farmd.mirror.node.calls import AgentCalls
-from farmd.mirror.protocol.orders import Accept, Promote
+from farmd.mirror.protocol.requests import Accept, Promote
 from farmd.mirror.protocol.state import MirrorPhase
 
 

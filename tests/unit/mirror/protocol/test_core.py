@@ -30,11 +30,11 @@ from farmd.mirror.protocol.commands import (
     MarkUnsyncedData,
     MayForget,
     MirrorCommand,
-    OrderDone,
-    OrderRefused,
     Persist,
     PublishEvent,
     ReadRegister,
+    RequestDone,
+    RequestRefused,
     SendToPeer,
     SetGate,
     StartServing,
@@ -53,7 +53,6 @@ from farmd.mirror.protocol.events import (
     DiskSpace,
     DisksSynced,
     Flushed,
-    Ordered,
     PeerConnected,
     PeerLost,
     PeerSaid,
@@ -61,6 +60,7 @@ from farmd.mirror.protocol.events import (
     PeerUnwritable,
     Recovered,
     RegisterRead,
+    Requested,
     ResyncSent,
     ServingEnded,
     VerifyEnded,
@@ -68,8 +68,8 @@ from farmd.mirror.protocol.events import (
 from farmd.mirror.protocol.generation import BLANK, Cause, Generation, HistoryEntry, Relation, newer, relation
 from farmd.mirror.protocol.handshake import HandshakeResult, shake_hands
 from farmd.mirror.protocol.messages import BecomeTarget, Consistent, Done, Hello, Plan, Resigned, TargetReady
-from farmd.mirror.protocol.orders import Accept, Demote, GiveUp, Promote, ResyncOrder, Stop, VerifyOrder
 from farmd.mirror.protocol.record import MirrorRecord, decode_slots, encode_slot
+from farmd.mirror.protocol.requests import Accept, Demote, GiveUp, Promote, ResyncRequest, Stop, VerifyRequest
 from farmd.mirror.protocol.state import MirrorPhase, MirrorSettings, PeerSync
 from farmd.model.nodes import NodeId
 
@@ -104,7 +104,7 @@ def _claim(commands: list[MirrorCommand]) -> Claim:
 
 def _primary() -> MirrorCore:
     node = _node()
-    claim = _claim(node.handle(0, Ordered(Promote())))
+    claim = _claim(node.handle(0, Requested(Promote())))
     node.handle(0, ClaimAnswered(claim, RegisterAnswer(True, Register(claim.new, ONE, 2))))
     return node
 
@@ -133,28 +133,28 @@ def _said(commands: list[MirrorCommand]) -> list[type]:
 
 
 def _refusal(commands: list[MirrorCommand]) -> str:
-    return str(next(command.error for command in commands if isinstance(command, OrderRefused)))
+    return str(next(command.error for command in commands if isinstance(command, RequestRefused)))
 
 
 # ---- promotion ----
 
 
 def test_a_claim_is_durable_before_it_is_sent() -> None:
-    kinds = _kinds(_node().handle(0, Ordered(Promote())))
+    kinds = _kinds(_node().handle(0, Requested(Promote())))
 
     assert kinds.index(Persist) < kinds.index(ClaimRegister)
 
 
 def test_a_promoted_node_inherits_before_it_serves() -> None:
     node = _node()
-    claim = _claim(node.handle(0, Ordered(Promote())))
+    claim = _claim(node.handle(0, Requested(Promote())))
     commands = node.handle(0, ClaimAnswered(claim, RegisterAnswer(True, Register(claim.new, ONE, 2))))
     kinds = _kinds(commands)
 
     assert [
-        kinds.index(each) for each in (StopReceiving, MarkUnsyncedData, Persist, SetGate, StartServing, OrderDone)
+        kinds.index(each) for each in (StopReceiving, MarkUnsyncedData, Persist, SetGate, StartServing, RequestDone)
     ] == sorted(
-        kinds.index(each) for each in (StopReceiving, MarkUnsyncedData, Persist, SetGate, StartServing, OrderDone)
+        kinds.index(each) for each in (StopReceiving, MarkUnsyncedData, Persist, SetGate, StartServing, RequestDone)
     )
     assert (node.phase, node.record.generation) == (MirrorPhase.PRIMARY, claim.new)
     assert node.record.bases == {G1}
@@ -162,7 +162,7 @@ def test_a_promoted_node_inherits_before_it_serves() -> None:
 
 def test_a_stale_copy_is_refused_and_the_text_says_what_would_be_lost() -> None:
     node = _node()
-    claim = _claim(node.handle(0, Ordered(Promote())))
+    claim = _claim(node.handle(0, Requested(Promote())))
     commands = node.handle(0, ClaimAnswered(claim, RegisterAnswer(False, Register(G2, TWO, 2))))
 
     assert "stale" in _refusal(commands)
@@ -172,14 +172,14 @@ def test_a_stale_copy_is_refused_and_the_text_says_what_would_be_lost() -> None:
 
 def test_a_copy_newer_than_the_arbiter_is_refused_as_such() -> None:
     node = _node(replace(RECORD, generation=OTHER))
-    claim = _claim(node.handle(0, Ordered(Promote())))
+    claim = _claim(node.handle(0, Requested(Promote())))
 
     assert "only knows" in _refusal(node.handle(0, ClaimAnswered(claim, RegisterAnswer(False, Register(G1, TWO, 2)))))
 
 
 def test_a_register_in_a_new_store_is_no_damaged_one() -> None:
     node = _node()
-    claim = _claim(node.handle(0, Ordered(Promote())))
+    claim = _claim(node.handle(0, Requested(Promote())))
 
     assert "a change of the store" in _refusal(node.handle(0, ClaimAnswered(claim, RegisterAnswer(False, Register()))))
 
@@ -192,7 +192,7 @@ def test_a_register_in_a_new_store_is_no_damaged_one() -> None:
     ],
 )
 def test_a_copy_that_is_not_whole_is_refused_without_asking_the_arbiter(record: MirrorRecord | None, text: str) -> None:
-    commands = _node(record).handle(0, Ordered(Promote()))
+    commands = _node(record).handle(0, Requested(Promote()))
 
     assert text in _refusal(commands)
     assert ClaimRegister not in _kinds(commands)
@@ -204,7 +204,7 @@ def test_a_half_synced_copy_names_its_connected_peer_as_the_one_to_promote() -> 
     node.handle(0, PeerConnected(1))
     node.handle(0, PeerSaid(1, PEER))
 
-    assert "Promote node 2: it then brings" in _refusal(node.handle(0, Ordered(Promote())))
+    assert "Promote node 2: it then brings" in _refusal(node.handle(0, Requested(Promote())))
 
 
 @pytest.mark.parametrize("is_newer", [False, True])
@@ -216,7 +216,7 @@ def test_a_half_synced_copy_does_not_advise_to_start_a_connected_peer_that_is_ha
     node.handle(0, PeerConnected(1))
     node.handle(0, PeerSaid(1, peer))
 
-    refusal = _refusal(node.handle(0, Ordered(Promote())))
+    refusal = _refusal(node.handle(0, Requested(Promote())))
     assert ("see the status of node 2" in refusal, "Start" in refusal, "newer" in refusal) == (True, False, is_newer)
     assert refusal.endswith("--accept inconsistent")
 
@@ -224,12 +224,12 @@ def test_a_half_synced_copy_does_not_advise_to_start_a_connected_peer_that_is_ha
 def test_a_half_synced_copy_is_promoted_only_by_the_word_that_names_it() -> None:
     record = replace(RECORD, consistent=False)
 
-    refusal = _refusal(_node(record).handle(0, Ordered(Promote(Accept.STALE))))
+    refusal = _refusal(_node(record).handle(0, Requested(Promote(Accept.STALE))))
     assert "half-synced" in refusal
     assert refusal.endswith("--accept inconsistent"), "its last consistent state was not kept"
     order = Promote(has_snapshot=True)
-    assert _refusal(_node(record).handle(0, Ordered(order))).endswith("--accept stale")
-    assert _claim(_node(record).handle(0, Ordered(Promote(Accept.INCONSISTENT)))).forced
+    assert _refusal(_node(record).handle(0, Requested(order))).endswith("--accept stale")
+    assert _claim(_node(record).handle(0, Requested(Promote(Accept.INCONSISTENT)))).forced
 
 
 def test_a_half_synced_copy_does_not_take_a_peer_that_is_not_connected_for_stopped() -> None:
@@ -251,9 +251,9 @@ def test_a_primary_with_a_failed_disk_never_advises_to_pass_over_the_peers_snaps
 
 def test_without_a_third_machine_a_node_is_promoted_only_if_it_knows_what_the_peer_did() -> None:
     alone = replace(SETTINGS, by_operator=True)
-    order = Ordered(Promote())
+    order = Requested(Promote())
     assert "may have served" in _refusal(_node(settings=alone).handle(0, order))
-    assert ClaimRegister in _kinds(_node(settings=alone).handle(0, Ordered(Promote(Accept.STALE))))
+    assert ClaimRegister in _kinds(_node(settings=alone).handle(0, Requested(Promote(Accept.STALE))))
     assert ClaimRegister in _kinds(_node(replace(RECORD, peer_stale=True), alone).handle(0, order)), (
         "the peer cannot have served"
     )
@@ -325,13 +325,13 @@ def test_a_primary_whose_disk_fails_hands_over_only_to_a_peer_in_sync() -> None:
 @pytest.mark.parametrize(
     ("events", "begins"),
     [
-        ((Ordered(ResyncOrder()), DiskFailed("EIO")), False),
-        ((DiskFailed("EIO"), Ordered(ResyncOrder(by_person=False))), False),
-        ((DiskFailed("EIO"), Ordered(ResyncOrder())), True),
+        ((Requested(ResyncRequest()), DiskFailed("EIO")), False),
+        ((DiskFailed("EIO"), Requested(ResyncRequest(by_person=False))), False),
+        ((DiskFailed("EIO"), Requested(ResyncRequest())), True),
     ],
 )
 def test_only_a_person_who_orders_it_after_the_failure_resyncs_from_a_failed_disk(
-    events: tuple[Ordered | DiskFailed, ...], begins: bool
+    events: tuple[Requested | DiskFailed, ...], begins: bool
 ) -> None:
     node = _primary()
     for event in (*events, PeerConnected(1)):
@@ -343,7 +343,7 @@ def test_only_a_person_who_orders_it_after_the_failure_resyncs_from_a_failed_dis
 @pytest.mark.parametrize("full", [False, True])
 def test_a_repair_that_failed_compares_everything_but_leaves_a_full_peer_alone(full: bool) -> None:
     node = _primary()
-    node.handle(0, Ordered(ResyncOrder(by_person=False)))
+    node.handle(0, Requested(ResyncRequest(by_person=False)))
     node.handle(0, PeerConnected(1))
     sent = [
         each.message for each in node.handle(0, PeerSaid(1, replace(PEER, full=full))) if isinstance(each, SendToPeer)
@@ -388,7 +388,7 @@ def test_a_primary_whose_disk_hangs_for_long_hands_over_only_to_a_peer_in_sync()
 def test_a_copy_is_neither_promoted_nor_overwritten_while_its_old_data_path_waits_for_the_disk() -> None:
     node = _synced()
     node.handle(0, DiskHangs("it hangs", is_overdue=True))
-    assert "disk hangs" in _refusal(node.handle(0, Ordered(Promote(Accept.INCONSISTENT))))
+    assert "disk hangs" in _refusal(node.handle(0, Requested(Promote(Accept.INCONSISTENT))))
     new = Generation(9, 9)
     node.handle(0, PeerSaid(1, replace(PEER, primary=True, generation=new, history=(*node.record.history, _era(new)))))
     asked = PeerSaid(1, BecomeTarget(new, Plan.LOG, node.record.generation))  # as an older release would
@@ -400,9 +400,9 @@ def test_a_copy_is_neither_promoted_nor_overwritten_while_its_old_data_path_wait
 @pytest.mark.parametrize("order", [Demote(force=True), Demote(handover=True, force=True), Stop(force=True)])
 @pytest.mark.parametrize("is_known", [True, False], ids=["ordered in a hang", "a hang after the order"])
 def test_a_forced_order_to_resign_does_not_wait_for_a_hanging_disk(order: Demote | Stop, is_known: bool) -> None:
-    node, events = _synced(), (DiskHangs("it hangs"), Ordered(order))
+    node, events = _synced(), (DiskHangs("it hangs"), Requested(order))
     commands = [each for event in events[:: 1 if is_known else -1] for each in node.handle(0, event)]
-    assert OrderDone(order) in commands
+    assert RequestDone(order) in commands
     assert SendToPeer(1, Resigned(node.record.generation, order == Demote(True, True))) in commands
 
 
@@ -411,18 +411,18 @@ def test_a_forced_order_to_resign_does_not_wait_for_a_hanging_disk(order: Demote
 @pytest.mark.parametrize("end", ["answers", "overdue", "forced"])
 def test_a_plain_order_to_resign_waits_for_a_hanging_disk(order: Demote | Stop, is_known: bool, end: str) -> None:
     """The disk may only be busy, and the peer may lack writes until the checkpoint."""
-    node, events = _synced(), (DiskHangs("it hangs"), Ordered(order))
+    node, events = _synced(), (DiskHangs("it hangs"), Requested(order))
     commands = [each for event in events[:: 1 if is_known else -1] for each in node.handle(0, event)]
     assert Resigned not in _said(commands)
     if end == "answers":
         node.handle(0, DiskHangs(""))
         assert Checkpoint in _kinds(node.handle(0, ServingEnded()))
-        assert OrderDone(order) in node.handle(0, CheckpointEnded(1))
+        assert RequestDone(order) in node.handle(0, CheckpointEnded(1))
     elif end == "overdue":
-        assert OrderDone(order) in node.handle(0, DiskHangs("it hangs", is_overdue=True))
+        assert RequestDone(order) in node.handle(0, DiskHangs("it hangs", is_overdue=True))
     else:
-        commands = node.handle(0, Ordered(forced := Demote(handover=True, force=True)))
-        assert OrderDone(forced) in commands
+        commands = node.handle(0, Requested(forced := Demote(handover=True, force=True)))
+        assert RequestDone(forced) in commands
         assert "--force" in _refusal(commands)
 
 
@@ -431,7 +431,7 @@ def test_a_node_whose_disk_hangs_does_not_advise_to_promote_a_stale_peer() -> No
         node = _node(replace(RECORD, peer_stale=is_stale))
         for event in (PeerConnected(1), PeerSaid(1, PEER), DiskHangs("it hangs")):
             node.handle(0, event)
-        for text in (node.status().why, _refusal(node.handle(0, Ordered(Promote())))):
+        for text in (node.status().why, _refusal(node.handle(0, Requested(Promote())))):
             assert ("promote node 2" in text) != is_stale
 
 
@@ -477,29 +477,29 @@ def test_a_person_must_accept_the_loss_of_what_programs_wrote_to_the_peers_copy(
     record: MirrorRecord, is_touched: bool, step: str
 ) -> None:
     node = _beside(replace(PEER, touched=True), record, is_touched=is_touched)
-    assert step in _refusal(node.handle(0, Ordered(Promote())))
+    assert step in _refusal(node.handle(0, Requested(Promote())))
     node.handle(0, PeerLost(1))
-    assert "wrote on node 2 would be lost" in _refusal(node.handle(0, Ordered(Promote())))
-    assert ClaimRegister in _kinds(node.handle(0, Ordered(Promote(Accept.STALE))))
+    assert "wrote on node 2 would be lost" in _refusal(node.handle(0, Requested(Promote())))
+    assert ClaimRegister in _kinds(node.handle(0, Requested(Promote(Accept.STALE))))
 
 
 @pytest.mark.parametrize("last", [ONE, TWO])
 def test_beside_a_touched_copy_a_module_starts_by_itself_only_on_its_last_primary(last: NodeId) -> None:
     history = (_era(G1, last),)
     node = _beside(replace(PEER, touched=True, history=history), replace(RECORD, history=history))
-    assert (ClaimRegister in _kinds(node.handle(0, Ordered(Promote(by_person=False))))) == (last == ONE)
+    assert (ClaimRegister in _kinds(node.handle(0, Requested(Promote(by_person=False))))) == (last == ONE)
 
 
 def test_a_secondary_that_was_uncovered_does_not_keep_the_only_consistent_copy_from_serving() -> None:
     node = _beside(replace(PEER, touched=True, consistent=False))
-    assert ClaimRegister in _kinds(node.handle(0, Ordered(Promote())))
+    assert ClaimRegister in _kinds(node.handle(0, Requested(Promote())))
 
 
 def test_a_stop_answers_the_swap_that_it_replaces() -> None:
     node = _synced()
-    for event in (DiskHangs("it hangs"), Ordered(Demote(handover=True))):
+    for event in (DiskHangs("it hangs"), Requested(Demote(handover=True))):
         node.handle(0, event)
-    assert "swap: this node is being stopped" in _refusal(node.handle(0, Ordered(Stop())))
+    assert "swap: this node is being stopped" in _refusal(node.handle(0, Requested(Stop())))
 
 
 def _resyncs(commands: list[MirrorCommand]) -> bool:
@@ -520,7 +520,7 @@ def test_a_full_copy_is_overwritten_when_there_is_room_again_on_a_primary_that_w
 
 def test_an_accepted_loss_claims_above_everything_and_trusts_no_journal() -> None:
     node = _node()
-    claim = _claim(node.handle(0, Ordered(Promote(Accept.STALE))))
+    claim = _claim(node.handle(0, Requested(Promote(Accept.STALE))))
     forced = _claim(node.handle(0, ClaimAnswered(claim, RegisterAnswer(False, Register(Generation(7, 7), TWO, 2)))))
     assert (forced.new.epoch, forced.forced) == (8, True)
 
@@ -539,7 +539,7 @@ def test_a_claim_of_an_earlier_life_is_asked_about_and_never_repeated_unasked() 
     assert open_claim == claim, "it may still be under way"
     node.handle(0, RegisterRead(Register(G2, ONE, 2)))
     assert (node.record.generation, node.record.claim) == (G1, claim), "nothing was done under it"
-    assert ClaimRegister(claim, True) in node.handle(0, Ordered(Promote()))
+    assert ClaimRegister(claim, True) in node.handle(0, Requested(Promote()))
     node.handle(0, ClaimAnswered(claim, RegisterAnswer(True, Register(G2, ONE, 2))))
     assert (node.record.generation, node.phase) == (G2, MirrorPhase.PRIMARY)
 
@@ -559,25 +559,25 @@ def test_a_claim_that_nothing_was_done_under_gives_way_to_the_administrators_cho
 def test_a_promotion_that_waits_for_an_arbiter_that_is_gone_for_good_ends_when_another_one_is_asked() -> None:
     """1. The store is lost. 2. The primary loses its power. 3. A person names another store."""
     node = _node()
-    claim = _claim(node.handle(0, Ordered(Promote())))
+    claim = _claim(node.handle(0, Requested(Promote())))
     node.arbiter_changed(by_operator=False)
     assert "asking another arbiter" in _refusal(node.tick(node.next_wakeup_ns()))
     assert (node.phase, node.record.claim) == (MirrorPhase.WAITING, claim)
-    again = _claim(node.handle(0, Ordered(Promote(Accept.STALE))))
+    again = _claim(node.handle(0, Requested(Promote(Accept.STALE))))
     forced = _claim(node.handle(0, ClaimAnswered(again, RegisterAnswer(False, Register(BLANK, TWO, 0)))))
     node.handle(0, ClaimAnswered(forced, RegisterAnswer(True, Register(forced.new, ONE, 1))))
     assert node.phase is MirrorPhase.PRIMARY
 
 
 def test_who_compares_on_the_wrong_node_is_sent_to_the_primary() -> None:
-    assert "Give the order to the primary" in _refusal(_node().handle(0, Ordered(VerifyOrder())))
-    assert _refusal(_node().handle(0, Ordered(Demote(handover=True)))).startswith("swap")
+    assert "Give the order to the primary" in _refusal(_node().handle(0, Requested(VerifyRequest())))
+    assert _refusal(_node().handle(0, Requested(Demote(handover=True)))).startswith("swap")
 
 
-@pytest.mark.parametrize("order", [VerifyOrder(), Demote(handover=True)])
-def test_nobody_is_told_to_wait_for_a_resync_that_does_not_run(order: VerifyOrder | Demote) -> None:
-    assert "No resync runs" in _refusal(_primary().handle(0, Ordered(order)))
-    assert "Wait for the end of the resync" in _refusal(_all_sent(_primary()).handle(0, Ordered(order)))
+@pytest.mark.parametrize("order", [VerifyRequest(), Demote(handover=True)])
+def test_nobody_is_told_to_wait_for_a_resync_that_does_not_run(order: VerifyRequest | Demote) -> None:
+    assert "No resync runs" in _refusal(_primary().handle(0, Requested(order)))
+    assert "Wait for the end of the resync" in _refusal(_all_sent(_primary()).handle(0, Requested(order)))
 
 
 def test_a_late_reading_of_the_register_denies_nobody() -> None:
@@ -648,14 +648,14 @@ def test_operations_hang_no_longer_than_the_configured_time() -> None:
 def test_who_is_to_resign_at_the_end_of_a_resync_waits_for_the_peers_answer(order: Stop | Demote) -> None:
     node = _all_sent(_primary())
     assert "being brought up to date" in node.status().why, "the peer is there, and operations return"
-    assert not {StopServing, OrderRefused} & set(_kinds(node.handle(0, Ordered(order))))
-    assert "resigning" in _refusal(node.handle(0, Ordered(Demote())))
+    assert not {StopServing, RequestRefused} & set(_kinds(node.handle(0, Requested(order))))
+    assert "resigning" in _refusal(node.handle(0, Requested(Demote())))
 
     assert StopServing(when_idle=True) in node.handle(0, PeerSaid(1, Consistent(node.record.generation)))
     node.handle(0, ServingEnded())
     commands = node.handle(0, CheckpointEnded(1))
     assert SendToPeer(1, Resigned(node.record.generation, handover=False)) in commands
-    assert OrderDone(order) in commands
+    assert RequestDone(order) in commands
 
 
 def test_a_stop_waits_for_an_open_claim_or_the_peers_equal_copy_would_be_refused_as_stale() -> None:
@@ -664,7 +664,7 @@ def test_a_stop_waits_for_an_open_claim_or_the_peers_equal_copy_would_be_refused
     node.handle(0, PeerSaid(2, Consistent(_all_sent(node, session=2).record.generation)))
     assert (node.status().peer_sync, node.record.claim) == (PeerSync.SYNCED, claim)
 
-    assert StopServing not in _kinds(node.handle(0, Ordered(Stop())))
+    assert StopServing not in _kinds(node.handle(0, Requested(Stop())))
     commands = node.handle(0, ClaimAnswered(claim, RegisterAnswer(True, Register(claim.new, ONE, 3))))
     assert (Done in _said(commands), StopServing in _kinds(commands)) == (True, False)
     assert StopServing(when_idle=True) in node.handle(0, PeerSaid(2, Consistent(claim.new)))
@@ -674,7 +674,7 @@ def test_a_stop_does_not_wait_for_ever_for_an_arbiter_that_is_gone() -> None:
     node = _synced()
     node.handle(0, PeerLost(1))
     node.handle(0, PeerSaid(2, Consistent(_all_sent(node, session=2).record.generation)))
-    node.handle(0, Ordered(Stop()))
+    node.handle(0, Requested(Stop()))
 
     now_ns, commands = 0, list[MirrorCommand]()
     while StopServing(when_idle=True) not in commands:
@@ -775,7 +775,7 @@ def test_a_split_brain_is_shown_with_both_histories_and_touches_nothing() -> Non
     assert (status.split_brain, node.status().peer_sync) == (True, PeerSync.NONE)
     assert not any(isinstance(each, SendToPeer) and isinstance(each.message, BecomeTarget) for each in commands)
     assert (status.record.history[-1].generation, status.peer_history[-1].generation) == (node.record.generation, OTHER)
-    assert "Choose the side to give up" in _refusal(node.handle(0, Ordered(ResyncOrder())))
+    assert "Choose the side to give up" in _refusal(node.handle(0, Requested(ResyncRequest())))
 
 
 def test_with_the_operators_arbiter_a_copy_that_heard_of_newer_writes_is_not_promoted_unasked() -> None:
@@ -787,18 +787,18 @@ def test_with_the_operators_arbiter_a_copy_that_heard_of_newer_writes_is_not_pro
     assert "node 2 is primary and goes on without this copy" in node.status().why
     node.handle(0, PeerLost(1))
 
-    assert "this copy is stale" in _refusal(node.handle(0, Ordered(Promote())))
+    assert "this copy is stale" in _refusal(node.handle(0, Requested(Promote())))
 
 
 def test_a_mirror_begins_anew_although_the_register_names_one_that_was_removed() -> None:
     node = _node(None)
     node.handle(0, PeerConnected(1))
     node.handle(0, PeerSaid(1, replace(PEER, generation=BLANK, history=(), consistent=False)))
-    claim = _claim(node.handle(0, Ordered(Promote(Accept.FIRST))))
+    claim = _claim(node.handle(0, Requested(Promote(Accept.FIRST))))
     removed = RegisterAnswer(False, Register(Generation(5, 55), ONE, 9))
     assert "--accept stale" in _refusal(node.handle(0, ClaimAnswered(claim, removed)))
 
-    claim = _claim(node.handle(0, Ordered(Promote(Accept.STALE))))
+    claim = _claim(node.handle(0, Requested(Promote(Accept.STALE))))
     forced = _claim(node.handle(0, ClaimAnswered(claim, removed)))
     assert decide(removed.register, forced, ONE).granted
     node.handle(0, ClaimAnswered(forced, decide(removed.register, forced, ONE)))
@@ -813,25 +813,25 @@ def test_a_new_disk_is_not_the_first_content_beside_a_peer_that_has_the_data(is_
     node.handle(0, PeerConnected(1))
     node.handle(0, PeerSaid(1, replace(PEER, consistent=is_whole)))
     for accept in Accept:
-        text = _refusal(node.handle(0, Ordered(Promote(accept))))
+        text = _refusal(node.handle(0, Requested(Promote(accept))))
         assert ("node 2 has the mirror's data" if is_whole else "the copy of node 2 is half-synced") in text
         assert "--give-up" in text
 
     node.handle(0, PeerSaid(1, replace(PEER, generation=BLANK, history=(), consistent=False)))
-    assert _claim(node.handle(0, Ordered(Promote(Accept.FIRST)))).forced
+    assert _claim(node.handle(0, Requested(Promote(Accept.FIRST)))).forced
 
 
 def test_the_side_given_up_becomes_a_blank_target() -> None:
     node = _node()
-    node.handle(0, Ordered(GiveUp()))
+    node.handle(0, Requested(GiveUp()))
 
     assert (node.record.generation, node.record.consistent, node.record.history) == (BLANK, False, ())
-    assert "would discard the copy that serves" in _refusal(_primary().handle(0, Ordered(GiveUp())))
+    assert "would discard the copy that serves" in _refusal(_primary().handle(0, Requested(GiveUp())))
 
 
 def test_two_copies_that_were_given_up_are_not_called_empty() -> None:
     node = _node()
-    node.handle(0, Ordered(GiveUp()))
+    node.handle(0, Requested(GiveUp()))
     node.handle(0, PeerConnected(1))
     node.handle(0, PeerSaid(1, replace(PEER, generation=BLANK, history=(), consistent=False)))
 
@@ -847,23 +847,23 @@ def test_a_copy_that_follows_the_primary_is_not_told_to_demote_before_it_is_give
     node.handle(0, PeerSaid(1, replace(PEER, primary=True)))
     node.handle(0, PeerSaid(1, BecomeTarget(G1, Plan.LOG, G1)))
 
-    assert "follows the primary already" in _refusal(node.handle(0, Ordered(GiveUp())))
+    assert "follows the primary already" in _refusal(node.handle(0, Requested(GiveUp())))
 
 
 def test_no_loss_is_offered_while_the_peer_that_takes_over_waits_for_the_arbiter() -> None:
     node = _synced()
-    for event in (Ordered(Demote(handover=True)), ServingEnded(), CheckpointEnded(1)):
+    for event in (Requested(Demote(handover=True)), ServingEnded(), CheckpointEnded(1)):
         node.handle(0, event)
     node.handle(0, PeerSaid(1, replace(PEER, claiming=True)))
 
-    refusal = _refusal(node.handle(0, Ordered(Promote())))
+    refusal = _refusal(node.handle(0, Requested(Promote())))
     assert "waits for the arbiter" in refusal
     assert "--accept" not in refusal
 
 
 def test_a_handover_that_lost_its_peer_says_so() -> None:
     node = _synced()
-    node.handle(0, Ordered(Demote(handover=True)))
+    node.handle(0, Requested(Demote(handover=True)))
     node.handle(0, PeerLost(1))
 
     assert "nobody is primary" in _refusal(node.handle(0, Flushed(1)))
@@ -875,7 +875,7 @@ def test_a_handover_that_lost_its_peer_says_so() -> None:
 def _handing_over() -> MirrorCore:
     node = _synced()
     node.handle(0, PeerSaid(1, Consistent(node.record.generation)))
-    node.handle(0, Ordered(Demote(handover=True)))
+    node.handle(0, Requested(Demote(handover=True)))
     node.handle(0, ServingEnded())
     assert SendToPeer(1, Resigned(node.record.generation, True)) in node.handle(0, CheckpointEnded(1))
     return node
@@ -885,13 +885,13 @@ def test_who_hands_over_is_not_promoted_before_the_peer_has_spoken() -> None:
     """The model's aim `second_thoughts`: with the operator's arbiter both would have served."""
     node = _handing_over()
     order = Promote()
-    assert isinstance(node.handle(0, Ordered(order))[0], OrderRefused)
+    assert isinstance(node.handle(0, Requested(order))[0], RequestRefused)
 
     claiming = replace(PEER, generation=node.record.generation, history=node.record.history, claiming=True)
     node.handle(0, PeerSaid(1, claiming))
-    assert isinstance(node.handle(0, Ordered(order))[0], OrderRefused)
+    assert isinstance(node.handle(0, Requested(order))[0], RequestRefused)
     node.handle(0, PeerSaid(1, replace(claiming, claiming=False)))
-    assert ClaimRegister in _kinds(node.handle(0, Ordered(order)))
+    assert ClaimRegister in _kinds(node.handle(0, Requested(order)))
 
 
 def test_a_handover_that_nobody_answers_ends_the_connection_and_the_wait() -> None:
@@ -899,13 +899,13 @@ def test_a_handover_that_nobody_answers_ends_the_connection_and_the_wait() -> No
     due = node.next_wakeup_ns()
     assert Disconnect in _kinds(node.tick(due))
     node.handle(due, PeerLost(1))
-    assert ClaimRegister in _kinds(node.handle(due, Ordered(Promote())))
+    assert ClaimRegister in _kinds(node.handle(due, Requested(Promote())))
 
 
 def test_a_comparison_of_an_earlier_connection_says_nothing() -> None:
     node = _synced()
     node.handle(0, PeerSaid(1, Consistent(node.record.generation)))
-    assert Verify(1, True) in node.handle(0, Ordered(VerifyOrder(repair=True)))
+    assert Verify(1, True) in node.handle(0, Requested(VerifyRequest(repair=True)))
     assert PublishEvent not in _kinds(node.handle(0, VerifyEnded(0, 3)))
     assert PublishEvent in _kinds(node.handle(0, VerifyEnded(1, 3)))
 
@@ -1007,13 +1007,13 @@ def test_a_restored_node_is_refused_until_the_newer_copy_is_given_up(consistent:
     node.handle(0, PeerConnected(1))
     node.handle(0, PeerSaid(1, replace(AHEAD, consistent=consistent)))
 
-    for text in (_refusal(node.handle(0, Ordered(Promote()))), node.status().why):
+    for text in (_refusal(node.handle(0, Requested(Promote()))), node.status().why):
         assert text.index("restored") < text.index("--give-up") < text.index("--accept stale")
         assert ("Promote node 2 instead" in text, "half-synced" in text) == (consistent, not consistent)
 
     node.handle(0, PeerSaid(1, GIVEN_UP))
     assert node.status().why == "nobody is primary; promote this node"
-    claim = _claim(node.handle(0, Ordered(Promote(Accept.STALE))))
+    claim = _claim(node.handle(0, Requested(Promote(Accept.STALE))))
     assert BecomeTarget in _said(
         node.handle(0, ClaimAnswered(claim, RegisterAnswer(True, Register(claim.new, ONE, 2))))
     )
@@ -1022,7 +1022,7 @@ def test_a_restored_node_is_refused_until_the_newer_copy_is_given_up(consistent:
 @pytest.mark.parametrize("accept", [Accept.NOTHING, Accept.STALE])
 def test_a_promotion_is_checked_again_when_the_peer_shows_the_restore(accept: Accept) -> None:
     node = _node()
-    claim = _claim(node.handle(0, Ordered(Promote(accept))))
+    claim = _claim(node.handle(0, Requested(Promote(accept))))
     node.handle(0, PeerConnected(1))
     commands = node.handle(0, PeerSaid(1, AHEAD))
     commands += node.handle(0, ClaimAnswered(claim, RegisterAnswer(True, Register(claim.new, ONE, 2))))
@@ -1041,9 +1041,9 @@ def test_a_new_data_path_may_not_forget_by_the_number_of_the_old_one() -> None:
     node = _synced()
     node.handle(0, PeerSaid(1, replace(PEER, tally=0)))
     node.handle(0, DisksSynced(1, 7))
-    for event in (Ordered(Demote()), ServingEnded(), CheckpointEnded(1)):
+    for event in (Requested(Demote()), ServingEnded(), CheckpointEnded(1)):
         node.handle(0, event)
-    claim = _claim(node.handle(0, Ordered(Promote())))
+    claim = _claim(node.handle(0, Requested(Promote())))
     commands = node.handle(0, ClaimAnswered(claim, RegisterAnswer(True, Register(claim.new, ONE, 3))))
     for tally in (1, 2):
         commands += node.handle(0, PeerSaid(1, replace(PEER, tally=tally)))
@@ -1074,7 +1074,7 @@ def test_an_uncovered_copy_is_not_just_blamed_on_a_resync() -> None:
 
     for each in (node, _node(node.record)):  # the second: after a restart
         assert "uncovered" in each.status().why
-        assert "uncovered" in _refusal(each.handle(0, Ordered(Promote())))
+        assert "uncovered" in _refusal(each.handle(0, Requested(Promote())))
 
 
 @pytest.mark.parametrize("newer", [AHEAD, replace(PEER, generation=G2, history=(_era(G1), _era(G2)))])
@@ -1086,8 +1086,8 @@ def test_a_node_that_has_seen_a_newer_copy_still_refuses_when_that_has_gone(newe
 
     node.handle(0, PeerLost(1))
     assert "this copy is stale" in node.status().why
-    assert "Start node 2" in _refusal(node.handle(0, Ordered(Promote())))
-    assert _claim(node.handle(0, Ordered(Promote(Accept.STALE))))
+    assert "Start node 2" in _refusal(node.handle(0, Requested(Promote())))
+    assert _claim(node.handle(0, Requested(Promote(Accept.STALE))))
 
 
 @pytest.mark.parametrize(("generations", "newer"), [((G1, G2), None), ((G1,), "this")])
@@ -1133,7 +1133,7 @@ def test_a_person_must_accept_the_loss_of_the_files_of_a_last_primary_that_was_s
     last: NodeId, tally: int, order: Promote, is_granted: bool
 ) -> None:
     node = _beside(replace(GIVEN_UP, tally=tally), replace(RECORD, history=(_era(G1, last),)))
-    assert (ClaimRegister in _kinds(node.handle(0, Ordered(order)))) == is_granted
+    assert (ClaimRegister in _kinds(node.handle(0, Requested(order)))) == is_granted
 
 
 @pytest.mark.parametrize("is_lost", [False, True])
@@ -1145,14 +1145,14 @@ def test_under_an_operator_a_blank_peer_may_have_served_after_this_node(is_lost:
     assert "First look at its files" in node.status().why
     if is_lost:
         node.handle(0, PeerLost(1))
-    assert "may have served" in _refusal(node.handle(0, Ordered(Promote())))
+    assert "may have served" in _refusal(node.handle(0, Requested(Promote())))
 
 
 def test_a_node_does_not_call_a_connected_peer_unheard_that_was_set_up_anew() -> None:
     node = _node(settings=replace(SETTINGS, by_operator=True))
     node.handle(0, PeerConnected(1))
     node.handle(0, PeerSaid(1, GIVEN_UP))
-    text = _refusal(node.handle(0, Ordered(Promote())))
+    text = _refusal(node.handle(0, Requested(Promote())))
     # Its disk may be empty. Whoever gives this copy up then has no data left.
     steps = (
         "set up from scratch",
@@ -1188,14 +1188,14 @@ def test_a_node_does_not_say_who_is_primary_before_its_peers_hello() -> None:
 def test_a_half_synced_copy_says_that_a_peer_that_gave_up_may_have_whole_files() -> None:
     node = _beside(replace(PEER, generation=BLANK, consistent=False, history=()), replace(RECORD, consistent=False))
     assert "may still have whole files" in node.status().why
-    assert "may still have whole files" in _refusal(node.handle(0, Ordered(Promote())))
+    assert "may still have whole files" in _refusal(node.handle(0, Requested(Promote())))
 
 
 @pytest.mark.parametrize("accept", [Accept.NOTHING, Accept.FIRST, Accept.STALE])
 def test_a_copy_that_was_given_up_half_synced_is_promoted_only_as_inconsistent(accept: Accept) -> None:
     node = _node(replace(RECORD, consistent=False))
     for _ in range(2):
-        node.handle(0, Ordered(GiveUp()))
+        node.handle(0, Requested(GiveUp()))
     read = decode_slots(encode_slot(node.record, 0))
     assert read is not None
     node = _node(read[0])
@@ -1203,30 +1203,30 @@ def test_a_copy_that_was_given_up_half_synced_is_promoted_only_as_inconsistent(a
     node.handle(0, PeerSaid(1, replace(PEER, generation=BLANK, history=(), consistent=False)))
 
     assert node.status().why.endswith("--accept inconsistent")
-    assert _refusal(node.handle(0, Ordered(Promote(accept)))).endswith("--accept inconsistent")
-    assert _claim(node.handle(0, Ordered(Promote(Accept.INCONSISTENT)))).forced
+    assert _refusal(node.handle(0, Requested(Promote(accept)))).endswith("--accept inconsistent")
+    assert _claim(node.handle(0, Requested(Promote(Accept.INCONSISTENT)))).forced
 
 
 def test_a_copy_that_has_become_whole_again_is_not_mixed_when_it_is_given_up() -> None:
     node = _node(replace(RECORD, gave_up_mixed=True))
-    node.handle(0, Ordered(GiveUp()))
+    node.handle(0, Requested(GiveUp()))
 
     assert not node.record.is_mixed
 
 
 def test_a_blank_copy_whose_peer_is_lost_for_good_is_promoted_by_what_the_refusals_say() -> None:
     node = _node(None)
-    assert _refusal(node.handle(0, Ordered(Promote(Accept.STALE)))).endswith("--accept first")
-    claim = _claim(node.handle(0, Ordered(Promote(Accept.FIRST))))
+    assert _refusal(node.handle(0, Requested(Promote(Accept.STALE)))).endswith("--accept first")
+    claim = _claim(node.handle(0, Requested(Promote(Accept.FIRST))))
     denial = RegisterAnswer(False, Register(G2, TWO))
     assert _refusal(node.handle(0, ClaimAnswered(claim, denial))).endswith("--accept stale")
 
-    assert _claim(node.handle(0, Ordered(Promote(Accept.STALE)))).forced
+    assert _claim(node.handle(0, Requested(Promote(Accept.STALE)))).forced
 
 
 def test_a_hello_of_the_newer_peer_does_not_end_a_promotion_that_accepts_the_loss() -> None:
     node = _node()
-    claim = _claim(node.handle(0, Ordered(Promote(Accept.STALE))))
+    claim = _claim(node.handle(0, Requested(Promote(Accept.STALE))))
     node.handle(0, PeerConnected(1))
     node.handle(0, PeerSaid(1, replace(PEER, generation=G2, history=(_era(G1), _era(G2, TWO)))))
 
@@ -1237,7 +1237,7 @@ def test_a_new_arbiter_does_not_hide_that_the_peer_has_the_newer_copy() -> None:
     node = _node()
     node.handle(0, PeerConnected(1))
     node.handle(0, PeerSaid(1, replace(PEER, generation=G2, history=(_era(G1), _era(G2, TWO)))))
-    claim = _claim(node.handle(0, Ordered(Promote())))
+    claim = _claim(node.handle(0, Requested(Promote())))
 
     assert "this copy is stale" in _refusal(node.handle(0, ClaimAnswered(claim, RegisterAnswer(False, Register()))))
 
@@ -1246,7 +1246,7 @@ def test_a_blank_and_a_half_synced_copy_both_say_first_how_to_keep_the_whole_fil
     mixed = _beside(GIVEN_UP, replace(RECORD, consistent=False))
     blank = _beside(replace(GIVEN_UP, generation=G1), MirrorRecord(RECORD.mirror, RECORD.node))
     for node, step in ((mixed, "on this node, and promote node 2"), (blank, "on node 2, and promote this node")):
-        for text in (node.status().why, _refusal(node.handle(0, Ordered(Promote())))):
+        for text in (node.status().why, _refusal(node.handle(0, Requested(Promote())))):
             assert text.index(f"--give-up` {step}") < text.index("If they are missing or damaged")
 
 
@@ -1255,7 +1255,7 @@ def test_status_never_advises_the_mixture_if_there_is_a_snapshot(peer: Hello) ->
     node = _beside(peer, replace(RECORD, consistent=False))
     assert node.status().why.endswith("--accept inconsistent")
     assert node.status(has_snapshot=True).why.endswith("--accept stale")
-    node.handle(0, Ordered(GiveUp()))
+    node.handle(0, Requested(GiveUp()))
     assert "--accept inconsistent" not in node.status(has_snapshot=True).why
 
 

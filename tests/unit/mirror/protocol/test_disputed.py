@@ -11,14 +11,14 @@ from farmd.mirror.protocol.events import (
     CopiesDisputed,
     DiskSpace,
     MirrorInput,
-    Ordered,
     PeerConnected,
     PeerLost,
     PeerSaid,
+    Requested,
 )
 from farmd.mirror.protocol.generation import BLANK, Generation
 from farmd.mirror.protocol.messages import BecomeTarget
-from farmd.mirror.protocol.orders import ResyncOrder
+from farmd.mirror.protocol.requests import ResyncRequest
 from tests.unit.mirror.protocol.test_core import PEER, _primary, _said, _synced
 
 FOUND = CopiesDisputed(True)
@@ -28,9 +28,9 @@ FOUND = CopiesDisputed(True)
     ("events", "begins"),
     [
         ((FOUND,), False),
-        ((Ordered(ResyncOrder()), FOUND), False),
-        ((FOUND, Ordered(ResyncOrder(by_person=False))), False),
-        ((FOUND, Ordered(ResyncOrder())), True),
+        ((Requested(ResyncRequest()), FOUND), False),
+        ((FOUND, Requested(ResyncRequest(by_person=False))), False),
+        ((FOUND, Requested(ResyncRequest())), True),
         ((FOUND, CopiesDisputed(False)), True),
     ],
 )

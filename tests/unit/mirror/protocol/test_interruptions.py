@@ -8,23 +8,23 @@ from dataclasses import replace
 import pytest
 
 from farmd.mirror.protocol.arbiter import Claim, ClaimReason, Register, decide
-from farmd.mirror.protocol.commands import Disconnect, MarkEverything, OrderDone, StartServing
+from farmd.mirror.protocol.commands import Disconnect, MarkEverything, RequestDone, StartServing
 from farmd.mirror.protocol.core import MirrorCore
 from farmd.mirror.protocol.events import (
     ClaimAnswered,
     DiskFailed,
     Flushed,
-    Ordered,
     PeerConnected,
     PeerLost,
     PeerSaid,
     RegisterRead,
+    Requested,
     ResyncSent,
     ServingEnded,
 )
 from farmd.mirror.protocol.generation import BLANK, Cause, Generation
 from farmd.mirror.protocol.messages import Done, TargetReady
-from farmd.mirror.protocol.orders import Accept, Demote, GiveUp, Promote, ResyncOrder, Stop
+from farmd.mirror.protocol.requests import Accept, Demote, GiveUp, Promote, ResyncRequest, Stop
 from farmd.mirror.protocol.state import FAR_NS, MirrorPhase
 from tests.unit.mirror.protocol.test_core import (
     G1,
@@ -54,41 +54,41 @@ def test_a_stale_copy_does_not_overwrite_a_newer_one_whose_disk_failed_unless_th
     node.handle(0, PeerConnected(1))
     node.handle(0, PeerSaid(1, replace(PEER, generation=G2, history=(_era(G1), _era(G2, TWO)), consistent=False)))
 
-    for text in (_refusal(node.handle(0, Ordered(Promote()))), node.status().why):
+    for text in (_refusal(node.handle(0, Requested(Promote()))), node.status().why):
         assert text.index("stale") < text.index("--accept inconsistent") < text.index("--accept stale")
     node.handle(0, PeerLost(1))
-    assert "this copy is stale" in _refusal(node.handle(0, Ordered(Promote())))
-    assert _claim(node.handle(0, Ordered(Promote(Accept.STALE))))
+    assert "this copy is stale" in _refusal(node.handle(0, Requested(Promote())))
+    assert _claim(node.handle(0, Requested(Promote(Accept.STALE))))
 
 
 def test_a_copy_whose_disk_failed_while_it_served_alone_says_that_only_it_has_the_last_writes() -> None:
     node = _primary()
-    for event in (FAILED, Ordered(Stop()), ServingEnded(), Flushed(1)):
+    for event in (FAILED, Requested(Stop()), ServingEnded(), Flushed(1)):
         node.handle(0, event)
     node = _node(node.record)
     for later in (FAILED, PeerConnected(1), PeerSaid(1, PEER)):
         node.handle(0, later)
 
-    for text in (_refusal(node.handle(0, Ordered(Promote()))), node.status().why):
+    for text in (_refusal(node.handle(0, Requested(Promote()))), node.status().why):
         assert text.index("node 2 lacks") < text.index("--accept stale") < text.index("--accept inconsistent")
 
 
 @pytest.mark.parametrize("accept", [Accept.NOTHING, Accept.STALE, Accept.INCONSISTENT])
 def test_a_disk_that_fails_during_a_promotion_ends_it_unless_a_mixture_was_accepted(accept: Accept) -> None:
     node = _node()
-    claim = _claim(node.handle(0, Ordered(Promote(accept))))
+    claim = _claim(node.handle(0, Requested(Promote(accept))))
     commands = node.handle(0, FAILED)
     commands += node.handle(0, ClaimAnswered(claim, decide(Register(G1, TWO, 1), claim, ONE)))
 
     assert (StartServing in _kinds(commands)) == node.record.consistent == (accept is Accept.INCONSISTENT)
     if accept is not Accept.INCONSISTENT:
         assert "its disk failed a read or a write" in _refusal(commands)
-        assert _claim(node.handle(0, Ordered(Promote(Accept.INCONSISTENT)))) == claim
+        assert _claim(node.handle(0, Requested(Promote(Accept.INCONSISTENT)))) == claim
 
 
 def test_a_forced_claim_does_not_make_a_copy_consistent_whose_disk_failed_meanwhile() -> None:
     node, register = _node(), Register(G2, TWO, 2)
-    claim = _claim(node.handle(0, Ordered(Promote(Accept.STALE))))
+    claim = _claim(node.handle(0, Requested(Promote(Accept.STALE))))
     forced = _claim(node.handle(0, ClaimAnswered(claim, decide(register, claim, ONE))))
     node.handle(0, FAILED)
     node.handle(0, ClaimAnswered(forced, decide(register, forced, ONE)))
@@ -98,7 +98,7 @@ def test_a_forced_claim_does_not_make_a_copy_consistent_whose_disk_failed_meanwh
 
 def test_a_copy_that_is_given_up_with_an_open_claim_leaves_no_deadline_in_the_past() -> None:
     node = _node(replace(RECORD, claim=Claim(G1, G2, ClaimReason.ALONE)))
-    node.handle(0, Ordered(GiveUp()))
+    node.handle(0, Requested(GiveUp()))
     node.tick(SETTINGS.claim_retry_ns)
 
     assert node.next_wakeup_ns() == FAR_NS
@@ -106,7 +106,7 @@ def test_a_copy_that_is_given_up_with_an_open_claim_leaves_no_deadline_in_the_pa
 
 def _first_claim() -> tuple[MirrorCore, Claim]:
     node = _node(None)
-    return node, _claim(node.handle(0, Ordered(Promote(Accept.FIRST))))
+    return node, _claim(node.handle(0, Requested(Promote(Accept.FIRST))))
 
 
 def test_the_first_primary_takes_the_register_back_from_a_half_synced_copy_that_was_promoted_and_given_up() -> None:
@@ -133,24 +133,24 @@ def test_the_first_content_counts_although_the_node_crashed_before_it_heard_the_
     node.handle(0, RegisterRead(register))
     assert (node.record.consistent, node.record.history[-1].cause) == (True, Cause.FIRST)
 
-    claim = _claim(node.handle(0, Ordered(Promote())))
+    claim = _claim(node.handle(0, Requested(Promote())))
     assert StartServing in _kinds(node.handle(0, ClaimAnswered(claim, decide(register, claim, ONE))))
 
 
 def test_a_node_that_resigns_does_not_answer_a_promotion_with_success() -> None:
     for node in (_synced(), _all_sent(_primary())):  # The second one waits for the peer's answer before it resigns.
-        assert OrderDone in _kinds(node.handle(0, Ordered(Promote())))
-        node.handle(0, Ordered(Demote()))
-        assert "resigning" in _refusal(node.handle(0, Ordered(Promote())))
+        assert RequestDone in _kinds(node.handle(0, Requested(Promote())))
+        node.handle(0, Requested(Demote()))
+        assert "resigning" in _refusal(node.handle(0, Requested(Promote())))
 
 
 def test_an_ordered_comparison_is_in_the_activity_log_before_the_order_is_answered() -> None:
-    assert _kinds(_primary().handle(0, Ordered(ResyncOrder()))) == [MarkEverything, OrderDone]
-    assert _kinds(_synced().handle(0, Ordered(ResyncOrder()))) == [Disconnect, MarkEverything, OrderDone]
+    assert _kinds(_primary().handle(0, Requested(ResyncRequest()))) == [MarkEverything, RequestDone]
+    assert _kinds(_synced().handle(0, Requested(ResyncRequest()))) == [Disconnect, MarkEverything, RequestDone]
 
 
 def test_a_node_that_is_not_primary_disconnects_first_and_only_once_when_it_stops() -> None:
     node = _node()
     node.handle(0, PeerConnected(1))
-    kinds = _kinds(node.handle(0, Ordered(Stop())))
+    kinds = _kinds(node.handle(0, Requested(Stop())))
     assert (kinds[0], kinds.count(Disconnect)) == (Disconnect, 1)

@@ -10,7 +10,7 @@ compare each hot extent in full. An extent stops being hot in one of two ways:
 - While the peer is away, the log *cools* the extent: it replaces the coarse mark by *fine* marks, which say exactly
   what has changed. `ActivityLog.cool` says which extents keep their coarse mark.
 
-`LogKeeper` has two threads. The first writes the data path's events to the journal, and then *confirms* them: it tells
+`LogManager` has two threads. The first writes the data path's events to the journal, and then *confirms* them: it tells
 the data path that the waiting changes may begin. The second keeps the number of hot extents low, in those two ways.
 One thread could not do both: the second thread waits for changes under way, and those changes may be waiting for the
 first thread.
@@ -55,7 +55,7 @@ _TALLY_POLL_S = 0.002
 _UNWRITABLE = "the activity log cannot be written"
 
 
-class LogKeeper:
+class LogManager:
     """The activity log of one mounted directory, with its journal and its two threads."""
 
     def __init__(

@@ -52,7 +52,7 @@ class Demote:
 
 
 @dataclass(frozen=True, slots=True)
-class ResyncOrder:
+class ResyncRequest:
     """Compare everything with the peer and send what differs, whatever the activity logs say. For a primary."""
 
     by_person: bool = True
@@ -64,7 +64,7 @@ class ResyncOrder:
 
 
 @dataclass(frozen=True, slots=True)
-class VerifyOrder:
+class VerifyRequest:
     """Compare both copies while they are in use. `repair`: also send what differs. For a primary in sync."""
 
     repair: bool = False
@@ -83,4 +83,4 @@ class Stop:
     """See `Demote`."""
 
 
-Order = Promote | Demote | ResyncOrder | VerifyOrder | GiveUp | Stop
+Request = Promote | Demote | ResyncRequest | VerifyRequest | GiveUp | Stop

@@ -6,7 +6,7 @@ from __future__ import annotations
 from enum import IntEnum
 
 
-class Hindrance(IntEnum):
+class Unavailability(IntEnum):
     """What hinders a node from serving a group. Above RECOVERING another node should take its clients over at once."""
 
     NONE = 0
@@ -26,9 +26,9 @@ class Hindrance(IntEnum):
 
 
 MEANINGS = {
-    Hindrance.RECOVERING.word: "it has only just recovered",
-    Hindrance.NO_LISTENER.word: "nothing answers there",
-    Hindrance.NOT_WELL.word: "its module is not healthy there",
-    Hindrance.UNATTENDED.word: "farmd does not run there",
+    Unavailability.RECOVERING.word: "it has only just recovered",
+    Unavailability.NO_LISTENER.word: "nothing answers there",
+    Unavailability.NOT_WELL.word: "its module is not healthy there",
+    Unavailability.UNATTENDED.word: "farmd does not run there",
 }
-"""What each `Hindrance.word` means, for messages."""
+"""What each `Unavailability.word` means, for messages."""

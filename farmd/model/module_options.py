@@ -1,0 +1,39 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a person says of a module when adding or changing it; the rest is found on the server."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True, slots=True)
+class ReadyOptions:
+    """What the person has chosen. An empty field means: use what is found on the server."""
+
+    vip: str = ""
+    service: str = ""
+    """Its systemd unit."""
+    ports: tuple[str, ...] = ()
+    """Such as `80/tcp`."""
+    other: str = ""
+    """Mode `mirror`: the node with the other copy."""
+    directories: tuple[str, ...] = ()
+    """Mode `mirror`: what both nodes should have."""
+    image: str = ""
+    """Mode `mirror`: the size of an image for the first directory, such as `20G`."""
+
+
+@dataclass(frozen=True, slots=True)
+class MirrorOptions:
+    """What a person wants to change in a module's mirror. An empty field changes nothing."""
+
+    add: tuple[str, ...] = ()
+    """Directories to mirror from now on."""
+    drop: tuple[str, ...] = ()
+    exclude: tuple[str, ...] = ()
+    include: tuple[str, ...] = ()
+    """Patterns that are no longer excluded."""
+    image: str = ""
+    """The image's new size, such as `200G`."""
+    other: str = ""
+    """The new standby."""
