@@ -200,7 +200,7 @@ class EngineSupervisor(EngineClient):
             # No older set is on disk, so a restart would begin as this start did. Serving matters more than saving.
             self._emit("voters.not-kept", f"the list of voters is kept in memory only: {reason(error)}")
         self._not_kept = ""
-        await self.ask("written", voter_set=text)
+        await self.ask("written", roll=text)
 
     async def go_on_alone(self) -> None:
         """Make this node the only voter: the other voters are lost.
@@ -227,7 +227,7 @@ class EngineSupervisor(EngineClient):
                 text = voter_set_text(voter_set_of_one(me.id, latest))
                 await asyncio.to_thread(self._configs.store.write_voter_set, text)
             if serves:
-                await link.ask("written", voter_set=text)
+                await link.ask("written", roll=text)
                 return
         self._ended_by_command = link
         link.end()

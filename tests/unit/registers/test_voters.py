@@ -352,8 +352,8 @@ def test_a_server_goes_on_alone_only_without_a_majority(tmp_path: Path, monkeypa
     ended: list[bool] = []
     told: dict[str, str] = {}
 
-    async def ask(what: str, voter_set: str) -> None:
-        told[what] = voter_set
+    async def ask(what: str, roll: str) -> None:
+        told[what] = roll
 
     engine = SimpleNamespace(end=lambda: ended.append(True), ask=ask)
     view = SimpleNamespace(ballot=Ballot(7, NodeId(2), BootId(1)))
