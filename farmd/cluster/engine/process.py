@@ -34,6 +34,7 @@ from farmd.cluster.engine.kernel.directed import Directed
 from farmd.cluster.engine.kernel.listener_guard import ListenerGuard
 from farmd.cluster.engine.kernel.reachability import ServiceWatch, service_interfaces
 from farmd.cluster.engine.kernel.replayer import Replayer
+from farmd.cluster.engine.longest_pauses import LongestPauses
 from farmd.cluster.engine.net.receiver import Receiver
 from farmd.cluster.engine.net.second_farm import open_transport
 from farmd.cluster.engine.net.transport import Transport
@@ -68,8 +69,9 @@ from farmd.cluster.protocol.values.commands import (
     WriteRoutes,
     WriteTables,
 )
-from farmd.cluster.protocol.values.messages import ClusterMessage, Macs
+from farmd.cluster.protocol.values.messages import ClusterMessage, Heartbeat, Macs
 from farmd.cluster.protocol.values.requests import Leave, Request
+from farmd.cluster.protocol.values.settings import FAR_NS
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
 from farmd.findings.finding import Finding
@@ -116,7 +118,8 @@ class Engine:
         self._configs = {one.settings.config_id: one for one in (newest, *older)}
         self._channel = Channel(ring, config.farm, config.me.id, self._boot, frozenset())
         self._alive_ns, self._suspended_ns = now, suspended_ns()
-        self._missed_ns = watch_pauses()
+        self._missed_ns, self._due_ns = watch_pauses(), FAR_NS
+        self._pauses = LongestPauses(now, newest.settings.timing.heartbeat_ns)
         self._alarm = Alarm(self._wake)
         names = service_interfaces(config)
         self._service = ServiceWatch(names, transport.ask, config, now, lambda: self._node.view)
@@ -205,6 +208,8 @@ class Engine:
         self._execute(self._node.tick(now))
 
     def _deliver(self, now: int, opened: Opened) -> None:
+        if isinstance(opened.message, Heartbeat):
+            self._pauses.heard(opened.sender, opened.message.line or opened.message.boot, now)
         if not isinstance(opened.message, Macs):
             self._execute(self._node.receive(now, opened.sender, opened.message))
         elif self._directed is not None:
@@ -215,7 +220,9 @@ class Engine:
         now, suspended = boot_ns(), suspended_ns()
         pause, self._alive_ns = now - self._alive_ns, now
         slept, self._suspended_ns = suspended - self._suspended_ns, suspended
-        if missed_ns := self._missed_ns():
+        missed_ns = self._missed_ns()
+        self._pauses.woke(max(0, min(pause, now - self._due_ns)) + missed_ns)
+        if missed_ns:
             self._execute(self._node.paused(now, missed_ns))
             if missed_ns > self._node.view.lease_ns // 2:
                 self._transport.drop_backlog()
@@ -284,7 +291,8 @@ class Engine:
                     self._tell(event)
                 case Halt():
                     self._stop.set()
-        self._alarm.set(self._node.next_wakeup_ns())
+        self._due_ns = self._node.next_wakeup_ns()
+        self._alarm.set(self._due_ns)
 
     def _hinder(self, group: int, hindrance: Unavailability, count: int, *, is_ordered: bool = False) -> None:
         self._execute(self._node.hinder(boot_ns(), group, hindrance, count, is_ordered=is_ordered))
@@ -299,6 +307,7 @@ class Engine:
 
     def _write_tables(self, config_id: ConfigId) -> None:
         config = self._configs[config_id]
+        self._pauses.keep_time(boot_ns(), config.settings.timing.heartbeat_ns)
         if self._tables is not None:
             self._announcer.move(self._configs.get(self._tables.active), config)
             self._tables.publish(config_id, () if self._listeners is None else self._listeners.listened(config.rules))
@@ -324,6 +333,8 @@ class Engine:
         match what:
             case "report":
                 return {"report": encode_report(self._report(now))}
+            case "pauses":
+                return self._pauses.take(now)._asdict()
             case "request":
                 self._execute(self._node.request(now, request_of(arguments), is_lasting="lasting" in arguments))
             case "connections" if self._is_current(arguments):

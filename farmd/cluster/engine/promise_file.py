@@ -12,10 +12,10 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
-from farmd.config.farm.values import TIMINGS
+from farmd.config.farm.values import LEASE_MS, TIMINGS, Timing
 
 _USUAL = TIMINGS["default"]
-_LONGEST_NS = max(timing.promise_ns for timing in TIMINGS.values())
+_LONGEST_NS = Timing.of_ms(None, LEASE_MS[-1]).promise_ns
 _AHEAD_NS = 500_000_000
 """The file says this much more than is promised, so that it is written twice a second at most."""
 

@@ -28,6 +28,14 @@ THIS_NODE = "this-node"
 """In a check, the host name for the first address of the node that runs it."""
 MAX_VOTERS = 7
 """Up to this many nodes all vote; in larger farms the lowest numbers do."""
+HEARTBEAT_MS = range(5, 1001)
+LEASE_MS = range(50, 5001)
+"""The longest is also what a voter waits out after a boot: see `farmd.cluster.engine.promise_file`."""
+BEATS_PER_LEASE = range(5, 21)
+"""A renewal may take three heartbeats, and the protocol's other waits are made for a lease of five or more."""
+MOST_SLACK = 3
+"""See `Timing.slack`."""
+_MS_NS = 1_000_000
 
 
 class Profile(StrEnum):
@@ -72,6 +80,42 @@ class Timing:
     clock_error: float = 0.01
     """Bound of the relative error of any node's clock rate (rho)."""
 
+    @classmethod
+    def of_ms(cls, heartbeat_ms: int | None, lease_ms: int | None) -> Timing:
+        """One of the two may be left out: the lease is then five heartbeats, as far as the bounds allow."""
+        least = BEATS_PER_LEASE[0]
+        lease_ms = lease_ms or max(LEASE_MS[0], least * (heartbeat_ms or 0))
+        return cls((heartbeat_ms or lease_ms // least) * _MS_NS, lease_ms * _MS_NS)
+
+    @classmethod
+    def fastest_for(cls, pause_ns: int) -> Timing | None:
+        """The fastest timing, `fastest` at most, that `keeps` this pause; None if there is none."""
+        floor = TIMINGS["fastest"]
+        for lease_ms in range(floor.lease_ms, LEASE_MS.stop, 10):
+            timing = cls.of_ms(max(floor.heartbeat_ms, -(-lease_ms // BEATS_PER_LEASE[-1])), lease_ms)
+            if timing.keeps(pause_ns):
+                return timing
+        return None
+
+    @property
+    def heartbeat_ms(self) -> int:
+        """As farm.toml has it."""
+        return self.heartbeat_ns // _MS_NS
+
+    @property
+    def lease_ms(self) -> int:
+        """As farm.toml has it."""
+        return self.lease_ns // _MS_NS
+
+    @property
+    def longest_pause_ns(self) -> int:
+        """What a lease always outlasts: it may be two heartbeats old at the start, and its renewal takes another."""
+        return self.lease_ns - 3 * self.heartbeat_ns
+
+    def keeps(self, pause_ns: int) -> bool:
+        """Whether a node keeps its lease if it, or its network, pauses for so long."""
+        return pause_ns <= self.longest_pause_ns
+
     @property
     def promise_ns(self) -> int:
         """How long a voter stands by a node it has heard: the lease, as the slowest holder's clock may count it."""
@@ -80,15 +124,16 @@ class Timing:
     @property
     def slack(self) -> int:
         """The factor for timeouts outside of the protocol: servers that need a long lease are slow at everything."""
-        return 3 if self.lease_ns > TIMINGS["default"].lease_ns else 1
+        return min(MOST_SLACK, -(-self.lease_ms // 1000))
 
 
 TIMINGS = {
     "default": Timing(heartbeat_ns=100_000_000, lease_ns=500_000_000),
     "fast": Timing(heartbeat_ns=50_000_000, lease_ns=300_000_000),
+    "fastest": Timing(heartbeat_ns=10_000_000, lease_ns=60_000_000),
     "slow": Timing(heartbeat_ns=1_000_000_000, lease_ns=5_000_000_000),
 }
-"""`slow` is for servers that pause for seconds: guests on a busy host, or under emulation."""
+"""`fastest` is for servers that never pause, and `slow` for those that do for seconds: guests on a busy host."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,7 +16,7 @@ from __future__ import annotations
 import socket
 from collections.abc import Callable
 
-from farmd.config.farm.values import TIMINGS, ClusterConfig, Timing
+from farmd.config.farm.values import BEATS_PER_LEASE, ClusterConfig, Timing
 from farmd.host.net import interfaces
 from farmd.host.net.link_ioctl import carrier_of
 from farmd.model.nodes import Role
@@ -67,8 +67,9 @@ class ServiceWatch:
 
     @property
     def _timing(self) -> Timing:
-        """The timing in force: a view may change it while the engine runs."""
-        return next((one for one in TIMINGS.values() if one.lease_ns == self._view().lease_ns), self._first_timing)
+        """The lease in force, which a view may change, and the longest heartbeat that it allows."""
+        lease_ns = self._view().lease_ns or self._first_timing.lease_ns
+        return Timing(lease_ns // BEATS_PER_LEASE[0], lease_ns)
 
     def _silent(self, now_ns: int) -> bool:
         if len(self._view().members - {self._me}) < 2:  # Only members count: a server that is off tells nothing.

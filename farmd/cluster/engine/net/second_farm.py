@@ -17,7 +17,7 @@ from farmd.cluster.engine.net.transport import Transport
 from farmd.cluster.engine.net.wire import Channel, Dropped
 from farmd.cluster.protocol.values.messages import Heartbeat
 from farmd.config.farm.keyring import KeyRing
-from farmd.config.farm.values import FarmConfig
+from farmd.config.farm.values import TIMINGS, FarmConfig
 from farmd.findings.catalogue.farm_identity import UNNAMED_MEMBER_SERVES
 from farmd.model.nodes import BootId, NodeId
 from farmd.model.view import VoterSet
@@ -40,7 +40,8 @@ def open_transport(config: FarmConfig, ring: KeyRing, voter_set: VoterSet | None
 def _refuse_second_farm(config: FarmConfig, ring: KeyRing, transport: Transport) -> None:
     named = {member.id for member in config.members}
     channel = Channel(ring, config.farm, config.me.id, BootId(secrets.randbits(64)), frozenset(map(NodeId, _NUMBERS)))
-    end_ns = boot_ns() + 2 * config.timing.lease_ns
+    # The other farm has a timing of its own, which may be slower than ours.
+    end_ns = boot_ns() + 2 * max(config.timing.lease_ns, TIMINGS["fast"].lease_ns)
     while (left_ns := end_ns - boot_ns()) > 0:
         for own in select.select(transport.sockets, [], [], left_ns / 1e9)[0]:
             for datagram, source in transport.receive(own, _AT_ONCE):

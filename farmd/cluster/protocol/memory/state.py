@@ -16,6 +16,7 @@ from farmd.cluster.protocol.values.commands import Command, Event, EventType, Gu
 from farmd.cluster.protocol.values.messages import Propose, Start
 from farmd.cluster.protocol.values.requests import RequestId
 from farmd.cluster.protocol.values.settings import FAR_NS, NEVER_NS, RESTART_MARGIN_NS, Settings
+from farmd.config.farm.values import BEATS_PER_LEASE
 from farmd.model.buckets import NO_OWNERS, PlaneOf
 from farmd.model.nodes import BootId, NodeId, Role
 from farmd.model.planes import CLOSED, Planes
@@ -235,10 +236,13 @@ class State:
         )
 
     def keep_time(self) -> None:
-        """Go by the times of the configuration here, but count leases and promises as the adopted view says."""
+        """Go by the times of the configuration here, but count leases and promises as the adopted view says.
+
+        A voter that lacks the view's configuration must still echo often enough for that lease.
+        """
         timing = replace(self.settings.timing, lease_ns=self.view.lease_ns)
         self.contact_ns = self.settings.contact_ns
-        self.heartbeat_ns = timing.heartbeat_ns
+        self.heartbeat_ns = min(timing.heartbeat_ns, timing.lease_ns // BEATS_PER_LEASE[0] or FAR_NS)
         self.promise_ns = self.promises.length_ns = timing.promise_ns
         self.lease.new_view(self.view.voter_set, timing.lease_ns)
 
