@@ -15,7 +15,7 @@ from farmd.cli.options import family
 from farmd.cli.output import note, table
 from farmd.cli.session import Session, verb
 from farmd.config.farm.values import AttachMode, Delivery, Profile
-from farmd.lab.plan import DEFAULT_DEBIAN, NetworkManager
+from farmd.lab.plan import DEFAULT_DEBIAN, NetworkManager, Routing
 from farmd.model.nodes import Power
 
 if TYPE_CHECKING:
@@ -77,6 +77,9 @@ def up(
     attach_mode: Annotated[
         AttachMode, typer.Option("--attach-mode", help="How the filter is attached; native needs --delivery directed")
     ] = AttachMode.AUTO,
+    routing: Annotated[
+        Routing, typer.Option("--routing", help="Put each host behind a router, in its own subnet or with a /32")
+    ] = Routing.NONE,
 ) -> None:
     """Build the lab, or complete it. Safe to repeat.
 
@@ -105,6 +108,7 @@ def up(
         timing=timing,
         delivery=delivery,
         attach_mode=attach_mode,
+        routing=routing,
     )
     lab = Lab(plan)
     lab.up(note)

@@ -14,6 +14,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict, dataclass, replace
 from functools import partial
+from ipaddress import ip_address
 from pathlib import Path
 
 from farmd.base.errors import FarmError, NotFound, Refused
@@ -21,12 +22,13 @@ from farmd.base.places import DEFAULT_SOCKET, LABS_DIR
 from farmd.client import Client
 from farmd.config.farm.values import AttachMode, Delivery, Profile
 from farmd.host.net import ethtool
-from farmd.lab import netns, network_managers, render
+from farmd.lab import netns, network_managers, render, router
 from farmd.lab.mirrors import forget_mirrors
 from farmd.lab.netns import Process, ProcessRole
-from farmd.lab.plan import PIN_DIR, Host, HostKind, LabPlan, NetworkManager
+from farmd.lab.plan import PIN_DIR, Host, HostKind, LabPlan, NetworkManager, Routing
 from farmd.lab.servers import Server, forget, kill_server, wait_free
 from farmd.model.nodes import Power
+from farmd.model.rules import Address
 
 FARMD_PARTS = (ProcessRole.DAEMON, ProcessRole.ENGINE)
 _STREAM_LINES = 1 << 15
@@ -200,19 +202,43 @@ class Lab:
 
     def cut(self, source: str, target: str) -> None:
         """Drop everything from one host to another on every network; the way back stays open. Also `gateway`."""
-        netns.nft(self.plan.switch, render.cut_rules(self.plan, [(source, target)]))
+        self._cut([(source, target)])
 
     def split(self, groups: Sequence[Sequence[str]]) -> None:
         """Let hosts of different groups not reach each other. Hosts that no group names belong to the first."""
-        netns.nft(self.plan.switch, render.cut_rules(self.plan, render.split_pairs(self.plan, groups)))
+        self._cut(render.split_pairs(self.plan, groups))
 
     def heal(self) -> None:
         """Undo every cut and split, and plug every cable in."""
-        netns.nft(self.plan.switch, render.HEAL_RULES)
+        netns.nft(self.plan.switch, render.HEAL_RULES + (router.HEAL_RULES if self.plan.is_routed else ""))
         commands = "".join(render.link_command(link, up=True) for host in self.plan.hosts for link in host.links)
         netns.ip_batch(self.plan.switch, commands)
 
+    def route_vip(self, vip: Address | str, *hosts: str) -> None:
+        """Have the router send an address to a host, as a provider does; by ECMP to several; to nobody without any."""
+        self._need_router()
+        netns.ip_batch(self.plan.switch, router.route_command(ip_address(vip), [self.plan.host(one) for one in hosts]))
+
+    def foreign_frames(self) -> dict[str, int]:
+        """The hosts that have sent the router frames or ARP packets under a MAC that is not theirs, and how many."""
+        self._need_router()
+        argv = netns.enter(self.plan.switch, ["nft", "-j", "list", "counters", "table", *router.GUARD_TABLE.split()])
+        listing = json.loads(netns.tool(argv, subject=self.plan.switch))
+        counters = [entry["counter"] for entry in listing["nftables"] if "counter" in entry]
+        return {counter["name"]: counter["packets"] for counter in counters if counter["packets"]}
+
     # -- how it is done -------------------------------------------------------------------------------------------
+
+    def _need_router(self) -> None:
+        if not self.plan.is_routed:
+            raise Refused(f"lab {self.plan.name}", "it has no router", "Build one with `--routing hosts`")
+
+    def _cut(self, pairs: Sequence[tuple[str, str]]) -> None:
+        rules = render.cut_rules(self.plan, pairs)
+        if self.plan.is_routed:
+            host = self.plan.host
+            rules += router.cut_rules((host(a), host(b)) for a, b in pairs if render.GATEWAY_NAME not in (a, b))
+        netns.nft(self.plan.switch, rules)
 
     @contextlib.contextmanager
     def _alone(self) -> Iterator[None]:
@@ -233,7 +259,7 @@ class Lab:
         progress(f"switch and {len(plan.hosts)} hosts")
         for namespace in (plan.switch, *(host.namespace for host in plan.hosts)):
             netns.tool(["ip", "netns", "add", namespace], subject=namespace)
-        netns.write_sysctls(plan.switch, render.sysctls(None))
+        netns.write_sysctls(plan.switch, router.SYSCTLS if plan.is_routed else render.sysctls(None))
         for host in plan.hosts:
             netns.write_sysctls(host.namespace, render.sysctls(host))
         netns.ip_batch(plan.switch, render.switch_batch(plan))
@@ -243,6 +269,9 @@ class Lab:
         for host in plan.hosts:
             netns.ip_batch(host.namespace, render.host_batch(host))
         netns.nft(plan.switch, render.switch_rules())
+        if plan.is_routed:
+            netns.ip_batch(plan.switch, router.router_batch(plan))
+            netns.nft(plan.switch, router.router_rules(plan))
         for host in plan.balancers:
             plan.home(host).mkdir()
             (plan.home(host) / "haproxy.cfg").write_text(render.haproxy_cfg(plan))
@@ -406,7 +435,7 @@ def _read_plan(like: LabPlan) -> LabPlan | None:
     """The plan written down in the place where `like` would be."""
     try:
         fields = json.loads(_state_file(like).read_text())
-        kinds = {"profile": Profile, "delivery": Delivery, "attach_mode": AttachMode}
+        kinds = {"profile": Profile, "delivery": Delivery, "attach_mode": AttachMode, "routing": Routing}
         fields = {key: tuple(value) if isinstance(value, list) else value for key, value in fields.items()}
         fields["network_managers"] = tuple(map(NetworkManager, fields.get("network_managers", ())))
         # What an older farmd wrote lacks what has come since.

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from functools import cached_property
 from ipaddress import IPv4Address, IPv4Interface, IPv6Address, IPv6Interface, ip_interface
@@ -13,12 +13,14 @@ from pathlib import Path
 from farmd.base.errors import FarmError
 from farmd.base.places import LABS_DIR
 from farmd.config.farm.values import AttachMode, Delivery, Profile
-from farmd.model.rules import Affinity
+from farmd.model.rules import Address, Affinity
 
 VIP = IPv4Address("10.77.0.100")
 VIP6 = IPv6Address("fd77::100")
 GATEWAY = IPv4Address("10.77.0.254")
 """Sits on the switch itself; what a node of the `available` profile asks whether it still has a network."""
+GATEWAY6 = IPv6Address("fe80::1")
+"""The router of a routed lab, on every link."""
 VIRTUAL_MAC = bytes.fromhex("02fa00000000")
 GROUP_MAC = bytes.fromhex("03fa00000000")
 """The virtual MAC of a lab in delivery `multicast`."""
@@ -54,6 +56,16 @@ class HostKind(StrEnum):
     """With delivery external: has the VIPs and HAProxy, and asks the nodes' health URLs."""
 
 
+class Routing(StrEnum):
+    """Whether hosts share a link, or each has its own to a router, as rented servers have."""
+
+    NONE = "none"
+    SUBNETS = "subnets"
+    """Each host is in a subnet of its own: node1 is 10.77.11.11/24 and fd77:11::11/64, behind 10.77.11.254."""
+    HOSTS = "hosts"
+    """Each host has single addresses: node1 is 10.77.0.11/32 and fd77::11/128, and `GATEWAY` is on-link."""
+
+
 class NetworkManager(StrEnum):
     """What configures a server's network."""
 
@@ -71,6 +83,8 @@ class Cable:
     bridge: str
     mac: bytes
     addresses: tuple[Interface, ...]
+    gateways: tuple[Address, ...] = ()
+    """In a routed lab, where its default routes lead."""
 
     @property
     def mac_text(self) -> str:
@@ -109,7 +123,9 @@ class LabPlan:
     farmd is not on it until somebody installs it; `packages` are further ones of Debian's on it. `debian`: the servers'
     releases, given out in turn: (13,) for all, (12, 13) for a mixed cluster. `network_managers`, given out likewise:
     servers run udev and configure their own addresses and default route; without any, the lab sets their addresses.
-    `console`: farm-web runs on every member, for orders between nodes and for browsers.
+    `console`: farm-web runs on every member, for orders between nodes and for browsers. `routing`: the switch is a
+    router that drops foreign MACs, and floods nothing; a second network is still switched. `balancer`: False leaves
+    HAProxy out of delivery `external`, and puts the VIPs on the nodes.
     """
 
     name: str = "lab"
@@ -129,6 +145,8 @@ class LabPlan:
     pin_dir: Path = field(default=PIN_DIR)
     debian: tuple[int, ...] = (DEFAULT_DEBIAN,)
     network_managers: tuple[NetworkManager, ...] = ()
+    routing: Routing = Routing.NONE
+    balancer: bool = True
 
     def __post_init__(self) -> None:
         for wrong, cause, next_step in (
@@ -149,9 +167,24 @@ class LabPlan:
                 f"there are no servers with Debian {', '.join(map(str, self.debian))}",
                 f"Ask for Debian {' or '.join(map(str, SUITES))}",
             ),
+            (
+                self.is_routed and self.delivery is not Delivery.EXTERNAL,
+                f"delivery {self.delivery} does not cross routers",
+                "Ask for delivery external",
+            ),
+            (
+                self.is_routed and bool(self.network_managers),
+                "a routed lab sets its servers' addresses itself",
+                "Ask for no network manager",
+            ),
         ):
             if wrong:
                 raise FarmError(f"lab {self.name!r}", cause, next_step)
+
+    @property
+    def is_routed(self) -> bool:
+        """Whether there is a router between any two hosts."""
+        return self.routing is not Routing.NONE
 
     @property
     def directory(self) -> Path:
@@ -165,7 +198,7 @@ class LabPlan:
 
     @property
     def switch(self) -> str:
-        """The switch's namespace."""
+        """The switch's namespace, which in a routed lab is the router's."""
         return self.namespace("sw")
 
     def namespace(self, short: str) -> str:
@@ -178,8 +211,8 @@ class LabPlan:
 
     @property
     def bridges(self) -> tuple[str, ...]:
-        """One bridge a network, all in the switch's namespace."""
-        return tuple(f"br{network}" for network in range(self.networks))
+        """One bridge a network, all in the switch's namespace. In a routed lab each host's link is a network."""
+        return tuple(dict.fromkeys(link.bridge for host in self.hosts for link in host.links))
 
     @cached_property
     def members(self) -> tuple[Host, ...]:
@@ -207,7 +240,7 @@ class LabPlan:
     @cached_property
     def balancers(self) -> tuple[Host, ...]:
         """The load balancer in front, if the delivery wants one."""
-        if self.delivery is not Delivery.EXTERNAL:
+        if self.delivery is not Delivery.EXTERNAL or not self.balancer:
             return ()
         return (self._host("balancer", "b1", HostKind.BALANCER, 0, (_BALANCER_ADDRESS,)),)
 
@@ -255,4 +288,16 @@ class LabPlan:
                 addresses += [ip_interface(f"fd77::{n}/64") for n in last]
             mac = bytes([0x02, 0xFA, 0, tag, network, number + 1])
             links.append(Cable(f"eth{network}", f"{short}.{network}", f"br{network}", mac, tuple(addresses)))
+        if self.is_routed:
+            links[0] = self._routed(links[0], short, last)
         return Host(name, kind, number, self.namespace(short), tuple(links))
+
+    def _routed(self, link: Cable, short: str, last: tuple[int, ...]) -> Cable:
+        if self.routing is Routing.SUBNETS:
+            net = last[0]
+            texts = [f"10.77.{net}.{n}/24" for n in last] + [f"fd77:{net}::{n}/64" for n in last]
+            gateway = IPv4Address(f"10.77.{net}.254")
+        else:
+            texts, gateway = [str(address.ip) for address in link.addresses], GATEWAY
+        addresses = tuple(map(ip_interface, texts))
+        return replace(link, bridge=f"to-{short}", addresses=addresses, gateways=(gateway, GATEWAY6))

@@ -55,6 +55,8 @@ def farm_toml(plan: LabPlan, host: Host) -> str:
         lines += _member(member)
     for vip in (VIP, VIP6):
         lines += ["", "[[vip]]", f"address = {_quote(str(vip))}"]
+        if plan.delivery is Delivery.EXTERNAL and not plan.balancer:
+            lines.append("on_host = true")
     for vip in (VIP, VIP6):
         for port, affinity in SERVICE_PORTS.items():
             lines += [
@@ -146,7 +148,8 @@ def switch_batch(plan: LabPlan) -> str:
     for bridge in plan.bridges:
         lines.append(f"link add {bridge} type bridge stp_state 0 forward_delay 0 {snooping}")
         lines.append(f"link set {bridge} up")
-    lines.append(f"addr add {GATEWAY}/24 dev {plan.bridges[0]}")
+    if not plan.is_routed:
+        lines.append(f"addr add {GATEWAY}/24 dev {plan.bridges[0]}")
     for host in plan.hosts:
         for link in host.links:
             lines.append(
@@ -174,6 +177,9 @@ def host_batch(host: Host) -> str:
         for address in link.addresses:
             nodad = " nodad" if address.version == 6 else ""
             lines.append(f"addr add {address} dev {link.device}{nodad}")
+        for gateway in link.gateways:
+            onlink = " onlink" if gateway.version == 4 and gateway not in link.addresses[0].network else ""
+            lines.append(f"route add default via {gateway} dev {link.device}{onlink}")
     if host.kind is HostKind.BALANCER:
         device = host.links[0].device
         lines += [f"addr add {VIP}/32 dev {device}", f"addr add {VIP6}/128 dev {device} nodad"]
@@ -221,14 +227,19 @@ def cut_rules(plan: LabPlan, pairs: Iterable[tuple[str, str]]) -> str:
 
 
 def split_pairs(plan: LabPlan, groups: Sequence[Sequence[str]]) -> list[tuple[str, str]]:
-    """Every directed pair between different groups; hosts (and the gateway) that no group names belong to the first."""
+    """Every directed pair between different groups; hosts (and the gateway) that no group names belong to the first.
+
+    The router of a routed lab serves all groups, unless one names it.
+    """
     side: dict[str, int] = {}
     for index, group in enumerate(groups):
         for name in group:
             full = name if name == GATEWAY_NAME else plan.host(name).name
             if side.setdefault(full, index) != index:
                 raise FarmError(name, "it is in two groups of the split", "Name each host once")
-    everybody = [*(host.name for host in plan.hosts), GATEWAY_NAME]
+    everybody = [host.name for host in plan.hosts]
+    if GATEWAY_NAME in side or not plan.is_routed:
+        everybody.append(GATEWAY_NAME)
     return [pair for pair in permutations(everybody, 2) if side.get(pair[0], 0) != side.get(pair[1], 0)]
 
 
