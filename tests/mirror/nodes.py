@@ -21,6 +21,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 from types import TracebackType
@@ -40,12 +41,12 @@ from farmd.mirror.datapath.mount_places import BACKING, fuse_point, mounts
 from farmd.model.nodes import NodeId
 from farmd.model.view import first_voter_set
 from farmd.registers.voter_disk import VOTER_SET_FILE
+from tests import forkserver
 from tests.mirror.power import Disk
 from tests.mirror.trees import differences
 from tests.promises import never
 
 DEADLINE_S = 60.0
-_FARMCTL = [sys.executable, "-m", "farmd.cli"]
 _UNHEALTHY = 3
 """farmctl's exit code when `verify` finds something."""
 
@@ -73,7 +74,7 @@ class MirrorNode:
         self.state = self.home / "state"
         """Its folder of mirrors. That of farmd is elsewhere, so that it has nothing open on a disk that loses power."""
         self.run = base / f"farmd{number}"
-        self._farmd: subprocess.Popen[bytes] | None = None
+        self._farmd: forkserver.Process | None = None
         self.supervised = False
         """Whether farmd starts a killed node again, as it does for users."""
         self.disk: Disk | None = None
@@ -140,9 +141,9 @@ class MirrorNode:
             (self.run / "mirrors").symlink_to(self.state)
         words = [f'name = "server{self.number}"', 'api_socket = "api.sock"', 'state_dir = "."']
         (self.run / "farm.toml").write_text("\n".join(["[node]", *words, ""]))
-        command = ["nsenter", f"--net=/run/netns/{self.netns}", sys.executable, "-m", "farmd.daemon"]
+        command = ["farmd.daemon", "--config", str(self.run / "farm.toml")]
         with (self.run / "log").open("ab") as log:
-            self._farmd = subprocess.Popen([*command, "--config", str(self.run / "farm.toml")], stdout=log, stderr=log)
+            self._farmd = forkserver.start(*command, netns=self.netns, stdout=log, stderr=log)
 
     def wait_for_farmd(self) -> None:
         """Until it answers."""
@@ -179,10 +180,9 @@ class MirrorNode:
 
         `within` runs the command, in a mount namespace of its own for one.
         """
-        enter = ["nsenter", f"--net=/run/netns/{self.netns}", *within]
-        words = [*enter, *_FARMCTL, "mirror", verb, "m", "--json", *arguments]
-        where = os.environ | {"FARMCTL_SOCKET": str(self.run / "api.sock")}
-        done = subprocess.run(words, capture_output=True, text=True, timeout=120, check=False, env=where)
+        words = ["farmd.cli", "mirror", verb, "m", "--json", *arguments]
+        where = {"FARMCTL_SOCKET": str(self.run / "api.sock")}
+        done = forkserver.run(*words, netns=self.netns, within=within, env=where, timeout_s=120)
         if done.returncode != code:
             raise Failed(done.returncode, done.stderr + self.log())
         if verb == "start" and not self.supervised:
@@ -218,7 +218,7 @@ class MirrorNode:
         return self.wait("in sync", lambda status: bool(status["in_sync"]), within_s)
 
     def start(self, within: tuple[str, ...] = ()) -> None:
-        """As `farmctl mirror start`, without what it costs to start farmctl; `within` as in `ctl`."""
+        """As `farmctl mirror start`, but as a child of the test, with its environment; `within` as in `ctl`."""
         enter = ["nsenter", f"--net=/run/netns/{self.netns}", *within]
         command = [*enter, sys.executable, "-m", "farmd.mirror.node", str(self.state / "m")]
         self.forget()
@@ -360,8 +360,8 @@ class TwoNodes:
             for node in self.nodes:
                 node.wait_for_farmd()
             self._create()
-            for node in self.nodes:
-                node.ctl("start")
+            with ThreadPoolExecutor() as pool:
+                list(pool.map(lambda node: node.ctl("start"), self.nodes))
         except BaseException:
             self.__exit__(None, None, None)
             raise

@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import json
-import os
 import select
 import signal
 import socket
@@ -19,10 +18,10 @@ from typing import Any
 from farmd.base.errors import FarmError
 from farmd.base.net.rpc_format import opened, request_line
 from farmd.mirror.activitylog import journal_file
+from tests import forkserver
 
 DEADLINE_S = 60.0
 MIRROR = bytes(range(16))
-_HERE = str(Path(__file__).parents[2])
 
 
 class EngineError(Exception):
@@ -35,11 +34,8 @@ class EngineProcess:
     def __init__(self, *inherited: int, module: str = "farmd.mirror.node.worker") -> None:
         ours, theirs = socket.socketpair()
         with theirs:
-            self.process = subprocess.Popen(
-                [sys.executable, "-m", module, "--control", str(theirs.fileno())],
-                pass_fds=[theirs.fileno(), *inherited],
-                env=os.environ | {"PYTHONPATH": os.pathsep.join((os.environ.get("PYTHONPATH", ""), _HERE))},
-            )
+            control = theirs.fileno()
+            self.process = forkserver.start(module, "--control", str(control), pass_fds=[control, *inherited])
         self.control = ours
         self.events: list[dict[str, Any]] = []
         self._last, self._unread = 0, b""
