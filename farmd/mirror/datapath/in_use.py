@@ -17,6 +17,7 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import cache, partial
 from pathlib import Path
 
 from farmd.base import libc
@@ -43,20 +44,25 @@ def users(directory: Path, ignored: str, path_under_cover: Path | None = None) -
     real = path_under_cover or directory
     device, own, table = _device_of(real), _own_processes() if path_under_cover else set(), MountTable()
     processes, home = [each for each in _processes() if each not in own], table.location(real.resolve())
+    prefix = os.path.join(directory, "")
+    files_at_tails = cache(partial(_files_at_tails, real=str(real.resolve())))  # Most processes map the same libraries.
 
-    def counts(link: Path) -> bool:
-        target = link.readlink()
-        if target.is_relative_to(directory):
+    def counts(link: str) -> bool:
+        target = os.readlink(link)
+        if f"{target}/".startswith(prefix):
             # In another mount namespace this path may show other files, such as a clone on the same disk.
-            return path_under_cover is None or link.samefile(path_under_cover / target.relative_to(directory))
-        return not _contains(target, ignored) and _is_reached_otherwise(link, target, real)
+            return path_under_cover is None or os.path.samefile(link, path_under_cover / target[len(prefix) :])
+        if _contains(target, ignored):
+            return False
+        status = os.stat(link)
+        return (status.st_dev, status.st_ino) in files_at_tails(target) and not os.statvfs(link).f_flag & os.ST_RDONLY
 
     def inside(path: Path) -> Path | None:
         if path.is_relative_to(directory):
             return path.relative_to(directory)
         return _inside(table.location(path), home)
 
-    found = _programs(processes, lambda link: _device_of(link) == device and counts(Path(link)))
+    found = _programs(processes, lambda link: _device_of(link) == device and counts(link))
     tables = [("", table), *_other_tables(processes)]
     for name, path, root in _held_by_kernel(tables):
         below = inside(path)
@@ -212,20 +218,23 @@ def _statx(link: Path | str, mask: int = 0) -> bytes:
     return answer.raw
 
 
-def _is_reached_otherwise(link: Path, target: Path, real: Path) -> bool:
-    """Whether `link` leads into the backing directory `real` through another writable mount, such as a container's.
+def _files_at_tails(target: str, real: str) -> set[tuple[int, int]]:
+    """Device and inode of each file in the backing directory `real` that another mount may show as `target`.
 
-    `link` is in /proc, and `target` is the path that it shows. A container may see `real`/a/b as /data/a/b. So this
-    function looks below `real` for the same inode at each tail of `target`: data/a/b, a/b, b, and the empty path.
+    A container may see `real`/a/b as /data/a/b. So this function looks below `real` at each tail of `target`: data/a/b,
+    a/b, b, and the empty path. `real` has no symbolic links.
     """
-    status = link.stat()
-    for begin in range(1, len(target.parts) + 1):
-        place = real.joinpath(*target.parts[begin:])
-        with suppress(OSError):
-            # A symbolic link in the directory may lead to a file outside of it.
-            if os.path.samestat(status, place.lstat()) and place.resolve().is_relative_to(real.resolve()):
-                return not os.statvfs(link).f_flag & os.ST_RDONLY
-    return False
+    names, found = target.split("/"), set()
+    for begin in range(1, len(names) + 1):
+        place = "/".join([real, *names[begin:]])
+        try:
+            status = os.lstat(place)
+        except OSError:
+            continue
+        # A symbolic link in the directory may lead to a file outside of it.
+        if place == real or Path(os.path.realpath(place)).is_relative_to(real):
+            found.add((status.st_dev, status.st_ino))
+    return found
 
 
 # ---- the kernel ----
@@ -307,7 +316,7 @@ def _other_writable_mounts(
                     yield f"the mount at {entry.path}{whose}"
 
 
-def _contains(path: Path, names: str) -> bool:
+def _contains(path: Path | str, names: str) -> bool:
     return f"/{names.strip('/')}/" in f"{path}/"
 
 
