@@ -6,7 +6,7 @@
 
 SCOPE is a `WriteScope`, FILES a list of `WrittenFile`; all in JSON.
 
-`watch` sees short-lived children, such as PostgreSQL's archive_command, and `look` sees files that are mapped into
+`watch` sees short-lived children, such as PostgreSQL's archive_command, and `poll` sees files that are mapped into
 memory. fanotify(7) names only the writer's process id, so a writer that has ended before its control group is read is
 missed that time. Guessing by the file's owner would blame the service for an administrator's `psql`.
 """
@@ -107,7 +107,7 @@ async def ask(program: str, *words: str) -> Any:
 
 
 async def ask_look(scope: WriteScope, known: Sequence[WrittenFile] = ()) -> list[WrittenFile]:
-    """`look`, for farmd. Raises as `ask` does."""
+    """`poll`, for farmd. Raises as `ask` does."""
     files = await ask(__name__, "look", json.dumps(asdict(scope)), json.dumps(known))
     return [(path, inode) for path, inode in files]
 

@@ -54,7 +54,7 @@ class SingleOwner:
     _is_able: bool = False
     """This node could run the application if no other node did."""
     _lease_s: float | None = None
-    """When this node last had a lease. Before its first lease: when `look` was first called."""
+    """When this node last had a lease. Before its first lease: when `poll` was first called."""
     _orphaned_s: float | None = None
 
     @property

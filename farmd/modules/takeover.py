@@ -5,7 +5,7 @@ This machine only puts three outside decisions in order. The *register* decides 
 promotion is refused on a node that lacks anything that was acknowledged. The *view* and its lease decide who has the
 module's clients. A *person* decides about loss.
 
-`look` takes what is so now: the copy, the view, the application. It answers with one order to the mirror at most, and
+`poll` takes what is so now: the copy, the view, the application. It answers with one order to the mirror at most, and
 whether the application may run. It is called after each change and each second. It decides by what it sees, not by what
 happened before, so safety rests on no memory. A restart of farmd forgets timers, an ordered swap, and that a handover
 was tried.

@@ -4,7 +4,7 @@
     python -m farmd.registers.server --listen HOST:PORT --folder FOLDER --keys FOLDER [--alone]
 
 A caller sends a request of `farmd.base.net.rpc_format` over mutual TLS 1.3, and gets the answer when it is durable. In
-a farm a majority of the voters decides (`farmd.registers.majority`); the file with the voter set of voters lies beside
+a farm a majority of the voters decides (`farmd.registers.majority`); the file with the voter set lies beside
 FOLDER. With `--alone` this server is the only voter. It then answers only the mirror's two nodes, and a node may write
 only a new value that names that node as the holder.
 """

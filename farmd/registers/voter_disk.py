@@ -2,7 +2,7 @@
 """Keeps in files what this server, as a voter, must remember of the registers (see `farmd.registers.voter.Voter`).
 
 `FOLDER/cells/NAME` has what was promised and accepted for a register. `FOLDER/new` exists until a replaced disk has all
-registers again. Registers and the farm's views use the same file for the voter set of voters, so a voter never acts
+registers again. Registers and the farm's views use the same file for the voter set, so a voter never acts
 under two different sets.
 """
 

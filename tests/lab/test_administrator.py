@@ -22,13 +22,13 @@ from farmd.lab.probe import Prober
 from tests.lab.administrator import PATIENCE_S, at_random, each_then_at_random, probed_flows, storm, watch
 from tests.lab.conftest import MakeFarm
 from tests.lab.served import unserved
-from tests.lab.wishes import CHOICES, LEFT_ALONE, NODES, SOCKETS, ViewIntent
+from tests.lab.wishes import CHOICES, LEFT_ALONE, NODES, SOCKETS, Wishes
 from tests.promises import BrokenPromise
 
 SEED = 6
 
 
-def _entries(wishes: ViewIntent) -> set[tuple[str, str]]:
+def _entries(wishes: Wishes) -> set[tuple[str, str]]:
     """Each key of a valid farm.toml as `table.key`, with each value that it has there."""
     plan = LabPlan(name="wishes", nodes=len(NODES))
     text = wishes.written(render.farm_toml(plan, plan.host("node1")))
@@ -42,9 +42,9 @@ def _entries(wishes: ViewIntent) -> set[tuple[str, str]]:
 
 
 def test_a_duty_changes_each_key_of_farm_toml_unless_a_reason_is_given() -> None:
-    others = [ViewIntent(**{wish: value}) for wish, values in CHOICES.values() for value in values]  # type: ignore[arg-type]
-    others += [ViewIntent(other_mac=True), ViewIntent(socket=SOCKETS[1])]
-    changed = {key for wishes in others for key, _ in _entries(wishes) ^ _entries(ViewIntent())}
+    others = [Wishes(**{wish: value}) for wish, values in CHOICES.values() for value in values]  # type: ignore[arg-type]
+    others += [Wishes(other_mac=True), Wishes(socket=SOCKETS[1])]
+    changed = {key for wishes in others for key, _ in _entries(wishes) ^ _entries(Wishes())}
     keys = {f"{table}.{key}" for table in tables_of(FarmFile) for key in known_keys(table)}
 
     assert changed == keys - LEFT_ALONE.keys()

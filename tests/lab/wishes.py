@@ -24,7 +24,7 @@ _DAY_S = 86_400
 
 
 @dataclass(frozen=True)
-class ViewIntent:
+class Wishes:
     """What farm.toml says beside what the lab wrote."""
 
     weight: int = 100
@@ -135,7 +135,7 @@ CHOICES: dict[str, tuple[str, tuple[object, ...]]] = {
 }
 """By duty: the wish that it changes, and the values to choose from."""
 UNAGREED = frozenset({"key_file", "metrics", "health", "notify", "login", "names_interface"})
-"""ViewIntent that need no view: each node follows them by itself."""
+"""Wishes that need no view: each node follows them by itself."""
 LEFT_ALONE = {
     "farm.name": "another name is refused",
     "farm.profile": "only a farm of two has another one; tests/lab/test_reload.py changes it there",

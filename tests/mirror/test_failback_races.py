@@ -384,6 +384,6 @@ def test_a_journal_that_cannot_be_written_is_named(tmp_path: Path) -> None:
     pair = HookedPair(tmp_path, lines=lines)
     with pair:
         pair.linked("a")
-        pair.before("_forget_sent", "os.dup2(os.open('/dev/full', os.O_WRONLY), args[0]._keeper._file._fd)")
+        pair.before("_forget_sent", "os.dup2(os.open('/dev/full', os.O_WRONLY), args[0]._log_manager._file._fd)")
         with pytest.raises(AssertionError, match="the activity log cannot be written"):
             pair.fail_back()

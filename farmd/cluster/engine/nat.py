@@ -53,7 +53,7 @@ class NatWatch:
 
     @property
     def found(self) -> list[tuple[int, int]]:
-        """Group and bucket of each connection that the last `look` found."""
+        """Group and bucket of each connection that the last `poll` found."""
         return [place for ends, place in self._known.items() if ends not in self._ports]
 
     def under(self, config: FarmConfig, hash_key: bytes) -> NatWatch:

@@ -161,7 +161,7 @@ class OldConnections:
             self._lost, self._had = (epoch, boot_ns()), None
 
     def regained(self, epoch: int) -> None:
-        """This node has its lease back, in view `epoch`. The next `look` may come several views later."""
+        """This node has its lease back, in view `epoch`. The next `poll` may come several views later."""
         if (lost := self._lost) is not None and epoch <= lost[0] + 1:
             self._lost = None
 

@@ -421,7 +421,7 @@ class Agent:
         except TimeoutError as error:
             if (silence := self.questions.error_while_claiming()) is not None:
                 raise silence from error
-            name = type(order).__name__.lower().removesuffix("order")
+            name = type(order).__name__.lower().removesuffix("request")
             raise COMMAND_TIMED_OUT.error(command=name, timeout_s=timeout_s, trouble=self.failure) from error
         finally:
             del self._orders[id(order)]

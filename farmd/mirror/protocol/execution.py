@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Carries out the `orders`, or refuses them with cause and next step.
+"""Carries out the `requests`, or refuses them with cause and next step.
 
 An order that is refused at once changes nothing. A promotion can also be refused after it has begun, and so can an
 order to resign (see `resigning`).

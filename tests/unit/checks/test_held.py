@@ -34,11 +34,11 @@ def test_a_bad_look_counts_only_after_the_freeze(monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr(watch, "_LEAST_S", 0.0)
     answers = iter(["answers"])
 
-    async def look() -> str:
+    async def poll() -> str:
         return next(answers, "") or await asyncio.Future()
 
     async def scenario() -> None:
-        mirror, probe = Mirror(), SimpleNamespace(look=look, changed=asyncio.Event().wait)
+        mirror, probe = Mirror(), SimpleNamespace(poll=poll, changed=asyncio.Event().wait)
         check = CheckWatch(probe, PollPace(0.001, 0.001, rise=1, fall=1), Mock(), was_held=mirror.was_held)
         await until(lambda: mirror.questions > 3)
         assert (check.state, check.good) == (ResourceState.UP, True)

@@ -60,7 +60,9 @@ def test_what_it_writes_is_a_module(entry: catalogue.ReadyModule, monkeypatch: p
     module = parse_module(text, Path("module.toml"))
     assert module.mode == entry.mode
     ports = (
-        {urlsplit(one.target).port for one in module.checks} if module.floating else {r.ports[0] for r in module.rules}
+        {urlsplit("//" + one.target.split("//")[-1]).port for one in module.checks}
+        if module.floating
+        else {r.ports[0] for r in module.rules}
     )
     assert ports == {int(port.split("/")[0]) for port in entry.ports or ("8099/tcp",)}
     assert [str(vip) for vip in module.vips] == ["192.0.2.100"]
@@ -293,7 +295,7 @@ def test_a_cluster_that_systemd_has_not_loaded_must_run_before_it_is_added(
 def test_a_web_server_with_both_usual_ports_gets_a_check_for_each(vip: str, monkeypatch: pytest.MonkeyPatch) -> None:
     def check(url: str) -> SimpleNamespace:
         answers = url in ("http://127.0.0.1:80/", "https://127.0.0.1:443/")
-        return SimpleNamespace(look=AsyncMock(side_effect=None if answers else catalogue.CheckFailed("no page")))
+        return SimpleNamespace(poll=AsyncMock(side_effect=None if answers else catalogue.CheckFailed("no page")))
 
     monkeypatch.setattr(catalogue, "HttpCheck", check)
     state = systemd.UnitState("loaded", "active", "running", 0, "success", 0, 0)

@@ -776,7 +776,7 @@ def test_the_api_says_whether_a_takeover_needs_a_person(make: Callable[[str], Mo
 def test_a_started_application_is_shown_as_ready_only_when_it_answers(
     make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    probe = AsyncMock(look=AsyncMock(side_effect=CheckFailed("nothing listens"), return_value="it answers"))
+    probe = AsyncMock(poll=AsyncMock(side_effect=CheckFailed("nothing listens"), return_value="it answers"))
     monkeypatch.setattr("farmd.modules.checking.build", lambda *_: probe)
     text = 'mode = "light"\n[[check]]\ntcp = "192.0.2.1:80"'
 

@@ -37,7 +37,7 @@ class DeadlockWatch:
     def __init__(self, pid: int) -> None:
         self._tasks = Path(f"/proc/{pid}/task")
         self._looks: dict[tuple[str, str], int] = {}
-        """For each present sleep on a lock: how many calls of `look` during that sleep found no thread at work.
+        """For each present sleep on a lock: how many calls of `poll` during that sleep found no thread at work.
 
         The key is the thread's id and its count of context switches. That count changes when the thread sleeps again.
         """

@@ -52,7 +52,7 @@ _WAIT_S = 2.0
 """Seconds that the agent's main loop waits at most for a snapshot. If the snapshot takes longer, this node refuses
 the resync, and the primary tries again. The work on the snapshot goes on meanwhile."""
 _CHECK_PAUSE_FACTOR = 20
-"""Limits the cost of `look`: after a check, `look` starts no other for this many times the check's duration."""
+"""Limits the cost of `poll`: after a check, `poll` starts no other for this many times the check's duration."""
 
 
 class CopySnapshot:
