@@ -32,12 +32,16 @@ class BuildError(Exception):
 
 def build(root: Path = ROOT) -> list[Path]:
     """Compile the filter and the C modules into `farmd/`; returns the files. Raises BuildError."""
-    return [build_filter(root), build_binding(root), build_checksum(root), build_mirrorfs(root)]
+    return [*build_filter(root), build_binding(root), build_checksum(root), build_mirrorfs(root)]
 
 
-def build_filter(root: Path) -> Path:
-    """Compile `ebpf/farm.bpf.c` for the kernel's virtual machine."""
-    target = root / "farmd" / "filter" / "farm.bpf.o"
+def build_filter(root: Path) -> list[Path]:
+    """Compile `ebpf/farm.bpf.c` for the kernel's virtual machine, once for XDP and once for tc."""
+    return [_build_object(root, "farm.bpf.o"), _build_object(root, "farm_tc.bpf.o", "-DFARM_TC")]
+
+
+def _build_object(root: Path, name: str, *defines: str) -> Path:
+    target = root / "farmd" / "filter" / name
     sources = [*(root / "ebpf").glob("*.[ch]"), Path(__file__)]
     if _is_fresh(target, sources):
         return target
@@ -46,7 +50,7 @@ def build_filter(root: Path) -> Path:
         raise BuildError(_missing("clang", "clang", "clang"))
     if not Path("/usr/include/bpf/bpf_helpers.h").exists():
         raise BuildError(_missing("<bpf/libbpf.h>", "libbpf-dev", "libbpf-devel"))
-    command = [clang, "-O2", "-g", "-target", "bpf", "-mcpu=v3", "-Wall", "-Wextra", "-Werror"]
+    command = [clang, "-O2", "-g", "-target", "bpf", "-mcpu=v3", "-Wall", "-Wextra", "-Werror", *defines]
     command += [f"-fdebug-prefix-map={root}=.", "-Iebpf", *(f"-I{path}" for path in _multiarch_includes())]
     _replace(target, lambda out: _run([*command, "-c", "ebpf/farm.bpf.c", "-o", str(out)], root))
     return target

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)
 // The farm's filter: every node sees every packet for a VIP, and exactly one of them lets it through.
 #include <linux/bpf.h>
-#include <bpf/bpf_core_read.h>
 #include "maps.h"
 #include "parse.h"
 #include "table.h"
@@ -15,7 +14,9 @@
 #include "transport.h"
 #include "verdict.h"
 #include "proof.h"
+#ifndef FARM_TC
 #include "egress.h"
+#endif
 
 // The decision, for a packet whose bucket has this state:
 //
@@ -28,7 +29,7 @@
 //
 // In a fresh bucket the stack may also get a segment that nobody answers, to reset it: see farm_is_unanswered().
 // In directed delivery a packet that is dropped here because another node serves it is sent on to that node.
-static __always_inline enum farm_reason decide(struct xdp_md *ctx, __u8 state, const struct packet *p, __u32 place,
+static __always_inline enum farm_reason decide(frame_context *ctx, __u8 state, const struct packet *p, __u32 place,
 					       int act)
 {
 	struct packet copy;
@@ -71,7 +72,7 @@ static __always_inline enum farm_reason decide(struct xdp_md *ctx, __u8 state, c
 
 // Decides by the state of the bucket. In directed delivery this node sends on what another node serves, even after its
 // own lease: neighbours may know only this node's MAC, and the other node asks its own lease.
-static __always_inline struct farm_outcome judge_bucket(struct xdp_md *ctx, const struct farm_table *t,
+static __always_inline struct farm_outcome judge_bucket(frame_context *ctx, const struct farm_table *t,
 							const struct packet *p, __u32 group, __u32 bucket, __u32 rule,
 							enum entry entry)
 {
@@ -96,7 +97,7 @@ static __always_inline struct farm_outcome judge_bucket(struct xdp_md *ctx, cons
 }
 
 // Finds the rule and the bucket, and decides.
-static __always_inline struct farm_outcome judge_packet(struct xdp_md *ctx, const struct farm_table *t,
+static __always_inline struct farm_outcome judge_packet(frame_context *ctx, const struct farm_table *t,
 							const struct packet *p, enum entry entry)
 {
 	const struct farm_rule *rule; // none: by client-ip, in group 0
@@ -117,7 +118,7 @@ static __always_inline struct farm_outcome judge_packet(struct xdp_md *ctx, cons
 
 // The long way: judges any IP packet. All fragments of a datagram go where its first one went, and are counted with it.
 // Returns the outcome in one number, because a __noinline function can return no struct.
-__noinline __u32 farm_judge_ip(struct xdp_md *ctx, __u32 entry)
+__noinline __u32 farm_judge_ip(frame_context *ctx, __u32 entry)
 {
 	const struct farm_table *t = active_table();
 	struct packet p = {};
@@ -133,7 +134,7 @@ __noinline __u32 farm_judge_ip(struct xdp_md *ctx, __u32 entry)
 		return pack(outcome(FARM_NOT_VIP, 0));
 	p.ip_at = at - (void *)(long)ctx->data;
 	c = cursor_at(ctx, p.ip_at);
-	fault = type == bpf_htons(ETH_P_IP) ? read_ipv4(t, &c, &p) : read_ipv6(ctx, t, &c, &p);
+	fault = type == bpf_htons(ETH_P_IP) ? read_ipv4(ctx, t, &c, &p) : read_ipv6(ctx, t, &c, &p);
 	if (fault != FARM_UNDECIDED)
 		return pack(outcome(fault, 0));
 	if (same_address(p.client, p.vip_address)) // forged: a VIP talks to itself over lo only
@@ -158,7 +159,7 @@ __noinline __u32 farm_judge_ip(struct xdp_md *ctx, __u32 entry)
 
 // Judges a frame with more VLAN tags than we follow; `offset` is where the next tag begins. The stack removes any
 // number of tags. So a frame for a VIP must not pass here: nobody has looked up which node serves its client.
-__noinline int farm_judge_many_tags(struct xdp_md *ctx, __u32 offset)
+__noinline int farm_judge_many_tags(frame_context *ctx, __u32 offset)
 {
 	const struct farm_table *t = active_table();
 	struct cursor c = cursor_at(ctx, offset);
@@ -185,31 +186,9 @@ __noinline int farm_judge_many_tags(struct xdp_md *ctx, __u32 offset)
 		   : FARM_NOT_VIP;
 }
 
-enum pull_limit {
-	PLAIN_BYTES = 54,   // Ethernet, IPv4 and TCP. No frame from a wire is shorter
-	PULLED_BYTES = 256, // as many as mlx5 itself would copy into the first buffer
-};
-
-// Linux 6.18 has this function. The verifier's own list of functions tells whether the running kernel does.
-extern int bpf_xdp_pull_data(struct xdp_md *ctx, __u32 bytes) __ksym __weak;
-enum special_kfunc_type {
-	KF_bpf_xdp_pull_data
-};
-
-// A driver may put the whole frame into further buffers, where no parser of ours looks. Fetches the headers from there.
-static __always_inline void pull_headers(struct xdp_md *ctx)
-{
-	__u64 bytes;
-
-	if (!bpf_core_enum_value_exists(enum special_kfunc_type, KF_bpf_xdp_pull_data))
-		return;
-	bytes = bpf_xdp_get_buff_len(ctx);
-	bpf_xdp_pull_data(ctx, bytes < PULLED_BYTES ? bytes : PULLED_BYTES);
-}
-
 // Judges a frame whose first buffer still ends before its Ethernet header does. As with many tags, a frame for a VIP
-// must not pass. farmd notices such a driver (proof.h), and takes generic mode.
-__noinline int farm_judge_hidden(struct xdp_md *ctx)
+// must not pass. farmd notices such a driver (proof.h), and leaves it.
+__noinline int farm_judge_hidden(frame_context *ctx)
 {
 	const struct farm_table *t = active_table();
 	struct farm_address ipv6 = {};
@@ -219,7 +198,7 @@ __noinline int farm_judge_hidden(struct xdp_md *ctx)
 
 #pragma unroll
 	for (int i = 0; i <= VLAN_TAGS + MORE_TAGS; i++) {
-		if (bpf_xdp_load_bytes(ctx, offset, &type, sizeof(type)))
+		if (read_frame(ctx, offset, &type, sizeof(type)))
 			return FARM_NOT_VIP;
 		if (!is_tag(type))
 			break;
@@ -229,25 +208,24 @@ __noinline int farm_judge_hidden(struct xdp_md *ctx)
 		return FARM_DROP_HEADER_CHAIN;
 	offset += sizeof(type);
 	if (type == bpf_htons(ETH_P_IP) &&
-	    !bpf_xdp_load_bytes(ctx, offset + __builtin_offsetof(struct iphdr, daddr), &ipv4, sizeof(ipv4)))
+	    !read_frame(ctx, offset + __builtin_offsetof(struct iphdr, daddr), &ipv4, sizeof(ipv4)))
 		return find_ipv4_vip(t, ipv4) ? FARM_DROP_HEADER_CHAIN : FARM_NOT_VIP;
 	if (type == bpf_htons(ETH_P_IPV6) &&
-	    !bpf_xdp_load_bytes(ctx, offset + __builtin_offsetof(struct ipv6hdr, daddr), &ipv6, sizeof(ipv6)))
+	    !read_frame(ctx, offset + __builtin_offsetof(struct ipv6hdr, daddr), &ipv6, sizeof(ipv6)))
 		return find_ipv6_vip(t, ipv6) ? FARM_DROP_HEADER_CHAIN : FARM_NOT_VIP;
 	return FARM_NOT_VIP;
 }
 
-static __always_inline int judge(struct xdp_md *ctx, enum entry entry)
+static __always_inline int judge(frame_context *ctx, enum entry entry)
 {
-	void *data = (void *)(long)ctx->data, *frame_end = (void *)(long)ctx->data_end, *at;
+	void *data, *frame_end, *at;
 	int verdict = LONG_WAY;
 	__be16 type;
 
-	if (unlikely(data + PLAIN_BYTES > frame_end)) {
-		pull_headers(ctx);
-		data = (void *)(long)ctx->data;
-		frame_end = (void *)(long)ctx->data_end;
-	}
+	if (unlikely(pull_headers(ctx)))
+		return end(ctx, entry, FARM_DROP_HEADER_CHAIN, 0);
+	data = (void *)(long)ctx->data;
+	frame_end = (void *)(long)ctx->data_end;
 	at = after_ethernet(data, frame_end, &type);
 	if (unlikely(!at))
 		return end(ctx, entry, bounded_reason(farm_judge_hidden(ctx)), 0);
@@ -265,20 +243,22 @@ static __always_inline int judge(struct xdp_md *ctx, enum entry entry)
 		return XDP_PASS;
 	if (likely(verdict != LONG_WAY))
 		return verdict;
+	if (unlikely(pull_all_headers(ctx)))
+		return end(ctx, entry, FARM_DROP_HEADER_CHAIN, 0);
 	return end_packed(ctx, entry, farm_judge_ip(ctx, entry));
 }
 
 // The program that is attached.
-SEC("xdp.frags")
-int farm_filter(struct xdp_md *ctx)
+SEC(FILTER_SECTION)
+int farm_filter(frame_context *ctx)
 {
-	return judge(ctx, ACT);
+	return hook_verdict(ctx, judge(ctx, ACT));
 }
 
 // Its twin for BPF_PROG_TEST_RUN, never attached: counts nothing, and tells the reason (bits 8..15) and the rule
 // (from bit 16) beside the verdict.
-SEC("xdp.frags")
-int farm_explain(struct xdp_md *ctx)
+SEC(FILTER_SECTION)
+int farm_explain(frame_context *ctx)
 {
 	return judge(ctx, EXPLAIN);
 }

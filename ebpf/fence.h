@@ -25,7 +25,7 @@ enum fence_constant {
 };
 
 // The ends of a connection as one number: exact for IPv4, a hash for IPv6.
-static __always_inline __u64 flow_of(struct xdp_md *ctx)
+static __always_inline __u64 flow_of(frame_context *ctx)
 {
 	void *end = (void *)(long)ctx->data_end;
 	const __u64 *client;
@@ -59,7 +59,7 @@ static __always_inline struct farm_connection *connection_slot(__u64 flow)
 }
 
 // Remembers the connection of a segment that another node takes, until the client ends it.
-__noinline int farm_note_connection(struct xdp_md *ctx)
+__noinline int farm_note_connection(frame_context *ctx)
 {
 	__u64 flow = flow_of(ctx);
 	void *end = (void *)(long)ctx->data_end;

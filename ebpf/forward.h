@@ -48,7 +48,7 @@ static __always_inline int belongs_to_connection(__u8 segment, __u8 trail)
 
 // Finds the node that serves a packet of this bucket, because this node does not, and the packet came here alone.
 // Returns `otherwise` if we know none.
-static __always_inline struct farm_outcome find_taker(struct xdp_md *ctx, const struct farm_table *t, __u32 group,
+static __always_inline struct farm_outcome find_taker(frame_context *ctx, const struct farm_table *t, __u32 group,
 						      __u32 bucket, __u8 state, __u8 segment,
 						      struct farm_outcome otherwise)
 {
@@ -77,12 +77,12 @@ static __always_inline struct farm_outcome find_taker(struct xdp_md *ctx, const 
 }
 
 // Addresses the frame to the node that serves it. Returns `reason`, or why that cannot be done.
-static __always_inline enum farm_reason readdress(struct xdp_md *ctx, const struct farm_table *t,
+static __always_inline enum farm_reason readdress(frame_context *ctx, const struct farm_table *t,
 						  enum farm_reason reason, __u64 node)
 {
-	struct ethernet *eth = (void *)(long)ctx->data;
+	const struct ethernet *eth = (void *)(long)ctx->data;
 	__u32 place = interface_slot(t, ctx);
-	__u16 *from = (__u16 *)eth->from;
+	__u16 addresses[6];
 	__u32 trail, marker = t->marker;
 	__u64 mac;
 
@@ -98,15 +98,15 @@ static __always_inline enum farm_reason readdress(struct xdp_md *ctx, const stru
 	trail = (trail & TRAIL_HOPS) + 1;
 	if (reason == FARM_SENT_TO_PREVIOUS)
 		trail |= TRAIL_SEARCH;
-	copy_mac(eth->to, &mac);
-	from[0] = marker;
-	from[1] = marker >> 16;
-	from[2] = t->node | trail << 8;
-	return reason;
+	copy_mac(addresses, &mac);
+	addresses[3] = marker;
+	addresses[4] = marker >> 16;
+	addresses[5] = t->node | trail << 8;
+	return write_ethernet(ctx, 0, addresses, sizeof(addresses)) ? FARM_DROP_NO_ROOM : reason;
 }
 
 // Sends the frame on if `result` says so. Returns the outcome, which is a drop if the frame cannot be sent on.
-static __always_inline struct farm_outcome forward(struct xdp_md *ctx, const struct farm_table *t,
+static __always_inline struct farm_outcome forward(frame_context *ctx, const struct farm_table *t,
 						   struct farm_outcome result)
 {
 	if (result.reason < FARM_FIRST_SENT || result.reason >= FARM_FIRST_DROP)
@@ -130,7 +130,7 @@ static __always_inline int is_node_at(__u32 place, __u64 wanted)
 }
 
 // The same for the interface on which the frame came in.
-static __always_inline int is_node_mac(const struct farm_table *t, const struct xdp_md *ctx, const void *mac)
+static __always_inline int is_node_mac(const struct farm_table *t, const frame_context *ctx, const void *mac)
 {
 	return is_node_at(interface_slot(t, ctx), mac_number(mac));
 }

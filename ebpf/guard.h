@@ -32,7 +32,7 @@ static __always_inline int needs_listener(const struct tcphdr *tcp, __u8 protoco
 // Fills in where a packet goes. A SYN gets port 0 in place of the client's: no connection has that port, so only
 // listeners are found. A UDP server may have a socket for each client. Returns the tuple's size, or 0 if the headers
 // are not plain.
-static __always_inline __u32 listener_tuple(struct xdp_md *ctx, struct bpf_sock_tuple *tuple, __u32 protocol)
+static __always_inline __u32 listener_tuple(frame_context *ctx, struct bpf_sock_tuple *tuple, __u32 protocol)
 {
 	void *end = (void *)(long)ctx->data_end;
 	struct ipv6hdr *ipv6;
@@ -72,7 +72,7 @@ static __always_inline void raise_alarm(__u32 rule)
 	bpf_ringbuf_submit(alarm, 0);
 }
 
-static __always_inline struct bpf_sock *find_listener(struct xdp_md *ctx, struct bpf_sock_tuple *tuple, __u32 size,
+static __always_inline struct bpf_sock *find_listener(frame_context *ctx, struct bpf_sock_tuple *tuple, __u32 size,
 						      __u32 protocol)
 {
 	if (protocol == IPPROTO_TCP)
@@ -81,7 +81,7 @@ static __always_inline struct bpf_sock *find_listener(struct xdp_md *ctx, struct
 }
 
 // Whether the stack may have this packet. 0: it would refuse the client, and another node can serve it.
-__noinline int farm_may_deliver(struct xdp_md *ctx, __u32 rule, __u32 protocol, __u32 act)
+__noinline int farm_may_deliver(frame_context *ctx, __u32 rule, __u32 protocol, __u32 act)
 {
 	struct bpf_sock_tuple tuple = {};
 	__u32 size = listener_tuple(ctx, &tuple, protocol);

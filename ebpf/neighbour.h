@@ -84,7 +84,7 @@ static __always_inline __be32 load_ipv4(const __u8 *bytes)
 // FARM_UNDECIDED if we own the asker's bucket, or nobody does. Else the reason why this node does not answer:
 // `otherwise`, or that it has sent the question on. `asker_mac`: the asker's address as the question names it. Without
 // one (NULL) it is not sent on.
-static __always_inline enum farm_reason refuse_asker(struct xdp_md *ctx, const struct farm_table *t,
+static __always_inline enum farm_reason refuse_asker(frame_context *ctx, const struct farm_table *t,
 						     const struct packet *asker, const __u8 *asker_mac,
 						     enum farm_reason otherwise)
 {
@@ -103,7 +103,7 @@ static __always_inline enum farm_reason refuse_asker(struct xdp_md *ctx, const s
 }
 
 // The address that our answers name for a VIP; NULL on an interface that we do not know.
-static __always_inline const __u8 *announced_mac(const struct farm_table *t, const struct xdp_md *ctx)
+static __always_inline const __u8 *announced_mac(const struct farm_table *t, const frame_context *ctx)
 {
 	__u32 place = interface_slot(t, ctx);
 
@@ -111,14 +111,14 @@ static __always_inline const __u8 *announced_mac(const struct farm_table *t, con
 }
 
 // The same for the answer about one VIP.
-static __always_inline const __u8 *answered_mac(const struct farm_table *t, const struct xdp_md *ctx, __u32 vip)
+static __always_inline const __u8 *answered_mac(const struct farm_table *t, const frame_context *ctx, __u32 vip)
 {
 	return find_floating_rule(t, vip)->number ? interface_mac(t, ctx) : announced_mac(t, ctx);
 }
 
 // The bits in which `mac` differs from the address at which VIPs are. The farm's spare address differs in SPARE_BIT
 // (farmd/host/frames/reach.py).
-static __always_inline __u64 differs(const struct farm_table *t, const struct xdp_md *ctx, const __u8 *mac)
+static __always_inline __u64 differs(const struct farm_table *t, const frame_context *ctx, const __u8 *mac)
 {
 	const __u8 *announced = announced_mac(t, ctx);
 	__u64 wanted = 0, found = 0;
@@ -131,7 +131,7 @@ static __always_inline __u64 differs(const struct farm_table *t, const struct xd
 }
 
 // Judges an ARP frame, whose ARP header begins at `offset`. Returns an enum farm_reason.
-__noinline int farm_judge_arp(struct xdp_md *ctx, __u32 offset)
+__noinline int farm_judge_arp(frame_context *ctx, __u32 offset)
 {
 	const struct farm_table *t = active_table();
 	struct cursor c = cursor_at(ctx, offset);
@@ -141,6 +141,8 @@ __noinline int farm_judge_arp(struct xdp_md *ctx, __u32 offset)
 	enum farm_reason refused;
 	const __u8 *mac;
 	__be32 sender, target;
+	struct arp answer;
+	__u64 to;
 	int ours;
 
 	if (!arp || (void *)(eth + 1) > c.end)
@@ -174,12 +176,15 @@ __noinline int farm_judge_arp(struct xdp_md *ctx, __u32 offset)
 	mac = answered_mac(t, ctx, asker.vip);
 	if (!mac)
 		return FARM_DROP_NO_INTERFACE;
-	arp->operation = bpf_htons(ARP_REPLY);
-	copy_mac(arp->target_mac, arp->sender_mac);
-	__builtin_memcpy(arp->target, &sender, sizeof(sender));
-	copy_mac(arp->sender_mac, mac);
-	__builtin_memcpy(arp->sender, &target, sizeof(target));
-	copy_mac(eth->to, trail_of(t, eth) ? arp->target_mac : eth->from);
+	answer = *arp;
+	answer.operation = bpf_htons(ARP_REPLY);
+	__builtin_memcpy(answer.target_mac, arp->sender_mac, ETH_ALEN);
+	__builtin_memcpy(answer.target, &sender, sizeof(sender));
+	__builtin_memcpy(answer.sender_mac, mac, ETH_ALEN);
+	__builtin_memcpy(answer.sender, &target, sizeof(target));
+	to = mac_number(trail_of(t, eth) ? arp->sender_mac : eth->from);
+	if (write_frame(ctx, offset, &answer, sizeof(answer)) || write_ethernet(ctx, 0, &to, ETH_ALEN))
+		return FARM_DROP_NO_ROOM;
 	return FARM_ARP_ANSWERED;
 }
 
@@ -224,40 +229,31 @@ static __always_inline void write_nd(struct nd_checked *checked, const __u8 *mac
 }
 
 // Turns a solicitation into our advertisement. The tags stay; the frame gets exactly the length that it needs.
-static __always_inline enum farm_reason answer_nd(struct xdp_md *ctx, const __u8 *mac, const struct ipv6hdr *question,
-						  const void *end, struct in6_addr target, __u64 asker_mac)
+static __always_inline enum farm_reason answer_nd(frame_context *ctx, const __u8 *mac, const struct ipv6hdr *question,
+						  __u32 offset, struct in6_addr target, __u64 asker_mac)
 {
 	const __u16 all_nodes_mac[] = {bpf_htons(0x3333), 0, bpf_htons(1)};
 	const __u32 *asker = question->saddr.s6_addr32;
 	const int duplicate_check = !(asker[0] | asker[1] | asker[2] | asker[3]);
-	__s64 growth = sizeof(*question) + sizeof(struct nd_advertisement) - (end - (const void *)question);
+	const __be16 length = bpf_htons(sizeof(struct nd_advertisement));
 	struct nd_checked checked = {};
-	struct ethernet *eth;
-	struct ipv6hdr *ip;
-	__be16 type;
 
 	write_nd(&checked, mac, question->saddr, target, duplicate_check);
-	if (growth && bpf_xdp_adjust_tail(ctx, growth))
+	if (duplicate_check)
+		copy_mac(&asker_mac, all_nodes_mac);
+	if (resize_frame(ctx, offset + sizeof(*question) + sizeof(checked.message)) ||
+	    write_ethernet(ctx, 0, &asker_mac, ETH_ALEN) ||
+	    write_frame(ctx, offset + __builtin_offsetof(struct ipv6hdr, payload_len), &length, sizeof(length)) ||
+	    write_frame(ctx, offset + __builtin_offsetof(struct ipv6hdr, saddr), &checked, 2 * sizeof(target)) ||
+	    write_frame(ctx, offset + sizeof(*question), &checked.message, sizeof(checked.message)))
 		return FARM_DROP_NO_ROOM;
-
-	// The call has made all pointers stale.
-	eth = (void *)(long)ctx->data;
-	end = (void *)(long)ctx->data_end;
-	ip = after_ethernet(eth, end, &type);
-	if (!ip || (void *)(ip + 1) + sizeof(checked.message) > end)
-		return FARM_DROP_NO_ROOM;
-	copy_mac(eth->to, duplicate_check ? (const void *)all_nodes_mac : &asker_mac);
-	ip->payload_len = bpf_htons(sizeof(checked.message));
-	ip->saddr = checked.source;
-	ip->daddr = checked.destination;
-	__builtin_memcpy(ip + 1, &checked.message, sizeof(checked.message));
 	return FARM_ND_ANSWERED;
 }
 
 // Judges an ICMPv6 message to a VIP or to a solicited-node address. Its IPv6 header begins at `offset`, and no
 // extension follows. Returns an enum farm_reason; FARM_UNDECIDED if it does not ask for a VIP. Does not verify the
 // checksum: an answer to a damaged question harms nobody.
-__noinline int farm_judge_nd(struct xdp_md *ctx, __u32 offset)
+__noinline int farm_judge_nd(frame_context *ctx, __u32 offset)
 {
 	const struct farm_table *t = active_table();
 	struct cursor c = cursor_at(ctx, offset);
@@ -290,7 +286,7 @@ __noinline int farm_judge_nd(struct xdp_md *ctx, __u32 offset)
 	if (!mac)
 		return FARM_DROP_NO_INTERFACE;
 	copy_mac(&asker_mac, source && trail_of(t, eth) ? source->mac : eth->from);
-	return answer_nd(ctx, mac, ip, c.end, question->target, asker_mac);
+	return answer_nd(ctx, mac, ip, offset, question->target, asker_mac);
 }
 
 #endif

@@ -12,10 +12,9 @@
 #include <bpf/bpf_endian.h>
 #include <bpf/bpf_helpers.h>
 #include "farm_abi.h"
+#include "hook.h"
 
-#define NULL		    ((void *)0)
-#define likely(condition)   __builtin_expect(!!(condition), 1) // the usual way then runs without a jump
-#define unlikely(condition) __builtin_expect(!!(condition), 0)
+#define NULL ((void *)0)
 
 enum parse_limit {
 	PLAIN_IPV4 = 0x45,	 // first byte of an IPv4 header without options
@@ -23,7 +22,6 @@ enum parse_limit {
 	VLAN_TAGS = 2,		 // 802.1Q, or 802.1ad around 802.1Q
 	MORE_TAGS = 8,		 // behind these, to see for whom the frame is
 	IPV6_CHAIN = 6,		 // extension headers that we follow; real traffic has two at most
-	HEADERS_MASK = 1023,	 // no header begins further in than this
 };
 
 // Where we are in the frame's first buffer. An offset, not a pointer: after a call or a loop the verifier no longer
@@ -106,7 +104,7 @@ struct packet {
 	__u8 closed; // the lease is over: the packet can only be sent on
 };
 
-static __always_inline struct cursor cursor_at(struct xdp_md *ctx, __u64 offset)
+static __always_inline struct cursor cursor_at(frame_context *ctx, __u64 offset)
 {
 	struct cursor c = {(void *)(long)ctx->data, (void *)(long)ctx->data_end, offset};
 
@@ -196,10 +194,11 @@ static __always_inline int same_address(struct farm_address a, struct farm_addre
 }
 
 // Reads an IPv4 header, but for its addresses, and moves the cursor past its options.
-static __always_inline enum farm_reason parse_ipv4(struct cursor *c, const struct iphdr *ip, struct packet *p)
+static __always_inline enum farm_reason parse_ipv4(frame_context *ctx, struct cursor *c, const struct iphdr *ip,
+						   struct packet *p)
 {
 	__u32 header = ip->ihl * 4;
-	__u32 total = bpf_ntohs(ip->tot_len);
+	__u32 total = ip_length(ctx, ip->tot_len);
 	__u16 offset = bpf_ntohs(ip->frag_off) & 0x3fff; // the flag "more" and the offset, without "do not"
 
 	if (ip->version != 4 || header < sizeof(*ip) || total < header)
@@ -248,7 +247,7 @@ static __always_inline int parse_ipv6_extension(struct cursor *c, __u8 type)
 }
 
 // Follows the extension headers that begin at p->transport_at.
-__noinline int farm_follow_extensions(struct xdp_md *ctx, struct packet *p)
+__noinline int farm_follow_extensions(frame_context *ctx, struct packet *p)
 {
 	struct cursor c;
 	__u32 start;
@@ -275,7 +274,7 @@ __noinline int farm_follow_extensions(struct xdp_md *ctx, struct packet *p)
 }
 
 // Reads an IPv6 header, but for its addresses, and moves the cursor past its extensions.
-static __always_inline enum farm_reason parse_ipv6(struct xdp_md *ctx, struct cursor *c, const struct ipv6hdr *ip,
+static __always_inline enum farm_reason parse_ipv6(frame_context *ctx, struct cursor *c, const struct ipv6hdr *ip,
 						   struct packet *p)
 {
 	struct packet extended;
@@ -285,7 +284,7 @@ static __always_inline enum farm_reason parse_ipv6(struct xdp_md *ctx, struct cu
 		return FARM_DROP_MALFORMED;
 	p->transport_at = c->offset;
 	p->protocol = ip->nexthdr;
-	p->bytes = bpf_ntohs(ip->payload_len);
+	p->bytes = ip_length(ctx, ip->payload_len);
 	p->fragment = WHOLE;
 	if (!is_extension(p->protocol))
 		return FARM_UNDECIDED;

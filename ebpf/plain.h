@@ -17,7 +17,7 @@ enum lane {
 
 // Sends a frame on to the node that has its bucket, if the frame came to this node alone. Not inlined, so that the
 // usual way stays short.
-__noinline __u32 farm_send_on(struct xdp_md *ctx, __u32 group, __u32 bucket, __u32 segment, __u32 rule)
+__noinline __u32 farm_send_on(frame_context *ctx, __u32 group, __u32 bucket, __u32 segment, __u32 rule)
 {
 	const struct farm_table *t = active_table();
 	struct farm_outcome result = outcome(FARM_DROP_NOT_OWNER, rule);
@@ -27,7 +27,7 @@ __noinline __u32 farm_send_on(struct xdp_md *ctx, __u32 group, __u32 bucket, __u
 	return pack(result);
 }
 
-static __always_inline void watch_plain(struct xdp_md *ctx, enum entry entry, const struct farm_rule *rule,
+static __always_inline void watch_plain(frame_context *ctx, enum entry entry, const struct farm_rule *rule,
 					__u32 bucket, const struct tcphdr *tcp, __u8 protocol)
 {
 	if (entry == ACT && protocol == IPPROTO_TCP)
@@ -41,7 +41,7 @@ static __always_inline enum segment plain_segment(const struct tcphdr *tcp, __u8
 	return is_opening(tcp) ? OPENING : FOLLOWING;
 }
 
-static __always_inline int end_plain(struct xdp_md *ctx, enum entry entry, const struct farm_rule *rule, __u32 bucket,
+static __always_inline int end_plain(frame_context *ctx, enum entry entry, const struct farm_rule *rule, __u32 bucket,
 				     const struct tcphdr *tcp, __u8 protocol)
 {
 	__u8 state;
@@ -71,14 +71,14 @@ static __always_inline int end_plain(struct xdp_md *ctx, enum entry entry, const
 	return LONG_WAY;
 }
 
-static __always_inline int end_without_rule(struct xdp_md *ctx, enum entry entry, const struct farm_table *t)
+static __always_inline int end_without_rule(frame_context *ctx, enum entry entry, const struct farm_table *t)
 {
 	return t->accept_without_rule ? LONG_WAY : end(ctx, entry, FARM_DROP_NO_RULE, 0);
 }
 
 // Asks for room for a TCP header also if the packet is UDP, which saves a comparison. Frames from a wire are long
 // enough; a shorter one takes the long way.
-static __always_inline int judge_plain_ipv4(struct xdp_md *ctx, enum entry entry, const struct iphdr *ip,
+static __always_inline int judge_plain_ipv4(frame_context *ctx, enum entry entry, const struct iphdr *ip,
 					    const void *frame_end)
 {
 	const struct farm_table *t = active_table();
@@ -121,7 +121,7 @@ static __always_inline int judge_plain_ipv4(struct xdp_md *ctx, enum entry entry
 	return end_plain(ctx, entry, rule, farm_bucket_ipv4(&t->hash, client, extra), tcp, ip->protocol);
 }
 
-static __always_inline int judge_plain_ipv6(struct xdp_md *ctx, enum entry entry, const struct ipv6hdr *ip,
+static __always_inline int judge_plain_ipv6(frame_context *ctx, enum entry entry, const struct ipv6hdr *ip,
 					    const void *frame_end)
 {
 	const struct farm_table *t = active_table();

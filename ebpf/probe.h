@@ -14,7 +14,7 @@ static __always_inline int may_be_probe(const struct tcphdr *tcp)
 }
 
 // Whether this packet, whose headers are plain, belongs to a probe that farmd waits for.
-__noinline int farm_is_probe(struct xdp_md *ctx, __u32 protocol)
+__noinline int farm_is_probe(frame_context *ctx, __u32 protocol)
 {
 	void *end = (void *)(long)ctx->data_end;
 	struct farm_session_ends ends = {};

@@ -8,11 +8,13 @@
 #include "table.h"
 
 // The filter stamps such a frame if it could also have judged a client's: it sees the headers and knows the interface.
-static __always_inline int stamp_proof(struct xdp_md *ctx, struct farm_proof *proof)
+static __always_inline int stamp_proof(frame_context *ctx, const struct farm_proof *proof)
 {
+	const struct farm_proof stamped = {FARM_PROOF_MAGIC, 1};
+
 	if ((void *)(proof + 1) <= (void *)(long)ctx->data_end && proof->magic == FARM_PROOF_MAGIC &&
 	    interface_slot(active_table(), ctx) < FARM_INTERFACES)
-		proof->stamped = 1;
+		write_frame(ctx, (const void *)proof - (void *)(long)ctx->data, &stamped, sizeof(stamped));
 	return XDP_PASS;
 }
 

@@ -38,7 +38,7 @@ static __always_inline __u64 note_of(__u32 bucket, __be16 client_port)
 }
 
 // Marks a SYN that we kept as answered, if this segment belongs to its connection.
-__noinline int farm_mark_answered(struct xdp_md *ctx, __u32 note)
+__noinline int farm_mark_answered(frame_context *ctx, __u32 note)
 {
 	__u32 slot = farm_notes.slot[note & NOTES_MASK];
 	struct farm_syn *syn = &farm_syns.slots[(slot - 1) & (FARM_SYN_SLOTS - 1)];
@@ -57,9 +57,9 @@ __noinline int farm_mark_answered(struct xdp_md *ctx, __u32 note)
 
 // Keeps a SYN. Not inlined, so that other packets' path stays short. In delivery `directed` one that all nodes have got
 // is not kept: the client's next segment may reach another node alone, so nobody here would know that it was answered.
-__noinline int farm_keep_syn(struct xdp_md *ctx, __u32 place, __u32 note)
+__noinline int farm_keep_syn(frame_context *ctx, __u32 place, __u32 note)
 {
-	__u64 size = ctx->data_end - ctx->data;
+	__u64 size = frame_length(ctx);
 	const struct farm_table *t = active_table();
 	struct farm_syn *syn;
 	__u32 slot;
@@ -74,19 +74,19 @@ __noinline int farm_keep_syn(struct xdp_md *ctx, __u32 place, __u32 note)
 	syn = &farm_syns.slots[slot];
 	*(volatile __u64 *)&syn->at_ns = 0; // until the end: copy_syn() in cext/syns.h does not use the slot meanwhile
 	syn->flow = flow_of(ctx);
-	syn->ifindex = ctx->ingress_ifindex;
+	syn->ifindex = arrival_ifindex(ctx);
 	syn->place = place;
 	syn->note = note;
 	syn->length = size;
 	syn->answered = 0;
 	farm_notes.slot[note & NOTES_MASK] = slot + 1;
-	if (!bpf_xdp_load_bytes(ctx, 0, syn->frame, size))
+	if (!copy_frame(ctx, syn->frame, size))
 		*(volatile __u64 *)&syn->at_ns = bpf_ktime_get_boot_ns();
 	return 0;
 }
 
 // Notes what a takeover will need of a TCP segment that another node serves.
-static __always_inline void watch_segment(struct xdp_md *ctx, __u32 group, int fenced, __u32 bucket, __be16 client_port,
+static __always_inline void watch_segment(frame_context *ctx, __u32 group, int fenced, __u32 bucket, __be16 client_port,
 					  int is_syn)
 {
 	__u64 note = note_of(bucket, client_port);

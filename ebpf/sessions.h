@@ -52,12 +52,12 @@ static __always_inline enum segment wireguard_segment(const __u8 *head, __u32 by
 }
 
 // Where that ends whose length QUIC tells at this offset, in one, two or four bytes.
-static __always_inline __u32 quic_end(struct xdp_md *ctx, __u32 at)
+static __always_inline __u32 quic_end(frame_context *ctx, __u32 at)
 {
 	__be32 raw;
 	__u32 length, bytes;
 
-	if (bpf_xdp_load_bytes(ctx, at, &raw, sizeof(raw)))
+	if (read_frame(ctx, at, &raw, sizeof(raw)))
 		return QUIC_NOWHERE;
 	length = bpf_ntohl(raw);
 	bytes = 1 << (length >> 30);
@@ -67,21 +67,21 @@ static __always_inline __u32 quic_end(struct xdp_md *ctx, __u32 at)
 }
 
 // The first byte of the packet behind an Initial one that begins at this offset; 0: there is none.
-static __always_inline __u8 quic_next(struct xdp_md *ctx, __u32 at, __u8 server_id_bytes)
+static __always_inline __u8 quic_next(frame_context *ctx, __u32 at, __u8 server_id_bytes)
 {
 	__u8 next = 0, client_id_bytes = 0;
 
 	at += QUIC_SERVER_ID + 1 + server_id_bytes;
-	bpf_xdp_load_bytes(ctx, at, &client_id_bytes, sizeof(client_id_bytes));
+	read_frame(ctx, at, &client_id_bytes, sizeof(client_id_bytes));
 	at = quic_end(ctx, at + 1 + client_id_bytes); // of the token
 	at = quic_end(ctx, at);
-	bpf_xdp_load_bytes(ctx, at, &next, sizeof(next));
+	read_frame(ctx, at, &next, sizeof(next));
 	return next;
 }
 
 // RFC 8999, RFC 9000, RFC 9369. A short header tells nothing but that it is one, so only the port says that it is QUIC.
 // A client that has had an answer begins its next datagram with an Initial packet, too, but has a Handshake behind it.
-static __always_inline enum segment quic_segment(struct xdp_md *ctx, __u32 at, const __u8 *head)
+static __always_inline enum segment quic_segment(frame_context *ctx, __u32 at, const __u8 *head)
 {
 	__u8 first = load_32(head + 1) == bpf_htonl(QUIC_V2), type = (head[0] >> 4) - first & 3, next;
 
@@ -95,7 +95,7 @@ static __always_inline enum segment quic_segment(struct xdp_md *ctx, __u32 at, c
 
 // What a datagram, or an ICMP error about one of ours, means to sessions. DATAGRAM: it belongs to none. Fills in how
 // the client calls the server, if it is QUIC.
-static __always_inline enum segment session_segment(struct xdp_md *ctx, const struct packet *p, __u32 *server)
+static __always_inline enum segment session_segment(frame_context *ctx, const struct packet *p, __u32 *server)
 {
 	struct cursor c;
 	__u8 *head;
@@ -120,7 +120,7 @@ static __always_inline enum segment session_segment(struct xdp_md *ctx, const st
 
 // Whether a session that this node has not seen begin is older than the move and lives here. If packets reach one node
 // alone, another one may have seen it begin. So the owner is asked first, then the holders, as for a connection.
-static __always_inline int older_session_is_here(struct xdp_md *ctx, __u8 state)
+static __always_inline int older_session_is_here(frame_context *ctx, __u8 state)
 {
 	const struct ethernet *eth = (void *)(long)ctx->data;
 	const struct farm_table *t = active_table();
@@ -152,7 +152,7 @@ static __always_inline struct farm_session *find_session(const struct packet *p,
 //
 // Judges a UDP packet of a bucket in transition, which has this state. Returns an enum farm_reason. `act`: notes the
 // session.
-__noinline int farm_judge_session(struct xdp_md *ctx, const struct packet *p, __u32 place, __u32 state, __u32 act)
+__noinline int farm_judge_session(frame_context *ctx, const struct packet *p, __u32 place, __u32 state, __u32 act)
 {
 	struct farm_session_ends ends = {};
 	struct farm_session session = {.seen_ns = bpf_ktime_get_boot_ns(), .place = place};

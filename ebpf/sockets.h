@@ -79,7 +79,7 @@ static __always_inline int time_wait_takes(const struct packet *p, const struct 
 }
 
 // During a SYN flood there are no half-open sockets; only the node that made a cookie can check it.
-static __always_inline int cookie_takes(struct bpf_sock *listener, struct xdp_md *ctx, const struct packet *p,
+static __always_inline int cookie_takes(struct bpf_sock *listener, frame_context *ctx, const struct packet *p,
 					struct tcphdr *tcp)
 {
 	struct cursor c = cursor_at(ctx, p->ip_at);
@@ -96,7 +96,7 @@ static __always_inline int cookie_takes(struct bpf_sock *listener, struct xdp_md
 	return ipv4 && !bpf_tcp_check_syncookie(listener, ipv4, sizeof(*ipv4), tcp, sizeof(*tcp));
 }
 
-static __always_inline enum claim socket_claims(struct bpf_sock *sk, struct xdp_md *ctx, const struct packet *p)
+static __always_inline enum claim socket_claims(struct bpf_sock *sk, frame_context *ctx, const struct packet *p)
 {
 	struct cursor c = cursor_at(ctx, p->transport_at);
 	struct tcphdr *tcp = take(&c, sizeof(*tcp)); // a reported segment may be cut short: then it stays unused
@@ -119,7 +119,7 @@ static __always_inline enum claim socket_claims(struct bpf_sock *sk, struct xdp_
 //
 // The first segment after a SYN shows whether the client has sent that SYN: then it goes on from the SYN's number. If
 // not, the client's older connection lives. Only one node may take the segment: the other one's stack would reset it.
-static __always_inline enum claim nat_claims(struct xdp_md *ctx, const struct packet *p, __u32 act)
+static __always_inline enum claim nat_claims(frame_context *ctx, const struct packet *p, __u32 act)
 {
 	struct farm_session_ends ends = {};
 	struct farm_session *known = p->segment == OPENING ? NULL : find_session(p, &ends);
@@ -140,7 +140,7 @@ static __always_inline enum claim nat_claims(struct xdp_md *ctx, const struct pa
 // Notes a SYN, if NAT passes on the connections of its port: farmd marks such ports by a session without client. At the
 // owner: farmd reads only now and then which ones live here, and until then the client's next segments would be
 // dropped. At a holder: NAT may still know a dead connection of the same ports, and our stack would reset the new one.
-__noinline int farm_note_beginning(struct xdp_md *ctx, const struct packet *p, __u32 place, __u32 is_owner)
+__noinline int farm_note_beginning(frame_context *ctx, const struct packet *p, __u32 place, __u32 is_owner)
 {
 	struct farm_session session = {.seen_ns = bpf_ktime_get_boot_ns(), .place = place};
 	struct farm_session_ends ends = {};
@@ -175,7 +175,7 @@ __noinline int farm_note_beginning(struct xdp_md *ctx, const struct packet *p, _
 // one that is dead, or that has forgotten them. Nobody knows whose this one is. But a client that sends the same
 // segment again and again gets no answer from any node. Then our stack may reset the connection. `act`: notes the
 // segment.
-__noinline int farm_is_unanswered(struct xdp_md *ctx, const struct packet *p, __u32 place, __u32 bereft, __u32 act)
+__noinline int farm_is_unanswered(frame_context *ctx, const struct packet *p, __u32 place, __u32 bereft, __u32 act)
 {
 	struct farm_session_ends ends = {};
 	struct farm_session said = {.seen_ns = bpf_ktime_get_boot_ns(), .place = place};
@@ -228,7 +228,7 @@ static __always_inline struct bpf_sock *find_socket(void *ctx, const struct pack
 }
 
 // Whether a socket claims the packet. Returns an enum claim. `act`: notes what the packet shows.
-__noinline int farm_local_claim(struct xdp_md *ctx, const struct packet *p, __u32 act)
+__noinline int farm_local_claim(frame_context *ctx, const struct packet *p, __u32 act)
 {
 	struct bpf_sock *sk;
 	enum claim claim;

@@ -109,13 +109,13 @@ static __always_inline __u32 slot_of_interface(const struct farm_table *t, __u32
 }
 
 // The same for the interface on which the frame came in.
-static __always_inline __u32 interface_slot(const struct farm_table *t, const struct xdp_md *ctx)
+static __always_inline __u32 interface_slot(const struct farm_table *t, const frame_context *ctx)
 {
-	return slot_of_interface(t, ctx->ingress_ifindex);
+	return slot_of_interface(t, arrival_ifindex(ctx));
 }
 
 // The hardware address of the interface that the frame came in on.
-static __always_inline const __u8 *interface_mac(const struct farm_table *t, const struct xdp_md *ctx)
+static __always_inline const __u8 *interface_mac(const struct farm_table *t, const frame_context *ctx)
 {
 	__u32 place = interface_slot(t, ctx);
 
@@ -123,7 +123,7 @@ static __always_inline const __u8 *interface_mac(const struct farm_table *t, con
 }
 
 // Whether a frame reached this node alone: it was sent to the interface's own address.
-static __always_inline int came_alone(const struct xdp_md *ctx)
+static __always_inline int came_alone(const frame_context *ctx)
 {
 	const struct ethernet *eth = (void *)(long)ctx->data;
 	const __u8 *mac = interface_mac(active_table(), ctx);
@@ -133,7 +133,7 @@ static __always_inline int came_alone(const struct xdp_md *ctx)
 }
 
 // The same for callers whose own stack is nearly full.
-__noinline int farm_came_alone(struct xdp_md *ctx)
+__noinline int farm_came_alone(frame_context *ctx)
 {
 	return came_alone(ctx);
 }

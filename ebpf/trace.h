@@ -95,9 +95,9 @@ static __always_inline int is_allowed(__u64 now_ns)
 	return 0;
 }
 
-static __always_inline int fill_sample(struct xdp_md *ctx, struct farm_sample *sample)
+static __always_inline int fill_sample(frame_context *ctx, struct farm_sample *sample)
 {
-	__u64 size = ctx->data_end - ctx->data;
+	__u64 size = frame_length(ctx);
 
 	sample->length = size;
 	if (size > FARM_SAMPLE_HEAD)
@@ -106,14 +106,14 @@ static __always_inline int fill_sample(struct xdp_md *ctx, struct farm_sample *s
 	if (size < sizeof(struct ethernet) || size > FARM_SAMPLE_HEAD)
 		return 0;
 	sample->captured = size;
-	sample->ifindex = ctx->ingress_ifindex;
+	sample->ifindex = arrival_ifindex(ctx);
 	__builtin_memset(sample->head, 0, sizeof(sample->head));
-	return !bpf_xdp_load_bytes(ctx, 0, sample->head, size);
+	return !copy_frame(ctx, sample->head, size);
 }
 
 // Sends user space one frame as it leaves the filter, if it is wanted. Not inlined, so that the path stays short while
 // nobody traces.
-__noinline int farm_tell(struct xdp_md *ctx, __u32 reason, __u32 rule, __u32 verdict)
+__noinline int farm_tell(frame_context *ctx, __u32 reason, __u32 rule, __u32 verdict)
 {
 	__u64 now_ns = bpf_ktime_get_ns();
 	struct farm_sample *sample;

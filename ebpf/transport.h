@@ -38,7 +38,7 @@ static __always_inline enum farm_reason read_udp(struct cursor *c, struct packet
 
 // Replaces an ICMP error by the packet that it is about, which begins at p->transport_at. The VIP sent that packet, so
 // its source is the VIP and its destination the client.
-__noinline int farm_read_reported(struct xdp_md *ctx, struct packet *p)
+__noinline int farm_read_reported(frame_context *ctx, struct packet *p)
 {
 	struct farm_address sender;
 	enum farm_reason fault;
@@ -64,7 +64,7 @@ __noinline int farm_read_reported(struct xdp_md *ctx, struct packet *p)
 			return FARM_DROP_MALFORMED;
 		sender = address_of_ipv4(ipv4->saddr);
 		p->client = address_of_ipv4(ipv4->daddr);
-		fault = parse_ipv4(&c, ipv4, p);
+		fault = parse_ipv4(ctx, &c, ipv4, p);
 	}
 	if (fault != FARM_UNDECIDED || p->fragment == LATER_FRAGMENT || !same_address(sender, p->vip_address))
 		return FARM_DROP_ICMP_UNKNOWN;
@@ -81,7 +81,7 @@ __noinline int farm_read_reported(struct xdp_md *ctx, struct packet *p)
 	return FARM_UNDECIDED;
 }
 
-static __always_inline enum farm_reason read_icmp(struct xdp_md *ctx, struct cursor *c, struct packet *p)
+static __always_inline enum farm_reason read_icmp(frame_context *ctx, struct cursor *c, struct packet *p)
 {
 	struct packet reported;
 	int fault;
@@ -104,7 +104,7 @@ static __always_inline enum farm_reason read_icmp(struct xdp_md *ctx, struct cur
 	return fault;
 }
 
-static __always_inline enum farm_reason read_transport(struct xdp_md *ctx, struct cursor *c, struct packet *p)
+static __always_inline enum farm_reason read_transport(frame_context *ctx, struct cursor *c, struct packet *p)
 {
 	if (p->fragment == LATER_FRAGMENT) {
 		p->segment = LOST_FRAGMENT;
@@ -118,7 +118,8 @@ static __always_inline enum farm_reason read_transport(struct xdp_md *ctx, struc
 }
 
 // Reads an IPv4 header up to where the transport header begins.
-static __always_inline enum farm_reason read_ipv4(const struct farm_table *t, struct cursor *c, struct packet *p)
+static __always_inline enum farm_reason read_ipv4(frame_context *ctx, const struct farm_table *t, struct cursor *c,
+						  struct packet *p)
 {
 	struct iphdr *ip = take(c, sizeof(*ip));
 
@@ -130,11 +131,11 @@ static __always_inline enum farm_reason read_ipv4(const struct farm_table *t, st
 		return FARM_NOT_VIP;
 	p->closed = lease_over();
 	p->client = address_of_ipv4(ip->saddr);
-	return parse_ipv4(c, ip, p);
+	return parse_ipv4(ctx, c, ip, p);
 }
 
 // Reads an IPv6 header up to where the transport header begins, or answers a Neighbour Solicitation.
-static __always_inline enum farm_reason read_ipv6(struct xdp_md *ctx, const struct farm_table *t, struct cursor *c,
+static __always_inline enum farm_reason read_ipv6(frame_context *ctx, const struct farm_table *t, struct cursor *c,
 						  struct packet *p)
 {
 	struct ipv6hdr *ip = take(c, sizeof(*ip));

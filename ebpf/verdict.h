@@ -38,19 +38,17 @@ static __always_inline enum xdp_action verdict_of(enum farm_reason reason)
 
 // Puts the interface's own MAC into a frame that is not dropped: as destination of an accepted one, because the stack
 // takes no other; as source of an answer, so that no switch ever learns the virtual MAC. 0 if we do not know it.
-static __always_inline int address_frame(struct xdp_md *ctx, enum farm_reason reason)
+static __always_inline int address_frame(frame_context *ctx, enum farm_reason reason)
 {
-	struct ethernet *eth = (void *)(long)ctx->data;
 	const __u8 *mac = interface_mac(active_table(), ctx);
 
-	if (!mac || (void *)(eth + 1) > (void *)(long)ctx->data_end)
+	if (!mac)
 		return 0;
-	copy_mac(reason < FARM_FIRST_ANSWER ? eth->to : eth->from, mac);
-	return 1;
+	return !(reason < FARM_FIRST_ANSWER ? address_to_host(ctx, mac) : write_ethernet(ctx, ETH_ALEN, mac, ETH_ALEN));
 }
 
 // Ends a run of the program. Inlined where the reason is known, so that the compiler can leave out what does not apply.
-static __always_inline int end(struct xdp_md *ctx, enum entry entry, enum farm_reason reason, __u32 rule)
+static __always_inline int end(frame_context *ctx, enum entry entry, enum farm_reason reason, __u32 rule)
 {
 	if (reason >= FARM_FIRST_ACCEPT && reason < FARM_FIRST_SENT && !address_frame(ctx, reason)) {
 		reason = FARM_DROP_NO_INTERFACE;
@@ -67,7 +65,7 @@ static __always_inline int end(struct xdp_md *ctx, enum entry entry, enum farm_r
 }
 
 // The same for an outcome in one number: see pack().
-static __always_inline int end_packed(struct xdp_md *ctx, enum entry entry, __u32 result)
+static __always_inline int end_packed(frame_context *ctx, enum entry entry, __u32 result)
 {
 	return end(ctx, entry, bounded_reason(result & 0xffff), result >> 16);
 }

@@ -138,7 +138,7 @@ def _write_tree(tree: Path, architecture: str, wheel: Path, share: Path) -> None
     if architecture != platform.machine():
         cross.compile_into(folder, architecture, CACHE)
     libraries.strip(folder)
-    _run("llvm-strip", "--strip-debug", folder / "farmd/filter/farm.bpf.o")
+    _run("llvm-strip", "--strip-debug", *folder.glob("farmd/filter/*.bpf.o"))
     shutil.copytree(libraries.locked(architecture, CACHE), folder, dirs_exist_ok=True)
 
 

@@ -18,7 +18,7 @@ ROOT = Path(__file__).parents[2]
 
 def new_build(folder: Path, change: Callable[[Path], None]) -> Path:
     """The package built anew with a changed filter, as the next release would bring it; its place for PYTHONPATH."""
-    of_the_filter = shutil.ignore_patterns("farm.bpf.o", "_libbpf*.so", "__pycache__")
+    of_the_filter = shutil.ignore_patterns("*.bpf.o", "_libbpf*.so", "__pycache__")
     for part in ("farmd", "ebpf", "cext"):
         shutil.copytree(ROOT / part, folder / part, ignore=of_the_filter)
     for module in folder.rglob("*.so"):
@@ -36,7 +36,7 @@ def edit(path: Path, old: str, new: str) -> None:
 
 def another_program(ebpf: Path) -> None:
     """One instruction more, and nothing else."""
-    edit(ebpf / "farm.bpf.c", "return judge(ctx, ACT);", 'asm volatile("r0 = 1" ::: "r0");\n\treturn judge(ctx, ACT);')
+    edit(ebpf / "farm.bpf.c", "return hook_verdict(", 'asm volatile("r0 = 1" ::: "r0");\n\treturn hook_verdict(')
 
 
 def another_layout(ebpf: Path) -> None:
