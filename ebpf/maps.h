@@ -26,8 +26,10 @@ struct farm_planes farm_groups[FARM_GROUPS] SEC(".data.farm_planes");
 struct farm_routes farm_targets[FARM_GROUPS] SEC(".data.farm_routes");
 struct farm_macs farm_neighbours SEC(".data.farm_macs");
 
-// The first jiffy at which this node may serve no more; 0: closed. Written by the lease program for the engine.
+// The first jiffy at which the lease may be over, and its exact end by CLOCK_BOOTTIME; both 0: closed. Written by the
+// lease program for the engine.
 __u64 farm_deadline SEC(".data.farm_lease");
+__u64 farm_deadline_ns SEC(".data.farm_lease");
 
 // SYNs that may have to be answered here after a takeover. Written by the filter, and marked by the engine.
 struct farm_syns farm_syns SEC(".data.farm_syns");

@@ -46,10 +46,7 @@ class KernelPlanes:
         return decode(self._memory[_place(group)])
 
     def renew(self, deadline_boot_ns: int) -> None:
-        """Serve until `deadline_boot_ns` (CLOCK_BOOTTIME), and not an instant longer; 0 closes at once.
-
-        The kernel counts ticks, so the lease ends up to `FARM_LEASE_MARGIN_TICKS` + 1 early.
-        """
+        """Serve until `deadline_boot_ns` (CLOCK_BOOTTIME), and not an instant longer; 0 closes at once."""
         self._call(lib.FARM_LEASE_WRITE, deadline_boot_ns)
 
     def lease_left_ns(self) -> int:

@@ -270,9 +270,10 @@ static void check_lease(struct node *node, const uint8_t *head)
 	given = call.deadline_ns > node->boot_ns ? call.deadline_ns - node->boot_ns : 0;
 	require(!node_renew(node, &call), "the lease can be written");
 	left = *node->lease > node->jiffies ? *node->lease - node->jiffies : 0;
-	require(!left || (left + FARM_LEASE_MARGIN_TICKS) * call.tick_ns <= given, "the lease ends early, never late");
-	require(left + FARM_LEASE_MARGIN_TICKS + 1 > given / call.tick_ns, "the lease is given but for its margin");
-	require(call.left_ns == (int64_t)(left * call.tick_ns), "what is left is told");
+	require(!left || (left + FARM_LEASE_MARGIN_TICKS) * call.tick_ns <= given, "the jiffy is early, never late");
+	require(left + FARM_LEASE_MARGIN_TICKS + 1 > given / call.tick_ns, "the clock is read only in the margin");
+	require(call.left_ns == (int64_t)given, "what is left is told");
+	require(node->lease_ns == call.deadline_ns, "the exact end is kept");
 }
 
 static void run_frames(struct farm *farm, const uint8_t *head, const uint8_t *data, size_t size, int socket_at)
@@ -321,5 +322,6 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 	check_replay(farm, farm->closed, data, farm->table->directed);
 	check_lease(farm->closed, data);
 	*farm->closed->lease = farm->closed->jiffies;
+	farm->closed->lease_ns = farm->closed->boot_ns; // both clocks have just reached the end
 	return 0;
 }

@@ -30,6 +30,7 @@ static struct {
 #define farm_targets	 running.node->routes
 #define farm_neighbours	 (*running.node->macs)
 #define farm_deadline	 (*running.node->lease)
+#define farm_deadline_ns running.node->lease_ns
 
 #include "table.h"
 

@@ -65,6 +65,7 @@ struct node {
 	struct farm_routes *routes; // FARM_GROUPS
 	struct farm_macs *macs;
 	__u64 *lease;
+	__u64 lease_ns;
 	struct memory_slot *memory;
 	__u32 age;
 	__u64 jiffies;

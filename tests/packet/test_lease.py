@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The lease ends by itself, early perhaps, late never. No test here asserts how early: the machine may be busy."""
+"""The lease ends by itself, neither early nor late."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def boot_ns() -> int:
     return time.clock_gettime_ns(time.CLOCK_BOOTTIME)
 
 
-@pytest.mark.parametrize("length_ms", [60, 61, 65, 99, 150, 300, 301, 303, 500])
+@pytest.mark.parametrize("length_ms", [5, 20, 60, 61, 65, 99, 150, 300, 301, 303, 500])
 def test_it_ends_by_itself_and_never_late(rig: Rig, length_ms: int) -> None:
     deadline = boot_ns() + length_ms * 1_000_000
     rig.control.renew(deadline)
@@ -39,6 +39,7 @@ def test_it_ends_by_itself_and_never_late(rig: Rig, length_ms: int) -> None:
             break
         assert time.monotonic() < give_up
     assert accepted_after is None
+    assert boot_ns() >= deadline
     assert told.reason == "drop-lease-over"
     assert rig.control.lease_left_ns() <= 0
 
@@ -48,15 +49,10 @@ def test_what_is_left_is_never_more_than_was_given(rig: Rig) -> None:
         deadline = boot_ns() + length_ms * 1_000_000
         rig.control.renew(deadline)
         asked = boot_ns()
-        assert rig.control.lease_left_ns() <= max(0, deadline - asked) + _tick_ns()
-
-
-def _tick_ns() -> int:
-    return round(time.clock_getres(6) * 1e9)
+        assert rig.control.lease_left_ns() <= max(0, deadline - asked)
 
 
 def test_a_long_lease_is_given_nearly_whole(rig: Rig) -> None:
-    """A margin of seven ticks is no more than 70 ms on any kernel; the rest of the second is the machine's."""
     rig.control.renew(boot_ns() + 60_000_000_000)
     assert rig.control.lease_left_ns() > 58_900_000_000
 
@@ -66,11 +62,6 @@ def test_zero_and_the_past_close_at_once(rig: Rig, deadline: int) -> None:
     rig.control.renew(deadline)
     assert rig.judge(FRAME).reason == "drop-lease-over"
     assert rig.control.lease_left_ns() <= 0
-
-
-def test_a_lease_shorter_than_its_error_is_none(rig: Rig) -> None:
-    rig.control.renew(boot_ns() + _tick_ns())
-    assert rig.judge(FRAME).reason == "drop-lease-over"
 
 
 def test_a_shorter_lease_replaces_a_longer_one(rig: Rig) -> None:
