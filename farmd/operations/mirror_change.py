@@ -105,7 +105,7 @@ def _propose(plan: MirrorChangePlan, name: str, standby: str, operator: Operator
     for remark in plan["notes"]:
         yield Progress("plan", remark, kind="remark")
     if asks and not operator.yes:
-        operator.agree(f"{loses}. Overwrite the data on {standby}?" if loses else f"Change module {name}?")
+        operator.agree(f"{loses}. Set aside the data on {standby}?" if loses else f"Change module {name}?")
 
 
 @contextmanager

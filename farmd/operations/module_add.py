@@ -164,5 +164,5 @@ def _propose(plan: PlanData, wanted: ReadyOptions, operator: Operator) -> Steps[
     for remark in remarks:
         yield Progress("plan", remark, kind="remark")
     if not operator.yes:
-        question = f"{loses}. Overwrite the data on {wanted.other}" if loses else "Add this module"
+        question = f"{loses}. Set aside the data on {wanted.other}" if loses else "Add this module"
         operator.agree(f"{question}?", default=not wanted.other)

@@ -58,7 +58,7 @@ class OtherData:
 
     note: str
     loses: str = ""
-    """Why those data may be the better ones, so that a person must agree to their loss; or ""."""
+    """Why those data may be the better ones, so that a person must agree that they are set aside; or ""."""
 
 
 async def plan(name: str, wanted: ReadyOptions, config: FarmConfig, nodes: ClusterNodes) -> PlanData:
@@ -186,7 +186,7 @@ async def look_there(
     note = f"WARNING: {other} sets aside the {theirs} that it has in these directories, and gets this server's {ours}"
     if is_new and (found.get("was_mirrored") or answer.data.get("was_mirrored")):  # One may be newly installed.
         return OtherData(note, doubt)
-    loses = f"{other} has more data there ({theirs}) than this server ({ours}), and would lose them"
+    loses = f"{other} has more data there ({theirs}) than this server ({ours})"
     return OtherData(note, loses if there > here + _FRESH_BYTES or not (here or is_new) else "")
 
 
