@@ -39,6 +39,7 @@ def test_status_and_doctor_warn_of_a_tablespace_outside_of_the_mirror() -> None:
         Path(space, "table").write_text("rows")
         (one.data / "pg_tblspc").mkdir()
         (one.data / "pg_tblspc/16384").symlink_to(space)
+        _restart_farmd(one)  # It would search again only after a minute.
         text = f"mirror m has a link to {space}, and the other node gets no copy of the data there"
         one.wait("warned", lambda _: _warnings(one) == [text])
         one.ctl("swap")
