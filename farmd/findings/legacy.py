@@ -125,6 +125,11 @@ def is_about_image(error: FarmError) -> bool:
     return not error.finding and error.subject == "the image"
 
 
+def removal_outcome(last_line: str, code: str) -> str:
+    """The last line of a mirror's removal, with `code` for the words of one that began before an upgrade."""
+    return re.sub(r"^/.* keeps its image: ", code, last_line)
+
+
 def is_confirmation(revision: Mapping[str, Any]) -> bool:
     """Whether the revision with this summary confirms the one before it.
 

@@ -52,7 +52,7 @@ from farmd.findings.catalogue.module_commands import (
     NO_SUCH_MIRROR,
 )
 from farmd.findings.finding import Finding, Severity, reworded
-from farmd.findings.legacy import agents_advice
+from farmd.findings.legacy import agents_advice, removal_outcome
 from farmd.host.launch import LastingProcess, Launcher
 from farmd.mirror.connection.keys import check_keys
 from farmd.mirror.datapath.copy_state import check_removal
@@ -379,9 +379,11 @@ class Mirrors(Controller):
             raise MIRROR_NOT_REMOVED.error(mirror=name, cause=said or "the removal still runs")
         ordinary = "is an ordinary directory" if len(config.paths) == 1 else "are ordinary directories"
         text = f"mirror {name} is forgotten here; {', '.join(map(str, config.paths))} {ordinary} again"
-        if keeps_image := KEEPS_IMAGE in (said or ""):
+        said = removal_outcome(said or "", KEEPS_IMAGE)
+        if keeps_image := said.startswith(KEEPS_IMAGE):
+            cause = said.removeprefix(KEEPS_IMAGE).rstrip(".")
             mount = f"mount -o loop {config.directory}/{IMAGE_FILE} {config.directory}"
-            text = f"mirror {name} is forgotten here, but {str(said).rstrip('.')}. "
+            text = f"mirror {name} is forgotten here, but {config.directory} keeps its image: {cause}. "
             text += f"Its files are still in the image: `{mount}`"
         text += warnings
         self._emit("mirror.removed", text, {"mirror": name})

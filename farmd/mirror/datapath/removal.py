@@ -28,8 +28,8 @@ from farmd.mirror.datapath.image import Image
 from farmd.mirror.datapath.kernel_mounts import mounted_in
 from farmd.mirror.datapath.packing import unpack
 
-KEEPS_IMAGE = "keeps its image"
-"""farmd looks for these words in the last line that this process prints."""
+KEEPS_IMAGE = "keeps-image: "
+"""If the files are still in the image, this code and the cause are the last line that this process prints."""
 
 
 def remove(folder: Path) -> bool:
@@ -60,7 +60,7 @@ def _try_to_unpack(config: MirrorConfig, folder: Path) -> bool:
         open_copies(config, folder)
         unpack(backing(folder, config.directories[0]), folder)
     except (FarmError, OSError) as error:
-        sys.stderr.write(f"{config.directory} {KEEPS_IMAGE}: {reason_and_file(error)}\n")
+        sys.stderr.write(f"{KEEPS_IMAGE}{reason_and_file(error)}\n")
         return False
     return True
 

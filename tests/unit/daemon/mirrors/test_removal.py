@@ -88,17 +88,18 @@ def test_the_next_farmd_waits_for_a_removal_that_is_under_way(folder: Path, tmp_
     assert not folder.exists()
 
 
-_KEEPS_IMAGE = f"""
+_KEEPS_IMAGE = """
 import sys
 from farmd.mirror.datapath import covers
-covers.uncover = lambda *_: print("/srv/share {removal.KEEPS_IMAGE}: No space left on device", file=sys.stderr)
+covers.uncover = lambda *_: print("{}No space left on device", file=sys.stderr)
 """
 
 
-def test_farmd_without_systemd_learns_that_the_files_are_still_in_the_image(folder: Path, tmp_path: Path) -> None:
+@pytest.mark.parametrize("words", [removal.KEEPS_IMAGE, "/srv/share keeps its image: "], ids=["now", "earlier release"])
+def test_farmd_without_systemd_learns_that_the_files_are_still_in_the_image(folder, tmp_path, words) -> None:
     """Else it would start the application on a directory without its data."""
     told: list[object] = []
-    with mutated(tmp_path, _KEEPS_IMAGE):
+    with mutated(tmp_path, _KEEPS_IMAGE.format(words)):
         assert not asyncio.run(Mirrors(folder.parent, PlainProcesses(), lambda *event: told.append(event)).drop("m"))
     assert "No space left on device. Its files are still in the image" in str(told)
     assert not folder.exists()
