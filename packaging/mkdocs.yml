@@ -38,6 +38,7 @@ nav:
       - how-to/http3.md
       - how-to/tiebreaker.md
       - how-to/change-config.md
+      - how-to/timing.md
       - how-to/add-remove-node.md
       - how-to/reboot.md
       - how-to/upgrade.md

@@ -91,6 +91,14 @@ def _problem(problem: Any) -> dict[str, Any]:
 
 
 def _summary(config: FarmConfig) -> str:
+    from farmd.config.farm.values import TIMINGS
+
     counts = ((config.members, "member"), (config.vips, "VIP"), (config.rules, "rule"))
     words = [f"{len(things)} {name}{'' if len(things) == 1 else 's'}" for things, name in counts]
-    return f"Farm {config.farm}: {', '.join(words)}; this node is {config.me.name}."
+    summary, timing = f"Farm {config.farm}: {', '.join(words)}; this node is {config.me.name}.", config.timing
+    if timing == TIMINGS["default"]:
+        return summary
+    return (
+        f"{summary} With a heartbeat of {timing.heartbeat_ms} ms and a lease of {timing.lease_ms} ms, "
+        f"a node that pauses for more than {timing.longest_pause_ns // 1_000_000} ms may be failed over."
+    )

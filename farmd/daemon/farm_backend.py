@@ -93,10 +93,11 @@ class DaemonBackend(ServerBackend):
     async def status(self) -> FarmStatus:
         """The farm as this node sees it."""
         report = await self._engine.report()
-        now_ns, shown = boot_ns(), await self._show_controllers()
+        shown = await self._show_controllers()
         findings = await asyncio.to_thread(lambda: list(two_databases(self._config)))
         findings += [one for controller in shown.values() for one in controller.findings]
-        return with_controllers(farm_status(self._config, report, now_ns, self._facts(findings)), shown)
+        # By the report's own time: farmd may be delayed for longer than a short lease lasts.
+        return with_controllers(farm_status(self._config, report, report.at_ns, self._facts(findings)), shown)
 
     async def counters(self) -> Counters:
         """Packets by rule and reason; none on a witness."""
@@ -281,7 +282,7 @@ class DaemonBackend(ServerBackend):
         """Which node serves this client, checked against the verdict of the loaded filter."""
         report = await self._engine.report()
         probe = None if self._filter is None else partial(self._probe, self._filter)
-        return explain(self._config, self._hash_key, report, question, probe, boot_ns())
+        return explain(self._config, self._hash_key, report, question, probe, report.at_ns)
 
     def _probe(self, filter_: Filter, frame: bytes) -> Probe:
         """The filter's verdict on a frame. Without a virtual MAC, the frame is addressed to this node's own MAC."""

@@ -26,6 +26,7 @@ from farmd.daemon.membership.clones import CloneMonitor
 from farmd.daemon.membership.gateway import GatewayMonitor
 from farmd.daemon.membership.leave import Departure
 from farmd.daemon.membership.lockout import Lockout
+from farmd.daemon.membership.pause_history import PauseHistory
 from farmd.daemon.membership.saved_weights import SavedWeights
 from farmd.daemon.membership.third_vote import StoreChange, ThirdVoteController
 from farmd.daemon.mirrors.register_monitor import RegisterMonitor
@@ -117,6 +118,7 @@ class LocalFarm:
         if (mirrors := self._modules.mirrors) is not None:
             daemon.add(MirrorRenewal(config.me.name, mirrors, self._modules, nodes, emit))
         daemon.add(ConnectionHistory(config, engine.report))
+        daemon.add(PauseHistory(config, engine.take_pauses))
         self._votes: ThirdVoteController | None = None
         if configs.current.engine_config.settings.third_vote and config.me.role is Role.NODE:
             change = StoreChange(configs, engine.report)

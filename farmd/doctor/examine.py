@@ -10,7 +10,19 @@ from typing import TypeVar
 
 from farmd.base.errors import FarmError
 from farmd.config.farm.values import ClusterConfig, Delivery, FarmConfig, Profile, ServerConfig
-from farmd.doctor import ask_farm, ask_health, ask_host, ask_link, behind_balancer, farm, flood, flood_wire, host, link
+from farmd.doctor import (
+    ask_farm,
+    ask_health,
+    ask_host,
+    ask_link,
+    behind_balancer,
+    farm,
+    flood,
+    flood_wire,
+    host,
+    link,
+    timing,
+)
 from farmd.doctor.facts import VipFacts
 from farmd.doctor.finding import Diagnosis, of_error, of_problem, ok
 from farmd.filter import lone_fence
@@ -46,6 +58,7 @@ def examine(config: FarmConfig) -> Iterator[Diagnosis]:
     # Only another server sees what gets through this one's firewall, and only farmd asks the store.
     yield from (of_problem(*fault) for fault in ask_farm.faults(config))
     yield from _guarded("peer", lambda: map(farm.peer, ask_farm.peers(config)))
+    yield from timing.judge(timing.ask(config))
     yield from _guarded("gateway", lambda: _gateway(config))
 
 

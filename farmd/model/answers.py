@@ -341,6 +341,26 @@ class ThirdVoteData(TypedDict):
     answers: bool
 
 
+class PauseData(TypedDict):
+    """The longest pause of one kind."""
+
+    milliseconds: int
+    day: str
+    """By UTC, as 2030-01-31."""
+
+
+class TimingData(TypedDict):
+    """The answering server's timing, and its longest pauses of the last 30 days."""
+
+    heartbeat_ms: int
+    lease_ms: int
+    observed_seconds: int
+    engine_pause: PauseData
+    """Its engine did not run."""
+    heartbeat_delay: PauseData
+    """Another server's heartbeat came late."""
+
+
 class MachineData(TypedDict):
     """How busy the answering server is, and how full."""
 
@@ -403,6 +423,8 @@ class FarmStatus(TypedDict):
     """One entry if there is a store."""
     machine: NotRequired[list[MachineData]]
     """One entry."""
+    timing: NotRequired[list[TimingData]]
+    """One entry once the engine has answered."""
     planned: NotRequired[list[PlannedData]]
     drills: NotRequired[list[DrillData]]
     stories: NotRequired[list[StoryData]]

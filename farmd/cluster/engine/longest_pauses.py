@@ -12,7 +12,7 @@ _OUTAGE_NS = LEASE_MS[-1] * 1_000_000
 """No timing rides out a longer silence, so it is a failure and says nothing about timings."""
 
 
-class Pauses(NamedTuple):
+class SeenPauses(NamedTuple):
     """What was seen in `observed_ns`."""
 
     observed_ns: int
@@ -51,8 +51,8 @@ class LongestPauses:
         if self._heartbeat_ns < late_ns < _OUTAGE_NS and line == former_line and before_ns >= self._steady_ns:
             self._heartbeat_ns = late_ns
 
-    def take(self, now_ns: int) -> Pauses:
+    def take(self, now_ns: int) -> SeenPauses:
         """What was seen since the last call."""
-        seen = Pauses(now_ns - self._since_ns, self._engine_ns, self._heartbeat_ns)
+        seen = SeenPauses(now_ns - self._since_ns, self._engine_ns, self._heartbeat_ns)
         self._since_ns, self._engine_ns, self._heartbeat_ns = now_ns, 0, 0
         return seen

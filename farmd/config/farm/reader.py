@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 
 from farmd.base.errors import ConfigError, Problem
 from farmd.base.places import DEFAULT_CONFIG
-from farmd.config.farm.values import TIMINGS, Delivery, FarmConfig, Listen, Member, Notify, ServerConfig
+from farmd.config.farm.values import TIMINGS, Delivery, FarmConfig, Listen, Member, Notify, ServerConfig, Timing
 from farmd.config.module.values import ModuleConfig
 from farmd.config.shared_paths import SharedPath, shared_mistakes
 from farmd.config.toml_text import config_error, read_text, tables
@@ -146,12 +146,13 @@ def _config(file: FarmFile, path: FilePath, host_name: str) -> FarmConfig:
     overrides = {group.name: group.weights for group in file.group}
     serving = [member for member in members if member.role is Role.NODE]
     folder = path.absolute().parent
+    has_own_timing = farm.heartbeat_ms or farm.lease_ms
     return FarmConfig(
         path=path,
         farm=farm.name,
         key_file=folder / farm.key_file,
         profile=farm.profile,
-        timing=TIMINGS[farm.timing],
+        timing=Timing.of_ms(farm.heartbeat_ms, farm.lease_ms) if has_own_timing else TIMINGS[farm.timing],
         delivery=farm.delivery,
         virtual_mac=farm.virtual_mac or virtual_mac(farm.name, farm.delivery),
         gateway=farm.gateway,

@@ -225,6 +225,8 @@ class FarmTable(Table):
     key_file: FilePath = "farm.key"
     profile: Annotated[Profile, choice(Profile, tuple(Profile))] = Profile.EXCLUSIVE
     timing: Annotated[str, choice(str, tuple(TIMINGS))] = "default"
+    heartbeat_ms: int | None = None
+    lease_ms: int | None = None
     delivery: Annotated[Delivery, choice(Delivery, tuple(Delivery))] = Delivery.FLOOD
     virtual_mac: Annotated[bytes | None, PlainValidator(_mac)] = None
     gateway: Annotated[Address | None, PlainValidator(_address)] = None

@@ -9,7 +9,7 @@ from typing import TypeVar
 
 from farmd.base.phrases import suggestion
 from farmd.config.farm.schema import FarmFile, MemberTable, RuleTable
-from farmd.config.farm.values import MAX_VOTERS, Delivery, Profile
+from farmd.config.farm.values import BEATS_PER_LEASE, HEARTBEAT_MS, LEASE_MS, MAX_VOTERS, Delivery, Profile
 from farmd.config.positions import EntryPart, Mistake, Path
 from farmd.model.nodes import Role
 from farmd.model.rules import MAX_GROUPS, MAX_SHARED_GROUPS, Address, Affinity, Protocol, ports_text
@@ -34,6 +34,7 @@ def mistakes(file: FarmFile, host_name: str, single: Collection[str] = ()) -> li
         *_this_node(file, host_name),
         *_voters(file),
         *_profile(file),
+        *_timing(file),
         *_virtual_mac(file),
         *_vips(file),
         *_groups(file, single),
@@ -71,6 +72,47 @@ def _repeated(entries: Iterable[tuple[Path, _V, str]]) -> Iterator[tuple[Path, _
 def _unknown_member(path: Path, name: str, known: Sequence[str], part: EntryPart = EntryPart.VALUE) -> Mistake:
     listed = f"The members are {', '.join(known)}."
     return Mistake(path, f'there is no member "{name}"', suggestion(name, known, listed), part)
+
+
+def _timing(file: FarmFile) -> Iterator[Mistake]:
+    heartbeat_ms, lease_ms, preset = file.farm.heartbeat_ms, file.farm.lease_ms, file.farm.timing
+    if preset != "default" and (heartbeat_ms, lease_ms) != (None, None):
+        cause = f'"{preset}" sets heartbeat and lease, and so does heartbeat_ms or lease_ms'
+        yield Mistake(("farm", "timing"), cause, "Remove this line, or those.")
+    outside = [
+        *_outside(
+            "heartbeat_ms",
+            heartbeat_ms,
+            HEARTBEAT_MS,
+            "the engine's timers are right to a millisecond only, and each heartbeat costs processor time",
+            f"the longest lease must hold {BEATS_PER_LEASE[0]} heartbeats",
+        ),
+        *_outside(
+            "lease_ms",
+            lease_ms,
+            LEASE_MS,
+            "a node would lose it while it takes a new configuration, or when the kernel delays it for a few ticks",
+            "after a boot a voter waits out only a lease of that length",
+        ),
+    ]
+    yield from outside
+    if outside or heartbeat_ms is None or lease_ms is None:
+        return
+    fewest, most = BEATS_PER_LEASE[0], BEATS_PER_LEASE[-1]
+    if lease_ms < fewest * heartbeat_ms:
+        cause = f"the lease is shorter than {fewest} heartbeats: a renewal may take three, and one may get lost"
+        step = f"Set lease_ms to {fewest * heartbeat_ms} or more, or heartbeat_ms to {lease_ms // fewest} or less."
+        yield Mistake(("farm", "lease_ms"), cause, step)
+    elif lease_ms > most * heartbeat_ms:
+        cause = f"the lease is longer than {most} heartbeats, which costs processor time and speeds no failover up"
+        step = f"Set heartbeat_ms to {-(-lease_ms // most)} or more, or lease_ms to {most * heartbeat_ms} or less."
+        yield Mistake(("farm", "lease_ms"), cause, step)
+
+
+def _outside(key: str, value: int | None, bounds: range, why_not_less: str, why_not_more: str) -> Iterator[Mistake]:
+    if value is not None and value not in bounds:
+        how, why = ("short", why_not_less) if value < bounds.start else ("long", why_not_more)
+        yield Mistake(("farm", key), f"{value} ms is too {how}: {why}", f"Set {key} to {bounds[0]} to {bounds[-1]}.")
 
 
 def _members(file: FarmFile) -> Iterator[Mistake]:

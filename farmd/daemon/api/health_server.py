@@ -72,15 +72,17 @@ class HealthChecks:
         try:
             async with asyncio.timeout(_ENGINE_PATIENCE_S):
                 report, served = await self._report.get(), await self._listeners.get()
-                if report.at_ns < report.deadline_ns <= self._clock_ns():  # farmd has stalled since the report.
+                now_ns = self._clock_ns()
+                if report.at_ns < report.deadline_ns <= now_ns:  # The lease is short, or farmd has stalled.
                     report = await self._patient_report()
+                    now_ns = max(now_ns, report.at_ns)
         except TimeoutError:
             return Health(False, f"the membership engine on {self.node} does not answer")
         except FarmError as error:
             return Health(False, f"{error.subject}: {error.cause}")
         if isinstance(asked, tuple):
-            return health.judge(self._config, report, self._clock_ns(), asked, served)
-        return health.judge_module(self._config, report, self._clock_ns(), asked, self._module(asked.name), served)
+            return health.judge(self._config, report, now_ns, asked, served)
+        return health.judge_module(self._config, report, now_ns, asked, self._module(asked.name), served)
 
     async def _patient_report(self) -> EngineReport:
         patience = asyncio.get_running_loop().time() + _ENGINE_PATIENCE_S / 2

@@ -86,6 +86,8 @@ class LockBody(_WithFiles):
     ends: bool
     new_mirrors: str = ""
     """The modules that get a new mirror on this server, one a line."""
+    has_new_timing: bool = False
+    """Releases before 0.4.0 could not read the revision's timing. They refuse this field, which tells them apart."""
 
 
 @dataclass(frozen=True)

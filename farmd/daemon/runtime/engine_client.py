@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
 from farmd.base.net.rpc_format import Message
+from farmd.cluster.engine.longest_pauses import SeenPauses
 from farmd.cluster.engine.orders import arguments_of
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.protocol.values.requests import PROMPT_NS, Depart, Drain, Ready, Request, SetWeight, carried_out
@@ -92,6 +93,11 @@ class EngineClient(ABC):
     async def forget_held(self, planes: Iterable[int], ballot: str) -> None:
         """Name the held buckets that have no connection left: one plane for each group."""
         await self.ask("forget-held", planes=[f"{plane:x}" for plane in planes], ballot=ballot)
+
+    async def take_pauses(self) -> SeenPauses:
+        """The longest pauses since the last call."""
+        said = await self.ask("pauses")
+        return SeenPauses(said["observed_ns"], said["engine_ns"], said["heartbeat_ns"])
 
     async def announce(self) -> None:
         """Tell the neighbours where the VIPs are."""

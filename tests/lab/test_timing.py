@@ -1,0 +1,75 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Heartbeat and lease change while the farm serves, and the doctor knows the pauses that its nodes had."""
+
+from __future__ import annotations
+
+import os
+import signal
+import time
+
+import pytest
+
+from farmd.config.farm import reader
+from farmd.doctor import timing
+from farmd.lab import netns
+from farmd.lab.farm import Farm
+from farmd.lab.netns import ProcessRole
+from tests.lab.conftest import MakeFarm
+from tests.lab.reloads import file_of, replaced, rewrite
+from tests.lab.test_apply import NODES, PATIENCE_S, ctl
+from tests.lab.test_faults import part_pid
+from tests.lab.test_reload import nobody_notices
+
+pytestmark = [pytest.mark.root, pytest.mark.lab, pytest.mark.real_time]
+
+OWN = "heartbeat_ms = 20\nlease_ms = 200"
+
+
+@pytest.fixture(scope="module")
+def farm(module_farm: MakeFarm) -> Farm:
+    return module_farm(console=True)
+
+
+def stop_farmd(farm: Farm, node: str) -> None:
+    farm.lab.stop(node)
+    namespace = farm.lab.plan.host(node).namespace
+    farm.wait("it has ended", lambda: all(one.part is not ProcessRole.DAEMON for one in netns.processes(namespace)))
+
+
+def test_a_new_timing_waits_for_a_server_whose_release_is_unknown(farm: Farm) -> None:
+    before = file_of(farm, "node1").read_text()
+    stop_farmd(farm, "node3")
+    rewrite(farm, ["node1"], replaced('timing = "default"', OWN))
+    refused = ctl(farm, "node1", "apply")
+    file_of(farm, "node1").write_text(before)
+    farm.lab.start("node3")
+    farm.wait_serving(NODES, seconds=PATIENCE_S)
+    assert "timing-needs-all" in refused.stderr
+
+
+def test_nobody_notices_a_faster_timing_nor_the_way_back(farm: Farm) -> None:
+    now = 'timing = "default"'
+    for then, lease_ms in ((OWN, 200), ('timing = "fastest"', 60), ('timing = "default"', 500)):
+        rewrite(farm, ["node1"], replaced(now, then))
+        with nobody_notices(farm):
+            applied = ctl(farm, "node1", "apply")
+            assert applied.returncode == 0, applied.stderr
+        assert 0 < farm.status("node2")["lease"]["left_seconds"] * 1000 <= lease_ms
+        now = then
+
+
+def test_the_doctor_knows_of_a_pause_on_another_node_after_its_farmd_has_restarted(farm: Farm) -> None:
+    def pause_ms() -> int:
+        record = timing.ask(reader.load(file_of(farm, "node1")))["node2"]
+        return record["engine_pause"]["milliseconds"] if record else 0
+
+    engine = part_pid(farm, "node2", ProcessRole.ENGINE)
+    os.kill(engine, signal.SIGSTOP)
+    time.sleep(0.35)
+    os.kill(engine, signal.SIGCONT)
+    farm.wait("node2 has recorded it", lambda: pause_ms() >= 250, seconds=PATIENCE_S)
+    stop_farmd(farm, "node2")
+    farm.lab.start("node2")
+    farm.wait("the next farmd knows it", lambda: pause_ms() >= 250, seconds=PATIENCE_S)
+    (said,) = timing.judge(timing.ask(reader.load(file_of(farm, "node1"))))
+    assert said.code == "pause-outlasts-timing"
