@@ -32,6 +32,7 @@ nav:
       - how-to/from-safekit.md
   - Cluster:
       - how-to/switches.md
+      - how-to/rented-servers.md
       - how-to/load-balancer.md
       - how-to/firewall.md
       - how-to/nat.md

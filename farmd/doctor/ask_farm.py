@@ -46,7 +46,8 @@ def vips(config: FarmConfig, links: Sequence[InterfaceFacts]) -> list[VipFacts]:
 
 def gateway_answers(config: FarmConfig, address: Address, link: InterfaceFacts) -> bool:
     """Whether the gateway at `address` answers the question that farmd asks. Raises KernelError."""
-    return asyncio.run(gateway.reachable(address, link, _PEER_TIMEOUT_S, config.me.addresses[0], config.shared_mac))
+    flooded = config.shared_mac if config.filters else None
+    return asyncio.run(gateway.reachable(address, link, _PEER_TIMEOUT_S, config.me.addresses[0], flooded))
 
 
 def ports(config: ClusterConfig) -> list[PortFacts]:
@@ -158,8 +159,8 @@ def has_run(state_dir: Path) -> bool:
 
 
 def running(config: FarmConfig) -> bool:
-    """Whether farmd runs here."""
-    return daemon_states(config) is not None
+    """Whether farmd runs here as a member. While `init` examines a server, its farmd is in no cluster yet."""
+    return bool(daemon_states(config))
 
 
 def peers(config: FarmConfig) -> list[PeerFacts]:

@@ -24,7 +24,7 @@ from farmd.findings.catalogue.doctor import (
 
 def delivery() -> Diagnosis:
     """What is not examined here, and why."""
-    return ok("delivery", "external: a load balancer outside chooses the node, so there is no filter to check")
+    return ok("delivery", "external: a load balancer or router chooses the node, so there is no filter to check")
 
 
 def fence(is_in_place: bool, running: bool) -> Diagnosis:

@@ -129,13 +129,13 @@ def _behind_balancer(config: FarmConfig) -> Iterator[Diagnosis]:
     yield behind_balancer.delivery()
     links, failures = _interfaces(config)
     yield from failures
-    on_host = any(vip.version == 4 for vip in config.host_vips)
+    running = ask_farm.running(config)
+    on_host = running and any(vip.version == 4 for vip in config.host_vips)  # farmd sets ARP up when it starts.
     for each in links:
         facts, failures = _try("link", partial(ask_link.ask, each, config.pin_dir))
         yield from failures
         if facts is not None:
             yield from behind_balancer.link(facts, on_host)
-    running = ask_farm.running(config)
     if config.has_database:
         yield behind_balancer.fence(lone_fence.acts(config.pin_dir), running)
     holders, failures = _try("vip-place", places)

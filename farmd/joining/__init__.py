@@ -2,8 +2,8 @@
 """How a server comes into a cluster: `farmctl init` on the first one, `farmctl join ADDRESS TOKEN` on each other.
 
 `token` and `farm_text` are pure. `certificates` makes the cluster's authority. `founding` writes a server's files.
-`echo` asks whether two servers hear each other, `caller` speaks to another one's farm-web (`farmd.web`), where farmd
-decides (`daemon.admission`).
+`network` tells a routed server from one that has neighbours. `echo` asks whether two servers hear each other, `caller`
+speaks to another one's farm-web (`farmd.web`), where farmd decides (`daemon.membership.join`).
 
 The new server sends the token's secret only after the authority's certificate has matched the token's fingerprint. It
 becomes a member only if all running members reach it and the network brings it clients' frames. It writes farm.toml

@@ -8,7 +8,8 @@ import ssl
 import time
 from collections.abc import Mapping, Sequence
 from email.utils import formatdate, parsedate_to_datetime
-from typing import Any
+from ipaddress import ip_address
+from typing import Any, NamedTuple
 
 from farmd.base.errors import FarmError, PeerError, TimedOut, reason
 from farmd.base.net import tls
@@ -17,6 +18,7 @@ from farmd.client import Client
 from farmd.config.farm.values import API_PORT
 from farmd.findings.catalogue.founding import CLOCKS_DIFFER, ONLY_HEARTBEATS, OTHER_AUTHORITY
 from farmd.joining.token import JoinToken, fingerprint
+from farmd.model.rules import Address
 
 PORT = API_PORT
 """TCP port of `farm-web`."""
@@ -25,6 +27,15 @@ _ADMIT_S = 60.0
 _AUTHORITY_S = 10.0
 _CLOCKS_S = 60.0
 """How much servers' clocks may differ: certificates and the order of changes depend on them."""
+
+
+class MeetingPoint(NamedTuple):
+    """How a cluster will call a new server."""
+
+    port: int
+    """The UDP port on which the cluster's servers hear each other."""
+    delivery: str | None
+    members: tuple[Address, ...]
 
 
 class RemoteServer(Client):
@@ -40,9 +51,13 @@ class RemoteServer(Client):
         answer: dict[str, Any] = self._call("POST", path, kind, body).data
         return answer
 
-    def heartbeat_port(self) -> int:
-        """The UDP port on which the cluster's servers hear each other."""
-        return int(self._call("GET", "/v1/join", "MeetingPoint").data["port"])
+    def meet(self, secret: str) -> MeetingPoint:
+        """What a new server must know before it asks to join. `secret` is that of its token."""
+        said = self._call("GET", "/v1/join", "MeetingPoint").data
+        if "delivery" not in said:  # An earlier release, which goes on to refuse this server's version.
+            return MeetingPoint(int(said["port"]), None, (ip_address(self._address),))
+        members = self.post("/v1/join/members", "MemberAddresses", {"secret": secret})["addresses"]
+        return MeetingPoint(int(said["port"]), said["delivery"], tuple(map(ip_address, members)))
 
     def _exchange(
         self, method: str, target: str, headers: Mapping[str, str], payload: bytes, within_s: float

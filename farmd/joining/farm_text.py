@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from farmd.base.errors import NotFound
-from farmd.config.farm.values import Delivery
+from farmd.config.farm.values import HEALTH_PORT, Delivery
 from farmd.config.toml_text import tables
 from farmd.model.rules import Address, Protocol, ServicePorts, ports_text
 
@@ -37,10 +37,18 @@ class NewMember:
     """It votes and serves nothing."""
 
 
-def first(farm: str, me: NewMember, vip: Address, ports: Sequence[ServicePorts], gateway: Address | None) -> str:
-    """The farm.toml of a cluster that has only one server so far."""
+def first(
+    farm: str,
+    me: NewMember,
+    vip: Address | None,
+    ports: Sequence[ServicePorts],
+    gateway: Address | None,
+    *,
+    on_host: bool | None = None,
+) -> str:
+    """The farm.toml of a cluster that has only one server so far. `on_host` is for delivery external."""
     router = f'gateway = "{gateway}"' if gateway is not None else '#gateway = "192.0.2.1"'
-    rules = "".join(_rule(vip, one) for one in ports)
+    served = "" if vip is None else _vip(vip, on_host) + "".join(_rule(vip, one) for one in ports)
     return f"""\
 # Written by `farmctl init`. Yours to change: `farmctl diff` names mistakes, `farmctl apply` puts it in force.
 # All settings with their defaults: `man farm.toml`.
@@ -51,12 +59,18 @@ key_file = "farm.key"
 profile = "exclusive"              # never two servers for one client; "available": two that lost each other both go on
 {router}
 
-# The shared address. farmd puts it on every server by itself; do not configure it anywhere else.
-[[vip]]
-address = "{vip}"
-
-{rules}# The servers. A number is a server's identity, 0 to 63: never give it to another one.
+{served}# The servers. A number is a server's identity, 0 to 63: never give it to another one.
 {_table(me)}"""
+
+
+def _vip(vip: Address, on_host: bool | None) -> str:
+    table = f'[[vip]]\naddress = "{vip}"\n'
+    if on_host is None:
+        about = "The shared address. farmd puts it on every server by itself; do not configure it anywhere else."
+        return f"# {about}\n{table}\n"
+    meaning = "true: packets arrive with this destination; false: a balancer rewrites it"
+    setting = f"on_host = {json.dumps(on_host)}"
+    return f"# The address that clients use.\n{table}{setting:<35}# {meaning}\n\n"
 
 
 def _rule(vip: Address, service: ServicePorts) -> str:
@@ -146,6 +160,16 @@ def with_third_vote(text: str, place: str) -> str:
 def with_delivery(text: str, delivery: Delivery) -> str:
     """`text` with another way of clients' packets to the servers."""
     return _in_farm(_DELIVERY.sub("", text), f'delivery = "{delivery}"')
+
+
+def with_health_on_ipv6(text: str) -> str:
+    """The text of `first` with health URLs for a server that others reach by IPv6."""
+    return _FARM.sub(lambda found: f'[health]\nlisten = "[::]:{HEALTH_PORT}"\n\n{found[0]}', text, count=1)
+
+
+def without_gateway(text: str) -> str:
+    """`text` with its `gateway` as a comment, and the profile that fits then."""
+    return _with_profile(_GATEWAY.sub(lambda found: f"#{found[0]}", text))
 
 
 def with_timing(text: str, timing: str) -> str:

@@ -110,13 +110,13 @@ def etcd_runs(lab: Lab, folder: Path) -> Iterator[subprocess.Popen[bytes]]:
             etcd.terminate()
 
 
-def form_farm(lab: Lab, package: Path, *, delivery: str = "", nodes: Sequence[str] = ()) -> None:
+def form_farm(lab: Lab, package: Path, *, delivery: str = "", nodes: Sequence[str] = (), has_vip: bool = True) -> None:
     """Install farmd on `nodes` or on all, and join them as a person does. `delivery`: "" is what `init` chooses."""
     nodes = nodes or [host.name for host in lab.plan.members]
     for node in nodes:
         lab.server(node).run(["ip", "route", "add", "default", "via", str(GATEWAY)])
         lab.server(node).install(package)
-    must(lab, "node1", "farmctl", "init", "--vip", str(VIP), "--port", "80")
+    must(lab, "node1", "farmctl", "init", *(["--vip", str(VIP), "--port", "80"] if has_vip else []))
     if delivery:
         change = rf'/^(virtual_mac|delivery)/d; s/^\[farm\]$/&\ndelivery = "{delivery}"/'
         must(lab, "node1", "sed", "-i", "-E", change, _FARM_TOML)

@@ -44,7 +44,7 @@ def test_two_commands_replace_keepalived(make_servers: MakeServers, package: Pat
         lab.server(node).path("/etc/keepalived/keepalived.conf").write_text(CONF)
         lab.server(node).path("/usr/local/bin/note").write_text('#!/bin/sh\necho "$*" >>/var/tmp/calls\n')
         must(lab, node, "chmod +x /usr/local/bin/note; systemctl enable keepalived; systemctl restart keepalived")
-    form_farm(lab, package)
+    form_farm(lab, package, has_vip=False)
 
     def is_master(node: str, priority: int) -> bool:
         is_told = must(lab, node, "tail -n 1 /var/tmp/calls").strip() == f"INSTANCE front MASTER {priority}"

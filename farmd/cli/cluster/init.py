@@ -9,7 +9,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from ipaddress import ip_address, ip_network
 from itertools import combinations
 from pathlib import Path
@@ -22,8 +22,15 @@ from farmd.cli.cluster.configuration import AloneOption
 from farmd.cli.cluster.firewall import FirewallYes, offer_here
 from farmd.cli.output import note
 from farmd.cli.session import Session, verb
-from farmd.findings.catalogue.founding import PORT_NOT_SERVED, SERVER_CANNOT_SERVE, SERVER_WAS_REMOVED
-from farmd.model.rules import RuleBook, ServicePorts
+from farmd.config.farm.values import Delivery
+from farmd.findings.catalogue.changes import SWITCH_DOES_NOT_FLOOD
+from farmd.findings.catalogue.founding import (
+    NEW_SERVER_BEHIND_ROUTER,
+    PORT_NOT_SERVED,
+    SERVER_CANNOT_SERVE,
+    SERVER_WAS_REMOVED,
+)
+from farmd.model.rules import RuleBook, ServicePorts, at_port
 from farmd.operations.members import warn_of_missing_vote
 from farmd.operations.progress import wait_until
 from farmd.operations.undrain import SERVES_S, give_up_lost
@@ -32,15 +39,23 @@ if TYPE_CHECKING:
     from farmd.config.farm.values import FarmConfig
     from farmd.doctor.finding import Diagnosis
     from farmd.joining.farm_text import NewMember
+    from farmd.joining.network import FirstNetwork
     from farmd.model.rules import Address
 
 _UNITS_S = 30
+OwnAddress = Annotated[
+    str | None,
+    typer.Option("--address", metavar="ADDRESS", help="Where the other servers reach this one, if it has several"),
+]
 
 
 @verb()
 def init(
     session: Session,
-    vip: Annotated[str, typer.Option("--vip", metavar="ADDRESS", help="The address that the servers will share")],
+    vip: Annotated[
+        str | None,
+        typer.Option("--vip", metavar="ADDRESS", help="The address that the servers will share; a module can bring it"),
+    ] = None,
     port: Annotated[
         list[str] | None,
         typer.Option(
@@ -57,11 +72,24 @@ def init(
         typer.Option(
             "--timing",
             metavar="NAME",
-            help="How soon a silent server counts as failed: default (0.5 s), fast (0.3 s), "
+            help="How soon a silent server counts as failed: default (0.5 s), fast (0.3 s), fastest (0.06 s), "
             "or slow (5 s) for virtual machines that pause",
         ),
     ] = "default",
     yes: FirewallYes = False,
+    delivery: Annotated[
+        Delivery | None,
+        typer.Option(
+            "--delivery",
+            help="How clients reach the nodes; external: a load balancer or a provider's router picks the node. "
+            "By default, what fits this server's network",
+        ),
+    ] = None,
+    on_host: Annotated[
+        bool,
+        typer.Option("--on-host", help="With external: packets arrive with the VIP as their destination"),
+    ] = False,
+    own_address: OwnAddress = None,
 ) -> None:
     """Make this server the first one of a new cluster.
 
@@ -71,38 +99,47 @@ def init(
     """
     from farmd.config.farm.values import TIMINGS
     from farmd.install import wheel
-    from farmd.joining import farm_text, founding
+    from farmd.joining import farm_text, founding, network
     from farmd.joining.caller import PORT
     from farmd.revisions.files import ClusterFiles
 
-    try:
-        address = ip_address(vip)
-    except ValueError as error:
-        raise BadRequest("--vip", f"{vip!r} is not an IP address", "Give an address that no server has yet") from error
+    address = _parse_address("--vip", vip, "Give an address that no server has yet")
+    given = _parse_address("--address", own_address, "See `ip address`")
     if timing not in TIMINGS:
         raise BadRequest("--timing", f"there is no timing {timing!r}", f"Use one of {', '.join(TIMINGS)}")
     ports = _parse_ports(port or ())
-    if _is_member_already(session, address, ports):
+    if address is None and (ports or on_host):
+        raise BadRequest("--port" if ports else "--on-host", "it is about a VIP, and there is none", "Add --vip")
+    if _is_member_already(session, address, ports, farm=name):
         return
     wheel.ensure(note)
     founding.check_new(founding.FOLDER)
-    own = founding.address_beside(address)
-    founding.check_free(address, own)
+    place = network.of_first(address, given, delivery)
+    own, is_external = place.address, place.delivery is Delivery.EXTERNAL
+    on_host |= place.has_vip
     me = farm_text.NewMember(os.uname().nodename, 0, str(own))
-    files = ClusterFiles(farm_text.with_timing(_first_text(name, me, address, ports), timing), founding.new_keys(name))
+    if is_external:
+        text = _external_text(name, me, address, ports, place, on_host=on_host)
+    elif on_host:
+        raise BadRequest("--on-host", "it is for delivery external", "Leave it out, or add --delivery external")
+    else:
+        if address is not None:
+            founding.check_free(address, own)
+        text = _first_text(name, me, address, ports, place.delivery)
+    files = ClusterFiles(farm_text.with_timing(text, timing), founding.new_keys(name))
     founding.write(founding.FOLDER, files, me.name, me.address)
     note(f"this server is {me.name} at {me.address}; its files are in {founding.FOLDER}")
     _examine(founding.FOLDER)
     _offer_ports(yes=yes)
     _start(session, me.name)
     invited = session.client().invite().data
-    missing, served = _missing_service(session), ", ".join(map(str, ports))
-    serves = f"{me.name} has {vip}, but {missing}" if missing else f"{me.name} serves {vip}:{served}"
-    if not ports:
-        serves = f"{me.name} has {vip}; `farmctl module add` opens a port there"
+    serves = _what_it_serves(me.name, address, ports, _missing_service(session), is_external=is_external)
+    if is_external:
+        serves += f".\n\n{_next_for_external(own, address, on_host=on_host)}"
     text = (
         f"{serves}.\n\n"
-        f"The console is at https://{own}:{PORT}. Make an account for yourself first: farmctl user add NAME\n\n"
+        f"The console is at https://{at_port(own, PORT)}. "
+        "Make an account for yourself first: farmctl user add NAME\n\n"
     )
     session.emit("Invitation", invited, text + invitation(invited), node=me.name)
 
@@ -133,6 +170,7 @@ def join(
         bool, typer.Option("--witness", help="This server only votes and serves no clients; it may be a small machine")
     ] = False,
     yes: FirewallYes = False,
+    own_address: OwnAddress = None,
 ) -> None:
     """Let this server join the cluster of ADDRESS.
 
@@ -146,7 +184,7 @@ def join(
     from farmd.doctor import ask_host, examine, host
     from farmd.host.firewall import needs
     from farmd.install import wheel
-    from farmd.joining import caller, echo, founding, frames
+    from farmd.joining import caller, echo, founding, frames, network
     from farmd.joining.token import JoinToken
     from farmd.revisions.archive import RevisionArchive
     from farmd.revisions.files import FARM_TOML
@@ -155,25 +193,31 @@ def join(
     known = JoinToken.parse(sys.stdin.readline().strip() if token == "-" else token)
     try:
         there = ip_address(address)
-        if _is_member_already(session, there):
-            return
-        wheel.ensure(note)
-        founding.check_new(founding.FOLDER)
-        own = str((founding.address_towards if witness else founding.address_beside)(there))
     except ValueError as error:
         raise BadRequest(
             "ADDRESS", f"{address!r} is not an IP address", "Copy the line that the other server printed"
         ) from error
-    _judge(host.judge_without_filter(ask_host.ask(examine.PINS)) if witness else examine.bare())
-    authority = caller.authority_of(address, known)
+    given = _parse_address("--address", own_address, "See `ip address`")
+    if given is not None and given.version != there.version:
+        raise BadRequest("--address", f"the cluster's servers use IPv{there.version}", "See `ip address`")
+    if _is_member_already(session, there):
+        return
+    wheel.ensure(note)
+    founding.check_new(founding.FOLDER)
+    own = str(network.address_for(there) if given is None else network.own_address(given))
+    member = caller.RemoteServer(address, caller.authority_of(address, known))
+    meeting = member.meet(known.secret.hex())
+    filters = not witness and meeting.delivery != Delivery.EXTERNAL
+    if filters and meeting.delivery is not None and network.is_behind_router(there):
+        raise NEW_SERVER_BEHIND_ROUTER.error(delivery=meeting.delivery, new=own, member=there)
+    _judge(examine.bare() if filters else host.judge_without_filter(ask_host.ask(examine.PINS)))
     name = os.uname().nodename
     about = {"secret": known.secret.hex(), "name": name, "address": own, "version": __version__, "is_witness": witness}
-    member = caller.RemoteServer(address, authority)
     _stop_web()
-    heartbeat_port = member.heartbeat_port()
-    openings = needs.to_join(ip_address(own), [ip_network(there)], heartbeat_port)
+    openings = needs.to_join(ip_address(own), list(map(ip_network, meeting.members)), meeting.port)
     yes |= offer_here(openings, yes=yes, question="Open these ports, and then those of the cluster's services?")
-    with echo.answering(own, heartbeat_port, caller.PORT), frames.answering(ip_address(own)):
+    answers_frames = frames.answering(ip_address(own)) if filters else nullcontext()
+    with echo.answering(own, meeting.port, caller.PORT), answers_frames:
         got = member.post("/v1/join", "Admission", about)
     name, revision = got["name"], Revision.unpack(got["revision"])
     founding.write(founding.FOLDER, revision.files, name, own)
@@ -185,6 +229,14 @@ def join(
     missing = _missing_service(session)
     does = "votes" if witness else f"is in, but {missing}" if missing else "serves"
     session.done(f"{name} {does}. See `farmctl status`; let another server in with `farmctl invite`.", node=name)
+
+
+def _parse_address(option: str, text: str | None, next_step: str) -> Address | None:
+    """The value of an option, if it is given. Raises BadRequest."""
+    try:
+        return None if text is None else ip_address(text)
+    except ValueError as error:
+        raise BadRequest(option, f"{text!r} is not an IP address", next_step) from error
 
 
 def _parse_ports(texts: Iterable[str]) -> list[ServicePorts]:
@@ -199,9 +251,12 @@ def _parse_ports(texts: Iterable[str]) -> list[ServicePorts]:
     return ports
 
 
-def _is_member_already(session: Session, address: Address, ports: Iterable[ServicePorts] = ()) -> bool:
+def _is_member_already(
+    session: Session, address: Address | None, ports: Iterable[ServicePorts] = (), *, farm: str = ""
+) -> bool:
     """Whether this server is already in the cluster that has `address`, as when a playbook runs again.
 
+    Without an address, the cluster is known by its name `farm`.
     An interrupted `init` or `join` may have written the files without starting farmd. Then this function starts farmd.
     Raises Refused if the cluster does not serve `ports`, or has removed this server.
     """
@@ -214,12 +269,13 @@ def _is_member_already(session: Session, address: Address, ports: Iterable[Servi
     except FarmError:  # farm.toml is missing or invalid.
         return False
     others = {one for member in config.members if member.id != config.me.id for one in member.addresses}
-    if address not in {*config.vips, *others}:
+    if not (farm == config.farm if address is None else address in {*config.vips, *others}):
         return False
     name, farm = config.me.name, config.farm
     book = RuleBook(config.rules)
-    for port in (one for one in ports if not all(book.find(address, one.protocol, number) for number in one.ports)):
-        raise PORT_NOT_SERVED.error(address=address, port=str(port), farm=farm, path=founding.FOLDER / FARM_TOML)
+    for port in ports:
+        if address is not None and not all(book.find(address, port.protocol, number) for number in port.ports):
+            raise PORT_NOT_SERVED.error(address=address, port=str(port), farm=farm, path=founding.FOLDER / FARM_TOML)
     status = None
     with suppress(FarmError):  # farmd does not run.
         status = session.client().status().data
@@ -240,25 +296,72 @@ def invitation(data: Mapping[str, str]) -> str:
     return f"To let another server join, run this line on it within ten minutes:\n\n    {line}\n"
 
 
-def _first_text(farm: str, me: NewMember, vip: Address, ports: Sequence[ServicePorts]) -> str:
-    """The farm.toml of the first server, with a delivery that its network allows."""
+def _first_text(
+    farm: str, me: NewMember, vip: Address | None, ports: Sequence[ServicePorts], delivery: Delivery | None = None
+) -> str:
+    """The farm.toml of the first server of nodes that share a link. Without `delivery`, one that its network allows."""
     from farmd.config.farm import reader
-    from farmd.config.farm.values import Delivery
     from farmd.joining import farm_text, founding, frames
 
-    router = founding.gateway() if vip.version == 4 else None
+    is_ipv4 = (vip or ip_address(me.address)).version == 4
+    router = founding.gateway() if is_ipv4 else None
     if router is None:
-        why = "this server has no default route" if vip.version == 4 else "the VIP is an IPv6 address"
+        why = "this server has no default route" if is_ipv4 else f"the {'VIP' if vip else 'address'} is an IPv6 address"
         note(
             f"{why}, so farm.toml has no `gateway`: if one of two servers fails, the other server stops serving, too. "
             "Before the second server joins, set `gateway` there to your router's address, and run `farmctl apply`. "
             "Or let a third server join"
         )
     text = farm_text.first(farm, me, vip, ports, router)
+    if delivery not in (None, Delivery.FLOOD):
+        return farm_text.with_delivery(text, delivery)
     if frames.floods(ip_address(me.address), router, reader.virtual_mac(farm)):
         return text
+    if delivery is Delivery.FLOOD:
+        raise SWITCH_DOES_NOT_FLOOD.error(delivery=delivery, me=me.name, frames="unknown unicast")
     note('this network does not bring every client to every server, so farm.toml has delivery = "directed"')
     return farm_text.with_delivery(text, Delivery.DIRECTED)
+
+
+def _external_text(
+    farm: str, me: NewMember, vip: Address | None, ports: Sequence[ServicePorts], place: FirstNetwork, *, on_host: bool
+) -> str:
+    """The farm.toml of the first server in delivery external.
+
+    It names no gateway: a provider's gateway answers on both sides of a partition, so both sides would serve.
+    """
+    from farmd.joining import farm_text
+
+    if place.why_external:
+        note(f'{place.why_external}, so farm.toml has delivery = "external"')
+    text = farm_text.with_delivery(farm_text.first(farm, me, vip, ports, None, on_host=on_host), Delivery.EXTERNAL)
+    return farm_text.with_health_on_ipv6(text) if place.address.version == 6 else text
+
+
+def _what_it_serves(
+    name: str, vip: Address | None, ports: Sequence[ServicePorts], missing: str, *, is_external: bool
+) -> str:
+    if vip is None:
+        return f"{name} runs, and has no VIP yet; `farmctl module add` or `farmctl import` brings one"
+    has = f"{name} is ready for {vip}" if is_external else f"{name} has {vip}"
+    if not ports:
+        return f"{has}; `farmctl module add` opens a port there"
+    if missing:
+        return f"{has}, but {missing}"
+    return f"{has if is_external else f'{name} serves {vip}'}:{', '.join(map(str, ports))}"
+
+
+def _next_for_external(own: Address, vip: Address | None, *, on_host: bool) -> str:
+    """What a person must still do: in delivery external, farmd brings no client here."""
+    from farmd.config.farm.values import HEALTH_PORT
+
+    text = (
+        "Clients come only if a load balancer or a router sends them here. "
+        f"A balancer should ask http://{at_port(own, HEALTH_PORT)}/health"
+    )
+    if vip is not None and not on_host:
+        text += f". If {vip} is routed here instead, set on_host = true in farm.toml, and run `farmctl apply`"
+    return f"{text}. See `farmctl help rented-servers`"
 
 
 def _examine(folder: Path) -> None:

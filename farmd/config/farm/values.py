@@ -302,8 +302,8 @@ class ApplicationsConfig:
 
     @property
     def host_vips(self) -> tuple[Address, ...]:
-        """The VIPs that farmd puts on each host."""
-        return tuple(vip for vip in self.vips if vip not in self.outside_vips)
+        """The VIPs that farmd puts on each host. Packets always come with a floating one as their destination."""
+        return tuple(vip for vip in self.vips if vip not in self.outside_vips or vip in self.floating_vips)
 
     def placing_rules(self) -> tuple[Rule, ...]:
         """The rules by which the filter places all TCP and UDP that it accepts.
@@ -347,7 +347,7 @@ class FarmConfig(ClusterConfig, ApplicationsConfig):
         """Where this node serves the clients of `host`: at its own address, if a balancer outside has that VIP."""
         if host == THIS_NODE:
             return str(self.me.addresses[0])
-        outside = next((vip for vip in self.outside_vips if str(vip) == host), None)
+        outside = next((vip for vip in self.outside_vips if str(vip) == host and vip not in self.floating_vips), None)
         if outside is None:
             return host
         own = self.me.addresses

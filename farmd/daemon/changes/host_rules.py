@@ -34,13 +34,14 @@ from farmd.findings.catalogue.changes import (
     VIP_TAKEN,
     VIRTUAL_MAC_IN_USE,
 )
+from farmd.findings.catalogue.founding import DELIVERY_CROSSES_ROUTER
 from farmd.findings.catalogue.mirror_changes import STANDBY_MAY_TAKE_OVER, STANDBY_MOVE_NEEDS_PRIMARY
 from farmd.host import systemd
 from farmd.host.frames import claims
 from farmd.host.frames.gateway import reachable
 from farmd.host.net import addresses, interfaces
 from farmd.host.vips import setup, unfiltered
-from farmd.joining import founding, frames
+from farmd.joining import founding, frames, network
 from farmd.mirror.datapath.copy_state import has_generation
 from farmd.modules import memory
 
@@ -70,7 +71,7 @@ def host_faults(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
     yield from unsafe_moves(config, now)
     yield from address_faults(config)
     yield from taken_port(config, now)
-    yield from lacking_flood(config, now)
+    yield from [*routed_nodes(config, now)] or lacking_flood(config, now)
     yield from silent_gateway(config, now)
 
 
@@ -83,7 +84,8 @@ def silent_gateway(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
         return
     link, me = interfaces.facts(interfaces.for_clients(config))[0], config.me
     with suppress(OSError):  # This server lacks the means to ask, which says nothing about the gateway.
-        if not asyncio.run(reachable(config.gateway, link, _GATEWAY_S, me.addresses[0], config.shared_mac)):
+        flooded = config.shared_mac if config.filters else None
+        if not asyncio.run(reachable(config.gateway, link, _GATEWAY_S, me.addresses[0], flooded)):
             yield GATEWAY_DOES_NOT_ANSWER.error(gateway=config.gateway, interface=link.name, me=me.name)
 
 
@@ -177,6 +179,22 @@ def unsafe_moves(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
             yield STANDBY_MOVE_NEEDS_PRIMARY.error(module=name, stays=move.stays)
         if config.me.name == move.leaves and (runs or was.wanted):
             yield STANDBY_MAY_TAKE_OVER.error(module=name, leaves=move.leaves)
+
+
+def routed_nodes(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
+    """An error if `config` leaves delivery external, although a router is between this node and the others.
+
+    If clients come by another interface than heartbeats, the routes to the other nodes prove nothing.
+    """
+    own = config.me.addresses[0]
+    if now.delivery is not Delivery.EXTERNAL or not config.filters:
+        return
+    if config.interfaces and addresses.interface_of(own) not in config.interfaces:
+        return
+    far = (one.name for one in config.nodes if one != config.me and network.is_behind_router(one.addresses[0]))
+    causes = [f"a router is between {config.me.name} and {name}" for name in far]
+    if cause := next(iter(causes), network.why_routed(own)):
+        yield DELIVERY_CROSSES_ROUTER.error(delivery=config.delivery, cause=cause)
 
 
 def lacking_flood(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:

@@ -40,7 +40,7 @@ class GatewayMonitor(Controller):
         """`facts` returns the interface through which the gateway is asked. Its MAC address may change."""
         super().__init__()
         self._facts = facts
-        self._question = _EVERY_S, config.me.addresses[0], config.shared_mac
+        self._question = _EVERY_S, config.me.addresses[0], config.shared_mac if config.filters else None
         self._engine, self._lockout = engine, lockout
         self._gateway, self._interface, self._me = gateway, facts().name, config.me
         self._misses = 0

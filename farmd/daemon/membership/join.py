@@ -20,13 +20,14 @@ from farmd.base.clock import boot_ns
 from farmd.base.errors import Refused, writing
 from farmd.base.files.durable import replace_file
 from farmd.config.farm import reader
-from farmd.config.farm.values import FarmConfig, Member
+from farmd.config.farm.values import Delivery, FarmConfig, Member
 from farmd.daemon.changes.coordinator import ChangeCoordinator
 from farmd.daemon.runtime.controller import Controller, EmitEvent
 from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue.api import NO_AUTHORITY_KEY, NO_SUCH_MEMBER
+from farmd.findings.catalogue.founding import NEW_SERVER_BEHIND_ROUTER
 from farmd.findings.catalogue.member_commands import ALREADY_A_MEMBER, CLUSTER_FULL, TOKEN_INVALID, VERSION_DIFFERS
-from farmd.joining import echo, farm_text, frames
+from farmd.joining import echo, farm_text, frames, network
 from farmd.joining.caller import PORT
 from farmd.joining.farm_text import NewMember
 from farmd.joining.token import VALID_S, JoinToken
@@ -66,6 +67,13 @@ class ReachBody:
 
 
 @dataclass(frozen=True, slots=True)
+class SecretBody:
+    """The secret of a token."""
+
+    secret: str
+
+
+@dataclass(frozen=True, slots=True)
 class JoinBody:
     """A new server, and the secret of its token."""
 
@@ -86,11 +94,13 @@ class ClusterAdmission(Controller):
             ApiRoute("/v1/invitations", "Invitation", self._invite, "POST"),
             ApiRoute("/v1/join", "MeetingPoint", self._meet, least=AccessRole.NOBODY),
             ApiRoute("/v1/join", "Admission", self._join, "POST", AccessRole.NOBODY, is_command=False),
+            ApiRoute("/v1/join/members", "MemberAddresses", self._members, "POST", AccessRole.NOBODY, is_command=False),
             ApiRoute(_REACH, "Operation", self._reach, "POST", is_command=False),
         )
         self._coordinator = coordinator
         self._path = coordinator.farm_toml
         self._own, self._port = str(config.me.addresses[0]), config.port
+        self._delivery = config.delivery
         self._invitations = config.run_dir / "invitations"
         self._one_at_a_time = asyncio.Lock()
 
@@ -107,8 +117,14 @@ class ClusterAdmission(Controller):
         return {"address": str(config.me.addresses[0]), "token": token.render(), "valid_s": VALID_S}
 
     async def _meet(self, _: Request) -> Mapping[str, Any]:
-        """The port on which this server will call the server that wants to join."""
-        return {"port": self._port}
+        """The port on which this server will call the server that wants to join, and the cluster's delivery."""
+        return {"port": self._port, "delivery": self._delivery.value}
+
+    async def _members(self, request: Request, body: SecretBody) -> Mapping[str, Any]:
+        """The addresses from which the members will call an invited server, which opens its firewall for them."""
+        self._invited(body.secret)
+        config = await asyncio.to_thread(self._coordinator.newest_config)
+        return {"addresses": [str(member.addresses[0]) for member in config.members]}
 
     async def _reach(self, request: Request, body: ReachBody) -> Operation:
         """Another member asks whether this server reaches the new server, too. Raises Refused if it does not."""
@@ -140,6 +156,9 @@ class ClusterAdmission(Controller):
             new = newcomer(config, asked, replaced)
             await self._call_from_all([one for one in config.members if one not in (config.me, replaced)], new.address)
             delivery = config.delivery
+            is_far = not new.is_witness and network.is_behind_router(ip_address(new.address))
+            if is_far and delivery is not Delivery.EXTERNAL:
+                raise NEW_SERVER_BEHIND_ROUTER.error(delivery=delivery, new=new.address, member=self._own)
             if not new.is_witness:
                 delivery = await asyncio.to_thread(frames.fitting, config, may_change=len(config.nodes) == 1)
 
@@ -152,6 +171,8 @@ class ClusterAdmission(Controller):
                     text = farm_text.with_member(text, newcomer(now, asked, None))
                 elif ip_address(new.address) not in known.addresses:
                     text = farm_text.with_address(text, new.name, new.address)
+                if is_far:  # Each side of a partition would reach a router of its own, and serve.
+                    text = farm_text.without_gateway(text)
                 if delivery is not config.delivery:
                     text = farm_text.with_delivery(text, delivery)
                 return replace(newest.files, farm_toml=text), f"{new.name} ({new.address}) joins"

@@ -12,11 +12,12 @@ from collections.abc import Iterable, Iterator
 from farmd.base.phrases import listed
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.engine.settings.engine_config import has_third_vote
-from farmd.config.farm.values import FarmConfig, Profile
+from farmd.config.farm.values import Delivery, FarmConfig, Profile
 from farmd.findings.catalogue.members import (
     NO_SPARE_VOTE,
     NO_SPARE_VOTE_FOR_MIRROR,
     NO_TIEBREAKER,
+    NO_TIEBREAKER_WITHOUT_GATEWAY,
     ONE_VOTER,
     ONE_VOTER_OF_TWO,
     TWO_VOTERS,
@@ -100,4 +101,7 @@ def too_few_votes(config: FarmConfig) -> Finding | None:
         return (ONE_VOTER_OF_TWO if len(others) == 1 else ONE_VOTER)(voters=voters)
     if others:
         return TWO_VOTERS(voters=voters, other=others[0])
-    return None if has_third_vote(config) else NO_TIEBREAKER()
+    if has_third_vote(config):
+        return None
+    # A provider's gateway answers on both sides of a partition, so it decides nothing.
+    return (NO_TIEBREAKER_WITHOUT_GATEWAY if config.delivery is Delivery.EXTERNAL else NO_TIEBREAKER)()

@@ -44,10 +44,36 @@ HAS_CLUSTER = refusal(
 VIP_ANSWERS = VIP_TAKEN.variant(
     text="a host answers for it already, with MAC address {macs:,}",
     remedy="To join a cluster that has this VIP, run `farmctl invite` on one of its servers. For a new cluster, use a "
-    "free address",
+    "free address. If that host is keepalived, leave --vip out; if it is a load balancer, add --delivery external",
 )
 ADDRESS_IS_OWN = refusal(
     "address-unusable", "address {address}", "this server has it already", "Give one that no server has"
+)
+VIP_IS_OWN = ADDRESS_IS_OWN.variant(
+    remedy="Give one that no server has. If keepalived has put it there, leave --vip out; if a provider routes it "
+    "here, add --delivery external"
+)
+ADDRESS_NOT_OWN = ADDRESS_IS_OWN.variant(
+    text="no Ethernet interface of this server has it, or it is link-local",
+    remedy="Give --address one of this server's addresses: {usable}",
+)
+OWN_ADDRESS_UNKNOWN = refusal(
+    "own-address-unknown",
+    "this server",
+    "no default route says at which address the other servers will reach it",
+    "Add --address with one of its addresses: {usable}",
+)
+DELIVERY_CROSSES_ROUTER = refusal(
+    "delivery-crosses-router",
+    'delivery "{delivery}"',
+    "it needs all nodes on one link, but {cause}",
+    'Use delivery "external": see `farmctl help rented-servers`',
+    runbook="rented-servers",
+)
+NEW_SERVER_BEHIND_ROUTER = DELIVERY_CROSSES_ROUTER.variant(
+    text="it needs all nodes on one link, but a router is between {new} and {member}",
+    remedy='If a load balancer or a provider brings the clients, set delivery = "external" in farm.toml on {member}, '
+    "run `farmctl apply` there, and join again. A server that only votes can join with --witness",
 )
 ADDRESS_RESERVED = ADDRESS_IS_OWN.variant(text="{cause}", remedy="Give one that a server could have")
 ADDRESS_NOT_LOCAL = ADDRESS_IS_OWN.variant(

@@ -179,6 +179,9 @@ NO_TIEBREAKER = warning(
     runbook="tiebreaker",
     action="third-vote",
 )
+NO_TIEBREAKER_WITHOUT_GATEWAY = NO_TIEBREAKER.variant(
+    remedy="Choose a store for that with `farmctl tiebreaker`, or let a third server join"
+)
 
 # ---- the tiebreaker of two servers: a store, or the gateway ----
 

@@ -16,6 +16,7 @@ lets the answers in: Linux refuses what comes from outside with one of its own a
 
 from __future__ import annotations
 
+import errno
 import socket
 import subprocess
 from collections.abc import Collection, Sequence
@@ -30,6 +31,8 @@ from farmd.model.rules import PROTOCOL_NUMBER, Address, Rule
 
 _TO_TABLE, _GO_TO = 1, 2
 _TABLE = 4804
+_ONLINK = 4
+_NO_ROUTE = {errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EINVAL, errno.EACCES}
 _OURS = {"priority": 0, "action": _TO_TABLE, "protocol": 2}
 """Our rules claim to be the kernel's (protocol 2), because systemd-networkd removes all other foreign rules."""
 _LOCAL = _OURS | {"table": 255}
@@ -51,7 +54,7 @@ class WayOut:
     """This server's preferred source addresses."""
     mac: bytes | None
     """The MAC address of the VIPs. It is set by hand, because no peer may answer this server's question for an address
-    that it has itself. None: a host outside of the farm answers.
+    that it has itself. None: a host outside of the farm answers, or a router leads there.
     """
 
 
@@ -116,10 +119,23 @@ def _make_ways(route: Any, version: int, vips: Collection[str], way: WayOut) -> 
             source = next((address for address in way.own if address in mine), mine[0])
             index = number_of(name)
             for vip in vips:
-                route.route("replace", dst=vip, oif=index, prefsrc=str(source), table=_TABLE)
+                hop = _next_hop(route, vip, index) if way.mac is None else {}
+                route.route("replace", dst=vip, oif=index, prefsrc=str(source), table=_TABLE, **hop)
                 if way.mac is not None:
                     route.neigh("replace", dst=vip, lladdr=way.mac.hex(":"), ifindex=index)
             return
+
+
+def _next_hop(route: Any, vip: str, index: int) -> dict[str, Any]:
+    """The router that leads to `vip` from an interface, as arguments for a route; none if `vip` is a neighbour.
+
+    Asked about one interface, the kernel passes over the VIP's local route. A rented server's router is in none of its
+    networks, hence `onlink`.
+    """
+    found: list[Any] = []
+    attempt(lambda: found.extend(route.route("get", dst=vip, oif=index)), _NO_ROUTE)
+    router = found[0].get("gateway") if found else None
+    return {"gateway": router, "flags": _ONLINK} if router else {}
 
 
 def _come_first(route: Any, family: int) -> None:

@@ -20,7 +20,7 @@ from farmd.cli.session import Session
 from farmd.config.farm import reader
 from farmd.host.frames import claims
 from farmd.host.net import interfaces
-from farmd.joining import farm_text, founding, frames
+from farmd.joining import farm_text, founding, frames, network
 from farmd.joining.farm_text import NewMember
 from farmd.operations import change, progress
 from farmd.operations import members as operation
@@ -265,7 +265,7 @@ def test_a_second_cluster_of_the_same_name_is_refused(tmp_path: Path, monkeypatc
     answering = {reader.virtual_mac("web")}
     monkeypatch.setattr(founding, "FOLDER", tmp_path)
     monkeypatch.setattr(founding, "check_new", lambda _: None)
-    monkeypatch.setattr(founding, "address_beside", lambda _: ip_address("192.0.2.12"))
+    monkeypatch.setattr(network, "of_first", lambda *_: network.FirstNetwork(ip_address("192.0.2.12"), None))
     monkeypatch.setattr(interfaces, "facts", lambda _: ("eth0",))
     monkeypatch.setattr(claims, "claims", lambda vips, *_: dict.fromkeys(vips, answering))
     with pytest.raises(Refused, match="a host answers for it already"):
@@ -368,7 +368,8 @@ def test_join_says_that_the_two_servers_would_stop_together(
     monkeypatch.setattr(cluster, "_is_member_already", lambda *_: False)
     for name in ("_start", "_offer_ports", "offer_here"):
         monkeypatch.setattr(cluster, name, MagicMock())
-    monkeypatch.setattr("farmd.joining.founding.address_beside", lambda _: "192.0.2.12")
+    monkeypatch.setattr(network, "address_for", lambda _: "192.0.2.12")
+    monkeypatch.setattr(network, "is_behind_router", lambda _: False)
     problem = {"text": "the two servers have no third vote", "next_step": "Choose a store", "order": "third-vote"}
     session = MagicMock(follow=Session(Path()).follow)
     session.client().status().data = {"phase": "serving", "problems": [problem]}

@@ -30,6 +30,7 @@ from farmd.access.tries import FREE, LoginTries
 from farmd.base.errors import BadRequest, NotPermitted
 from farmd.base.net.httpd import ClientLimits, HttpServer, listening_at
 from farmd.config.farm.keyring import KeyRing
+from farmd.config.farm.values import Delivery
 from farmd.daemon.admin.users import Users
 from farmd.daemon.api import server as api
 from farmd.daemon.membership.join import ClusterAdmission
@@ -52,7 +53,7 @@ def api_of(folder: Path, more: Sequence[ApiRoute] = (), known: Authenticator | N
     known = known or Authenticator(KeyRing.new())
     people = Users(folder, known, None, tell)  # type: ignore[arg-type]
     keeper: Any = SimpleNamespace(farm_toml=folder / "farm.toml")
-    config: Any = SimpleNamespace(run_dir=folder, port=4804, me=farms.config().me)
+    config: Any = SimpleNamespace(run_dir=folder, port=4804, delivery=Delivery.FLOOD, me=farms.config().me)
     paths = [*people.routes, *ClusterAdmission(keeper, config, tell).routes, *more]
     return api.from_network(api.build(FakeFarmd(folder), paths, known))
 
@@ -92,6 +93,7 @@ def test_garbage_gets_an_answer_and_writes_nothing_into_farm_webs_log(
         ("/v1/sessions", b'{"name": {}, "password": []}'),
         ("/v1/join", b'{"secret": "zz", "name": "x", "address": "x", "version": "x"}'),
         ("/v1/join", b"[" * 60000),
+        ("/v1/join/members", b'{"secret": "zz"}'),
     ],
 )
 def test_garbage_is_no_fault_of_farmd(tmp_path: Path, path: str, body: bytes) -> None:

@@ -297,6 +297,7 @@ class Newcomer:
 
     def __init__(self, cluster: Cluster, home: Path, patch: pytest.MonkeyPatch) -> None:
         patch.setattr("farmd.joining.echo.check", lambda *_: None)
+        patch.setattr("farmd.joining.network.is_behind_router", lambda _: False)
         patch.setattr("farmd.joining.frames.fitting", lambda config, **_: config.delivery)
         self.keeper = cluster.keepers["node0"]
         for name in ("ca.pem", "ca.key"):
