@@ -140,7 +140,9 @@ def render(data: Explanation, node: str, style: Style) -> str:
     packet = data.get("packet", PacketKind.OPENING)
     if packet != PacketKind.OPENING:
         lines.append(_line("packet", packet))
-    if data["rule"] is not None:
+    if data["rule"] is not None and packet == PacketKind.ECHO:
+        lines.append(_line("rule", f"{data['rule']}  {data['vip']} is floating, so it takes all protocols"))
+    elif data["rule"] is not None:
         service = at_port(data["vip"] or "any VIP", data.get("ports") or data["vport"])
         lines.append(_line("rule", f"{data['rule']}  {service}/{data['protocol']}, affinity {data['affinity']}"))
     elif packet != PacketKind.LOST_FRAGMENT:

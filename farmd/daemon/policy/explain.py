@@ -133,7 +133,9 @@ def _case(config: FarmConfig, question: Question) -> _Case:
     if kind is PacketKind.LOST_FRAGMENT:
         orphan = RuleBook(config.rules).orphan(vip, protocol)
         return _Case(flow, kind, identification, orphan, lost=orphan is None)
-    return _Case(flow, kind, identification, None if kind is PacketKind.ECHO else named)
+    if kind is PacketKind.ECHO:  # A floating VIP's rule for TCP takes all other protocols, too.
+        named = RuleBook(config.rules).orphan(vip, Protocol.TCP) if vip in config.floating_vips else None
+    return _Case(flow, kind, identification, named)
 
 
 def _named_rule(config: FarmConfig, question: Question) -> Rule | None:

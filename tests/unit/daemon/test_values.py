@@ -575,6 +575,16 @@ def test_explain_tells_who_answers_a_ping() -> None:
     assert answer["bucket"] == bucket_of(farms.KEY, Affinity.CLIENT_IP, CLIENT, 0)
 
 
+def test_a_ping_of_a_floating_vip_goes_to_its_owner() -> None:
+    rule = Rule(1, "any-tcp", farms.VIP4, Protocol.TCP, 0, Affinity.CLIENT_IP, 1, 65535)
+    config = replace(RANGED, rules=(rule,), floating_vips=(farms.VIP4,))
+    question = Question(CLIENT, None, farms.VIP4, packet=PacketKind.ECHO)
+
+    answer = explain(config, farms.KEY, farms.report(farms.view()), question, None, NOW_NS)
+
+    assert (answer["rule"], answer["group"]) == ("any-tcp", config.groups[1].name)
+
+
 def test_an_ipv4_id_has_16_bits() -> None:
     with pytest.raises(BadRequest, match="16 bits"):
         explained(Question(CLIENT, 1, farms.VIP4, 53, Protocol.UDP, identification=1 << 16))
