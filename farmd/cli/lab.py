@@ -80,6 +80,9 @@ def up(
     routing: Annotated[
         Routing, typer.Option("--routing", help="Put each host behind a router, in its own subnet or with a /32")
     ] = Routing.NONE,
+    strict_switch: Annotated[
+        bool, typer.Option("--strict-switch", help="Like a hypervisor's: it floods nothing, and drops foreign MACs")
+    ] = False,
 ) -> None:
     """Build the lab, or complete it. Safe to repeat.
 
@@ -109,6 +112,7 @@ def up(
         delivery=delivery,
         attach_mode=attach_mode,
         routing=routing,
+        strict_switch=strict_switch,
     )
     lab = Lab(plan)
     lab.up(note)

@@ -220,8 +220,9 @@ class Lab:
         netns.ip_batch(self.plan.switch, router.route_command(ip_address(vip), [self.plan.host(one) for one in hosts]))
 
     def foreign_frames(self) -> dict[str, int]:
-        """The hosts that have sent the router frames or ARP packets under a MAC that is not theirs, and how many."""
-        self._need_router()
+        """The hosts whose frames the router or the strict switch has dropped for a foreign MAC, and how many."""
+        if not self.plan.strict_switch:
+            self._need_router()
         argv = netns.enter(self.plan.switch, ["nft", "-j", "list", "counters", "table", *router.GUARD_TABLE.split()])
         listing = json.loads(netns.tool(argv, subject=self.plan.switch))
         counters = [entry["counter"] for entry in listing["nftables"] if "counter" in entry]
@@ -271,7 +272,9 @@ class Lab:
         netns.nft(plan.switch, render.switch_rules())
         if plan.is_routed:
             netns.ip_batch(plan.switch, router.router_batch(plan))
-            netns.nft(plan.switch, router.router_rules(plan))
+            netns.nft(plan.switch, router.router_rules())
+        if plan.is_routed or plan.strict_switch:
+            netns.nft(plan.switch, router.guard_rules(plan))
         for host in plan.balancers:
             plan.home(host).mkdir()
             (plan.home(host) / "haproxy.cfg").write_text(render.haproxy_cfg(plan))

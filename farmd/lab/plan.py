@@ -125,7 +125,8 @@ class LabPlan:
     servers run udev and configure their own addresses and default route; without any, the lab sets their addresses.
     `console`: farm-web runs on every member, for orders between nodes and for browsers. `routing`: the switch is a
     router that drops foreign MACs, and floods nothing; a second network is still switched. `balancer`: False leaves
-    HAProxy out of delivery `external`, and puts the VIPs on the nodes.
+    HAProxy out of delivery `external`, and puts the VIPs on the nodes. `strict_switch`: like a hypervisor's, it
+    floods no unknown unicast, and drops every frame that a host sends under a MAC that is not its own.
     """
 
     name: str = "lab"
@@ -147,6 +148,7 @@ class LabPlan:
     network_managers: tuple[NetworkManager, ...] = ()
     routing: Routing = Routing.NONE
     balancer: bool = True
+    strict_switch: bool = False
 
     def __post_init__(self) -> None:
         for wrong, cause, next_step in (
@@ -176,6 +178,11 @@ class LabPlan:
                 self.is_routed and bool(self.network_managers),
                 "a routed lab sets its servers' addresses itself",
                 "Ask for no network manager",
+            ),
+            (
+                self.strict_switch and self.delivery is Delivery.FLOOD and not self.servers,
+                "delivery flood does not get through a strict switch",
+                "Ask for delivery directed",
             ),
         ):
             if wrong:

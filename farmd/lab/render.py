@@ -164,7 +164,7 @@ def switch_batch(plan: LabPlan) -> str:
 
 def port_batch(plan: LabPlan) -> str:
     """For `bridge -batch` in the switch's namespace: no unknown unicast where nobody needs it, but in `flood`."""
-    if plan.delivery is Delivery.FLOOD:
+    if plan.delivery is Delivery.FLOOD and not plan.strict_switch:
         return ""
     return "".join(f"link set dev {link.port} flood off\n" for host in plan.hosts for link in host.links)
 

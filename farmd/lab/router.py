@@ -55,19 +55,25 @@ def route_command(vip: Address, hosts: Sequence[Host]) -> str:
     return f"route replace {vip}/{vip.max_prefixlen} {' '.join(hops)}\n"
 
 
-def router_rules(plan: LabPlan) -> str:
-    """The router's filter: pairs of links that are cut, and a counter for each host's frames under a foreign MAC."""
-    counters = "".join(f"    counter {host.name} {{}}\n" for host in plan.hosts)
-    guards = "".join(
-        f'        iifname "{host.links[0].port}" {field} != {host.links[0].mac_text} counter name {host.name} drop\n'
-        for host in plan.hosts
-        for field in ("ether saddr", "arp saddr ether")
-    )
+def router_rules() -> str:
+    """The router's filter, at first empty: pairs of links that are cut."""
     return f"""table {_TABLE} {{
     set cuts {{ type ifname . ifname; }}
     chain forward {{ type filter hook forward priority 0; iifname . oifname @cuts drop; }}
 }}
-table {GUARD_TABLE} {{
+"""
+
+
+def guard_rules(plan: LabPlan) -> str:
+    """Drops and counts each host's frames under a foreign MAC. Only a router also looks into ARP."""
+    counters = "".join(f"    counter {host.name} {{}}\n" for host in plan.hosts)
+    guards = "".join(
+        f'        iifname "{link.port}" {field} != {link.mac_text} counter name {host.name} drop\n'
+        for host in plan.hosts
+        for link in (host.links if plan.strict_switch else host.links[:1])
+        for field in (("ether saddr", "arp saddr ether") if plan.is_routed else ("ether saddr",))
+    )
+    return f"""table {GUARD_TABLE} {{
 {counters}    chain guard {{
         type filter hook prerouting priority 0;
 {guards}    }}
