@@ -5,8 +5,8 @@
 // flooding. While no node serves group 0, every node with a lease answers: other groups still have clients.
 //
 // In directed delivery the answer names the interface's own address. Neighbours ask one node alone to see whether their
-// entry still holds. That node sends the question on to the owner. The frame then no longer comes from the asker, so
-// the owner answers to the address that the question itself names.
+// entry still holds. That node answers with the address of the owner, so neighbours leave a drained node. Nodes before
+// 0.4.0 send such a question on instead. It is answered to the address that the question itself names.
 //
 // For a floating VIP only its owner answers, with its own address. So it also gets what neighbours route by way of it.
 #ifndef FARM_NEIGHBOUR_H
@@ -81,25 +81,30 @@ static __always_inline __be32 load_ipv4(const __u8 *bytes)
 	return address;
 }
 
-// FARM_UNDECIDED if we own the asker's bucket, or nobody does. Else the reason why this node does not answer:
-// `otherwise`, or that it has sent the question on. `asker_mac`: the asker's address as the question names it. Without
-// one (NULL) it is not sent on.
-static __always_inline enum farm_reason refuse_asker(frame_context *ctx, const struct farm_table *t,
-						     const struct packet *asker, const __u8 *asker_mac,
-						     enum farm_reason otherwise)
+// Whether this node answers: FARM_UNDECIDED, and `mac` is where the answer says that the VIP is. Else the reason why it
+// does not, which is `otherwise` if that is up to another node.
+static __always_inline enum farm_reason choose_answer(frame_context *ctx, const struct farm_table *t,
+						      const struct packet *asker, enum farm_reason otherwise,
+						      __u64 *mac)
 {
 	__u32 bucket = bucket_of(t, asker, FARM_CLIENT_IP);
-	__u32 group = find_floating_rule(t, asker->vip)->group;
+	const struct farm_rule *floating = find_floating_rule(t, asker->vip);
+	__u32 group = floating->group, place = interface_slot(t, ctx);
 	__u8 state = bucket_state(group, bucket);
-	__u8 owner = *(volatile const __u8 *)&farm_targets[0].owner[bucket & (FARM_BUCKETS - 1)];
+	__u8 owner = *(volatile const __u8 *)&farm_targets[group].owner[bucket & (FARM_BUCKETS - 1)];
+	int ours = state & FARM_OWN || (owner == FARM_NOBODY && !group);
 
 	if (lease_over())
-		otherwise = FARM_DROP_LEASE_OVER;
-	else if (state & FARM_OWN || (owner == FARM_NOBODY && !group))
-		return FARM_UNDECIDED;
-	if (!(state & FARM_SEND_ON) || !asker_mac || !came_alone(ctx))
+		return FARM_DROP_LEASE_OVER;
+	if (!ours && (!(state & FARM_SEND_ON) || owner >= FARM_NODES || !came_alone(ctx)))
 		return otherwise;
-	return forward(ctx, t, find_taker(ctx, t, group, bucket, state, DATAGRAM, outcome(otherwise, 0))).reason;
+	if (place >= FARM_INTERFACES)
+		return FARM_DROP_NO_INTERFACE;
+	if (!floating->number && !t->directed)
+		*mac = mac_number(t->interfaces[place].announced);
+	else
+		*mac = ours ? mac_number(t->interfaces[place].mac) : neighbour_at(place, owner) & MAC_BITS;
+	return *mac ? FARM_UNDECIDED : otherwise;
 }
 
 // The address that our answers name for a VIP; NULL on an interface that we do not know.
@@ -108,12 +113,6 @@ static __always_inline const __u8 *announced_mac(const struct farm_table *t, con
 	__u32 place = interface_slot(t, ctx);
 
 	return place < FARM_INTERFACES ? t->interfaces[place & (FARM_INTERFACES - 1)].announced : NULL;
-}
-
-// The same for the answer about one VIP.
-static __always_inline const __u8 *answered_mac(const struct farm_table *t, const frame_context *ctx, __u32 vip)
-{
-	return find_floating_rule(t, vip)->number ? interface_mac(t, ctx) : announced_mac(t, ctx);
 }
 
 // The bits in which `mac` differs from the address at which VIPs are. The farm's spare address differs in SPARE_BIT
@@ -139,7 +138,7 @@ __noinline int farm_judge_arp(frame_context *ctx, __u32 offset)
 	struct arp *arp = take(&c, sizeof(*arp));
 	struct packet asker = {};
 	enum farm_reason refused;
-	const __u8 *mac;
+	__u64 mac = 0;
 	__be32 sender, target;
 	struct arp answer;
 	__u64 to;
@@ -170,19 +169,16 @@ __noinline int farm_judge_arp(frame_context *ctx, __u32 offset)
 		return FARM_DROP_MALFORMED;
 	// A probe (RFC 5227) has sender 0.0.0.0. It hashes like any other, so one node defends the VIP.
 	asker.client = address_of_ipv4(sender);
-	refused = refuse_asker(ctx, t, &asker, arp->sender_mac, FARM_ARP_NOT_OWNER);
+	refused = choose_answer(ctx, t, &asker, FARM_ARP_NOT_OWNER, &mac);
 	if (refused != FARM_UNDECIDED)
 		return refused;
-	mac = answered_mac(t, ctx, asker.vip);
-	if (!mac)
-		return FARM_DROP_NO_INTERFACE;
 	answer = *arp;
 	answer.operation = bpf_htons(ARP_REPLY);
 	__builtin_memcpy(answer.target_mac, arp->sender_mac, ETH_ALEN);
 	__builtin_memcpy(answer.target, &sender, sizeof(sender));
-	__builtin_memcpy(answer.sender_mac, mac, ETH_ALEN);
+	__builtin_memcpy(answer.sender_mac, &mac, ETH_ALEN);
 	__builtin_memcpy(answer.sender, &target, sizeof(target));
-	to = mac_number(trail_of(t, eth) ? arp->sender_mac : eth->from);
+	to = mac_number(marked_trail(t, eth) ? arp->sender_mac : eth->from);
 	if (write_frame(ctx, offset, &answer, sizeof(answer)) || write_ethernet(ctx, 0, &to, ETH_ALEN))
 		return FARM_DROP_NO_ROOM;
 	return FARM_ARP_ANSWERED;
@@ -263,8 +259,7 @@ __noinline int farm_judge_nd(frame_context *ctx, __u32 offset)
 	struct ethernet *eth = (void *)(long)ctx->data;
 	struct packet asker = {};
 	enum farm_reason refused;
-	const __u8 *mac;
-	__u64 asker_mac = 0;
+	__u64 mac = 0, asker_mac = 0;
 
 	if (!ip || ip->version != 6 || !question || question->icmp.type != ICMP6_SOLICITATION)
 		return FARM_UNDECIDED;
@@ -279,14 +274,11 @@ __noinline int farm_judge_nd(frame_context *ctx, __u32 offset)
 		source = NULL;
 	asker.ipv6 = 1;
 	asker.client = address_of_ipv6(&ip->saddr); // all zeros in a check for duplicates: one node defends the VIP
-	refused = refuse_asker(ctx, t, &asker, source ? source->mac : NULL, FARM_ND_NOT_OWNER);
+	refused = choose_answer(ctx, t, &asker, FARM_ND_NOT_OWNER, &mac);
 	if (refused != FARM_UNDECIDED)
 		return refused;
-	mac = answered_mac(t, ctx, asker.vip);
-	if (!mac)
-		return FARM_DROP_NO_INTERFACE;
-	copy_mac(&asker_mac, source && trail_of(t, eth) ? source->mac : eth->from);
-	return answer_nd(ctx, mac, ip, offset, question->target, asker_mac);
+	copy_mac(&asker_mac, source && marked_trail(t, eth) ? source->mac : eth->from);
+	return answer_nd(ctx, (const __u8 *)&mac, ip, offset, question->target, asker_mac);
 }
 
 #endif

@@ -13,7 +13,16 @@
 
 enum replay_constant {
 	NOTES_MASK = FARM_NOTES - 1,
+	FIRST_HOP = 1, // a trail
+	KEPT_HEAD_BYTES = sizeof(struct ethernet) + VLAN_TAGS * sizeof(struct vlan_tag) + sizeof(struct iphdr),
 };
+
+// A copy of as much of a kept frame as make_ttl_word() looks at.
+struct kept_head {
+	__u16 unused; // so that the IP header is aligned
+	struct ethernet eth;
+	__u8 rest[KEPT_HEAD_BYTES - sizeof(struct ethernet)];
+} __attribute__((aligned(4)));
 
 // The program's answers to the engine.
 enum replay_result {
@@ -105,22 +114,24 @@ static __always_inline int send_kept(struct __sk_buff *skb, const struct farm_ta
 {
 	const struct farm_routes *routes = &farm_targets[place / FARM_BUCKETS & (FARM_GROUPS - 1)];
 	__u32 node = *(volatile const __u8 *)&routes->owner[place & (FARM_BUCKETS - 1)];
-	__u16 addresses[6] = {}, marker[2] = {t->marker, t->marker >> 16};
-	__u64 mac = 0;
+	__u32 slot = slot_of_interface(t, ifindex), offset;
+	struct kept_head head = {};
+	union ttl_word word = {};
+	__u64 neighbour;
 
 	if (node >= FARM_NODES || node == t->node)
 		return REPLAY_NOT_OWNER;
-	for (int i = 0; i < FARM_INTERFACES; i++) {
-		if (t->interfaces[i].ifindex == ifindex)
-			mac = *(volatile __u64 *)&farm_neighbours.mac[i][node];
-	}
-	if (!mac)
+	neighbour = slot < FARM_INTERFACES ? neighbour_at(slot, node) : 0;
+	if (!(neighbour & MAC_BITS))
 		return REPLAY_REFUSED;
-	copy_mac(addresses, &mac);
-	addresses[3] = marker[0];
-	addresses[4] = marker[1];
-	addresses[5] = t->node | 1 << 8; // one hop, see forward.h
-	bpf_skb_store_bytes(skb, 0, addresses, sizeof(addresses), 0);
+	if (neighbour & READS_TTL) {
+		if (bpf_skb_load_bytes(skb, 0, &head.eth, KEPT_HEAD_BYTES))
+			return REPLAY_REFUSED;
+		offset = make_ttl_word(&head.eth, &head + 1, FIRST_HOP, &word);
+		bpf_skb_store_bytes(skb, offset, &word, sizeof(word), 0);
+	}
+	make_addresses(t, slot, neighbour, FIRST_HOP, &head.eth);
+	bpf_skb_store_bytes(skb, 0, &head.eth, 2 * ETH_ALEN, 0);
 	return bpf_clone_redirect(skb, ifindex, 0) ? REPLAY_REFUSED : REPLAYED;
 }
 

@@ -122,12 +122,9 @@ static __always_inline enum segment session_segment(frame_context *ctx, const st
 // alone, another one may have seen it begin. So the owner is asked first, then the holders, as for a connection.
 static __always_inline int older_session_is_here(frame_context *ctx, __u8 state)
 {
-	const struct ethernet *eth = (void *)(long)ctx->data;
-	const struct farm_table *t = active_table();
-
-	if (!(state & FARM_FORMER) || (void *)(eth + 1) > (void *)(long)ctx->data_end)
+	if (!(state & FARM_FORMER))
 		return 0;
-	return !t->directed || trail_of(t, eth) & TRAIL_SEARCH || !farm_came_alone(ctx);
+	return !active_table()->directed || farm_trail_of(ctx) & TRAIL_SEARCH || !farm_came_alone(ctx);
 }
 
 // Finds what was noted of a packet's session; NULL: nothing. Fills in `ends`.

@@ -16,6 +16,8 @@ from farmd.model.nodes import MAX_NODES, NodeId
 
 _INTERFACES = int(lib.FARM_INTERFACES)
 _GROUP_BYTES = 2 * BUCKETS
+_READS_TTL = b"\1"
+"""The byte behind a node's MAC address: READS_TTL of `ebpf/forward.h`."""
 
 
 class KernelRoutes:
@@ -32,16 +34,19 @@ class KernelRoutes:
             raise ValueError(f"no routes of a group: number {group}, {len(owners)} and {len(following)} buckets")
         self._routes[group * _GROUP_BYTES : (group + 1) * _GROUP_BYTES] = owners + following
 
-    def write_mac(self, place: int, node: NodeId, mac: bytes) -> None:
+    def write_mac(self, place: int, node: NodeId, mac: bytes, *, reads_ttl: bool = False) -> None:
         """Where `node` is on our interface number `place`; six zeros: unknown.
 
+        `reads_ttl`: it finds the hop count in the TTL, so frames for it need no marked source address.
         One store of a whole word, so that the filter never sees half of an address.
         """
         if not 0 <= place < _INTERFACES or not 0 <= node < MAX_NODES or len(mac) != 6:
             raise ValueError(f"no MAC address of a node: interface {place}, node {node}, {len(mac)} bytes")
         word = memoryview(self._macs).cast("Q")
         try:
-            word[place * MAX_NODES + node] = int.from_bytes(mac, "little")
+            word[place * MAX_NODES + node] = int.from_bytes(
+                mac + _READS_TTL if reads_ttl and any(mac) else mac, "little"
+            )
         finally:
             word.release()
 
@@ -53,6 +58,11 @@ class KernelRoutes:
         """What `write_mac` has written."""
         at = 8 * (place * MAX_NODES + node)
         return bytes(self._macs[at : at + 6])
+
+    def reads_ttl(self, place: int, node: NodeId) -> bool:
+        """What `write_mac` has written of that."""
+        at = 8 * (place * MAX_NODES + node) + 6
+        return self._macs[at : at + 1] == _READS_TTL
 
     def close(self) -> None:
         """Let go of the filter, which goes on as it is."""

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Does the network bring a server the frames that the cluster's delivery needs? Asked before clients depend on it.
 
-With `flood` clients send to a MAC address that no server has; with `directed` servers send under an address that is not
-theirs. Many hypervisors forbid the one or the other, and clients would wait forever.
+With `flood` clients send to a MAC address that no server has. Many hypervisors drop such frames, and clients would wait
+forever. `directed` needs only that servers reach each other at their own MAC addresses.
 """
 
 from __future__ import annotations
@@ -26,10 +26,12 @@ from farmd.model.interfaces import InterfaceFacts
 from farmd.model.rules import Address
 
 _FRAME = struct.Struct("!6s6sH4s6s6s16s")
-"""Destination, source, EtherType; question or answer; destination and source for the answer; a nonce."""
+"""Destination, source, EtherType; question or answer; destination and source for the answer; a nonce.
+
+Only releases before 0.4.0 name a source for the answer."""
 _ASKS, _ANSWERS = b"fjq1", b"fjr1"
 _SHORTEST, _LONGEST = 60, 2048
-_BROADCAST, _NOT_OURS = b"\xff" * 6, b"\x06\xfa\0\0\0\0"
+_BROADCAST = b"\xff" * 6
 _TRIES, _TRY_S = 5, 0.2
 _SOL_PACKET, _ADD_MEMBERSHIP, _PROMISCUOUS = 263, 1, 1
 
@@ -63,21 +65,14 @@ def fitting(config: FarmConfig, *, may_change: bool) -> Delivery:
             return config.delivery
         if not may_change:
             raise NEW_SERVER_NOT_FLOODED.error()
-    if _is_answered(link, sender=_NOT_OURS, answer_to=link.mac, answer_from=_NOT_OURS):
+    if _is_answered(link, answer_to=link.mac):
         return Delivery.DIRECTED
     raise FORWARDED_FRAMES_BLOCKED.error()
 
 
-def _is_answered(
-    link: InterfaceFacts,
-    to: bytes = _BROADCAST,
-    sender: bytes = b"",
-    *,
-    answer_to: bytes,
-    answer_from: bytes = bytes(6),
-) -> bool:
+def _is_answered(link: InterfaceFacts, to: bytes = _BROADCAST, *, answer_to: bytes) -> bool:
     word = secrets.token_bytes(16)
-    question = _frame(to, sender or link.mac, _ASKS, word, answer_to, answer_from)
+    question = _frame(to, link.mac, _ASKS, word, answer_to)
     with _wire(link, ETH_P_FARM) as wire:
         return _ask(wire, question, lambda frame: frame[:6] == answer_to and _ANSWERS in frame and word in frame)
 
@@ -113,10 +108,8 @@ def _ask(wire: socket.socket, question: bytes, is_answer: Callable[[bytes], bool
     return False
 
 
-def _frame(
-    to: bytes, sender: bytes, kind: bytes, word: bytes, answer_to: bytes = bytes(6), answer_from: bytes = bytes(6)
-) -> bytes:
-    return _FRAME.pack(to, sender, ETH_P_FARM, kind, answer_to, answer_from, word).ljust(_SHORTEST, b"\0")
+def _frame(to: bytes, sender: bytes, kind: bytes, word: bytes, answer_to: bytes = bytes(6)) -> bytes:
+    return _FRAME.pack(to, sender, ETH_P_FARM, kind, answer_to, bytes(6), word).ljust(_SHORTEST, b"\0")
 
 
 @contextlib.contextmanager

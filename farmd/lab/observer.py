@@ -56,7 +56,7 @@ class Observation:
     virtual_mac_sources: int
     """Frames that came from the virtual MAC; one would teach the switch a port, and flooding would end."""
     wrong_announcements: tuple[str, ...]
-    """Somebody told a client another MAC for a VIP than the virtual one, or in delivery `directed` than its own."""
+    """Somebody told a client another MAC for a VIP than the virtual one, or in delivery `directed` than a node's."""
     lost_frames: int
     """Frames the capture had no room for; anything but 0 weakens the rest."""
 
@@ -177,12 +177,14 @@ def judge(
         by_node.update(names)
         if len(names) > 1:
             doubles.append(one)
+    at_nodes = {host.links[0].mac for host in plan.serving}
+    right = {VIRTUAL_MAC, GROUP_MAC, *at_nodes} if moves else {plan.virtual_mac} if plan.virtual_mac else at_nodes
     wrong = [
         f"{said.address} was announced at {said.announced_mac.hex(':')} by {said.source_mac.hex(':')}"
         for said in announced
         if said.address in (VIP, VIP6)
-        and said.announced_mac
-        not in ((VIRTUAL_MAC, GROUP_MAC, said.source_mac) if moves else (plan.virtual_mac or said.source_mac,))
+        and said.announced_mac not in right
+        and not (said.announced_mac == said.source_mac and (moves or not plan.virtual_mac))
     ]
     examples = tuple(_in_words(plan, one) for one in doubles[:_EXAMPLES])
     return Observation(syns, answered, dict(by_node), len(doubles), examples, from_virtual_mac, tuple(wrong), lost)

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import json
 import time
+from collections.abc import Iterator
 from ipaddress import IPv6Address, ip_address
 from typing import Any
 
@@ -26,21 +27,26 @@ from tests.promises import assert_clean
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 
+DIRECTED: dict[str, Any] = {"delivery": Delivery.DIRECTED, "strict_switch": True}
 SHAPES: dict[str, dict[str, Any]] = {
     "multicast": {"delivery": Delivery.MULTICAST},
-    "directed": {"delivery": Delivery.DIRECTED},
-    "directed, native": {"delivery": Delivery.DIRECTED, "attach_mode": AttachMode.NATIVE},
+    "directed": DIRECTED,
+    "directed, native": DIRECTED | {"attach_mode": AttachMode.NATIVE},
 }
 
 
 @pytest.fixture(params=list(SHAPES))
-def farm(request: pytest.FixtureRequest, make_farm: MakeFarm) -> Farm:
-    return make_farm(**SHAPES[request.param])
+def farm(request: pytest.FixtureRequest, make_farm: MakeFarm) -> Iterator[Farm]:
+    made = make_farm(**SHAPES[request.param])
+    yield made
+    assert not made.lab.plan.strict_switch or made.lab.foreign_frames() == {}
 
 
 @pytest.fixture
-def directed(make_farm: MakeFarm) -> Farm:
-    return make_farm(delivery=Delivery.DIRECTED)
+def directed(make_farm: MakeFarm) -> Iterator[Farm]:
+    made = make_farm(**DIRECTED)
+    yield made
+    assert made.lab.foreign_frames() == {}
 
 
 def counted(farm: Farm, node: str, reason: str) -> int:
@@ -94,6 +100,10 @@ def test_the_farm_serves(farm: Farm) -> None:
 
 
 def test_planned_changes_reset_nothing(farm: Farm) -> None:
+    change_in_order(farm)
+
+
+def change_in_order(farm: Farm) -> None:
     """One after another, so that some buckets have moved twice while connections of every owner live on."""
     with traffic(farm, connections=120) as running:
         before = running.tally()
@@ -178,11 +188,12 @@ def prober(farm: Farm, vip: Address) -> Address:
 
 
 @pytest.mark.parametrize("vip", [VIP, VIP6], ids=["ARP", "ND"])
-def test_a_neighbour_that_asks_one_node_is_told_by_the_owner(directed: Farm, vip: Address) -> None:
+def test_a_neighbour_that_asks_one_node_is_told_the_owner(directed: Farm, vip: Address) -> None:
     """Linux asks the node that it knows, and no other, whether the VIP is still there."""
     farm = directed
-    outlast_announcements(farm, vip)  # One that came after the owner's answer would replace it for good.
-    before = {node: counted(farm, node, "sent-to-owner") for node in NODES}
+    outlast_announcements(farm, vip)  # One that came after the answer would replace it for good.
+    answered = "arp-answered" if vip.version == 4 else "nd-answered"
+    before = {node: counted(farm, node, answered) for node in NODES}
     source = prober(farm, vip)
     owner = farm.lab.api("node1").explain(str(source)).data["owner"]
     stranger = next(node for node in NODES if node != owner)
@@ -196,7 +207,7 @@ def test_a_neighbour_that_asks_one_node_is_told_by_the_owner(directed: Farm, vip
         return neighbour(farm, "client1", vip) == owner
 
     farm.wait("client1 knows the owner", knows_the_owner, seconds=PATIENCE_S)
-    assert counted(farm, stranger, "sent-to-owner") > before[stranger]
+    assert counted(farm, stranger, answered) > before[stranger]
 
 
 def test_a_node_without_a_lease_sends_on_and_serves_nothing(directed: Farm) -> None:
@@ -217,25 +228,12 @@ def test_a_node_without_a_lease_sends_on_and_serves_nothing(directed: Farm) -> N
         assert_clean(observer.observation())
 
 
-def test_the_switch_floods_no_unknown_unicast(directed: Farm) -> None:
-    plan = directed.lab.plan
+def test_the_strict_switch_floods_nothing_and_drops_foreign_addresses(make_farm: MakeFarm) -> None:
+    farm = make_farm(nodes=1, clients=1, **DIRECTED)
+    plan = farm.lab.plan
+    assert curl(farm, "client1", url_of(VIP, PORT_BY_ADDRESS)) == (0, "node1")
+    assert farm.lab.exec("client1", ["ip", "link", "set", "eth0", "address", "02:00:00:00:77:77"]).returncode == 0
+    assert curl(farm, "client1", url_of(VIP, PORT_BY_ADDRESS), "-m", "1")[0] != 0
+    assert set(farm.lab.foreign_frames()) == {"client1"}
     shown = netns.tool(netns.enter(plan.switch, ["bridge", "-d", "link"]), subject=plan.switch)
     assert shown.count(" flood off ") == len(plan.hosts), shown
-
-
-def test_status_names_the_node_whose_marked_frames_the_switch_drops(directed: Farm) -> None:
-    def errors(node: str) -> list[str]:
-        return [one["text"] for one in directed.status(node)["problems"] if one["severity"] == "error"]
-
-    plan, view = directed.lab.plan, directed.status("node1")["view"]
-    link = plan.host("node2").links[0]
-    rule = f'iifname "{link.port}" ether saddr != {link.mac_text} drop'
-    netns.nft(plan.switch, f"table bridge strict {{\nchain c {{\ntype filter hook forward priority 0; {rule}\n}}\n}}\n")
-    directed.wait("both peers notice it", lambda: all(map(errors, ("node1", "node3"))), seconds=30)
-    for node in ("node1", "node3"):
-        (text,) = errors(node)
-        assert text.startswith(f"frames sent on by node2 do not reach {node} on eth0")
-    assert errors("node2") == []
-    assert directed.status("node1")["view"] == view
-    netns.nft(plan.switch, "delete table bridge strict\n")
-    directed.wait("the error is gone", lambda: not any(map(errors, NODES)))

@@ -25,7 +25,7 @@ from tests.native.build import Kind, build
 from tests.native.judge import Judge
 from tests.native.oracle import BEREFT, FORMER, FRESH, HELD, OWN, SEND_ON, Arrival, Oracle, Told
 from tests.native.packets import Generator
-from tests.native.worlds import NODES, WORLDS
+from tests.native.worlds import NODES, READING_TTL, WORLDS
 
 BATCH = 2500
 STATES = (0, OWN, OWN | FRESH, HELD, OWN | FRESH | FORMER, HELD | FORMER, OWN | FRESH | BEREFT)
@@ -83,7 +83,7 @@ def run_batch(program: Path, seed: int, batch: int) -> Tally:
         judge.configure(world.table)
         for group, states in enumerate(oracle.planes):
             judge.planes(group, states)
-        judge.macs(NODES)
+        judge.macs(NODES, READING_TTL)
         for group, (owners, following) in enumerate(oracle.routes):
             judge.routes(group, owners, following)
         judge.lease(oracle.open)

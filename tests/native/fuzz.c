@@ -100,6 +100,7 @@ int LLVMFuzzerInitialize(int *argc, char ***argv)
 		share_out(split);
 	for (int node = 0; node < NODES - 1; node++)
 		macs.mac[0][node] = 0x0200000002ULL | (uint64_t)(node + 1) << 40;
+	macs.mac[0][0] |= 1ULL << 48; // it finds a trail in the TTL; the second node is of an older release
 	for (unsigned int i = 0; i < farm_count; i++) {
 		farms[i].table = &variants[i];
 		farms[i].all_own = make_node(&variants[i], FARM_OWN, 2000);
@@ -137,6 +138,32 @@ static int served(struct reply reply)
 	return reply.reason == FARM_ARP_ANSWERED || reply.reason == FARM_ND_ANSWERED;
 }
 
+// Under the interface's own address: only the TTL and IPv4's checksum change, and the TTL counts hops.
+static void check_unmarked(const uint8_t *in, const uint8_t *out, size_t bytes)
+{
+	const uint8_t last_hop = 176 - 2 * FARM_HOPS;
+	size_t ip = ETH_HLEN, ttl;
+	int ipv4;
+
+	while (in[ip - 2] == 0x81 || in[ip - 2] == 0x88)
+		ip += 4;
+	ipv4 = in[ip - 2] == 0x08;
+	ttl = ip + (ipv4 ? 8 : 7);
+	require(out[ttl] >= last_hop && out[ttl] < 176, "hops are counted up to the bound");
+	require(in[ttl] < last_hop || in[ttl] >= 176 || out[ttl] / 2 < in[ttl] / 2, "each hop counts");
+	for (size_t at = 2 * ETH_ALEN; at < bytes; at++)
+		require(in[at] == out[at] || at == ttl || (ipv4 && at / 2 == ttl / 2 + 1), "all else is untouched");
+}
+
+static void check_marked(const uint8_t *in, const uint8_t *out, size_t bytes, const struct farm_table *table)
+{
+	require(!memcmp(out + ETH_ALEN, &table->marker, sizeof(table->marker)), "it is marked for an older node");
+	require((out[11] & 0x7f) && (out[11] & 0x7f) <= FARM_HOPS, "hops are counted up to the bound");
+	require(memcmp(in + ETH_ALEN, &table->marker, sizeof(table->marker)) || (in[11] & 0x7f) < (out[11] & 0x7f),
+		"each hop counts");
+	require(!memcmp(in + 2 * ETH_ALEN, out + 2 * ETH_ALEN, bytes - 2 * ETH_ALEN), "all else is untouched");
+}
+
 // What a frame may become: untouched; or readdressed to the interface; or an answer that comes from the interface.
 static void check_frame(const struct reply *reply, const struct request *request, const uint8_t *in, const uint8_t *out,
 			const struct farm_table *table)
@@ -147,13 +174,12 @@ static void check_frame(const struct reply *reply, const struct request *request
 	if (reply->reason == FARM_SENT_TO_OWNER || reply->reason == FARM_SENT_TO_PREVIOUS) {
 		require(reply->verdict == VERDICT_TX && table->directed, "only directed farms send on");
 		require(reply->bytes == request->bytes, "the length stays");
-		require(!memcmp(out + ETH_ALEN, &table->marker, sizeof(table->marker)), "what was sent on is marked");
-		require((out[11] & 0x7f) && (out[11] & 0x7f) <= FARM_HOPS, "hops are counted up to the bound");
-		require(memcmp(in + ETH_ALEN, &table->marker, sizeof(table->marker)) ||
-			    (in[11] & 0x7f) + 1 == (out[11] & 0x7f),
-			"each hop counts one");
-		require(!memcmp(in + ETH_HLEN - 2, out + ETH_HLEN - 2, reply->bytes - ETH_HLEN + 2),
-			"all else is untouched");
+		if (!memcmp(out, &macs.mac[0][0], ETH_ALEN)) {
+			require(!memcmp(out + ETH_ALEN, mac, ETH_ALEN), "it comes from the interface");
+			check_unmarked(in, out, reply->bytes);
+		} else {
+			check_marked(in, out, reply->bytes, table);
+		}
 		require(request->ifindex == IFINDEX, "nothing is sent on by a foreign interface");
 		return;
 	}
@@ -209,6 +235,11 @@ static void check_farm(struct farm *farm, int settled, struct request request, c
 	for (int k = 0; k < NODES; k++) {
 		request.socket = k == socket_at ? script : none;
 		answers += served(judge(farm->nodes[k], &request, frame));
+	}
+	if (farm->table->directed && own.verdict == VERDICT_TX &&
+	    !memcmp(frame, farm->table->interfaces[0].mac, ETH_ALEN)) {
+		require(answers, "a question to one node is answered"); // here all nodes have that address
+		return;
 	}
 	if (settled) {
 		require(answers == served(own), "exactly one node serves what the farm serves");

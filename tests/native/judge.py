@@ -7,7 +7,7 @@ import os
 import struct
 import subprocess
 import tempfile
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
 
@@ -62,9 +62,9 @@ class Judge:
         """Who owns every bucket of a group, and whom to ask after us."""
         self._send(struct.pack("<cI", b"R", group) + owners + following)
 
-    def macs(self, macs: Mapping[int, bytes]) -> None:
-        """Where nodes are, on the only interface that there is."""
-        words = [int.from_bytes(macs.get(node, b""), "little") for node in range(64)]
+    def macs(self, macs: Mapping[int, bytes], reading_ttl: Collection[int] = ()) -> None:
+        """Where nodes are, on the only interface that there is, and which of them find a trail in the TTL."""
+        words = [int.from_bytes(macs.get(node, b""), "little") | (node in reading_ttl) << 48 for node in range(64)]
         self._send(struct.pack("<c512Q", b"M", *words, *[0] * 448))
 
     def lease(self, open_: bool) -> None:

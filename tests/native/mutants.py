@@ -51,10 +51,13 @@ MUTANTS = (
     Mutant("one tag only", "parse.h", "VLAN_TAGS = 2", "VLAN_TAGS = 1"),
     Mutant("one extension header more", "parse.h", "IPV6_CHAIN = 6", "IPV6_CHAIN = 7"),
     Mutant("the lease lasts a tick longer", "lease.h", "bpf_jiffies64() < ", "bpf_jiffies64() <= "),
-    Mutant(
-        "hops are not counted", "forward.h", "trail = (trail & TRAIL_HOPS) + 1;", "trail = (trail & TRAIL_HOPS) | 1;"
-    ),
-    Mutant("one hop more", "forward.h", "(trail & TRAIL_HOPS) >= FARM_HOPS", "(trail & TRAIL_HOPS) > FARM_HOPS"),
+    Mutant("hops are not counted", "forward.h", "trail += 1;", "trail |= 1;"),
+    Mutant("one hop more", "forward.h", "trail >= FARM_HOPS", "trail > FARM_HOPS"),
+    Mutant("a client can begin a search", "forward.h", "ttl & 1 && is_node_mac(t, ctx, eth->from)", "ttl & 1"),
+    Mutant("an older node resets the count", "forward.h", "(marked & TRAIL_HOPS) > hops ?", "1 ?"),
+    Mutant("the checksum loses a carry", "forward.h", "sum + (sum >> 16) & 0xffff", "sum + 1 & 0xffff"),
+    Mutant("a node that is asked alone names itself", "neighbour.h", "*mac = ours ?", "*mac = 1 ?"),
+    Mutant("a floating VIP is at the virtual MAC", "neighbour.h", "!floating->number && !t->directed", "!t->directed"),
     Mutant("a search starts over at every node", "forward.h", " || trail & TRAIL_SEARCH", ""),
     Mutant(
         "a new connection is looked for",
@@ -67,7 +70,7 @@ MUTANTS = (
     Mutant(
         "the answer goes to who sent the question on",
         "neighbour.h",
-        "trail_of(t, eth) ? arp->target_mac : eth->from",
+        "marked_trail(t, eth) ? arp->sender_mac : eth->from",
         "eth->from",
     ),
     Mutant(

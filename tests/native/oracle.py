@@ -18,7 +18,7 @@ from farmd.filter.reasons import Reason, Verdict, verdict_of
 from farmd.model.rules import PROTOCOL_NUMBER, Affinity, Rule
 from tests.native.buckets import bucket_of
 from tests.native.sockets import ACK, FIN, RST, SYN, Ends, Segment, Socket, claims
-from tests.native.worlds import IFINDEX, MARKER, NODE_MAC, NODES, VIRTUAL_MAC, World
+from tests.native.worlds import IFINDEX, MARKER, NODE_MAC, NODES, READING_TTL, VIRTUAL_MAC, World
 
 TAGS, MORE_TAGS, EXTENSIONS, REACH = 2, 8, 6, 1023
 TAG = (0x8100, 0x88A8)
@@ -27,6 +27,8 @@ CHAIN = frozenset((HOP_BY_HOP, ROUTING, FRAGMENT, AH, OPTIONS))
 OWN, HELD, FRESH, SEND_ON, FORMER, BEREFT = 1, 2, 4, 8, 16, 32
 HOPS, SEARCH, NOBODY = 8, 0x80, 255
 NO_BUCKET = 0xFFFF
+TTL_OF_TRAIL = {hops | search: 176 - 2 * hops + bool(search) for hops in range(1, HOPS + 1) for search in (0, SEARCH)}
+TRAIL_OF_TTL = {ttl: trail for trail, ttl in TTL_OF_TRAIL.items()}
 ERRORS = {4: frozenset((3, 11, 12)), 6: frozenset((1, 2, 3, 4))}
 
 
@@ -125,6 +127,9 @@ class Oracle:
         self._firsts: dict[tuple[bytes, bytes, int, int], Outcome] = {}
         self._sessions: dict[Ends, tuple[bool, bytes]] = {}
         self._asked = (NO_BUCKET, NO_BUCKET)
+        self._named = b""
+        """Where the last answer says that its VIP is."""
+        self._floating = {vip.packed: self.portless[vip.packed, TCP] for vip in world.floating_vips}
 
     def forget(self) -> None:
         """Forget first fragments and sessions."""
@@ -153,10 +158,13 @@ class Oracle:
             frame = NODE_MAC + frame[6:]
         elif verdict is Verdict.TX and sent:
             trail = (trail_of(frame) & ~SEARCH) + 1 | (SEARCH if reason is Reason.SENT_TO_PREVIOUS else 0)
-            frame = NODES[node] + MARKER + bytes((0, trail)) + frame[12:]
+            if node in READING_TTL:
+                frame = NODES[node] + NODE_MAC + with_ttl(frame, TTL_OF_TRAIL[trail])[12:]
+            else:
+                frame = NODES[node] + MARKER + bytes((0, trail)) + frame[12:]
         elif verdict is Verdict.TX:
             answer = answer_arp if reason is Reason.ARP_ANSWERED else answer_nd
-            frame = answer(frame, NODE_MAC if self.world.directed else VIRTUAL_MAC)
+            frame = answer(frame, self._named)
         return Told(verdict, reason, rule, *self._asked, frame)
 
     def _ethernet(self, arrival: Arrival) -> Outcome:
@@ -200,15 +208,21 @@ class Oracle:
             return Reason.SENT_TO_PREVIOUS, rule, following[bucket]
         return (Reason.SENT_TO_OWNER, rule, owners[bucket]) if owners[bucket] < 64 else otherwise
 
-    def _refuse_asker(self, arrival: Arrival, client: bytes, known: bool, otherwise: Reason) -> None:
-        """Settles a question of somebody whose bucket is another node's; `known`: it says where the asker is."""
-        state = self._state(0, client)
-        if self.open and (state & OWN or self.routes[0][0][self._asked[1]] == NOBODY):
-            return
-        settled = Settled(otherwise if self.open else Reason.DROP_LEASE_OVER)
-        if state & SEND_ON and known:
-            settled.outcome = self._send_on(arrival, state, Segment.DATAGRAM, 0, settled.outcome)
-        raise settled
+    def _refuse_asker(self, arrival: Arrival, client: bytes, vip: bytes, otherwise: Reason) -> None:
+        """Settles a question that another node answers. Who is asked alone answers for the owner."""
+        floating = self._floating.get(vip)
+        state = self._state(floating.group if floating else 0, client)
+        group, bucket = self._asked
+        owner = self.routes[group][0][bucket]
+        if not self.open:
+            drop(Reason.DROP_LEASE_OVER)
+        is_ours = state & OWN or (owner == NOBODY and not group)
+        if not is_ours and not (state & SEND_ON and owner < 64 and came_here_alone(arrival)):
+            drop(otherwise)
+        if not floating and not self.world.directed:
+            self._named = VIRTUAL_MAC
+        else:
+            self._named = NODE_MAC if is_ours else NODES.get(owner) or drop(otherwise)
 
     def _state(self, group: int, client: bytes, extra: int = 0) -> int:
         bucket = hashed(self.world.key, client, extra)
@@ -230,7 +244,7 @@ class Oracle:
             drop(Reason.ARP_ANNOUNCED if ours else Reason.ACCEPT_CLAIM)
         if frame[at + 6 : at + 8] != b"\0\1" or (frame[6] | frame[at + 8]) & 1:
             drop()
-        self._refuse_asker(arrival, sender, True, Reason.ARP_NOT_OWNER)
+        self._refuse_asker(arrival, sender, target, Reason.ARP_NOT_OWNER)
         return Reason.ARP_ANSWERED, 0, NOBODY
 
     def _neighbour(self, arrival: Arrival, at: int) -> None:
@@ -245,7 +259,7 @@ class Oracle:
         self._check_lease()
         if frame[at + 7] != 255 or frame[at + 41] or frame[6] & 1:
             drop()
-        self._refuse_asker(arrival, source, source_option(frame, at) is not None, Reason.ND_NOT_OWNER)
+        self._refuse_asker(arrival, source, frame[at + 48 : at + 64], Reason.ND_NOT_OWNER)
         if arrival.ifindex != IFINDEX:
             drop(Reason.DROP_NO_INTERFACE)
         if len(frame) < at + 72 and not arrival.room:
@@ -307,7 +321,7 @@ class Oracle:
         return self._rule(arrival, packet)
 
     def _rule(self, arrival: Arrival, packet: Packet) -> Outcome:
-        rule: Rule | None = None
+        rule = self._floating.get(packet.vip)  # It takes all protocols.
         if packet.protocol in (TCP, UDP):
             if packet.segment is Segment.LOST_FRAGMENT:
                 rule = self.portless.get((packet.vip, packet.protocol))
@@ -544,9 +558,32 @@ def quoted(frame: bytes, error: Packet) -> Packet:
     return ours
 
 
-def trail_of(frame: bytes) -> int:
-    """What a node that sent the frame on says of its way; 0 if it comes from a client."""
+def marked_trail(frame: bytes) -> int:
+    """What a marked source address says of the frame's way; 0 if the address is not marked."""
     return frame[11] if frame[6:10] == MARKER else 0
+
+
+def ttl_at(frame: bytes) -> int:
+    """Where an IP packet has its TTL or hop limit."""
+    kind, at = ethertype(frame)
+    return at + (8 if kind == 0x0800 else 7)
+
+
+def trail_of(frame: bytes) -> int:
+    """What nodes say of an IP packet's way. The higher count of hops holds, and only a node can begin a search."""
+    marked, counted = marked_trail(frame), TRAIL_OF_TTL.get(frame[ttl_at(frame)], 0)
+    search = marked & SEARCH or (counted & SEARCH if frame[6:12] in NODES.values() else 0)
+    return max(marked & ~SEARCH, counted & ~SEARCH) | search
+
+
+def with_ttl(frame: bytes, ttl: int) -> bytes:
+    """An IP packet with another TTL. IPv4's checksum is as right or wrong as it was (RFC 1624)."""
+    changed, at = bytearray(frame), ttl_at(frame)
+    changed[at] = ttl
+    if ethertype(frame)[0] == 0x0800:
+        checksum = int.from_bytes(frame[at + 2 : at + 4]) + 256 * (frame[at] - ttl)
+        changed[at + 2 : at + 4] = (checksum % 0xFFFF).to_bytes(2)
+    return bytes(changed)
 
 
 def source_option(frame: bytes, at: int) -> bytes | None:
@@ -560,7 +597,7 @@ def answer_arp(frame: bytes, announced: bytes) -> bytes:
     _, at = ethertype(frame)
     asker, sender, target = frame[at + 8 : at + 14], frame[at + 14 : at + 18], frame[at + 24 : at + 28]
     reply = frame[at : at + 6] + b"\0\2" + announced + target + asker + sender
-    return (asker if trail_of(frame) else frame[6:12]) + NODE_MAC + frame[12:at] + reply + frame[at + 28 :]
+    return (asker if marked_trail(frame) else frame[6:12]) + NODE_MAC + frame[12:at] + reply + frame[at + 28 :]
 
 
 def answer_nd(frame: bytes, announced: bytes) -> bytes:
@@ -568,7 +605,7 @@ def answer_nd(frame: bytes, announced: bytes) -> bytes:
     _, at = ethertype(frame)
     asker, target = frame[at + 8 : at + 24], frame[at + 48 : at + 64]
     mac, flags = frame[6:12], 0x60
-    if trail_of(frame):
+    if marked_trail(frame):
         mac = source_option(frame, at) or mac
     if asker == bytes(16):
         asker, mac, flags = bytes.fromhex("ff02" + "0" * 27 + "1"), bytes.fromhex("333300000001"), 0x20

@@ -91,6 +91,8 @@ class Generator:
         by = (b"\x01" if rng.random() < 0.02 else b"\x02") + rng.randbytes(5)
         if rng.random() < 0.3:
             by = MARKER + bytes((rng.randrange(4), rng.choice((0, 1, 2, 7, 8, 9, 0x7F)) | rng.choice((0, 0x80))))
+        elif rng.random() < 0.4:
+            by = rng.choice(tuple(NODES.values()))
         tags = b""
         if rng.random() < 0.25:
             for _ in range(rng.choice((1, 1, 1, 1, 1, 2, 2, 2, 2, 2, 3, 3, 5, 10, 11))):
@@ -103,16 +105,18 @@ class Generator:
         ident, offset = fragment
         if not offset and rng.random() < 0.5:
             ident = rng.randrange(65536)
+        ttl = rng.choice((64, rng.choice((0, 1, 255, rng.randrange(256))), rng.randrange(158, 178)))
         if rng.random() < 0.02:
             to = rng.randbytes(len(to))
         if len(to) == 4:
             options = rng.randbytes(4 * rng.choice((1, 2, 10))) if rng.random() < 0.12 else b""
             header, length = 5 + len(options) // 4, 20 + len(options) + len(payload)
             field = (offset & 0x1FFF) | (0x2000 if offset >> 15 else rng.choice((0, 0x4000)))
-            first = struct.pack("!BxHHHBB2x", 0x40 | header, length & 0xFFFF, ident & 0xFFFF, field, 64, protocol)
+            first = struct.pack("!BxHHHBB", 0x40 | header, length & 0xFFFF, ident & 0xFFFF, field, ttl, protocol)
+            first += rng.choice((b"\0\0", b"\xff\xff", rng.randbytes(2)))  # the checksum
             return self._ether(0x0800, first + source + to + options + payload)
         following, chain = self._chain(protocol, fragment)
-        first = struct.pack("!IHBB", 6 << 28, len(chain + payload) & 0xFFFF, following, 64)
+        first = struct.pack("!IHBB", 6 << 28, len(chain + payload) & 0xFFFF, following, ttl)
         return self._ether(0x86DD, first + source + to + chain + payload)
 
     def _chain(self, protocol: int, fragment: tuple[int, int]) -> tuple[int, bytes]:

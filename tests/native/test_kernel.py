@@ -19,7 +19,7 @@ from farmd.model.planes import CLOSED, Planes
 from tests.native.campaign import DIRECTED_STATES, STATES, TAKERS, by_group
 from tests.native.oracle import FORMER, FRESH, HELD, OWN, Oracle
 from tests.native.packets import Generator
-from tests.native.worlds import FARM, NODES, VIRTUAL_MAC, WORLDS
+from tests.native.worlds import FARM, NODES, READING_TTL, VIRTUAL_MAC, WORLDS
 from tests.packet.rig import Rig
 
 pytestmark = pytest.mark.root
@@ -51,6 +51,7 @@ def test_the_kernel_agrees_with_the_oracle(rig: Rig, farm: int) -> None:
         rules=world.rules,
         virtual_mac=VIRTUAL_MAC,
         drop_without_rule=world.drop_without_rule,
+        floating_vips=world.floating_vips,
         delivery=Delivery.DIRECTED if world.directed else Delivery.FLOOD,
         farm=FARM,
     )
@@ -67,7 +68,7 @@ def test_the_kernel_agrees_with_the_oracle(rig: Rig, farm: int) -> None:
         for group, (owners, following) in enumerate(oracle.routes):
             routes.write(group, owners, following)
         for node, mac in NODES.items():
-            routes.write_mac(0, NodeId(node), mac)
+            routes.write_mac(0, NodeId(node), mac, reads_ttl=node in READING_TTL)
     for _ in range(PACKETS):
         arrival = generator.arrival()._replace(
             ifindex=2, socket=None, room=True

@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from hashlib import sha256
 from ipaddress import ip_address
+from itertools import product
 from pathlib import Path
 
 from farmd.config.farm.values import Delivery
@@ -26,6 +27,8 @@ MARKER = b"\x06\xfa" + sha256(FARM.encode()).digest()[:2]
 """How source addresses of frames begin that were sent on."""
 NODES = {node: bytes((2, 0, 0, 0, 1, node)) for node in (1, 2, 3)}
 """Where other nodes are in delivery `directed`; we are node 0. A fourth has not said where it is."""
+READING_TTL = (1, 2)
+"""Those that find a trail in the TTL. The third is of a release before 0.4.0."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -39,6 +42,7 @@ class World:
     directed: bool = False
     was_directed: bool = False
     """Neighbours may still know one node, so it goes on to send on."""
+    floating_vips: tuple[Address, ...] = ()
 
     @property
     def sends_on(self) -> bool:
@@ -55,6 +59,7 @@ class World:
             rules=self.rules,
             virtual_mac=VIRTUAL_MAC,
             drop_without_rule=self.drop_without_rule,
+            floating_vips=self.floating_vips,
             delivery=Delivery.DIRECTED if self.directed else Delivery.FLOOD,
             farm=FARM,
         )
@@ -127,6 +132,17 @@ def _ranges() -> World:
     return World(bytes(range(7, 23)), (four, six, all4, all6), rules)
 
 
+def _floating() -> World:
+    """Two VIPs that belong to one node with all protocols, beside two that are shared."""
+    floating = (ip_address("10.2.2.2"), ip_address("2001:db8:2::2"))
+    rules = tuple(
+        Rule(index, f"f{index}", vip, protocol, 0, Affinity.CLIENT_IP, 7, 65535)
+        for index, (vip, protocol) in enumerate(product(floating, Protocol), len(rig.RULES) + 1)
+    )
+    vips = (farms.VIP4, farms.VIP6, *floating)
+    return World(farms.KEY, vips, (*rig.RULES, *rules), was_directed=True, floating_vips=floating)
+
+
 WORLDS: tuple[World, ...] = (
     World(farms.KEY, (farms.VIP4, farms.VIP6), rig.RULES),
     _largest(),
@@ -135,5 +151,6 @@ WORLDS: tuple[World, ...] = (
     World(farms.KEY, (farms.VIP4, farms.VIP6), rig.RULES, directed=True),
     _ranges(),
     World(farms.KEY, (farms.VIP4, farms.VIP6), rig.RULES, was_directed=True),
+    _floating(),
 )
 """The first is the farm of the packet tests."""

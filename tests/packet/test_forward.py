@@ -101,10 +101,14 @@ class DirectedRig:
         rig.control.send_on()
         config = replace(rig.config, delivery=Delivery.DIRECTED)
         rig.run(rig.filter.configure, config, KEY, [rig.facts])
-        for node in (OWNER, HOLDER):
-            self.routes.write_mac(0, node, mac_bytes(MACS[node]))
+        self.meet(reads_ttl=True)
         self.take(OWNER, HOLDER)
         rig.state("own")
+
+    def meet(self, *, reads_ttl: bool) -> None:
+        """The other nodes tell their addresses, and whether they are of 0.4.0 or later."""
+        for node in (OWNER, HOLDER):
+            self.routes.write_mac(0, node, mac_bytes(MACS[node]), reads_ttl=reads_ttl)
 
     def take(self, owner: int, following: int) -> None:
         """Who owns every bucket, and who follows us in the row."""
@@ -136,16 +140,36 @@ def mac_bytes(text: str) -> bytes:
 
 
 def marked(frame: bytes, trail: int, node: int = 5) -> bytes:
-    """The frame as another node sent it on."""
+    """The frame as it goes to or from a node before 0.4.0."""
     return frame[:6] + tables.marker("test") + bytes([node, trail]) + frame[12:]
 
 
+def with_ttl(frame: bytes, ttl: int) -> bytes:
+    """With another TTL or hop limit. scapy computes IPv4's checksum anew."""
+    parsed = Ether(frame)
+    if IPv6 in parsed:
+        at = len(frame) - len(parsed[IPv6]) + 7
+        return frame[:at] + bytes([ttl]) + frame[at + 1 :]
+    at = len(frame) - len(parsed[IP])
+    parsed[IP].ttl, parsed[IP].chksum = ttl, None
+    return frame[:at] + bytes(parsed[IP])[:12] + frame[at + 12 :]
+
+
+def forwarded(frame: bytes, trail: int, source: str = MACS[HOLDER]) -> bytes:
+    """The frame as a node sends it on under its own address."""
+    ttl = 176 - 2 * (trail & ~SEARCH) + bool(trail & SEARCH)
+    return with_ttl(frame[:6] + mac_bytes(source) + frame[12:], ttl)
+
+
+BOTH_WAYS = pytest.mark.parametrize("sent_on", [forwarded, marked])
+
+
 def expect_sent(rig: Rig, frame: bytes, reason: str, rule: int, hop: int = 1) -> None:
-    """The frame leaves for the owner or the holder, marked by us, and otherwise untouched."""
+    """The frame leaves for the owner or the holder, from our address and with its trail, and otherwise untouched."""
     told = rig.judge(frame)
     node, trail = (OWNER, hop) if reason == "sent-to-owner" else (HOLDER, hop | SEARCH)
     assert (told.verdict, told.reason, told.rule) == ("tx", reason, rule)
-    assert told.frame == mac_bytes(MACS[node]) + tables.marker("test") + bytes([0, trail]) + frame[12:]
+    assert told.frame == mac_bytes(MACS[node]) + forwarded(frame, trail, NODE_MAC)[6:]
 
 
 def expect(rig: Rig, frame: bytes, reason: str, rule: int, hop: int = 1) -> None:
@@ -183,11 +207,12 @@ def test_frames_of_clients(
 @pytest.mark.parametrize("detour", [False, True], ids=["fast lane", "detour"])
 @pytest.mark.parametrize("hops", [1, HOPS - 1])
 @pytest.mark.parametrize(("kind", "state", "reason"), rows(SEARCHING))
+@BOTH_WAYS
 def test_frames_on_their_way_along_the_holders(
-    directed: DirectedRig, kind: str, state: str, reason: str, version: int, detour: bool, hops: int
+    directed: DirectedRig, kind: str, state: str, reason: str, version: int, detour: bool, hops: int, sent_on
 ) -> None:
     directed.rig.state(state)
-    frame = marked(packet(kind, version, detour=detour), hops | SEARCH)
+    frame = sent_on(packet(kind, version, detour=detour), hops | SEARCH)
     rule = RULE[{"udp": 53}.get(kind, 80), version]
     expect(directed.rig, frame, reason, rule, hops + 1)
 
@@ -203,6 +228,50 @@ def test_a_marked_frame_goes_on_up_to_the_bound(directed: DirectedRig, state: st
     for hops in (HOPS, HOPS + 1, 0x7F):
         expect(directed.rig, marked(frame, hops), "drop-hop-limit", RULE[80, version])
         expect(directed.rig, marked(frame, hops | SEARCH), "drop-hop-limit", RULE[80, version])
+
+
+@pytest.mark.parametrize("version", [4, 6])
+@pytest.mark.parametrize("source", [MACS[HOLDER], "02:00:00:00:77:77"], ids=["of a node", "unknown"])
+def test_a_loop_ends_whatever_the_source_address(directed: DirectedRig, version: int, source: str) -> None:
+    directed.rig.state("none")
+    frame = packet("data", version)
+    for hop in range(1, HOPS + 1):
+        expect_sent(directed.rig, frame, "sent-to-owner", RULE[80, version], hop)
+        frame = forwarded(frame, hop, source)
+    expect(directed.rig, frame, "drop-hop-limit", RULE[80, version])
+
+
+@pytest.mark.parametrize("version", [4, 6])
+@pytest.mark.parametrize("ttl", [0, 1, 2, 63, 64, 127, 159, 176, 255])
+@pytest.mark.parametrize("source", [CLIENT_MAC, MACS[HOLDER]], ids=["client", "node as client or router"])
+def test_a_clients_ttl_does_not_count(directed: DirectedRig, version: int, ttl: int, source: str) -> None:
+    directed.rig.state("none")
+    for kind in ("syn", "data"):
+        frame = packet(kind, version)
+        frame = with_ttl(frame[:6] + mac_bytes(source) + frame[12:], ttl)
+        expect_sent(directed.rig, frame, "sent-to-owner", RULE[80, version])
+
+
+@pytest.mark.parametrize("version", [4, 6])
+def test_only_a_node_sends_a_frame_along_the_holders(directed: DirectedRig, version: int) -> None:
+    directed.rig.state("none")
+    frame = forwarded(packet("syn", version), 1 | SEARCH, CLIENT_MAC)
+    expect_sent(directed.rig, frame, "sent-to-owner", RULE[80, version], 2)
+
+
+@pytest.mark.parametrize("version", [4, 6])
+def test_an_older_node_gets_a_marked_address_and_the_same_packet(directed: DirectedRig, version: int) -> None:
+    directed.meet(reads_ttl=False)
+    directed.rig.state("none")
+    frame = packet("data", version)
+    for came, node, trail in ((frame, OWNER, 1), (forwarded(frame, 2 | SEARCH), HOLDER, 3 | SEARCH)):
+        assert directed.rig.judge(came).frame == mac_bytes(MACS[node]) + marked(came, trail, 0)[6:]
+
+
+@pytest.mark.parametrize(("in_ttl", "in_address"), [(1 | SEARCH, 3), (3 | SEARCH, 1)])
+def test_behind_an_older_node_the_higher_count_holds(directed: DirectedRig, in_ttl: int, in_address: int) -> None:
+    directed.rig.state("none")
+    expect_sent(directed.rig, marked(forwarded(packet("data", 4), in_ttl), in_address), "sent-to-owner", 1, 4)
 
 
 def test_nobody_elses_mark_counts(directed: DirectedRig) -> None:
@@ -345,7 +414,10 @@ def test_a_settled_farm_of_another_delivery_sends_nothing_on(rig: Rig) -> None:
 
 
 class TestNeighbours:
-    """ARP and Neighbour Discovery: the owner of the asker's bucket answers, with its own address."""
+    """ARP and Neighbour Discovery: the owner of the asker's bucket answers, with its own address.
+
+    A node that is asked alone answers with the address of that owner.
+    """
 
     @pytest.mark.parametrize("tags", [None, Dot1Q(vlan=5)], ids=["plain", "VLAN"])
     def test_arp_names_the_nodes_own_mac(self, directed: DirectedRig, tags: Packet | None) -> None:
@@ -367,28 +439,34 @@ class TestNeighbours:
         expect(directed.rig, arp(), "arp-not-owner", 0)
         expect(directed.rig, solicitation(), "nd-not-owner", 0)
 
-    @pytest.mark.parametrize("lease", [True, False])
-    def test_a_question_to_this_node_alone_is_sent_on(self, directed: DirectedRig, lease: bool) -> None:
+    def test_a_question_to_this_node_alone_is_answered_with_the_owners_mac(self, directed: DirectedRig) -> None:
+        directed.rig.state("none")
+        ether = Ether(dst=CLIENT_MAC, src=NODE_MAC)
+        reply = ARP(op=2, hwsrc=MACS[OWNER], psrc=VIP4, hwdst=CLIENT_MAC, pdst=CLIENT4)
+        assert directed.rig.judge(arp(to=NODE_MAC)).frame == bytes(ether / reply)
+        answer = IPv6(src=VIP6, dst=CLIENT6, hlim=255) / ICMPv6ND_NA(tgt=VIP6, R=0, S=1, O=1)
+        for options in (None, ICMPv6NDOptSrcLLAddr(lladdr=CLIENT_MAC)):
+            told = directed.rig.judge(with_mac(solicitation(to=VIP6, options=options), destination=NODE_MAC))
+            assert told.frame == bytes(ether / answer / ICMPv6NDOptDstLLAddr(lladdr=MACS[OWNER]))
+
+    def test_a_node_that_cannot_know_the_owners_mac_stays_silent(self, directed: DirectedRig) -> None:
+        """The neighbour then asks all nodes."""
         rig = directed.rig
         rig.state("none")
-        if not lease:
-            rig.control.renew(0)
-        for question in (arp(to=NODE_MAC), with_mac(solicitation(to=VIP6), destination=NODE_MAC)):
-            expect_sent(rig, question, "sent-to-owner", 0)
-            expect(rig, marked(question, HOPS), "drop-hop-limit", 0)
+        questions = {"arp": arp(to=NODE_MAC), "nd": with_mac(solicitation(to=VIP6), destination=NODE_MAC)}
+        directed.take(MACLESS, 255)
+        for kind, question in questions.items():
+            expect(rig, question, f"{kind}-not-owner", 0)
+        directed.take(OWNER, HOLDER)
+        rig.control.renew(0)
+        for question in questions.values():
+            expect(rig, question, "drop-lease-over", 0)
 
     def test_an_answer_goes_to_who_asked_and_not_to_who_sent_on(self, directed: DirectedRig) -> None:
         told = directed.rig.judge(marked(arp(to=NODE_MAC), 1))
         assert (told.reason, told.frame[:6]) == ("arp-answered", mac_bytes(CLIENT_MAC))
         told = directed.rig.judge(marked(with_mac(solicitation(to=VIP6), destination=NODE_MAC), 1))
         assert (told.reason, told.frame[:6]) == ("nd-answered", mac_bytes(CLIENT_MAC))
-
-    def test_a_solicitation_that_does_not_say_where_the_asker_is_stays(self, directed: DirectedRig) -> None:
-        directed.rig.state("none")
-        group = ICMPv6NDOptSrcLLAddr(lladdr="33:33:00:00:00:01")
-        for options in (None, ICMPv6NDOptDstLLAddr(lladdr=CLIENT_MAC), group):
-            question = with_mac(solicitation(to=VIP6, options=options), destination=NODE_MAC)
-            expect(directed.rig, question, "nd-not-owner", 0)
 
     def test_another_node_may_announce_a_vip_and_nobody_else(self, directed: DirectedRig) -> None:
         told = directed.rig.judge(neighbour.arp_announcement(mac_bytes(MACS[OWNER]), IPv4Address(VIP4)))
@@ -414,14 +492,15 @@ class TestSockets:
 
     @pytest.mark.parametrize("version", [4, 6])
     @pytest.mark.parametrize("trail", [0, 1, 2 | SEARCH])
-    def test_a_claimed_segment_stays(self, directed: DirectedRig, version: int, trail: int) -> None:
+    @BOTH_WAYS
+    def test_a_claimed_segment_stays(self, directed: DirectedRig, version: int, trail: int, sent_on) -> None:
         rig, rule = directed.rig, test_sockets.RULE[version]
         with test_sockets.connection(rig, version) as (_, _, cport):
             ours, other = (
                 with_mac(test_sockets.segment(version, port, "A"), destination=NODE_MAC) for port in (cport, cport ^ 1)
             )
             if trail:
-                ours, other = marked(ours, trail), marked(other, trail)
+                ours, other = sent_on(ours, trail), sent_on(other, trail)
             rig.state("held")
             expect(rig, ours, "accept-held-socket", rule)
             hop = (trail & 0x7F) + 1
@@ -479,15 +558,18 @@ def test_a_syn_for_a_dead_application_is_sent_to_the_next_owner(directed: Direct
     expect_kept_syn(directed)
 
 
-def test_a_syn_that_was_sent_on_is_sent_to_the_next_owner(directed: DirectedRig) -> None:
+@pytest.mark.parametrize("version", [4, 6])
+@pytest.mark.parametrize("reads_ttl", [True, False])
+def test_a_syn_that_was_sent_on_is_sent_to_the_next_owner(directed: DirectedRig, version: int, reads_ttl: bool) -> None:
     """Its first owner died."""
+    directed.meet(reads_ttl=reads_ttl)
     directed.rig.state("none")
-    expect_kept_syn(directed)
+    expect_kept_syn(directed, version, reads_ttl=reads_ttl)
 
 
-def expect_kept_syn(directed: DirectedRig) -> None:
+def expect_kept_syn(directed: DirectedRig, version: int = 4, *, reads_ttl: bool = True) -> None:
     """Nobody but us has seen this client, so the next owner gets its SYN from us."""
-    rig, frame = directed.rig, packet("syn", 4)
+    rig, frame = directed.rig, packet("syn", version)
     since_ns = time.clock_gettime_ns(time.CLOCK_BOOTTIME)
     wire = rig.client.run(socket.socket, socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3))
     with wire, closing(KernelSyns(rig.pin_dir)) as syns:
@@ -502,7 +584,7 @@ def expect_kept_syn(directed: DirectedRig) -> None:
         assert rig.run(syns.replay, everything, syns.first(since_ns), 9) == (1, 0)
         rig.hold_lease()
         wire.settimeout(1)
-        while (seen := wire.recv(2000))[12:] != frame[12:]:
+        while (seen := wire.recv(2000))[:6] != mac_bytes(MACS[HOLDER]):
             pass  # the namespaces' own chatter
-        assert seen[:12] == mac_bytes(MACS[HOLDER]) + tables.marker("test") + bytes([0, 1])
+        assert seen[6:] == (forwarded(frame, 1, NODE_MAC) if reads_ttl else marked(frame, 1, 0))[6:]
         assert rig.run(syns.replay, everything, syns.first(since_ns), 9) == (0, 0), "once"

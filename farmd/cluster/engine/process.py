@@ -380,7 +380,7 @@ class Engine:
                 self._announcer.configure(places := Whereabouts.of(arguments))
                 self._service.names, self._unattended.expected = places.interfaces, places
                 if self._directed is not None:
-                    self._directed.configure(arguments["interfaces"])
+                    self._directed.configure(arguments["interfaces"], reads_ttl=arguments.get("reads_ttl", False))
             case _:
                 raise FarmError("the membership engine", f"it does not know {what!r}", "Restart farmd on this node")
         return {}

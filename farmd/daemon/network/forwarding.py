@@ -1,9 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """Notices that the network drops the frames which the nodes of a directed farm send on to each other.
 
-Those frames have a marked source MAC (`ebpf/forward.h`), which a switch or hypervisor may take for a forgery. Every
-second each node sends each peer two sealed probes: a plain one from its own address, and a marked one. A dead peer, a
-cut cable or a full queue loses both kinds. So only a plain probe that comes alone counts against the network.
+Frames to and from a node before 0.4.0 have a marked source MAC (`ebpf/forward.h`), which a switch or hypervisor may
+take for a forgery. Every second each node sends such a peer two sealed probes: a plain one from its own address, and a
+marked one. A dead peer, a cut cable or a full queue loses both kinds. So only a plain probe that comes alone counts
+against the network.
+
+Other peers get only the plain probe. It keeps this node's address in the switch's table on a link without heartbeats: a
+switch that floods nothing drops frames for an address that it has forgotten.
 """
 
 from __future__ import annotations
@@ -87,11 +91,13 @@ class ForwardingProbes:
                 place, heard = config.interfaces.index(link.name), self._read(wire)
                 peers = [(node, routes.mac_at(place, node.id)) for node in config.nodes if node != config.me]
                 macs = {mac for _, mac in peers if any(mac)}
-                lost = lone.end_round(macs & heard, {mac for node, mac in peers if self._marked(node.id) in heard})
+                older = macs & {mac for node, mac in peers if not routes.reads_ttl(place, node.id)}
+                reaching = {mac for node, mac in peers if mac not in older or self._marked(node.id) in heard}
+                lost = lone.end_round(macs & heard, reaching)
                 if lost:
                     self._dropped[link.name] = [node.name for node, mac in peers if mac in lost]
                 for mac in macs:
-                    self._send(wire, mac, link.mac)
+                    self._send(wire, mac, [link.mac, self._marked(config.me.id)] if mac in older else [link.mac])
 
     def findings(self) -> list[Finding]:
         """The interfaces on which marked frames do not arrive."""
@@ -111,9 +117,9 @@ class ForwardingProbes:
         """The source of a client's frame after its first hop. So the probe costs the switch no further address."""
         return self._marker + bytes((node, 1))
 
-    def _send(self, wire: socket.socket, to: bytes, own: bytes) -> None:
+    def _send(self, wire: socket.socket, to: bytes, sources: list[bytes]) -> None:
         # In random order: a queue that has room for only one probe must not always drop the marked one.
-        for source in random.sample((own, self._marked(self._config.me.id)), 2):
+        for source in random.sample(sources, len(sources)):
             with suppress(OSError):  # The interface is down or full: the next round comes.
                 wire.send(self._seals.frame(to, source))
 

@@ -305,7 +305,7 @@ class EngineSupervisor(EngineClient):
     async def _send_places(self, link: Line) -> None:
         if self._config.filters:
             vips, mac = [str(vip) for vip in self._config.shared_vips], self._config.shared_mac or b""
-            await link.ask("service", vips=vips, interfaces=self._config.interfaces, mac=mac.hex())
+            await link.ask("service", vips=vips, interfaces=self._config.interfaces, mac=mac.hex(), reads_ttl=True)
 
     async def _hand_over(self, link: Line) -> bool:
         """Have a new engine succeed this one, unnoticed by the farm. Returns whether that worked."""

@@ -101,12 +101,19 @@ def test_where_nothing_is_flooded_servers_pass_clients_on(network: Network) -> N
         network.fitting(Delivery.FLOOD, may_change=False)
 
 
-def test_a_network_that_forbids_both_is_refused_with_the_hypervisors_setting(network: Network) -> None:
+def test_directed_needs_no_foreign_source_address(network: Network) -> None:
     network.each_port("flood off")
     network.allow_own_addresses_only()
 
     for delivery in (Delivery.FLOOD, Delivery.DIRECTED):
-        with pytest.raises(Refused, match="forged transmits"):
+        assert network.fitting(delivery, may_change=True) is Delivery.DIRECTED
+
+
+def test_a_switch_that_isolates_the_servers_is_refused(network: Network) -> None:
+    network.each_port("isolated on")
+
+    for delivery in (Delivery.FLOOD, Delivery.DIRECTED):
+        with pytest.raises(Refused, match="pass clients on"):
             network.fitting(delivery, may_change=True)
 
 

@@ -9,6 +9,9 @@ Nodes tell each other their MAC addresses themselves, once a second and at once 
 first message of a node that has just started is not believed until it has shown that it is not a replay.) The
 kernel's neighbour table would know them too, but only on links that carry heartbeats, and after a NIC was replaced it
 believes in the old one for half a minute.
+
+The same message says whether the sender finds a forwarded frame's hop count in its TTL (`ebpf/forward.h`). Releases
+before 0.4.0 do not, and refuse a message that has anything but addresses. So it is said by one address more.
 """
 
 from __future__ import annotations
@@ -34,6 +37,9 @@ if TYPE_CHECKING:
 _EVERY_S = 1.0
 _SEARCHING_EVERY_S = 0.2
 """While some node is unknown: a farm that has just formed should not wait."""
+READS_TTL = bytes.fromhex("06faffffffff")
+"""Follows the addresses of the interfaces, if there is room. Older releases pass over it."""
+_MOST_MACS = 8
 
 MessageSender = Callable[[ClusterMessage, NodeId | None], None]
 
@@ -58,13 +64,17 @@ class Directed:
         self._ask = ask
         self._send = send
         self._known: dict[NodeId, tuple[bytes, ...]] = {}
+        self._reads_ttl = True
         self._timer: asyncio.TimerHandle | None = None
 
-    def configure(self, interfaces: Sequence[str]) -> None:
-        """Take over the interfaces of the present farm.toml: they may change while the engine runs."""
-        if list(interfaces) != list(self._interfaces):
-            self._known.clear()  # The peers' addresses were written for the old interfaces.
-        self._interfaces = interfaces
+    def configure(self, interfaces: Sequence[str], *, reads_ttl: bool = True) -> None:
+        """Take over the interfaces of the present farm.toml: they may change while the engine runs.
+
+        `reads_ttl`: whether the daemon's filter does. This engine outlives a downgrade, which brings an older filter.
+        """
+        if (list(interfaces), reads_ttl) != (list(self._interfaces), self._reads_ttl):
+            self._known.clear()  # The peers' addresses were written for the old interfaces, or the old filter.
+        self._interfaces, self._reads_ttl = interfaces, reads_ttl
         self._tell(None)
 
     def forget_routes(self) -> None:
@@ -97,10 +107,14 @@ class Directed:
         """A peer tells its MAC addresses. If they are new to us, it probably lacks ours, too: tell it."""
         if self._known.get(sender) == message.macs:
             return
-        for place, mac in enumerate(message.macs[: len(self._interfaces)]):
-            self._routes.write_mac(place, sender, mac)
+        macs = [mac for mac in message.macs if mac != READS_TTL]
+        for place, mac in enumerate(macs[: len(self._interfaces)]):
+            self._routes.write_mac(place, sender, mac, reads_ttl=self._reads_ttl and READS_TTL in message.macs)
         self._known[sender] = message.macs
         self._tell(sender)
 
     def _tell(self, to: NodeId | None) -> None:
-        self._send(Macs(tuple(mac_of(name, self._ask) for name in self._interfaces)), to)
+        macs = [mac_of(name, self._ask) for name in self._interfaces]
+        if self._reads_ttl and len(macs) < _MOST_MACS:
+            macs.append(READS_TTL)
+        self._send(Macs(tuple(macs)), to)

@@ -182,13 +182,15 @@ class Routes(KernelRoutes):
 
     def __init__(self) -> None:
         self.macs: dict[tuple[int, NodeId], bytes] = {}
+        self.reading_ttl: dict[NodeId, bool] = {}
         self.groups: dict[int, tuple[bytes, bytes]] = {}
 
     def write(self, group: int, owners: bytes, following: bytes) -> None:
         self.groups[group] = owners, following
 
-    def write_mac(self, place: int, node: NodeId, mac: bytes) -> None:
+    def write_mac(self, place: int, node: NodeId, mac: bytes, *, reads_ttl: bool = False) -> None:
         self.macs[place, node] = mac
+        self.reading_ttl[node] = reads_ttl
 
 
 @pytest.fixture
@@ -209,7 +211,7 @@ def test_nodes_learn_where_the_others_are(ask: socket.socket, monkeypatch: pytes
     assert routes.groups == dict.fromkeys((0, 1), (NO_OWNERS, NO_OWNERS))
     one.learn(N1, Macs((MAC2, MAC1, MAC1)))
     assert routes.macs == {(0, N1): MAC2, (1, N1): MAC1}, "no more than there are interfaces"
-    assert sent == [(Macs((MAC1, MAC2)), N1)], "who is new does not know about us"
+    assert sent == [(Macs((MAC1, MAC2, directed.READS_TTL)), N1)], "who is new does not know about us"
     one.learn(N1, Macs((MAC2, MAC1, MAC1)))
     assert len(sent) == 1
     one.learn(N1, Macs((MAC1,)))
@@ -219,6 +221,30 @@ def test_nodes_learn_where_the_others_are(ask: socket.socket, monkeypatch: pytes
     routes.macs.clear()
     one.learn(N1, Macs((MAC1,)))
     assert routes.macs == {(0, N1): MAC1}, "it was written for another interface"
+
+
+def test_a_node_reads_the_ttl_only_while_it_says_so(ask: socket.socket) -> None:
+    routes = Routes()
+    one = Directed(farms.config(), Filter(), routes, ("lo", "lo"), ask, lambda *_: None)
+    one.learn(N1, Macs((MAC1, directed.READS_TTL)))
+    assert (routes.macs, routes.reading_ttl) == ({(0, N1): MAC1}, {N1: True}), "the sign is no interface's address"
+    one.learn(N1, Macs((MAC1,)))
+    assert routes.reading_ttl == {N1: False}, "it has gone back to an older release"
+
+
+def test_an_engine_above_an_older_filter_acts_as_an_older_one(ask: socket.socket) -> None:
+    routes, sent = Routes(), list[ClusterMessage]()
+    one = Directed(farms.config(), Filter(), routes, ("lo",), ask, lambda message, _: sent.append(message))
+    one.learn(N1, Macs((MAC1, directed.READS_TTL)))
+    one.configure(("lo",), reads_ttl=False)
+    one.learn(N1, Macs((MAC1, directed.READS_TTL)))
+    assert (sent[-1], routes.reading_ttl) == (Macs((bytes(6),)), {N1: False})
+
+
+def test_a_node_with_eight_interfaces_sends_what_older_releases_read(ask: socket.socket) -> None:
+    sent: list[ClusterMessage] = []
+    Directed(farms.config(), Filter(), Routes(), (), ask, lambda message, _: sent.append(message)).configure(["lo"] * 8)
+    assert [decode(encode(message)) for message in sent] == [Macs((bytes(6),) * 8)]
 
 
 def test_the_engine_hears_of_interfaces_by_name_although_farm_toml_has_none() -> None:

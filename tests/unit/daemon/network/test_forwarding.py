@@ -22,7 +22,7 @@ class Rig:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         config, self.now_s, self.wire = farms.config(), 0.0, MagicMock()
-        self.routes = MagicMock(mac_at=lambda _, node: mac_of(node))
+        self.routes = MagicMock(mac_at=lambda _, node: mac_of(node), reads_ttl=lambda *_: False)
         monkeypatch.setattr(forwarding, "KernelRoutes", lambda _: self.routes)
         monkeypatch.setattr(forwarding, "hear", lambda *_: self.wire)
         monkeypatch.setattr(forwarding, "monotonic", lambda: self.now_s)
@@ -71,6 +71,15 @@ def test_loss_replays_forgeries_and_bursts_are_no_problem(rig: Rig, rounds: list
 def test_a_silent_node_is_not_blamed_for_the_probes_of_its_clone(rig: Rig) -> None:
     rig.routes.mac_at = lambda *_: mac_of(rig.peer)
     assert not rig.blames(["pm"] * 20)
+
+
+@pytest.mark.parametrize("reads_ttl", [True, False])
+def test_only_an_older_peer_is_sent_a_marked_probe_and_must_send_one(rig: Rig, reads_ttl: bool) -> None:
+    rig.routes.reads_ttl = lambda *_: reads_ttl
+    assert rig.blames(["p"] * 20) is not reads_ttl
+    sources = {call.args[0][6:12] for call in rig.wire.send.call_args_list}
+    me = farms.config().me.id
+    assert sources == {mac_of(me)} | (set() if reads_ttl else {marker(farms.config().farm) + bytes((me, 1))})
 
 
 def test_changes_of_the_host_do_not_hasten_the_rounds(rig: Rig) -> None:
