@@ -89,8 +89,7 @@ NEW_SERVER_NOT_FLOODED = refusal(
 )
 FORWARDED_FRAMES_BLOCKED = NEW_SERVER_NOT_FLOODED.variant(
     text="the network drops the frames by which servers pass clients on to each other",
-    remedy="In the hypervisor allow promiscuous mode, or forged transmits (MAC address spoofing), for both servers' "
-    "ports",
+    remedy="Put both servers into one VLAN, on ports that the switch does not isolate from each other",
 )
 PORT_NOT_SERVED = refusal(
     "port-not-served",
