@@ -38,6 +38,7 @@ from tests.sim.forgotten import (
     forgotten_roll,
     forgotten_view,
     forgotten_voters,
+    parted_voters,
     returned_share,
 )
 from tests.sim.mutants import Mutant, mutated
@@ -58,6 +59,7 @@ HISTORIES: dict[str, Callable[[int], Outcome]] = {
 }
 _AIMED_AT_REFORMS = {
     reform_mutants.Mutant.NO_DISK: forgotten_roll,
+    reform_mutants.Mutant.ONE_LIST: parted_voters,
     reform_mutants.Mutant.OLD_LIST: forgotten_voters,
     reform_mutants.Mutant.NO_RESET: forgotten_clients,
 }

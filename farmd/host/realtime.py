@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import os
+import time
 
 from farmd.base import libc
 from farmd.base.errors import reason
@@ -20,6 +21,24 @@ def run_first() -> str:
     except OSError as error:
         return reason(error)
     return ""
+
+
+def run_in_turn() -> None:
+    """Undo `run_first`. Raises OSError."""
+    os.sched_setscheduler(0, os.SCHED_OTHER, os.sched_param(0))
+
+
+def wanted_ns() -> int:
+    """For how long this thread has run, or has waited for a processor. Not every kernel counts the waiting."""
+    try:
+        file = os.open("/proc/thread-self/schedstat", os.O_RDONLY)
+        try:
+            waited_ns = int(os.read(file, 128).split()[1])
+        finally:
+            os.close(file)
+    except OSError:
+        waited_ns = 0
+    return time.thread_time_ns() + waited_ns
 
 
 def lock_memory() -> str:

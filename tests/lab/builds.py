@@ -3,11 +3,14 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import subprocess
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
+from unittest.mock import patch
 
 from farmd.lab import netns
 from farmd.lab.farm import Farm
@@ -26,6 +29,21 @@ def new_build(folder: Path, change: Callable[[Path], None]) -> Path:
     change(folder / "ebpf")
     subprocess.run([sys.executable, "cext/build.py"], cwd=folder, check=True, capture_output=True)
     return folder
+
+
+def previous_release(folder: Path) -> Path:
+    """The previous release out of the package that `packaging/previous` builds; its place for PYTHONPATH."""
+    subprocess.run([ROOT / "packaging" / "previous"], check=True)
+    subprocess.run(["dpkg-deb", "--extract", next((ROOT / "dist" / "previous").glob("*.deb")), folder], check=True)
+    (folder / "farmd").symlink_to(next(folder.glob("usr/lib/farmd/lib/*/site-packages/farmd")))
+    return folder
+
+
+@contextmanager
+def started_from(package: Path) -> Iterator[None]:
+    """What a lab starts meanwhile runs from another installation."""
+    with patch.dict(os.environ, PYTHONPATH=str(package)):
+        yield
 
 
 def edit(path: Path, old: str, new: str) -> None:

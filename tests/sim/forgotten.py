@@ -104,6 +104,28 @@ def forgotten_voters(seed: int) -> str | None:
     return None
 
 
+def parted_voters(seed: int) -> str | None:
+    """Most old voters are cut off just before the proposer makes others vote. How it went wrong, if so."""
+    world = World(seed, Farm(3, spare=2))
+    for name in sorted(world.nodes):
+        world.boot(name)
+    world.run(3 * SECOND)
+    proposer = world.hosts[min(world.nodes)]
+    old = world.nodes - {proposer.id}
+    world.file = replace(world.file, id=ConfigId(2), nodes=world.everyone, voters=world.everyone - old)
+    for name in sorted(world.everyone):
+        world.give(name, world.settings(name))
+        world.boot(name)
+    while proposer.writing is None and world.now_ns < 10 * SECOND:
+        world.run(world.now_ns + MS // 10)
+    world.network.cut = _between(old, world.everyone - old)
+    try:
+        world.run(world.now_ns + 3 * SECOND)
+    except AssertionError as problem:
+        return str(problem)
+    return None
+
+
 def forgotten_clients(seed: int) -> str | None:
     """A node dies, and buckets mean other clients from then on, or soon after. Its clients must still be reset."""
     world = _formed(seed, 3)

@@ -53,6 +53,8 @@ class Host:
     stalled_until_ns: int = 0
     stalled_since_ns: int = 0
     backlog: list[tuple[NodeId, ClusterMessage | bytes]] = field(default_factory=list)
+    dozed: list[tuple[NodeId, ClusterMessage | bytes, int]] = field(default_factory=list)
+    """Routine datagrams that have not woken the engine, with the true times of their arrival."""
     postponed: list[object] = field(default_factory=list)
     """Commands that a stall cut off."""
     halted: bool = False

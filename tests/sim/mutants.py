@@ -15,13 +15,16 @@ from farmd.cluster.protocol.values.messages import Heard
 from farmd.cluster.protocol.values.settings import NEVER_NS, Settings
 from farmd.model.nodes import BootId, NodeId
 from farmd.model.view import Ballot, VoterSet
+from tests.sim.host import Host
 from tests.sim.patching import Patch, patched
+from tests.sim.world import World
 
 
 class Mutant(StrEnum):
     """Which safeguard is missing, with its rule."""
 
     NO_PROMISE = "no promise (rule 2)"
+    PROMISE_BEFORE_ARRIVAL = "promise from before the arrival, as after a step of the clock (rule 2)"
     LEASE_FROM_ACK = "lease from ack time (rule 3)"
     NO_RESIDUAL_WAIT = "no residual wait (rule 6)"
     BALLOT_REUSE = "ballot reuse after restart"
@@ -34,6 +37,10 @@ class Mutant(StrEnum):
 
 def _promise_nothing(self: Promises, now_ns: int, node: NodeId, boot: BootId, ballot: Ballot) -> None:
     pass
+
+
+def _early(self: World, host: Host, true_ns: int) -> int:
+    return host.clock.local(true_ns) - self.farm.timing.heartbeat_ns
 
 
 def _from_ack(self: Lease, now_ns: int, voter: NodeId, seq: int, clear: bool) -> bool:
@@ -61,14 +68,14 @@ def _extend_early(self: Lease, now_ns: int, voter: NodeId, seq: int, clear: bool
 
 
 def _forget_early(self: Lease, voter_set: VoterSet, length_ns: int) -> None:
-    self._voter_set, self._length_ns = voter_set, length_ns
+    self._voter_set, self._voters, self._length_ns = voter_set, voter_set.voters, length_ns
     self._echoed.clear()
     self.proven = False
     self.__dict__["clear_voters"] = set()
 
 
 def _still_proven(self: Lease, voter_set: VoterSet, length_ns: int) -> None:
-    self._voter_set, self._length_ns = voter_set, length_ns
+    self._voter_set, self._voters, self._length_ns = voter_set, voter_set.voters, length_ns
     self._echoed.clear()
 
 
@@ -80,12 +87,13 @@ def _send_first(self: Node) -> list[Command]:
 _SAYS_OF = Peer.says_of
 
 
-def _always_heard(self: Peer, node: NodeId, boot: BootId) -> Heard | None:
-    return _SAYS_OF(self, node, boot) or Heard(node, boot_tag(boot), 0, False)
+def _always_heard(self: Peer, node: NodeId, boot: BootId) -> tuple[int, Heard]:
+    return _SAYS_OF(self, node, boot) or (0, Heard(node, boot_tag(boot), 0, False))
 
 
 _PATCHES: dict[Mutant, list[Patch]] = {
     Mutant.NO_PROMISE: [(Promises, "give", _promise_nothing)],
+    Mutant.PROMISE_BEFORE_ARRIVAL: [(World, "arrived_ns", _early)],
     Mutant.LEASE_FROM_ACK: [(Lease, "echoed", _from_ack)],
     Mutant.NO_RESIDUAL_WAIT: [(Promises, "blocking", _no_wait)],
     Mutant.BALLOT_REUSE: [(Election, "_new_ballot", _reused_ballot)],

@@ -9,14 +9,15 @@ from bench.simulate import caught
 from tests.sim.mutants import Mutant, mutated
 
 CATCHING_SEEDS = {
-    Mutant.NO_PROMISE: 12,
-    Mutant.LEASE_FROM_ACK: 19,
+    Mutant.NO_PROMISE: 2,
+    Mutant.PROMISE_BEFORE_ARRIVAL: 19,
+    Mutant.LEASE_FROM_ACK: 1,
     Mutant.NO_RESIDUAL_WAIT: 2,
     Mutant.BALLOT_REUSE: 3,
     Mutant.NO_RESTART_WAIT: 0,
     Mutant.EXTEND_BEFORE_START: 0,
-    Mutant.OPEN_BEFORE_LEASE: 35,
-    Mutant.PROMISE_BEFORE_RELEASE: 14,
+    Mutant.OPEN_BEFORE_LEASE: 79,
+    Mutant.PROMISE_BEFORE_RELEASE: 28,
     Mutant.NO_TWO_WAY: 0,
 }
 

@@ -20,7 +20,7 @@ from farmd.model.view import ConfigId, VoterSet, voter_set_of_one
 from tests.sim import reform
 from tests.sim.batches import batches
 from tests.sim.calm import darkest_gap_ns, formed, status, told, wait
-from tests.sim.forgotten import forgotten_clients, forgotten_roll, forgotten_voters
+from tests.sim.forgotten import forgotten_clients, forgotten_roll, forgotten_voters, parted_voters
 from tests.sim.host import Host, Service
 from tests.sim.reform_mutants import Mutant, mutated
 from tests.sim.world import MS, SECOND, Farm, World
@@ -348,7 +348,7 @@ def test_voters_change_though_a_disk_has_both_lists_under_a_newer_ballot() -> No
     assert (outcome.violation, outcome.stuck) == (None, None)
 
 
-CATCHING_SEEDS = {Mutant.ONE_LIST: 177, Mutant.NO_RELEASE: 16}
+CATCHING_SEEDS = {Mutant.NO_RELEASE: 16}
 
 
 @pytest.mark.parametrize("mutant", CATCHING_SEEDS)
@@ -356,6 +356,12 @@ def test_a_missing_safeguard_is_noticed(mutant: Mutant) -> None:
     with mutated(mutant):
         assert reform.ride(CATCHING_SEEDS[mutant]).violation
     assert reform.ride(CATCHING_SEEDS[mutant]).violation is None
+
+
+def test_a_list_that_replaced_the_old_one_at_once_would_be_noticed() -> None:
+    with mutated(Mutant.ONE_LIST):
+        assert parted_voters(1)
+    assert parted_voters(1) is None
 
 
 def test_a_restart_that_went_by_the_file_would_be_noticed() -> None:

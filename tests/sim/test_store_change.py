@@ -9,7 +9,7 @@ import pytest
 
 from farmd.cluster.protocol.core import Node
 from farmd.cluster.protocol.third_vote import GRANT_NS, StoreAgreement
-from farmd.cluster.protocol.values.messages import ClusterMessage
+from farmd.cluster.protocol.values.commands import Send
 from farmd.cluster.protocol.values.settings import Settings
 from farmd.model.nodes import BootId, NodeId
 from farmd.model.view import NO_BALLOT, NO_CONFIG, ConfigId
@@ -38,9 +38,9 @@ class MovingPair(World):
     def settings(self, name: NodeId) -> Settings:
         return replace(super().settings(name), third_vote=True, store=f"file:/{self.file.id}")
 
-    def _send(self, host: Host, targets: object, message: ClusterMessage) -> None:
+    def _send(self, host: Host, targets: object, send: Send) -> None:
         if self.messages_left != 0:
-            super()._send(host, targets, message)
+            super()._send(host, targets, send)
         if self.messages_left:
             self.messages_left -= 1
 

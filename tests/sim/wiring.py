@@ -29,8 +29,8 @@ class Wiring:
                 self._ring, "sim", name, boot, self._everyone, nonce=lambda: self._random.getrandbits(64)
             )
 
-    def seal(self, sender: NodeId, message: ClusterMessage) -> Sequence[ClusterMessage | bytes]:
-        return self._channels[sender].seal(message) if self._real else [message]
+    def seal(self, sender: NodeId, message: ClusterMessage, is_routine: bool) -> Sequence[ClusterMessage | bytes]:
+        return self._channels[sender].seal(message, is_routine=is_routine) if self._real else [message]
 
     def open(
         self, receiver: NodeId, item: ClusterMessage | bytes, now_ns: int

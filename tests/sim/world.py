@@ -82,6 +82,8 @@ class Farm:
     """Chance that a command fails in a storm."""
     spare: int = 0
     """Servers that the first farm.toml does not name."""
+    voters: int = 7
+    """At most. A witness is one of them."""
     fenced: bool = False
     """All groups are databases: who has taken a bucket is the only one that answers its clients."""
 
@@ -138,7 +140,7 @@ class World:
         self.nodes = frozenset(names[: farm.nodes])
         self.everyone = frozenset(names)
         witnesses = frozenset(names[farm.nodes : farm.nodes + farm.witness])
-        voters = frozenset(sorted(self.nodes | witnesses)[:7])
+        voters = frozenset([*witnesses, *sorted(self.nodes)][: farm.voters])
         services = tuple(Service(number % farm.groups, number + 1) for number in range(SERVICES))
         self.file = File(ConfigId(1), self.nodes, witnesses, voters, services, farm.timing)
         """The newest."""
@@ -200,6 +202,7 @@ class World:
         host.boots += 1
         host.halted = False
         host.backlog.clear()
+        host.dozed.clear()
         host.postponed.clear()
         host.stalled_until_ns = 0
         boot = BootId(self.random.getrandbits(64))
@@ -304,7 +307,9 @@ class World:
         host.boots += 1  # An heir that was on its way is cut off as well.
         self.cut_off.append(host)
         closed = (CLOSED,) * self.farm.groups
-        self.hosts[name] = replace(host, planes=closed, deadline_ns=0, files=dict(host.files), backlog=[], postponed=[])
+        self.hosts[name] = replace(
+            host, planes=closed, deadline_ns=0, files=dict(host.files), backlog=[], dozed=[], postponed=[]
+        )
         self.boot(name)
 
     def stall(self, name: NodeId, for_ns: int) -> None:
@@ -350,7 +355,13 @@ class World:
     def _running(self, name: NodeId) -> Node | None:
         """A node that is up and does not stall: a stalled one must not be made to act."""
         host = self.hosts[name]
+        self._catch_up(host)
         return None if host.stalled_until_ns > self.now_ns else host.node
+
+    def _catch_up(self, host: Host) -> None:
+        """As the engine before each event: read what has come while it dozed."""
+        while host.dozed and host.node is not None and host.stalled_until_ns <= self.now_ns:
+            self._deliver(host, *host.dozed.pop(0))
 
     def _local(self, name: NodeId) -> int:
         return self.hosts[name].clock.local(self.now_ns)
@@ -363,14 +374,18 @@ class World:
         self._execute(host, postponed)
         backlog, host.backlog = host.backlog, []
         for_ns = self.now_ns - host.stalled_since_ns
-        if host.node is node and not (self.drop_backlog and for_ns > self.farm.timing.lease_ns // 2):
+        if self.drop_backlog and for_ns > self.farm.timing.lease_ns // 2:
+            host.dozed.clear()
+        elif host.node is node:
+            self._catch_up(host)
             for sender, item in backlog:
                 self._deliver(host, sender, item)
         if host.node is node and host.stalled_until_ns == 0:
             self._execute(host, node.stalled(host.clock.local(self.now_ns), for_ns))
 
     def _tick(self, host: Host) -> None:
-        if host.node is not None:
+        self._catch_up(host)
+        if host.node is not None and host.stalled_until_ns <= self.now_ns:
             self._execute(host, host.node.tick(host.clock.local(self.now_ns)))
 
     def _wake(self, host: Host, node: Node, at_ns: int) -> None:
@@ -383,6 +398,8 @@ class World:
         node = host.node
         if node is None:
             return
+        if host.dozed and not node.may_doze:
+            self.at(self.now_ns, self._catch_up, host)
         wake_ns = max(self.now_ns + 1000, host.clock.true(node.next_wakeup_ns()))
         if host.wake_ns == 0 or wake_ns < host.wake_ns:
             host.wake_ns = wake_ns
@@ -402,8 +419,8 @@ class World:
                 self.fail(host)
                 return
             if isinstance(command, Send):
-                targets = self.hosts if command.to is None else (command.to,)
-                self._send(host, targets, command.message)
+                everybody = [name for name in self.hosts if name not in command.without]
+                self._send(host, everybody if command.to is None else (command.to,), command)
                 continue
             changed = True
             if isinstance(command, WritePlanes):
@@ -460,11 +477,11 @@ class World:
         self.interrupted.remove(host.id)
         return self.random.randrange(1, len(commands))
 
-    def _send(self, host: Host, targets: object, message: ClusterMessage) -> None:
-        for item in self.wiring.seal(host.id, message):
-            self._transmit(host, targets, item)
+    def _send(self, host: Host, targets: object, send: Send) -> None:
+        for item in self.wiring.seal(host.id, send.message, send.is_routine):
+            self._transmit(host, targets, item, send.is_routine)
 
-    def _transmit(self, host: Host, targets: object, item: ClusterMessage | bytes) -> None:
+    def _transmit(self, host: Host, targets: object, item: ClusterMessage | bytes, is_routine: bool) -> None:
         network, rng, now = self.network, self.random, self.now_ns
         low, high = network.delay_ns
         for target in targets:  # type: ignore[attr-defined]
@@ -479,9 +496,11 @@ class World:
                 if network.late and rng.random() < network.late:
                     delay += int(rng.random() * network.late_ns)
                 self._count += 1
-                heapq.heappush(self._queue, (now + delay, self._count, self._arrive, (target, host.id, item)))
+                heapq.heappush(
+                    self._queue, (now + delay, self._count, self._arrive, (target, host.id, item, is_routine))
+                )
 
-    def _arrive(self, target: NodeId, sender: NodeId, item: ClusterMessage | bytes) -> None:
+    def _arrive(self, target: NodeId, sender: NodeId, item: ClusterMessage | bytes, is_routine: bool = False) -> None:
         host = self.hosts[target]
         if host.node is None:
             return
@@ -489,9 +508,17 @@ class World:
             if len(host.backlog) < 200:
                 host.backlog.append((sender, item))
             return
+        if is_routine and host.node.may_doze:
+            host.dozed.append((sender, item, self.now_ns))
+            return
+        self._catch_up(host)
         self._deliver(host, sender, item)
 
-    def _deliver(self, host: Host, sender: NodeId, item: ClusterMessage | bytes) -> None:
+    def arrived_ns(self, host: Host, true_ns: int) -> int:
+        """What the engine takes for the time of an arrival."""
+        return host.clock.local(true_ns)
+
+    def _deliver(self, host: Host, sender: NodeId, item: ClusterMessage | bytes, at_ns: int | None = None) -> None:
         node = host.node
         if node is None:
             return
@@ -503,7 +530,7 @@ class World:
         if answer is not None and (host.id, sender) not in self.network.cut:
             self.at(self.now_ns + MS // 5, self._arrive, sender, host.id, answer)
         if message is not None:
-            self._execute(host, node.receive(now_ns, sender, message))
+            self._execute(host, node.receive(now_ns, sender, message, self.arrived_ns(host, at_ns or self.now_ns)))
 
     def _role(self, name: NodeId) -> Role:
         return Role.WITNESS if self.farm.nodes <= name < self.farm.nodes + self.farm.witness else Role.NODE

@@ -43,7 +43,7 @@ from farmd.cluster.engine.offers import Offers
 from farmd.cluster.engine.orders import request_of
 from farmd.cluster.engine.pauses import watch_pauses
 from farmd.cluster.engine.promise_file import PromiseFile
-from farmd.cluster.engine.realtime import go_realtime
+from farmd.cluster.engine.realtime import OverloadGuard, go_realtime
 from farmd.cluster.engine.report import EngineReport, PeerReport, encode_report
 from farmd.cluster.engine.settings.engine_config import UNWRITTEN, VOTE_WANTED, EngineConfig, name_in
 from farmd.cluster.engine.settings.fingerprint import fingerprint
@@ -69,7 +69,7 @@ from farmd.cluster.protocol.values.commands import (
     WriteRoutes,
     WriteTables,
 )
-from farmd.cluster.protocol.values.messages import ClusterMessage, Heartbeat, Macs
+from farmd.cluster.protocol.values.messages import ClusterMessage, Macs, heartbeat_in
 from farmd.cluster.protocol.values.requests import Leave, Request
 from farmd.cluster.protocol.values.settings import FAR_NS
 from farmd.config.farm.keyring import KeyRing
@@ -81,6 +81,8 @@ from farmd.model.view import NO_BALLOT, ConfigId
 
 _SUSPEND_TOLERANCE_NS = 50_000_000
 """Jiffies stand still in a suspend and BOOTTIME goes on; below this the two clocks just drift."""
+_DECIDING = frozenset({"request", "forget-held", "written", "withdraw", "offer", "vote", "gateway"})
+"""The daemon's calls after which the core may decide something."""
 
 
 class Engine:
@@ -133,6 +135,7 @@ class Engine:
             self._deliver,
             self._service.heard,
             self._offers.answered,
+            self._plan,
         )
         self._directed = None
         if controls.planes is not None and controls.routes is not None:
@@ -147,6 +150,7 @@ class Engine:
         self._stop = asyncio.Event()
         self._surprise: Exception | None = None
         self._warnings: tuple[Finding, ...] = ()
+        self._overload = OverloadGuard(now, partial(log, config.me.name, "engine.slow"))
         self._server = LineServer(config.engine_socket, self._answer)
         self._gentle = GentleStop(
             self._node, config.me.id, self._configs, self._request, lambda: self._server.is_called
@@ -192,6 +196,7 @@ class Engine:
             if self._listeners is not None:
                 self._listeners.stop()
             self._filter.close()
+            self._receiver.close()
             await self._server.close()
             self._transport.close()
         if self._surprise is not None:
@@ -200,20 +205,32 @@ class Engine:
     # What happens -----------------------------------------------------------------------------------------------
 
     def _wake(self) -> None:
-        now = self._notice_stall()
+        now = self._catch_up()
+        self._overload.poll(now)
         reach = self._service.usable(now) and not self._unattended.is_unfit, self._service.deaf
         if reach != self._reach:
             self._reach = reach
             self._execute(self._node.service(now, *reach))
         self._execute(self._node.tick(now))
 
-    def _deliver(self, now: int, opened: Opened) -> None:
-        if isinstance(opened.message, Heartbeat):
-            self._pauses.heard(opened.sender, opened.message.line or opened.message.boot, now)
-        if not isinstance(opened.message, Macs):
-            self._execute(self._node.receive(now, opened.sender, opened.message))
+    def _catch_up(self) -> int:
+        """Give the core the heartbeats that have waited, before it decides anything. Returns the time now."""
+        self._notice_stall()
+        try:
+            self._receiver.read()
+        except Exception as surprise:  # It must end the engine, and not only a daemon's call.
+            self._fail(surprise)
+        return boot_ns()
+
+    def _deliver(self, now: int, arrived_ns: int, opened: Opened) -> None:
+        sender, _, message = opened
+        if (heartbeat := heartbeat_in(message)) is not None and self._node.expects_each_heartbeat(sender):
+            self._pauses.heard(sender, heartbeat.line or heartbeat.boot, arrived_ns)
+        if not isinstance(message, Macs):
+            if commands := self._node.receive(now, sender, message, arrived_ns):
+                self._carry_out(commands)
         elif self._directed is not None:
-            self._directed.learn(opened.sender, opened.message)
+            self._directed.learn(sender, message)
 
     def _notice_stall(self) -> int:
         """Rule 8: after a stall of our own, what waits in the sockets is old news. Returns the time now."""
@@ -221,14 +238,15 @@ class Engine:
         pause, self._alive_ns = now - self._alive_ns, now
         slept, self._suspended_ns = suspended - self._suspended_ns, suspended
         missed_ns = self._missed_ns()
-        self._pauses.woke(max(0, min(pause, now - self._due_ns)) + missed_ns)
+        late_ns = max(0, min(pause, now - self._due_ns))
+        self._pauses.woke(late_ns + missed_ns)
         if missed_ns:
             self._execute(self._node.paused(now, missed_ns))
             if missed_ns > self._node.view.lease_ns // 2:
                 self._transport.drop_backlog()
         if slept > _SUSPEND_TOLERANCE_NS:
             self._filter.renew(0)  # The planes stay as the core knows them: the next renewal opens them again.
-        if pause > self._node.view.lease_ns // 2 or slept > _SUSPEND_TOLERANCE_NS:
+        if late_ns > self._node.view.lease_ns // 2 or slept > _SUSPEND_TOLERANCE_NS:
             self._transport.drop_backlog()
             now = self._alive_ns = boot_ns()
             self._execute(self._node.stalled(now, pause))
@@ -238,7 +256,7 @@ class Engine:
         self._request(Leave())
 
     def _request(self, request: Request) -> None:
-        self._execute(self._node.request(boot_ns(), request))
+        self._execute(self._node.request(self._catch_up(), request))
 
     def _on_exception(self, _: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         """Handle an uncaught error. In a callback it ends the engine; elsewhere it concerns only a daemon's line."""
@@ -261,15 +279,29 @@ class Engine:
     # What the core wants ----------------------------------------------------------------------------------------
 
     def _execute(self, commands: list[Command]) -> None:
+        self._carry_out(commands)
+        self._plan()
+
+    def _plan(self) -> None:
+        """Wake when the core wants it."""
+        if not self._stop.is_set():
+            self._due_ns = self._node.next_wakeup_ns()
+            self._alarm.set(self._due_ns)
+            self._receiver.doze(self._alive_ns, may=self._node.may_doze)
+
+    def _carry_out(self, commands: list[Command]) -> None:
         if self._stop.is_set():
             return
         self._promises.note(boot_ns(), self._node.view.lease_ns)
         for command in commands:
             match command:
+                case Send():
+                    for datagram in self._channel.seal(command.message, is_routine=command.is_routine):
+                        self._transport.send(datagram, command.to, command.astray, command.without)
+                case WriteLease():
+                    self._filter.renew(command.deadline_ns)
                 case WritePlanes(planes):
                     self._filter.write(planes)
-                case WriteLease(deadline_ns):
-                    self._filter.renew(deadline_ns)
                 case ReplaySyns() if self._replayer is not None:
                     self._replayer.begin(command)
                 case GuardClients() if self._listeners is not None:
@@ -285,25 +317,21 @@ class Engine:
                     self._directed.write(command)
                 case Announce():
                     self._announcer.announce()
-                case Send(to, message, astray):
-                    self._send(message, to, astray)
                 case Happened(event):
                     self._tell(event)
                 case Halt():
                     self._stop.set()
-        self._due_ns = self._node.next_wakeup_ns()
-        self._alarm.set(self._due_ns)
 
     def _hinder(self, group: int, hindrance: Unavailability, count: int, *, is_ordered: bool = False) -> None:
-        self._execute(self._node.hinder(boot_ns(), group, hindrance, count, is_ordered=is_ordered))
+        self._execute(self._node.hinder(self._catch_up(), group, hindrance, count, is_ordered=is_ordered))
 
     def _tell(self, event: Event) -> None:
         log(self._config.me.name, event.type, event.text)
         self._server.publish({"type": event.type, "text": event.text, "data": dict(event.data)})
 
-    def _send(self, message: ClusterMessage, to: NodeId | None, astray: frozenset[NodeId] | None = None) -> None:
+    def _send(self, message: ClusterMessage, to: NodeId | None) -> None:
         for datagram in self._channel.seal(message):
-            self._transport.send(datagram, to, astray)
+            self._transport.send(datagram, to)
 
     def _write_tables(self, config_id: ConfigId) -> None:
         config = self._configs[config_id]
@@ -328,8 +356,8 @@ class Engine:
             raise FarmError("the membership engine", f"it failed: {surprise!r}", "A new engine starts") from surprise
 
     def _do(self, what: str, arguments: dict[str, Any]) -> dict[str, Any]:
-        now = boot_ns()
         self._unattended.hear(what, arguments)
+        now = self._catch_up() if what in _DECIDING else boot_ns()
         match what:
             case "report":
                 return {"report": encode_report(self._report(now))}
@@ -388,6 +416,7 @@ class Engine:
     def _bequeath(self) -> Handover | None:
         handover = None if self._stop.is_set() else self._node.bequeath()
         if handover is not None:
+            self._receiver.close()
             self._transport.close()  # The heir needs the port.
         return handover
 
@@ -425,7 +454,10 @@ class Engine:
             voters=status.voters,
             is_asking=status.is_asking,
             is_stopping=self._gentle.has_begun,
-            warnings=self._warnings + self._offers.warnings() + self._receiver.warnings(status.peers),
+            warnings=(
+                *(*self._warnings, *self._overload.warnings(now)),
+                *(*self._offers.warnings(), *self._receiver.warnings(status.peers)),
+            ),
             missing={} if self._listeners is None else dict(self._listeners.missing),
             unanswered=None if self._listeners is None else frozenset(self._listeners.unanswered),
             dropped={str(why): count for why, count in self._channel.counters.items()}

@@ -9,11 +9,19 @@ from __future__ import annotations
 
 import gc
 import os
+from collections.abc import Callable
+from contextlib import suppress
 
 from farmd.base.errors import reason
-from farmd.findings.catalogue.engine import MEMORY_NOT_LOCKED, NO_PRIORITY, NO_REAL_TIME
+from farmd.findings.catalogue.engine import ENGINE_OVERLOADED, MEMORY_NOT_LOCKED, NO_PRIORITY, NO_REAL_TIME
 from farmd.findings.finding import Finding
-from farmd.host.realtime import lock_memory, run_first
+from farmd.host.realtime import lock_memory, run_first, run_in_turn, wanted_ns
+
+_POLL_NS = 1_000_000_000
+_MOST_PERCENT = 50
+"""Twice the share that a flood can take (`farmd.cluster.engine.net.receiver`)."""
+_IN_TURN_NS = 2_000_000_000
+_WARN_NS = 30_000_000_000
 
 
 def go_realtime() -> tuple[Finding, ...]:
@@ -31,6 +39,47 @@ def go_realtime() -> tuple[Finding, ...]:
     gc.collect()
     gc.freeze()
     return tuple(refused)
+
+
+class OverloadGuard:
+    """Keeps an engine that cannot keep up from starving its server: it gives its priority up for two seconds.
+
+    Waiting for a processor counts as running. With this priority an engine waits only if processes like it fill all
+    processors, as many engines on one machine can.
+    """
+
+    def __init__(self, now_ns: int, tell: Callable[[str], None]) -> None:
+        self._tell = tell
+        self._since_ns, self._wanted_ns = now_ns, wanted_ns()
+        self._next_ns = now_ns
+        self._is_in_turn = False
+        self._found: tuple[Finding, int] | None = None
+
+    def poll(self, now_ns: int) -> None:
+        """Call it whenever the engine wakes. The first call only begins to count: a start is hard work."""
+        if now_ns < self._next_ns:
+            return
+        before_ns, self._wanted_ns = self._wanted_ns, wanted_ns()
+        percent = 100 * (self._wanted_ns - before_ns) // (now_ns - self._since_ns) if self._is_counting else 0
+        self._since_ns, self._next_ns = now_ns, now_ns + _POLL_NS
+        if self._is_in_turn:
+            self._is_in_turn = bool(run_first())
+        elif percent > _MOST_PERCENT and os.sched_getscheduler(0) == os.SCHED_RR:
+            with suppress(OSError):
+                run_in_turn()
+                self._is_in_turn, self._next_ns = True, now_ns + _IN_TURN_NS
+            finding = ENGINE_OVERLOADED()
+            if not self.warnings(now_ns):
+                self._tell(str(finding))
+            self._found = finding, now_ns
+
+    def warnings(self, now_ns: int) -> tuple[Finding, ...]:
+        """What the administrator has to fix."""
+        return (self._found[0],) if self._found is not None and now_ns - self._found[1] < _WARN_NS else ()
+
+    @property
+    def _is_counting(self) -> bool:
+        return self._next_ns > self._since_ns
 
 
 def _take_best_nice(refused: list[Finding]) -> None:

@@ -12,9 +12,9 @@ ballots carry the boot id of their proposer.
 **Rules.** H is the heartbeat, L the lease, rho the `clock_error`, Lp = L(1+rho)/(1-rho) the promise.
 
 1. *Heartbeat.* Every H, and at once when something changed, send who I am, my view, whom I hear, and whose heartbeats
-   I stand by (echoes). The clock is read before sending.
+   I stand by (echoes). The clock is read before sending. `beating` and `resting` make that cheap.
 2. *Support.* A voter that gets a heartbeat under its own ballot, from a node that hears it, promises to stand by that
-   node for Lp and echoes the heartbeat. Otherwise neither.
+   node for Lp and echoes the heartbeat. Otherwise neither. Lp counts from the arrival, or from any later time.
 3. *Lease.* When a majority of *clear* voters (rule 6) has echoed a heartbeat under the view that I have adopted, my
    deadline is its sending time + L. Never its echo's arrival + L.
 4. *Propose.* The lowest voter that hears a majority both ways proposes when the members should change: a member
@@ -60,9 +60,11 @@ from farmd.cluster.protocol.memory.peers import Peer
 from farmd.cluster.protocol.memory.state import ConfigStatus, State
 from farmd.cluster.protocol.offering import offer, withdraw
 from farmd.cluster.protocol.replaying import replay_later
+from farmd.cluster.protocol.resting import find_rest, may_doze, rest_on
 from farmd.cluster.protocol.serving import (
     adopt,
     beat,
+    beat_regularly,
     begin,
     bring_up,
     check_clear,
@@ -88,6 +90,7 @@ from farmd.cluster.protocol.values.messages import (
     PreVoteReply,
     Promise,
     Propose,
+    Repeat,
     Start,
 )
 from farmd.cluster.protocol.values.requests import Leave, Request
@@ -134,20 +137,29 @@ class Node:
 
     def bequeath(self) -> Handover | None:
         """See `farmd.cluster.protocol.handover`. All commands so far must have been carried out."""
+        self._state.pace.rest = None
         return bequeath(self._state)
 
     # ---- events ----
 
-    def receive(self, now_ns: int, sender: NodeId, message: ClusterMessage) -> list[Command]:
-        """A message from `sender` has arrived."""
+    def receive(
+        self, now_ns: int, sender: NodeId, message: ClusterMessage, arrived_ns: int | None = None
+    ) -> list[Command]:
+        """A message from `sender` is here. `arrived_ns`: it has waited since then, or longer. Never name a time that
+        may be before its real arrival: a promise counts from it."""
         state = self._state
         peer = state.peers.get(sender)
         if peer is None or state.halted:
             return self._done()
+        arrived_ns = now_ns if arrived_ns is None else arrived_ns
         expire(state, now_ns)
+        if type(message) is Repeat:
+            self._on_heartbeat(now_ns, arrived_ns, peer, message)
+            return self._done()
+        state.pace.rest = None
         match message:
             case Heartbeat():
-                self._on_heartbeat(now_ns, peer, message)
+                self._on_heartbeat(now_ns, arrived_ns, peer, Repeat(message, message.seq, ()))
             case PreVote():
                 on_prevote(self._state, now_ns, sender, message)
             case PreVoteReply():
@@ -170,7 +182,18 @@ class Node:
 
     def tick(self, now_ns: int) -> list[Command]:
         """Time has passed; call it at or after `next_wakeup_ns`."""
+        rest = self._state.pace.rest
+        if rest is None:
+            return self._tick(now_ns)
+        if now_ns >= self._next_beat_ns:
+            if not rest_on(self._state, now_ns, rest):
+                return self._tick(now_ns)
+            self._plan_beat(now_ns)
+        return self._done()
+
+    def _tick(self, now_ns: int) -> list[Command]:
         state = self._state
+        state.pace.rest = None
         if state.halted:
             return self._done()
         expire(state, now_ns)
@@ -184,16 +207,25 @@ class Node:
         alone.step(state, now_ns, self._inbox)
         if self._leave(now_ns):
             return self._done()
-        if now_ns >= self._next_beat_ns:
+        if is_due := now_ns >= self._next_beat_ns:
             self._beat(now_ns)
         self._election.step(now_ns)
+        if is_due and self._election.is_idle and not self._asker.is_asking():
+            state.pace.rest = find_rest(state, now_ns)
         return self._done()
+
+    @property
+    def may_doze(self) -> bool:
+        """Whether routine messages can wait until the next event. They must be received before it, with their times."""
+        return may_doze(self._state, self._next_beat_ns)
 
     def next_wakeup_ns(self) -> int:
         """When to call `tick` at the latest."""
         state = self._state
         if state.halted:
             return FAR_NS
+        if state.pace.rest is not None:
+            return self._next_beat_ns
         times = [
             self._next_beat_ns,
             self._election.wake_ns,
@@ -221,27 +253,28 @@ class Node:
             # Tell everybody before the view does, so that nobody takes this for a failure.
             beat(self._state, now_ns)
         self._asker.want(self._state, now_ns, request, is_lasting=is_lasting)
-        return self.tick(now_ns)
+        return self._tick(now_ns)
 
     def forget_held(self, now_ns: int, group: int, buckets: int) -> list[Command]:
         """The daemon saw no connection left in these held buckets."""
+        self._state.pace.rest = None
         drop_held(self._state, now_ns, group, buckets)
         return self._done()
 
     def offer(self, now_ns: int, *known: Settings) -> list[Command]:
         """The node can use each of these configurations from now on. The first is its farm.toml's."""
         offer(self._state, now_ns, known)
-        return self.tick(now_ns)
+        return self._tick(now_ns)
 
     def withdraw(self, now_ns: int) -> list[Command]:
         """Until the next `offer` the node can use no tables but those that its filter uses now."""
         withdraw(self._state, now_ns)
-        return self.tick(now_ns)
+        return self._tick(now_ns)
 
     def remembered(self, now_ns: int, voter_set: VoterSet) -> list[Command]:
         """`voter_set` is durably on the disk: after a `Remember`, or because a person has given the other voters up."""
         state = self._state
-        state.disk, state.writing = voter_set, None
+        state.disk, state.writing, state.pace.rest = voter_set, None, None
         state.know(voter_set.since)
         if state.waiting is not None and state.waiting[1].view.voter_set == voter_set:
             (sender, proposal), state.waiting = state.waiting, None
@@ -252,13 +285,14 @@ class Node:
 
     def report_connections(self, established: int, held: int) -> None:
         """Counts for everybody's status; they ride on the next heartbeat."""
-        self._state.established, self._state.held = established, held
-        self._state.counted = True
+        state = self._state
+        if (state.established, state.held, state.counted) != (established, held, True):
+            state.established, state.held, state.counted, state.pace.rest = established, held, True, None
 
     def gateway(self, now_ns: int, reachable: bool, asked_ns: int = FAR_NS, is_flooded: bool = False) -> list[Command]:
         """Profile `available`: see `alone.reach_gateway`. Without `asked_ns` the answer never ages."""
         alone.reach_gateway(self._state, now_ns, reachable, asked_ns, is_flooded=is_flooded)
-        return self.tick(now_ns)
+        return self._tick(now_ns)
 
     def vote(self, now_ns: int, until_ns: int, store: str = "") -> list[Command]:
         """The vote of `store` is this node's until then; 0: no more. Without `store`, of the store in force."""
@@ -266,7 +300,7 @@ class Node:
         if until_ns - GRANT_NS <= state.paused_at_ns:
             until_ns = max(0, until_ns - state.missed_ns)
         state.vote_until_ns = until_ns if store in ("", state.settings.store) else 0
-        return self.tick(now_ns)
+        return self._tick(now_ns)
 
     def service(self, now_ns: int, usable: bool, deaf: bool = False) -> list[Command]:
         """Whether clients can reach this node, and whether it hears peers by other networks only."""
@@ -274,7 +308,7 @@ class Node:
         if self._state.unfit != (not usable):
             self._state.unfit, self._state.unfit_since_ns = not usable, now_ns
             beat(self._state, now_ns)
-        return self.tick(now_ns)
+        return self._tick(now_ns)
 
     def hinder(
         self, now_ns: int, group: int, hindrance: Unavailability, count: int, *, is_ordered: bool = False
@@ -282,7 +316,7 @@ class Node:
         """This node cannot serve new clients of `count` rules of `group`: see `Fitness.change`."""
         hinder(self._state, now_ns, group, hindrance, count, is_ordered=is_ordered)
         beat(self._state, now_ns)
-        return self.tick(now_ns)
+        return self._tick(now_ns)
 
     def stalled(self, now_ns: int, for_ns: int) -> list[Command]:
         """Rule 8: this process did not run for `for_ns`; the shell has dropped what waited in its sockets."""
@@ -293,7 +327,7 @@ class Node:
             state.tell(EventType.ENGINE_STALLED, text, milliseconds=milliseconds)
         for peer in state.peers.values():
             peer.forgive(now_ns, for_ns)
-        return self.tick(now_ns)
+        return self._tick(now_ns)
 
     def paused(self, now_ns: int, for_ns: int) -> list[Command]:
         """This machine and its clock were paused for `for_ns`. So lease and third vote end that much earlier."""
@@ -309,7 +343,7 @@ class Node:
             milliseconds = for_ns // 1_000_000
             text = f"this virtual machine was paused for {milliseconds} ms"
             state.tell(EventType.ENGINE_STALLED, text, milliseconds=milliseconds)
-        return self.tick(now_ns)
+        return self._tick(now_ns)
 
     @property
     def config_status(self) -> ConfigStatus:
@@ -320,6 +354,11 @@ class Node:
     def view(self) -> View:
         """The adopted view, without the price of a whole `status`."""
         return self._state.view
+
+    def expects_each_heartbeat(self, node: NodeId) -> bool:
+        """Whether this node or `node` votes. Other nodes may spare each other (`beating`)."""
+        voters = self._state.settings.voters
+        return self._state.me in voters or node in voters
 
     @property
     def speaks(self) -> bool:
@@ -336,32 +375,35 @@ class Node:
 
     # ---- messages ----
 
-    def _on_heartbeat(self, now_ns: int, peer: Peer, heartbeat: Heartbeat) -> None:
-        state = self._state
-        before = told(peer.last)
-        if not peer.accept(now_ns, heartbeat):
+    def _on_heartbeat(self, now_ns: int, arrived_ns: int, peer: Peer, message: Repeat) -> None:
+        state, heartbeat, before = self._state, message.of, peer.last
+        if heartbeat is not before or arrived_ns - peer.heard_ns > state.contact_ns:
+            state.pace.rest = None
+        if not peer.accept(arrived_ns, message, state.me, state.boot):
             return
-        if told(heartbeat) != before:
-            guard(state)
-            self._election.step(now_ns)
-        state.know(heartbeat.ballot)
-        same = heartbeat.ballot == state.view.ballot
-        mine = peer.says_of(state.me, state.boot)
-        if mine is not None:
-            peer.in_contact(now_ns, state.contact_ns)
-            if same and mine.supported:
-                echo(state, now_ns, peer.id, mine.seq, heartbeat.clear)
-            if same and state.voting:
-                support(state, now_ns, peer, heartbeat)
-            if heartbeat.unfit:
-                peer.steady_ns = now_ns  # Its hold-down begins when clients can reach it again.
+        if heartbeat is not before:
+            if told(heartbeat) != told(before):
+                guard(state)
                 self._election.step(now_ns)
+            state.know(heartbeat.ballot)
+        same = heartbeat.ballot == state.view.ballot
+        if (mine := peer.mine) is not None:
+            peer.in_contact(arrived_ns, state.contact_ns)
+            if same and mine.supported:
+                echo(state, now_ns, peer.id, peer.mine_seq, heartbeat.clear)
+            if same and state.voting:
+                support(state, now_ns, arrived_ns, peer, heartbeat)
+            if heartbeat.unfit:
+                peer.steady_ns = arrived_ns  # Its hold-down begins when clients can reach it again.
+                self._election.step(now_ns)
+        if state.pace.rest is not None:
+            return  # All that follows was done for the heartbeat that this one repeats.
         if same and not state.clear:
             check_clear(state, now_ns)
         if same and heartbeat.leased and not heartbeat.alone:
             state.prove()
         idle = same and heartbeat.started and not heartbeat.leased
-        peer.idle_ns = (now_ns if peer.idle_ns == NEVER_NS else peer.idle_ns) if idle else NEVER_NS
+        peer.idle_ns = (arrived_ns if peer.idle_ns == NEVER_NS else peer.idle_ns) if idle else NEVER_NS
         if (heartbeat.ballot < state.view.ballot or (same and not heartbeat.started)) and state.started:
             bring_up(state, now_ns, peer)
         if not heartbeat.holding:
@@ -405,15 +447,18 @@ class Node:
 
     # ---- time ----
 
-    def _beat(self, now_ns: int) -> None:
-        state = self._state
-        heartbeat_ns = state.heartbeat_ns
+    def _plan_beat(self, now_ns: int) -> None:
+        heartbeat_ns = self._state.heartbeat_ns
         self._next_beat_ns += heartbeat_ns
         if self._next_beat_ns <= now_ns:
             self._next_beat_ns = now_ns + heartbeat_ns
+
+    def _beat(self, now_ns: int) -> None:
+        state = self._state
+        self._plan_beat(now_ns)
         check_settled(state, now_ns)
         alone.extend(state, now_ns)
-        beat(state, now_ns)
+        beat_regularly(state, now_ns)
         self._member_states.note(state, now_ns)
 
     def _leave(self, now_ns: int) -> bool:

@@ -78,6 +78,11 @@ class Election:
         self._blocked = False
         """Without the refusing voters there was no quorum."""
 
+    @property
+    def is_idle(self) -> bool:
+        """The last step has found no change to be needed."""
+        return self.stage is Stage.IDLE and self._needed_ns == NEVER_NS
+
     # ---- driving ----
 
     def step(self, now_ns: int) -> None:

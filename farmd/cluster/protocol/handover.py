@@ -13,7 +13,7 @@ it, so the next release reads it, too.
 
 from __future__ import annotations
 
-from dataclasses import astuple
+from dataclasses import astuple, replace
 from typing import Any, NewType, TypeVar
 
 from farmd.cluster.protocol.burden import guard
@@ -70,7 +70,10 @@ def bequeath(state: State) -> Handover | None:
         ],
         "peers": {
             node: {name: getattr(peer, name) for name in _PLAIN_OF_PEER}
-            | {"last": _packed(peer.last), "supported_ballot": peer.supported_ballot}
+            | {
+                "last": _packed(peer.last and replace(peer.last, seq=peer.seq)),
+                "supported_ballot": peer.supported_ballot,
+            }
             for node, peer in state.peers.items()
         },
     }
@@ -129,7 +132,8 @@ def _take_filter(state: State, handover: Handover) -> None:
 
 def _peer(node: NodeId, known: dict[str, Any]) -> Peer:
     plain = {name: known[name] for name in _PLAIN_OF_PEER}
-    return Peer(node, _unpacked(known["last"], Heartbeat), supported_ballot=Ballot(*known["supported_ballot"]), **plain)
+    last = _unpacked(known["last"], Heartbeat)
+    return Peer(node, last, last.seq if last else 0, supported_ballot=Ballot(*known["supported_ballot"]), **plain)
 
 
 def _packed(message: ClusterMessage | None) -> str | None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from itertools import zip_longest
 
+from farmd.cluster.protocol.beating import send_now, send_regular
 from farmd.cluster.protocol.burden import guard
 from farmd.cluster.protocol.memory.peers import Peer
 from farmd.cluster.protocol.memory.state import State
@@ -23,7 +24,7 @@ from farmd.cluster.protocol.values.commands import (
     WriteRoutes,
     WriteTables,
 )
-from farmd.cluster.protocol.values.messages import Heartbeat, Promise, Propose, Start
+from farmd.cluster.protocol.values.messages import Promise, Propose, Start
 from farmd.cluster.protocol.values.requests import Request
 from farmd.cluster.protocol.values.settings import HELD_GRACE_NS, NEVER_NS, Settings
 from farmd.cluster.protocol.vouching import note_renewal, note_vouching, shares_to_open
@@ -35,53 +36,21 @@ from farmd.model.routes import announcer, following, holders, spokesman
 from farmd.model.view import NO_BALLOT, View
 
 
-def beat(state: State, now_ns: int, to: NodeId | None = None) -> None:
-    """Rule 1: send a heartbeat. `now_ns` was read before, so a lease may be counted from it."""
-    state.seq += 1
-    state.lease.sending(state.seq, now_ns)
-    oldest = now_ns - state.contact_ns
-    ballot = state.view.ballot
-    heard = (peer.heard(ballot) for peer in state.peers.values() if peer.heard_ns >= oldest and not peer.left)
-    message = Heartbeat(
-        boot=state.boot,
-        seq=state.seq,
-        ballot=ballot,
-        started=state.started,
-        clear=state.clear,
-        proposes=state.proposes(now_ns),
-        leased=state.opened and state.lease.deadline_ns > now_ns,
-        holding=state.holding,
-        alone=state.alone,
-        leaving=state.leaving,
-        unfit=state.unfit,
-        deaf=state.deaf,
-        writing=state.writing is not None,
-        counted=state.counted,
-        established=state.established,
-        held=state.held,
-        hindered=state.fitness.said,
-        burdens=state.fitness.burdens,
-        line=state.line,
-        heard=tuple(one for one in heard if one is not None),
-        config_ids=state.offers(),
-    )
-    astray = (peer.id for peer in state.peers.values() if _is_astray(state, now_ns, peer))
-    state.out.append(Send(to, message, frozenset(astray)))
+def beat(state: State, now_ns: int, to: NodeId | None = None, *, is_for_voters: bool = False) -> None:
+    """Rule 1: send a heartbeat at once (`send_now`). `now_ns` was read before, so a lease may be counted from it."""
+    send_now(state, now_ns, to, is_for_voters=is_for_voters)
+    _echo_own(state, now_ns)
+
+
+def beat_regularly(state: State, now_ns: int) -> None:
+    """As `beat`, for the heartbeat that is due."""
+    send_regular(state, now_ns)
+    _echo_own(state, now_ns)
+
+
+def _echo_own(state: State, now_ns: int) -> None:
     if state.voting:
         echo(state, now_ns, state.me, state.seq, state.clear)
-
-
-def _is_astray(state: State, now_ns: int, peer: Peer) -> bool:
-    """Whether `peer` needs broadcast frames, because ordinary frames may not reach it.
-
-    A peer says for `contact_ns` after our last heartbeat that it hears us. Waiting that long could cost the lease. So
-    we also check which heartbeat it names: without a loss, that one is at most two intervals old. Under another ballot
-    the peer may name an old heartbeat although it gets the new ones (`Peer.heard`).
-    """
-    mine = peer.says_of(state.me, state.boot) if peer.ballot == state.view.ballot else None
-    sent_ns = None if mine is None else state.lease.sent_ns(mine.seq)
-    misses_ours = sent_ns is not None and now_ns - sent_ns > state.heartbeat_ns * 5 // 2
-    return peer.is_astray(now_ns, state.heartbeat_ns * 3 // 2, state.born_ns, misses_ours=misses_ours)
 
 
 def echo(state: State, now_ns: int, voter: NodeId, seq: int, clear: bool) -> None:
@@ -127,7 +96,7 @@ def adopt(state: State, now_ns: int, proposal: Propose) -> None:
         close_lease(state)
     promise(state, view.ballot.proposer)
     check_clear(state, now_ns, beats=False)
-    beat(state, now_ns)
+    beat(state, now_ns, is_for_voters=True)
 
 
 def without_taken(state: State, view: View, config: Settings | None, planes: tuple[Planes, ...]) -> tuple[Planes, ...]:
@@ -204,6 +173,9 @@ def begin(state: State, now_ns: int, start: Start) -> None:
     guard(state)
     open_share(state, now_ns)
     replay_elsewhere(state, now_ns)
+    if state.serves and not state.lease.proven and state.me not in state.voters:
+        # Our first heartbeat under this view may have reached a voter before the view did.
+        beat(state, now_ns, is_for_voters=True)
 
 
 def direct(state: State, holders: tuple[tuple[bytes, ...], ...]) -> None:
@@ -239,9 +211,9 @@ def bring_up(state: State, now_ns: int, peer: Peer) -> None:
 
     A node that serves alone sends its view only to a peer without a view: with an empty disk that peer could not vote
     otherwise. A peer that serves `beside` us is invited into the next view instead, because the present view would take
-    all its clients.
+    all its clients. A node that does not vote leaves other such nodes to the voters.
     """
-    if peer.id in state.beside(now_ns):
+    if peer.id in state.beside(now_ns) or state.voters.isdisjoint((state.me, peer.id)):
         return
     living = state.opened or state.hears_majority(now_ns)
     if living and (not state.alone or peer.ballot == NO_BALLOT) and now_ns - peer.resent_ns >= state.heartbeat_ns // 2:
@@ -303,7 +275,7 @@ def check_clear(state: State, now_ns: int, *, beats: bool = True) -> None:
     state.clear_at_ns = state.promises.blocking(now_ns, ballot, moved)
     if state.clear_at_ns <= now_ns:
         state.clear = True
-        if beats:
+        if beats and state.me in state.voters:
             beat(state, now_ns)
 
 
@@ -360,6 +332,7 @@ def close(state: State, now_ns: int) -> None:
 def close_lease(state: State) -> None:
     """Close the filter at once and forget every echo."""
     state.lease.close()
+    state.pace.rest = None
     state.opened = False
     if state.written_deadline_ns:
         state.written_deadline_ns = 0

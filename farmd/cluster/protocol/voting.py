@@ -12,19 +12,19 @@ from farmd.model.nodes import NodeId
 from farmd.model.view import NO_BALLOT, Ballot
 
 
-def support(state: State, now_ns: int, peer: Peer, heartbeat: Heartbeat) -> None:
+def support(state: State, now_ns: int, arrived_ns: int, peer: Peer, heartbeat: Heartbeat) -> None:
     """Rule 2. The first echo under a view is sent at once, because the node may be waiting for it to open.
 
     A restarted engine that is not an heir gets no promise until our promises to the earlier engine end. Both engines
     may be running, on two servers of which one is a clone of the other.
     """
     line = heartbeat.line or heartbeat.boot
-    if heartbeat.line and state.promises.forbids(now_ns, peer.id, {line, heartbeat.boot}):
-        return
     first = peer.supported_ballot != heartbeat.ballot
-    state.promises.give(now_ns, peer.id, line, heartbeat.ballot)
-    peer.supported_seq, peer.supported_ballot = heartbeat.seq, heartbeat.ballot
-    if first and state.clear and peer.id in state.view.members:
+    if first and heartbeat.line and state.promises.forbids(now_ns, peer.id, {line, heartbeat.boot}):
+        return
+    state.promises.give(arrived_ns, peer.id, line, heartbeat.ballot)
+    peer.supported_seq, peer.supported_ballot = peer.seq, heartbeat.ballot
+    if first and state.clear and peer.id in state.view.members and state.me in state.voters:
         beat(state, now_ns, peer.id)
 
 

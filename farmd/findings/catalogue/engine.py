@@ -17,6 +17,13 @@ MEMORY_NOT_LOCKED = warning(
     "Grant CAP_IPC_LOCK or raise the memlock limit",
     runbook="node-unhealthy",
 )
+ENGINE_OVERLOADED = warning(
+    "engine-overloaded",
+    "the membership engine needs a processor for more than half of the time, so it gives up its real-time priority "
+    "again and again, and this node may lose its lease",
+    "Choose a slower `timing` in farm.toml, or give this server more processors",
+    runbook="node-unhealthy",
+)
 HEARTBEAT_FLOOD = warning(
     "heartbeat-flood",
     "somebody without the cluster's key floods this server from the address {address}",
@@ -71,7 +78,7 @@ NEW_PORT_IN_USE = warning(
 ENGINE_KINDS = {
     kind.code: kind
     for kind in (
-        *(NO_REAL_TIME, NO_PRIORITY, MEMORY_NOT_LOCKED),
+        *(NO_REAL_TIME, NO_PRIORITY, MEMORY_NOT_LOCKED, ENGINE_OVERLOADED),
         *(HEARTBEAT_FLOOD, HEARTBEAT_PORT_CLOSED, PEER_HAS_OTHER_KEY, PEER_MISNUMBERED, FRAMES_DIVERTED),
         *(NEW_PORT_SILENT, NEW_PORT_IN_USE),
     )

@@ -12,7 +12,7 @@ from contextlib import ExitStack
 from farmd.base.errors import KernelError, reason
 
 LOAD_WORD, LOAD_HALF, LOAD_BYTE, JUMP, JUMP_IF_EQUAL, RETURN = 0x20, 0x28, 0x30, 0x05, 0x15, 0x06
-_SO_ATTACH_FILTER = 26
+_SO_ATTACH_FILTER, _SO_ATTACH_REUSEPORT_CBPF = 26, 51
 WHOLE = 0xFFFFFFFF
 
 Instruction = tuple[int, int, int, int]
@@ -47,5 +47,17 @@ def hear(interface: str, protocol: int, program: Sequence[Instruction]) -> socke
 
 def attach(receiver: socket.socket, program: Sequence[Instruction]) -> None:
     """Let `receiver` get the packets for which `program` returns how many bytes to keep. Raises OSError."""
+    _attach(receiver, _SO_ATTACH_FILTER, program)
+
+
+def steer(receiver: socket.socket, program: Sequence[Instruction]) -> None:
+    """Let `program` choose among the sockets that share the port of `receiver` (SO_REUSEPORT). Raises OSError.
+
+    It sees what follows the UDP header, and returns a socket's place in the order of binding; by default 0.
+    """
+    _attach(receiver, _SO_ATTACH_REUSEPORT_CBPF, program)
+
+
+def _attach(receiver: socket.socket, option: int, program: Sequence[Instruction]) -> None:
     code = array("B", b"".join(struct.pack("=HBBI", *instruction) for instruction in (*program, _DROP)))
-    receiver.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, struct.pack("HP", len(code) // 8, code.buffer_info()[0]))
+    receiver.setsockopt(socket.SOL_SOCKET, option, struct.pack("HP", len(code) // 8, code.buffer_info()[0]))

@@ -5,6 +5,9 @@ A host that sends from a member's address can make us decrypt rubbish. The engin
 it spends a quarter of its time on that at the most: a socket that brought too much rubbish rests for a moment, and for
 a second it takes only datagrams with the numbers that members use next. So heartbeats get through a flood. A node that
 has just started may be heard only between two such seconds (*sieges*).
+
+A wake costs far more than a datagram. So while the engine *dozes*, routine datagrams wait until it wakes for another
+reason, and are then handed on with the time of their arrival.
 """
 
 from __future__ import annotations
@@ -16,15 +19,18 @@ from contextlib import suppress
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import PeerError
-from farmd.cluster.engine.net.transport import SocketAddress, Transport
+from farmd.cluster.engine.net.arrival_clock import ArrivalClock, ClockSteps
+from farmd.cluster.engine.net.transport import Arrival, SocketAddress, Transport
 from farmd.cluster.engine.net.wire import Channel, Dropped, DropReason, Opened, sender_of
 from farmd.cluster.protocol.values.commands import PeerStatus
 from farmd.findings.catalogue.engine import HEARTBEAT_FLOOD, HEARTBEAT_PORT_CLOSED, PEER_HAS_OTHER_KEY, PEER_MISNUMBERED
 from farmd.findings.finding import Finding
 from farmd.model.nodes import SILENT, MemberState, NodeId
 
-_BATCH = 64
-"""Datagrams taken from one socket before the loop looks at its timers again."""
+_BATCH = 128
+"""Datagrams taken from one socket before the loop looks at its timers again: two heartbeats of each peer."""
+_RUSH = 64
+"""So many datagrams at once, and nothing new in them, are no chance."""
 _WAKE_NS = 30_000
 """What a turn of the event loop costs, on top of the datagrams."""
 _PATIENCE_NS = 1_000_000
@@ -63,7 +69,7 @@ class Budget:
 
 
 class Receiver:
-    """Reads one socket at a time, when the event loop says that there is something."""
+    """Reads the sockets when the event loop says that there is something, and when the engine asks."""
 
     def __init__(
         self,
@@ -71,11 +77,13 @@ class Receiver:
         channel: Channel,
         name: Callable[[NodeId], str],
         begin: Callable[[], object],
-        deliver: Callable[[int, Opened], None],
+        deliver: Callable[[int, int, Opened], None],
         heard: Callable[[int, int], None],
         answered: Callable[[NodeId, int], None] = lambda *_: None,
+        end: Callable[[], None] = lambda: None,
     ) -> None:
-        """`begin` is called before a socket is read, `deliver` with the time and a message.
+        """`deliver` gets the time, that of the arrival, and a message. `begin` and `end` are called around the reading
+        that a datagram has caused.
 
         `heard` gets the time and the place of the network that a peer was heard on.
         `answered` gets a peer that has answered a challenge, and the port from which it did.
@@ -83,11 +91,18 @@ class Receiver:
         self._transport = transport
         self._channel = channel
         self._name = name
-        self._begin = begin
+        self._begin, self._end = begin, end
         self._deliver = deliver
         self._heard = heard
         self._answered = answered
         self._budget = Budget(boot_ns())
+        self._steps = ClockSteps()
+        self._clock = ArrivalClock(self._steps.has_stepped)
+        self._networks: dict[socket.socket, int] = {}
+        """The sockets that are read now, with the places of their heartbeat networks. One that rests is not."""
+        self._is_dozing = False
+        self._alert_until_ns = 0
+        """Rubbish could fill a socket while the engine dozes. So it does not, for a while after it has seen some."""
         self._warnings: dict[str, tuple[Finding, int, NodeId | None]] = {}
         """Each warning, when there was last a reason for it, and the member that it suspects of having another key.
         While that member is heard, its key is right."""
@@ -106,39 +121,83 @@ class Receiver:
         """Read every socket whenever something waits in it, and close those that are not needed any more."""
         for own in self._transport.take_unbound():
             asyncio.get_running_loop().remove_reader(own)
+            self._networks.pop(own, None)
             own.close()
         for own in self._transport.readable:
             self._listen_to(own)
 
+    def doze(self, now_ns: int, *, may: bool) -> None:
+        """Say whether routine datagrams may wait for the next `read`."""
+        is_dozing = may and self._clock.is_trusted and now_ns >= self._alert_until_ns
+        if is_dozing != self._is_dozing:
+            self._is_dozing = is_dozing
+            for own in self._networks:
+                self._watch_twin(own, is_wanted=not is_dozing)
+
+    def read(self) -> None:
+        """Hand on what waits in the sockets."""
+        for own, network in tuple(self._networks.items()):
+            began_ns = boot_ns()
+            if arrivals := self._transport.receive(own, _BATCH):
+                self._clock.poll()
+                self._hand_on(own, network, arrivals, began_ns)
+
+    def close(self) -> None:
+        """Read no more."""
+        self._networks.clear()
+        self._steps.close()
+
     def _listen_to(self, own: socket.socket) -> None:
         if own.fileno() >= 0:
-            asyncio.get_running_loop().add_reader(own, self._read, own)
+            self._networks[own] = self._transport.network(own)
+            asyncio.get_running_loop().add_reader(own, self._on_readable)
+            self._watch_twin(own, is_wanted=not self._is_dozing)
 
-    def _read(self, own: socket.socket) -> None:
+    def _watch_twin(self, own: socket.socket, *, is_wanted: bool) -> None:
+        if (twin := self._transport.twin(own)) is None or twin.fileno() < 0:
+            return
+        if is_wanted:
+            asyncio.get_running_loop().add_reader(twin, self._on_readable)
+        else:
+            asyncio.get_running_loop().remove_reader(twin)
+
+    def _on_readable(self) -> None:
         self._begin()
-        began_ns = boot_ns()
+        self.read()
+        self._end()
+
+    def _hand_on(self, own: socket.socket, network: int, arrivals: list[Arrival], began_ns: int) -> None:
         if began_ns - self._rubbish_ns > _QUIET_NS:
             self._stranger, self._copies = "", 0
-        count = worthless = 0
-        for datagram, source in self._transport.receive(own, _BATCH):
+        worthless = 0
+        for stamp_ns, datagram, source in arrivals:
             now_ns = boot_ns()
-            count += 1
+            arrived_ns = self._clock.arrived_ns(stamp_ns, now_ns)
             opened = self._channel.open(datagram, now_ns, self._transport.nodes_at(source))
-            if isinstance(opened, Opened) or opened.reason is DropReason.DUPLICATE:
-                self._heard(now_ns, self._transport.network(own))
             if isinstance(opened, Opened):
-                self._deliver(now_ns, opened)
+                self._heard(arrived_ns, network)
+                self._deliver(now_ns, arrived_ns, opened)
             elif opened.reason is not DropReason.PIECE:
+                if opened.reason is DropReason.DUPLICATE:
+                    self._heard(arrived_ns, network)
                 worthless += 1
                 self._refuse(own, source, datagram, opened)
+        if worthless:
+            self._bound_waste(own, arrivals, worthless, began_ns)
+
+    def _bound_waste(self, own: socket.socket, arrivals: list[Arrival], worthless: int, began_ns: int) -> None:
         now_ns = boot_ns()
-        if worthless == _BATCH:
+        if self._stranger or worthless >= _RUSH:
+            self._alert_until_ns = now_ns + _QUIET_NS
+        if worthless == len(arrivals) >= _RUSH:
             self._copies, self._rubbish_ns = self._copies + worthless, now_ns
             if self._copies > _BACKLOG:  # Somebody replays datagrams.
-                self._stranger = source[0]
-        if rest_ns := self._budget.rest_ns(now_ns, now_ns - began_ns, worthless / max(count, 1)):
+                self._stranger = arrivals[-1][2][0]
+        if rest_ns := self._budget.rest_ns(now_ns, now_ns - began_ns, worthless / len(arrivals)):
             loop = asyncio.get_running_loop()
+            self._networks.pop(own, None)
             loop.remove_reader(own)
+            self._watch_twin(own, is_wanted=False)
             loop.call_later(rest_ns / 1e9, self._listen_to, own)
             if self._stranger and self._siege is None:
                 self._siege_end_ns = now_ns + _SIEGE_NS

@@ -15,7 +15,7 @@ import select
 from farmd.base.clock import boot_ns
 from farmd.cluster.engine.net.transport import Transport
 from farmd.cluster.engine.net.wire import Channel, Dropped
-from farmd.cluster.protocol.values.messages import Heartbeat
+from farmd.cluster.protocol.values.messages import heartbeat_in
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import TIMINGS, FarmConfig
 from farmd.findings.catalogue.farm_identity import UNNAMED_MEMBER_SERVES
@@ -43,13 +43,15 @@ def _refuse_second_farm(config: FarmConfig, ring: KeyRing, transport: Transport)
     # The other farm has a timing of its own, which may be slower than ours.
     end_ns = boot_ns() + 2 * max(config.timing.lease_ns, TIMINGS["fast"].lease_ns)
     while (left_ns := end_ns - boot_ns()) > 0:
-        for own in select.select(transport.sockets, [], [], left_ns / 1e9)[0]:
-            for datagram, source in transport.receive(own, _AT_ONCE):
+        twins = filter(None, map(transport.twin, transport.sockets))
+        select.select([*transport.sockets, *twins], [], [], left_ns / 1e9)
+        for own in transport.sockets:
+            for _, datagram, source in transport.receive(own, _AT_ONCE):
                 opened = channel.open(datagram, boot_ns())
                 if isinstance(opened, Dropped):
                     if opened.reply is not None:
                         transport.reply(own, source, opened.reply)
                 elif opened.sender in named:
                     return  # A member that our farm.toml names: we join its farm.
-                elif isinstance(opened.message, Heartbeat) and opened.message.leased:
+                elif (heartbeat := heartbeat_in(opened.message)) is not None and heartbeat.leased:
                     raise UNNAMED_MEMBER_SERVES.error(path=config.path, number=opened.sender, address=source[0])

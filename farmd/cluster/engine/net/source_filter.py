@@ -12,8 +12,10 @@ import struct
 from collections.abc import Iterable
 from ipaddress import ip_address
 
+from farmd.cluster.engine.net.wire import Frame
 from farmd.host.frames.packet_filter import (
     JUMP_IF_EQUAL,
+    LOAD_BYTE,
     LOAD_HALF,
     LOAD_WORD,
     RETURN,
@@ -22,6 +24,7 @@ from farmd.host.frames.packet_filter import (
     Instruction,
     accept_if,
     attach,
+    steer,
 )
 
 _NETWORK_HEADER = 0x100000000 - 0x100000
@@ -31,6 +34,7 @@ _PORT_AT = {socket.AF_INET: 20 + 2, socket.AF_INET6: 2}
 """Where a raw socket has the destination port: only IPv4 brings its header. Engines send no IP options."""
 _NUMBER_AT = 8 + 24
 """Where the lower half of the sequence number is: behind the UDP header, in `farmd.cluster.engine.net.wire.HEADER`."""
+_FRAME_AT = 5
 
 
 def accept_only(own: socket.socket, sources: Iterable[str]) -> None:
@@ -60,6 +64,11 @@ def accept_numbered(own: socket.socket, numbers: Iterable[int]) -> None:
     for number in numbers:
         program += (JUMP_IF_EQUAL, 0, 1, number & 0xFFFFFFFF), (RETURN, 0, 0, WHOLE)
     attach(own, program)
+
+
+def set_routine_apart(own: socket.socket) -> None:
+    """Let routine datagrams go to the second socket of the port of `own`, and all others to the first."""
+    steer(own, [(LOAD_BYTE, 0, 0, _FRAME_AT), (JUMP_IF_EQUAL, 0, 1, Frame.ROUTINE), (RETURN, 0, 0, 1)])
 
 
 def _words(at: int, packed: bytes) -> list[Field]:

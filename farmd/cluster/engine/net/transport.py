@@ -6,12 +6,16 @@ both.
 
 Every datagram goes to every address of a peer, unicast: multicast heartbeats die behind a switch that snoops IGMP
 without a querier, minutes after everything looked fine. The receiver's replay check drops the copy that comes second.
+
+Each socket has a *twin* on the same port, into which the kernel puts routine datagrams. So the engine can sleep through
+those, and still wakes for all others.
 """
 
 from __future__ import annotations
 
 import errno
 import socket
+import struct
 from collections.abc import Iterable, Iterator, Sequence
 from collections.abc import Set as AbstractSet
 from typing import Any
@@ -20,7 +24,7 @@ from farmd.base.clock import boot_ns
 from farmd.base.errors import KernelError, reason
 from farmd.cluster.engine.net.broadcast import BroadcastFrames, Thefts
 from farmd.cluster.engine.net.segment import SegmentFrames
-from farmd.cluster.engine.net.source_filter import accept_numbered, accept_only
+from farmd.cluster.engine.net.source_filter import accept_numbered, accept_only, set_routine_apart
 from farmd.cluster.engine.settings.engine_config import Endpoints
 from farmd.config.farm.values import ClusterConfig
 from farmd.model.nodes import NodeId
@@ -30,19 +34,24 @@ _SEND_BUFFER = 1 << 24
 """Datagrams for a server that does not answer ARP wait in the kernel, and take room in the socket's send buffer. The
 kernel keeps about 200 KiB for each such server, which is the usual size of the whole buffer. Replayed heartbeats of a
 server that is off make us send that much in challenges. Heartbeats to the other servers must still find room."""
-_LARGEST_DATAGRAM = 65535
+_LARGEST_DATAGRAM, _LARGEST_ROUTINE = 65535, 2048
+_TIMESPEC = struct.Struct("ll")
+_STAMP_BYTES = socket.CMSG_SPACE(_TIMESPEC.size)
 _DSCP_CS6 = 0xC0
 """Network control (RFC 2474): switches that know priorities let heartbeats pass before the flood."""
 _SO_PRIORITY = 6
-_SO_SNDBUFFORCE = 32
+_SO_SNDBUFFORCE, _SO_TIMESTAMPNS = 32, 35
 _IP_FREEBIND, _IPV6_FREEBIND = 15, 78
 _IP_MTU_DISCOVER, _IP_PMTUDISC_OMIT = 10, 5
 """From linux/in.h and linux/in6.h; Python does not name them."""
 _BACKLOG_LIMIT = 10_000
 """Datagrams thrown away at most after a stall, so that a flood cannot keep us from ever starting again."""
+_DROPPED_AT_ONCE = 100
 
 SocketAddress = tuple[Any, ...]
 """A socket address as the socket module has it: (host, port), and two more numbers for IPv6."""
+Arrival = tuple[int, bytes, SocketAddress]
+"""The kernel's stamp (CLOCK_REALTIME, in nanoseconds; 0 if there is none), a datagram, and its source."""
 
 
 class Transport:
@@ -55,8 +64,6 @@ class Transport:
             KernelError: an address or the port cannot be had.
         """
         self.send_errors = 0
-        self.ask = socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC)
-        """For questions to the kernel about interfaces."""
         self._frames = BroadcastFrames()
         self.segment = SegmentFrames()
         self.thefts = Thefts()
@@ -64,10 +71,13 @@ class Transport:
         self._me = config.me.id
         self._sockets: dict[tuple[str, int], tuple[int, socket.socket]] = {}
         """By address and port: the heartbeat network's place, and the socket."""
+        self._twins: dict[socket.socket, socket.socket] = {}
         self._left: list[socket.socket] = []
         self._routes: dict[NodeId, tuple[tuple[socket.socket, SocketAddress], ...]] = {}
         self._nodes_at: dict[str, frozenset[NodeId]] = {}
         self.bind([Endpoints(config.port, {self._me: tuple(map(str, config.me.addresses))})])
+        self.ask = socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC)
+        """For questions to the kernel about interfaces."""
 
     def bind(self, places: Sequence[Endpoints]) -> None:
         """Have sockets for this node's addresses in `places`. `take_unbound` returns those that are needed no more.
@@ -84,7 +94,9 @@ class Transport:
             for own in made.values():
                 own.close()
             raise
-        self._left += [own for where, (_, own) in self._sockets.items() if where not in wanted]
+        self._twins |= {own: twin for own in made.values() if (twin := _open_twin(own)) is not None}
+        left = [own for where, (_, own) in self._sockets.items() if where not in wanted]
+        self._left += [*left, *(self._twins.pop(own) for own in left if own in self._twins)]
         self._sockets = {
             where: (place, made[where] if where in made else self._sockets[where][1]) for where, place in wanted.items()
         }
@@ -127,10 +139,11 @@ class Transport:
         ways = [(node, own, address[0]) for node, routes in self._routes.items() for own, address in routes]
         self._nodes_at = {at: frozenset(node for node, _, other in ways if other == at) for _, _, at in ways}
         for own in self.sockets:
-            if numbers is None:
-                accept_only(own, {address for _, other, address in ways if other is own})
-            else:
-                accept_numbered(own, numbers)
+            for each in filter(None, (own, self.twin(own))):
+                if numbers is None:
+                    accept_only(each, {address for _, other, address in ways if other is own})
+                else:
+                    accept_numbered(each, numbers)
 
     def nodes_at(self, source: SocketAddress) -> frozenset[NodeId]:
         """The members with this address."""
@@ -146,24 +159,35 @@ class Transport:
         """For the event loop's readers."""
         return self.sockets if self.segment.wire is None else (*self.sockets, self.segment.wire)
 
+    def twin(self, own: socket.socket) -> socket.socket | None:
+        """The socket with the routine datagrams that come to the address of `own`. `receive(own)` reads it, too."""
+        return self._twins.get(own)
+
     def network(self, own: socket.socket) -> int:
         """The place of a socket's heartbeat network."""
         return next((place for place, one in self._sockets.values() if one is own), 0)
 
-    def send(self, datagram: bytes, to: NodeId | None, astray: frozenset[NodeId] | None = None) -> None:
-        """Send to one peer, or to all (None), over every network. A network that is down is the protocol's business.
+    def send(
+        self,
+        datagram: bytes,
+        to: NodeId | None,
+        astray: frozenset[NodeId] | None = None,
+        without: frozenset[NodeId] = frozenset(),
+    ) -> None:
+        """Send to one peer, or (None) to all but `without`, over every network, whether that is up or not.
 
         The peers in `astray` get it in broadcast frames as well. That also holds for later datagrams, until a call
         names another set.
         """
-        self._astray = self._astray if astray is None else astray
-        self.thefts.note(boot_ns(), self._astray)
-        for peer in self._routes if to is None else (to,):
+        if astray is not None and astray != self._astray:
+            self._astray = astray
+            self.thefts.note(boot_ns(), astray)
+        for peer in self._routes.keys() - without if to is None else (to,):
             for own, address in self._routes.get(peer, ()):
                 self._send(own, address, datagram)
                 if peer in self._astray:
                     self._frames.send(own.getsockname(), address, datagram)
-            if peer in self._astray or self.segment.is_needed:
+            if self.segment.wire is not None and (peer in self._astray or self.segment.is_needed):
                 self._send_by_segment(datagram)
 
     def _send_by_segment(self, datagram: bytes) -> None:
@@ -183,31 +207,30 @@ class Transport:
         else:
             self._send(own, address, datagram)
 
-    def receive(self, own: socket.socket, limit: int) -> Iterator[tuple[bytes, SocketAddress]]:
-        """Up to `limit` waiting datagrams of one socket, each with its source."""
+    def receive(self, own: socket.socket, limit: int) -> list[Arrival]:
+        """Up to `limit` waiting datagrams of one socket, and as many of its twin, in the order of their arrival."""
         if own is self.segment.wire:
-            yield from ((datagram, (source, 0)) for datagram, source in self.segment.receive(limit, self._nodes_at))
-            return
-        for _ in range(limit):
-            try:
-                yield own.recvfrom(_LARGEST_DATAGRAM)
-                self.segment.note_udp()
-            except BlockingIOError:
-                return
-            except OSError:
-                continue  # An ICMP error of an earlier send, reported here.
+            return [(0, datagram, (source, 0)) for datagram, source in self.segment.receive(limit, self._nodes_at)]
+        # A datagram that is overtaken counts as a copy. In this order only a routine one can be.
+        twin = self._twins.get(own)
+        routine = [] if twin is None else _take(twin, limit, _LARGEST_ROUTINE)
+        others = _take(own, limit, _LARGEST_DATAGRAM)
+        if routine or others:
+            self.segment.note_udp()
+        return sorted(routine + others) if routine and others else routine or others
 
     def drop_backlog(self) -> None:
         """Throw away everything that waits: after a stall it is old news."""
         for own in self.readable:
-            for _ in self.receive(own, _BACKLOG_LIMIT):
-                pass
+            for _ in range(_BACKLOG_LIMIT // _DROPPED_AT_ONCE):
+                if not self.receive(own, _DROPPED_AT_ONCE):
+                    break
 
     def close(self) -> None:
         """Close the sockets."""
         self._frames.close()
         self.segment.close()
-        for own in (*self.sockets, *self.take_unbound(), self.ask):
+        for own in (*self.sockets, *self._twins.values(), *self.take_unbound(), self.ask):
             own.close()
 
     def _send(self, own: socket.socket, address: SocketAddress, datagram: bytes) -> None:
@@ -227,10 +250,44 @@ def is_taken(addresses: Iterable[object], port: int) -> bool:
     return False
 
 
-def _open(address: str, port: int) -> socket.socket:
+def _take(own: socket.socket, limit: int, largest: int) -> list[Arrival]:
+    taken: list[Arrival] = []
+    for _ in range(limit):
+        try:
+            datagram, stamps, _, source = own.recvmsg(largest, _STAMP_BYTES)
+        except BlockingIOError:
+            break
+        except OSError:
+            continue  # An ICMP error of an earlier send, reported here.
+        seconds, nanoseconds = _TIMESPEC.unpack(stamps[0][2]) if stamps else (0, 0)
+        taken.append((seconds * 1_000_000_000 + nanoseconds, datagram, source))
+    return taken
+
+
+def _open_twin(own: socket.socket) -> socket.socket | None:
+    """None if the kernel refuses: then all datagrams wake the engine.
+
+    `own` shares its port only now that it has it. So no engine can bind a port that another engine has.
+    """
+    twin = None
+    try:
+        own.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        twin = _open(*own.getsockname()[:2], is_shared=True)
+        set_routine_apart(own)
+    except (OSError, KernelError):
+        if twin is not None:
+            twin.close()
+        return None
+    return twin
+
+
+def _open(address: str, port: int, *, is_shared: bool = False) -> socket.socket:
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     own = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
     try:
+        if is_shared:
+            own.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        own.setsockopt(socket.SOL_SOCKET, _SO_TIMESTAMPNS, 1)
         own.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _RECEIVE_BUFFER)
         try:
             own.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, _SEND_BUFFER)

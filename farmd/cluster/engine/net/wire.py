@@ -36,6 +36,7 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import IntEnum, StrEnum
+from typing import NamedTuple
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.hashes import SHA256
@@ -49,6 +50,7 @@ from farmd.model.nodes import BootId, NodeId
 
 MAGIC = b"FMD\x02"
 HEADER = struct.Struct(">4sBBHIQQ")
+_SEQ_AT = HEADER.size - 8
 TAG_BYTES = 16
 MAX_DATAGRAM = 65_507
 PIECE_BYTES = 1150
@@ -77,6 +79,8 @@ class Frame(IntEnum):
     PAST = 4
     """For (node, boot id): you have reached this sequence number. If yours is lower, you were restored."""
     PIECE = 5
+    ROUTINE = 6
+    """A message for which the receiver need not wake (`Send.is_routine`)."""
 
 
 class DropReason(StrEnum):
@@ -107,8 +111,7 @@ class DropReason(StrEnum):
     """Authentic, but no message of ours: a peer with another version?"""
 
 
-@dataclass(frozen=True, slots=True)
-class Opened:
+class Opened(NamedTuple):
     """An authentic, fresh message."""
 
     sender: NodeId
@@ -179,11 +182,14 @@ class Channel:
         self._sealer = self._derive(ring.active, me, boot)
         self._ciphers: dict[tuple[int, NodeId, BootId], SenderCipher] = {}
         self._sessions: dict[NodeId, _Session] = {}
+        self._usual: dict[bytes, tuple[NodeId, _Session, SenderCipher]] = {}
+        """By the header up to the sequence number: senders whose last such message was accepted."""
         self._challenges: dict[NodeId, dict[BootId, _Challenge]] = {}
         self.counters: Counter[DropReason] = Counter()
 
     def listen_to(self, members: frozenset[NodeId]) -> None:
         """Listen to these from now on, and to nobody else."""
+        self._usual.clear()
         self._members = members - {self._me}
 
     def expected(self) -> set[int]:
@@ -206,14 +212,15 @@ class Channel:
         # Keep the ciphers of unchanged keys: in a flood, only senders that `expected` knows are heard.
         same = {number for number, key in ring.keys.items() if self._ring.keys.get(number) == key}
         self._ciphers = {name: cipher for name, cipher in self._ciphers.items() if name[0] in same}
+        self._usual.clear()
         self._ring = ring
         self._sealer = self._derive(ring.active, self._me, self._boot)
 
-    def seal(self, message: ClusterMessage) -> list[bytes]:
+    def seal(self, message: ClusterMessage, *, is_routine: bool = False) -> list[bytes]:
         """`message` as datagrams, which may go to any number of peers over any number of networks."""
         body = encode(message)
         if len(body) <= PIECE_BYTES:
-            return [self._seal(Frame.MESSAGE, body)]
+            return [self._seal(Frame.ROUTINE if is_routine else Frame.MESSAGE, body)]
         header, starts = self._next_header(Frame.PIECE), range(0, len(body), PIECE_BYTES)
         return [
             self._encrypt(header + _PIECE.pack(number, len(starts)), body[at : at + PIECE_BYTES], number)
@@ -231,7 +238,7 @@ class Channel:
 
         `at_source`: the members whose address it came from; only they are believed. None: any is.
         """
-        result = self._open(datagram, now_ns, at_source)
+        result = self._open_usual(datagram, at_source) or self._open(datagram, now_ns, at_source)
         if isinstance(result, Dropped) and result.reason is not DropReason.PIECE:
             self.counters[result.reason] += 1
         return result
@@ -245,6 +252,23 @@ class Channel:
 
     def _encrypt(self, header: bytes, body: bytes, piece: int = 0) -> bytes:
         return header + self._sealer.aead.encrypt(_gcm_nonce(self._seq, piece), body, header)
+
+    def _open_usual(self, datagram: bytes, at_source: frozenset[NodeId] | None) -> Opened | Dropped | None:
+        """`_open` in few steps, for the next message of a session. None: this is anything else."""
+        usual = self._usual.get(datagram[:_SEQ_AT])
+        if usual is None or not HEADER.size + TAG_BYTES <= len(datagram) <= MAX_DATAGRAM:
+            return None
+        sender, session, cipher = usual
+        header = datagram[: HEADER.size]
+        seq = int.from_bytes(header[_SEQ_AT:])
+        if seq <= session.seq or seq <= cipher.seq or (at_source is not None and sender not in at_source):
+            return None
+        try:
+            body = cipher.aead.decrypt(_gcm_nonce(seq, 0), datagram[HEADER.size :], header)
+        except InvalidTag:
+            return Dropped(DropReason.FORGED)
+        session.seq, cipher.seq, cipher.copies = seq, seq, 1
+        return _decoded(sender, session.boot, body)
 
     def _open(self, datagram: bytes, now_ns: int, at_source: frozenset[NodeId] | None) -> Opened | Dropped:
         if not HEADER.size + TAG_BYTES <= len(datagram) <= MAX_DATAGRAM:
@@ -275,6 +299,8 @@ class Channel:
             return Dropped(DropReason.PIECE)
         if session is not None and session.boot == boot:
             session.seq = seq
+            if frame in (Frame.MESSAGE, Frame.ROUTINE):
+                self._usual[datagram[:_SEQ_AT]] = (sender, session, self._ciphers[key_id, sender, boot])
         return self._dispatch(Frame(frame), sender, boot, seq, body, now_ns)
 
     def _dispatch(
@@ -289,10 +315,7 @@ class Channel:
         session = self._sessions.get(sender)
         if session is None or session.boot != boot:
             return Dropped(DropReason.NEW_BOOT, self._challenge(sender, boot, now_ns))
-        try:
-            return Opened(sender, boot, decode(body))
-        except WireError:
-            return Dropped(DropReason.MALFORMED)
+        return _decoded(sender, boot, body)
 
     def _challenge(self, sender: NodeId, boot: BootId, now_ns: int) -> bytes:
         """Ask a new incarnation to return a fresh nonce. Older challenges stay valid, so that a replay evicts none."""
@@ -327,6 +350,7 @@ class Channel:
         fresh = challenge is not None and challenge.nonce == nonce and now_ns < challenge.until_ns
         if fresh and (node, named) == (sender, boot):
             self._sessions[sender] = _Session(boot, seq)
+            self._usual = {head: usual for head, usual in self._usual.items() if usual[0] != sender}
             del self._challenges[sender]
             self._ciphers = {key: cipher for key, cipher in self._ciphers.items() if key[1] != sender or key[2] == boot}
         return Dropped(DropReason.ANSWER)
@@ -375,6 +399,13 @@ class Channel:
         info = b"farmd" + struct.pack(">IH", self._cluster, sender)
         derived = HKDF(algorithm=SHA256(), length=64, salt=struct.pack(">Q", boot), info=info)
         return SenderCipher(derived.derive(self._ring.keys[key_id]))
+
+
+def _decoded(sender: NodeId, boot: BootId, body: bytes) -> Opened | Dropped:
+    try:
+        return Opened(sender, boot, decode(body))
+    except WireError:
+        return Dropped(DropReason.MALFORMED)
 
 
 def _gcm_nonce(seq: int, piece: int) -> bytes:

@@ -30,13 +30,13 @@ class Promises:
         self.given: dict[tuple[NodeId, BootId], tuple[int, Ballot]] = {}
         """Until when, and under which ballot."""
 
-    def give(self, now_ns: int, node: NodeId, boot: BootId, ballot: Ballot) -> None:
-        """Stand by `node` under `ballot` for the promise's length from now.
+    def give(self, arrived_ns: int, node: NodeId, boot: BootId, ballot: Ballot) -> None:
+        """Stand by `node` under `ballot` for the promise's length from when its heartbeat has arrived.
 
         A promise never gets shorter, even if `timing` does: a lease may still rest on it.
         """
         before_ns, _ = self.given.get((node, boot), (NEVER_NS, ballot))
-        self.given[node, boot] = (max(before_ns, now_ns + self.length_ns), ballot)
+        self.given[node, boot] = (max(before_ns, arrived_ns + self.length_ns), ballot)
 
     def forget(self, node: NodeId, boot: BootId) -> None:
         """That incarnation has closed everything for good."""
@@ -81,7 +81,7 @@ class Lease:
 
     def __init__(self, length_ns: int = 0, voter_set: VoterSet = NO_VOTER_SET) -> None:
         self._length_ns = length_ns
-        self._voter_set = voter_set
+        self._voter_set, self._voters = voter_set, voter_set.voters
         self._sent: dict[int, int] = {}
         self._echoed: dict[NodeId, int] = {}
         self.deadline_ns = 0
@@ -105,7 +105,7 @@ class Lease:
         Only a voter whose older promises are over counts (`clear`, rule 6), and the lease runs from when the heartbeat
         was sent, never from now.
         """
-        if not clear:
+        if not clear or voter not in self._voters:
             return False
         return self._extend(now_ns, voter, self._sent.get(seq))
 
@@ -113,6 +113,8 @@ class Lease:
         if from_ns is None or from_ns <= self._echoed.get(voter, NEVER_NS):
             return False
         self._echoed[voter] = from_ns
+        if self.proven and from_ns + self._length_ns <= self.deadline_ns:
+            return False  # A quorum has echoed this heartbeat already.
         if not self._voter_set.quorum(self._echoed.keys()):
             return False
         deadline = self._voter_set.reached(self._echoed) + self._length_ns
@@ -125,7 +127,7 @@ class Lease:
 
     def new_view(self, voter_set: VoterSet, length_ns: int) -> None:
         """Another view was adopted: the deadline stands, but only echoes under the new view can extend it (rule 5)."""
-        self._voter_set, self._length_ns = voter_set, length_ns
+        self._voter_set, self._voters, self._length_ns = voter_set, voter_set.voters, length_ns
         self._echoed.clear()
         self.proven = False
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from farmd.cluster.protocol.values.messages import Heard, Heartbeat
+from farmd.cluster.protocol.values.messages import Heard, Heartbeat, Repeat
 from farmd.cluster.protocol.values.settings import NEVER_NS
 from farmd.model.nodes import BootId, NodeId
 from farmd.model.view import NO_BALLOT, Ballot, VoterSet
@@ -25,8 +25,21 @@ class Peer:
 
     id: NodeId
     last: Heartbeat | None = None
-    """Its newest heartbeat."""
+    """Its newest heartbeat, or the one that this has repeated. The numbers are those in `seq` and `heard_seqs`."""
+    seq: int = 0
+    heard_seqs: tuple[int, ...] = ()
+    """As in `Repeat`; none if the newest heartbeat came in full."""
+    mine: Heard | None = None
+    """What it says about this incarnation of ours; None if it does not hear that one."""
+    mine_place: int = 0
+    mine_seq: int = 0
+    """Our heartbeat that it names."""
     heard_ns: int = NEVER_NS
+    """When it was last heard; while it is spared, also by a voter (`beating`)."""
+    direct_ns: int = NEVER_NS
+    """When its newest heartbeat came."""
+    told_seq: int = 0
+    """The newest of its heartbeats that a voter has named while it was spared."""
     met_ns: int = NEVER_NS
     """When this incarnation was heard first."""
     mutual_ns: int = NEVER_NS
@@ -80,30 +93,49 @@ class Peer:
         """The peer cannot adopt a view with `voter_set`: that does not cover its disk's set, and its view is older."""
         return self.disk is not None and self.ballot < voter_set.since and not voter_set.covers(self.disk)
 
-    def accept(self, now_ns: int, heartbeat: Heartbeat) -> bool:
-        """Take in a heartbeat; False if it is older than what we have, or comes from an incarnation that has left."""
+    def accept(self, arrived_ns: int, message: Repeat, me: NodeId, boot: BootId) -> bool:
+        """Take in a heartbeat; False if it is older than what we have, or comes from an incarnation that has left.
+
+        `me` and `boot` are this node's.
+        """
+        heartbeat, seq, heard_seqs = message
         if heartbeat.boot == self.gone_boot:
             return False
         if self.last is None or heartbeat.boot != self.last.boot:
             self.steady_ns = self.mutual_ns = NEVER_NS
-            self.supported_ballot, self.met_ns = NO_BALLOT, now_ns
-        elif heartbeat.seq <= self.last.seq:
+            self.supported_ballot, self.met_ns, self.told_seq = NO_BALLOT, arrived_ns, 0
+        elif seq <= self.seq:
             return False
-        self.last = heartbeat
-        self.heard_ns = now_ns
+        if heartbeat is not self.last:
+            self.last = heartbeat
+            self.mine_place, self.mine = self.says_of(me, boot) or (0, None)
+        if self.mine is not None:
+            self.mine_seq = heard_seqs[self.mine_place] if heard_seqs else self.mine.seq
+        self.seq, self.heard_seqs, self.direct_ns = seq, heard_seqs, arrived_ns
+        if arrived_ns > self.heard_ns:
+            self.heard_ns = arrived_ns
         return True
 
-    def in_contact(self, now_ns: int, gap_ns: int) -> None:
+    def in_contact(self, arrived_ns: int, gap_ns: int) -> None:
         """Its heartbeat says it hears us; a silence longer than `gap_ns` before it starts the steady time again."""
-        if now_ns - self.mutual_ns > gap_ns:
-            self.steady_ns = now_ns
-            self.back_ns = NEVER_NS if self.mutual_ns == NEVER_NS else now_ns
-        self.mutual_ns = now_ns
+        if arrived_ns - self.mutual_ns > gap_ns:
+            self.steady_ns = arrived_ns
+            self.back_ns = NEVER_NS if self.mutual_ns == NEVER_NS else arrived_ns
+        if arrived_ns > self.mutual_ns:
+            self.mutual_ns = arrived_ns
 
-    def says_of(self, node: NodeId, boot: BootId) -> Heard | None:
-        """What its newest heartbeat says about that incarnation of `node`; None if it does not hear that one."""
+    def hear_of(self, arrived_ns: int, seq: int) -> None:
+        """A voter has named its heartbeat `seq`, which was not sent to us. That says the same as its last one."""
+        self.told_seq = seq
+        if arrived_ns > self.heard_ns:
+            self.heard_ns = arrived_ns
+            if self.mine is not None:
+                self.mutual_ns = arrived_ns
+
+    def says_of(self, node: NodeId, boot: BootId) -> tuple[int, Heard] | None:
+        """Where `last` names that incarnation of `node`, and how; None if it does not hear that one."""
         heard, tag = () if self.last is None else self.last.heard, boot_tag(boot)
-        return next((one for one in heard if one.node == node and one.boot_tag == tag), None)
+        return next(((place, one) for place, one in enumerate(heard) if one.node == node and one.boot_tag == tag), None)
 
     def is_astray(self, now_ns: int, gap_ns: int, since_ns: int, *, misses_ours: bool = False) -> bool:
         """Whether our datagrams may go astray.
@@ -130,5 +162,5 @@ class Peer:
         if self.last is None:
             return None
         supported = self.supported_ballot == ballot and ballot != NO_BALLOT
-        seq = self.supported_seq if supported else self.last.seq
+        seq = self.supported_seq if supported else self.seq
         return Heard(self.id, boot_tag(self.last.boot), seq, supported)

@@ -10,6 +10,7 @@ from typing import NamedTuple
 from farmd.cluster.protocol.memory.fitness import Fitness
 from farmd.cluster.protocol.memory.hold_down import HoldDown
 from farmd.cluster.protocol.memory.leases import Lease, Promises
+from farmd.cluster.protocol.memory.pace import Pace
 from farmd.cluster.protocol.memory.patience import SwitchPatience
 from farmd.cluster.protocol.memory.peers import Peer
 from farmd.cluster.protocol.values.commands import Command, Event, EventType, GuardClients, Happened, Remember
@@ -80,6 +81,7 @@ class State:
     line: BootId = field(init=False)
     """See `Heartbeat`."""
     seq: int = 0
+    pace: Pace = field(default_factory=Pace)
     out: list[Command] = field(default_factory=list)
 
     # The view that was adopted.
@@ -305,6 +307,11 @@ class State:
         """The voter set needed for a change. The disk's is ahead of the view's if a proposal failed after we wrote."""
         voter_set = self.disk or self.view.voter_set
         return voter_set.founded() if voter_set.since == NO_BALLOT == self.proven else voter_set
+
+    @property
+    def voters(self) -> frozenset[NodeId]:
+        """All nodes that vote by the view or by the disk, or soon will."""
+        return self.view.voter_set.voters.union(self.settings.voters, *(self.disk.lists if self.disk else ()))
 
     @property
     def present_voter_set(self) -> VoterSet:

@@ -83,6 +83,10 @@ class Send:
     message: ClusterMessage
     astray: frozenset[NodeId] | None = None
     """Members that do not seem to hear us: they get broadcast frames, too. None: the same members as before."""
+    without: frozenset[NodeId] = frozenset()
+    """If `to` is None: the members that do not get it."""
+    is_routine: bool = False
+    """The receivers need not wake for it (`Node.may_doze`)."""
 
 
 class EventType(StrEnum):

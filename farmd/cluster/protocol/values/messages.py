@@ -98,6 +98,25 @@ class Heartbeat:
     """It hears others, but not on its service network: what is sent to it there may go elsewhere."""
     writing: bool = False
     """It waits for its disk to take a voter set. Only `status` reads this, to say whose disk holds a change up."""
+    reads_repeats: bool = False
+    """It understands `Repeat` and routine datagrams. Version 0.3.0 does not."""
+    sparing: bool = False
+    """It serves and does not vote. So it needs the heartbeats of other such nodes only now and then (`beating`)."""
+
+
+class Repeat(NamedTuple):
+    """A heartbeat that differs from an earlier one only in its numbers. The receiver need not have got that one."""
+
+    of: Heartbeat
+    """`decode` gives the same object as long as it is repeated, so a receiver sees at once that there is no news."""
+    seq: int
+    heard_seqs: tuple[int, ...]
+    """One for each of `of.heard`."""
+
+    def in_full(self) -> Heartbeat:
+        """The heartbeat for which this stands."""
+        heard = (one._replace(seq=seq) for one, seq in zip(self.of.heard, self.heard_seqs, strict=True))
+        return replace(self.of, seq=self.seq, heard=tuple(heard))
 
 
 @dataclass(frozen=True, slots=True)
@@ -192,12 +211,21 @@ class Macs:
     macs: tuple[bytes, ...]
 
 
-ClusterMessage = Heartbeat | PreVote | PreVoteReply | Fetch | Propose | Promise | Start | Goodbye | Ask | Macs
+ClusterMessage = Heartbeat | Repeat | PreVote | PreVoteReply | Fetch | Propose | Promise | Start | Goodbye | Ask | Macs
+
+
+def heartbeat_in(message: ClusterMessage) -> Heartbeat | None:
+    """The heartbeat that `message` is or repeats."""
+    return message.of if type(message) is Repeat else message if type(message) is Heartbeat else None
+
 
 # ---- codec ---------------------------------------------------------------------------------------
 
 _HEARTBEAT = struct.Struct(">QIHIIB")
 _HEARD = struct.Struct(">BII?")
+_REPEAT = 12
+_REPEAT_HEADS = tuple(struct.Struct(f">BBI{count}I") for count in range(MAX_NODES))
+"""By the count of peers that are heard: kind, that count, `seq`, `heard_seqs`. The repeated heartbeat follows."""
 _REMAINING = struct.Struct(">BI")
 _REQUEST_ID = struct.Struct(">BQI")
 _REQUEST = struct.Struct(">BBBBI")
@@ -209,10 +237,12 @@ _BOOLS = b"\x00\x01"
 _MAX_REQUESTS = 2 * MAX_NODES
 _FLAGS = (
     "started", "clear", "proposes", "leased", "holding", "alone", "leaving", "unfit", "counted", "deaf", "writing",
+    "reads_repeats", "sparing",
 )  # fmt: skip
 _REQUEST_KINDS: tuple[type[Request], ...] = (Drain, Ready, SetWeight, Leave)
 
 
+@lru_cache(maxsize=4)
 def _heartbeat(message: Heartbeat) -> bytes:
     flags = sum(1 << bit for bit, name in enumerate(_FLAGS) if getattr(message, name))
     head = _HEARTBEAT.pack(
@@ -250,7 +280,9 @@ def _read_abilities(packed: bytes) -> dict[str, Any]:
     return {"config_ids": config_ids, "hindered": hindered, "burdens": burdens, "line": line}
 
 
-def _read_heartbeat(reader: Reader) -> Heartbeat:
+@lru_cache(maxsize=4 * MAX_NODES)
+def _read_heartbeat(packed: bytes) -> Heartbeat:
+    reader = Reader(packed)
     boot, seq, flags, established, held, count = reader.take(_HEARTBEAT)
     if count >= MAX_NODES:
         raise WireError(f"a heartbeat with {count} peers")
@@ -262,6 +294,18 @@ def _read_heartbeat(reader: Reader) -> Heartbeat:
     heard = tuple(map(Heard._make, _HEARD.iter_unpack(entries)))
     same: dict[str, Any] = _read_flags(flags) | _read_abilities(reader.rest())
     return Heartbeat(BootId(boot), seq, ballot, established=established, held=held, heard=heard, **same)
+
+
+def _read_repeat(data: bytes) -> Repeat:
+    try:
+        head = _REPEAT_HEADS[data[1]]
+        numbers = head.unpack_from(data)
+    except (IndexError, struct.error) as error:
+        raise WireError("a repeated heartbeat without its numbers") from error
+    heartbeat = _read_heartbeat(data[head.size :])
+    if len(heartbeat.heard) != data[1]:
+        raise WireError(f"a repeated heartbeat with {data[1]} numbers for {len(heartbeat.heard)} peers")
+    return Repeat(heartbeat, numbers[2], numbers[3:])
 
 
 def _prevote_reply(message: PreVoteReply) -> bytes:
@@ -279,6 +323,7 @@ def _read_prevote_reply(reader: Reader) -> PreVoteReply:
     return PreVoteReply(ballot, granted, adopted, highest, pairs, reader.voter_set() if reader.flag() else None)
 
 
+@lru_cache(maxsize=2)  # It goes to each node by itself.
 def _propose(message: Propose) -> bytes:
     view = message.view
     # The list of answered requests also names each node that waits to leave: with boot id 0, and number 1 if drained.
@@ -362,6 +407,9 @@ def _read_ask(reader: Reader) -> Ask:
 def encode(message: ClusterMessage) -> bytes:
     """`message` as bytes. Invariant: `decode(encode(m)) == m`."""
     match message:
+        case Repeat():
+            count = len(message.heard_seqs)
+            return _REPEAT_HEADS[count].pack(_REPEAT, count, message.seq, *message.heard_seqs) + _heartbeat(message.of)
         case Heartbeat():
             return b"\x01" + _heartbeat(message)
         case PreVote(ballot, voter_set):
@@ -387,7 +435,7 @@ def encode(message: ClusterMessage) -> bytes:
 
 
 _READERS: dict[int, Callable[[Reader], ClusterMessage]] = {
-    1: _read_heartbeat,
+    1: lambda reader: _read_heartbeat(reader.rest()),
     2: lambda reader: PreVote(reader.ballot(), reader.voter_set()),
     3: _read_prevote_reply,
     4: lambda reader: Fetch(),
@@ -403,6 +451,8 @@ _READERS: dict[int, Callable[[Reader], ClusterMessage]] = {
 
 def decode(data: bytes) -> ClusterMessage:
     """The message in `data`; WireError if it is none."""
+    if data and data[0] == _REPEAT:
+        return _read_repeat(data)
     reader = Reader(data)
     (kind,) = reader.take(BYTE)
     if kind not in _READERS:

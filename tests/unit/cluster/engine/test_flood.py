@@ -128,12 +128,12 @@ async def warnings_after(folder: Path, *, copies: int, strange_before: bool = Fa
         peer.connect(("127.0.0.1", config.port))
 
         def send_more() -> None:
-            """Before each read, so that the socket neither runs dry nor overflows."""
+            """After each read, so that the socket neither runs dry nor overflows."""
             for datagram in waiting[:64]:
                 peer.send(datagram)
             del waiting[:64]
 
-        receiver = Receiver(transport, ours, str, send_more, lambda *_: None, lambda *_: None)
+        receiver = Receiver(transport, ours, str, lambda: None, lambda *_: None, lambda *_: None, end=send_more)
         receiver.listen()
         if strange_before:
             peer.send(b"rubbish")

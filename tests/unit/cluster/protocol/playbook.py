@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 from farmd.cluster.protocol.core import Node
 from farmd.cluster.protocol.memory.peers import boot_tag
 from farmd.cluster.protocol.values.commands import Command, Event, Halt, Happened, Send, WriteLease, WritePlanes
-from farmd.cluster.protocol.values.messages import ClusterMessage, Heard, Heartbeat, Propose, Start
+from farmd.cluster.protocol.values.messages import ClusterMessage, Heard, Heartbeat, Propose, Repeat, Start
 from farmd.cluster.protocol.values.requests import Request
 from farmd.cluster.protocol.values.settings import Settings
 from farmd.config.farm.values import Profile, Timing
@@ -138,12 +138,16 @@ class Playbook:
 
     def sent(self, kind: type[M]) -> M:
         """The last message of this kind among the last commands."""
-        found = [one.message for one in self.did if isinstance(one, Send) and isinstance(one.message, kind)]
+        found = [message for message in self._messages() if isinstance(message, kind)]
         assert found, f"no {kind.__name__} in {self.did}"
         return found[-1]
 
     def silent_about(self, kind: type[ClusterMessage]) -> bool:
-        return not any(isinstance(one, Send) and isinstance(one.message, kind) for one in self.did)
+        return not any(isinstance(message, kind) for message in self._messages())
+
+    def _messages(self) -> list[ClusterMessage]:
+        sent = (one.message for one in self.did if isinstance(one, Send))
+        return [message.in_full() if isinstance(message, Repeat) else message for message in sent]
 
     def heartbeat(self) -> Heartbeat:
         return self.sent(Heartbeat)

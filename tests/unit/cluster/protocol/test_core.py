@@ -20,6 +20,7 @@ from farmd.cluster.protocol.values.messages import (
     Promise,
     Propose,
     Start,
+    heartbeat_in,
 )
 from farmd.cluster.protocol.values.requests import Drain, Leave, Ready, RequestId
 from farmd.cluster.protocol.values.settings import Settings
@@ -76,7 +77,7 @@ class TestHeartbeat:
 
     def test_it_is_sent_to_everybody_every_interval(self) -> None:
         play = Playbook().wait(500)
-        beats = [one for one in play.did if isinstance(one, Send) and isinstance(one.message, Heartbeat)]
+        beats = [one for one in play.did if isinstance(one, Send) and heartbeat_in(one.message)]
         assert len(beats) == 6
         assert all(one.to is None for one in beats)
 

@@ -1,0 +1,181 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Rule 1: what a heartbeat says, in which form, and to whom.
+
+A regular heartbeat that differs from the one before only in its numbers goes out as a `Repeat`, and is *routine*: the
+receiver need not wake for it. That needs peers that all say `reads_repeats`.
+
+Two nodes that serve and do not vote *spare* each other: no lease or view needs their heartbeats. Both say `sparing`,
+and each tells the other only its news, and a heartbeat now and then. That the other still lives they learn from the
+voters. To the protocol a heartbeat that is not sent is a lost one, so none of this bears on safety.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from farmd.cluster.protocol.memory.peers import Peer, boot_tag
+from farmd.cluster.protocol.memory.state import State
+from farmd.cluster.protocol.values.commands import Send
+from farmd.cluster.protocol.values.messages import Heartbeat, Repeat
+from farmd.model.nodes import NodeId
+
+_TELLINGS = 3
+"""So often spared peers are told news, because a datagram may be lost."""
+_TURNS = 4
+"""A peer is spared no more, and so looks silent, when it has missed so many of its turns to send here."""
+_BROADCASTS = 64
+"""Each broadcast frame reaches every node. So a node has at most this many astray peers, divided by all its peers."""
+
+
+def send_now(state: State, now_ns: int, to: NodeId | None, *, is_for_voters: bool = False) -> None:
+    """Send a heartbeat out of turn. `is_for_voters`: other nodes can wait for the next regular one."""
+    _hear_by_voters(state, now_ns, _spared(state, now_ns))
+    message, voters = _heartbeat(state, now_ns), state.voters
+    without = frozenset(state.peers.keys() - voters if is_for_voters and state.me not in voters else ())
+    state.out.append(Send(to, message, _note_astray(state, now_ns) if to is None else None, without))
+
+
+def send_regular(state: State, now_ns: int) -> None:
+    """Send the heartbeat that is due."""
+    pace = state.pace
+    pace.spared = _spared(state, now_ns)
+    _hear_by_voters(state, now_ns, pace.spared)
+    message, astray = _heartbeat(state, now_ns), _note_astray(state, now_ns)
+    is_understood = all(peer.last.reads_repeats for peer in state.peers.values() if peer.last is not None)
+    if is_understood and pace.said is not None and _says_the_same(message, pace.said):
+        _repeat(state, pace.said, tuple(one.seq for one in message.heard))
+    else:
+        pace.said, pace.repeats = message, 0
+        state.out.append(Send(None, message, astray, is_routine=is_understood and state.me not in state.voters))
+
+
+def send_again(state: State, now_ns: int, said: Heartbeat, heard: tuple[Peer, ...]) -> None:
+    """`send_regular` for a caller that knows that there is no news, and that we stand by all peers in `heard`."""
+    _count(state, now_ns)
+    _repeat(state, said, tuple([peer.supported_seq for peer in heard]))
+
+
+def hears_spared(state: State, now_ns: int) -> bool:
+    """Whether the peers that were spared can be spared on, and voters have heard them all lately."""
+    spared = state.pace.spared
+    _hear_by_voters(state, now_ns, spared)
+    heard_ns, direct_ns = now_ns - state.contact_ns, _turns_ago_ns(state, now_ns)
+    peers = map(state.peers.__getitem__, spared)
+    return all(peer.heard_ns >= heard_ns and peer.direct_ns >= direct_ns for peer in peers)
+
+
+def _count(state: State, now_ns: int) -> None:
+    """`now_ns` was read before the heartbeat is sent, so a lease may be counted from it."""
+    state.seq += 1
+    state.lease.sending(state.seq, now_ns)
+
+
+def _heartbeat(state: State, now_ns: int) -> Heartbeat:
+    _count(state, now_ns)
+    oldest = now_ns - state.contact_ns
+    ballot = state.view.ballot
+    heard = (peer.heard(ballot) for peer in state.peers.values() if peer.heard_ns >= oldest and not peer.left)
+    return Heartbeat(
+        boot=state.boot,
+        seq=state.seq,
+        ballot=ballot,
+        started=state.started,
+        clear=state.clear,
+        proposes=state.proposes(now_ns),
+        leased=state.opened and state.lease.deadline_ns > now_ns,
+        holding=state.holding,
+        alone=state.alone,
+        leaving=state.leaving,
+        unfit=state.unfit,
+        deaf=state.deaf,
+        writing=state.writing is not None,
+        counted=state.counted,
+        established=state.established,
+        held=state.held,
+        hindered=state.fitness.said,
+        burdens=state.fitness.burdens,
+        line=state.line,
+        heard=tuple(one for one in heard if one is not None),
+        config_ids=state.offers(),
+        reads_repeats=True,
+        sparing=_is_sparing(state, now_ns),
+    )
+
+
+def _says_the_same(new: Heartbeat, old: Heartbeat) -> bool:
+    def named(heartbeat: Heartbeat) -> list[tuple[NodeId, int, bool]]:
+        return [(node, tag, supported) for node, tag, _, supported in heartbeat.heard]
+
+    return named(new) == named(old) and replace(new, seq=old.seq, heard=old.heard) == old
+
+
+def _repeat(state: State, said: Heartbeat, heard_seqs: tuple[int, ...]) -> None:
+    pace = state.pace
+    pace.repeats += 1
+    without = pace.spared if pace.repeats >= _TELLINGS else frozenset()
+    if without:  # One of them by turns, so that none keeps old news, and a broken way between two nodes shows.
+        without -= {sorted(without)[(pace.repeats + state.me) % len(without)]}
+    state.out.append(Send(None, Repeat(said, state.seq, heard_seqs), pace.astray, without, is_routine=True))
+
+
+# ---- sparing ----
+
+
+def _is_sparing(state: State, now_ns: int) -> bool:
+    return state.opened and state.lease.deadline_ns > now_ns and state.me not in state.voters
+
+
+def _turns_ago_ns(state: State, now_ns: int) -> int:
+    return now_ns - _TURNS * len(state.peers) * state.heartbeat_ns
+
+
+def _spared(state: State, now_ns: int) -> frozenset[NodeId]:
+    if not _is_sparing(state, now_ns):
+        return frozenset()
+    ballot, direct_ns = state.view.ballot, _turns_ago_ns(state, now_ns)
+    return frozenset(
+        node
+        for node, peer in state.peers.items()
+        if peer.last is not None and peer.last.sparing and peer.last.ballot == ballot and peer.direct_ns >= direct_ns
+    )
+
+
+def _hear_by_voters(state: State, now_ns: int, spared: frozenset[NodeId]) -> None:
+    """A spared peer counts as heard when a voter names a newer heartbeat of it. Mostly one voter names them all."""
+    if not spared:
+        return
+    peers, left = state.peers, set(spared)
+    voters = sorted((peers[node] for node in state.view.voter_set.voters), key=lambda voter: -voter.heard_ns)
+    for voter in voters:
+        if not left or voter.last is None or now_ns - voter.heard_ns > state.contact_ns:
+            return
+        seqs = voter.heard_seqs or [one.seq for one in voter.last.heard]
+        for (node, tag, _, _), seq in zip(voter.last.heard, seqs, strict=True):
+            if node in left and seq > (peer := peers[node]).told_seq and peer.last and tag == boot_tag(peer.last.boot):
+                peer.hear_of(voter.heard_ns, seq)
+                left.remove(node)
+
+
+# ---- broadcast frames ----
+
+
+def _note_astray(state: State, now_ns: int) -> frozenset[NodeId]:
+    """The peers that get broadcast frames from now on. They save leases, so two nodes that do not vote need none."""
+    voters = state.voters
+    peers = (peer for node, peer in state.peers.items() if state.me in voters or node in voters)
+    astray = sorted((peer for peer in peers if _is_astray(state, now_ns, peer)), key=lambda peer: -peer.mutual_ns)
+    state.pace.astray = frozenset(peer.id for peer in astray[: _BROADCASTS // max(1, len(state.peers))])
+    return state.pace.astray
+
+
+def _is_astray(state: State, now_ns: int, peer: Peer) -> bool:
+    """Whether `peer` needs broadcast frames, because ordinary frames may not reach it.
+
+    A peer says for `contact_ns` after our last heartbeat that it hears us. Waiting that long could cost the lease. So
+    we also check which heartbeat it names: without a loss, that one is at most two intervals old. Under another ballot
+    the peer may name an old heartbeat although it gets the new ones (`Peer.heard`).
+    """
+    is_named = peer.mine is not None and peer.ballot == state.view.ballot
+    sent_ns = state.lease.sent_ns(peer.mine_seq) if is_named else None
+    misses_ours = sent_ns is not None and now_ns - sent_ns > state.heartbeat_ns * 5 // 2
+    return peer.is_astray(now_ns, state.heartbeat_ns * 3 // 2, state.born_ns, misses_ours=misses_ours)

@@ -1,0 +1,36 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a node keeps from one heartbeat to the next, so that a heartbeat without news costs little."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from farmd.cluster.protocol.memory.peers import Peer
+from farmd.cluster.protocol.values.messages import Heartbeat
+from farmd.model.nodes import NodeId
+
+
+@dataclass(frozen=True, slots=True)
+class Rest:
+    """What was found when the node came to rest (`resting`)."""
+
+    said: Heartbeat
+    heard: tuple[Peer, ...]
+    """The peers that `said` names, in its order."""
+    direct: tuple[Peer, ...]
+    """Those of them that send each heartbeat here."""
+
+
+@dataclass(slots=True)
+class Pace:
+    """See `beating`."""
+
+    said: Heartbeat | None = None
+    """The last heartbeat that was sent in full at its regular time."""
+    repeats: int = 0
+    """How often it has been repeated since."""
+    spared: frozenset[NodeId] = frozenset()
+    """The peers with which this node exchanges heartbeats only now and then."""
+    astray: frozenset[NodeId] = frozenset()
+    """The peers that get broadcast frames."""
+    rest: Rest | None = None

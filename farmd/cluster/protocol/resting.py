@@ -1,0 +1,82 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A node is at *rest* while the passing of time gives it nothing to decide. Then a tick only repeats its heartbeat.
+
+A whole tick has to find that first. The rest ends with any event but a `Repeat` of what a peer had said, and as soon as
+a peer or an echo is late: long before that peer would be suspected. So a rest changes nothing of what a node does.
+"""
+
+from __future__ import annotations
+
+from farmd.cluster.protocol.beating import hears_spared, send_again
+from farmd.cluster.protocol.memory.pace import Rest
+from farmd.cluster.protocol.memory.peers import Peer
+from farmd.cluster.protocol.memory.state import State
+from farmd.cluster.protocol.next_view import is_calm
+from farmd.cluster.protocol.serving import echo
+from farmd.cluster.protocol.values.settings import FAR_NS
+from farmd.model.view import NO_BALLOT
+
+
+def find_rest(state: State, now_ns: int) -> Rest | None:
+    """Call it after a whole tick that has sent the regular heartbeat, and has left no request or election open."""
+    pace, view = state.pace, state.view
+    said = pace.said
+    if said is None or not pace.repeats or pace.astray or not _is_settled(state) or not _is_well_leased(state, now_ns):
+        return None
+    if (said.ballot, said.leased) != (view.ballot, state.opened):  # The tick has gone on after the heartbeat.
+        return None
+    heard = tuple(state.peers[one.node] for one in said.heard)
+    named = {state.me, *(peer.id for peer in heard)}
+    if not named >= view.members or not all(_is_steady(state, peer) for peer in heard):
+        return None
+    # The state that `status` shows of a silent peer changes for so long.
+    if any(now_ns - peer.heard_ns <= 3 * state.promise_ns for node, peer in state.peers.items() if node not in named):
+        return None
+    if state.me in state.voters and not is_calm(state, now_ns):
+        return None
+    return Rest(said, heard, tuple(peer for peer in heard if peer.id not in pace.spared))
+
+
+def rest_on(state: State, now_ns: int, rest: Rest) -> bool:
+    """Send the heartbeat that is due, if the node is still at rest."""
+    late_ns, old_seq = now_ns - state.heartbeat_ns * 3 // 2, state.seq - 1
+    for peer in rest.direct:
+        if peer.mutual_ns < late_ns or peer.mine_seq < old_seq:
+            return False
+    if not _is_well_leased(state, now_ns) or (state.pace.spared and not hears_spared(state, now_ns)):
+        return False
+    send_again(state, now_ns, rest.said, rest.heard)
+    echo(state, now_ns, state.me, state.seq, True)
+    return True
+
+
+def may_doze(state: State, next_beat_ns: int) -> bool:
+    """Whether routine heartbeats can wait for the next tick: no view is on its way, and the lease lacks no echo.
+
+    Without a loss, the heartbeat before the last one has been echoed when the last one is sent.
+    """
+    if state.view.ballot == NO_BALLOT:
+        return True
+    lacks_echo = state.lease.deadline_ns - state.view.lease_ns < next_beat_ns - state.heartbeat_ns * 5 // 2
+    return state.started and state.clear and not (state.serves and (lacks_echo or not state.lease.proven))
+
+
+def _is_well_leased(state: State, now_ns: int) -> bool:
+    """The lease outlasts the next heartbeat. A witness has none."""
+    return state.lease.deadline_ns > now_ns + 2 * state.heartbeat_ns if state.opened else not state.is_node
+
+
+def _is_settled(state: State) -> bool:
+    voter_set = state.view.voter_set
+    is_changing = state.writing is not None or state.disk != voter_set or voter_set.lists != (state.settings.voters,)
+    is_moving = state.holding or state.fresh or min(state.replay_ns, state.fitness.next_ns()) < FAR_NS
+    is_special = state.leaving or state.unfit or state.alone or state.wants_vote or bool(state.vote_until_ns)
+    return state.started and state.clear and not (is_changing or is_moving or is_special)
+
+
+def _is_steady(state: State, peer: Peer) -> bool:
+    last = peer.last
+    if last is None or peer.mine is None or not last.ballot == peer.supported_ballot == state.view.ballot:
+        return False
+    has_its_part = (last.leased and peer.id in state.view.members) or peer.id in state.settings.witnesses
+    return has_its_part and last.started and not (last.unfit or last.deaf or last.leaving or last.alone)

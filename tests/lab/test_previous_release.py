@@ -1,0 +1,40 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Nodes of the previous release and of this one are one cluster. It needs what `packaging/previous` builds."""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+
+import pytest
+
+from tests.lab.builds import ROOT, previous_release, started_from, upgrade
+from tests.lab.conftest import MakeFarm
+from tests.lab.traffic import traffic
+
+pytestmark = [pytest.mark.root, pytest.mark.lab, pytest.mark.long]
+
+NODES = ["node1", "node2", "node3"]
+
+
+def test_a_cluster_is_upgraded_while_it_serves_and_fails_over_meanwhile(make_farm: MakeFarm, tmp_path: Path) -> None:
+    """An engine may outlive the upgrade, so each node is also restarted. Old engines watch the first two failovers."""
+    with started_from(previous_release(tmp_path)):
+        farm = make_farm()
+    with traffic(farm) as running:
+        for node in NODES:
+            before, view = running.tally(), farm.status(node)["view"]
+            upgrade(farm, node, ROOT)
+            time.sleep(1)
+            assert running.tally().since(before).whole
+            assert farm.status(node)["view"]["ballot"] == view["ballot"]
+            others = [other for other in NODES if other != node]
+            last = {other: farm.last_event(other) for other in others}
+            farm.lab.kill(node)
+            farm.wait_serving(others)
+            farm.lab.start(node)
+            farm.wait_serving(NODES, seconds=60)
+            time.sleep(1)
+            told = [event["type"] for other in others for event in farm.events(other, after=last[other])]
+            assert (told.count("member.failed"), told.count("lease.lost")) == (2, 0), told
+        assert running.observer.observation().doubles == 0
