@@ -1,12 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 """How long clients of a node go without an answer when its link dies.
 
-    python -m bench.takeover [--kills 30] [--timing default,fast] [--load]
+    python -m bench.takeover [--kills 30] [--timing default,fast] [--load] [--previous]
 
 Each kill pulls a node's cable in a farm of three. Takeover is the time from just before the cable is pulled until every
 sampled bucket of that node has been answered by another one, as an observer on the switch's client ports sees it; each
 bucket is probed every 20 ms. Detection is when a survivor says `member.failed`. Each farm loses each node once, then a
 new one is built, because a node that comes and goes is kept out longer every time.
+
+`--previous` compares the default timing with the release that `packaging/previous` has built, farm by farm in turns.
 """
 
 from __future__ import annotations
@@ -15,11 +17,15 @@ import argparse
 import contextlib
 import os
 import random
+import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Iterator
 from dataclasses import asdict, dataclass
+from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 from bench.report import publish, spread, table
 from farmd.base.errors import FarmError, TimedOut
@@ -35,8 +41,10 @@ from farmd.lab.probe import Prober
 RATE = 1000
 SAMPLED = 20
 """Buckets of the victim that are probed, so each of them every 20 ms."""
-AIMS = {"default": (600, 800), "fast": (350, 450)}
+AIMS = {"default": (600, 800), "fast": (350, 450), "fastest": (90, 120)}
 """p50 and p99 in milliseconds that the project set itself."""
+MOST_SLOWER = 1.05
+"""Than the previous release, by the median."""
 _WARM_UP_S = 1.2
 _PATIENCE_S = 10.0
 
@@ -69,7 +77,10 @@ def main() -> int:
     parser.add_argument("--kills", type=int, default=30, help="for each timing")
     parser.add_argument("--timing", default="default,fast", help="comma-separated")
     parser.add_argument("--load", action="store_true", help="with wrk running at the VIP all the time")
+    parser.add_argument("--previous", action="store_true", help="beside the previous release")
     arguments = parser.parse_args()
+    if arguments.previous:
+        return beside_previous(arguments.kills)
     campaigns = [campaign(timing, arguments.kills, load=arguments.load) for timing in arguments.timing.split(",")]
     rows = [row for one in campaigns for row in _rows(one)]
     headers = ("timing", "figure", "kills", "p50 ms", "p99 ms", "max ms", "aim p50/p99", "doubles", "SYNs")
@@ -77,6 +88,33 @@ def main() -> int:
     name = "takeover-load" if arguments.load else "takeover"
     print(f"written to {publish(name, {'load': arguments.load, 'campaigns': [_data(one) for one in campaigns]})}")
     return 0 if all(_met(one) for one in campaigns) else 1
+
+
+def previous_package() -> Path:
+    """What `packaging/previous` has built."""
+    for package in (Path(__file__).parents[1] / "dist" / "previous").glob("farmd_*.deb"):
+        return package
+    raise SystemExit("There is no package of the previous release: run packaging/previous first.")
+
+
+def beside_previous(kills: int) -> int:
+    """The default timing of this tree and of the previous release; 0 if this tree is not slower."""
+    times: dict[str, list[float]] = {"previous": [], "this": []}
+    with tempfile.TemporaryDirectory() as folder:
+        subprocess.run(["dpkg-deb", "-x", previous_package(), folder], check=True)
+        code = next(Path(folder).glob("usr/lib/farmd/lib/*/site-packages"))
+        while (left := kills - len(times["this"])) > 0:
+            for release, environment in (("previous", {"PYTHONPATH": str(code), "PYTHONSAFEPATH": "1"}), ("this", {})):
+                with patch.dict(os.environ, environment):  # The lab's daemons inherit it.
+                    done = campaign("default", min(left, LabPlan().nodes), load=False)
+                times[release] += [one.takeover_ms for one in done.kills]
+    found = {release: spread(each) for release, each in times.items()}
+    ratio = round(found["this"]["p50"] / found["previous"]["p50"], 3)
+    rows = [(release, one["min"], one["p50"], one["max"]) for release, one in found.items()]
+    print(table(("release", "min ms", "median ms", "max ms"), rows))
+    print(f"this / previous: {ratio}; at most {MOST_SLOWER}")
+    print(f"written to {publish('takeover-previous', {'kills': kills, 'takeover_ms': found, 'ratio': ratio})}")
+    return 0 if ratio <= MOST_SLOWER else 1
 
 
 def campaign(timing: str, kills: int, *, load: bool) -> Campaign:
@@ -111,7 +149,7 @@ def kill(farm: Farm, observer: Observer, victim: str) -> Kill:
         time.sleep(_WARM_UP_S + random.random() * 0.2)  # the fault must not be in step with heartbeats
         fault = time.time_ns()
         farm.lab.link_down(victim)
-        taken = _wait_taken(observer, victim, fault)
+        taken = wait_taken(observer, victim, fault)
         time.sleep(0.5)
     farm.wait_serving(survivors)
     found = farm.first_event(survivors[0], "member.failed", after=last)
@@ -137,7 +175,8 @@ def sample(farm: Farm, observer: Observer, victim: str) -> list[Flow]:
     return random.sample(flows, SAMPLED)
 
 
-def _wait_taken(observer: Observer, victim: str, fault_ns: int) -> probe.Takeover:
+def wait_taken(observer: Observer, victim: str, fault_ns: int) -> probe.Takeover:
+    """Until others have answered all flows that `victim` had, or for ten seconds."""
     deadline = time.monotonic() + _PATIENCE_S
     while True:
         taken = probe.takeover_of(observer, victim, fault_ns)

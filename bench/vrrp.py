@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
 
 from farmd.base.errors import TimedOut
 from farmd.lab import netns
@@ -38,6 +39,46 @@ vrrp_instance farm {{
     track_script {{ web }}
 }}
 """
+_BYSTANDERS = "global_defs {\n    vrrp_version 3\n    vrrp_rt_priority 50\n}\n"
+_BYSTANDER = """vrrp_instance every{advert_ms} {{
+    interface eth0
+    state BACKUP
+    virtual_router_id {router}
+    priority {priority}
+    advert_int {advert_s}
+    virtual_ipaddress {{ 198.51.100.{router}/32 dev eth0 }}
+}}
+"""
+_SETTLE_S = 5.0
+
+
+class Bystanders:
+    """keepalived beside farmd on every node: an instance for each advert interval, whose address nobody uses."""
+
+    def __init__(self, lab: Lab, adverts_ms: Sequence[int]) -> None:
+        self._lab, self._adverts_ms = lab, adverts_ms
+        self._at_start = dict.fromkeys(adverts_ms, 0)
+
+    def start(self) -> None:
+        """Returns when the last node has all addresses."""
+        for host in reversed(self._lab.plan.serving):
+            instances = (
+                _BYSTANDER.format(advert_ms=ms, advert_s=ms / 1000, router=router, priority=100 + host.number)
+                for router, ms in enumerate(self._adverts_ms, _ROUTER)
+            )
+            _start(self._lab, host, _BYSTANDERS + "".join(instances))
+        time.sleep(_SETTLE_S)
+        if not all(self._promotions(self._lab.plan.serving[-1], ms) for ms in self._adverts_ms):
+            raise TimedOut("keepalived", "an instance has no master", "Read its log")
+        self._at_start = self.failovers()
+
+    def failovers(self) -> dict[int, int]:
+        """By interval, how often a backup has made itself master since the start; two at once count once."""
+        backups = self._lab.plan.serving[:-1]
+        return {ms: max(self._promotions(one, ms) for one in backups) - self._at_start[ms] for ms in self._adverts_ms}
+
+    def _promotions(self, host: Host, advert_ms: int) -> int:
+        return (self._lab.plan.home(host) / "keepalived.log").read_text().count(f"(every{advert_ms}) Entering MASTER")
 
 
 class Vrrp:
@@ -50,15 +91,23 @@ class Vrrp:
 
     def start(self) -> None:
         """Take farmd, its filter and its VIPs away, and let keepalived serve."""
-        for host in self._lab.plan.serving:
+        running = list(filter(self._runs_farmd, self._lab.plan.serving))
+        for host in running:
             self._lab.api(host.name).leave(force=True, within_s=0)
         self._wait("farmd has left", lambda: not any(map(self._runs_farmd, self._lab.plan.serving)))
-        for host in self._lab.plan.serving:
+        for host in running:
             config = str(self._lab.plan.home(host) / "farm.toml")
             netns.tool(netns.enter(host.namespace, _purge(config)), subject=host.name)
         for host in self._lab.plan.serving:
             self.join(host.name)
         self._wait("somebody has the VIP", lambda: self.master() is not None)
+
+    def stop(self) -> None:
+        """End keepalived on all nodes."""
+        for host in self._lab.plan.serving:
+            self.leave(host.name)
+        files = [self._lab.plan.home(host) / "keepalived.pid" for host in self._lab.plan.serving]
+        self._wait("it has ended", lambda: not any(file.exists() for file in files))
 
     def master(self) -> str | None:
         """The node that has the VIP; None if none has, or several."""
@@ -68,8 +117,6 @@ class Vrrp:
     def join(self, node: str) -> None:
         """Start keepalived on a node."""
         host = self._lab.plan.host(node)
-        home = self._lab.plan.home(host)
-        config = home / "keepalived.conf"
         text = _CONFIG.format(
             port=PORT_BY_CONNECTION,
             router=_ROUTER,
@@ -78,10 +125,7 @@ class Vrrp:
             vip=VIP,
             vip6=VIP6,
         )
-        config.write_text(text)
-        argv = ["keepalived", "--vrrp", "--dont-fork", "--log-console", "--use-file", str(config)]
-        argv += ["--pid", str(home / "keepalived.pid"), "--vrrp_pid", str(home / "vrrp.pid")]
-        netns.start_detached(host.namespace, argv, log=home / "keepalived.log")
+        _start(self._lab, host, text)
 
     def leave(self, node: str) -> None:
         """Ask keepalived on a node to end, which hands the VIP over."""
@@ -108,6 +152,15 @@ class Vrrp:
             if time.monotonic() > deadline:
                 raise TimedOut("keepalived", f"{seconds:.0f} s were not enough until {what}", "Read its log")
             time.sleep(0.1)
+
+
+def _start(lab: Lab, host: Host, text: str) -> None:
+    home = lab.plan.home(host)
+    config = home / "keepalived.conf"
+    config.write_text(text)
+    argv = ["keepalived", "--vrrp", "--dont-fork", "--log-console", "--use-file", str(config)]
+    argv += ["--pid", str(home / "keepalived.pid"), "--vrrp_pid", str(home / "vrrp.pid")]
+    netns.start_detached(host.namespace, argv, log=home / "keepalived.log")
 
 
 def _purge(config: str) -> list[str]:
