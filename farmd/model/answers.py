@@ -292,6 +292,8 @@ class PlanData(TypedDict):
     notes: list[str]
     starts_in_seconds: NotRequired[float]
     """How long its application takes to start, without a recovery; 0 if that is not known."""
+    lease_ms: NotRequired[int]
+    """Of the cluster's timing: a failover begins after so long."""
     loses: NotRequired[str]
     """Mode `mirror`: the other server may have the better data, and would lose them. The order may be a mistake."""
 

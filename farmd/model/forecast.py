@@ -4,14 +4,14 @@
 from __future__ import annotations
 
 GONE_MS = 500
-"""Until a majority is certain that the server is gone."""
+"""Until a majority is certain that the server is gone: one lease. This is the default's."""
 MOVED_MS = 150
 """From then until the copy may be written."""
 
 
-def in_words(start_s: float) -> str:
+def in_words(start_s: float, lease_ms: int) -> str:
     """The forecast for an application whose start takes so long; 0: that is not known."""
-    own_s = (GONE_MS + MOVED_MS) / 1000
+    own_s = (lease_ms + MOVED_MS) / 1000
     if start_s:
         wait = f"about {own_s + start_s:.1f} s, of which its start takes {start_s:.1f} s"
     else:

@@ -160,7 +160,7 @@ def _propose(plan: PlanData, wanted: ReadyOptions, operator: Operator) -> Steps[
     yield Progress("plan", plan["text"], kind="result")
     remarks = list(plan["notes"])
     if wanted.other:
-        remarks.append(forecast.in_words(plan.get("starts_in_seconds", 0)))
+        remarks.append(forecast.in_words(plan.get("starts_in_seconds", 0), plan.get("lease_ms", forecast.GONE_MS)))
     for remark in remarks:
         yield Progress("plan", remark, kind="remark")
     if not operator.yes:

@@ -25,6 +25,7 @@ from farmd.base.errors import BadRequest, FarmError, reason, reason_and_file
 from farmd.base.net.accepting import BACKLOG, Acceptor
 from farmd.base.net.rpc_format import Message, answer_line
 from farmd.base.service_manager import show_life
+from farmd.config.farm.values import MOST_SLACK
 from farmd.config.mirror.reader import address
 from farmd.mirror.connection.keys import WITNESS, Keys, check_name, node_name
 from farmd.mirror.protocol.arbiter import decode_register
@@ -151,7 +152,7 @@ async def _run(listen: tuple[str, int], server: RegisterServer, keys: Keys) -> N
         listener.setblocking(False)
         sys.stderr.write(f"registers: listening on {listen[0]}:{listen[1]}\n")
         sys.stderr.flush()
-        living = asyncio.create_task(show_life())
+        living = asyncio.create_task(show_life(MOST_SLACK))  # It outlives changes of the timing.
         watching = asyncio.create_task(server.watch_disk())
         while not living.done():
             written_ns = keys.written_ns()

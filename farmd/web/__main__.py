@@ -21,6 +21,7 @@ from farmd.base.net.httpd import ClientLimits, HttpServer
 from farmd.base.places import DEFAULT_SOCKET
 from farmd.base.service_manager import show_life
 from farmd.client import network_socket
+from farmd.config.farm.values import MOST_SLACK
 from farmd.console.site import Console
 from farmd.joining.caller import PORT
 from farmd.joining.founding import FOLDER
@@ -55,7 +56,8 @@ async def _serve(folder: Path, api_socket: Path) -> None:
         app = build(folder, Farmd(network_socket(api_socket)))
         server = HttpServer(app, listener, _LIMITS, certificates.tls)
         await server.start()
-        tasks = [asyncio.create_task(certificates.keep()), asyncio.create_task(show_life())]
+        # farm-web cannot read the timing, so its watchdog waits as long as the slowest asks for.
+        tasks = [asyncio.create_task(certificates.keep()), asyncio.create_task(show_life(MOST_SLACK))]
         await stop.wait()
         for task in tasks:
             task.cancel()

@@ -67,5 +67,5 @@ def packed(form: Mapping[str, str]) -> dict[str, Any]:
 def forecast(plan: PlanData) -> list[dict[str, Any]]:
     """Where the time of a takeover would go; nothing if it is not known how long the application starts."""
     start_ms = round(1000 * plan.get("starts_in_seconds", 0))
-    parts = ((GONE_MS, "add.gone"), (MOVED_MS, "add.moved"), (start_ms, "add.starts"))
+    parts = ((plan.get("lease_ms", GONE_MS), "add.gone"), (MOVED_MS, "add.moved"), (start_ms, "add.starts"))
     return story.budget([{"ms": ms, "what": say(key)} for ms, key in parts]) if start_ms else []

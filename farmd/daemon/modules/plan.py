@@ -69,6 +69,7 @@ async def plan(name: str, wanted: ReadyOptions, config: FarmConfig, nodes: Clust
     free = await free_port(config, wanted.other, ports.values()) if wanted.other else MIRROR_PORT
     found = await catalogue.plan(name, wanted, config.me.name, ports, free)
     data = PlanData(text=found.text, notes=list(found.notes), starts_in_seconds=found.start_s)
+    data["lease_ms"] = config.timing.lease_ms
     await _propose_shared(data, name, config, nodes)
     if wanted.image:
         await refuse_unfit_image(wanted.image, found.directories[0])

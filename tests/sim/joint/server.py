@@ -322,6 +322,8 @@ class JointWorld(World):
         self.config = partial(_config, third, (2, 2, 0, 1)[seed // 3 % 4])
         self.third = third
         timing = SIM_FAST if seed % 5 == 4 else TIMINGS["default"]
+        if seed % 15 == 14:
+            timing = replace(SIM_FAST, heartbeat_ns=10 * MS, lease_ns=60 * MS)
         farm = Farm(2 + (third is Third.NODE), third is Third.WITNESS, 2, timing, failing=0.001, fenced=True)
         super().__init__(seed, farm)
         self.log: list[str] = []
