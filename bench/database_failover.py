@@ -69,9 +69,10 @@ def _cuts(lab: Lab, count: int, *, shows_steps: bool) -> dict[str, Any]:
 
 
 def _upgrade(lab: Lab) -> None:
-    """The servers' next boots, which the cuts bring, replace what outlives an upgrade."""
+    """Engines and agents outlive the package's installation, so both of the database's servers boot again."""
     for node in NODES:
         lab.server(node).install(newest_package())
+    _cuts(lab, 2, shows_steps=False)
 
 
 def _apply(lab: Lab, timing: str) -> None:

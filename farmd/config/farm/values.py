@@ -109,8 +109,12 @@ class Timing:
 
     @property
     def longest_pause_ns(self) -> int:
-        """What a lease always outlasts: it may be two heartbeats old at the start, and its renewal takes another."""
-        return self.lease_ns - 3 * self.heartbeat_ns
+        """What a lease outlasts: it may be two heartbeats old at the start, and its renewal takes another.
+
+        That takes one more if the node is no longer listed as heard (`Settings.contact_ns`).
+        """
+        while_heard_ns = min(self.lease_ns - 3 * self.heartbeat_ns, self.lease_ns * 3 // 5 - self.heartbeat_ns)
+        return max(while_heard_ns, self.lease_ns - 4 * self.heartbeat_ns)
 
     def keeps(self, pause_ns: int) -> bool:
         """Whether a node keeps its lease if it, or its network, pauses for so long."""

@@ -54,7 +54,7 @@ def test_a_timing_out_of_bounds_is_refused_once_at_its_line(lines, line):
     assert [problem.line for problem in refused.value.problems] == [line]
 
 
-@pytest.mark.parametrize("pause_ms", [0, 30, 31, 170, 171, 999, 4250])
+@pytest.mark.parametrize("pause_ms", [0, 26, 27, 170, 171, 999, 4000])
 def test_the_fastest_timing_for_a_pause_is_valid_and_keeps_it(pause_ms):
     timing = Timing.fastest_for(pause_ms * MS)
     assert timing_of(f"heartbeat_ms = {timing.heartbeat_ms}\nlease_ms = {timing.lease_ms}") == timing

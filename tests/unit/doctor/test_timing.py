@@ -18,7 +18,7 @@ def record(pause_ms, delay_ms, observed_seconds=3 * 86400):
 def test_the_longest_pause_of_any_server_and_the_shortest_observation_count():
     (said,) = judge({"a": record(3, 4), "b": record(5, 61, 3 * 3600), "c": None})
     assert said.level is Level.OK
-    for fact in ("`heartbeat_ms = 10`, `lease_ms = 100`", "3 hours", "no record from c"):
+    for fact in ("`heartbeat_ms = 10`, `lease_ms = 110`", "3 hours", "no record from c"):
         assert fact in said.text
 
 
