@@ -6,6 +6,7 @@ from __future__ import annotations
 import os
 import signal
 import time
+from pathlib import Path
 
 import pytest
 
@@ -14,6 +15,7 @@ from farmd.doctor import timing
 from farmd.lab import netns
 from farmd.lab.farm import Farm
 from farmd.lab.netns import ProcessRole
+from tests.lab.builds import ROOT, previous_release, started_from, upgrade
 from tests.lab.conftest import MakeFarm
 from tests.lab.reloads import file_of, replaced, rewrite
 from tests.lab.test_apply import NODES, PATIENCE_S, ctl
@@ -73,3 +75,12 @@ def test_the_doctor_knows_of_a_pause_on_another_node_after_its_farmd_has_restart
     farm.wait("the next farmd knows it", lambda: pause_ms() >= 250, seconds=PATIENCE_S)
     (said,) = timing.judge(timing.ask(reader.load(file_of(farm, "node1"))))
     assert said.code == "pause-outlasts-timing"
+
+
+@pytest.mark.long
+def test_a_new_timing_is_refused_beside_the_previous_release(make_farm: MakeFarm, tmp_path: Path) -> None:
+    with started_from(previous_release(tmp_path)):
+        farm = make_farm(console=True)
+    upgrade(farm, "node1", ROOT)
+    rewrite(farm, ["node1"], replaced('timing = "default"', OWN))
+    assert "timing-needs-upgrade" in ctl(farm, "node1", "apply").stderr
