@@ -17,7 +17,6 @@ from pathlib import Path
 from typing import Any
 
 from bench.report import publish, spread, table
-from bench.takeover import previous_package
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.plan import LabPlan
@@ -43,7 +42,7 @@ def main() -> None:
     found = {}
     try:
         lab.up()
-        database.protect(lab, previous_package() if arguments.previous else newest_package())
+        database.protect(lab, _previous_package() if arguments.previous else newest_package())
         if arguments.previous:
             found["previous"] = _cuts(lab, arguments.cuts, shows_steps=arguments.steps)
             _upgrade(lab)
@@ -56,6 +55,12 @@ def main() -> None:
     print(table(("", "min ms", "median ms", "max ms"), rows))
     print(f"goal: {GOAL_MS} ms with `fastest`")
     print(f"written to {publish('database-failover', {'cuts': arguments.cuts, 'cases': found})}")
+
+
+def _previous_package() -> Path:
+    for package in (Path(__file__).parents[1] / "dist" / "previous").glob("farmd_*.deb"):
+        return package
+    raise SystemExit("There is no package of the previous release: run packaging/previous first.")
 
 
 def _cuts(lab: Lab, count: int, *, shows_steps: bool) -> dict[str, Any]:

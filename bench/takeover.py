@@ -17,7 +17,6 @@ import argparse
 import contextlib
 import os
 import random
-import subprocess
 import sys
 import tempfile
 import time
@@ -25,7 +24,6 @@ from collections.abc import Iterator
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
-from unittest.mock import patch
 
 from bench.report import publish, spread, table
 from farmd.base.errors import FarmError, TimedOut
@@ -37,6 +35,7 @@ from farmd.lab.observer import Observer
 from farmd.lab.packets import Flow
 from farmd.lab.plan import LabPlan
 from farmd.lab.probe import Prober
+from tests.lab.builds import ROOT, previous_release, started_from
 
 RATE = 1000
 SAMPLED = 20
@@ -90,22 +89,14 @@ def main() -> int:
     return 0 if all(_met(one) for one in campaigns) else 1
 
 
-def previous_package() -> Path:
-    """What `packaging/previous` has built."""
-    for package in (Path(__file__).parents[1] / "dist" / "previous").glob("farmd_*.deb"):
-        return package
-    raise SystemExit("There is no package of the previous release: run packaging/previous first.")
-
-
 def beside_previous(kills: int) -> int:
     """The default timing of this tree and of the previous release; 0 if this tree is not slower."""
     times: dict[str, list[float]] = {"previous": [], "this": []}
     with tempfile.TemporaryDirectory() as folder:
-        subprocess.run(["dpkg-deb", "-x", previous_package(), folder], check=True)
-        code = next(Path(folder).glob("usr/lib/farmd/lib/*/site-packages"))
+        code = {"previous": previous_release(Path(folder)), "this": ROOT}
         while (left := kills - len(times["this"])) > 0:
-            for release, environment in (("previous", {"PYTHONPATH": str(code), "PYTHONSAFEPATH": "1"}), ("this", {})):
-                with patch.dict(os.environ, environment):  # The lab's daemons inherit it.
+            for release, package in code.items():
+                with started_from(package):
                     done = campaign("default", min(left, LabPlan().nodes), load=False)
                 times[release] += [one.takeover_ms for one in done.kills]
     found = {release: spread(each) for release, each in times.items()}
