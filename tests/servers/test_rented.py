@@ -13,7 +13,7 @@ import pytest
 from farmd.config.farm.values import HEALTH_PORT, Delivery
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
-from farmd.lab.plan import VIP, Routing
+from farmd.lab.plan import VIP, VIP6, Routing
 from tests.servers.conftest import MakeServers
 from tests.servers.database import wait_state
 from tests.servers.test_firewall import sh
@@ -128,3 +128,13 @@ def test_a_cluster_without_a_vip_says_how_a_server_of_another_subnet_gets_in(
 
         say(lab, "node1", "farmctl remove node2; farmctl status --wait 60")
         assert [one["name"] for one in status(lab)["members"]] == ["node1"]
+
+
+def test_servers_form_a_cluster_by_ipv6(make_servers: MakeServers, package: Path) -> None:
+    with rented(make_servers, package, 2, Routing.HOSTS) as lab:
+        first, second = (host.addresses[1].ip for host in lab.plan.members)
+        say(lab, "node1", f"farmctl init --address {first} --vip {VIP6} --port 80 --on-host")
+        say(lab, "node2", f"{join_line(lab)}; farmctl status --wait 60; farmctl doctor")
+        assert fetch(lab, "client1", f"http://[{second}]:{HEALTH_PORT}/health") == "node2 takes new clients"
+        lab.route_vip(VIP6, "node2")
+        assert fetch(lab, "client1", f"http://[{VIP6}]/") == "node2"
