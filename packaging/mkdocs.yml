@@ -20,6 +20,7 @@ nav:
       - how-to/update-application.md
       - how-to/test-failover.md
       - how-to/own-service.md
+      - how-to/ocf-agents.md
       - how-to/single-instance.md
       - how-to/floating-vip.md
       - how-to/patroni-kubernetes.md
@@ -33,6 +34,7 @@ nav:
   - Cluster:
       - how-to/switches.md
       - how-to/rented-servers.md
+      - how-to/provider-ip.md
       - how-to/load-balancer.md
       - how-to/firewall.md
       - how-to/nat.md

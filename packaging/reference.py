@@ -209,7 +209,8 @@ def _templates() -> Iterator[str]:
     yield "# Templates"
     yield (
         "`farmctl module add TEMPLATE --vip ADDRESS` finds the unit and the ports that it listens on, and shows the "
-        "module before it adds it. Mode `mirror` also needs `--with NODE`. A template without units needs `--service`."
+        "module before it adds it. Mode `mirror` also needs `--with NODE`. "
+        "A template without units needs `--service`, except `hetzner`."
     )
     rows = (
         (f"`{one.name}`", _prose(one.title), f"`{one.mode}`", _codes(one.units), ", ".join(one.ports))

@@ -58,6 +58,15 @@ class CommandCheck(ModuleProbe):
 
 
 async def _judge(name: str, argv: Sequence[str], environment: Mapping[str, str], group: ControlGroup) -> str:
+    status, output = await run_in(group, argv, environment)
+    last = last_line(output)[:200]
+    if status:
+        raise CheckFailed(f"{name} says: {last}" if last else f"{name} ended with status {status}")
+    return last or f"{name} says it is healthy"
+
+
+async def run_in(group: ControlGroup, argv: Sequence[str], environment: Mapping[str, str]) -> tuple[int, bytes]:
+    """The exit status of a command that enters `group`, and the end of its output. Nothing in the group outlives it."""
     group.make()
     process = await asyncio.create_subprocess_exec(
         *argv,
@@ -79,7 +88,4 @@ async def _judge(name: str, argv: Sequence[str], environment: Mapping[str, str],
         reading.cancel()
         group.end()
         status = await process.wait()
-    last = last_line(output)[:200]
-    if status:
-        raise CheckFailed(f"{name} says: {last}" if last else f"{name} ended with status {status}")
-    return last or f"{name} says it is healthy"
+    return status, output

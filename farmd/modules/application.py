@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Starts and stops a module's application: its systemd units and its scripts, in the order of the transition table."""
+"""Starts and stops a module's application: its agents, units and scripts, in the order of the transition table."""
 
 from __future__ import annotations
 
@@ -19,6 +19,7 @@ from farmd.config.module.values import ModuleConfig, ModuleMode
 from farmd.host import datafolders, systemd
 from farmd.modules import catalogue
 from farmd.modules.machine import RUNNING, ScriptCall, Transition, WaitReason
+from farmd.modules.ocf.application import ApplicationAgents
 from farmd.modules.scripts import ScriptRunner
 
 _START, _STOP = "start_both", "stop_both"
@@ -38,7 +39,14 @@ _SLOW_S = 5.0
 class ApplicationRunner:
     """Carries out one transition at a time."""
 
-    def __init__(self, config: ModuleConfig, scripts: ScriptRunner, emit: Callable[[str, str, str], None]) -> None:
+    def __init__(
+        self,
+        config: ModuleConfig,
+        scripts: ScriptRunner,
+        emit: Callable[[str, str, str], None],
+        agents: ApplicationAgents,
+    ) -> None:
+        self._agents = agents
         self._config = config
         self._scripts = scripts
         self._emit = emit
@@ -112,7 +120,8 @@ class ApplicationRunner:
         stops = [name for name in ("stop_sec", "stop_prim", _STOP) if scripts.has(name)]
         lines = [f"systemctl stop --no-block -- {shlex.quote(unit)}" for unit in reversed(self._config.services)]
         lines += [f"timeout 20 {shlex.join([*words, f'./{name}', 'ALONE', 'STOP', 'stop'])}" for name in stops]
-        if scripts.has(_START):
+        lines += (agents := self._agents.stop_commands())
+        if scripts.has(_START) or agents:
             lines.append(f"echo 1 >{shlex.quote(str(scripts.group.path / 'cgroup.kill'))}")
         return "\n".join([*lines, ""])
 
@@ -129,6 +138,8 @@ class ApplicationRunner:
         if call.name == _START:
             if self.before_start is not None and len(services) == len(self._config.services):
                 await self.before_start()
+            if not only and (failure := await self._agents.start()):
+                return failure
             for unit in services:
                 await systemd.start(unit)  # No time limit but the unit's own: a recovery may take hours.
             await self._find_data()
@@ -144,6 +155,8 @@ class ApplicationRunner:
                 self._emit(
                     "module.ended", f"had to end {left} process{'' if left == 1 else 'es'} that did not stop", ""
                 )
+            if not only:
+                trouble = "; ".join(filter(None, (trouble, await self._agents.stop(again=call.force))))
         return trouble
 
     async def _stop(self, unit: str, *, ill: bool) -> None:

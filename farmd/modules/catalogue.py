@@ -92,8 +92,8 @@ class ReadyModule:
     mistakes: str = ""
     """Mode `mirror`: a shell command that prints what in the running application's settings would fail a start."""
     checks: str = ""
-    """For a floating VIP before an application that farmd does not start: its `[[check]]` tables. `{at}` stands for the
-    address and port at which a node asks its own instance."""
+    """For a floating VIP before an application that farmd does not start: its `[[check]]` and `[[ocf]]` tables. `{at}`
+    stands for the address and port at which a node asks its own instance, and `{vip}` for the VIP."""
     layout: tuple[Mapping[str, Any], ...] = ()
     """Other values of these fields for a unit whose command line has the word `command_has`, as another distribution
     packages it. `program` is a pattern for the program in that line, which `settings` name as `{program}`."""
@@ -272,6 +272,7 @@ def _floating(entry: ReadyModule, wanted: ReadyOptions) -> ModulePlan:
     bound = [one.address for one in listeners(Protocol.TCP) if one.port == port]
     is_local = not bound or any(address.is_unspecified or str(address) == "127.0.0.1" for address in bound)
     checks = entry.checks.replace("{at}", f"{'127.0.0.1' if is_local else THIS_NODE}:{port}")
+    checks = checks.replace("{vip}", str(ip_address(wanted.vip)))
     notes = [entry.note] if entry.note else []
     notes += [] if bound else [f"nothing listens on port {port} here now. If the checks must ask another, add --port"]
     head = f'# {entry.title}\nmode = "light"\nfloating = true\n\n[[vip]]\naddress = "{ip_address(wanted.vip)}"\n'

@@ -16,6 +16,7 @@ from farmd.host.cgroups import ControlGroup
 from farmd.model.resources import ResourceState
 from farmd.modules.decisions import ANSWERS
 from farmd.modules.machine import ModuleMachine, ModuleState
+from farmd.modules.ocf.calls import OcfCalls
 from farmd.modules.outside import DaemonCalls
 from farmd.modules.scripts import ScriptRunner
 from farmd.modules.untried import UntriedChecks
@@ -35,10 +36,11 @@ class ModuleChecks:
         group: str,
         untried: UntriedChecks,
         on_news: Callable[[], None],
+        agents: OcfCalls | None = None,
     ) -> None:
         """`group`: the control group of scripts that check."""
         self._config, self._scripts, self._outside = config, scripts, outside
-        self._group, self._on_news = group, on_news
+        self._group, self._on_news, self._agents = group, on_news, agents
         self.untried = untried
         self.was_held: WasHeld = never_held
         """Set for a module with a mirror. Checks that ask the application do not fail while the mirror holds it up."""
@@ -146,18 +148,20 @@ class ModuleChecks:
         environment = self._scripts.environment
         group = ControlGroup(f"{self._group}/{check.resource.replace('/', '_')}")
         first_s = _FIRST_GOOD_S * patience if check.kind in ANSWERS and not self._is_condition(check) else 0.0
-        was_held = self._was_held if self._config.pair and check.kind in ANSWERS else None
+        was_held = self._was_held if self._config.pair and check.kind in (*ANSWERS, CheckKind.OCF) else None
         if check.goes_on:
             script = self._config.scripts / check.target
             argv = [str(script), self._config.name, check.resource, *check.argument_words()]
             return LoopingScript(argv, group, environment, self._polled, first_s, was_held)
         daemon = self._outside
         around = CheckContext(self._config.scripts, environment, daemon.module_state, group, daemon.reached)
+        if self._agents is not None and check.kind is CheckKind.OCF:
+            check, probe = self._agents.monitor(check)
+        else:
+            probe = build(check, around)
         pace = PollPace(check.interval_s, check.timeout_s, check.rise, check.fall, first_s, self._is_condition(check))
         subject = check.name if check.kind is CheckKind.COMMAND else check.target
-        return CheckWatch(
-            build(check, around), pace, lambda: self._news(check.resource), subject, was_held or never_held
-        )
+        return CheckWatch(probe, pace, lambda: self._news(check.resource), subject, was_held or never_held)
 
     def _is_condition(self, check: ModuleCheck) -> bool:
         """Whether it says where the module should run, and is not about an application that farmd has started."""

@@ -64,6 +64,8 @@ class ModuleMemory:
     """The last boot in which farmd has stopped the application here, after somebody else had started it."""
     standby_in: str = ""
     """The boot in which `start_second` has begun here; "" again after `stop_second`."""
+    agents: str = ""
+    """The OCF agents of the application's last start, as JSON."""
 
 
 class MemoryFile:
@@ -169,6 +171,7 @@ def load(folder: Path) -> ModuleMemory:
             ran_in=str(data.get("ran_in", "")),
             displaced_in=str(data.get("displaced_in", "")),
             standby_in=str(data.get("standby_in", "")),
+            agents=str(data.get("agents", "")),
         )
     return ModuleMemory()
 

@@ -57,3 +57,5 @@ class DaemonCalls:
     """See `CheckContext`."""
     socket: Path
     """The socket of the local API, for the module's scripts."""
+    node: str = ""
+    """This node's name."""

@@ -47,6 +47,8 @@ class SingleOwner:
     """The highest is chosen, and of equal ones the lowest node."""
     is_follower: bool = False
     """The application has its leader on the owner, and may make this node its leader later."""
+    is_last_resort: bool = False
+    """This node tells the others that it is not able, but would run the module if none of them did."""
     why: str = "it is not known yet which node runs it"
     """What keeps the application from running here; "" if nothing does."""
     is_elsewhere: bool = False
@@ -64,7 +66,7 @@ class SingleOwner:
 
     def standing(self, state: ModuleState, readiness: Readiness) -> tuple[ModuleState, Readiness]:
         """The module's state for people: SECOND if this node could run the module, but another node is chosen."""
-        stands_by = self._is_able or self.is_follower
+        stands_by = self._is_able or self.is_follower or self.is_last_resort
         if state is ModuleState.WAIT and readiness is Readiness.NOT_READY and self.why and stands_by:
             return ModuleState.SECOND, Readiness.READY
         return state, readiness

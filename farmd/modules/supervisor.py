@@ -39,6 +39,8 @@ from farmd.modules.machine import (
     RunScripts,
     WaitReason,
 )
+from farmd.modules.ocf.application import ApplicationAgents
+from farmd.modules.ocf.calls import OcfCalls
 from farmd.modules.outside import DaemonCalls, OtherNodes
 from farmd.modules.scripts import ScriptRunner
 from farmd.modules.standby import StandbyScripts
@@ -86,9 +88,11 @@ class ModuleSupervisor:
         """Differs from that of an earlier module of the same name."""
         self.scripts = ScriptRunner(config, ControlGroup(group), folder, outside.socket)
         self.hook_scripts = ScriptRunner(config, ControlGroup(f"{group}-hooks"), folder, outside.socket)
+        self.agent_calls = calls = OcfCalls(config, outside.node, self.scripts.environment, f"{group}-checks/ocf")
+        self.agents = ApplicationAgents(config, calls, self.scripts, self._file)
         untried = UntriedChecks(config, self._file)
-        self.checks = ModuleChecks(config, self.scripts, outside, f"{group}-checks", untried, self._judge)
-        self._application = ApplicationRunner(config, self.scripts, outside.emit)
+        self.checks = ModuleChecks(config, self.scripts, outside, f"{group}-checks", untried, self._judge, calls)
+        self._application = ApplicationRunner(config, self.scripts, outside.emit, self.agents)
         standby_scripts = ScriptRunner(config, ControlGroup(f"{group}-standby"), folder, outside.socket)
         self._standby = StandbyScripts(config, standby_scripts, self._file, outside.emit)
         self._is_prepared = False
@@ -141,6 +145,7 @@ class ModuleSupervisor:
         self.scripts.prepare()
         await self._application.prepare()
         await self.checks.begin()
+        await self.agents.prepare()
         self._is_prepared = True
 
     async def _take_up(self) -> None:
@@ -149,6 +154,10 @@ class ModuleSupervisor:
         if may_run:  # Another version of the module may have other services.
             await self._application.end_services(set(before.services) - set(self.config.services))
         if may_run and before.wanted and before.settled:
+            if self.agents.have_changed:  # The services may stand on what the agents have started.
+                self.machine.adopt()
+                self._execute(self.machine.order(ModuleAction.RESTART))
+                return
             if before.services != self.config.services:
                 await self._application.start_services()
             self.machine.adopt()

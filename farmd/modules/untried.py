@@ -39,7 +39,9 @@ class UntriedChecks:
         self._digests = {
             check.resource: _digest(check, config)
             for check in config.checks
-            if not (check.kind is CheckKind.SERVICE and check.target in config.services)  # That is the application.
+            # These are the application.
+            if not (check.kind is CheckKind.SERVICE and check.target in config.services)
+            if check.kind is not CheckKind.OCF
         }
         known, new_counts = before.checks or {}, before.checks is None or not before.wanted
         untried = {name for name, digest in self._digests.items() if not known.get(digest, new_counts)}

@@ -107,6 +107,7 @@ class Merge:
 
     def __init__(self, file: FarmFile, modules: Sequence[ModuleConfig]) -> None:
         from farmd.config.farm.schema import VipTable
+        from farmd.config.farm.values import Delivery
 
         taken = {(rule.vip, rule.protocol, rule.ports) for module in modules for rule in module.rules}
         own_rules = [rule for rule in file.rule if (rule.vip, rule.protocol, rule.port) not in taken]
@@ -126,6 +127,9 @@ class Merge:
             for rule in _rules(module):
                 rules.append(rule)
                 self._homes["rule"].append(module)
+        if file.farm.delivery is Delivery.EXTERNAL:  # A provider's packets have the VIP as their destination.
+            routed = {vip for module in modules if module.routing_agents for vip in module.vips}
+            vips = [vip.model_copy(update={"on_host": True}) if vip.address in routed else vip for vip in vips]
         self.file = file.model_copy(update={"vip": vips, "group": groups, "rule": rules})
 
     def problems(self, found: Sequence[Mistake]) -> Iterator[Problem]:

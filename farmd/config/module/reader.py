@@ -23,20 +23,22 @@ from farmd.config.module.values import (
     ModuleHook,
     ModuleMode,
     ModuleRule,
+    OcfAgent,
     PairConfig,
     Safeguards,
+    agent_checks,
     floating_rules,
     host_port,
     service_checks,
 )
-from farmd.config.positions import Mistake
+from farmd.config.positions import EntryPart, Mistake
 from farmd.config.shared_paths import shared_mistakes
 from farmd.config.text_file import decode
 from farmd.config.toml_text import config_error, read_text
 from farmd.model.rules import ports_text
 
 if TYPE_CHECKING:
-    from farmd.config.module.schema import CheckTable, ModuleFile
+    from farmd.config.module.schema import CheckTable, ModuleFile, OcfTable
 
 MODULE_FILE = "module.toml"
 _WAITS = (CheckKind.PING, CheckKind.INTERFACE, CheckKind.MODULE)
@@ -91,6 +93,7 @@ def _module(file: ModuleFile, folder: FilePath) -> ModuleConfig:
         for rule in file.rule
         for vip in (vips if rule.vip is None else (rule.vip,))
     )
+    agents = tuple(map(_agent, file.ocf))
     return ModuleConfig(
         name=folder.name,
         folder=folder,
@@ -99,7 +102,7 @@ def _module(file: ModuleFile, folder: FilePath) -> ModuleConfig:
         vips=vips,
         rules=floating_rules(vips) if file.floating else rules,
         weights=file.weights,
-        checks=(*service_checks(file.services), *(_check(table, file) for table in file.check)),
+        checks=(*service_checks(file.services), *agent_checks(agents), *(_check(table, file) for table in file.check)),
         failover=file.failover,
         default_rules=file.default_rules,
         boot=file.boot,
@@ -119,6 +122,28 @@ def _module(file: ModuleFile, folder: FilePath) -> ModuleConfig:
             for one in file.hook
         ),
         shared=tuple(table.value() for table in file.shared),
+        agents=agents,
+    )
+
+
+def usual_agent_name(agent: str) -> str:
+    """What an agent is called that has no name: its type."""
+    return re.split("[:/]", agent)[-1].replace("+", "-")
+
+
+def _agent(table: OcfTable) -> OcfAgent:
+    return OcfAgent(
+        agent=table.agent,
+        name=table.name or usual_agent_name(table.agent),
+        parameters=table.parameters,
+        secret_files=table.secret_files,
+        routes_vip=table.routes_vip,
+        start_timeout_s=table.start_timeout,
+        stop_timeout_s=table.stop_timeout,
+        monitor_timeout_s=table.monitor_timeout,
+        interval_s=table.interval,
+        action=table.action,
+        fall=table.fall,
     )
 
 
@@ -162,7 +187,8 @@ def usual_check(kind: CheckKind, target: str, interval_s: float | None, phase: C
 def _check(table: CheckTable, file: ModuleFile) -> ModuleCheck:
     key, target = _target(table)
     # The service behind a floating VIP runs on every node, and is not farmd's to restart.
-    is_before = table.weight or table.elects or (file.floating and not file.services)
+    has_application = file.services or not all(one.routes_vip for one in file.ocf)
+    is_before = table.weight or table.elects or (file.floating and not has_application)
     usual = usual_check(_kinds()[key], target, table.interval, table.when or (CheckPhase.BEFORE if is_before else None))
     return replace(
         usual,
@@ -228,6 +254,7 @@ def _mistakes(file: ModuleFile) -> Iterator[Mistake]:
     yield from _pair_mistakes(file)
     yield from _light_mistakes(file)
     yield from _check_mistakes(file)
+    yield from _agent_mistakes(file)
     yield from _rule_mistakes(file)
 
 
@@ -307,6 +334,31 @@ def _light_mistakes(file: ModuleFile) -> Iterator[Mistake]:
         if sum(map(bool, (hook.on, hook.instance, hook.group))) > 1:
             cause = 'a hook has only one of "on", "instance" and "group"'
             yield Mistake(("hook", i), cause, 'With "on" it gets no arguments. Remove the others.')
+
+
+def _agent_mistakes(file: ModuleFile) -> Iterator[Mistake]:
+    names = [_agent(table).name for table in file.ocf]
+    for i, table in enumerate(file.ocf):
+        if names[i] in names[:i]:
+            yield Mistake(("ocf", i), f"two agents are named {names[i]}", 'Add name = "..." to one of them.')
+        for key in ("parameters", "secret_files"):
+            for name in getattr(table, key):
+                if not re.fullmatch(r"[\w.-]+", name, re.ASCII):
+                    cause, step = f'"{name[:60]}" cannot be a parameter', "Write its name as the agent's meta-data do."
+                    yield Mistake(("ocf", i, key, name), cause, step, EntryPart.KEY)
+        for name in table.secret_files.keys() & table.parameters:
+            yield Mistake(("ocf", i, "parameters", name), f'"{name}" is in secret_files, too', "Remove it here.")
+        if not table.routes_vip:
+            continue
+        if file.mode is ModuleMode.FARM:
+            cause = 'a provider routes a VIP to one node, but in mode "farm" all nodes serve'
+            yield Mistake(("ocf", i, "routes_vip"), cause, 'Add mode = "light", or use the provider\'s load balancer.')
+        elif not (file.vip and (file.rule or file.floating)):
+            step = "Add [[vip]], and a [[rule]] or floating = true."
+            yield Mistake(("ocf", i, "routes_vip"), "the module serves no VIP", step)
+        for key in sorted({"action", "fall"} & table.model_fields_set):
+            step = "Remove it: farmd repairs a route, and never restarts or moves the module for it."
+            yield Mistake(("ocf", i, key), f'"{key}" means nothing with routes_vip', step)
 
 
 def _check_mistakes(file: ModuleFile) -> Iterator[Mistake]:

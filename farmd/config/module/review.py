@@ -14,6 +14,7 @@ from farmd.base.errors import BadRequest, ConfigError, Problem, reason_and_file
 from farmd.base.phrases import listed, suggestion
 from farmd.config.module.failover_rules import CLUSTER, REMOTE, parse_rules, resources_of
 from farmd.config.module.folder import MOST_BYTES, Merge, circles, load_any
+from farmd.config.module.ocf import agent_mistakes
 from farmd.config.module.pair import check_directories
 from farmd.config.module.reader import MODULE_FILE
 from farmd.config.module.scripts import called_scripts, script_findings, windows_script
@@ -21,6 +22,7 @@ from farmd.config.module.values import CheckKind, ModuleCheck, ModuleConfig
 from farmd.config.positions import Place
 from farmd.config.safekit.package import is_package, load_package
 from farmd.config.text_file import decode_anyhow, odd_character, read_bytes
+from farmd.config.toml_text import config_error, read_text
 from farmd.findings.catalogue import files as found
 from farmd.findings.finding import Finding, Severity
 
@@ -44,6 +46,8 @@ def review(folder: Path, warn: Warn) -> ModuleConfig:
             warn(one)
     if refusals := [one for one in findings if one.kind.severity is Severity.REFUSAL]:
         raise _refusal(refusals, folder)
+    if mistakes := list(agent_mistakes(module, warn)):
+        raise config_error(mistakes, read_text(module.file), module.file)
     if problems := (*circles([module]), *_traffic_problems(module)):
         raise ConfigError(problems)
     check_rules(module)

@@ -58,6 +58,7 @@ CHECK_KEYS = {
 MAX_CHECKS = 100
 MAX_SERVICES = 32
 _ACTIONS = ("restart", "stopstart", "swap", "stop", "wait", "none")
+_AGENT_ACTIONS = tuple(action for action in _ACTIONS if action != "wait")
 TAKEOVERS = ("auto", "manual")
 """Whether the secondary of a mirror takes over by itself."""
 
@@ -124,6 +125,37 @@ def _failback(value: object) -> bool | tuple[str, ...]:
         return tuple(value) or False
     if not isinstance(value, bool):
         raise refuse(f"is {shown(value)}, not true, false or a list of nodes", "Write failback = true.")
+    return value
+
+
+def _agent(value: object) -> str:
+    word = r"\w[\w.+-]*"
+    if isinstance(value, str) and re.fullmatch(f"(bin/|(?!ocf:){word}:){word}", value, re.ASCII):
+        return value
+    # Pacemaker's tools write ocf:heartbeat:Dummy, ocf::heartbeat:Dummy, or only Dummy.
+    other = (
+        re.fullmatch(f"(?i:ocf::?)?(bin/|{word}:)?({word})", value.strip(), re.ASCII)
+        if isinstance(value, str)
+        else None
+    )
+    means = (other[1] or "heartbeat:") + other[2] if other else None
+    hint = 'Write one such as "heartbeat:symlink", or "bin/NAME" for a file of the module.'
+    raise refuse(f"is {shown(value)}, not the name of an OCF agent", hint, means)
+
+
+def _parameter(value: object) -> str:
+    if isinstance(value, int | float):
+        return shown(value)
+    if not isinstance(value, str) or "\0" in value:
+        raise refuse("is not a string, a number, true or false", "Write it in quotes, as the agent expects it.")
+    return value
+
+
+def _secret_file(value: object) -> str:
+    # The value is not repeated: it may be the secret itself.
+    if not isinstance(value, str) or not value.startswith("/") or "\0" in value or value != value.strip():
+        hint = 'Name the file that has the secret on each node, such as "/etc/shop/password".'
+        raise refuse("is not an absolute path", hint, trimmed(value))
     return value
 
 
@@ -197,6 +229,22 @@ class HookTable(Table):
     nodes: list[Name] = Field(default=[])
 
 
+class OcfTable(Table):
+    """`[[ocf]]`: an OCF resource agent."""
+
+    agent: Annotated[str, PlainValidator(_agent)]
+    name: Name | None = None
+    parameters: dict[str, Annotated[str, PlainValidator(_parameter)]] = Field(default={})
+    secret_files: dict[str, Annotated[str, PlainValidator(_secret_file)]] = Field(default={})
+    routes_vip: bool = False
+    start_timeout: Duration = 0.0
+    stop_timeout: Duration = 0.0
+    monitor_timeout: Duration = 0.0
+    interval: Duration = 0.0
+    action: Annotated[ModuleAction, choice(ModuleAction, _AGENT_ACTIONS)] = ModuleAction.RESTART
+    fall: Annotated[int, Field(ge=1, le=100)] = 1
+
+
 class ModuleFile(Table):
     """All of `module.toml`."""
 
@@ -236,4 +284,5 @@ class ModuleFile(Table):
     rule: Annotated[list[ModuleRuleTable], Field(max_length=200)] = Field(default=[])
     check: Annotated[list[CheckTable], Field(max_length=MAX_CHECKS)] = Field(default=[])
     hook: Annotated[list[HookTable], Field(max_length=1000)] = Field(default=[])
+    ocf: Annotated[list[OcfTable], Field(max_length=MAX_SERVICES)] = Field(default=[])
     shared: Annotated[list[SharedTable], Field(max_length=MAX_SHARED)] = Field(default=[])

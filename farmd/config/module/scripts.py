@@ -56,9 +56,10 @@ def windows_script(folder: Path) -> str:
 
 
 def called_scripts(module: ModuleConfig) -> list[Path]:
-    """The files that farmd itself runs: by their names, or for a check."""
+    """The files that farmd itself runs: by their names, for a check, or as an agent."""
     names = [*(CALLED[module.mode] if module.runs_scripts else ())]
     names += [check.target for check in module.checks if check.kind is CheckKind.SCRIPT]
+    names += [one.agent.removeprefix("bin/") for one in module.agents if one.agent.startswith("bin/")]
     return [module.scripts / name for name in dict.fromkeys(names) if os.path.isfile(module.scripts / name)]
 
 

@@ -66,6 +66,7 @@ class CheckKind(StrEnum):
     MODULE = "module"
     DNS = "dns"
     COMMAND = "command"
+    OCF = "ocf"
 
 
 class HookState(StrEnum):
@@ -204,6 +205,26 @@ class ModuleHook:
 
 
 @dataclass(frozen=True, slots=True)
+class OcfAgent:
+    """An OCF resource agent with its parameters. A time of 0 is as the agent's meta-data advise."""
+
+    agent: str
+    """`PROVIDER:TYPE`, or `bin/FILE` for one of the module's own."""
+    name: str
+    parameters: Mapping[str, str] = field(default_factory=dict)
+    secret_files: Mapping[str, str] = field(default_factory=dict)
+    """By parameter, the file on each node that has its value."""
+    routes_vip: bool = False
+    """It has a provider route the VIP to the module's owner, and is no part of the application."""
+    start_timeout_s: float = 0.0
+    stop_timeout_s: float = 0.0
+    monitor_timeout_s: float = 0.0
+    interval_s: float = 0.0
+    action: ModuleAction = ModuleAction.RESTART
+    fall: int = 1
+
+
+@dataclass(frozen=True, slots=True)
 class Safeguards:
     """What keeps a module from being restarted forever, and its scripts from hanging forever."""
 
@@ -292,6 +313,17 @@ class ModuleConfig:
     """Whether a node takes the module from one of a lower priority; or the nodes that do."""
     failback_delay_s: float = 0.0
     hooks: tuple[ModuleHook, ...] = ()
+    agents: tuple[OcfAgent, ...] = ()
+
+    @property
+    def application_agents(self) -> tuple[OcfAgent, ...]:
+        """The agents that start before its services, and stop after them."""
+        return tuple(agent for agent in self.agents if not agent.routes_vip)
+
+    @property
+    def routing_agents(self) -> tuple[OcfAgent, ...]:
+        """The agents by which a provider routes its VIPs to its owner."""
+        return tuple(agent for agent in self.agents if agent.routes_vip)
 
     def priority_of(self, node: str) -> int:
         """A node's priority, without the weights of checks."""
@@ -369,6 +401,15 @@ def service_checks(services: Iterable[str]) -> tuple[ModuleCheck, ...]:
     return tuple(
         ModuleCheck(CheckKind.SERVICE, unit.removesuffix(".service"), unit, interval_s=10.0, timeout_s=10.0, fall=1)
         for unit in services
+    )
+
+
+def agent_checks(agents: Iterable[OcfAgent]) -> tuple[ModuleCheck, ...]:
+    """The monitors of an application's agents. They get their pace when the agents' meta-data are known."""
+    return tuple(
+        ModuleCheck(CheckKind.OCF, one.name, one.agent, action=one.action, fall=one.fall)
+        for one in agents
+        if not one.routes_vip
     )
 
 

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from farmd.config.durations import UNITS
-from farmd.config.module.reader import usual_check
+from farmd.config.module.reader import usual_agent_name, usual_check
 from farmd.config.module.schema import CHECK_KEYS, TAKEOVERS
 from farmd.config.module.sharing import render_shared
 from farmd.config.module.values import (
@@ -27,8 +27,10 @@ from farmd.config.module.values import (
     ModuleHook,
     ModuleMode,
     ModuleRule,
+    OcfAgent,
     PairConfig,
     Safeguards,
+    agent_checks,
     service_checks,
 )
 from farmd.config.toml_text import inline
@@ -65,10 +67,13 @@ def render_module(module: ModuleConfig) -> str:
         lines += [] if address is None else [f'vip = "{address}"']
         lines += [] if rule.protocol is Protocol.TCP else [f'protocol = "{rule.protocol}"']
         lines += [] if rule.affinity is Affinity.CLIENT_IP else [f'affinity = "{rule.affinity}"']
-    implied = service_checks(module.services)
+    for agent in module.agents:
+        lines += ["", "[[ocf]]", *_agent(agent)]
+    implied = (*service_checks(module.services), *agent_checks(module.agents))
+    is_floating = module.floating and not (module.services or module.application_agents)
     for check in module.checks:
         if check not in implied:
-            lines += ["", "[[check]]", *_check(check, is_floating=module.floating and not module.services)]
+            lines += ["", "[[check]]", *_check(check, is_floating=is_floating)]
     for hook in module.hooks:
         lines += ["", "[[hook]]", *_hook(hook)]
     return "\n".join(lines).strip() + "\n" + render_shared(module.shared)
@@ -170,6 +175,24 @@ def _rules(module: ModuleConfig) -> Iterator[tuple[ModuleRule, object]]:
 
 def _ports(ports: range) -> str:
     return str(ports[0]) if len(ports) == 1 else json.dumps(ports_text(ports))
+
+
+def _agent(agent: OcfAgent) -> Iterator[str]:
+    for name, value, default in (
+        ("agent", agent.agent, ""),
+        ("name", agent.name, usual_agent_name(agent.agent)),
+        ("routes_vip", agent.routes_vip, False),
+        ("parameters", dict(agent.parameters), {}),
+        ("secret_files", dict(agent.secret_files), {}),
+        ("start_timeout", _duration(agent.start_timeout_s), "0s"),
+        ("stop_timeout", _duration(agent.stop_timeout_s), "0s"),
+        ("monitor_timeout", _duration(agent.monitor_timeout_s), "0s"),
+        ("interval", _duration(agent.interval_s), "0s"),
+        ("action", agent.action.value, ModuleAction.RESTART.value),
+        ("fall", agent.fall, 1),
+    ):
+        if value != default:
+            yield f"{name} = {inline(value)}"
 
 
 def _hook(hook: ModuleHook) -> Iterator[str]:

@@ -19,6 +19,7 @@ from farmd.cluster.protocol.values.commands import EventType
 from farmd.cluster.protocol.values.requests import SetWeight
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.values import HookState
+from farmd.daemon.modules.agents import AgentKeeper
 from farmd.daemon.modules.fence import ApplicationGroups
 from farmd.daemon.modules.hooks import ModuleHooks
 from farmd.daemon.modules.job_freezer import JobFreezer
@@ -42,6 +43,8 @@ WILLS = "light"
 """A folder beside the engine's socket. Its files say how to end this node's jobs while farmd does not run."""
 _BEGINS_S = 3.0
 """Seconds that a keeper needs to find its application after a restart of farmd. After a boot it may need minutes."""
+_LAST_RESORT_S = 3.0
+"""A node whose agents fail their probes offers itself when the module has had no owner for this long."""
 
 
 class LightModule(Controller):
@@ -67,7 +70,10 @@ class LightModule(Controller):
         self._preference = Preference(module, config.me.name, sum(module.is_on(one.name) for one in config.nodes))
         self._hooks = ModuleHooks(supervisor, config.run_dir, emit)
         starts = map(supervisor.scripts.has, ("start_both", "start_prim", "start_sec"))
-        self._has_job = bool(module.services) or any(starts) or not module.floating
+        self._has_job = bool(module.services or module.application_agents) or any(starts) or not module.floating
+        self.agents: AgentKeeper | None = None
+        self._owned_s = time.monotonic()
+        """When the module last had an owner."""
         self._places = Whereabouts(module.vips if module.floating and config.filters else (), config.interfaces, None)
         self._announcer = Announcer(self._places, may=self._is_owner, speaks=self._is_owner)
         self._announced: object = None
@@ -151,7 +157,8 @@ class LightModule(Controller):
         self._leave_will(will and self._freezer.kill_commands() + will)
         machine = self._supervisor.machine
         steps_back = machine.rests_for and seen.able - {seen.me}  # farmd lacks the means to start it here.
-        is_aside = self._preference.is_aside
+        self._owner.is_last_resort = self._yields_to_fitter() and not machine.waits_for
+        is_aside = self._preference.is_aside or self._owner.is_last_resort
         able = machine.wanted and not machine.waits_for and not steps_back and not is_aside
         # A new farmd does not call a node healthy again before its checks have answered.
         if (seen.me in seen.able) is not able and not (able and machine.unsure):
@@ -169,6 +176,15 @@ class LightModule(Controller):
         if state := self._hook_state(report):
             self._hooks.enter(state, self._preference.priority)
         await self._strays.poll(is_forbidden=self._owner.is_elsewhere, but=self._others)
+
+    def _yields_to_fitter(self) -> bool:
+        """An unfit standby is not chosen while another node has the module, or may take it.
+
+        It does not stay out for good: if a provider's API is down, all are unfit, and the VIP may be routed here.
+        """
+        if self._seen.owners:
+            self._owned_s = time.monotonic()
+        return bool(self.agents and self.agents.unfit()) and time.monotonic() - self._owned_s < _LAST_RESORT_S
 
     def _allow(self, allowed: bool, *, has_lease: bool) -> None:
         """A frozen job goes on only if it is still this node's. An owner that only gives it up stops it in order."""
@@ -198,6 +214,7 @@ class LightModule(Controller):
         seen, machine = self._seen, self._supervisor.machine
         is_recovering = report.hindrance(seen.me, self._group) is Unavailability.RECOVERING
         is_steady = machine.wanted and not (machine.unsure or machine.waits_for or is_recovering)
+        is_steady = is_steady and (self.agents is None or self.agents.have_passed)
         if self._preference.challenges(time.monotonic(), seen, is_steady=is_steady):
             (owner,) = seen.owners
             cause = f"its priority is {self._preference.priority}, and {self._names[owner]}'s is {seen.owner_weight}"

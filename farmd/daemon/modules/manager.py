@@ -16,6 +16,7 @@ from farmd.config.module.pair import mirror_of
 from farmd.config.module.values import BootPolicy, OtherModule
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.modules import plan as moduleplan
+from farmd.daemon.modules.agents import AgentKeeper
 from farmd.daemon.modules.change_plan import plan_change
 from farmd.daemon.modules.light import WILLS, LightModule
 from farmd.daemon.modules.pair import MirrorModule
@@ -28,7 +29,7 @@ from farmd.daemon.modules.trial import StandbyTrial
 from farmd.daemon.network.local_routes import LocalRoutes
 from farmd.daemon.policy.health import is_in_force
 from farmd.daemon.runtime.context import DaemonContext
-from farmd.daemon.runtime.controller import Controller, ControllerStatus, StepResult
+from farmd.daemon.runtime.controller import Controller, ControllerStatus, StepResult, keep_running
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.filter.control import Filter
@@ -127,6 +128,7 @@ class ModuleManager(Controller):
                     module_state=self._for_check,
                     reached=config.reached,
                     socket=config.api_socket,
+                    node=config.me.name,
                 ),
             )
             for module in config.modules
@@ -150,6 +152,13 @@ class ModuleManager(Controller):
             for name, supervisor in self._supervisors.items()
             if supervisor.config.has_one_owner and name not in self._early and name not in self._pairs
         }
+        self._agents = {
+            name: AgentKeeper(config, one, engine, nodes, daemon.emit)
+            for name, one in self._supervisors.items()
+            if one.config.agents and one.config.has_one_owner and name not in self._early
+        }
+        for name in self._agents.keys() & self._lights:
+            self._lights[name].agents = self._agents[name]
         self._far = [
             RemoteResources(config, one, engine, nodes)
             for one in self._supervisors.values()
@@ -158,7 +167,13 @@ class ModuleManager(Controller):
         self._local_routes = LocalRoutes(config, config.single, engine, filter_, daemon.emit)
         for name in config.single - self._early:
             self._local_routes.watch(name, self._supervisors.get(name))
-        self.children = (self.shares, self._local_routes, *self._pairs.values(), *self._lights.values())
+        self.children = (
+            self.shares,
+            self._local_routes,
+            *self._pairs.values(),
+            *self._lights.values(),
+            *self._agents.values(),
+        )
 
     def _join_mirrors(
         self, config: FarmConfig, engine: EngineSupervisor, nodes: ClusterNodes, filter_: Filter | None, keys: Path
@@ -223,6 +238,8 @@ class ModuleManager(Controller):
                     tasks.create_task(self._begin(supervisor), name=f"module {name}")
                 for name, light in self._lights.items():
                     tasks.create_task(self._insist(self._supervisors[name], light.run), name=f"owner of {name}")
+                for name, agents in self._agents.items():
+                    tasks.create_task(keep_running(agents, self._daemon.emit), name=f"agents of {name}")
                 for far in self._far:
                     tasks.create_task(far.run(), name="what rules ask about other nodes")
                 for name, pair in self._pairs.items():
@@ -303,22 +320,33 @@ class ModuleManager(Controller):
             one for each in modules for one in module_findings(each, is_in_force=each["name"] not in self._early)
         ]
         findings += [one for pair in self._pairs.values() for one in pair.findings()]
-        return ControllerStatus(await self._under_lease(modules), findings=findings)
+        findings += [one for agents in self._agents.values() for one in agents.findings]
+        return ControllerStatus(await self._under_lease(self._with_agents(modules)), findings=findings)
 
     async def modules(self) -> ModuleList:
         """All modules on this node."""
         await self._roles_known()
-        return ModuleList(modules=await self._under_lease(self.every()))
+        return ModuleList(modules=await self._under_lease(self._with_agents(self.every())))
 
     async def module(self, name: str) -> ModuleData:
         """One module."""
         await self._roles_known()
         data = self._data(self._supervisor(name))
-        await self._under_lease([data])
+        await self._under_lease(self._with_agents([data]))
         if name in self._pairs:
             data["peer"], data["first_on"] = self._pairs[name].peer, self._pairs[name].first_on
             data["settings"] = await asyncio.to_thread(catalogue.settings_of, data["services"])
         return data
+
+    def _with_agents(self, modules: list[ModuleData]) -> list[ModuleData]:
+        """Add routes and a standby's probes to the checks of `modules`. They have findings of their own."""
+        for one in modules:
+            one["checks"] += self._agents[one["name"]].checks if one["name"] in self._agents else []
+        return modules
+
+    def agents_unfit(self, name: str) -> str:
+        """Why the module's agents would fail on this standby; "" if nothing is known against them."""
+        return self._agents[name].unfit() if self._supervisor(name).config.name in self._agents else ""
 
     async def _under_lease(self, modules: list[ModuleData]) -> list[ModuleData]:
         """Mark `modules` as not serving if this node has no lease, or leaves their clients to another primary."""

@@ -155,6 +155,7 @@ def paths(host: ModuleManager) -> tuple[ApiRoute, ...]:
         ApiRoute("/v1/modules/{module}", "Module", lambda request: host.module(_name(request))),
         ApiRoute("/v1/modules/{module}/clients", "ModuleClients", lambda ask: host.clients(_name(ask)), least=ADMIN),
         ApiRoute("/v1/modules/{module}/fitness", "ModuleFitness", lambda request: _fitness(host, request)),
+        ApiRoute("/v1/modules/{module}/agents", "ModuleFitness", lambda request: _agents(host, request)),
         ApiRoute("/v1/modules/{module}/footprint", "ModuleFootprint", lambda ask: _footprint(host, ask), least=CONTROL),
         ApiRoute(
             "/v1/modules/{module}/installation", "ModuleInstallation", lambda ask: _installation(host, ask), least=ADMIN
@@ -170,7 +171,12 @@ async def _fitness(host: ModuleManager, request: Request) -> ModuleFitnessData:
     pair = host.pair(_name(request))
     look = pair.readiness.as_standby() if pair.is_standby() else pair.readiness.missing()
     missing, blocked = await asyncio.gather(look, pair.readiness.blocked_mirror())
-    return ModuleFitnessData(missing=missing, blocked=blocked)
+    return ModuleFitnessData(missing=missing or host.agents_unfit(_name(request)), blocked=blocked)
+
+
+async def _agents(host: ModuleManager, request: Request) -> ModuleFitnessData:
+    """What the last probes of a standby's agents have found. Unlike `_fitness`, it costs nothing."""
+    return ModuleFitnessData(missing=host.agents_unfit(_name(request)), blocked="")
 
 
 async def _footprint(host: ModuleManager, request: Request) -> dict[str, list[ProblemData]]:

@@ -12,6 +12,7 @@ from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
 from typing import cast
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -23,6 +24,8 @@ from farmd.modules import application
 from farmd.modules.application import ApplicationRunner
 from farmd.modules.machine import TRANSITIONS, ModuleState, Transition
 from farmd.modules.scripts import ScriptEnd, ScriptRunner
+
+NO_AGENTS = Mock(start=AsyncMock(return_value=""), stop=AsyncMock(return_value=""), stop_commands=list)
 
 
 class Scripts:
@@ -66,7 +69,9 @@ def units(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, object]]:
 def restart(mode: ModuleMode, state: ModuleState, *only: str, ill: bool) -> list[list[str]]:
     config = ModuleConfig("web", Path("web"), mode, services=tuple(dict.fromkeys(("cache", "nginx", *only))))
     scripts, troubles = Scripts(), list[str]()
-    runner = ApplicationRunner(config, cast(ScriptRunner, scripts), lambda _, text, __: troubles.append(text))
+    runner = ApplicationRunner(
+        config, cast(ScriptRunner, scripts), lambda _, text, __: troubles.append(text), NO_AGENTS
+    )
     row: Transition = next(one for one in TRANSITIONS if (one.source, one.target) == (state, state))
     assert asyncio.run(runner.carry_out(row, only, ill=ill)) == ""
     assert not troubles
@@ -118,7 +123,7 @@ def test_only_farmd_starts_a_database_again(monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setattr(systemd, "override", override)
     checks = tuple(replace(one, family="proc") for one in service_checks(["mariadb"]))
     config = ModuleConfig("db", Path("db"), ModuleMode.MIRROR, services=("cache",), checks=checks)
-    asyncio.run(ApplicationRunner(config, cast(ScriptRunner, Scripts()), lambda *_: None).prepare())
+    asyncio.run(ApplicationRunner(config, cast(ScriptRunner, Scripts()), lambda *_: None, NO_AGENTS).prepare())
     assert found == dict.fromkeys(
         ("cache", "mariadb"), ({"Restart": "no"}, "farm-mirror@db.service farm-engine.service")
     )
@@ -157,7 +162,7 @@ def test_an_application_with_other_data_than_those_replicated_does_not_serve(
     for place, trouble in ((tmp_path / "link", ""), (tmp_path, wrong)):
         pair = PairConfig(("node1", "node2"), (str(place),), works_in=str(place))
         config = ModuleConfig("db", Path("db"), ModuleMode.MIRROR, services=("db",), pair=pair)
-        runner = ApplicationRunner(config, cast(ScriptRunner, Scripts()), lambda *_: None)
+        runner = ApplicationRunner(config, cast(ScriptRunner, Scripts()), lambda *_: None, NO_AGENTS)
         assert asyncio.run(runner.carry_out(start, (), ill=False)) == trouble
     assert units == [("db", "started")] * 2
 
@@ -178,7 +183,9 @@ def test_an_application_ends_also_without_farmd(tmp_path: Path, monkeypatch: pyt
     config = ModuleConfig(
         "web", tmp_path / "web", ModuleMode.LIGHT, services=("cache", "nginx"), environment={"NAME": "it's"}
     )
-    runner = ApplicationRunner(config, ScriptRunner(config, group, tmp_path, tmp_path / "api.sock"), lambda *_: None)
+    runner = ApplicationRunner(
+        config, ScriptRunner(config, group, tmp_path, tmp_path / "api.sock"), lambda *_: None, NO_AGENTS
+    )
     script = f"PATH={tmp_path}:$PATH\n{runner.last_will()}"
     said = subprocess.run(["sh", "-e"], input=script, capture_output=True, check=True, text=True).stdout
     assert said.splitlines() == [
@@ -195,5 +202,5 @@ def test_services_of_a_package_are_killed_when_their_files_are_gone(
     watched = tuple(replace(check, family="proc") for check in service_checks(["docker"]))
     named = {"SERVICES": "mariadb, app"}
     config = ModuleConfig("db", Path(), checks=watched, environment=named, strict_scripts=not is_package)
-    asyncio.run(ApplicationRunner(config, cast(ScriptRunner, Scripts()), lambda *_: None).abandon())
+    asyncio.run(ApplicationRunner(config, cast(ScriptRunner, Scripts()), lambda *_: None, NO_AGENTS).abandon())
     assert units == [(unit, "killed") for unit in killed]

@@ -1,0 +1,274 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The OCF agents of a module with one owner: keeps the provider's route on the owner, and probes on a standby.
+
+A route is not part of the application. No lease can cancel a call that a former owner has sent, and an API may be down
+while the route is right. So the owner compares and repairs for as long as it is the owner, and a failure is a finding,
+never a restart or a failover.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import Counter
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from enum import Enum, auto
+
+from farmd.base.clock import boot_ns
+from farmd.base.errors import FarmError, reason
+from farmd.client import module_path
+from farmd.cluster.protocol.values.commands import EventType
+from farmd.config.farm.values import FarmConfig
+from farmd.config.module.values import OcfAgent
+from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
+from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.findings.catalogue.ocf import AGENT_UNFIT, PEER_AGENT_UNFIT, ROUTE_UNCONFIRMED
+from farmd.findings.finding import Finding
+from farmd.model.answers import CheckData
+from farmd.model.resources import ResourceState
+from farmd.model.unavailability import Unavailability
+from farmd.modules.machine import ModuleState
+from farmd.modules.ocf.calls import AgentEnd
+from farmd.modules.supervisor import ModuleSupervisor
+
+_STANDBY_SLOWER = 6
+"""A standby probes this many times as seldom as the owner monitors: all nodes share the provider's rate limit."""
+_FIRST_PAUSE_S = 1.0
+_MOST_REPAIRS = 3
+"""A route that needs a repair at so many monitors in a row does not count as right."""
+_PEER_EVERY_S, _PEER_S, _MOST_PEERS = 5.0, 1.0, 3
+
+
+class _Duty(Enum):
+    """What this node does with the agents."""
+
+    NONE = auto()
+    """It has no lease, or the module is starting or stopping here."""
+    OWNER = auto()
+    STANDBY = auto()
+    STOPPED = auto()
+
+
+class AgentKeeper(Controller):
+    """One module's agents on this node. Their calls run in a task that each change of duty ends."""
+
+    name = "agents"
+    every_s = 0.5
+    wakes_on = (EventType.VIEW_STARTED, EventType.LEASE_LOST, EventType.LEASE_REGAINED)
+
+    def __init__(
+        self,
+        config: FarmConfig,
+        supervisor: ModuleSupervisor,
+        engine: EngineSupervisor,
+        nodes: ClusterNodes,
+        emit: EmitEvent,
+    ) -> None:
+        super().__init__(emit)
+        self._me, self._supervisor, self._engine, self._nodes = config.me, supervisor, engine, nodes
+        self._module, self._calls = supervisor.config, supervisor.agent_calls
+        self._group = next((group.index for group in config.groups if group.name == self._module.name), None)
+        self._duty = _Duty.NONE
+        self._is_elsewhere = False
+        """Another node has the module's clients."""
+        self._lease_ends_ns = 0
+        self._work: asyncio.Task[None] | None = None
+        self._seen: dict[str, CheckData] = {}
+        """By agent, what its last call in this duty has shown."""
+        self._routed: set[str] = set()
+        """The agents that this farmd has run as the owner, and not stopped since."""
+        self._repairs: Counter[str] = Counter()
+        self._names = {node.id: node.name for node in config.nodes if self._module.is_on(node.name)}
+        self._unwell: list[str] = []
+        self._peer_findings: list[Finding] = []
+        self._peer_due_s = 0.0
+        supervisor.subscribe(self.wake)
+
+    @property
+    def checks(self) -> list[CheckData]:
+        """For the module's status."""
+        return list(self._seen.values())
+
+    @property
+    def findings(self) -> list[Finding]:
+        """What has been wrong for some seconds."""
+        return self._open_findings.shown
+
+    @property
+    def have_passed(self) -> bool:
+        """Whether the last probe of each agent on this standby was good."""
+        passed = [one for one in self._seen.values() if one["state"] == ResourceState.UP]
+        return self._duty is _Duty.STANDBY and len(passed) == len(self._module.agents)
+
+    def unfit(self) -> str:
+        """Why this standby could not take the module over; "" if nothing is known against it."""
+        return next((one.values["cause"] for one in self.findings if one.values.get("standby") == self._me.name), "")
+
+    async def run(self) -> None:
+        """Take steps until cancelled."""
+        try:
+            await super().run()
+        finally:
+            self._duty = _Duty.NONE
+            if self._work is not None:
+                self._work.cancel()
+
+    async def step(self) -> StepResult:
+        """Follow the view, and say what the agents have found."""
+        duty = await self._duty_now()
+        if self._work is not None and self._work.done():
+            work, self._work = self._work, None
+            if not work.cancelled() and (error := work.exception()) is not None:
+                raise error
+        if duty is not self._duty:
+            if self._work is not None:
+                self._work.cancel()
+                await asyncio.wait([self._work])
+            self._duty, self._seen = duty, {}
+            self._work = asyncio.create_task(self._do(duty), name=f"agents of {self._module.name}")
+        faults = [one["text"] for one in self._seen.values() if one["state"] != ResourceState.UP]
+        about = {"module": self._module.name, "cause": "; ".join(faults)}
+        if duty is _Duty.OWNER:
+            return StepResult([ROUTE_UNCONFIRMED(me=self._me.name, **about)] * bool(faults) + await self._of_peers())
+        others = await self._of_peers() if duty is _Duty.STANDBY else []
+        return StepResult([AGENT_UNFIT(standby=self._me.name, **about)] * bool(faults) + others)
+
+    async def _duty_now(self) -> _Duty:
+        try:
+            report = await self._engine.glance()
+        except FarmError:
+            return self._duty if boot_ns() < self._lease_ends_ns else _Duty.NONE
+        self._lease_ends_ns, view, machine = report.deadline_ns, report.view, self._supervisor.machine
+        if view is None or not (report.has_lease and self._supervisor.has_begun):
+            return _Duty.NONE
+        if not self._engine.goes_by_our_config(report):
+            return self._duty
+        if self._group is None:  # A mirror without clients.
+            owners = {self._me.id} if machine.runs else set()
+        else:
+            owners = {node for node in view.members if view.weights[self._group][node]}
+            said = {name: report.hindrance(node, self._group) for node, name in self._names.items()}
+            self._unwell = [name for name in said if said[name] is Unavailability.NOT_WELL]
+        self._is_elsewhere = bool(owners - {self._me.id})
+        if owners == {self._me.id} and machine.runs:
+            return _Duty.OWNER
+        if machine.runs:
+            return _Duty.NONE
+        return _Duty.STANDBY if machine.wanted else _Duty.STOPPED
+
+    async def _do(self, duty: _Duty) -> None:
+        if duty is _Duty.OWNER:
+            for agent in self._module.routing_agents:
+                self._note(agent, ResourceState.INIT, f"agent {agent.name} has not answered yet")
+            await self._repeat(self._module.routing_agents, self._route, 1)
+        elif duty is _Duty.STANDBY:
+            await self._repeat(self._module.agents, self._probe, _STANDBY_SLOWER)
+        elif duty is _Duty.STOPPED:
+            for agent in reversed(self._module.routing_agents):
+                await self._let_go(agent)
+
+    async def _repeat(
+        self, agents: Sequence[OcfAgent], visit: Callable[[OcfAgent], Awaitable[None]], slower: int
+    ) -> None:
+        """Visit the agents in order, and then each at its interval.
+
+        The pauses begin short, and double: after a failure, and after a takeover, when late calls are most likely.
+        """
+        now_s = asyncio.get_running_loop().time
+        due_s = dict.fromkeys(range(len(agents)), 0.0)
+        pauses_s = dict.fromkeys(due_s, _FIRST_PAUSE_S if self._duty is _Duty.OWNER else float("inf"))
+        was_good = dict.fromkeys(due_s, True)
+        while agents:
+            agent = agents[i := min(due_s, key=due_s.__getitem__)]
+            await asyncio.sleep(max(due_s[i] - now_s(), 0))
+            try:
+                await visit(agent)
+            except (FarmError, OSError, RuntimeError) as error:
+                self._note(agent, ResourceState.DOWN, f"farmd cannot run agent {agent.name}: {reason(error)}")
+            is_good = self._seen[agent.name]["state"] == ResourceState.UP
+            pause_s = _FIRST_PAUSE_S if was_good[i] and not is_good else pauses_s[i]
+            pause_s = min(pause_s, self._calls.meta(agent).monitor_every_s(agent) * (slower if is_good else 1))
+            due_s[i], pauses_s[i], was_good[i] = now_s() + pause_s, 2 * pause_s, is_good
+
+    async def _route(self, agent: OcfAgent) -> None:
+        """A new owner loses no time with a monitor: a start changes nothing where all is right."""
+        self._routed.add(agent.name)
+        if self._seen[agent.name]["state"] != ResourceState.INIT:
+            await self._compare(agent)
+            return
+        self._repairs[agent.name] = 0
+        self._note_end(end := await self._calls.ask(agent, "start"))
+        if end.is_good:
+            self._tell("module.routed", f"has its VIP routed here by agent {agent.name}")
+
+    async def _compare(self, agent: OcfAgent) -> None:
+        seen = await self._calls.ask(agent, "monitor")
+        if not seen.is_stopped or self._seen[agent.name]["state"] == ResourceState.UP:  # Else a start has said more.
+            self._note_end(seen)
+        if seen.is_good:
+            self._repairs[agent.name] = 0
+        # A server that wakes from a pause may not know yet that it has been replaced.
+        if seen.is_good or self._supervisor.is_paused or await self._duty_now() is not _Duty.OWNER:
+            return
+        self._note_end(end := await self._calls.ask(agent, "start"))
+        if not (end.is_good and seen.is_stopped):
+            return
+        self._repairs[agent.name] += 1
+        if self._repairs[agent.name] < _MOST_REPAIRS:
+            self._tell("module.route_repaired", f"has its VIP routed back here: {seen.text}")
+        else:
+            self._note(agent, ResourceState.DOWN, f"something undoes each repair: {seen.text}")
+
+    async def _probe(self, agent: OcfAgent) -> None:
+        """A standby's monitor must say "not running". That shows the agent, its tools and its credentials to work."""
+        if self._is_elsewhere:  # Otherwise the module may come back at once, and needs its route.
+            await self._let_go(agent)
+        end = await self._calls.ask(agent, "monitor", is_probe=True)
+        is_fit = end.is_good or end.is_stopped
+        if end.is_good and not agent.routes_vip:  # A wrong route is the owner's to repair.
+            stop = await self._supervisor.agents.stop_stray(agent, self._is_forbidden)
+            if stop is not None and stop.is_good:
+                self._tell("module.stray", f"had to stop agent {agent.name}: it runs on one server at a time")
+            elif stop is not None:
+                end, is_fit = stop, False
+        text = f"agent {agent.name} could start here" if is_fit else end.text
+        self._note(agent, ResourceState.UP if is_fit else ResourceState.DOWN, text)
+
+    def _is_forbidden(self) -> bool:
+        supervisor = self._supervisor
+        return supervisor.standing[0] is ModuleState.SECOND and not (supervisor.machine.runs or supervisor.is_paused)
+
+    async def _let_go(self, agent: OcfAgent) -> None:
+        """Once only: a stop that is repeated could take the route from the next owner."""
+        if agent.name in self._routed:
+            self._routed.remove(agent.name)
+            if not (end := await self._calls.ask(agent, "stop")).is_good:
+                self._tell("module.script_failed", end.text)
+
+    async def _of_peers(self) -> list[Finding]:
+        """What the probes of other nodes have found: of a mirror's other node, or of some that are not well."""
+        if time.monotonic() >= self._peer_due_s:
+            self._peer_due_s = time.monotonic() + _PEER_EVERY_S
+            peers = self._module.pair.nodes if self._module.pair else self._unwell
+            asked = [peer for peer in peers if peer != self._me.name][:_MOST_PEERS]
+            causes = zip(asked, await asyncio.gather(*map(self._ask, asked)), strict=True)
+            name = self._module.name
+            self._peer_findings = [PEER_AGENT_UNFIT(module=name, standby=one, cause=why) for one, why in causes if why]
+        return self._peer_findings
+
+    async def _ask(self, peer: str) -> str:
+        with suppress(FarmError):  # Other findings say that it is away.
+            said = await self._nodes.call(peer, "GET", f"{module_path(self._module.name)}/agents", within_s=_PEER_S)
+            return str(said.data["missing"])
+        return ""
+
+    def _note_end(self, end: AgentEnd) -> None:
+        self._note(end.agent, ResourceState.UP if end.is_good else ResourceState.DOWN, end.text)
+
+    def _note(self, agent: OcfAgent, state: ResourceState, text: str) -> None:
+        self._seen[agent.name] = CheckData(resource=f"ocf.{agent.name}", state=state, text=text)
+
+    def _tell(self, kind: str, text: str) -> None:
+        self._emit(kind, f"{self._module.name} {text}", {"module": self._module.name})

@@ -1,0 +1,97 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Starts and stops the agents that are part of a module's application, in the control group of its scripts."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import shlex
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import asdict, replace
+
+from farmd.base.errors import FarmError, reason
+from farmd.base.phrases import last_line_of
+from farmd.config.module.values import ModuleConfig, OcfAgent
+from farmd.modules.memory import MemoryFile
+from farmd.modules.ocf import launch
+from farmd.modules.ocf.calls import GRACE_S, AgentEnd, OcfCalls
+from farmd.modules.scripts import ScriptRunner
+
+
+class ApplicationAgents:
+    """An agent is stopped with the parameters of its start, also if the module has changed since."""
+
+    def __init__(self, config: ModuleConfig, calls: OcfCalls, scripts: ScriptRunner, file: MemoryFile) -> None:
+        self._agents, self._calls, self._scripts, self._file = config.application_agents, calls, scripts, file
+        self._unstopped: list[OcfAgent] = []
+        self._turn = asyncio.Lock()
+
+    @property
+    def have_changed(self) -> bool:
+        """Whether the module has other agents or parameters than at its last start."""
+        started, wanted = ([_resource(one) for one in agents] for agents in (self._started(), self._agents))
+        return started != wanted
+
+    async def prepare(self) -> None:
+        """Learn the agents' timeouts and intervals."""
+        for agent in self._agents:
+            await self._calls.learn(agent)
+
+    async def start(self) -> str:
+        """Start them in order; how the first one failed, or "". Raises FarmError and OSError."""
+        text = json.dumps([asdict(agent) for agent in self._agents]) if self._agents else ""
+        if text != self._file.now.agents:
+            self._file.write(replace(self._file.now, agents=text))
+        for agent in self._agents:
+            async with self._turn:
+                if not (end := await self._run(agent, "start")).is_good:
+                    return end.text
+        return ""
+
+    async def stop(self, *, again: bool) -> str:
+        """Stop all in reverse order, or `again` those whose stop has failed; what went wrong, or ""."""
+        agents, self._unstopped = self._unstopped if again else self._started()[::-1], []
+        troubles = []
+        for agent in agents:
+            async with self._turn:
+                if not (end := await self._stop(agent)).is_good:
+                    self._unstopped.append(agent)
+                    troubles.append(end.text)
+        return "; ".join(troubles)
+
+    async def stop_stray(self, agent: OcfAgent, is_forbidden: Callable[[], bool]) -> AgentEnd | None:
+        """Stop one that runs on a standby. None if this node has begun to take over meanwhile."""
+        async with self._turn:
+            return await self._stop(agent) if is_forbidden() else None
+
+    def stop_commands(self) -> list[str]:
+        """`stop` as lines of a shell script."""
+        names = " ".join(shlex.quote(f"{name}={value}") for name, value in self._scripts.environment.items())
+        return [f"env {names} sh -c {shlex.quote(self._calls.command(one, 'stop'))}" for one in self._started()[::-1]]
+
+    def _started(self) -> Sequence[OcfAgent]:
+        with suppress(ValueError, TypeError):
+            started = [OcfAgent(**one) for one in json.loads(self._file.now.agents)]
+            # A new `stop_timeout` counts at once.
+            return [next((new for new in self._agents if _resource(new) == _resource(old)), old) for old in started]
+        return []
+
+    async def _stop(self, agent: OcfAgent) -> AgentEnd:
+        try:
+            return await self._run(agent, "stop")
+        except (FarmError, OSError, RuntimeError) as error:  # The others must stop, too.
+            return AgentEnd(agent, "stop", 1, reason(error))
+
+    async def _run(self, agent: OcfAgent, action: str) -> AgentEnd:
+        await self._calls.learn(agent)
+        timeout_s = self._calls.meta(agent).timeout_s(agent, action) + GRACE_S
+        end = await self._scripts.run_command(
+            f"{agent.name}-{action}", self._calls.command(agent, action), "", timeout_s
+        )
+        return AgentEnd(agent, action, launch.TIMED_OUT if end.timed_out else end.status, last_line_of(end.log))
+
+
+def _resource(agent: OcfAgent) -> tuple[object, ...]:
+    """What an agent starts, without its pace."""
+    return agent.agent, agent.name, agent.parameters, agent.secret_files

@@ -1,0 +1,153 @@
+# SPDX-License-Identifier: Apache-2.0
+"""An action of an agent as a command line, which a module runs as it runs hooks and checks; and what its end means."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import shlex
+import sys
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass, replace
+
+from farmd.base.errors import FarmError
+from farmd.base.phrases import last_line
+from farmd.checks.probe import CheckFailed, ModuleProbe
+from farmd.checks.script import run_in
+from farmd.config.module.ocf import META_DATA_S, AgentMetaData, agent_environment, agent_path, parse_meta_data
+from farmd.config.module.values import ModuleCheck, ModuleConfig, OcfAgent
+from farmd.host import shell
+from farmd.host.cgroups import ControlGroup
+from farmd.modules.ocf import launch
+
+GRACE_S = 10.0
+"""`launch` ends an agent that takes too long. farmd waits this much longer for `launch`."""
+_NOT_INSTALLED, _NOT_RUNNING = 5, 7
+_RUNNING = (0, 8, 190, 191)
+"""Of a monitor: plain, promoted, and each of these degraded."""
+_MEANINGS = {
+    1: "error",
+    2: "invalid parameter",
+    3: "not implemented",
+    4: "insufficient privilege",
+    _NOT_INSTALLED: "not installed",
+    6: "not configured",
+    _NOT_RUNNING: "not running",
+    8: "running",
+    9: "failed",
+    190: "degraded",
+    191: "degraded",
+    launch.TIMED_OUT: "timed out",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class AgentEnd:
+    """How an action ended. `said` is the agent's exit reason, or else its last line."""
+
+    agent: OcfAgent
+    action: str
+    status: int
+    said: str = ""
+
+    @property
+    def is_good(self) -> bool:
+        """Whether a start or a stop has succeeded, or a monitor has found the resource running."""
+        good = {"start": (0,), "stop": (0, _NOT_INSTALLED, _NOT_RUNNING), "monitor": _RUNNING}
+        return self.status in good[self.action]
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether a monitor has found the resource stopped, and nothing wrong."""
+        return self.status == _NOT_RUNNING
+
+    @property
+    def text(self) -> str:
+        """For people."""
+        if not self.status:
+            return f"{self.action} of agent {self.agent.name} has succeeded"
+        meaning = f" ({_MEANINGS[self.status]})" if self.status in _MEANINGS else ""
+        said = f": {self.said[:240]}" if self.said else ""
+        return f"{self.action} of agent {self.agent.name} ended with status {self.status}{meaning}{said}"
+
+
+class OcfCalls:
+    """Calls the agents of one module on this node."""
+
+    def __init__(self, config: ModuleConfig, node: str, environment: Mapping[str, str], group: str) -> None:
+        """`group`: the control group below which `ask` runs agents."""
+        self._config, self._node, self._environment, self._group = config, node, environment, group
+        self._meta: dict[str, AgentMetaData] = {}
+        self._learning = asyncio.Lock()
+
+    def meta(self, agent: OcfAgent) -> AgentMetaData:
+        """What `learn` has found."""
+        return self._meta.get(agent.agent, AgentMetaData())
+
+    async def learn(self, agent: OcfAgent) -> None:
+        """Read the agent's meta-data, unless they are known. It may be installed later, so a failure is not kept."""
+        async with self._learning:
+            if agent.agent not in self._meta:
+                with suppress(FarmError, OSError, ValueError):
+                    line = self._line(replace(agent, secret_files={}), "meta-data", META_DATA_S, {})
+                    self._meta[agent.agent] = parse_meta_data((await self._run(line, "meta-data", META_DATA_S))[1])
+
+    def command(self, agent: OcfAgent, action: str, *, is_probe: bool = False) -> str:
+        """The line for `/bin/sh`. `is_probe`: a monitor where the resource should not run."""
+        meta = self.meta(agent)
+        timeout_s = meta.timeout_s(agent, action)
+        interval_s = meta.monitor_every_s(agent) if action == "monitor" and not is_probe else 0
+        parameters = {
+            "CRM_meta_name": action,
+            "CRM_meta_timeout": str(round(1000 * timeout_s)),
+            "CRM_meta_interval": str(round(1000 * interval_s)),
+            "CRM_meta_on_node": self._node,
+            **agent.parameters,
+        }
+        return self._line(agent, action, timeout_s, parameters)
+
+    async def ask(self, agent: OcfAgent, action: str, *, is_probe: bool = False) -> AgentEnd:
+        """Run an action that leaves no process behind. Cancelling it kills the agent."""
+        await self.learn(agent)
+        line, timeout_s = self.command(agent, action, is_probe=is_probe), self.meta(agent).timeout_s(agent, action)
+        try:
+            status, output = await self._run(line, f"{agent.name}.{'probe' if is_probe else action}", timeout_s)
+        except TimeoutError:
+            return AgentEnd(agent, action, launch.TIMED_OUT)
+        return AgentEnd(agent, action, status, last_line(output))
+
+    def monitor(self, check: ModuleCheck) -> tuple[ModuleCheck, ModuleProbe]:
+        """An agent's check with the agent's pace, and its probe."""
+        agent = next(agent for agent in self._config.agents if agent.name == check.name)
+        meta = self.meta(agent)
+        timeout_s = meta.timeout_s(agent, "monitor") + GRACE_S
+        return replace(check, interval_s=meta.monitor_every_s(agent), timeout_s=timeout_s), _Monitor(self, agent)
+
+    def _line(self, agent: OcfAgent, action: str, timeout_s: float, parameters: Mapping[str, str]) -> str:
+        names = {f"OCF_RESKEY_{name}": value for name, value in parameters.items()}
+        call = {
+            "path": str(agent_path(self._config, agent)),
+            "action": action,
+            "timeout_s": timeout_s,
+            "environment": agent_environment(self._config, agent) | names,
+            "secret_files": dict(agent.secret_files),
+        }
+        program = shlex.join([sys.executable, "-I", "-S", launch.__file__])
+        return f"export {launch.CALL}={shlex.quote(json.dumps(call))}; exec {program}"
+
+    async def _run(self, line: str, name: str, timeout_s: float) -> tuple[int, bytes]:
+        group = ControlGroup(f"{self._group}/{name}")
+        async with asyncio.timeout(timeout_s + GRACE_S):
+            return await run_in(group, *shell.launcher(line, "", group, self._environment))
+
+
+class _Monitor(ModuleProbe):
+    def __init__(self, calls: OcfCalls, agent: OcfAgent) -> None:
+        self._calls, self._agent = calls, agent
+
+    async def poll(self) -> str:
+        end = await self._calls.ask(self._agent, "monitor")
+        if not end.is_good:
+            raise CheckFailed(end.text)
+        return end.text

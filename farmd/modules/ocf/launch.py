@@ -1,0 +1,120 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Runs one action of an agent, as root and in the module's control group. The variable `FARMD_OCF` describes it.
+
+Only this process reads the files with secrets, so neither farmd nor systemd ever has them. It blanks them in the
+agent's output, and prints the agent's exit reason last. It imports nothing of farmd: each monitor starts it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import select
+import signal
+import subprocess
+import sys
+import time
+
+CALL = "FARMD_OCF"
+TIMED_OUT = 198
+"""The exit status after a timeout, as in Pacemaker."""
+_BAD_ARGUMENTS, _NOT_INSTALLED = 2, 5
+_REASON = b"ocf-exit-reason:"
+_PIECE = 1 << 16
+_POLL_S = 0.02
+
+
+def read_secret(path: str) -> str:
+    """A file's text without what editors put around it. Raises OSError, and ValueError, which never has the text."""
+    with open(path, "rb") as file:
+        data = file.read(_PIECE)
+    try:
+        text = data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig").strip("\r\n")
+    except UnicodeDecodeError:
+        text = "\0"
+    if not text or "\0" in text or len(data) == _PIECE:
+        raise ValueError("it is empty, or is no short text")
+    return text
+
+
+class _Output:
+    """Copies whole lines, so that no secret is split."""
+
+    def __init__(self, secrets: list[str]) -> None:
+        lines = {line.strip() for secret in secrets for line in secret.encode().splitlines()}
+        self._secrets = sorted(filter(None, lines), key=len, reverse=True)
+        self._rest = self._reason = b""
+
+    def copy(self, data: bytes) -> None:
+        *lines, self._rest = (self._rest + data).split(b"\n")
+        if len(self._rest) > 16 * _PIECE:
+            self._rest = b""
+        for line in lines:
+            for secret in self._secrets:
+                line = line.replace(secret, b"***")
+            if _REASON in line:
+                self._reason = line.partition(_REASON)[2]
+            else:
+                _say(line)
+
+    def end(self) -> None:
+        self.copy(b"\n" if self._rest else b"")
+        if self._reason:
+            _say(self._reason)
+
+
+def _say(line: bytes) -> None:
+    with contextlib.suppress(OSError):  # A full disk must not break off a stop.
+        os.write(1, line + b"\n")
+
+
+def _follow(agent: subprocess.Popen[bytes], output: _Output, timeout_s: float) -> int:
+    """Copy the output until the agent ends. A daemon that it has started may keep the pipe open for good."""
+    assert agent.stdout is not None
+    pipes, deadline_s = [agent.stdout.fileno()], time.monotonic() + timeout_s
+    while (status := agent.poll()) is None:
+        if time.monotonic() > deadline_s:
+            os.killpg(agent.pid, signal.SIGKILL)
+            status = TIMED_OUT
+            break
+        if select.select(pipes, [], [], _POLL_S)[0]:
+            output.copy(data := os.read(pipes[0], _PIECE))
+            pipes = pipes if data else []
+    if select.select(pipes, [], [], 0)[0]:
+        output.copy(os.read(pipes[0], _PIECE))
+    output.end()
+    return status if status >= 0 else 128 - status
+
+
+def main() -> int:
+    """Returns the agent's exit status."""
+    call = json.loads(os.environ[CALL])
+    names = {name: value for name, value in os.environ.items() if name not in (CALL, "FARMD_COMMAND", "FARMD_LAUNCH")}
+    names |= call["environment"]
+    secrets = {}
+    for name, path in call["secret_files"].items():
+        try:
+            secrets[f"OCF_RESKEY_{name}"] = read_secret(path)
+        except (OSError, ValueError) as error:
+            _say(f"{path} cannot be read: {getattr(error, 'strerror', error)}".encode())
+            if call["action"] != "stop":  # Most agents stop without their secret.
+                return _BAD_ARGUMENTS
+    with contextlib.suppress(OSError):
+        os.makedirs(names["HA_RSCTMP"], mode=0o1755, exist_ok=True)
+    try:
+        agent = subprocess.Popen(
+            [call["path"], call["action"]],
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            env=names | secrets,
+            start_new_session=True,
+        )
+    except OSError as error:
+        _say(f"{call['path']} cannot be run: {error.strerror}".encode())
+        return _NOT_INSTALLED
+    return _follow(agent, _Output(list(secrets.values())), call["timeout_s"])
+
+
+if __name__ == "__main__":
+    sys.exit(main())
