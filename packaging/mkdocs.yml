@@ -36,6 +36,7 @@ nav:
       - how-to/rented-servers.md
       - how-to/provider-ip.md
       - how-to/load-balancer.md
+      - how-to/bgp.md
       - how-to/firewall.md
       - how-to/nat.md
       - how-to/http3.md

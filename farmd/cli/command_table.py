@@ -27,6 +27,7 @@ TASKS: dict[str, dict[str, str]] = {
     "Settings": {
         **dict.fromkeys(("diff", "apply", "confirm", "rollback", "history"), "cluster.configuration"),
         "reload": "cluster.drain",
+        "bgp": "cluster.bgp",
         "check-config": "files",
     },
     "Nodes": {
@@ -97,6 +98,7 @@ EXAMPLES = {
     "rollback": "7",
     "history": "7",
     "reload": "",
+    "bgp": "frr --as 65001 --router 192.0.2.1 --router-as 65000",
     "check-config": "/etc/farmd/farm.toml",
     "init": "--vip 192.0.2.100 --port 80",
     "invite": "",

@@ -35,6 +35,7 @@ from farmd.daemon.modules import routes as module_routes
 from farmd.daemon.modules.fence import ApplicationFence
 from farmd.daemon.modules.manager import ModuleManager
 from farmd.daemon.modules.shared_paths import SharedPaths
+from farmd.daemon.network.bgp import BgpAnnouncer, BgpMonitor
 from farmd.daemon.network.connections import SocketCensus
 from farmd.daemon.network.fence import BalancerFence
 from farmd.daemon.network.firewall import FirewallMonitor
@@ -156,6 +157,9 @@ class LocalFarm:
         if self._filter is not None:
             daemon.add(probes)
         daemon.add(FirewallMonitor(config, engine, nodes, daemon.emit, host.served_by_nat, probes.is_probed))
+        if config.bgp:
+            daemon.add(BgpAnnouncer(config, engine, self._served, daemon.emit))
+            daemon.add(BgpMonitor(config, daemon.emit))
         return host
 
     def _interfaces(self) -> Sequence[InterfaceFacts]:

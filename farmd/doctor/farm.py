@@ -37,6 +37,7 @@ from farmd.findings.catalogue.doctor import (
 )
 from farmd.findings.catalogue.mirrors import LINK_LEAVES_MIRROR, MIRROR_STOPPED
 from farmd.host.firewall.control import FirewallData
+from farmd.host.net.addresses import VIP_HOMES
 from farmd.model.answers import MirrorData
 from farmd.model.nodes import ENGINE
 from farmd.model.rules import Address
@@ -47,7 +48,7 @@ _ON_ITS_WAY = ("joining", "left")
 
 def vip_place(facts: VipFacts, attached: bool) -> Diagnosis:
     """A VIP belongs on lo alone; `attached`: the filter is there, so farmd has put it there."""
-    elsewhere = [name for name in facts.on if name != "lo"]
+    elsewhere = [name for name in facts.on if name not in VIP_HOMES]
     if elsewhere:
         name = elsewhere[0]
         return found("vip-place", VIP_ON_INTERFACE(address=facts.address, interface=name))
@@ -57,7 +58,9 @@ def vip_place(facts: VipFacts, attached: bool) -> Diagnosis:
         return found("vip-place", VIP_NOT_ON_LO(address=facts.address, prefix=facts.address.max_prefixlen))
     return ok(
         "vip-place",
-        f"{facts.address} is on lo" if facts.on else f"{facts.address} is not on lo yet; farmd adds it when it starts",
+        f"{facts.address} is on {facts.on[0]}"
+        if facts.on
+        else f"{facts.address} is not on lo yet; farmd adds it when it starts",
     )
 
 

@@ -15,6 +15,7 @@ import time
 from collections import Counter
 from collections.abc import Coroutine, Sequence
 from dataclasses import dataclass
+from ipaddress import IPv4Address
 from typing import Any, TypeVar
 
 from farmd.base.errors import FarmError
@@ -93,8 +94,15 @@ class Connections:
     One that is lost is counted and opened again, so that the population stays.
     """
 
-    def __init__(self, plan: LabPlan, count: int, period_s: float = 0.2, ports: tuple[int, ...] = (*SERVICE_PORTS,)):
-        self._period_s = period_s
+    def __init__(
+        self,
+        plan: LabPlan,
+        count: int,
+        period_s: float = 0.2,
+        ports: tuple[int, ...] = (*SERVICE_PORTS,),
+        vip: IPv4Address = VIP,
+    ):
+        self._period_s, self._vip = period_s, vip
         places = [
             _Place(host, address.ip, port)
             for port in ports
@@ -192,7 +200,7 @@ class Connections:
         while not self._closing:
             connection, first = first or _bound(place.host, [place.client])[0], None
             try:
-                await self._loop.sock_connect(connection, (str(VIP), place.port))
+                await self._loop.sock_connect(connection, (str(self._vip), place.port))
                 await self._loop.create_connection(lambda: _Client(self, place), sock=connection)
             except OSError:
                 connection.close()

@@ -256,6 +256,16 @@ class ProbeData(TypedDict):
     """`answered`, `silent`, `refused` or `wrong-source`."""
 
 
+class BgpData(TypedDict):
+    """A VIP of the answering node, if it uses BGP and its routing daemon answers."""
+
+    vip: str
+    announced: bool
+    """farmd wants it announced."""
+    exported: bool
+    """The routing daemon sends it to at least one neighbour."""
+
+
 class ServiceData(TypedDict):
     """Whether clients of a rule are served on the answering node, and if not, why."""
 
@@ -410,6 +420,7 @@ class FarmStatus(TypedDict):
     """Where the health URLs of the answering node begin; missing if it serves none."""
     services: NotRequired[list[ServiceData]]
     """What clients of each rule find on the answering node."""
+    bgp: NotRequired[list[BgpData]]
     probes: NotRequired[list[ProbeData]]
     ports: NotRequired[list[ServiceData]]
     """Ports of this node and of the next node that a firewall closes to other servers, and so perhaps to clients."""

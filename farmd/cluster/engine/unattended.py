@@ -32,6 +32,7 @@ from farmd.base.net.rpc import LineServer
 from farmd.cluster.engine.deputy import Deputy
 from farmd.cluster.engine.filter_controls import FilterControls
 from farmd.cluster.engine.kernel.announcer import Whereabouts, own_macs
+from farmd.cluster.engine.kernel.bgp_deputy import BgpDeputy
 from farmd.cluster.engine.late_undo import LATE_NS, should_step_aside
 from farmd.cluster.engine.settings.engine_config import EngineConfig
 from farmd.cluster.protocol.core import Node
@@ -106,6 +107,7 @@ class Unattended:
         self._given_away = False
         """Whether all groups are given away; while a daemon is there, only if the filter is displaced."""
         self._deputy = Deputy(controls.nat)
+        self._bgp = BgpDeputy(node, me, configs)
         self._is_unpinned, self._is_displaced = controls.is_unpinned, controls.is_displaced
         self._silence: asyncio.TimerHandle | None = None
         self._poll: asyncio.TimerHandle | None = None
@@ -227,6 +229,8 @@ class Unattended:
         start and then fail, because this host or farm.toml is not right."""
         if what == "withdraw":
             return
+        if "announced" in arguments:
+            self._bgp.hear(arguments["announced"])
         if what == "offer":
             self._undo_due_ns = arguments.get("undo_due_ns")  # A farmd of the previous release does not say it.
         self.watch()

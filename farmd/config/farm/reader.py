@@ -177,6 +177,8 @@ def _config(file: FarmFile, path: FilePath, host_name: str) -> FarmConfig:
         health=_health(file),
         notify=_notify(file, folder),
         outside_vips=_outside_vips(file),
+        bgp=farm.bgp,
+        routing_socket=None if node.routing_socket is None else folder / node.routing_socket,
     )
 
 
@@ -203,6 +205,6 @@ def _health(file: FarmFile) -> Listen | None:
 
 def _outside_vips(file: FarmFile) -> frozenset[Address]:
     """Most balancers rewrite the destination or open connections of their own, so that is the default."""
-    if file.farm.delivery is not Delivery.EXTERNAL:
+    if file.farm.delivery is not Delivery.EXTERNAL or file.farm.bgp:
         return frozenset()
     return frozenset(vip.address for vip in file.vip if not vip.on_host)

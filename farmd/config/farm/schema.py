@@ -228,6 +228,7 @@ class FarmTable(Table):
     heartbeat_ms: int | None = None
     lease_ms: int | None = None
     delivery: Annotated[Delivery, choice(Delivery, tuple(Delivery))] = Delivery.FLOOD
+    bgp: bool = False
     virtual_mac: Annotated[bytes | None, PlainValidator(_mac)] = None
     gateway: Annotated[Address | None, PlainValidator(_address)] = None
     third_vote: Annotated[str, PlainValidator(_store)] = ""
@@ -247,6 +248,7 @@ class NodeTable(Table):
     engine_socket: FilePath = "/run/farmd/engine.sock"
     pin_dir: FilePath = "/sys/fs/bpf/farmd"
     state_dir: FilePath = str(DEFAULT_STATE_DIR)
+    routing_socket: FilePath | None = None
 
 
 class MemberTable(Table):

@@ -40,6 +40,7 @@ def mistakes(file: FarmFile, host_name: str, single: Collection[str] = ()) -> li
         *_groups(file, single),
         *_rules(file),
         *_health(file),
+        *_bgp(file, single),
     ]
 
 
@@ -341,3 +342,22 @@ def _health(file: FarmFile) -> Iterator[Mistake]:
             and place.address in (rule.vip, _ANY[rule.vip.version])
         ):
             yield Mistake(here, f'rule "{rule.name}" uses port {place.port} already', "Choose a port that no rule has.")
+
+
+def _bgp(file: FarmFile, single: Collection[str]) -> Iterator[Mistake]:
+    if not file.farm.bgp:
+        return
+    delivery = file.farm.delivery
+    if delivery not in (Delivery.DIRECTED, Delivery.EXTERNAL):
+        cause = f'a router sends each packet to one node, and with delivery "{delivery}" no node passes it on'
+        step = 'Set delivery = "directed" if the nodes share a subnet, and else "external".'
+        yield Mistake(("farm", "bgp"), cause, step, EntryPart.KEY)
+    for i in (i for i, vip in enumerate(file.vip) if vip.on_host is False):
+        cause = "with BGP, packets reach the nodes with the VIP as their destination"
+        yield Mistake(("vip", i, "on_host"), cause, "Remove this line.", EntryPart.KEY)
+    owners: dict[Address, str] = {}
+    for i, rule in enumerate(file.rule if delivery is Delivery.EXTERNAL else ()):
+        if rule.group in single and owners.setdefault(rule.vip, rule.group) != rule.group:
+            both = f'"{owners[rule.vip]}" and "{rule.group}"'
+            cause = f"modules {both} may run on different nodes, but BGP brings all of VIP {rule.vip} to one"
+            yield Mistake(("rule", i, "vip"), cause, "Give each of them a VIP of its own.")

@@ -223,6 +223,10 @@ class ClusterConfig:
     health: Listen | None = None
     """Where load balancers may ask whether this node should get new clients; None: nowhere."""
     notify: Notify | None = None
+    bgp: bool = False
+    """Whether a routing daemon on each node announces the VIPs."""
+    routing_socket: Path | None = None
+    """That daemon's control socket; None: where FRR or BIRD usually has it."""
 
     @property
     def server(self) -> ServerConfig:

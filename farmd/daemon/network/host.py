@@ -121,8 +121,8 @@ class HostController(Controller):
         news, loop = watch.subscribe(), asyncio.get_running_loop()
 
         def changed() -> None:
-            watch.forget(news)
-            self.wake()
+            if watch.forget(news):
+                self.wake()
 
         loop.add_reader(news, changed)
         try:

@@ -97,5 +97,6 @@ def write_ahead(newest: KeyedConfig, filter_: Filter, facts: Sequence[InterfaceF
     with suppress(KernelError):  # A failure is reported once `newest` is in force.
         setup.prepare(config, facts)
     there = addresses.places()  # A floating VIP may go back to keepalived, which has put it on an interface.
-    retired = [vip for vip in current.vips if vip in current.shared_vips or {"lo"}.issuperset(there.get(vip, ()))]
+    homes = addresses.VIP_HOMES
+    retired = [vip for vip in current.vips if vip in current.shared_vips or homes.issuperset(there.get(vip, ()))]
     filter_.stage(config, newest.ring.hash_key, facts, retired=retired, vips_at=reach.recall(config).virtual_mac)

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -17,6 +17,7 @@ from farmd.cluster.engine.orders import arguments_of
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.protocol.values.requests import PROMPT_NS, Depart, Drain, Ready, Request, SetWeight, carried_out
 from farmd.findings.catalogue.member_commands import COMMAND_OVERTAKEN
+from farmd.model.rules import Address
 from farmd.model.view import ConfigId, View
 
 MemberRequest = Drain | Ready | Depart | SetWeight
@@ -81,6 +82,10 @@ class EngineClient(ABC):
     async def set_unanswered(self, rules: Iterable[int]) -> None:
         """Name the rules whose probes fail here and pass elsewhere. Only if `EngineReport.unanswered` is not None."""
         await self.ask("unanswered", rules=sorted(rules))
+
+    async def set_announced(self, needs: Mapping[Address, Sequence[str]]) -> None:
+        """See `BgpDeputy.hear`. It goes with a pulse, which an engine of the previous release answers, too."""
+        await self.ask("pulse", announced={str(vip): groups for vip, groups in needs.items()})
 
     async def set_gateway(self, *, answers: bool, asked_ns: int) -> None:
         """Say whether the gateway has answered a question that was sent at `asked_ns`."""

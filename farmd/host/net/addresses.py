@@ -17,15 +17,20 @@ _MESSAGE = struct.Struct("=BBBBI")
 _GET_ADDRESS = 22
 _IFA_ADDRESS, _IFA_LOCAL = 1, 2
 SCOPE_HOST = 254
+BGP_HOME, BGP_SIGNAL = "farmd-vips", "farmd-bgp"
+"""See `farmd.host.vips.announcing`."""
+VIP_HOMES = frozenset({"lo", BGP_HOME})
+"""The interfaces on which farmd keeps VIPs."""
 
 
 def places() -> dict[Address, tuple[str, ...]]:
-    """Every address, and the interfaces that have it. Raises KernelError."""
+    """Every address, and the interfaces that have it; `BGP_SIGNAL` does not count. Raises KernelError."""
     found: dict[Address, tuple[str, ...]] = {}
     try:
         names = dict(socket.if_nameindex())
         for address, _, ifindex, _ in _read():
-            found[address] = (*found.get(address, ()), names.get(ifindex, "?"))
+            if names.get(ifindex) != BGP_SIGNAL:
+                found[address] = (*found.get(address, ()), names.get(ifindex, "?"))
     except OSError as error:
         raise _unlisted(error) from error
     return found
@@ -34,6 +39,11 @@ def places() -> dict[Address, tuple[str, ...]]:
 def interface_of(address: Address) -> str:
     """The interface that has `address`; "" if none has. Raises KernelError."""
     return next(iter(places().get(address, ())), "")
+
+
+def on_interface(index: int) -> list[Address]:
+    """The addresses of one interface. Raises OSError."""
+    return [address for address, _, ifindex, _ in _read() if ifindex == index]
 
 
 def with_networks() -> list[tuple[IPv4Interface | IPv6Interface, int]]:

@@ -22,6 +22,8 @@ Where a load balancer outside decides (delivery `external`) there is no virtual 
 farm.toml says that packets come with it as their destination (`on_host`). The settings are the same then: the balancer
 answers for the VIP, and the kernel must keep quiet. A VIP that some interface has already is left as it is.
 
+With BGP, the interface `farmd-vips` takes the place of lo (`farmd.host.vips.announcing`).
+
 Every function may be called again at any time.
 """
 
@@ -39,9 +41,10 @@ from farmd.base.errors import KernelError
 from farmd.base.net import sysctl
 from farmd.config.farm.values import FarmConfig
 from farmd.host.frames.neighbour import link_local
-from farmd.host.net.addresses import SCOPE_HOST, beyond_host, places
-from farmd.host.net.link_ioctl import NO_ARP, mac_of, number_of
+from farmd.host.net.addresses import BGP_HOME, BGP_SIGNAL, SCOPE_HOST, VIP_HOMES, beyond_host, places
+from farmd.host.net.link_ioctl import NO_ARP, index_of, mac_of, number_of
 from farmd.host.net.netlink import GONE, attempt, talk
+from farmd.host.vips import announcing
 from farmd.host.vips.changes import FILE, HostChanges, discard, load, save
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import Role
@@ -87,7 +90,7 @@ def apply(config: FarmConfig, interfaces: Sequence[InterfaceFacts]) -> tuple[str
 def planned(config: FarmConfig, interfaces: Sequence[InterfaceFacts]) -> list[str]:
     """What a first `apply` would change, as phrases for people. Changes nothing. Raises KernelError."""
     present = places()
-    phrases = [f"puts {vip} on lo" for vip in config.host_vips if vip not in present]
+    phrases = [f"puts {vip} on {_home(config)}" for vip in config.host_vips if vip not in present]
     for name, found, wanted in _due_settings(_Work(config, HostChanges(), []), interfaces):
         phrases.append(f"sets {sysctl.spoken(name)} from {found} to {wanted}")
     if (virtual := config.shared_mac) is not None and config.filters:
@@ -105,7 +108,7 @@ def obstacles(config: FarmConfig) -> dict[Address, KernelError]:
     found, holders = {}, places()
     for vip in config.host_vips:
         there = set(holders.get(vip, ()))
-        if (astray := there - {"lo"}) and config.filters and vip not in config.floating_vips:
+        if (astray := there - VIP_HOMES) and config.filters and vip not in config.floating_vips:
             name = min(astray)
             cause = f"it is configured on {name}, so the kernel would announce this node's own MAC address for it"
             found[vip] = KernelError(f"VIP {vip}", cause, f"Remove it there: ip address flush dev {name} to {vip}")
@@ -135,10 +138,9 @@ def renew(config: FarmConfig, vip: Address) -> list[str]:
     """Put a VIP on lo again if farmd has put it there: then the kernel makes its local route. Raises KernelError."""
 
     def anew(route: Any) -> list[str]:
-        lo = route.link_lookup(ifname="lo")[0]
-        if attempt(partial(route.addr, "del", index=lo, address=str(vip), prefixlen=vip.max_prefixlen), GONE):
+        if not _delete_address(route, _home(config), vip):
             return []
-        _add_address(route, lo, vip)
+        _add_address(route, _home(config), vip)
         return [f"VIP {vip} had lost its local route"]
 
     return talk("VIPs on lo", anew) if str(vip) in load(config.run_dir).addresses else []
@@ -180,6 +182,7 @@ def remove(config: FarmConfig, interfaces: Sequence[InterfaceFacts] = ()) -> tup
         work.record.macs.extend((facts.name, config.virtual_mac.hex(":")) for facts in interfaces)
     addresses = [ip_address(text) for text in work.record.addresses]
     talk("VIPs on lo", lambda route: _drop_addresses(route, work, addresses))
+    talk("interfaces for BGP", announcing.remove_interfaces)
     talk("virtual MAC", lambda route: _forget_macs(route, work, set()))
     talk("promiscuous mode", lambda route: _not_promiscuous(route, work, set()))
     for name, (found, ours) in work.record.settings.items():
@@ -266,23 +269,41 @@ def _addresses(route: Any, work: _Work, vips: Sequence[Address]) -> None:
     lo = route.link_lookup(ifname="lo")[0]
     if not route.get_links(lo)[0]["flags"] & _IFF_UP:
         route.link("set", index=lo, state="up")
-    present = places()
+    home, present = _home(work.config), places()
+    if work.config.bgp:
+        announcing.make_interfaces(route)
     for vip in vips:
+        there = present.get(vip, ())
+        is_ours = str(vip) in work.record.addresses or BGP_HOME in there
+        former = VIP_HOMES.intersection(there) - {home} if is_ours else frozenset()
         # While keepalived hands a floating VIP over, the VIP is on an interface as well.
-        if vip in present and (vip not in work.config.floating_vips or "lo" in present[vip]):
+        if there and not former and (vip not in work.config.floating_vips or not VIP_HOMES.isdisjoint(there)):
             continue
         if str(vip) not in work.record.addresses:
             work.record.addresses.append(str(vip))
             work.save()
-        _add_address(route, lo, vip)
-        work.changes.append(f"farmd has put VIP {vip} on lo")
+        _delete_address(route, BGP_SIGNAL, vip)
+        _add_address(route, home, vip)
+        for name in former:  # Only now, so that the VIP's connections go on.
+            _delete_address(route, name, vip)
+        work.changes.append(f"farmd has put VIP {vip} on {home}")
+    if not work.config.bgp:
+        announcing.remove_interfaces(route)
+
+
+def _home(config: FarmConfig) -> str:
+    return BGP_HOME if config.bgp else "lo"
 
 
 def _retired(work: _Work) -> list[Address]:
     return [ip_address(text) for text in work.record.addresses if ip_address(text) not in work.config.host_vips]
 
 
-def _add_address(route: Any, lo: int, vip: Address) -> None:
+def _add_address(route: Any, home: str, vip: Address) -> None:
+    if home == BGP_HOME:
+        announcing.add_to_home(vip)
+        return
+    lo = route.link_lookup(ifname="lo")[0]
     call: dict[str, Any]
     if vip.version == 4:
         call = {"family": socket.AF_INET, "prefixlen": 32, "scope": SCOPE_HOST}
@@ -292,12 +313,20 @@ def _add_address(route: Any, lo: int, vip: Address) -> None:
     attempt(lambda: route.addr("add", index=lo, address=str(vip), **call), {errno.EEXIST})
 
 
+def _delete_address(route: Any, name: str, vip: Address) -> bool:
+    """Whether the interface had it."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ask:
+        index = index_of(name, ask)
+    call = partial(route.addr, "del", index=index, address=str(vip), prefixlen=vip.max_prefixlen)
+    return bool(index) and attempt(call, GONE) == 0
+
+
 def _drop_addresses(route: Any, work: _Work, addresses: Sequence[Address]) -> None:
-    lo = route.link_lookup(ifname="lo")[0]
     for address in addresses:
-        call = partial(route.addr, "del", index=lo, address=str(address), prefixlen=address.max_prefixlen)
-        if attempt(call, GONE) == 0:
-            work.changes.append(f"VIP {address} is no longer on lo")
+        _delete_address(route, BGP_SIGNAL, address)
+        for name in sorted(VIP_HOMES):
+            if _delete_address(route, name, address):
+                work.changes.append(f"VIP {address} is no longer on {name}")
         if str(address) in work.record.addresses:
             work.record.addresses.remove(str(address))
             work.save()

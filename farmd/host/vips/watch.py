@@ -8,12 +8,13 @@ MAC address, a script sets all of sysctl again. A look is cheap enough for every
 from __future__ import annotations
 
 import socket
+import struct
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from types import MappingProxyType
 
 from farmd.base.phrases import listed
-from farmd.host.net.addresses import places
+from farmd.host.net.addresses import BGP_SIGNAL, VIP_HOMES, places
 from farmd.host.net.interfaces import top_of
 from farmd.host.net.link_ioctl import carrier_of, index_of, mac_of, mtu_of
 from farmd.host.vips.setup import has_settings
@@ -23,6 +24,9 @@ from farmd.model.rules import Address
 _GROUPS = 0x1 | 0x10 | 0x100
 """RTMGRP_LINK, RTMGRP_IPV4_IFADDR, RTMGRP_IPV6_IFADDR."""
 _NEWS_BYTES = 1 << 16
+_NEWS = struct.Struct("=4xH14xI")
+"""The type of a message about a link or an address, and the interface."""
+_NEW_ADDRESS = 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +72,7 @@ def poll(
         jumbo = frozenset(name for name in interfaces if mtu_of(name, ask) > ONE_BUFFER_MTU)
     there = places()
     missing = frozenset(vips) - there.keys()
-    astray = frozenset(vip for vip in vips if not {"lo"}.issuperset(there.get(vip, ())))
+    astray = frozenset(vip for vip in vips if not VIP_HOMES.issuperset(there.get(vip, ())))
     remedy = "See `ip address` and `ip link`"
     isolation = f"{listed(dead)} is down, or its cable is out" if dead else ""
     if lost := set(own) - there.keys():
@@ -88,12 +92,16 @@ def subscribe() -> socket.socket:
     return news
 
 
-def forget(news: socket.socket) -> None:
-    """Throw the news away. They only say that something changed; `look` says what."""
+def forget(news: socket.socket) -> bool:
+    """Throw the news away. Returns whether something has changed; `poll` says what.
+
+    The addresses on `BGP_SIGNAL` do not count: they are renewed each second.
+    """
+    has_changed, renewal = False, (_NEW_ADDRESS, index_of(BGP_SIGNAL, news))
     while True:
         try:
-            news.recv(_NEWS_BYTES)
+            has_changed |= _NEWS.unpack_from(news.recv(_NEWS_BYTES)) != renewal
         except BlockingIOError:
-            return
+            return has_changed
         except OSError:
-            continue  # The socket's buffer was full, and some news are lost.
+            has_changed = True  # The socket's buffer was full, and some news are lost.

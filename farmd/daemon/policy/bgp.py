@@ -1,0 +1,70 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Which VIPs this node announces by BGP, and whether its routing daemon agrees. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Set
+
+from farmd.config.farm.values import Delivery, FarmConfig
+from farmd.daemon.policy.health import shared_groups, unserved
+from farmd.findings.catalogue.bgp import BGP_NO_SESSION, BGP_NOT_EXPORTED, BGP_NOT_WITHDRAWN, BGP_SESSION_DOWN
+from farmd.findings.finding import Finding
+from farmd.host.net.listeners import Listener
+from farmd.host.routing_daemons import RoutingState
+from farmd.model.nodes import NodeId
+from farmd.model.rules import Address
+from farmd.model.view import View
+
+
+def to_announce(config: FarmConfig, view: View, served: Collection[Listener]) -> dict[Address, list[str]]:
+    """The VIPs that a member with a lease announces, each with the groups that it must go on serving for that."""
+    if config.delivery is Delivery.DIRECTED:
+        return {vip: [] for vip in config.host_vips} if _forwards(config, view) else {}
+    if config.delivery is not Delivery.EXTERNAL:
+        return {}  # A change to one of the two is not in force yet.
+    found = {vip: _groups_here(config, view, vip, served) for vip in config.host_vips}
+    return {vip: [config.groups[group].name for group in groups] for vip, groups in found.items() if groups}
+
+
+def _forwards(config: FarmConfig, view: View) -> bool:
+    """The filter passes packets on, so any node will do. A drained one should get none, unless it is still needed."""
+    groups = range(len(config.groups))
+    serving = {node for node in view.members if any(view.weight(group, node) for group in groups)}
+    return config.me.id not in view.drained or config.me.id in serving or not serving
+
+
+def _groups_here(config: FarmConfig, view: View, vip: Address, served: Collection[Listener]) -> list[int]:
+    """The groups of `vip` that this node serves; none if another node serves more of them.
+
+    A route cannot tell ports apart. So a group with one owner counts before all shared ones, and a service that has
+    failed on all nodes takes no VIP away.
+    """
+    rules = [rule for rule in config.rules if rule.vip == vip]
+    if rules and len(unserved(config, rules, served)) == len(rules):
+        return []
+    groups, shared = sorted({rule.group for rule in rules} or {0}), shared_groups(config)
+
+    def of(node: NodeId) -> list[int]:
+        return [group for group in groups if view.weight(group, node)]
+
+    def rank(node: NodeId) -> tuple[int, int]:
+        return sum(group not in shared for group in of(node)), len(of(node))
+
+    mine = of(config.me.id)
+    if rank(config.me.id) < max(map(rank, view.members)):
+        return []
+    return [group for group in mine if group not in shared] or mine
+
+
+def routing_findings(config: FarmConfig, announced: Set[Address], state: RoutingState) -> Iterator[Finding]:
+    """What keeps the routers from knowing that this node has the VIPs `announced`, and no others."""
+    me, daemon = config.me.name, state.daemon
+    if not state.established:
+        yield BGP_NO_SESSION(me=me, daemon=daemon.name, command=daemon.show_sessions)
+        return
+    if state.down:
+        yield BGP_SESSION_DOWN(me=me, daemon=daemon.name, neighbours=state.down, command=daemon.show_sessions)
+    if missing := [str(vip) for vip in config.host_vips if vip in announced - state.exported]:
+        yield BGP_NOT_EXPORTED(me=me, daemon=daemon.name, vips=missing, kind=daemon)
+    if extra := [str(vip) for vip in config.host_vips if vip in state.exported - announced]:
+        yield BGP_NOT_WITHDRAWN(me=me, daemon=daemon.name, vips=extra, kind=daemon)
