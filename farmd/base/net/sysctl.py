@@ -3,17 +3,24 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 from farmd.base.errors import KernelError, reason
 
 _ROOT = Path("/proc/sys/net")
+_LONGEST = 4096
 
 
 def read(name: str) -> int | None:
     """The number in a setting such as `ipv4/conf/all/arp_ignore`; None if this kernel or namespace has none."""
     try:
-        return int((_ROOT / name).read_text())
+        # Not by pathlib and a text file: those cost far more, and farmd reads several settings each second.
+        file = os.open(f"{_ROOT}/{name}", os.O_RDONLY)
+        try:
+            return int(os.read(file, _LONGEST))
+        finally:
+            os.close(file)
     except (FileNotFoundError, NotADirectoryError):
         return None
     except (OSError, ValueError) as error:

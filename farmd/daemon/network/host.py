@@ -44,6 +44,7 @@ from farmd.findings.finding import Finding, parts_of
 from farmd.host.frames import impostor, reach, solicited
 from farmd.host.frames.reach import Reach
 from farmd.host.net import interfaces
+from farmd.host.net.changes import KernelChanges
 from farmd.host.net.listeners import Listener
 from farmd.host.vips import setup, watch
 from farmd.host.vips.answering import AnswerWatch
@@ -101,6 +102,9 @@ class HostController(Controller):
             self._reach = Reach(config.virtual_mac, config.spare_mac, hash_key, self._config.virtual_mac)
         self._good: HostPicture | None = None
         """The host in its last good state; None: it has to be set up, as at the start and after a failure."""
+        self._seen: HostPicture | None = None
+        """The last picture, if that was good."""
+        self._changes = KernelChanges()
         self._error: FarmError | None = None
         self._isolation = self._remedy = ""
         self._bridges: Sequence[tuple[str, str]] = ()
@@ -246,14 +250,20 @@ class HostController(Controller):
             self._impostors.see(who)
             if self._told_impostors.see(who):
                 self._emit("virtual-mac.abused", f"{who} sends from the farm's virtual MAC")
+        is_stirred = self._changes.may_have_happened(monotonic())
         for _ in range(_TRIES):
-            picture = await asyncio.to_thread(self._picture)
+            known, self._seen = None if is_stirred else self._seen, None
+            picture = await asyncio.to_thread(self._picture, known)
             if self._filter is not None and self._filter.forget_lost({ifindex for _, ifindex, _ in picture.links}):
                 self._good = None
-            if picture == self._good or not await self._repair(picture):
+            if picture == self._good:
+                self._seen = picture
                 break
-        with suppress(KernelError):  # A fault whose repair was refused shows in `status`.
-            await self._keep_answering()
+            if not await self._repair(picture):
+                break
+        if is_stirred or self._answers.is_watching:
+            with suppress(KernelError):  # A fault whose repair was refused shows in `status`.
+                await self._keep_answering()
         with suppress(KernelError, OSError):  # What the last round has found still stands.
             await self._prove_safeguards()
         await self._notify_engine(picture)
@@ -278,8 +288,11 @@ class HostController(Controller):
         if before and not self._answers.faults:
             self._emit("host.mended", "this host can answer its clients again")
 
-    def _picture(self) -> HostPicture:
+    def _picture(self, known: HostPicture | None = None) -> HostPicture:
+        """`known`: the kernel has reported no change since this was seen. It does not report all of its settings."""
         config, me = self._config, self._config.me
+        if known is not None and setup.has_settings(config.interfaces, config.host_vips):
+            return known
         others = {address: one.name for one in config.members if one != me for address in one.addresses}
         found = watch.poll(config.interfaces, config.host_vips, me.addresses, others)
         self._isolation, self._remedy, self._bridges = found.isolation, found.remedy, found.bridges
@@ -376,6 +389,7 @@ class HostController(Controller):
             if one is not None:
                 one.close()
         self._groups, self._ears = None, []
+        self._changes.close()
         self._conflicts.close()
         self._probes.close()
         if self._reach is not None:

@@ -3,6 +3,9 @@
 
 They talk in sealed Ethernet frames, because the firewall under test may close every port. A node of a release without
 probes sends no such frames, so nobody asks it, and nobody takes it for better or worse.
+
+An announcement without news begins with a space. It goes to a socket of its own, and wakes nobody: in a large cluster
+that would cost more than all else. It is read before the next announcement here, and before any other frame.
 """
 
 from __future__ import annotations
@@ -25,7 +28,7 @@ from farmd.config.farm.values import FarmConfig
 from farmd.host.frames import client_probe
 from farmd.host.frames.client_probe import ClientProbe, Outcome
 from farmd.host.frames.neighbour import ETH_P_FARM
-from farmd.host.frames.packet_filter import LOAD_WORD, accept_if, hear
+from farmd.host.frames.packet_filter import LOAD_BYTE, LOAD_WORD, accept_if, hear
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import NodeId
 from farmd.model.rules import Address, ClientConnection, Rule
@@ -35,8 +38,10 @@ MOST_PROBES = 48
 _MOST_FAILED = 8
 _MOST_ADDRESSES = 4
 _TAG, _SEAL, _BODY = slice(14, 18), slice(18, 34), slice(34, None)
+_NEWS, _NO_NEWS = b"{", b" "
+"""How a frame's body begins."""
 _EVERYBODY = b"\xff" * 6
-_FRAME_BYTES, _AT_ONCE = 2048, 64
+_FRAME_BYTES, _AT_ONCE = 2048, 128
 _FRESH_S = 6.0
 _ANSWER_S = 1.0
 
@@ -69,6 +74,8 @@ class ProbePeers:
         self._run, self._sent = secrets.randbits(48), 0
         self._newest: dict[tuple[str, int], int] = {}
         self._wires: dict[InterfaceFacts, socket.socket] = {}
+        self._quiet_wires: dict[InterfaceFacts, socket.socket] = {}
+        self._announced: dict[str, Mapping[str, object]] = {}
         self._peers: dict[tuple[NodeId, str], ProbePeer] = {}
         self._waiting: dict[int, asyncio.Future[list[Outcome]]] = {}
         self._tasks = Tasks()
@@ -84,10 +91,17 @@ class ProbePeers:
         for link in self._wires.keys() - set(links):
             asyncio.get_running_loop().remove_reader(wire := self._wires.pop(link))
             wire.close()
+        for link in self._quiet_wires.keys() - set(links):
+            self._quiet_wires.pop(link).close()
+        for link in set(links) - self._quiet_wires.keys():
+            self._quiet_wires[link] = self._open(link, _NO_NEWS)
         for link in set(links) - self._wires.keys():
-            ours = accept_if([(LOAD_WORD, _TAG.start, int.from_bytes(self._tag))])
-            self._wires[link] = hear(link.name, ETH_P_FARM, list(ours))
+            self._wires[link] = self._open(link, _NEWS)
             asyncio.get_running_loop().add_reader(self._wires[link], self._read, link)
+
+    def _open(self, link: InterfaceFacts, first: bytes) -> socket.socket:
+        ours = accept_if([(LOAD_WORD, _TAG.start, int.from_bytes(self._tag)), (LOAD_BYTE, _BODY.start, first[0])])
+        return hear(link.name, ETH_P_FARM, list(ours))
 
     def close(self) -> None:
         """Talk no more."""
@@ -104,9 +118,12 @@ class ProbePeers:
         """Tell all nodes how this one fares, and from which `addresses` it can probe on each interface."""
         said = {"passed": _bits(passed), "suspect": _bits(suspect), "failed": sorted(failed.items())[:_MOST_FAILED]}
         for link in self._wires:
+            self._read(link)
             own = addresses.get(link.name, ())
             some = [one for version in (4, 6) for one in [a for a in own if a.version == version][:_MOST_ADDRESSES]]
-            self._send(link, _EVERYBODY, said | {"addresses": list(map(str, some))})
+            before = self._announced.get(link.name)
+            now = self._announced[link.name] = said | {"addresses": list(map(str, some))}
+            self._send(link, _EVERYBODY, now, is_news=now != before)
 
     async def ask(self, peer: ProbePeer, source: Address, ports: Mapping[Rule, int]) -> list[Outcome] | None:
         """Have `peer` probe each rule here, from `source` and the rule's port in `ports`. None: it has not done so."""
@@ -122,11 +139,15 @@ class ProbePeers:
         return answer.result() if answer.done() else None
 
     def _read(self, link: InterfaceFacts) -> None:
-        with suppress(OSError):  # Nothing more is there, or the interface is down.
-            for _ in range(_AT_ONCE):
-                frame = self._wires[link].recv(_FRAME_BYTES)
-                if hmac.compare_digest(frame[_SEAL], self._seal(frame[:12], frame[_BODY])):
-                    self._hear(link, frame[:6], frame[6:12], json.loads(frame[_BODY]))
+        frames = []
+        for wire in (self._quiet_wires[link], self._wires[link]):
+            with suppress(OSError):  # Nothing more is there, or the interface is down.
+                for _ in range(_AT_ONCE):
+                    frame = wire.recv(_FRAME_BYTES)
+                    if hmac.compare_digest(frame[_SEAL], self._seal(frame[:12], frame[_BODY])):
+                        frames.append((frame[:6], frame[6:12], json.loads(frame[_BODY])))
+        for to, mac, said in sorted(frames, key=lambda one: one[2]["n"]):
+            self._hear(link, to, mac, said)
 
     def _hear(self, link: InterfaceFacts, to: bytes, mac: bytes, said: dict[str, Any]) -> None:
         node, run = NodeId(said["node"]), (link.name, said["run"])
@@ -145,6 +166,8 @@ class ProbePeers:
             addresses = tuple(map(ip_address, said["addresses"]))
             peer = ProbePeer(node, link.name, mac, addresses, *subjects, failed, time.monotonic())
             self._peers[node, link.name] = peer
+            if is_new:
+                self._announced.clear()  # To that peer all is news.
             if (news := peer.suspect - (before.suspect if before else frozenset())) or is_new:
                 self._on_news(news)
 
@@ -155,10 +178,10 @@ class ProbePeers:
             outcomes = await client_probe.ask(probes, link.name, mac, _ANSWER_S * self._config.timing.slack)
             self._send(link, mac, {"request": said["request"], "outcomes": outcomes})
 
-    def _send(self, link: InterfaceFacts, to: bytes, said: Mapping[str, object]) -> None:
+    def _send(self, link: InterfaceFacts, to: bytes, said: Mapping[str, object], *, is_news: bool = True) -> None:
         self._sent += 1
         head = {"node": self._config.me.id, "run": self._run, "n": self._sent}
-        body = json.dumps({**head, **said}, separators=(",", ":")).encode()
+        body = (b"" if is_news else _NO_NEWS) + json.dumps({**head, **said}, separators=(",", ":")).encode()
         frame = to + link.mac + ETH_P_FARM.to_bytes(2) + self._tag + self._seal(to + link.mac, body) + body
         with suppress(OSError, KeyError):  # The interface is down, full or gone.
             self._wires[link].send(frame)

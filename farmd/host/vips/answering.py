@@ -82,6 +82,11 @@ class AnswerWatch:
                 "that was lost before this start of farmd. See `ip route`"
             )
 
+    @property
+    def is_watching(self) -> bool:
+        """Whether the last `poll` has found something. Otherwise only a change of this host calls for the next."""
+        return bool(self._since_s)
+
     def poll(self, config: FarmConfig, now_s: float) -> list[str]:
         """Look at this network namespace; returns what was repaired. Raises KernelError."""
         try:
