@@ -8,7 +8,7 @@ a peer or an echo is late: long before that peer would be suspected. So a rest c
 from __future__ import annotations
 
 from farmd.cluster.protocol.beating import hears_spared, send_again
-from farmd.cluster.protocol.memory.pace import Rest
+from farmd.cluster.protocol.memory.pace import NodeRest
 from farmd.cluster.protocol.memory.peers import Peer
 from farmd.cluster.protocol.memory.state import State
 from farmd.cluster.protocol.next_view import is_calm
@@ -17,7 +17,7 @@ from farmd.cluster.protocol.values.settings import FAR_NS
 from farmd.model.view import NO_BALLOT
 
 
-def find_rest(state: State, now_ns: int) -> Rest | None:
+def find_rest(state: State, now_ns: int) -> NodeRest | None:
     """Call it after a whole tick that has sent the regular heartbeat, and has left no request or election open."""
     pace, view = state.pace, state.view
     said = pace.said
@@ -34,10 +34,10 @@ def find_rest(state: State, now_ns: int) -> Rest | None:
         return None
     if state.me in state.voters and not is_calm(state, now_ns):
         return None
-    return Rest(said, heard, tuple(peer for peer in heard if peer.id not in pace.spared))
+    return NodeRest(said, heard, tuple(peer for peer in heard if peer.id not in pace.spared))
 
 
-def rest_on(state: State, now_ns: int, rest: Rest) -> bool:
+def rest_on(state: State, now_ns: int, rest: NodeRest) -> bool:
     """Send the heartbeat that is due, if the node is still at rest."""
     late_ns, old_seq = now_ns - state.heartbeat_ns * 3 // 2, state.seq - 1
     for peer in rest.direct:

@@ -11,7 +11,7 @@ from farmd.model.nodes import NodeId
 
 
 @dataclass(frozen=True, slots=True)
-class Rest:
+class NodeRest:
     """What was found when the node came to rest (`resting`)."""
 
     said: Heartbeat
@@ -22,7 +22,7 @@ class Rest:
 
 
 @dataclass(slots=True)
-class Pace:
+class BeatPace:
     """See `beating`."""
 
     said: Heartbeat | None = None
@@ -33,4 +33,4 @@ class Pace:
     """The peers with which this node exchanges heartbeats only now and then."""
     astray: frozenset[NodeId] = frozenset()
     """The peers that get broadcast frames."""
-    rest: Rest | None = None
+    rest: NodeRest | None = None

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from farmd.cluster.protocol.memory.fitness import Fitness
 from farmd.cluster.protocol.memory.hold_down import HoldDown
 from farmd.cluster.protocol.memory.leases import Lease, Promises
-from farmd.cluster.protocol.memory.pace import Pace
+from farmd.cluster.protocol.memory.pace import BeatPace
 from farmd.cluster.protocol.memory.patience import SwitchPatience
 from farmd.cluster.protocol.memory.peers import Peer
 from farmd.cluster.protocol.values.commands import Command, Event, EventType, GuardClients, Happened, Remember
@@ -81,7 +81,7 @@ class State:
     line: BootId = field(init=False)
     """See `Heartbeat`."""
     seq: int = 0
-    pace: Pace = field(default_factory=Pace)
+    pace: BeatPace = field(default_factory=BeatPace)
     out: list[Command] = field(default_factory=list)
 
     # The view that was adopted.

@@ -113,11 +113,6 @@ class Repeat(NamedTuple):
     heard_seqs: tuple[int, ...]
     """One for each of `of.heard`."""
 
-    def in_full(self) -> Heartbeat:
-        """The heartbeat for which this stands."""
-        heard = (one._replace(seq=seq) for one, seq in zip(self.of.heard, self.heard_seqs, strict=True))
-        return replace(self.of, seq=self.seq, heard=tuple(heard))
-
 
 @dataclass(frozen=True, slots=True)
 class PreVote:

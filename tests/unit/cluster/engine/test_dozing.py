@@ -7,7 +7,6 @@ import asyncio
 import select
 import socket
 from contextlib import closing
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -30,11 +29,10 @@ MS, S = 10**6, 10**9
 REPEAT = Repeat(HEARTBEAT, 4, (77,))
 
 
-def test_a_repeat_stands_for_a_whole_heartbeat_and_shares_the_one_that_was_read() -> None:
+def test_a_repeat_shares_the_heartbeat_that_was_read() -> None:
     first, again = decode(encode(HEARTBEAT)), decode(encode(REPEAT))
     assert again == REPEAT
     assert again.of is first
-    assert again.in_full() == replace(HEARTBEAT, seq=4, heard=(HEARTBEAT.heard[0]._replace(seq=77),))
     assert decode(encode(REPEAT) + b"what comes later") == REPEAT
 
 

@@ -60,6 +60,12 @@ def settings(me: NodeId, profile: Profile = Profile.EXCLUSIVE, file: ConfigId = 
     )
 
 
+def in_full(repeat: Repeat) -> Heartbeat:
+    """The heartbeat for which `repeat` stands."""
+    heard = (one._replace(seq=seq) for one, seq in zip(repeat.of.heard, repeat.heard_seqs, strict=True))
+    return replace(repeat.of, seq=repeat.seq, heard=tuple(heard))
+
+
 class Playbook:
     """One node (number 2 of three unless said otherwise) and the commands of the last thing that happened to it."""
 
@@ -147,7 +153,7 @@ class Playbook:
 
     def _messages(self) -> list[ClusterMessage]:
         sent = (one.message for one in self.did if isinstance(one, Send))
-        return [message.in_full() if isinstance(message, Repeat) else message for message in sent]
+        return [in_full(message) if isinstance(message, Repeat) else message for message in sent]
 
     def heartbeat(self) -> Heartbeat:
         return self.sent(Heartbeat)
