@@ -55,7 +55,7 @@ def disk(folder: Path, name: str, size: str) -> Iterator[Path]:
 
 @contextmanager
 def place(case: str, disks: tuple[Path, Path], round_trip_ms: float = 0, seed: Path | None = None) -> Iterator[Place]:
-    """The directory of one case: bare, mounted alone, strict, barrier, async, or one with `, TLS`.
+    """The directory of one case: bare, standby, mounted alone, strict, barrier, async, or one with `, TLS`.
 
     `seed` is in it, at both ends, before it is mounted.
     """
@@ -63,7 +63,7 @@ def place(case: str, disks: tuple[Path, Path], round_trip_ms: float = 0, seed: P
     ours, theirs = (each / name for each in disks)
     for each in (ours, theirs):
         each.mkdir(mode=0o755)
-    if case == "bare":
+    if case.startswith(("bare", "standby")):
         plant(seed, ours)
         yield Place(ours)
         return

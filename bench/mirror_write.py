@@ -8,8 +8,8 @@ commits are real, seeks are not. tmpfs takes 4 KiB pages one by one, which makes
 those of ext4, at both ends. "CPU" is of the writer and both engines, and little disturbed by others.
 
 pgbench runs twice: with the memory that PostgreSQL takes by default, where what a commit costs is what counts; and with
-less than the tables need, where backends write out and read in pages all the time. Before they are measured, tables are
-read once through their mounts, as those of the plain directory lie in the page cache, too.
+less than the tables need, where backends write out and read in pages all the time. The case "standby" is PostgreSQL's
+own synchronous replication over TCP, between plain directories on the same two disks.
 """
 
 from __future__ import annotations
@@ -23,29 +23,17 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
 from pathlib import Path
 
-from bench.checksum import warm
 from bench.mirror_places import MIB, Place, disk, loopback, place
+from bench.pgbench import Database, Load
 from bench.report import publish, table
 from tests.mirror.certificates import make_credentials
-from tests.mirror.test_databases import as_postgres, postgres, postgres_programs
 
 CASES = ["bare", "mounted alone", "strict", "barrier", "async", "strict, TLS"]
-DATABASE_CASES = ["bare", "mounted alone", "strict", "barrier"]
+DATABASE_CASES = ["bare", "mounted alone", "strict", "strict, TLS", "standby", "standby, TLS"]
 ROUND_TRIPS_MS = [0.5, 1.0, 2.0]
 CLIENTS = (1, 8)
-
-
-@dataclass(frozen=True, slots=True)
-class Load:
-    """How many branches pgbench's bank has (15 MB each), and how many of its pages PostgreSQL keeps in memory."""
-
-    scale: int
-    shared_buffers: str
-
-
 DEFAULTS = Load(10, "128MB")
 SMALL = Load(5, "32MB")
 
@@ -156,39 +144,6 @@ def file_system(kind: str, cases: list[str], rounds: int) -> Medians:
     return medians(found)
 
 
-class Database:
-    """A PostgreSQL cluster with pgbench's tables, in `folder`/data."""
-
-    def __init__(self, folder: Path, sockets: Path, load: Load) -> None:
-        self._data, self._sockets, self._load = folder / "data", sockets, load
-        self._sockets.mkdir()
-        shutil.chown(self._sockets, "postgres", "postgres")
-
-    def make(self) -> None:
-        """Fill an empty folder."""
-        self._data.mkdir(mode=0o700)
-        shutil.chown(self._data, "postgres", "postgres")
-        initdb = postgres_programs() / "initdb"
-        as_postgres(initdb, "-D", self._data, "-A", "trust", "--no-instructions", "--no-sync")
-        with postgres(self._data, self._sockets, self._load.shared_buffers):
-            self._pgbench("-i", "-q", "-s", str(self._load.scale))
-
-    def warm(self) -> None:
-        """Into the page cache of the mount; what is below it is there already, as the plain directory is."""
-        warm(*filter(Path.is_file, self._data.rglob("*")))
-
-    def _pgbench(self, *options: str) -> str:
-        return as_postgres(postgres_programs() / "pgbench", "-h", self._sockets, *options, "postgres")
-
-    def run(self, seconds: int, clients: tuple[int, ...], into: dict[str, list[float]]) -> None:
-        """TPC-B with fsync on."""
-        with postgres(self._data, self._sockets, self._load.shared_buffers):
-            for count in clients:
-                said = self._pgbench("-c", str(count), "-j", "1", "-T", str(seconds), "-n")
-                tps = next(line for line in said.splitlines() if line.startswith("tps")).split()[2]
-                into[f"pgbench {count} tps"].append(float(tps))
-
-
 @contextmanager
 def databases(load: Load, wanted: dict[str, tuple[str, float]]) -> Iterator[dict[str, tuple[Place, Database]]]:
     """For each name (case, added round trip in ms): a place and a cluster in it, all there at the same time."""
@@ -198,12 +153,13 @@ def databases(load: Load, wanted: dict[str, tuple[str, float]]) -> Iterator[dict
         seed = base / "seed"
         seed.mkdir(mode=0o755)
         Database(seed, base / "sockets", load).make()
-        disks = (stack.enter_context(disk(base, "one", "4G")), stack.enter_context(disk(base, "two", "4G")))
+        disks = (stack.enter_context(disk(base, "one", "6G")), stack.enter_context(disk(base, "two", "6G")))
         made = {}
         for number, (name, (case, round_trip_ms)) in enumerate(wanted.items()):
             at = stack.enter_context(place(case, disks, round_trip_ms, seed))
             database = Database(at.folder, base / f"sockets-{number}", load)
-            database.warm()
+            if case.startswith("standby"):
+                database.add_standby(disks[1] / f"pg-{number}", tls=case.endswith("TLS"))
             made[name] = (at, database)
         yield made
 
@@ -263,32 +219,43 @@ def say_shares(found: Medians) -> None:
     print(f"with TLS {rate['strict, TLS']:.2f} GB/s, {tls:.2f} of loopback TLS")
 
 
-def measure(quick: bool, only: str | None) -> None:
-    """The parts that are wanted."""
-    figures: dict[str, Medians] = {}
-    if only in {None, "writes"}:
-        for kind in ("tmpfs", "ext4"):
-            found = figures[f"writes, {kind}"] = file_system(kind, CASES, 3 if quick else 15)
-            show(f"writes and creates on {kind} (medians)", found)
-            say_shares(found)
-    if only in {None, "pgbench"}:
-        for name, load in {"pgbench": DEFAULTS, "pgbench, little memory": SMALL}.items():
-            figures[name] = transactions(load, DATABASE_CASES, 1 if quick else 5, 2 if quick else 3)
-            title = f"{name}: TPC-B of scale {load.scale}, {load.shared_buffers} of buffers, ext4 (medians)"
-            show(title, figures[name])
-    if only in {None, "links"}:
-        figures["links"] = slow_links(1 if quick else 2, 2 if quick else 3)
-        show("round trips added (medians; ext4)", figures["links"])
-    print(publish("mirror-write", {"quick": quick, "medians": figures}))
+def measure_writes(quick: bool) -> dict[str, Medians]:
+    """Writes and creates on both file systems."""
+    figures = {}
+    for kind in ("tmpfs", "ext4"):
+        found = figures[kind] = file_system(kind, CASES, 3 if quick else 9)
+        show(f"writes and creates on {kind} (medians)", found)
+        say_shares(found)
+    return figures
+
+
+def measure_pgbench(quick: bool) -> dict[str, Medians]:
+    """The mirror beside PostgreSQL's own standby, and with little memory."""
+    figures = {}
+    for name, load, cases in (("default", DEFAULTS, DATABASE_CASES), ("little memory", SMALL, ["bare", "strict"])):
+        figures[name] = transactions(load, cases, 1 if quick else 5, 2)
+        show(f"TPC-B of scale {load.scale}, {load.shared_buffers} of buffers, ext4 (medians)", figures[name])
+    return figures
+
+
+def measure_links(quick: bool) -> dict[str, Medians]:
+    """Writes and pgbench over links that are slow to answer."""
+    found = slow_links(1 if quick else 2, 2 if quick else 3)
+    show("round trips added (medians; ext4)", found)
+    return {"ext4": found}
+
+
+PARTS = {"writes": measure_writes, "pgbench": measure_pgbench, "links": measure_links}
 
 
 def main() -> None:
     """Measure, print tables, keep JSON."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--quick", action="store_true", help="few rounds: a try, not a figure")
-    parser.add_argument("--only", choices=["writes", "pgbench", "links"], help="one of the three parts")
+    parser.add_argument("--only", choices=PARTS, help="one of the three parts")
     arguments = parser.parse_args()
-    measure(arguments.quick, arguments.only)
+    for part in [arguments.only] if arguments.only else PARTS:
+        print(publish(f"mirror-{part}", {"quick": arguments.quick, "medians": PARTS[part](arguments.quick)}))
 
 
 if __name__ == "__main__":

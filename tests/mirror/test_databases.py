@@ -38,10 +38,10 @@ def as_postgres(*command: object, timeout_s: float = 200) -> str:
 
 
 @contextmanager
-def postgres(data: Path, sockets: Path, shared_buffers: str = "32MB") -> Iterator[Path]:
-    """A server on `data`, reachable only through a socket in `sockets`."""
+def postgres(data: Path, sockets: Path, shared_buffers: str = "32MB", address: str = "") -> Iterator[Path]:
+    """A server on `data`, reachable through a socket in `sockets`, and at `address` if there is one."""
     programs = postgres_programs()
-    options = f"-c listen_addresses= -c unix_socket_directories={sockets} -c shared_buffers={shared_buffers}"
+    options = f"-c listen_addresses={address} -c unix_socket_directories={sockets} -c shared_buffers={shared_buffers}"
     control = [programs / "pg_ctl", "-D", data, "-w", "-s"]
     try:
         as_postgres(*control, "-l", sockets / "log", "-o", options, "start")
