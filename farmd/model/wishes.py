@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Aliases for programs that call `farmd.client`."""
 
-from farmd.model.module_options import MirrorOptions, ReadyOptions
+from farmd.model.module_options import MirrorOptions as MirrorWishes
+from farmd.model.module_options import ReadyOptions as ReadyWishes
 
-ReadyWishes = ReadyOptions
-MirrorWishes = MirrorOptions
+__all__ = ["MirrorWishes", "ReadyWishes"]

@@ -57,7 +57,7 @@ from farmd.mirror.node.replication.throttle import Throttle
 from farmd.mirror.protocol import commands as do
 from farmd.mirror.protocol import events as on
 from farmd.mirror.protocol.core import MirrorCore
-from farmd.mirror.protocol.requests import GiveUp, Promote, Request, Stop
+from farmd.mirror.protocol.requests import GiveUp, MirrorRequest, Promote, Stop
 from farmd.mirror.protocol.state import MirrorPhase
 
 _S = 1_000_000_000
@@ -90,7 +90,7 @@ class Agent:
         self._urgent: on.MirrorInput | None = None
         """The event CopyIsIntact that StopReceiving may cause. The core gets it before the events in the queue.
         Otherwise an order to promote could come first, and the core would refuse an unchanged copy as half-synced."""
-        self._orders: dict[int, tuple[Request, asyncio.Future[None]]] = {}
+        self._orders: dict[int, tuple[MirrorRequest, asyncio.Future[None]]] = {}
         """By `id(order)`: the order, and the future on which the caller of `order` waits."""
         self._tasks = Tasks(self._task_failed)
         """Tasks that are cancelled only when the agent stops."""
@@ -406,7 +406,7 @@ class Agent:
 
     # ---- orders, and events for farmd ----
 
-    async def order(self, order: Request, timeout_s: float) -> None:
+    async def order(self, order: MirrorRequest, timeout_s: float) -> None:
         """Have the core carry out `order`. Raises its refusal, or TimedOut. A timeout does not cancel the order."""
         if isinstance(order, GiveUp) and self.own_files.trouble:  # Only these files keep the resync from beginning.
             self.own_files.forget()

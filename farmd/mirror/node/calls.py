@@ -38,7 +38,7 @@ from farmd.mirror.node.monitors.programs import who_uses
 from farmd.mirror.node.replication.primary import FORCED_IDLE_WAIT_S, IDLE_WAIT_S
 from farmd.mirror.node.status import agent_status, may_restore_snapshot
 from farmd.mirror.protocol.generation import BLANK, Generation
-from farmd.mirror.protocol.requests import Accept, Demote, GiveUp, Promote, Request, ResyncRequest, Stop
+from farmd.mirror.protocol.requests import Accept, Demote, GiveUp, MirrorRequest, Promote, ResyncRequest, Stop
 from farmd.mirror.protocol.state import MirrorPhase
 from farmd.mirror.resync.checksum import PassMode
 from farmd.model.agent_status import PromotionAdvice
@@ -318,7 +318,7 @@ class AgentCalls:
         limit = f"sends at most {rate_bytes_s / 1e6:,.1f} MB/s" if rate_bytes_s else "has no limit"
         return {"text": f"from now on a resync from this node {limit}"}
 
-    def _order(self, verb: str, body: dict[str, Any]) -> Request:
+    def _order(self, verb: str, body: dict[str, Any]) -> MirrorRequest:
         match verb:
             case "promote":
                 word = str(body.get("accept", "nothing")).upper()

@@ -20,7 +20,7 @@ from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.arbiter import Claim
 from farmd.mirror.protocol.messages import MirrorMessage
 from farmd.mirror.protocol.record import MirrorRecord
-from farmd.mirror.protocol.requests import Request
+from farmd.mirror.protocol.requests import MirrorRequest
 
 
 @dataclass(frozen=True, slots=True)
@@ -230,14 +230,14 @@ class PublishEvent:
 class RequestDone:
     """The order is carried out."""
 
-    order: Request
+    order: MirrorRequest
 
 
 @dataclass(frozen=True, slots=True)
 class RequestRefused:
     """The order was refused. The error says why and what to do."""
 
-    order: Request
+    order: MirrorRequest
     error: FarmError
 
 

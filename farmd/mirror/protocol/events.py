@@ -12,7 +12,7 @@ from farmd.mirror.protocol.arbiter import Claim, Register, RegisterAnswer
 from farmd.mirror.protocol.generation import Generation
 from farmd.mirror.protocol.messages import MirrorMessage
 from farmd.mirror.protocol.record import MirrorRecord
-from farmd.mirror.protocol.requests import Request
+from farmd.mirror.protocol.requests import MirrorRequest
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,7 +26,7 @@ class Recovered:
 class Requested:
     """The administrator, farmd or the agent itself gave an order."""
 
-    order: Request
+    order: MirrorRequest
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,11 +12,20 @@ from farmd.mirror.protocol import claims, refusals, resigning, source
 from farmd.mirror.protocol.arbiter import ClaimReason, Register
 from farmd.mirror.protocol.commands import Verify
 from farmd.mirror.protocol.generation import BLANK
-from farmd.mirror.protocol.requests import Accept, Demote, GiveUp, Promote, Request, ResyncRequest, Stop, VerifyRequest
+from farmd.mirror.protocol.requests import (
+    Accept,
+    Demote,
+    GiveUp,
+    MirrorRequest,
+    Promote,
+    ResyncRequest,
+    Stop,
+    VerifyRequest,
+)
 from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
 
 
-def on_request(state: MirrorState, now_ns: int, order: Request) -> None:
+def on_request(state: MirrorState, now_ns: int, order: MirrorRequest) -> None:
     """Begin to carry out the order, or refuse it."""
     match order:
         case Promote():

@@ -83,4 +83,4 @@ class Stop:
     """See `Demote`."""
 
 
-Request = Promote | Demote | ResyncRequest | VerifyRequest | GiveUp | Stop
+MirrorRequest = Promote | Demote | ResyncRequest | VerifyRequest | GiveUp | Stop

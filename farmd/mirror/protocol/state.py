@@ -25,7 +25,7 @@ from farmd.mirror.protocol.commands import (
 from farmd.mirror.protocol.generation import BLANK, Cause, HistoryEntry, extended, knows
 from farmd.mirror.protocol.messages import Done, Hello, MirrorMessage
 from farmd.mirror.protocol.record import MirrorRecord
-from farmd.mirror.protocol.requests import Accept, Demote, Promote, Request, Stop
+from farmd.mirror.protocol.requests import Accept, Demote, MirrorRequest, Promote, Stop
 from farmd.model.nodes import NodeId
 from farmd.model.transitions import ANY, BEGIN, Transitions
 
@@ -354,11 +354,11 @@ class MirrorState:
         """Report an event to people and scripts."""
         self.out.append(PublishEvent(kind, text, data))
 
-    def done(self, order: Request) -> None:
+    def done(self, order: MirrorRequest) -> None:
         """Tell the agent that the order was carried out."""
         self.out.append(RequestDone(order))
 
-    def refuse(self, order: Request, error: FarmError) -> None:
+    def refuse(self, order: MirrorRequest, error: FarmError) -> None:
         """Tell the agent that the order is refused. If the order is `resign_request`, it no longer waits."""
         if self.resign_request is order:
             self.resign_request = None

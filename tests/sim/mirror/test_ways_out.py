@@ -9,7 +9,7 @@ import pytest
 
 from farmd.mirror.protocol.commands import RequestRefused
 from farmd.mirror.protocol.events import DiskFailed, Requested
-from farmd.mirror.protocol.requests import Accept, Demote, GiveUp, Promote, Request
+from farmd.mirror.protocol.requests import Accept, Demote, GiveUp, MirrorRequest, Promote
 from farmd.mirror.protocol.state import MirrorPhase
 from tests.sim.batches import batches
 from tests.sim.mirror.ledger import Ledger
@@ -100,7 +100,7 @@ def _do(history: History, host: Host, text: str) -> tuple[Host, str]:
     return there, _order(history, there, Promote(Accept[(step["accept"] or "nothing").upper()]))
 
 
-def _order(history: History, host: Host, order: Request) -> str:
+def _order(history: History, host: Host, order: MirrorRequest) -> str:
     """Give the order, wise or not, and wait. Returns the text of the refusal, or ""."""
     if isinstance(order, GiveUp) or (isinstance(order, Promote) and order.accept):
         history.world.ledger, host.half_synced = Ledger(), False  # The administrator has accepted the loss.

@@ -33,7 +33,7 @@ from farmd.mirror.protocol.events import (
 from farmd.mirror.protocol.generation import Relation, relation
 from farmd.mirror.protocol.messages import MirrorMessage
 from farmd.mirror.protocol.record import MirrorRecord
-from farmd.mirror.protocol.requests import Promote, Request
+from farmd.mirror.protocol.requests import MirrorRequest, Promote
 from farmd.mirror.protocol.state import MirrorPhase, MirrorSettings
 from farmd.model.nodes import NodeId
 from tests.sim.mirror.datapath import Op, SimDataPath
@@ -339,7 +339,7 @@ class World:
 
     # ---- people ----
 
-    def order(self, host: Host, order: Request) -> None:
+    def order(self, host: Host, order: MirrorRequest) -> None:
         """The administrator gives an order, unless it is an unwise promotion."""
         if host.core is not None and not (isinstance(order, Promote) and self.unwise(host)):
             host.answers.clear()

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 
 from farmd.base.errors import FarmError
 from farmd.mirror.protocol import commands as do
-from farmd.mirror.protocol.requests import Promote, Request
+from farmd.mirror.protocol.requests import MirrorRequest, Promote
 
 PARTS: dict[type, str] = {
     do.ClaimRegister: "arbiter",
@@ -28,17 +28,17 @@ class PromotionTimes:
     """
 
     def __init__(self) -> None:
-        self._order: Request | None = None
+        self._order: MirrorRequest | None = None
         self._began = 0.0
         self._parts: dict[str, float] = {}
         self.last: dict[str, float] | None = None
 
-    def begin(self, order: Request) -> None:
+    def begin(self, order: MirrorRequest) -> None:
         """Start the clock if `order` is an order to promote, and no promotion is under way."""
         if isinstance(order, Promote) and self._order is None:
             self._order, self._began, self._parts = order, time.perf_counter(), {}
 
-    def end(self, order: Request, error: FarmError | None) -> None:
+    def end(self, order: MirrorRequest, error: FarmError | None) -> None:
         """The order is carried out, or refused with `error`. `last` keeps the times of a successful promotion."""
         if order is self._order:
             total = (time.perf_counter() - self._began) * 1000

@@ -25,7 +25,7 @@ from farmd.mirror.node.replication.resync import (
 )
 from farmd.mirror.protocol import commands as do
 from farmd.mirror.protocol import events as on
-from farmd.mirror.protocol.requests import Request, ResyncRequest, VerifyRequest
+from farmd.mirror.protocol.requests import MirrorRequest, ResyncRequest, VerifyRequest
 from farmd.mirror.resync.checksum import Difference, DifferenceKind, PassMode, Reads
 from farmd.mirror.resync.frames import WRITE_LESS
 from farmd.mirror.resync.recheck import is_unchanged_since, paths_to_recheck
@@ -56,7 +56,7 @@ class Comparisons:
         primary: PrimarySide,
         post: Callable[[on.MirrorInput], None],
         tasks: Tasks,
-        order: Callable[[Request, float], Awaitable[None]],
+        order: Callable[[MirrorRequest, float], Awaitable[None]],
         epoch: Callable[[], int],
     ) -> None:
         """`tasks` end with the connection to the peer. `order` gives the core an order."""

@@ -71,7 +71,7 @@ from farmd.mirror.protocol.events import (
 from farmd.mirror.protocol.generation import Generation
 from farmd.mirror.protocol.messages import Hello, TargetReady, encode
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
-from farmd.mirror.protocol.requests import GiveUp, Promote, Request, Stop
+from farmd.mirror.protocol.requests import GiveUp, MirrorRequest, Promote, Stop
 from farmd.mirror.protocol.state import MirrorPhase, MirrorSettings
 from farmd.mirror.resync.checksum import Difference, DifferenceKind, PassMode
 from farmd.model.nodes import NodeId
@@ -560,7 +560,7 @@ def test_a_failed_mount_is_the_answer_only_to_the_promotion(tmp_path: Path, monk
     monkeypatch.setattr(PrimarySide, "mount", AsyncMock(side_effect=error))
 
     async def check() -> None:
-        agent, orders = _agent(tmp_path), list[Request]((Promote(), GiveUp(), Stop()))
+        agent, orders = _agent(tmp_path), list[MirrorRequest]((Promote(), GiveUp(), Stop()))
         answers = asyncio.gather(*(agent.order(order, 30) for order in orders), return_exceptions=True)
         await asyncio.sleep(0)
         await agent._carry_out_all([StartServing(), *map(RequestDone, orders)])
