@@ -27,13 +27,13 @@ TASKS: dict[str, dict[str, str]] = {
     "Settings": {
         **dict.fromkeys(("diff", "apply", "confirm", "rollback", "history"), "cluster.configuration"),
         "reload": "cluster.drain",
-        "bgp": "cluster.bgp",
         "check-config": "files",
     },
     "Nodes": {
         **dict.fromkeys(("init", "invite", "join"), "cluster.init"),
         "leave": "cluster.drain",
         **dict.fromkeys(("remove", "replace", "tiebreaker"), "cluster.members"),
+        "bgp": "cluster.bgp",
     },
     "Maintenance": {
         "version": "help",

@@ -12,7 +12,7 @@ BGP_CANNOT_ANNOUNCE = error(
     "bgp-cannot-announce",
     "{me} cannot hand its VIPs to the routing daemon: {cause}",
     "See `ip address show farmd-bgp` and `dmesg`. The kernel must have veth interfaces",
-    runbook="bgp",
+    runbook="vip-not-announced",
     logged_as=_LOGGED,
 )
 BGP_DAEMON_DOWN = error(
@@ -20,7 +20,7 @@ BGP_DAEMON_DOWN = error(
     "no routing daemon answers on {me}, so routers may send it no clients: {cause}",
     "See `systemctl status frr bird`. FRR needs bgpd=yes in /etc/frr/daemons. "
     "If the daemon has its socket elsewhere, set `routing_socket` below [node] in farm.toml",
-    runbook="bgp",
+    runbook="vip-not-announced",
     logged_as=_LOGGED,
     after_s=_SETTLED_S,
 )
@@ -28,7 +28,7 @@ BGP_NO_SESSION = error(
     "bgp-no-session",
     "{daemon} on {me} has no established BGP session, so routers send it no clients",
     "See `{command}`. Check addresses and AS numbers on both sides, and that TCP port 179 and UDP port 3784 are open",
-    runbook="bgp",
+    runbook="vip-not-announced",
     logged_as=_LOGGED,
     after_s=_SETTLED_S,
 )
@@ -36,7 +36,7 @@ BGP_SESSION_DOWN = warning(
     "bgp-session-down",
     "{daemon} on {me} has no BGP session with {neighbours}",
     BGP_NO_SESSION.remedy,
-    runbook="bgp",
+    runbook="vip-not-announced",
     logged_as=_LOGGED,
     after_s=_SETTLED_S,
 )
@@ -44,7 +44,7 @@ BGP_NOT_EXPORTED = error(
     "bgp-not-exported",
     "{daemon} on {me} announces {vips} to no router",
     _COMPARE + ". Each IP version needs a session. Only farmd may put a VIP on an interface",
-    runbook="bgp",
+    runbook="vip-not-announced",
     logged_as=_LOGGED,
     after_s=_SETTLED_S,
 )
@@ -52,7 +52,7 @@ BGP_NOT_WITHDRAWN = error(
     "bgp-not-withdrawn",
     "{daemon} on {me} announces {vips}, although this node should get no clients there",
     _COMPARE + ". It must announce a VIP only while the interface farmd-bgp has it",
-    runbook="bgp",
+    runbook="vip-not-announced",
     logged_as=_LOGGED,
     after_s=_SETTLED_S,
 )
