@@ -33,7 +33,9 @@ class Peering:
 @verb()
 def bgp(
     session: Session,
-    daemon: Annotated[RoutingDaemon, typer.Argument(help="The routing daemon on this server")],
+    daemon: Annotated[
+        RoutingDaemon, typer.Argument(metavar="DAEMON", help="The routing daemon on this server: frr or bird")
+    ],
     local_as: Annotated[int, typer.Option("--as", metavar="NUMBER", min=1, max=_MAX_AS, help="This server's AS")],
     routers: Annotated[
         list[str],
