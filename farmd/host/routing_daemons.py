@@ -121,11 +121,12 @@ def _connect_as_root(line: socket.socket, path: Path) -> int:
     words = [sys.executable, "-I", "-S", "-c", _CONNECT, str(path)]
     argv = systemd.unconfined(words, "farmd connects to the routing daemon", Path("/"), ())
     try:
-        return subprocess.run(argv, stdin=line, capture_output=True, timeout=_HELPER_S, check=False).returncode
+        done = subprocess.run(argv, stdin=line.fileno(), capture_output=True, timeout=_HELPER_S, check=False)
     except subprocess.TimeoutExpired as error:
         raise TimeoutError("systemd-run takes too long") from error
     finally:
         line.settimeout(_ANSWER_S)  # systemd makes the descriptor blocking, also for us.
+    return done.returncode
 
 
 def _ask(line: socket.socket, question: str, end: re.Pattern[bytes]) -> str:
