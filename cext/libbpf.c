@@ -85,16 +85,17 @@ static int farm_program_by_id(uint32_t id)
 
 // Linux 6.6 has a hook beside the qdiscs: tcx. The headers that we build with may not know it.
 enum {
+	TCX_INGRESS = 46,
 	TCX_EGRESS = 47,
 	LINK_TYPE_TCX = 11,
 	TCX_BEFORE = 1 << 3 // BPF_F_BEFORE
 };
 
 // The program runs before all that are there, and before the qdisc's filters. -EINVAL: the kernel has no tcx.
-static int farm_tcx_link_create(int program_fd, int ifindex)
+static int farm_tcx_link_create(int program_fd, int ifindex, int side)
 {
 	LIBBPF_OPTS(bpf_link_create_opts, options, .flags = TCX_BEFORE);
-	int fd = bpf_link_create(program_fd, ifindex, (enum bpf_attach_type)TCX_EGRESS, &options);
+	int fd = bpf_link_create(program_fd, ifindex, (enum bpf_attach_type)side, &options);
 
 	return fd < 0 ? -errno : fd;
 }
@@ -182,6 +183,58 @@ static int farm_fence_attach(int program_fd, int ifindex, int *made_qdisc)
 static int farm_fence_acts(int ifindex)
 {
 	return is_in_qdisc(ifindex, BPF_TC_EGRESS) && !is_in_qdisc(ifindex, BPF_TC_INGRESS);
+}
+
+// The filter's place in the qdisc. No other priority comes before it.
+enum {
+	INGRESS_HANDLE = 4804,
+	INGRESS_PRIORITY = 1
+};
+
+// Puts a tc program where packets come in, in place of ours that was there. The qdisc `ingress` serves as well.
+static int farm_ingress_attach(int program_fd, int ifindex, int *made_qdisc)
+{
+	LIBBPF_OPTS(bpf_tc_hook, hook, .ifindex = ifindex, .attach_point = BPF_TC_INGRESS);
+	LIBBPF_OPTS(bpf_tc_opts, options, .handle = INGRESS_HANDLE, .priority = INGRESS_PRIORITY, .prog_fd = program_fd,
+		    .flags = BPF_TC_F_REPLACE);
+	int error = bpf_tc_hook_create(&hook);
+
+	if (error && error != -EEXIST)
+		return error;
+	*made_qdisc = !error;
+	return bpf_tc_attach(&hook, &options);
+}
+
+// The number of the program in that place; 0 if there is none.
+static uint32_t farm_ingress_program(int ifindex)
+{
+	LIBBPF_OPTS(bpf_tc_hook, hook, .ifindex = ifindex, .attach_point = BPF_TC_INGRESS);
+	LIBBPF_OPTS(bpf_tc_opts, options, .handle = INGRESS_HANDLE, .priority = INGRESS_PRIORITY);
+
+	return bpf_tc_query(&hook, &options) ? 0 : options.prog_id;
+}
+
+static int farm_ingress_detach(int ifindex)
+{
+	LIBBPF_OPTS(bpf_tc_hook, hook, .ifindex = ifindex, .attach_point = BPF_TC_INGRESS);
+	LIBBPF_OPTS(bpf_tc_opts, options, .handle = INGRESS_HANDLE, .priority = INGRESS_PRIORITY);
+
+	return bpf_tc_detach(&hook, &options);
+}
+
+// Runs a tc program on a frame, as if it had come in on `ifindex`.
+static int farm_run_tc(int program_fd, uint32_t ifindex, const void *frame, uint32_t size, void *out,
+		       uint32_t *out_size, uint32_t repeat, uint32_t *result)
+{
+	struct __sk_buff context = {.ifindex = ifindex};
+	LIBBPF_OPTS(bpf_test_run_opts, options, .data_in = frame, .data_size_in = size, .data_out = out,
+		    .data_size_out = *out_size, .repeat = repeat, .ctx_in = &context, .ctx_size_in = sizeof(context));
+
+	if (bpf_prog_test_run_opts(program_fd, &options))
+		return -errno;
+	*out_size = options.data_size_out;
+	*result = options.retval;
+	return 0;
 }
 
 // Runs an XDP program on a frame, as if it had come in on `ifindex` (0: on lo).

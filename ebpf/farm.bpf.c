@@ -14,6 +14,7 @@
 #include "transport.h"
 #include "verdict.h"
 #include "proof.h"
+#include "tie.h"
 #ifndef FARM_TC
 #include "egress.h"
 #endif
@@ -252,7 +253,7 @@ static __always_inline int judge(frame_context *ctx, enum entry entry)
 SEC(FILTER_SECTION)
 int farm_filter(frame_context *ctx)
 {
-	return hook_verdict(ctx, judge(ctx, ACT));
+	return hook_verdict(ctx, unlikely(is_abandoned()) ? XDP_PASS : judge(ctx, ACT));
 }
 
 // Its twin for BPF_PROG_TEST_RUN, never attached: counts nothing, and tells the reason (bits 8..15) and the rule

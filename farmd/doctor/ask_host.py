@@ -14,7 +14,7 @@ from farmd.base.files.mount_table import MountTable
 from farmd.base.net import sysctl
 from farmd.doctor.facts import HostFacts
 from farmd.doctor.finding import AS_ROOT
-from farmd.filter.control import OBJECT
+from farmd.filter.control import OBJECT, TC_OBJECT
 from farmd.filter.kernel import capabilities, load
 from farmd.host.realtime import lock_memory, run_first
 
@@ -68,6 +68,7 @@ def _lines(path: Path) -> list[str]:
 def _try_object() -> tuple[str | None, str]:
     try:
         load(OBJECT, {}, _PROGRAMS).close()
+        load(TC_OBJECT, {}, ("farm_filter",)).close()
     except KernelError as error:
         return f"{error.subject}: {error.cause}", error.next_step
     return None, ""

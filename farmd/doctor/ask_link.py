@@ -8,6 +8,7 @@ from pathlib import Path
 
 from farmd.base.net import sysctl
 from farmd.doctor.facts import LinkFacts, XdpProgram
+from farmd.filter import ingress
 from farmd.filter.kernel import Program, program_name, xdp_presence
 from farmd.host.net import ethtool, link_state
 from farmd.host.net.addresses import places
@@ -40,9 +41,12 @@ def _programs(ifindex: int, pin_dir: Path) -> tuple[XdpProgram, ...]:
     present = xdp_presence(ifindex)
     ours = _own_number(pin_dir)
     modes = {"native": present.native, "generic": present.generic, "offloaded": present.offloaded}
-    return tuple(
+    found = [
         XdpProgram(number, program_name(number), mode, ours=number == ours) for mode, number in modes.items() if number
-    )
+    ]
+    if number := ingress.program_on(ifindex, pin_dir):
+        found.append(XdpProgram(number, program_name(number), "tc", ours=True))
+    return tuple(found)
 
 
 def _own_number(pin_dir: Path) -> int:

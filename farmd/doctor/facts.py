@@ -36,12 +36,12 @@ class HostFacts:
 
 @dataclass(frozen=True, slots=True)
 class XdpProgram:
-    """An XDP program on an interface."""
+    """An XDP program on an interface, or farmd's filter at tc."""
 
     number: int
     name: str
     mode: str
-    """native, generic or offloaded."""
+    """native, tc, generic or offloaded."""
     ours: bool
 
 

@@ -62,10 +62,10 @@ def judge(
     """Every finding about one interface; `ipv4`: the farm has an IPv4 VIP."""
     directed = delivery is Delivery.DIRECTED
     yield state(facts)
-    yield programs(facts)
+    yield programs(facts, wanted)
     yield mode(facts, wanted, directed=directed)
     yield mtu(facts, wanted)
-    yield receive_offloads(facts)
+    yield receive_offloads(facts, wanted)
     yield vlan_offload(facts, wanted, directed=directed)
     yield queues(facts)
     yield sending_on(facts, wanted) if directed else virtual_mac_accepted(facts, virtual_mac)
@@ -82,9 +82,11 @@ def state(facts: LinkFacts) -> Diagnosis:
     return ok("link", f"{facts.name} is up")
 
 
-def programs(facts: LinkFacts) -> Diagnosis:
+def programs(facts: LinkFacts, wanted: AttachMode) -> Diagnosis:
     """An interface takes one XDP program."""
     foreign = [program for program in facts.programs if not program.ours]
+    if foreign and wanted is AttachMode.TC:
+        return ok("foreign-xdp", f"{facts.name}: the filter gets what {foreign[0].name} lets pass")
     if foreign:
         names = ", ".join(f"{program.name} (id {program.number}, {program.mode})" for program in foreign)
         return found(
@@ -96,33 +98,34 @@ def programs(facts: LinkFacts) -> Diagnosis:
 
 
 def mode(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False) -> Diagnosis:
-    """Native is in the driver and fast; generic is behind it, slower, and works everywhere."""
+    """Native is in the driver and drops fastest; tc and generic are behind it, and work everywhere."""
     kind = facts.interface.kind
     driver = facts.interface.driver or kind or "an unknown driver"
     native = _is_native(facts, wanted)
+    behind = facts.ours.mode if facts.ours else "generic" if wanted is AttachMode.GENERIC else "tc"
     if kind == "bond" and not native:
-        return ok("attach-mode", f"{facts.name}: generic, because a bond would pass a native filter to its NICs")
+        return ok("attach-mode", f"{facts.name}: {behind}, because a bond would pass a native filter to its NICs")
     if kind == "bridge" and not native:
-        return ok("attach-mode", f"{facts.name}: generic, because a bridge has no other mode")
+        return ok("attach-mode", f"{facts.name}: {behind}, because a bridge has no native mode")
     if kind == "veth" and directed:
         how = (
             "native, because farm.toml says so"
             if native
-            else "generic, so forwarding works however the veth's other end is set up"
+            else f"{behind}, so forwarding works however the veth's other end is set up"
         )
         return ok("attach-mode", f"{facts.name}: {how}")
     if kind == "veth" and native:
         return found("attach-mode", VETH_NATIVE_MODE(interface=facts.name))
     if kind == "veth":
-        return ok("attach-mode", f"{facts.name}: generic, because a veth in native mode loses the clients' packets")
+        return ok("attach-mode", f"{facts.name}: {behind}, because a veth in native mode loses the clients' packets")
     if (why_not := facts.interface.native_obstacle) and native:
         return found("attach-mode", NATIVE_MODE_UNFIT(interface=facts.name, cause=why_not))
-    if why_not:
-        return ok("attach-mode", f"{facts.name}: generic, because {why_not}")
+    if not native and (why_not := facts.interface.against_native):
+        return ok("attach-mode", f"{facts.name}: {behind}, because {why_not}")
     if facts.ours is not None and facts.ours.mode == "native":
         return ok("attach-mode", f"{facts.name}: native ({driver})")
-    if wanted is AttachMode.GENERIC:
-        return ok("attach-mode", f"{facts.name}: generic, because farm.toml says so")
+    if wanted in (AttachMode.TC, AttachMode.GENERIC):
+        return ok("attach-mode", f"{facts.name}: {wanted}, because farm.toml says so")
     if facts.ours is not None:
         return found("attach-mode", NATIVE_XDP_REFUSED(interface=facts.name, driver=driver))
     if facts.interface.driver in NATIVE_DRIVERS:
@@ -132,31 +135,31 @@ def mode(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False) -> Dia
 
 def attach_interrupts(interface: InterfaceFacts, wanted: AttachMode) -> bool:
     """Whether the link may go down for a moment when the filter is first attached."""
-    is_tried = wanted is AttachMode.NATIVE or (wanted is AttachMode.AUTO and not interface.native_obstacle)
+    is_tried = wanted is AttachMode.NATIVE or (wanted is AttachMode.AUTO and not interface.against_native)
     return is_tried and interface.driver in NATIVE_DRIVERS - _ATTACH_UNNOTICED
 
 
 def mtu(facts: LinkFacts, wanted: AttachMode) -> Diagnosis:
     """Large frames need several buffers: the filter takes them, but not every driver does."""
     size = facts.interface.mtu
-    if size <= ONE_BUFFER_MTU or facts.interface.kind == "veth" or _stays_generic(facts, wanted):
+    if size <= ONE_BUFFER_MTU or facts.interface.kind == "veth" or _avoids_native(facts, wanted):
         return ok("mtu", f"{facts.name}: {size}")
     return found("mtu", MTU_TOO_LARGE(interface=facts.name, size=size, most=ONE_BUFFER_MTU))
 
 
-def receive_offloads(facts: LinkFacts) -> Diagnosis:
+def receive_offloads(facts: LinkFacts, wanted: AttachMode) -> Diagnosis:
     """Most drivers refuse native XDP while the NIC joins the segments that it receives."""
     on = [name for name in ("large-receive-offload", "rx-gro-hw") if facts.features.get(name)]
     if not on:
         return ok("receive-offloads", f"{facts.name}: LRO and GRO-HW are off")
-    if facts.interface.native_obstacle:
-        return ok("receive-offloads", f"{facts.name}: {' and '.join(on)} may stay on, as generic mode is needed anyway")
+    if _avoids_native(facts, wanted):
+        return ok("receive-offloads", f"{facts.name}: {' and '.join(on)} may stay on, as native mode is not used")
     short = " ".join(f"{'lro' if name.startswith('large') else name} off" for name in on)
     return found("receive-offloads", RECEIVE_OFFLOADS_ON(interface=facts.name, features=" and ".join(on), short=short))
 
 
-def _stays_generic(facts: LinkFacts, wanted: AttachMode) -> bool:
-    return wanted is AttachMode.GENERIC or (wanted is AttachMode.AUTO and bool(facts.interface.native_obstacle))
+def _avoids_native(facts: LinkFacts, wanted: AttachMode) -> bool:
+    return bool(facts.interface.against_native) if wanted is AttachMode.AUTO else wanted is not AttachMode.NATIVE
 
 
 def _is_native(facts: LinkFacts, wanted: AttachMode) -> bool:
@@ -175,9 +178,9 @@ def sending_on(facts: LinkFacts, wanted: AttachMode) -> Diagnosis:
 
 def vlan_offload(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False) -> Diagnosis:
     """If the NIC removes VLAN tags, the native filter does not see them, and its answers have none."""
-    generic = facts.interface.kind == "veth" or _stays_generic(facts, wanted)
-    generic = facts.ours.mode == "generic" if facts.ours else generic
-    if not facts.features.get("rx-vlan-hw-parse") or generic:
+    behind = facts.interface.kind == "veth" or _avoids_native(facts, wanted)
+    behind = facts.ours.mode != "native" if facts.ours else behind
+    if not facts.features.get("rx-vlan-hw-parse") or behind:
         return ok("rx-vlan-offload", f"{facts.name}: the filter sees VLAN tags")
     return found("rx-vlan-offload", VLAN_OFFLOAD_ON(interface=facts.name, directed=directed))
 

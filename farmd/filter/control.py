@@ -6,6 +6,7 @@ from __future__ import annotations
 import hashlib
 import struct
 from collections.abc import Collection, Sequence
+from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Self
@@ -26,6 +27,9 @@ from farmd.model.view import ConfigId
 
 OBJECT = Path(__file__).with_name("farm.bpf.o")
 """The compiled filter, shipped with the package."""
+TC_OBJECT = OBJECT.with_name("farm_tc.bpf.o")
+"""The same source, compiled for tc ingress."""
+_TC_FILTER, _TIE = "farm_filter_tc", "farm_tie"
 _PROGRAMS = ("farm_filter", "farm_explain", "farm_renew", "farm_replay", "farm_fence")
 _ACTIVE = struct.Struct("=II")  # struct farm_active: generation, abi
 _SHORTEST_FRAME = 14
@@ -54,6 +58,8 @@ class Filter:
         self.fresh_maps = fresh_maps
         """Planes, lease and counters were reset with this start: a running engine has to open the new maps."""
         self.attachments: tuple[Attachment, ...] = ()
+        self._programs = links.FilterPrograms(loaded.programs["farm_filter"], loaded.programs[_TC_FILTER])
+        self._has_waited = False
 
     @classmethod
     def attach(
@@ -80,14 +86,15 @@ class Filter:
         bpffs.prepare(config.pin_dir)
         path = object_path or OBJECT
         pinned, why_fresh = _pinned_maps(config.pin_dir, path)
-        image = hashlib.sha256(path.read_bytes()).hexdigest()
+        image = hashlib.sha256(path.read_bytes() + TC_OBJECT.read_bytes()).hexdigest()
         programs = _pinned_programs(config.pin_dir, image) if pinned else {}
         if programs:
-            loaded = Loaded(pinned, programs)
+            loaded = Loaded(pinned | {_TIE: open_pin(Map, config.pin_dir / fence.TIE)}, programs)
         else:
             loaded = load(path, pinned, _PROGRAMS)
             for entry in pinned.values():
                 entry.close()
+            _add_tc_filter(loaded, config.pin_dir)
         made = cls(config.pin_dir, loaded, not pinned, image)
         waits = made.fresh_maps and in_force is not None
         waiting.forget(config.pin_dir)
@@ -96,6 +103,7 @@ class Filter:
         if not programs:
             made._pin(waiting.folder(config.pin_dir) if waits else config.pin_dir)
         made._attach(config, chosen, why_fresh, waits=waits)
+        made._has_waited = waits
         return made
 
     def configure(self, config: FarmConfig, hash_key: bytes, interfaces: Sequence[InterfaceFacts]) -> None:
@@ -133,17 +141,28 @@ class Filter:
         self.generations.update_interfaces(tables.encode(config, hash_key, chosen))
         present = {attachment.ifindex: attachment for attachment in self.attachments}
         for facts in chosen if config.attach_mode is AttachMode.AUTO else ():
-            if facts.native_obstacle and facts.ifindex in present and present[facts.ifindex].mode is AttachMode.NATIVE:
-                del present[facts.ifindex]  # Its MTU has grown.
+            against = links.obstacles(facts, self._pin_dir, directed=config.delivery is Delivery.DIRECTED)
+            if facts.ifindex in present and present[facts.ifindex].mode in against:
+                del present[facts.ifindex]  # Its MTU has grown, for one.
         self.attachments = tuple(present.get(facts.ifindex) or self._attach_one(config, facts) for facts in chosen)
         links.prune(self._pin_dir, frozenset(facts.ifindex for facts in chosen))
 
+    def settle(self, config: FarmConfig, interfaces: Sequence[InterfaceFacts]) -> None:
+        """Change the modes that had to stay while this filter waited. Call it once it is in place.
+
+        Raises KernelError.
+        """
+        has_waited, self._has_waited = self._has_waited, False
+        modes = {one.ifindex: one.mode for one in self.attachments}
+        for facts in interfaces if has_waited else ():
+            if facts.ifindex in modes and (made := self._attach_one(config, facts)).mode is not modes[facts.ifindex]:
+                self._note(made)
+
     def attach_again(self, config: FarmConfig, facts: InterfaceFacts) -> AttachMode:
-        """Put the filter back on an interface where it misses frames; `auto` leaves the driver. Raises KernelError."""
-        wanted = AttachMode.GENERIC if config.attach_mode is AttachMode.AUTO else config.attach_mode
-        made = links.attach(self._loaded.programs["farm_filter"], facts, wanted, self._pin_dir)
-        made = replace(made, reason="frames had passed the filter unseen")
-        self.attachments = tuple(made if one.ifindex == facts.ifindex else one for one in self.attachments)
+        """Put the filter back where it misses frames; `auto` takes the next mode. Raises KernelError."""
+        failed = next(one.mode for one in self.attachments if one.ifindex == facts.ifindex)
+        made = self._attach_one(config, facts, failed=failed)
+        self._note(replace(made, reason="frames had passed the filter unseen"))
         return made.mode
 
     def forget_lost(self, present: Collection[int]) -> bool:
@@ -203,6 +222,9 @@ class Filter:
         self.generations.close()
         self._loaded.close()
 
+    def _note(self, made: Attachment) -> None:
+        self.attachments = tuple(made if one.ifindex == made.ifindex else one for one in self.attachments)
+
     def _pin(self, folder: Path) -> None:
         folder.mkdir(mode=0o700, exist_ok=True)
         (folder / waiting.IMAGE).unlink(missing_ok=True)
@@ -231,12 +253,15 @@ class Filter:
         if not waits:
             fence.put_on_marked(self._loaded.programs["farm_fence"], self._pin_dir)
 
-    def _attach_one(self, config: ClusterConfig, facts: InterfaceFacts, *, waits: bool = False) -> Attachment:
+    def _attach_one(
+        self, config: ClusterConfig, facts: InterfaceFacts, *, waits: bool = False, failed: AttachMode | None = None
+    ) -> Attachment:
         directed = config.delivery is Delivery.DIRECTED
-        program = self._loaded.programs["farm_filter"]
         if not waits:
             fence.put(self._loaded.programs["farm_fence"], facts.ifindex, self._pin_dir)
-        return links.attach(program, facts, config.attach_mode, self._pin_dir, directed=directed, waits=waits)
+        return links.attach(
+            self._programs, facts, config.attach_mode, self._pin_dir, directed=directed, waits=waits, failed=failed
+        )
 
 
 def choose(config: ClusterConfig, interfaces: Sequence[InterfaceFacts]) -> tuple[InterfaceFacts, ...]:
@@ -269,7 +294,18 @@ def purge(pin_dir: Path) -> None:
 
 
 def _pin_path(pin_dir: Path, name: str) -> Path:
-    return pin_dir / name.removeprefix("farm_")
+    return pin_dir / (fence.TIE if name == _TIE else name.removeprefix("farm_"))
+
+
+def _add_tc_filter(loaded: Loaded, pin_dir: Path) -> None:
+    """Load it with the same maps. It shares its tie with the one that may be attached now."""
+    with ExitStack() as held:
+        reuse = dict(loaded.maps)
+        with suppress(FileNotFoundError):
+            reuse[_TIE] = held.enter_context(Map.get(pin_dir / fence.TIE))
+        made = held.enter_context(closing(load(TC_OBJECT, reuse, ("farm_filter",))))
+        loaded.maps[_TIE] = made.maps.pop(_TIE)
+        loaded.programs[_TC_FILTER] = made.programs.pop("farm_filter")
 
 
 def _pinned_programs(pin_dir: Path, image: str) -> dict[str, Program]:
@@ -277,10 +313,12 @@ def _pinned_programs(pin_dir: Path, image: str) -> dict[str, Program]:
 
     To have the kernel verify them again takes most of a second on a busy server, at each reload.
     """
-    mark, pins = pin_dir / waiting.IMAGE, [_pin_path(pin_dir, name) for name in _PROGRAMS]
-    if not mark.is_symlink() or str(mark.readlink()) != image or not all(pin.exists() for pin in pins):
+    mark, pins = pin_dir / waiting.IMAGE, {name: _pin_path(pin_dir, name) for name in (*_PROGRAMS, _TC_FILTER)}
+    if not mark.is_symlink() or str(mark.readlink()) != image:
         return {}
-    return {name: open_pin(Program, pin) for name, pin in zip(_PROGRAMS, pins, strict=True)}
+    if not all(pin.exists() for pin in (*pins.values(), pin_dir / fence.TIE)):
+        return {}
+    return {name: open_pin(Program, pin) for name, pin in pins.items()}
 
 
 def _pinned_maps(pin_dir: Path, path: Path) -> tuple[dict[str, Map], str]:

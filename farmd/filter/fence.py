@@ -9,6 +9,7 @@ programs send much through lo.
 from __future__ import annotations
 
 import errno
+import os
 import socket
 import struct
 import subprocess
@@ -30,7 +31,10 @@ _OPEN = 44
 LOOPBACK = 1
 """The index of lo in every network namespace."""
 _MARK = "fenced-"
-"""Dangling symbolic links among the pins name the interfaces that have the fence and no XDP filter."""
+"""Dangling symbolic links among the pins name the interfaces that have the fence and no filter."""
+TIE = f"{_MARK}0"
+"""The pin that keeps the tc filter going (`ebpf/tie.h`). Releases before 0.4.0 take it for the mark of an interface
+that is not theirs, and remove it."""
 _QDISC = "qdisc-"
 """Such links also name the interfaces on which farmd has made the qdisc `clsact`."""
 _NOT_ATTACHED = "the filter for outgoing packets cannot be attached"
@@ -63,19 +67,24 @@ def put(program: Program, ifindex: int, pin_dir: Path) -> None:
     made_qdisc = ffi.new("int *")
     in_qdisc = lib.farm_fence_attach(program.fd, ifindex, made_qdisc)
     if made_qdisc[0]:
-        with suppress(FileExistsError):
-            (pin_dir / f"{_QDISC}{ifindex}").symlink_to("clsact")
+        note_qdisc(ifindex, pin_dir)
     if in_qdisc < 0:
         raise kernel_error(f"interface {ifindex}", in_qdisc, _NOT_ATTACHED)
     if not in_qdisc:
         put_first(program, ifindex, pin_dir)
 
 
+def note_qdisc(ifindex: int, pin_dir: Path) -> None:
+    """Note that farmd has made this interface's qdisc, so that `take_away` removes it."""
+    with suppress(FileExistsError):
+        (pin_dir / f"{_QDISC}{ifindex}").symlink_to("clsact")
+
+
 def put_first(program: Program, ifindex: int, pin_dir: Path) -> None:
     """Move the fence to tcx, before all other programs. Does nothing before Linux 6.6. Raises KernelError."""
     _leave_tcx(ifindex, pin_dir)
     lib.farm_log_start()
-    if (fd := lib.farm_tcx_link_create(program.fd, ifindex)) >= 0:
+    if (fd := lib.farm_tcx_link_create(program.fd, ifindex, lib.TCX_EGRESS)) >= 0:
         with FilterLink(fd) as link:
             link.pin(_tcx_pin(ifindex, pin_dir))
         lib.farm_fence_detach(ifindex)
@@ -123,8 +132,18 @@ def _leave_tcx(ifindex: int, pin_dir: Path) -> None:
 
 
 def marked(pin_dir: Path) -> set[int]:
-    """The interfaces that should have the fence and no XDP filter."""
-    return {int(mark.name.removeprefix(_MARK)) for mark in pin_dir.iterdir() if mark.name.startswith(_MARK)}
+    """The interfaces that should have the fence and no filter."""
+    return _indices(pin_dir, _MARK) - {0}
+
+
+def filtered(pin_dir: Path) -> set[int]:
+    """The interfaces that should have the fence because they have a filter, at either hook."""
+    return _indices(pin_dir, "link-", "ingress-")
+
+
+def _indices(pin_dir: Path, *prefixes: str) -> set[int]:
+    names = os.listdir(pin_dir) if pin_dir.is_dir() else []
+    return {int(name.split("-")[1]) for name in names if name.startswith(prefixes)}
 
 
 def mark(pin_dir: Path, ifindexes: Collection[int]) -> None:
@@ -145,7 +164,7 @@ def put_on_marked(program: Program, pin_dir: Path) -> None:
 
 def wanted(pin_dir: Path) -> dict[int, str]:
     """The interfaces that should have the fence: their names by index."""
-    known = marked(pin_dir) | {int(pin.name.removeprefix("link-")) for pin in pin_dir.glob("link-*")}
+    known = marked(pin_dir) | filtered(pin_dir)
     return {index: name for index, name in socket.if_nameindex() if index in known}
 
 

@@ -157,12 +157,13 @@ class Program(Descriptor):
             raise kernel_error("BPF program", error, "cannot be described")
         return int(info.id), ffi.string(info.name).decode(errors="replace")
 
-    def run_xdp(self, frame: bytes, ifindex: int = 0, repeat: int = 1) -> TestRun:
-        """Run it on `frame` (14 bytes at least) as if that had come in on `ifindex` (0: lo)."""
+    def run_xdp(self, frame: bytes, ifindex: int = 0, repeat: int = 1, *, at_tc: bool = False) -> TestRun:
+        """Run it on `frame` (14 bytes at least) as if from `ifindex` (0: lo). `at_tc`: it is the tc build."""
         out = ffi.new("char[]", len(frame) + 256)
         size = ffi.new("uint32_t *", len(frame) + 256)
         result = ffi.new("uint32_t *")
-        error = lib.farm_run_xdp(self.fd, ifindex, frame, len(frame), out, size, repeat, result)
+        run = lib.farm_run_tc if at_tc else lib.farm_run_xdp
+        error = run(self.fd, ifindex, frame, len(frame), out, size, repeat, result)
         if error < 0:
             raise kernel_error("BPF program", error, f"cannot be run on a frame of {len(frame)} bytes")
         return TestRun(int(result[0]), bytes(ffi.buffer(out, size[0])))
@@ -256,10 +257,11 @@ class Loaded:
 
 
 def load(path: Path, reuse: Mapping[str, Map], programs: tuple[str, ...]) -> Loaded:
-    """Load an object file with the maps in `reuse` in place of new ones. Names are those of the C source."""
+    """Load `programs` of an object file, with the maps in `reuse` for new ones. Names are those of the C source."""
     handle = _open(path)
     try:
         _reuse(handle, reuse)
+        _select(handle, programs)
         if (error := lib.bpf_object__load(handle)) < 0:
             raise kernel_error(str(path), error, "the kernel refused the filter", _load_advice(-error))
         return Loaded(
@@ -324,6 +326,12 @@ def _reuse(handle: Any, reuse: Mapping[str, Map]) -> None:
     for name, entry in _maps(handle):
         if name in reuse and (error := lib.bpf_map__reuse_fd(entry, reuse[name].fd)) < 0:
             raise kernel_error(name, error, "the pinned map cannot be used again")
+
+
+def _select(handle: Any, programs: tuple[str, ...]) -> None:
+    entry = ffi.NULL
+    while (entry := lib.bpf_object__next_program(handle, entry)) != ffi.NULL:
+        lib.bpf_program__set_autoload(entry, ffi.string(lib.bpf_program__name(entry)).decode() in programs)
 
 
 def _maps(handle: Any) -> list[tuple[str, Any]]:

@@ -1,33 +1,41 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Attaching the filter to interfaces: which mode, which link, and what may be in the way."""
+"""Attaching the filter to interfaces: which mode, which link, and what may be in the way.
+
+A change of mode leaves no gap: the new attachment comes before the old one goes. A frame that meets both is judged
+twice by the same maps.
+"""
 
 from __future__ import annotations
 
 import errno
 import os
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 from farmd.base.errors import KernelError
 from farmd.config.farm.values import AttachMode
-from farmd.filter import fence
+from farmd.filter import fence, ingress
 from farmd.filter._libbpf import lib
 from farmd.filter.kernel import FilterLink, Program, kernel_error, program_name, xdp_presence
 from farmd.model.interfaces import InterfaceFacts
 
-_VETH = "on veth only this mode works: with native XDP, frames to the virtual MAC would be lost"
+_VETH = "with native XDP on veth, frames to the virtual MAC would be lost"
 _VETH_DIRECTED = "veth loses packets that native XDP forwards, unless its other end has XDP or GRO on"
 _BOND = "a bond hands native XDP on to its members, of which the filter knows nothing"
+_LRO = "segments that the card has joined (LRO) cannot be forwarded from tc"
+_TC_FAILED = "frames had passed the filter at tc unseen"
 _ORDERED = "farm.toml says so"
 _FLAGS = {AttachMode.NATIVE: int(lib.XDP_FLAGS_DRV_MODE), AttachMode.GENERIC: int(lib.XDP_FLAGS_SKB_MODE)}
+_BEST_FIRST = (AttachMode.NATIVE, AttachMode.TC, AttachMode.GENERIC)
 
 
 @dataclass(frozen=True, slots=True)
 class Attachment:
     """The filter on one interface.
 
-    `mode` is native (in the driver) or generic (behind it: slower, but any interface can do it), and `reason` says why.
-    `reattached`: a pinned link of the last run went on without a gap.
+    `mode` is native (XDP in the driver), tc (behind it) or generic (XDP behind it, which copies large segments), and
+    `reason` says why. `reattached`: the filter of the last run went on without a gap.
     """
 
     interface: str
@@ -37,132 +45,179 @@ class Attachment:
     reattached: bool
 
 
+@dataclass(frozen=True, slots=True)
+class FilterPrograms:
+    """The same filter for either hook."""
+
+    xdp: Program
+    tc: Program
+
+
 def link_pin(pin_dir: Path, ifindex: int) -> Path:
-    """Where an interface's link is pinned: by index, because a bpffs allows no dot in a name."""
+    """Where an interface's XDP link is pinned: by index, because a bpffs allows no dot in a name."""
     return pin_dir / f"link-{ifindex}"
 
 
-def ifindex_of(pin: Path) -> int:
-    """The inverse of `link_pin`."""
-    return int(pin.name.removeprefix("link-"))
+def is_pinned(pin_dir: Path, ifindex: int) -> bool:
+    """Whether an interface's filter still has its pin. Asks only the file system."""
+    return link_pin(pin_dir, ifindex).exists() or os.path.lexists(ingress.pin_of(pin_dir, ifindex))
 
 
 def is_attached(pin_dir: Path, ifindex: int) -> bool:
-    """Whether an interface's link is still pinned, and still on it."""
-    try:
-        with FilterLink.get(link_pin(pin_dir, ifindex)) as link:
-            return link.target()[1] == ifindex
-    except FileNotFoundError:
-        return False
+    """Whether an interface's filter is still pinned, and still on it."""
+    return _has_link(pin_dir, ifindex) or bool(ingress.program_on(ifindex, pin_dir))
+
+
+def mode_of(pin_dir: Path, ifindex: int) -> AttachMode | None:
+    """How the filter is attached to an interface; None if it is not. Raises KernelError."""
+    if _has_link(pin_dir, ifindex):
+        return AttachMode.NATIVE if xdp_presence(ifindex).native else AttachMode.GENERIC
+    return AttachMode.TC if ingress.program_on(ifindex, pin_dir) else None
+
+
+def obstacles(facts: InterfaceFacts, pin_dir: Path, *, directed: bool) -> dict[AttachMode, str]:
+    """The modes that `auto` does not take on an interface, and why."""
+    by_kind = {"veth": _VETH_DIRECTED if directed else _VETH, "bond": _BOND}
+    found = {AttachMode.NATIVE: by_kind.get(facts.kind, facts.against_native)}
+    if directed and facts.has_lro:
+        found[AttachMode.TC] = _LRO
+    if _failure_note(pin_dir, facts.ifindex).is_symlink():
+        found[AttachMode.TC] = _TC_FAILED
+    return {mode: why for mode, why in found.items() if why}
 
 
 def attach(
-    program: Program,
+    programs: FilterPrograms,
     facts: InterfaceFacts,
     wanted: AttachMode,
     pin_dir: Path,
     *,
     directed: bool = False,
     waits: bool = False,
+    failed: AttachMode | None = None,
 ) -> Attachment:
-    """Put `program` on an interface: through its pinned link if there is one, else through a new one.
+    """Put the filter on an interface, in place of the one that is there. Raises KernelError.
 
     `directed`: it sends frames on (delivery `directed`), which is one more thing that a driver must be able to do.
-    `waits`: an existing link keeps its program for now.
+    `waits`: a filter that is there stays as it is for now.
+    `failed`: it has missed frames in this mode, so `auto` takes the next one.
     """
-    unfit = {"veth": _VETH_DIRECTED if directed else _VETH, "bond": _BOND}.get(facts.kind, facts.native_obstacle)
     if wanted is AttachMode.NATIVE and facts.kind == "bond":  # All clients would be dropped.
         raise KernelError(f"interface {facts.name}", _BOND, 'Set `attach_mode = "auto"` in farm.toml')
-    pin = link_pin(pin_dir, facts.ifindex)
-    changed = ""
-    try:
-        link = FilterLink.get(pin)
-    except FileNotFoundError:
-        return _attach_anew(program, facts, wanted, pin, changed, unfit)
-    with link:
-        if link.target()[1] == facts.ifindex:
-            mode = _present_mode(facts)
-            if _is_good(wanted, mode, unfit):
-                if not waits:
-                    link.update(program)
-                reason = f"{_why(facts, wanted, mode, unfit)}; it was attached already"
-                return Attachment(facts.name, facts.ifindex, mode, reason, True)
-            link.detach()
-            changed = f"; was {mode} before"
-        pin.unlink()
-    return _attach_anew(program, facts, wanted, pin, changed, unfit)
+    before = mode_of(pin_dir, facts.ifindex)
+    if before is None and wanted is not AttachMode.TC and (number := xdp_presence(facts.ifindex).any):
+        raise _foreign(facts, number)
+    if failed is AttachMode.TC:
+        with suppress(FileExistsError):
+            _failure_note(pin_dir, facts.ifindex).symlink_to("no-tc")
+    against = obstacles(facts, pin_dir, directed=directed)
+    if failed or before in (AttachMode.TC, AttachMode.GENERIC):  # To try the driver again may reset the card.
+        against.setdefault(AttachMode.NATIVE, f"{_driver(facts)} had refused native XDP, or it had been ruled out")
+
+    if waits and before:
+        mode = before
+    elif wanted is AttachMode.AUTO:
+        mode = _put_best(programs, facts, pin_dir, before, against)
+    else:
+        _put(programs, facts, pin_dir, before, mode := wanted)
+
+    reason = _why(facts, wanted, mode, against)
+    if before:
+        reason += "; it was attached already" if before is mode else f"; was {before} before"
+    return Attachment(facts.name, facts.ifindex, mode, reason, before is not None)
 
 
-def _is_good(wanted: AttachMode, mode: AttachMode, unfit: str) -> bool:
-    """Whether a link of the last run may stay in its mode.
-
-    A change of mode leaves a moment without a filter. So "auto" keeps what there is, except what it would never choose:
-    native mode where that is `unfit`, which an order or a change of the MTU has brought about.
-    """
-    if wanted is AttachMode.AUTO:
-        return not (unfit and mode is AttachMode.NATIVE)
-    return wanted is mode
+def update(programs: FilterPrograms, pin_dir: Path, ifindex: int) -> bool:
+    """Put `programs` in place of an interface's filter, in the mode that it has. False if it has none."""
+    if _has_link(pin_dir, ifindex):
+        with FilterLink.get(link_pin(pin_dir, ifindex)) as link:
+            link.update(programs.xdp)
+        ingress.take_away(ifindex, pin_dir)  # Left by a change of mode that broke off, or under an older release.
+    elif ingress.program_on(ifindex, pin_dir):
+        ingress.put(programs.tc, ifindex, pin_dir)
+    else:
+        return False
+    return True
 
 
 def prune(pin_dir: Path, keep: frozenset[int]) -> None:
-    """End the links of interfaces that are gone or no longer ours, and take their fences away."""
-    for pin in pin_dir.glob("link-*"):
-        if pin.name not in {f"link-{ifindex}" for ifindex in keep}:
-            fence.take_away(ifindex_of(pin), pin_dir)  # First: only the pin tells a later farmd of this interface.
-            end(pin)
+    """End the filters of interfaces that are gone or no longer ours, and take their fences away."""
+    for ifindex in fence.filtered(pin_dir) - keep:
+        ingress.take_away(ifindex, pin_dir)  # Before the fence, whose qdisc goes only if it is empty.
+        fence.take_away(ifindex, pin_dir)
+        _end_link(pin_dir, ifindex)
+        _failure_note(pin_dir, ifindex).unlink(missing_ok=True)
 
 
-def end(pin: Path) -> None:
-    """End one pinned link and remove its pin."""
-    with FilterLink.get(pin) as link:
+def _put_best(
+    programs: FilterPrograms,
+    facts: InterfaceFacts,
+    pin_dir: Path,
+    before: AttachMode | None,
+    against: dict[AttachMode, str],
+) -> AttachMode:
+    """Take the first mode that works. Adds to `against` why the others did not."""
+    for mode in (AttachMode.NATIVE, AttachMode.TC):
+        if mode in against:
+            continue
+        try:
+            _put(programs, facts, pin_dir, before, mode)
+        except KernelError as refused:
+            against[mode] = refused.cause
+        else:
+            return mode
+    _put(programs, facts, pin_dir, before, AttachMode.GENERIC)
+    return AttachMode.GENERIC
+
+
+def _put(
+    programs: FilterPrograms, facts: InterfaceFacts, pin_dir: Path, before: AttachMode | None, mode: AttachMode
+) -> None:
+    ifindex = facts.ifindex
+    if mode is before and update(programs, pin_dir, ifindex):
+        return
+    if mode is AttachMode.TC:
+        ingress.put(programs.tc, ifindex, pin_dir)
+        _end_link(pin_dir, ifindex)
+        return
+    if before in _FLAGS:
+        with suppress(KernelError):  # An interface takes one XDP program, so tc stands in.
+            ingress.put(programs.tc, ifindex, pin_dir)
+    _end_link(pin_dir, ifindex)
+    with _create(programs.xdp, facts, mode) as link:
+        link.pin(link_pin(pin_dir, ifindex))
+    if before:
+        lib.farm_rcu_barrier()  # For frames that are between the two hooks.
+    ingress.take_away(ifindex, pin_dir)
+
+
+def _has_link(pin_dir: Path, ifindex: int) -> bool:
+    with suppress(FileNotFoundError), FilterLink.get(link_pin(pin_dir, ifindex)) as link:
+        return link.target()[1] == ifindex
+    return False
+
+
+def _end_link(pin_dir: Path, ifindex: int) -> None:
+    with suppress(FileNotFoundError), FilterLink.get(pin := link_pin(pin_dir, ifindex)) as link:
         link.detach()
-    pin.unlink()
+        pin.unlink()
 
 
-def _present_mode(facts: InterfaceFacts) -> AttachMode:
-    return AttachMode.NATIVE if xdp_presence(facts.ifindex).native else AttachMode.GENERIC
-
-
-def _attach_anew(
-    program: Program, facts: InterfaceFacts, wanted: AttachMode, pin: Path, note: str, unfit: str
-) -> Attachment:
-    if number := xdp_presence(facts.ifindex).any:
-        raise _foreign(facts, number)
-    if wanted is AttachMode.AUTO and unfit:
-        mode = AttachMode.GENERIC
-        link, reason = _create(program, facts, mode), unfit
-    elif wanted is AttachMode.AUTO:
-        link, mode, reason = _create_best(program, facts)
-    else:
-        mode = wanted
-        link, reason = _create(program, facts, mode), _ORDERED
-    with link:
-        link.pin(pin)
-    return Attachment(facts.name, facts.ifindex, mode, reason + note, False)
-
-
-def _create_best(program: Program, facts: InterfaceFacts) -> tuple[FilterLink, AttachMode, str]:
-    try:
-        link = FilterLink.create(program, facts.ifindex, _FLAGS[AttachMode.NATIVE])
-        return link, AttachMode.NATIVE, f"{_driver(facts)} supports it"
-    except OSError as refused:
-        why = f"{_driver(facts)} refused native XDP: {refused.strerror}"
-    return _create(program, facts, AttachMode.GENERIC), AttachMode.GENERIC, why
+def _failure_note(pin_dir: Path, ifindex: int) -> Path:
+    """A dangling symbolic link. Without it each restart would go back to tc, and miss frames again."""
+    return pin_dir / f"no-tc-{ifindex}"
 
 
 def _driver(facts: InterfaceFacts) -> str:
     return facts.driver or facts.kind or "the driver"
 
 
-def _why(facts: InterfaceFacts, wanted: AttachMode, mode: AttachMode, unfit: str) -> str:
-    """Why a link of the last run has its mode, as far as one can tell without trying again."""
-    if wanted is not AttachMode.AUTO:
+def _why(facts: InterfaceFacts, wanted: AttachMode, mode: AttachMode, against: dict[AttachMode, str]) -> str:
+    if wanted is mode:
         return _ORDERED
     if mode is AttachMode.NATIVE:
         return f"{_driver(facts)} supports it"
-    if unfit:
-        return unfit
-    return f"{_driver(facts)} had refused native XDP, or farm.toml had asked for generic mode"
+    return "; ".join(against[better] for better in _BEST_FIRST[: _BEST_FIRST.index(mode)] if better in against)
 
 
 def _create(program: Program, facts: InterfaceFacts, mode: AttachMode) -> FilterLink:
@@ -176,8 +231,8 @@ def _create(program: Program, facts: InterfaceFacts, mode: AttachMode) -> Filter
     if number == errno.ENODEV:
         raise KernelError(subject, "there is no such interface", "Correct `interfaces` in farm.toml; see `ip link`")
     if mode is AttachMode.NATIVE:
-        cause = f"its driver ({facts.driver or facts.kind or 'unknown'}) refused native XDP: {os.strerror(number)}"
-        raise KernelError(subject, cause, 'Set `attach_mode = "auto"` or "generic" in farm.toml')
+        cause = f"{_driver(facts)} refused native XDP: {os.strerror(number)}"
+        raise KernelError(subject, cause, 'Set `attach_mode = "auto"` in farm.toml')
     raise kernel_error(subject, number, "the filter cannot be attached")
 
 
@@ -186,5 +241,6 @@ def _foreign(facts: InterfaceFacts, number: int) -> KernelError:
     return KernelError(
         f"interface {facts.name}",
         f"another XDP program is attached to it: {program_name(number)} (id {number})",
-        f"Stop what attached it, or remove it with `ip link set dev {facts.name} {mode} off`; see `bpftool net`",
+        f"Stop what attached it, or remove it with `ip link set dev {facts.name} {mode} off`; see `bpftool net`. "
+        'To keep it, set `attach_mode = "tc"` in farm.toml',
     )

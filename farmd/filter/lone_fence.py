@@ -22,7 +22,7 @@ class LoneFence:
 
     def __init__(self, pin_dir: Path, ifindexes: Collection[int]) -> None:
         """Use the fence of the last run, or load one for these interfaces. Raises KernelError, OSError."""
-        if pin_dir.is_dir() and any(pin_dir.glob("link-*")):
+        if fence.filtered(pin_dir):
             purge(pin_dir)  # The filter of another delivery.
         bpffs.prepare(pin_dir)
         waiting.forget(pin_dir)

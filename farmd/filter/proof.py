@@ -2,7 +2,7 @@
 """Proves with real frames that fence and filter act on an interface (`ebpf/proof.h`).
 
 The fence must drop a marked frame, and the kernel tells its sender so. The filter must stamp a frame of a type of its
-own. The fence turns such a frame around for a filter in generic mode. A filter in a driver sees only what comes by the
+own. The fence turns such a frame around for a filter behind the driver. One in a driver sees only what comes by the
 wire, so the nodes also send these frames to each other. A frame that does not come proves nothing.
 """
 
@@ -44,7 +44,7 @@ class Proofs:
         return any(self._leaves(interface, _frame(mac, mac, kind, header)) for kind, header in _HEADERS.items())
 
     def ask_own_filter(self, interface: str, mac: bytes) -> None:
-        """Send a frame that the fence turns around. Only for generic mode: in a driver the filter would miss it."""
+        """Send a frame that the fence turns around. Not for native mode: in a driver the filter would miss it."""
         self._leaves(interface, _frame(mac, mac, _TYPE, _UNSTAMPED))
 
     def ask_peers_filters(self, interface: str, mac: bytes, peers: Iterable[bytes]) -> None:

@@ -70,11 +70,12 @@ class SafeguardCheck:
     def _prove_filter(
         self, filter_: Filter, proofs: Proofs, config: FarmConfig, interfaces: Sequence[InterfaceFacts]
     ) -> Iterator[str]:
+        filter_.settle(config, interfaces)
         modes = {one.ifindex: one.mode for one in filter_.attachments}
         attached = [one for one in interfaces if one.ifindex in modes]
         peers = peer_macs(config) if config.shared_mac is None else {config.shared_mac}
         for one in attached:
-            if modes[one.ifindex] is AttachMode.GENERIC:
+            if modes[one.ifindex] is not AttachMode.NATIVE:
                 proofs.ask_own_filter(one.name, one.mac)
             proofs.ask_peers_filters(one.name, one.mac, peers)
         heard = proofs.heard()

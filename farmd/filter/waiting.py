@@ -11,8 +11,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from farmd.base.errors import KernelError
-from farmd.filter import fence
-from farmd.filter.kernel import FilterLink, Map, Program
+from farmd.filter import fence, links
+from farmd.filter.kernel import Map, Program
 
 IMAGE = "image"
 """The name of a dangling symbolic link. Its text is the digest of the file from which the programs were loaded."""
@@ -50,10 +50,9 @@ def put_in_place(pin_dir: Path, number: int) -> None:
         raise KernelError("the filter", "farmd has loaded a newer filter meanwhile", "Wait: another engine starts")
     _copy_macs(pin_dir)
     with Program.get(folder(pin_dir) / "fence") as guard:
-        for pin in pin_dir.glob("link-*"):  # Behind a load balancer there is no link, and no filter.
-            with FilterLink.get(pin) as link, Program.get(folder(pin_dir) / "filter") as program:
-                if ifindex := link.target()[1]:
-                    link.update(program)
+        for ifindex in fence.filtered(pin_dir):  # Behind a load balancer there is no filter.
+            with Program.get(folder(pin_dir) / "filter") as xdp, Program.get(folder(pin_dir) / "filter_tc") as tc:
+                if links.update(links.FilterPrograms(xdp, tc), pin_dir, ifindex):
                     fence.put(guard, ifindex, pin_dir)
         fence.put_on_marked(guard, pin_dir)
     (pin_dir / IMAGE).unlink(missing_ok=True)

@@ -14,6 +14,7 @@ from types import FrameType
 from typing import Any
 
 from farmd.base.errors import Refused
+from farmd.config.farm.values import AttachMode
 from farmd.lab import netns
 from farmd.lab.chapters import CHAPTERS, CONNECTIONS, DemoPromise, DemoRun
 from farmd.lab.connections import Connections
@@ -48,7 +49,7 @@ def run(json_output: bool = False) -> int:
         stream.write(f"{time.monotonic() - began:6.1f} s  {line}\n" if line else "\n")
         stream.flush()
 
-    lab = Lab(LabPlan(NAME))
+    lab = Lab(LabPlan(NAME, attach_mode=AttachMode.GENERIC))
     promises: list[DemoPromise] = []
     figures: dict[str, Any] = {}
     try:

@@ -33,7 +33,7 @@ from farmd.model.resources import ResourceState
 from farmd.model.sync import FIT_STATES, SharedPathData
 
 PHASES = ("serving", "waiting", "joining", "leaving", "closed")
-ATTACH_MODES = ("native", "generic")
+ATTACH_MODES = ("native", "tc", "generic")
 SEVERITIES = ("warning", "error")
 CHANGES = {
     "failure": "member.failed",

@@ -46,7 +46,7 @@ class LeaseData(TypedDict):
 
 
 class FilterData(TypedDict):
-    """The filter on one interface. `mode` is native or generic, `reason` says why."""
+    """The filter on one interface. `mode` is native, tc or generic, `reason` says why."""
 
     interface: str
     mode: str

@@ -15,7 +15,7 @@ class InterfaceFacts:
 
     `kind` is netlink's link kind ("veth", "bond", "vlan", ...), "" for a physical interface; `driver` the kernel
     driver's name, "" if there is none or it is unknown; `mac` has 6 bytes; `mtu` is in bytes, without the Ethernet
-    header.
+    header. `has_lro`: the card joins the segments that it receives, in a way that cannot always be undone.
     """
 
     name: str
@@ -24,6 +24,7 @@ class InterfaceFacts:
     kind: str
     driver: str
     mtu: int
+    has_lro: bool = False
 
     @property
     def has_jumbo_frames(self) -> bool:
@@ -38,3 +39,10 @@ class InterfaceFacts:
         if self.driver == "mlx5_core" and self.has_jumbo_frames:
             return f"above an MTU of {ONE_BUFFER_MTU}, mlx5_core hides the headers from native XDP"
         return ""
+
+    @property
+    def against_native(self) -> str:
+        """The same, or why native XDP would slow down all that the card receives."""
+        if self.driver == "virtio_net":
+            return "virtio_net switches its receive offloads off for native XDP"
+        return self.native_obstacle

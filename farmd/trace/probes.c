@@ -202,7 +202,7 @@ RAW_TRACEPOINT_PROBE(kfree_skb)
 	u64 skb = ctx->args[0], packet;
 	struct record *r;
 
-	if (is_filter(ctx->args[1]))
+	if (is_filter(ctx->args[1]) || (u32)ctx->args[2] == FILTER_REASON)
 		return 0; // a verdict, which is seen at its source
 	if (is_question(ctx->args[1]))
 		return 0;

@@ -64,6 +64,8 @@ class Scope:
     vips: tuple[Address, ...]
     client: IPv4Network | IPv6Network | None
     events_per_s: int
+    at_tc: bool = False
+    """The filter is at tc ingress, where its drops look like those of other tc filters."""
 
 
 def source(types: Types, symbols: Sequence[str], scope: Scope) -> str:
@@ -86,9 +88,15 @@ def source(types: Types, symbols: Sequence[str], scope: Scope) -> str:
         "CLIENT_1": f"{value[1]}ULL",
         "EVENT_LIMIT": a_window(scope.events_per_s),
         "FILTER_CODE": _within(filters),
+        "FILTER_REASON": _tc_reason(types) if scope.at_tc else "~0U",
         "QUESTION_CODE": _within(code_of(_QUESTIONS, symbols)),
     }
     return "".join(f"#define {name} {value}\n" for name, value in names.items()) + _SOURCE.read_text()
+
+
+def _tc_reason(types: Types) -> int:
+    numbers = {name: number for number, name in types.enumerators("skb_drop_reason").items()}
+    return numbers["SKB_DROP_REASON_TC_INGRESS"]
 
 
 def a_window(a_second: int) -> int:

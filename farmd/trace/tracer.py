@@ -19,8 +19,8 @@ from typing import Any
 
 from farmd.base.errors import FarmError, KernelError, NotFound, reason
 from farmd.client import Client
-from farmd.config.farm.values import ClusterConfig, Delivery, FarmConfig
-from farmd.filter.kernel import xdp_presence
+from farmd.config.farm.values import AttachMode, ClusterConfig, Delivery, FarmConfig
+from farmd.filter.links import mode_of
 from farmd.filter.reasons import Verdict
 from farmd.filter.tap import HEAD_BYTES, Tap, WantedPackets
 from farmd.findings.catalogue.tools import NO_FILTER_TO_TRACE
@@ -69,19 +69,20 @@ def run(config: FarmConfig, options: TraceRequest, tell: Tell) -> None:
         tap = stack.enter_context(Tap(config.pin_dir, _wish(options)))
         pcap = None if options.pcap is None else stack.enter_context(PcapFile(options.pcap, HEAD_BYTES))
         types = btf.running_kernel()
-        probes, headers = _compile(types, options, vips)
+        modes = _modes(config)
+        probes, headers = _compile(types, options, vips, at_tc=AttachMode.TC in modes.values())
         stack.callback(probes.cleanup)
         daemon = Client(config.api_socket, _API_TIMEOUT_S)
         places = ClientPlaces(config, daemon, time.monotonic_ns)
         names = types.enumerators("skb_drop_reason")
         sampler = Sampler(config, places, names)
-        tell(_start(config, headers))
+        tell(_start(config, modes, headers))
         before = _counters(daemon)
         pace = _watch(probes, tap, sampler, options, tell, pcap)
         tell(_summary(probes, tap, pace, before, _counters(daemon)))
 
 
-def _compile(types: btf.Types, options: TraceRequest, vips: tuple[Address, ...]) -> tuple[Any, str]:
+def _compile(types: btf.Types, options: TraceRequest, vips: tuple[Address, ...], *, at_tc: bool) -> tuple[Any, str]:
     """bcc's object with the probes attached, and which headers it took."""
     bcc = loader.load_bcc()
     scope = program.Scope(
@@ -89,6 +90,7 @@ def _compile(types: btf.Types, options: TraceRequest, vips: tuple[Address, ...])
         vips=vips,
         client=options.client,
         events_per_s=options.rate,
+        at_tc=at_tc,
     )
     try:
         symbols = _KALLSYMS.read_text().splitlines()
@@ -165,11 +167,13 @@ class LineLimit:
         return True
 
 
-def _start(config: ClusterConfig, headers: str) -> dict[str, Any]:
-    found = []
-    for facts in interfaces.facts(interfaces.for_clients(config)):
-        mode = "native" if xdp_presence(facts.ifindex).native else "generic"
-        found.append({"interface": facts.name, "mode": mode})
+def _modes(config: FarmConfig) -> dict[str, AttachMode]:
+    served = interfaces.facts(interfaces.for_clients(config))
+    return {facts.name: mode_of(config.pin_dir, facts.ifindex) or AttachMode.GENERIC for facts in served}
+
+
+def _start(config: ClusterConfig, modes: dict[str, AttachMode], headers: str) -> dict[str, Any]:
+    found = [{"interface": name, "mode": mode.value} for name, mode in modes.items()]
     return {"type": "start", "node": config.me.name, "interfaces": found, "headers": headers}
 
 

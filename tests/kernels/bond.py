@@ -5,7 +5,6 @@ from contextlib import closing
 from dataclasses import replace
 
 from farmd.filter.control import Filter
-from farmd.filter.kernel import xdp_presence
 from farmd.filter.proof import Proofs
 from farmd.host.net import interfaces
 from tests.packet.rig import CLIENT4, KEY, NODE4, VIP4, Rig
@@ -25,7 +24,7 @@ def test_filter_and_fence_follow_a_card_into_a_bond() -> None:
         (bond,) = rig.run(interfaces.facts, config.interfaces)
         rig.run(Filter.attach, config, KEY, [bond]).close()
 
-        assert (bond.name, rig.run(xdp_presence, rig.facts.ifindex).any) == ("bond7", 0)
+        assert (bond.name, rig.mode(), rig.mode(bond.ifindex)) == ("bond7", None, "tc")
         with connection(rig, rig.client, VIP4) as (server, client):
             assert talks(server, client)
         assert not rig.run(proofs.passes_fence, bond.name, bond.mac)

@@ -48,6 +48,7 @@ TESTS = (
     "tests/packet/test_decision.py::test_the_bucket_is_the_oracles",
     "tests/packet/test_decision.py::test_nothing_for_a_vip_passes_when_the_lease_is_over",
     "tests/packet/test_sockets.py",
+    "tests/packet/test_tc.py",
     "tests/packet/test_replay.py",
     "tests/packet/test_fence.py",
     "tests/packet/test_obstacles.py::test_a_fence_that_a_traffic_shaper_displaces_comes_back_or_is_reported",

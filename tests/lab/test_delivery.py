@@ -76,7 +76,7 @@ def make_neighbour(farm: Farm, client: str, vip: Address, node: str) -> None:
 def test_the_farm_serves(farm: Farm) -> None:
     plan = farm.lab.plan
     assert farm.status("node1")["delivery"] == plan.delivery
-    mode = AttachMode.GENERIC if plan.attach_mode is AttachMode.AUTO else plan.attach_mode
+    mode = AttachMode.TC if plan.attach_mode is AttachMode.AUTO else plan.attach_mode
     assert [one["mode"] for one in farm.status("node1")["filter"]] == [mode]
     for vip in (VIP, VIP6):
         servers = set()

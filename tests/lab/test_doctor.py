@@ -85,7 +85,7 @@ def test_a_good_node_has_nothing_to_mend(calm_farm: Farm) -> None:
     assert [each["text"] for each in findings["peer"]] == ["node2 is up", "node3 is up"]
     assert [each["level"] for each in findings["nat"]] == ["ok"]
     assert "has farmd's filter" in findings["foreign-xdp"][0]["text"]
-    assert "generic, because a veth" in findings["attach-mode"][0]["text"]
+    assert "tc, because a veth" in findings["attach-mode"][0]["text"]
     assert f"takes frames for the virtual MAC {VIRTUAL_MAC.hex(':')}" in findings["virtual-mac"][0]["text"]
     assert {each["text"] for each in findings["vip-conflict"]} == {
         f"no other host has {VIP}",

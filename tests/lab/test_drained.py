@@ -26,6 +26,7 @@ from farmd.lab.netns import ProcessRole
 from farmd.lab.plan import PORT_BY_ADDRESS, PORT_BY_CONNECTION, VIP
 from tests.health import unhealthy
 from tests.lab.conftest import MakeFarm
+from tests.lab.filters import filters_of
 from tests.lab.reloads import reload, replaced, rewrite, wait_in_force
 from tests.lab.test_faults import NODES, part_pid
 from tests.lab.traffic import PATIENCE_S
@@ -99,7 +100,7 @@ def test_a_node_that_leaves_waits_for_its_connections(make_farm: MakeFarm) -> No
     farm.wait("its farmd has ended", lambda: part_pid(farm, "node2", ProcessRole.DAEMON) is None)
     left = farm.lab.exec("node2", ["ip", "address"]).stdout
     assert str(VIP) not in left, "it could not join a farm with this VIP"
-    assert "xdp" not in left
+    assert not filters_of(farm, "node2")
     farm.lab.start("node2")
     farm.wait_serving(NODES, seconds=PATIENCE_S)  # Only the leave wanted it drained.
 

@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import json
 import shutil
 import signal
 import socket
@@ -30,6 +29,7 @@ from farmd.model.buckets import BUCKETS
 from farmd.model.rules import Address
 from tests.lab.builds import edit
 from tests.lab.conftest import MakeFarm
+from tests.lab.filters import filters_of
 from tests.lab.reloads import file_of, reload, wait_in_force
 from tests.lab.test_delivery import url_of
 from tests.lab.test_faults import NODES
@@ -173,7 +173,7 @@ def test_an_interface_that_is_made_again_is_filtered(make_farm: MakeFarm) -> Non
     farm.wait_serving(NODES, seconds=PATIENCE_S)
     with traffic(farm):
         farm.wait("everybody is served", lambda: everybody_is_served(farm), seconds=10)
-    assert json.loads(on(farm, "node3", "ip", "-j", "link", "show", "eth0"))[0]["xdp"]["prog"]["id"]
+    assert list(filters_of(farm, "node3")) == ["eth0"]
 
 
 def test_an_interface_with_another_name_is_followed_where_farm_toml_names_none(make_farm: MakeFarm) -> None:
@@ -202,7 +202,7 @@ def test_a_node_follows_its_address_to_a_bridge_and_takes_over_there(make_farm: 
 
     move_to_a_bridge(farm, "node1")
 
-    assert [("xdp" in on(farm, "node1", "ip", "link", "show", name)) for name in ("eth0", "br1")] == [False, True]
+    assert list(filters_of(farm, "node1")) == ["br1"]
     farm.wait_serving(["node1", "node2"], seconds=PATIENCE_S)
     farm.lab.link_down("node2")
     farm.wait("node1 has all buckets", lambda: farm.buckets("node1")["node1"] == BUCKETS, seconds=PATIENCE_S)

@@ -100,7 +100,7 @@ def test_a_vip_port_without_a_rule_is_silent(calm_farm: Farm) -> None:
 
 def test_the_filter_says_how_it_is_attached(calm_farm: Farm) -> None:
     attached = calm_farm.status("node1")["filter"]
-    assert [(one["interface"], one["mode"]) for one in attached] == [("eth0", "generic")]
+    assert [(one["interface"], one["mode"]) for one in attached] == [("eth0", "tc")]
     assert attached[0]["reason"]
 
 

@@ -14,6 +14,7 @@ from farmd.lab.farm import Farm
 from farmd.lab.plan import VIP
 from farmd.model.buckets import BUCKETS
 from tests.lab.conftest import MakeFarm
+from tests.lab.filters import filters_of
 from tests.lab.reloads import replaced, rewrite
 from tests.lab.traffic import PATIENCE_S, clients_there, traffic
 from tests.unit.fake_farmd import farmctl
@@ -86,7 +87,7 @@ def test_a_node_that_becomes_a_witness_gives_up_its_vips_and_its_filter(make_far
 
     def traces() -> list[bool]:
         shown = netns.tool(["ip", "-n", namespace, "address"], subject=namespace)
-        return [f" {VIP}/" in shown, "xdp" in shown]
+        return [f" {VIP}/" in shown, bool(filters_of(farm, "node3"))]
 
     assert traces() == [True, True]
     rewrite(farm, ["node3"], replaced('[[member]]\nname = "node3"\n', '[[member]]\nname = "node3"\nrole = "witness"\n'))

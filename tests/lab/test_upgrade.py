@@ -16,6 +16,7 @@ from farmd.lab.farm import Farm
 from farmd.lab.plan import VIP
 from tests.lab.builds import another_layout, another_program, new_build, upgrade
 from tests.lab.conftest import MakeFarm
+from tests.lab.filters import filters_of
 from tests.lab.numbered import has_rule, numbered, serve_echo
 from tests.lab.reloads import reload, rewrite
 from tests.lab.traffic import PATIENCE_S, curl, traffic
@@ -24,11 +25,6 @@ pytestmark = [pytest.mark.root, pytest.mark.lab]
 
 NODES = ["node1", "node2", "node3"]
 SECOND_VIP = "10.77.0.101"
-
-
-def program_tag(farm: Farm, node: str) -> str:
-    (link,) = json.loads(farm.lab.exec(node, ["ip", "-j", "link", "show", "eth0"]).stdout)
-    return str(link["xdp"]["prog"]["tag"])
 
 
 def counted(farm: Farm, node: str) -> dict[tuple[str | None, str], int]:
@@ -40,14 +36,13 @@ def test_a_new_build_is_loaded_in_place_and_no_packet_is_lost(make_farm: MakeFar
     package = new_build(tmp_path, another_program)
     farm = make_farm()
     serve_echo(farm)
-    old = program_tag(farm, "node1")
     view = farm.status("node1")["view"]
     with traffic(farm) as running, numbered(farm) as stream:
         before, began = running.tally(), time.time_ns()
         for node in NODES:
-            counters = counted(farm, node)
+            counters, old = counted(farm, node), filters_of(farm, node)["eth0"]
             upgrade(farm, node, package)
-            assert program_tag(farm, node) != old
+            assert filters_of(farm, node)["eth0"] != old
             assert farm.status(node)["filter"][0]["reattached"]
             after = counted(farm, node)
             assert all(after[key] >= packets for key, packets in counters.items())

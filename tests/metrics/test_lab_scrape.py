@@ -122,7 +122,7 @@ def test_numbers_are_those_of_the_farm(watched: Watched) -> None:
         assert status["view"] is not None
         assert server.value(f'farm_view_epoch{{node="{node}"}}') == status["view"]["epoch"]
         assert server.value(f'sum(farm_member_buckets{{node="{node}"}})') == BUCKETS * len(status["groups"])
-        assert server.value(f'sum(farm_filter_attached{{node="{node}",mode="generic"}})') == 1
+        assert server.value(f'sum(farm_filter_attached{{node="{node}",mode="tc"}})') == 1
     assert server.value("count(count by (hash) (farm_config_hash_info))") == 1
     assert server.value('max(farm_membership_changes_total{reason="drain"})') == 1
     assert server.value('max(farm_membership_changes_total{reason="ready"})') == 1

@@ -76,3 +76,4 @@ def test_the_kernel_agrees_with_the_oracle(rig: Rig, farm: int) -> None:
         expected, told = oracle.judge(arrival), rig.run(rig.filter.probe, arrival.frame)
         assert (told.verdict, told.reason, told.rule) == (expected.verdict, expected.reason, expected.rule), arrival
         assert expected.verdict is Verdict.DROP or told.frame == expected.frame, arrival
+        assert rig.probe_at_tc(arrival.frame) in (told, None), arrival

@@ -12,11 +12,12 @@ from pathlib import Path
 from types import TracebackType
 from typing import TypeVar
 
-from farmd.config.farm.values import FarmConfig
-from farmd.filter.control import Filter, Probe, purge
-from farmd.filter.kernel import Program
+from farmd.config.farm.values import AttachMode, FarmConfig
+from farmd.filter import ingress, links
+from farmd.filter.control import TC_OBJECT, Filter, Probe, purge
+from farmd.filter.kernel import Program, load, xdp_presence
 from farmd.filter.planes import KernelPlanes
-from farmd.filter.reasons import VERDICTS, Reason
+from farmd.filter.reasons import REASONS, VERDICTS, Reason
 from farmd.model.buckets import ALL_BUCKETS
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.planes import Planes
@@ -54,17 +55,18 @@ def config(pin_dir: Path) -> FarmConfig:
 class Rig:
     """Holds the lease and every bucket unless a test says otherwise. Leaving it as a context removes everything."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, mode: AttachMode = AttachMode.AUTO) -> None:
         self.pin_dir = Path(f"/sys/fs/bpf/farmd-test-{os.getpid()}-{name}")
         self.node, self.client = Namespace(), Namespace()
         self.node.wire("eth0", self.client, "eth0")
         self.node.ip(f"link set eth0 address {NODE_MAC}")
         self.client.ip(f"link set eth0 address {CLIENT_MAC}")
-        self.config = config(self.pin_dir)
+        self.config = replace(config(self.pin_dir), attach_mode=mode)
         self.facts = self.interface_facts("eth0")
         self.filter = self.attach()
         self.control = KernelPlanes(self.pin_dir)
         self.attached = Program.get(self.pin_dir / "filter")
+        self._twin_at_tc: Program | None = None
         self.reset()
 
     def __enter__(self) -> Rig:
@@ -73,6 +75,8 @@ class Rig:
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
         self.control.close()
         self.attached.close()
+        if self._twin_at_tc:
+            self._twin_at_tc.close()
         self.filter.close()
         self.run(purge, self.pin_dir)
         self.node.__exit__(None, None, None)
@@ -118,9 +122,29 @@ class Rig:
         """How many packets were counted so."""
         return self.filter.counters().get((rule, Reason(reason)), 0)
 
+    def mode(self, ifindex: int = 0) -> AttachMode | None:
+        """How the filter is attached to an interface, by default to the cable's."""
+        return self.run(links.mode_of, self.pin_dir, ifindex or self.facts.ifindex)
+
+    def program_on(self, ifindex: int, pin_dir: Path | None = None) -> int:
+        """The number of the program that filters an interface, at either hook; 0: none."""
+        return self.run(xdp_presence, ifindex).any or self.run(ingress.program_on, ifindex, pin_dir or self.pin_dir)
+
+    def probe_at_tc(self, frame: bytes) -> Probe | None:
+        """`Filter.probe` for the tc build. None if the frame is too short: Linux runs no tc program on that."""
+        if len(frame) < 14 + {b"\x08\x00": 20, b"\x86\xdd": 40}.get(frame[12:14], 0):
+            return None
+        if self._twin_at_tc is None:
+            loaded = load(TC_OBJECT, self.filter._loaded.maps, ("farm_explain",))
+            self._twin_at_tc = loaded.programs.pop("farm_explain")
+            loaded.close()
+        run = self.run(self._twin_at_tc.run_xdp, frame, self.facts.ifindex, at_tc=True)
+        return Probe(VERDICTS[run.result & 0xFF], run.frame, REASONS[run.result >> 8 & 0xFF], run.result >> 16)
+
     def judge(self, frame: bytes) -> Probe:
-        """What the filter does with a frame; proves that twin and attached program agree, and that it counts right."""
+        """What the filter does with a frame; proves that both twins and the XDP program agree, and that it counts."""
         told = self.run(self.filter.probe, frame)
+        assert self.probe_at_tc(frame) in (told, None)
         before = self.filter.counters()
         done = self.run(self.attached.run_xdp, frame, self.facts.ifindex)
         after = self.filter.counters()

@@ -21,7 +21,7 @@ from farmd.config.farm.values import AttachMode, FarmConfig
 from farmd.filter import waiting
 from farmd.filter.control import OBJECT, Filter, purge
 from farmd.filter.kernel import FilterLink, Map, load, xdp_presence
-from farmd.filter.links import link_pin
+from farmd.filter.links import is_pinned
 from farmd.filter.routes import KernelRoutes
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import NodeId
@@ -59,12 +59,12 @@ def extra(rig: Rig, name: str, kind: str = "veth") -> InterfaceFacts:
     return rig.interface_facts(name, kind)
 
 
-def test_veth_gets_generic_mode_and_says_why(rig: Rig) -> None:
+def test_veth_gets_tc_and_says_why(rig: Rig) -> None:
     (one,) = rig.filter.attachments
-    assert (one.interface, one.mode, one.reattached) == ("eth0", "generic", False)
+    assert (one.interface, one.mode, one.reattached) == ("eth0", "tc", False)
     assert "virtual MAC" in one.reason
-    assert rig.run(xdp_presence, rig.facts.ifindex).generic
-    assert not rig.run(xdp_presence, rig.facts.ifindex).native
+    assert rig.mode() == "tc"
+    assert not rig.run(xdp_presence, rig.facts.ifindex).any
 
 
 def test_pins_are_for_root_only(rig: Rig) -> None:
@@ -72,9 +72,9 @@ def test_pins_are_for_root_only(rig: Rig) -> None:
     assert {path.name for path in rig.pin_dir.iterdir()} == {
         *("active", "tables", "planes", "routes", "macs", "lease", "counters", "fragments"),
         *("syns", "notes", "connections", "fenced", "guard", "alarms", "watch", "samples", "sessions"),
-        *("filter", "explain", "renew", "replay", "fence"),
-        "image",
-        f"link-{rig.facts.ifindex}",
+        *("filter", "filter_tc", "explain", "renew", "replay", "fence"),
+        *("image", "fenced-0"),
+        f"ingress-{rig.facts.ifindex}",
         f"qdisc-{rig.facts.ifindex}",
     }
 
@@ -91,24 +91,24 @@ def test_native_where_the_driver_can(rig: Rig) -> None:
         made.close()
 
 
-def test_a_bond_gets_generic_mode(rig: Rig) -> None:
+def test_a_bond_gets_tc(rig: Rig) -> None:
     """Its members' drivers would take the filter, and each frame would come from an interface that it does not know."""
     facts = extra(rig, "bonded0", kind="bond")
     with second_farm(rig) as settings:
         made = rig.run(Filter.attach, replace(settings, interfaces=("bonded0",)), KEY, [facts])
-        assert [one.mode for one in made.attachments] == ["generic"]
+        assert [one.mode for one in made.attachments] == ["tc"]
         made.close()
         wanted = replace(settings, interfaces=("bonded0",), attach_mode=AttachMode.NATIVE)
         with pytest.raises(KernelError, match="a bond hands native XDP on"):
             rig.run(Filter.attach, wanted, KEY, [facts])
 
 
-def test_generic_where_the_driver_cannot(rig: Rig) -> None:
+def test_tc_where_the_driver_cannot(rig: Rig) -> None:
     lo = InterfaceFacts("lo", 1, bytes(6), "loopback", "", 65536)
     with second_farm(rig) as settings:
         made = rig.run(Filter.attach, replace(settings, interfaces=("lo",)), KEY, [lo])
         (one,) = made.attachments
-        assert (one.mode, one.reason) == ("generic", "loopback refused native XDP: Operation not supported")
+        assert (one.mode, one.reason) == ("tc", "loopback refused native XDP: Operation not supported")
         made.close()
         made = rig.run(Filter.attach, replace(settings, interfaces=("lo",)), KEY, [lo])
         assert made.attachments[0].reason.startswith("loopback had refused native XDP, or")
@@ -137,8 +137,7 @@ def test_a_restart_keeps_everything(fresh: Rig) -> None:
     assert fresh.control.read(1) == planes
     assert fresh.control.lease_left_ns() > 0
     assert again.counters() == counters
-    with FilterLink.get(link_pin(fresh.pin_dir, fresh.facts.ifindex)) as link:
-        assert link.target()[0] == again._loaded.programs["farm_filter"].identity()[0]
+    assert fresh.program_on(fresh.facts.ifindex) == again._loaded.programs["farm_filter_tc"].identity()[0]
     again.close()
 
 
@@ -191,19 +190,19 @@ def test_kill_9_leaves_the_filter_and_the_next_farmd_takes_it_over(rig: Rig) -> 
             assert loader.stdout.readline() == b"attached\n"
             loader.send_signal(signal.SIGKILL)
             assert loader.wait() == -signal.SIGKILL
-        left = rig.run(xdp_presence, facts.ifindex).generic
+        left = rig.program_on(facts.ifindex, settings.pin_dir)
         assert left
 
         made = rig.run(Filter.attach, settings, KEY, [facts])
         assert made.attachments[0].reattached
-        assert rig.run(xdp_presence, facts.ifindex).generic == left  # Verified once, and used again.
+        assert rig.program_on(facts.ifindex, settings.pin_dir) == left  # Verified once, and used again.
         made.close()
 
         mark = settings.pin_dir / waiting.IMAGE
         mark.unlink()
         mark.symlink_to("another build")
         rig.run(Filter.attach, settings, KEY, [facts]).close()
-        assert rig.run(xdp_presence, facts.ifindex).generic not in (0, left)
+        assert rig.program_on(facts.ifindex, settings.pin_dir) not in (0, left)
 
 
 def test_a_foreign_program_is_named_and_left_alone(rig: Rig) -> None:
@@ -232,7 +231,7 @@ def test_another_layout_begins_with_fresh_maps(fresh: Rig) -> None:
     again = fresh.attach()
     assert "fresh maps: farm_planes has a different layout now" in again.attachments[0].reason
     with Map.get(fresh.pin_dir / "lease") as lease:
-        assert lease.read(0, 8) == bytes(8)  # closed until an engine opens it
+        assert not any(lease.read(0, lease.shape().value_size))  # closed until an engine opens it
     again.close()
 
 
@@ -240,11 +239,11 @@ def test_a_new_layout_waits_for_an_engine_that_fills_it(fresh: Rig) -> None:
     """Else nobody would accept anything between the new filter and the next engine."""
     with Map.get(fresh.pin_dir / "active") as active:
         active.write(0, active.read(0, 8)[:4] + (99).to_bytes(4, "little"))
-    before = fresh.run(xdp_presence, fresh.facts.ifindex).any
+    before = fresh.program_on(fresh.facts.ifindex)
     for _ in range(2):  # farmd may start again meanwhile.
         made = fresh.run(Filter.attach, fresh.config, KEY, [fresh.facts], in_force=ConfigId(1))
         assert made.fresh_maps
-        assert fresh.run(xdp_presence, fresh.facts.ifindex).any == before
+        assert fresh.program_on(fresh.facts.ifindex) == before
         assert waiting.newest(fresh.pin_dir) != fresh.pin_dir
         made.close()
 
@@ -257,7 +256,7 @@ def test_a_new_layout_waits_for_an_engine_that_fills_it(fresh: Rig) -> None:
 
     with closing(KernelRoutes(fresh.pin_dir)) as routes:
         assert routes.macs_of(NodeId(2)) == {b"abcdef"}, "else `directed` drops packets for up to a second"
-    assert fresh.run(xdp_presence, fresh.facts.ifindex).any not in (0, before)
+    assert fresh.program_on(fresh.facts.ifindex) not in (0, before)
     assert waiting.newest(fresh.pin_dir) == fresh.pin_dir
     again = fresh.attach()
     assert not again.fresh_maps
@@ -267,7 +266,7 @@ def test_a_new_layout_waits_for_an_engine_that_fills_it(fresh: Rig) -> None:
 def test_another_mode_by_order(fresh: Rig) -> None:
     made = fresh.attach(replace(fresh.config, attach_mode=AttachMode.NATIVE))
     (one,) = made.attachments
-    assert (one.mode, one.reattached, one.reason) == ("native", False, "farm.toml says so; was generic before")
+    assert (one.mode, one.reattached, one.reason) == ("native", True, "farm.toml says so; was tc before")
     made.close()
 
     made = fresh.attach(replace(fresh.config, attach_mode=AttachMode.NATIVE))
@@ -281,7 +280,7 @@ def test_auto_after_an_order_does_not_leave_a_veth_native(fresh: Rig) -> None:
 
     made = fresh.attach()
     (one,) = made.attachments
-    assert (one.mode, one.reattached) == ("generic", False)
+    assert (one.mode, one.reattached) == ("tc", True)
     assert one.reason.endswith("frames to the virtual MAC would be lost; was native before")
     assert fresh.run(xdp_presence, fresh.facts.ifindex).native == 0
     made.close()
@@ -290,16 +289,16 @@ def test_auto_after_an_order_does_not_leave_a_veth_native(fresh: Rig) -> None:
     made.close()
 
 
-def test_auto_after_an_order_leaves_another_driver_as_it_is(rig: Rig) -> None:
-    """Both modes work there; a change would leave a moment without a filter."""
+def test_auto_after_an_order_does_not_try_the_driver(rig: Rig) -> None:
+    """That may reset the card."""
     facts = extra(rig, "ordered0", kind="")
     with second_farm(rig) as settings:
         ordered = replace(settings, interfaces=("ordered0",), attach_mode=AttachMode.GENERIC)
         rig.run(Filter.attach, ordered, KEY, [facts]).close()
         made = rig.run(Filter.attach, replace(ordered, attach_mode=AttachMode.AUTO), KEY, [facts])
         (one,) = made.attachments
-        assert (one.mode, one.reattached) == ("generic", True)
-        assert "farm.toml had asked for generic mode" in one.reason
+        assert (one.mode, one.reattached) == ("tc", True)
+        assert one.reason.endswith("was generic before")
         made.close()
 
 
@@ -315,8 +314,8 @@ def test_an_interface_that_is_no_longer_named_is_released(fresh: Rig) -> None:
 
     fresh.attach().close()
     assert "farm_fence" not in egress()
-    assert fresh.run(xdp_presence, facts.ifindex).any == 0
-    assert fresh.run(xdp_presence, fresh.facts.ifindex).any
+    assert fresh.program_on(facts.ifindex) == 0
+    assert fresh.program_on(fresh.facts.ifindex)
 
 
 def test_an_interface_that_went_away_and_came_back(fresh: Rig) -> None:
@@ -329,7 +328,7 @@ def test_an_interface_that_went_away_and_came_back(fresh: Rig) -> None:
 
     made = fresh.run(Filter.attach, settings, KEY, [fresh.facts, back])
     assert [one.reattached for one in made.attachments] == [True, False]
-    assert not link_pin(fresh.pin_dir, gone.ifindex).exists()
+    assert not is_pinned(fresh.pin_dir, gone.ifindex)
     made.close()
 
 
@@ -395,9 +394,9 @@ def test_a_missing_bpffs_is_mounted() -> None:
 class TestOnTheWire:
     """The attached filter on live traffic: the client's stack asks for the VIP, connects, and is answered."""
 
-    @pytest.fixture
-    def wired(self) -> Iterator[Rig]:
-        with Rig("attach-wire") as rig:
+    @pytest.fixture(params=[AttachMode.TC, AttachMode.GENERIC])
+    def wired(self, request: pytest.FixtureRequest) -> Iterator[Rig]:
+        with Rig("attach-wire", request.param) as rig:
             for space, four, six in ((rig.node, "10.77.0.11", "fd77::11"), (rig.client, CLIENT4, CLIENT6)):
                 space.ip(f"addr add {four}/24 dev eth0")
                 space.ip(f"addr add {six}/64 dev eth0 nodad")

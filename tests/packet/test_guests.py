@@ -19,7 +19,7 @@ ETH_P_IP = 0x0800
 each_vip = pytest.mark.parametrize("vip", [VIP4, VIP6])
 
 
-@pytest.fixture(scope="module", params=[AttachMode.GENERIC, AttachMode.NATIVE])
+@pytest.fixture(scope="module", params=[AttachMode.TC, AttachMode.GENERIC, AttachMode.NATIVE])
 def node(request):
     with Rig("guests") as rig:
         rig.config = replace(rig.config, attach_mode=request.param)

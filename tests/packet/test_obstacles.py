@@ -16,7 +16,7 @@ from scapy.layers.l2 import ARP, Ether
 
 from farmd.config.farm.values import AttachMode, FarmConfig
 from farmd.doctor.link import attach_interrupts
-from farmd.filter import fence, links
+from farmd.filter import fence, ingress
 from farmd.filter._libbpf import lib
 from farmd.filter.control import OBJECT, Filter
 from farmd.filter.kernel import FilterLink, Program, load, xdp_presence
@@ -105,11 +105,12 @@ def test_a_fence_that_a_traffic_shaper_displaces_comes_back_or_is_reported(node:
 
 def test_a_filter_that_was_taken_off_its_interface_comes_back(node: Rig, guards) -> None:
     assert [prove(node, guards) for _ in range(3)] == [(False, [])] * 3
-    with FilterLink.get(links.link_pin(node.pin_dir, node.facts.ifindex)) as link:
-        link.detach()
+    node.run(ingress.take_away, node.facts.ifindex, node.pin_dir)
 
     assert [prove(node, guards) for _ in range(4)] == [(False, []), (True, []), (False, []), (False, [])]
-    assert node.run(xdp_presence, node.facts.ifindex).generic
+    assert node.mode() == "generic"
+    node.attach().close()
+    assert node.mode() == "generic", "a restart does not go back to the mode that failed"
 
 
 @pytest.mark.parametrize("mode", [AttachMode.AUTO, AttachMode.NATIVE])
@@ -132,7 +133,7 @@ def test_a_filter_in_a_driver_is_proved_by_a_peers_frames(node: Rig, guards, mod
             assert [after_a_peers_frame() for _ in range(4)] == [(False, [])] * 4
             node.run(node.filter.configure, config, KEY, [replace(node.facts, ifindex=999)])
             assert [after_a_peers_frame() for _ in range(2)] == [(False, []), (True, [])]
-            assert bool(node.run(xdp_presence, node.facts.ifindex).generic) == (mode is AttachMode.AUTO)
+            assert (node.mode() != "native") == (mode is AttachMode.AUTO)
             assert after_a_peers_frame() == (False, ["filter-bypassed"])
 
             node.reset()
@@ -201,8 +202,9 @@ def test_a_fence_at_tcx_is_replaced_by_a_new_one_and_stays_there(node: Rig) -> N
     ("driver", "mtu", "mode"),
     [
         ("mlx5_core", 1500, "native"),
-        ("mlx5_core", 9000, "generic"),
-        ("hv_netvsc", 1500, "generic"),
+        ("mlx5_core", 9000, "tc"),
+        ("hv_netvsc", 1500, "tc"),
+        ("virtio_net", 1500, "tc"),
         ("ice", 9000, "native"),
     ],
 )
@@ -229,7 +231,7 @@ def test_the_filter_leaves_the_driver_when_jumbo_frames_are_switched_on(node: Ri
     node.run(node.filter.follow, config, KEY, [node.facts, replace(card, mtu=9000)])
 
     assert node.run(watch.poll, ["card"], ()) != before
-    assert node.run(xdp_presence, card.ifindex).generic
+    assert node.mode(card.ifindex) == "tc"
 
 
 @pytest.mark.parametrize(
@@ -258,7 +260,4 @@ def test_the_filter_moves_from_a_macvlan_to_the_card_below(node: Rig) -> None:
 
     node.attach().close()
 
-    assert (bool(node.run(xdp_presence, node.facts.ifindex).any), node.run(xdp_presence, upper.ifindex).any) == (
-        True,
-        0,
-    )
+    assert (bool(node.mode()), node.mode(upper.ifindex)) == (True, None)

@@ -83,7 +83,7 @@ def _frame_for(rule: Rule) -> bytes:
         ("farm_planes", "struct farm_planes[FARM_GROUPS]"),
         ("farm_counters", "struct farm_counts"),
         ("farm_fragments", "struct farm_outcome"),
-        ("farm_lease", "unsigned long long"),
+        ("farm_lease", "unsigned long long[2]"),
     ],
 )
 def test_both_compilers_lay_structs_out_alike(name: str, values: str) -> None:

@@ -150,7 +150,9 @@ def test_a_server_serves_on_the_bridge_to_which_its_manager_moves_its_address(la
     must(lab, node, "sh", "-ec", f"mac={mac}; {MAKES_A_BRIDGE[MANAGERS[node]]}")
 
     def filtered() -> list[str]:
-        return [line.split()[1] for line in must(lab, node, "ip", "-oneline", "link").splitlines() if "xdp" in line]
+        links = [line.split() for line in must(lab, node, "ip", "-oneline", "link").splitlines()]
+        pins = must(lab, node, "find", "/sys/fs/bpf", "-printf", "%f:\n").split()
+        return [name for index, name, *_ in links if f"ingress-{index}" in pins]
 
     Farm(lab).wait("the filter is on the bridge alone", lambda: filtered() == ["br0:"], seconds=90)
     wait_all_answer(lab)

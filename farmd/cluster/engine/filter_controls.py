@@ -67,7 +67,7 @@ class FilterControls:
             plane_of=planes.plane_of,
             put_in_place=partial(waiting.put_in_place, config.pin_dir, waiting.number_of(pin_dir)),
             nat=partial(watch_for_ever, config),
-            is_unpinned=lambda ifindex: not links.link_pin(config.pin_dir, ifindex).exists(),
+            is_unpinned=lambda ifindex: not links.is_pinned(config.pin_dir, ifindex),
             is_displaced=partial(waiting.is_displaced, config.pin_dir),
         )
 

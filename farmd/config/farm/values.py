@@ -52,6 +52,7 @@ class AttachMode(StrEnum):
 
     AUTO = "auto"
     NATIVE = "native"
+    TC = "tc"
     GENERIC = "generic"
 
 

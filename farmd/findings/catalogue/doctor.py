@@ -68,11 +68,11 @@ FOREIGN_XDP_PROGRAM = error(
 VETH_NATIVE_MODE = error(
     "veth-native-mode",
     "{interface} is a veth in native mode, where the kernel loses the clients' packets",
-    'Set `attach_mode = "auto"` or "generic" in farm.toml',
+    'Set `attach_mode = "auto"` in farm.toml',
 )
 NATIVE_XDP_REFUSED = warning(
     "native-xdp-refused",
-    "{interface}: generic ({driver} refused native XDP), so each packet costs more",
+    "{interface}: {driver} refused native XDP, so each packet costs more",
     "Run `dmesg`: the driver says why (often MTU, LRO or too few queues). Fix that and restart farmd",
 )
 NATIVE_XDP_UNLIKELY = warning(
@@ -83,7 +83,7 @@ NATIVE_XDP_UNLIKELY = warning(
 MTU_TOO_LARGE = warning(
     "mtu-too-large",
     "{interface}: for an MTU of {size} not every driver has native XDP; without it each packet costs more",
-    "If `farmctl status` says generic, run `ip link set {interface} mtu {most}` and restart farmd",
+    "If `farmctl status` does not say native, run `ip link set {interface} mtu {most}` and restart farmd",
 )
 RECEIVE_OFFLOADS_ON = warning(
     "receive-offloads-on",

@@ -17,6 +17,7 @@ _DRIVER = struct.Struct("=I32s32s32s32s32s12sIIIII")
 """`struct ethtool_drvinfo`: the command, then the driver's name."""
 _GSTRINGS, _GSSET_INFO, _GFEATURES, _GCHANNELS = 0x1B, 0x37, 0x3A, 0x3C
 _SET_FEATURES = 4
+_GET_FLAGS, _FLAG_LRO = 0x25, 1 << 15
 _NAME_BYTES = 32
 _ON_NOW = 2
 """The place of "active" among a block's four words: available, requested, active, never changed."""
@@ -54,6 +55,14 @@ def features(interface: str) -> dict[str, bool]:
         for number, name in enumerate(names)
         if name
     }
+
+
+def has_lro(interface: str) -> bool:
+    """Whether LRO is on. Cheaper than `features`."""
+    try:
+        return bool(struct.unpack("=II", _ask(interface, struct.pack("=II", _GET_FLAGS, 0)))[1] & _FLAG_LRO)
+    except OSError:
+        return False
 
 
 def receive_queues(interface: str) -> int | None:

@@ -14,7 +14,7 @@ from farmd.base.phrases import suggestion
 from farmd.config.farm.values import AttachMode, ClusterConfig
 from farmd.host.net.addresses import places
 from farmd.host.net.dumps import REQUEST, attributes, dump
-from farmd.host.net.ethtool import driver_of
+from farmd.host.net.ethtool import driver_of, has_lro
 from farmd.host.net.link_ioctl import number_of
 from farmd.host.net.netlink import refused, talk
 from farmd.model.interfaces import InterfaceFacts
@@ -125,6 +125,7 @@ def _facts(link: Any) -> InterfaceFacts:
         kind=str(link.get(("linkinfo", "kind")) or ""),
         driver=driver_of(name),
         mtu=int(link.get("mtu")),
+        has_lro=has_lro(name),
     )
 
 

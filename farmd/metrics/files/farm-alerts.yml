@@ -229,7 +229,7 @@ groups:
         labels: {severity: info}
         annotations:
           summary: A filter runs in generic mode.
-          description: The filter on {{ $labels.interface }} of {{ $labels.node }} in farm {{ $labels.farm }} costs more CPU than in native mode. `farmctl status` says why it is not native.
+          description: The filter on {{ $labels.interface }} of {{ $labels.node }} in farm {{ $labels.farm }} costs more CPU than in native mode or at tc. `farmctl status` says why.
           runbook_url: '{{ $externalURL }}/user/farmd/runbooks/node-unhealthy.html'
 
       - alert: FarmMirrorNotServing

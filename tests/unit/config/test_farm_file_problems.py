@@ -84,7 +84,7 @@ CASES = [
     ('"tcp"', '"sctp"', '20:12: "protocol" in [[rule]] "web" is "sctp". It is one of "tcp" and "udp".'),
     ('"tcp"', '"x"', '20:12: "protocol" in [[rule]] "web" is "x". It is one of "tcp" and "udp".'),
     ("[node]", '[node]\nattach_mode = "drv"',
-     '4:15: "attach_mode" in [node] is "drv". It is one of "auto", "native" and "generic".'),
+     '4:15: "attach_mode" in [node] is "drv". It is one of "auto", "native", "tc" and "generic".'),
     ('"10.77.0.12"', '"10.77.0.300"', '11:14: "addresses" in [[member]] "node2" is "10.77.0.300", not an IP address. '
      'Write one such as "192.0.2.7" or "2001:db8::7".'),
     ('address = "10.77.0.100"', 'address = "10.77.0.0/24"', '13:11: "address" in [[vip]] "10.77.0.0/24" is '

@@ -1,0 +1,91 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The filter at tc ingress: by a tcx link from Linux 6.6, and before that in the qdisc `clsact`.
+
+Either way it runs before the interface's other tc filters, which get what it lets pass.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+from contextlib import suppress
+from pathlib import Path
+
+from farmd.filter import fence
+from farmd.filter._libbpf import ffi, lib
+from farmd.filter.kernel import FilterLink, Program, kernel_error
+
+_NOT_ATTACHED = "the filter cannot be attached to tc ingress"
+_WAY_OUT = (
+    'See `tc filter show dev INTERFACE ingress`: priority 1 must be free. Or set `attach_mode = "auto"` in farm.toml'
+)
+
+
+def pin_of(pin_dir: Path, ifindex: int) -> Path:
+    """The tcx link. For a filter in the qdisc it is a dangling symbolic link."""
+    return pin_dir / f"ingress-{ifindex}"
+
+
+def put(program: Program, ifindex: int, pin_dir: Path) -> None:
+    """Let `program` filter what comes in, in place of an earlier filter and without a gap. Raises KernelError."""
+    pin = pin_of(pin_dir, ifindex)
+    if not pin.is_symlink():
+        if program_on(ifindex, pin_dir):
+            with FilterLink.get(pin) as link:
+                link.update(program)
+            return
+        if _put_at_tcx(program, ifindex, pin):
+            return
+    put_in_qdisc(program, ifindex, pin_dir)
+
+
+def put_in_qdisc(program: Program, ifindex: int, pin_dir: Path) -> None:
+    """What `put` does where the kernel has no tcx."""
+    with suppress(FileExistsError):  # First: only this tells a later farmd of the filter.
+        pin_of(pin_dir, ifindex).symlink_to("clsact")
+    lib.farm_log_start()
+    made_qdisc = ffi.new("int *")
+    error = lib.farm_ingress_attach(program.fd, ifindex, made_qdisc)
+    if made_qdisc[0]:
+        fence.note_qdisc(ifindex, pin_dir)
+    if error < 0:
+        raise kernel_error(f"interface {ifindex}", error, _NOT_ATTACHED, _WAY_OUT)
+
+
+def program_on(ifindex: int, pin_dir: Path) -> int:
+    """The kernel's number of our program at this interface's ingress; 0 if it is not there."""
+    pin = pin_of(pin_dir, ifindex)
+    if pin.is_symlink():
+        lib.farm_log_start()
+        return int(lib.farm_ingress_program(ifindex))
+    with suppress(FileNotFoundError), FilterLink.get(pin) as link:
+        number, target = link.target()
+        return number if target == ifindex else 0
+    return 0
+
+
+def take_away(ifindex: int, pin_dir: Path) -> None:
+    """Detach the filter. No error if there is none, or no such interface. The qdisc goes with the fence."""
+    pin = pin_of(pin_dir, ifindex)
+    if not os.path.lexists(pin):
+        return
+    if pin.is_symlink():
+        lib.farm_log_start()
+        lib.farm_ingress_detach(ifindex)
+    else:
+        with FilterLink.get(pin) as link:
+            link.detach()
+    pin.unlink()
+
+
+def _put_at_tcx(program: Program, ifindex: int, pin: Path) -> bool:
+    """False if the kernel has no tcx."""
+    lib.farm_log_start()
+    fd = lib.farm_tcx_link_create(program.fd, ifindex, lib.TCX_INGRESS)
+    if fd == -errno.EINVAL:
+        return False
+    if fd < 0:
+        raise kernel_error(f"interface {ifindex}", fd, _NOT_ATTACHED)
+    with FilterLink(fd) as link:
+        link.pin(pin)
+    return True
