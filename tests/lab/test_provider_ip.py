@@ -83,7 +83,7 @@ class Cloud:
 
 @pytest.fixture
 def cloud(make_farm: MakeFarm) -> Iterator[Cloud]:
-    farm = make_farm(routing=Routing.HOSTS, delivery=Delivery.EXTERNAL, balancer=False, clients=1)
+    farm = make_farm(routing=Routing.HOSTS, delivery=Delivery.EXTERNAL, balancer=False, clients=1, console=True)
     api = netns.in_namespace(farm.lab.plan.switch, lambda: HetznerApi(ROUTER, FLOATING, route=farm.lab.route_vip))
     with api:
         yield Cloud(farm, api)
