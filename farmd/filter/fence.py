@@ -13,10 +13,12 @@ import os
 import socket
 import struct
 import subprocess
+from array import array
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv6Address
+from itertools import compress
 from pathlib import Path
 
 from farmd.filter._libbpf import ffi, lib
@@ -194,9 +196,9 @@ def take_connections(table: Map, rules: RuleBook, *, keep: bool = False) -> list
     """The open connections with services of these rules; the table forgets them, unless `keep`."""
     found = []
     with table.memory() as memory:
-        for at in range(0, len(memory) - _SLOT.size + 1, _SLOT.size):
-            if memory[at + _OPEN : at + _SLOT.size] == bytes(_SLOT.size - _OPEN):
-                continue
+        # A failover waits for this, and most slots are empty.
+        are_open = array("I", memory[:])[_OPEN // 4 :: _SLOT.size // 4]
+        for at in compress(range(0, len(memory), _SLOT.size), are_open):
             _, client, vip, client_port, vip_port, _ = _SLOT.unpack_from(memory, at)
             ports = _PORTS.unpack(struct.pack("=HH", client_port, vip_port))
             if rules.find(address := _address(vip), Protocol.TCP, ports[1]) is not None:
