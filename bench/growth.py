@@ -93,8 +93,8 @@ def main() -> int:
                 failovers += [
                     fail_over(farm, serving, victim) for victim in [serving[-1], serving[0]][: 1 + (nodes > 4)]
                 ]
-    headers = ("release", "nodes", "kind", "engine %", "farmd %", "others %", "all %")
-    print(table(headers, [list(asdict(one).values()) for one in costs]))
+    columns = ("release", "nodes", "kind", "engine %", "farmd %", "others %", "all %")
+    print(table(columns, [list(asdict(one).values()) for one in costs]))
     headers = ("nodes", "victim", "kind", "takeover ms", "doubles", "leases lost")
     print(table(headers, [list(asdict(one).values()) for one in failovers]))
     data = {"seconds": arguments.seconds, "costs": [*map(asdict, costs)], "failovers": [*map(asdict, failovers)]}
@@ -168,9 +168,9 @@ def at_rest(farm: Farm, release: str, seconds: float) -> list[Cost]:
         nodes = (processes for name, processes in running.items() if kinds[name] == kind)
         return round(statistics.fmean(sum(percent[one.pid] for one in its if one.part in parts) for its in nodes), 2)
 
-    parts = (ProcessRole.ENGINE, ProcessRole.DAEMON, ProcessRole.OTHER)
+    engine, daemon, other = parts = (ProcessRole.ENGINE, ProcessRole.DAEMON, ProcessRole.OTHER)
     costs = [
-        Cost(release, len(hosts), kind, *(mean(kind, part) for part in parts), mean(kind, *parts))
+        Cost(release, len(hosts), kind, mean(kind, engine), mean(kind, daemon), mean(kind, other), mean(kind, *parts))
         for kind in dict.fromkeys(kinds.values())
     ]
     print(*costs, sep="\n", file=sys.stderr)
