@@ -73,3 +73,8 @@ def upgrade(farm: Farm, node: str, package: Path) -> None:
     environment = {"PYTHONPATH": str(package), "PYTHONSAFEPATH": "1"}  # the folder we are in would come first
     netns.start_detached(host.namespace, argv, log=home / "farmd.log", environment=environment)
     farm.wait(f"{node} serves", lambda: farm.serves(node), seconds=60)
+
+
+def has_heir(farm: Farm, node: str, after: int) -> bool:
+    """Another engine has taken the place of the one that ran at event `after`."""
+    return "engine.succeeded" in {event["type"] for event in farm.events(node, after=after)}

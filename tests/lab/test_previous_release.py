@@ -4,11 +4,12 @@
 from __future__ import annotations
 
 import time
+from functools import partial
 from pathlib import Path
 
 import pytest
 
-from tests.lab.builds import ROOT, previous_release, started_from, upgrade
+from tests.lab.builds import ROOT, has_heir, previous_release, started_from, upgrade
 from tests.lab.conftest import MakeFarm
 from tests.lab.traffic import traffic
 
@@ -18,13 +19,15 @@ NODES = ["node1", "node2", "node3"]
 
 
 def test_a_cluster_is_upgraded_while_it_serves_and_fails_over_meanwhile(make_farm: MakeFarm, tmp_path: Path) -> None:
-    """An engine may outlive the upgrade, so each node is also restarted. Old engines watch the first two failovers."""
+    """Old engines watch the first two failovers."""
     with started_from(previous_release(tmp_path)):
         farm = make_farm()
     with traffic(farm) as running:
         for node in NODES:
-            before, view = running.tally(), farm.status(node)["view"]
+            before, view, seen = running.tally(), farm.status(node)["view"], farm.last_event(node)
             upgrade(farm, node, ROOT)
+            farm.wait("a new engine has taken over", partial(has_heir, farm, node, seen), seconds=60)
+            farm.wait_serving(NODES)
             time.sleep(1)
             assert running.tally().since(before).whole
             assert farm.status(node)["view"]["ballot"] == view["ballot"]

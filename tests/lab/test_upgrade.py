@@ -14,7 +14,7 @@ import pytest
 
 from farmd.lab.farm import Farm
 from farmd.lab.plan import VIP
-from tests.lab.builds import another_layout, another_program, new_build, upgrade
+from tests.lab.builds import another_layout, another_program, has_heir, new_build, upgrade
 from tests.lab.conftest import MakeFarm
 from tests.lab.filters import filters_of
 from tests.lab.numbered import has_rule, numbered, serve_echo
@@ -58,11 +58,6 @@ def test_a_new_build_is_loaded_in_place_and_no_packet_is_lost(make_farm: MakeFar
     assert stream.sent > 1000
     assert (stream.lost(), stream.twice()) == ([], {})
     assert set(stream.by_node()) == set(NODES)
-
-
-def has_heir(farm: Farm, node: str, after: int) -> bool:
-    """Another engine has taken the place of the one that ran at event `after`."""
-    return "engine.succeeded" in {event["type"] for event in farm.events(node, after=after)}
 
 
 def test_nobody_notices_a_build_whose_maps_have_another_layout(make_farm: MakeFarm, tmp_path: Path) -> None:

@@ -87,9 +87,10 @@ def test_status_names_the_node_whose_marked_frames_the_switch_drops(farm: Farm) 
     farm.wait("the error is gone", lambda: not any(errors(farm, node) for node in NODES))
 
 
-def test_an_engine_outlives_an_upgrade_or_a_downgrade_of_its_filter(farm: Farm, previous: Path) -> None:
+def test_an_upgrade_ends_marked_frames_and_a_downgrade_brings_them_back(farm: Farm, previous: Path) -> None:
     upgrade(farm, "node2", ROOT)
     upgrade(farm, "node3", previous)
 
-    farm.wait("all mark their frames", lambda: not any(unmarked_peers(farm, node) for node in NODES))
+    wanted = [{"node2"}, {"node1"}, set()]
+    farm.wait("only node3 has marked frames", lambda: [unmarked_peers(farm, node) for node in NODES] == wanted)
     assert_in_order(farm)

@@ -22,6 +22,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from farmd import __version__
 from farmd.base.clock import boot_ns, suspended_ns
 from farmd.base.errors import FarmError
 from farmd.base.log import log
@@ -360,7 +361,7 @@ class Engine:
         now = self._catch_up() if what in _DECIDING else boot_ns()
         match what:
             case "report":
-                return {"report": encode_report(self._report(now))}
+                return {"report": encode_report(self._report(now)), "version": __version__}
             case "pauses":
                 return self._pauses.take(now)._asdict()
             case "request":

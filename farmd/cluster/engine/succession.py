@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Replaces this engine by another one, when an upgrade has changed the layout of the filter's maps.
+"""Replaces this engine by another one, after an upgrade.
 
 The heir starts beside its ancestor and loads everything. When it is ready it gets all that it must know
 (`farmd.cluster.protocol.handover`), and its ancestor dies in the same moment. So the node is silent for some
-milliseconds of a lease that goes on. If the heir does not get that far, its ancestor serves on, and
-farmd then lets it leave the farm in order before it starts a new engine.
+milliseconds of a lease that goes on. If the heir does not get that far, its ancestor serves on. Only if the
+filter's maps have a new layout does farmd then let it leave the farm in order, and start a new engine.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """Keeps one engine running and the line to it open.
 
-An engine that already runs is taken over as it is. It outlives its daemon, so restarting farmd loses no packet. If the
-filter's maps are new, a new engine succeeds the old one (`farmd.cluster.engine.succession`).
+An engine that already runs is taken over as it is. It outlives its daemon, so restarting farmd loses no packet. After
+an upgrade, a new engine succeeds the old one (`farmd.cluster.engine.succession`).
 
-An engine is asked to leave the farm and is replaced if its `fingerprint` differs, if farmd cannot understand it, if its
-heir fails, or if it waits in vain to found the farm. Any other change of the configuration comes into force by a view.
+An engine is asked to leave the farm and is replaced if its `fingerprint` differs, if farmd cannot understand it, if no
+heir fills new maps, or if it waits in vain to found the farm. Other changes of configuration come into force by a view.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
+from farmd import __version__
 from farmd.base.errors import DaemonUnreachable, FarmError, KernelError, TimedOut, reason, writing
 from farmd.base.net.rpc import Line
 from farmd.base.shared import SharedAnswer
@@ -85,6 +86,8 @@ class EngineSupervisor(EngineClient):
         self._on_event = on_event
         self._emit = emit
         self._maps_are_new = maps_are_new
+        self._has_renewed = False
+        """One try is enough: if the installed files are newer than this farmd, so is every heir."""
         self._is_first_engine = True
         """False once this farmd has replaced an engine. The next reads farm.toml itself, and may find a later edit."""
         self._link: Line | None = None
@@ -260,12 +263,15 @@ class EngineSupervisor(EngineClient):
     async def _take_over(self, link: Line) -> bool:
         """Use this engine if it runs with our configuration. Else have it replaced, and return False: look again."""
         try:
-            report = await _report(link)
+            answer = await link.ask("report")
+            report = decode_report(answer["report"])
             reason = "the engine runs with another configuration"
             if self._is_first_engine and waits_in_vain(report, self._configs.newest.config):
                 reason = "the new farm waits for a server that farm.toml no longer names"
             elif report.fingerprint == fingerprint(self._configs.newest.config):
                 if not self._maps_are_new:
+                    if await self._renew(link, answer.get("version")):
+                        return False
                     await self._instruct(link)
                     return True
                 reason = "the filter's maps are new"
@@ -306,6 +312,13 @@ class EngineSupervisor(EngineClient):
         if self._config.filters:
             vips, mac = [str(vip) for vip in self._config.shared_vips], self._config.shared_mac or b""
             await link.ask("service", vips=vips, interfaces=self._config.interfaces, mac=mac.hex(), reads_ttl=True)
+
+    async def _renew(self, link: Line, version: str | None) -> bool:
+        """Have an engine of another release succeeded. False: it serves on, for it is ours, or no heir took over."""
+        if version == __version__ or self._has_renewed:
+            return False
+        self._has_renewed = True
+        return await self._hand_over(link)
 
     async def _hand_over(self, link: Line) -> bool:
         """Have a new engine succeed this one, unnoticed by the farm. Returns whether that worked."""
