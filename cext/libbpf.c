@@ -27,16 +27,28 @@
 // libbpf only prints what went wrong. This keeps the end of what it prints, where the cause stands.
 static char log_text[65536];
 static size_t log_used;
+enum {
+	LOG_LINE_BYTES = 4096
+};
 
 static int keep_log(enum libbpf_print_level level, const char *format, va_list arguments)
 {
-	char line[4096];
-	int length = vsnprintf(line, sizeof(line), format, arguments);
+	AUTO_FREE char *whole = NULL;
+	const char *line;
+	va_list again;
+	int length;
 
-	if (level == LIBBPF_DEBUG || length <= 0)
+	va_copy(again, arguments);
+	length = level == LIBBPF_DEBUG ? 0 : vsnprintf(NULL, 0, format, again);
+	va_end(again);
+	if (length <= 0 || !(whole = malloc(length + 1)))
 		return 0;
-	if ((size_t)length >= sizeof(line))
-		length = sizeof(line) - 1;
+	vsnprintf(whole, length + 1, format, arguments);
+	line = whole;
+	if (length > LOG_LINE_BYTES) { // the verifier's whole log comes in one call
+		line += length - LOG_LINE_BYTES;
+		length = LOG_LINE_BYTES;
+	}
 	if (log_used + length >= sizeof(log_text)) {
 		memmove(log_text, log_text + sizeof(log_text) / 2, sizeof(log_text) / 2);
 		log_used = log_used > sizeof(log_text) / 2 ? log_used - sizeof(log_text) / 2 : 0;

@@ -149,13 +149,23 @@ __noinline __u32 farm_judge_ip(frame_context *ctx, __u32 entry)
 		if (first && p.closed && first->reason < FARM_FIRST_ANSWER)
 			return pack(outcome(FARM_DROP_LEASE_OVER, 0));
 		if (first)
-			return pack(forward(ctx, t, *first));
+			return pack(forward(ctx, *first));
 	}
 	fault = read_transport(ctx, &c, &p);
 	result = fault == FARM_UNDECIDED ? judge_packet(ctx, t, &p, entry) : outcome(fault, 0);
 	if (fragment == FIRST_FRAGMENT)
 		bpf_map_update_elem(&farm_fragments, &datagram, &result, BPF_ANY);
-	return pack(forward(ctx, t, result));
+	return pack(forward(ctx, result));
+}
+
+// Answers Neighbour Discovery. Not a part of farm_judge_ip(): both together need more stack than Linux 6.1 allows.
+__noinline int farm_judge_question(frame_context *ctx)
+{
+	void *data = (void *)(long)ctx->data;
+	__be16 type;
+	void *at = after_ethernet(data, (void *)(long)ctx->data_end, &type);
+
+	return at && type == bpf_htons(ETH_P_IPV6) ? farm_judge_nd(ctx, offset_in(data, at)) : FARM_UNDECIDED;
 }
 
 // Judges a frame with more VLAN tags than we follow; `offset` is where the next tag begins. The stack removes any
@@ -246,7 +256,8 @@ static __always_inline int judge(frame_context *ctx, enum entry entry)
 		return verdict;
 	if (unlikely(pull_all_headers(ctx)))
 		return end(ctx, entry, FARM_DROP_HEADER_CHAIN, 0);
-	return end_packed(ctx, entry, farm_judge_ip(ctx, entry));
+	verdict = farm_judge_question(ctx);
+	return end_packed(ctx, entry, verdict == FARM_UNDECIDED ? farm_judge_ip(ctx, entry) : (__u32)verdict);
 }
 
 // The program that is attached.

@@ -53,7 +53,7 @@ static __always_inline struct farm_outcome outcome(enum farm_reason reason, __u3
 static __always_inline __u64 neighbour_at(__u32 place, __u64 node)
 {
 	asm volatile("%0 &= %1" : "+r"(node) : "i"(NODES_MASK)); // in assembly, as in cursor_at()
-	return *(volatile __u64 *)&farm_neighbours.mac[place & (FARM_INTERFACES - 1)][node];
+	return *(volatile __u64 *)&farm_neighbours.mac[bounded_place(place)][node];
 }
 
 // Whether this is the MAC address of a node of the farm on our interface `place`.
@@ -130,7 +130,7 @@ static __always_inline __u32 make_ttl_word(void *frame, const void *end, __u32 t
 	if (type != bpf_htons(ETH_P_IP)) {
 		*word = *(const union ttl_word *)(ip + __builtin_offsetof(struct ipv6hdr, payload_len));
 		word->ipv6.hop_limit = ttl;
-		return ip - frame + __builtin_offsetof(struct ipv6hdr, payload_len);
+		return offset_in(frame, ip) + __builtin_offsetof(struct ipv6hdr, payload_len);
 	}
 	*word = *(const union ttl_word *)(ip + __builtin_offsetof(struct iphdr, ttl));
 	// RFC 1624, equation 3. A wrong checksum stays wrong.
@@ -138,7 +138,7 @@ static __always_inline __u32 make_ttl_word(void *frame, const void *end, __u32 t
 	sum = (sum & 0xffff) + (sum >> 16);
 	word->ipv4.check = bpf_htons((sum + (sum >> 16) & 0xffff) ^ 0xffff);
 	word->ipv4.ttl = ttl;
-	return ip - frame + __builtin_offsetof(struct iphdr, ttl);
+	return offset_in(frame, ip) + __builtin_offsetof(struct iphdr, ttl);
 }
 
 // Fills in both addresses of a frame for a neighbour_at() our interface `place`. If that one READS_TTL, they lack the
@@ -150,7 +150,7 @@ static __always_inline void make_addresses(const struct farm_table *t, __u32 pla
 
 	copy_mac(eth->to, &neighbour);
 	if (likely(neighbour & READS_TTL))
-		copy_mac(eth->from, t->interfaces[place & (FARM_INTERFACES - 1)].mac);
+		copy_mac(eth->from, t->interfaces[bounded_place(place)].mac);
 	else
 		copy_mac(eth->from, marked);
 }
@@ -188,9 +188,10 @@ static __always_inline struct farm_outcome find_taker(frame_context *ctx, const 
 }
 
 // Addresses the frame to the node that serves it. Returns `reason`, or why that cannot be done.
-static __always_inline enum farm_reason readdress(frame_context *ctx, const struct farm_table *t,
-						  enum farm_reason reason, __u64 node)
+// Not inlined: the long way's stack is nearly full.
+__noinline int farm_readdress(frame_context *ctx, __u32 reason, __u32 node)
 {
+	const struct farm_table *t = active_table();
 	__u32 trail = farm_trail_of(ctx) & TRAIL_HOPS;
 	__u32 place = interface_slot(t, ctx), offset;
 	struct ethernet eth;
@@ -217,12 +218,11 @@ static __always_inline enum farm_reason readdress(frame_context *ctx, const stru
 }
 
 // Sends the frame on if `result` says so. Returns the outcome, which is a drop if the frame cannot be sent on.
-static __always_inline struct farm_outcome forward(frame_context *ctx, const struct farm_table *t,
-						   struct farm_outcome result)
+static __always_inline struct farm_outcome forward(frame_context *ctx, struct farm_outcome result)
 {
 	if (result.reason < FARM_FIRST_SENT || result.reason >= FARM_FIRST_DROP)
 		return result;
-	result.reason = readdress(ctx, t, result.reason, result.node);
+	result.reason = farm_readdress(ctx, result.reason, result.node);
 	if (result.reason == FARM_DROP_NO_INTERFACE)
 		result.rule = 0;
 	return result;

@@ -241,14 +241,14 @@ static __always_inline void steer(struct __sk_buff *skb, const struct farm_table
 				  __u32 bucket)
 {
 	const struct farm_routes *routes = &farm_targets[group & (FARM_GROUPS - 1)];
-	__u64 to = mac_number(t->interfaces[place].announced);
+	__u64 to = mac_number(t->interfaces[bounded_place(place)].announced);
 	__u8 node;
 
 	if (t->directed) {
 		node = *(volatile const __u8 *)&routes->owner[bucket & (FARM_BUCKETS - 1)];
 		if (node == t->node)
 			node = *(volatile const __u8 *)&routes->next[bucket & (FARM_BUCKETS - 1)];
-		to = node < FARM_NODES ? *(volatile __u64 *)&farm_neighbours.mac[place][node] : 0;
+		to = node < FARM_NODES ? neighbour_at(place, node) : 0;
 	}
 	if (to)
 		bpf_skb_store_bytes(skb, 0, &to, ETH_ALEN, 0);
@@ -270,7 +270,7 @@ __noinline int farm_judge_guests_packet(struct __sk_buff *skb, const struct head
 	// An ICMP error or a later fragment means nothing to a stack that lacks its connection or its first fragment.
 	if (p->fragment == LATER_FRAGMENT || (is_icmp(p) && *(__u8 *)&tcp != (p->ipv6 ? ICMP6_ECHO : ICMP4_ECHO))) {
 		if (!lease_over())
-			copy_inward(skb, t, h, t->interfaces[place].mac);
+			copy_inward(skb, t, h, t->interfaces[bounded_place(place)].mac);
 		if (!is_icmp(p))
 			rule = find_fragment_rule(t, p->vip, p->protocol);
 		steer(skb, t, place, rule->group, bucket_of(t, p, rule->affinity));
@@ -288,7 +288,7 @@ __noinline int farm_judge_guests_packet(struct __sk_buff *skb, const struct head
 	if (state == FARM_OWN ||
 	    (p->protocol == IPPROTO_TCP && !is_opening(&tcp) ? state && farm_has_connection(skb, p, tcp_flags(&tcp))
 							     : state & FARM_OWN))
-		return send_inward(skb, t, t->interfaces[place].mac);
+		return send_inward(skb, t, t->interfaces[bounded_place(place)].mac);
 	steer(skb, t, place, rule->group, bucket);
 	return TC_ACT_UNSPEC;
 }
@@ -300,8 +300,8 @@ __noinline int farm_is_farms_mac(__u64 mac, __u32 place)
 
 	if (place >= FARM_INTERFACES)
 		return 0;
-	if (!((mac ^ mac_number(t->interfaces[place].announced)) & ~SPARE_BIT) ||
-	    mac == mac_number(t->interfaces[place].mac))
+	if (!((mac ^ mac_number(t->interfaces[bounded_place(place)].announced)) & ~SPARE_BIT) ||
+	    mac == mac_number(t->interfaces[bounded_place(place)].mac))
 		return 1;
 	return is_node_at(place, mac);
 }
@@ -317,7 +317,7 @@ __noinline int farm_from_guest(struct __sk_buff *skb, __u32 place)
 
 	if (place >= FARM_INTERFACES || !read_head(skb, &h))
 		return TC_ACT_UNSPEC;
-	interface = &t->interfaces[place];
+	interface = &t->interfaces[bounded_place(place)];
 	if (h.eth.type == bpf_htons(ETH_P_ARP) && h.arp.operation == bpf_htons(ARP_REQUEST))
 		return answer_guests_arp(skb, t, &h, interface->announced);
 	if (h.question.icmp.type == ICMP6_SOLICITATION)

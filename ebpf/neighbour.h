@@ -101,9 +101,10 @@ static __always_inline enum farm_reason choose_answer(frame_context *ctx, const 
 	if (place >= FARM_INTERFACES)
 		return FARM_DROP_NO_INTERFACE;
 	if (!floating->number && !t->directed)
-		*mac = mac_number(t->interfaces[place].announced);
+		*mac = mac_number(t->interfaces[bounded_place(place)].announced);
 	else
-		*mac = ours ? mac_number(t->interfaces[place].mac) : neighbour_at(place, owner) & MAC_BITS;
+		*mac =
+		    ours ? mac_number(t->interfaces[bounded_place(place)].mac) : neighbour_at(place, owner) & MAC_BITS;
 	return *mac ? FARM_UNDECIDED : otherwise;
 }
 
@@ -112,7 +113,7 @@ static __always_inline const __u8 *announced_mac(const struct farm_table *t, con
 {
 	__u32 place = interface_slot(t, ctx);
 
-	return place < FARM_INTERFACES ? t->interfaces[place & (FARM_INTERFACES - 1)].announced : NULL;
+	return place < FARM_INTERFACES ? t->interfaces[bounded_place(place)].announced : NULL;
 }
 
 // The bits in which `mac` differs from the address at which VIPs are. The farm's spare address differs in SPARE_BIT
@@ -246,9 +247,9 @@ static __always_inline enum farm_reason answer_nd(frame_context *ctx, const __u8
 	return FARM_ND_ANSWERED;
 }
 
-// Judges an ICMPv6 message to a VIP or to a solicited-node address. Its IPv6 header begins at `offset`, and no
-// extension follows. Returns an enum farm_reason; FARM_UNDECIDED if it does not ask for a VIP. Does not verify the
-// checksum: an answer to a damaged question harms nobody.
+// Judges a Neighbour Solicitation without extension headers, whose IPv6 header begins at `offset`. Returns an enum
+// farm_reason; FARM_UNDECIDED if the packet is none, or does not ask for a VIP. Does not verify the checksum: an answer
+// to a damaged question harms nobody.
 __noinline int farm_judge_nd(frame_context *ctx, __u32 offset)
 {
 	const struct farm_table *t = active_table();
@@ -261,7 +262,10 @@ __noinline int farm_judge_nd(frame_context *ctx, __u32 offset)
 	enum farm_reason refused;
 	__u64 mac = 0, asker_mac = 0;
 
-	if (!ip || ip->version != 6 || !question || question->icmp.type != ICMP6_SOLICITATION)
+	if (!ip || ip->version != 6 || ip->nexthdr != IPPROTO_ICMPV6 || !question ||
+	    question->icmp.type != ICMP6_SOLICITATION)
+		return FARM_UNDECIDED;
+	if (!is_solicited_node(address_of_ipv6(&ip->daddr)) && !find_ipv6_vip(t, address_of_ipv6(&ip->daddr)))
 		return FARM_UNDECIDED;
 	asker.vip = find_ipv6_vip(t, address_of_ipv6(&question->target));
 	if (!asker.vip)

@@ -137,6 +137,16 @@ static __always_inline int skip(struct cursor *c, __u32 bytes)
 	return 1;
 }
 
+// How far into the frame a pointer is. Else clang may add to it in 32 bits before it subtracts, which Linux 6.1
+// refuses.
+static __always_inline __u64 offset_in(const void *frame, const void *at)
+{
+	__u64 offset = at - frame;
+
+	asm volatile("" : "+r"(offset));
+	return offset;
+}
+
 static __always_inline int is_tag(__be16 type)
 {
 	return type == bpf_htons(ETH_P_8021Q) || type == bpf_htons(ETH_P_8021AD);

@@ -23,7 +23,7 @@ __noinline __u32 farm_send_on(frame_context *ctx, __u32 group, __u32 bucket, __u
 	struct farm_outcome result = outcome(FARM_DROP_NOT_OWNER, rule);
 
 	if (farm_came_alone(ctx))
-		result = forward(ctx, t, find_taker(ctx, t, group, bucket, FARM_SEND_ON, segment, result));
+		result = forward(ctx, find_taker(ctx, t, group, bucket, FARM_SEND_ON, segment, result));
 	return pack(result);
 }
 

@@ -8,6 +8,7 @@
 #include "siphash.h"
 
 enum table_constant {
+	INTERFACES_MASK = FARM_INTERFACES - 1,
 	NETWORK_IPV4 = 0xffffff00, // /24; of IPv6 it is the first word, /64
 };
 
@@ -108,7 +109,15 @@ static __always_inline __u32 slot_of_interface(const struct farm_table *t, __u32
 	return FARM_INTERFACES;
 }
 
-// The same for the interface on which the frame came in.
+// An interface's index in the table, bounded where it is used. The verifier of Linux 6.1 forgets an earlier check once
+// clang has put the number on the stack.
+static __always_inline __u64 bounded_place(__u64 place)
+{
+	asm volatile("%0 &= %1" : "+r"(place) : "i"(INTERFACES_MASK)); // in assembly, as in cursor_at()
+	return place;
+}
+
+// The index of the interface on which the frame came in.
 static __always_inline __u32 interface_slot(const struct farm_table *t, const frame_context *ctx)
 {
 	return slot_of_interface(t, arrival_ifindex(ctx));

@@ -134,27 +134,17 @@ static __always_inline enum farm_reason read_ipv4(frame_context *ctx, const stru
 	return parse_ipv4(ctx, c, ip, p);
 }
 
-// Reads an IPv6 header up to where the transport header begins, or answers a Neighbour Solicitation.
+// Reads an IPv6 header up to where the transport header begins.
 static __always_inline enum farm_reason read_ipv6(frame_context *ctx, const struct farm_table *t, struct cursor *c,
 						  struct packet *p)
 {
 	struct ipv6hdr *ip = take(c, sizeof(*ip));
-	int answer;
 
 	if (!ip)
 		return FARM_NOT_VIP;
 	p->ipv6 = 1;
 	p->vip_address = address_of_ipv6(&ip->daddr);
 	p->vip = find_ipv6_vip(t, p->vip_address);
-	if (ip->nexthdr == IPPROTO_ICMPV6 && (p->vip || is_solicited_node(p->vip_address))) {
-		answer = farm_judge_nd(ctx, p->ip_at);
-		if (answer != FARM_UNDECIDED)
-			return answer;
-		*c = cursor_at(ctx, p->ip_at); // the verifier believes that the call may have moved the frame
-		ip = take(c, sizeof(*ip));
-		if (!ip)
-			return FARM_NOT_VIP;
-	}
 	if (!p->vip)
 		return FARM_NOT_VIP;
 	p->closed = lease_over();

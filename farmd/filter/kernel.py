@@ -28,7 +28,7 @@ def kernel_error(subject: str, number: int, what: str, next_step: str = "See `dm
     if number in (errno.EPERM, errno.EACCES) and not _may_use_bpf():
         next_step = _AS_ROOT
     log = [line for line in ffi.string(lib.farm_log()).decode(errors="replace").splitlines() if line.strip()]
-    detail = "; ".join(log[-3:])
+    detail = "; ".join(log[-6:])
     cause = f"{what}: {os.strerror(number)}" + (f" ({detail})" if detail else "")
     return KernelError(subject, cause, next_step)
 
