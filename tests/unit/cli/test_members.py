@@ -18,6 +18,7 @@ from farmd.cli.cluster import backup, configuration, members
 from farmd.cli.cluster import init as cluster
 from farmd.cli.session import Session
 from farmd.config.farm import reader
+from farmd.findings.catalogue.founding import PORT_NOT_SERVED
 from farmd.host.frames import claims
 from farmd.host.net import interfaces
 from farmd.joining import farm_text, founding, frames, network
@@ -251,7 +252,7 @@ def test_a_playbook_may_run_init_and_join_again(tmp_path: Path, monkeypatch: pyt
     assert status["phase"] == "serving", "the first time was cut short before farmd started again"
     assert cluster._is_member_already(session, other)
     assert ["nothing to do" in text for text in done] == [False, True]
-    with pytest.raises(Refused, match="serves other ports there"):
+    with pytest.raises(Refused, check=PORT_NOT_SERVED.matches):
         cluster._is_member_already(session, vip, ports("80"))
     status["problems"] = [{"text": "this server is out of the cluster", "next_step": "-", "explains_all": True}]
     with pytest.raises(Refused, match="out of the cluster"):

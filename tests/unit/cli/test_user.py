@@ -11,6 +11,7 @@ import pytest
 from farmd.access import accounts
 from farmd.base.errors import BadRequest, Refused
 from farmd.cli.cluster import user
+from farmd.findings.catalogue.files import NO_PASSWORD
 from farmd.model.callers import AccessRole
 
 
@@ -51,5 +52,5 @@ def test_a_password_on_standard_input_loses_only_its_line_end(monkeypatch: pytes
     user.password(session, "screen", from_stdin=True)
 
     session.client().set_user.assert_called_once_with("screen", password="two words ")
-    with pytest.raises(BadRequest, match="not one line"):
+    with pytest.raises(BadRequest, check=NO_PASSWORD.matches):
         user.password(session, "screen", from_stdin=True)

@@ -27,6 +27,7 @@ from farmd.daemon.changes.edits import with_module
 from farmd.daemon.changes.host_rules import unsafe_moves
 from farmd.daemon.changes.initial_data import check_new_pairs
 from farmd.daemon.changes.proposal import Proposal, Via
+from farmd.findings.catalogue.mirror_changes import MIRROR_CHANGE_HAS_NO_UNDO
 from farmd.mirror.node.arbitration import arbiters
 from farmd.mirror.protocol.arbiter import Claim, ClaimReason
 from farmd.mirror.protocol.generation import Generation
@@ -101,7 +102,7 @@ def test_the_first_directory_can_be_in_an_image_that_can_only_grow() -> None:
     check_change(config, larger := farm(text.replace("2G", "3G")))
     with pytest.raises(Refused, match="cannot shrink"):
         check_change(larger, config)
-    with pytest.raises(Refused, match="cannot take a larger image"):
+    with pytest.raises(Refused, check=MIRROR_CHANGE_HAS_NO_UNDO.matches):
         rules.check(Proposal(Via.UNDO, larger, config))
 
 

@@ -27,6 +27,7 @@ from farmd.daemon.local_farm import LocalFarm
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.mirrors.orphans import OrphanedMirrors
 from farmd.daemon.modules.removed import RemovedMirrors
+from farmd.findings.catalogue.changes import FARM_REMOVED_FROM_FILE
 from farmd.joining import founding
 from farmd.model.nodes import MemberState
 from farmd.revisions import folder
@@ -59,7 +60,7 @@ def test_a_file_that_was_cut_off_takes_no_server_out_of_its_farm(tmp_path: Path)
     daemon: Any = server.Daemon(here, tmp_path / "farm.toml", SimpleNamespace())
     daemon.farm = SimpleNamespace()
     (tmp_path / "farm.toml").write_text('[node]\nname = "node1"\n')
-    with pytest.raises(Refused, match="it names no farm any more"):
+    with pytest.raises(Refused, check=FARM_REMOVED_FROM_FILE.matches):
         daemon.reload()
 
 

@@ -30,6 +30,7 @@ from farmd.config.farm import reader
 from farmd.daemon.changes.startup import load_at_start, undo_unfit_edit
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.filter.control import purge
+from farmd.findings.catalogue.changes import RUN_DIRECTORY_READ_ONLY
 from farmd.host.launch import PlainProcesses
 from farmd.revisions.files import with_own
 from farmd.revisions.folder import archive_of, note_used
@@ -295,7 +296,7 @@ def test_a_reload_is_refused_if_the_next_farmd_could_not_make_its_sockets(tmp_pa
         folder = reader.load(tmp_path / "farm.toml").api_socket.parent
         subprocess.run(["mount", "--bind", "--read-only", folder, folder], check=True)
         try:
-            with pytest.raises(FarmError, match="it is read-only"):
+            with pytest.raises(FarmError, check=RUN_DIRECTORY_READ_ONLY.matches):
                 client.reload()
         finally:
             subprocess.run(["umount", "--lazy", folder], check=True)
@@ -313,7 +314,7 @@ def test_a_revision_that_a_read_only_folder_held_up_comes_into_force_by_itself(t
         subprocess.run(["mount", "--bind", "--read-only", folder, folder], check=True)
         try:
             config.write_text(config.read_text().replace("port = 80\n", "port = 81\n"))
-            with pytest.raises(FarmError, match="it is read-only"):
+            with pytest.raises(FarmError, check=RUN_DIRECTORY_READ_ONLY.matches):
                 client.change_configuration()
             assert any(f"{folder} is read-only" in one["text"] for one in client.status().data["problems"])
             if is_edited:

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import Refused
+from farmd.findings.catalogue.install import NOT_A_PACKAGE
 from farmd.install import package
 from farmd.install.layout import Kind
 from tests.unit.install.debs import SUMS, deb
@@ -43,5 +44,5 @@ def test_a_damaged_byte_is_never_a_crash(tmp_path: Path, how: str) -> None:
 
 @pytest.mark.parametrize("data", [b"", b"<html>404</html>", b"PK\3\4" + bytes(200), b"\xed\xab\xee\xdb" + bytes(200)])
 def test_another_file_is_refused(data: bytes) -> None:
-    with pytest.raises(Refused, match="not a farmd package"):
+    with pytest.raises(Refused, check=NOT_A_PACKAGE.matches):
         package.read(data, "one")

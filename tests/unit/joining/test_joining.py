@@ -20,6 +20,7 @@ from farmd.config.farm.values import FarmConfig, Profile
 from farmd.config.store_url import part_of
 from farmd.daemon.changes.edits import back_to
 from farmd.daemon.membership.join import newcomer
+from farmd.findings.catalogue.member_commands import ALREADY_A_MEMBER
 from farmd.joining import caller, certificates, echo, farm_text, founding
 from farmd.joining.farm_text import NewMember
 from farmd.joining.token import JoinToken, fingerprint
@@ -124,7 +125,7 @@ def test_a_join_that_was_cut_short_can_be_done_again_and_nobody_else_takes_the_n
     assert newcomer(config, replace(SECOND, number=0), None) == SECOND
     assert newcomer(config, NewMember("node4", 0, "192.0.2.14"), None).number == 3
     for name, address in (("node2", "192.0.2.14"), ("node4", "192.0.2.12")):
-        with pytest.raises(Refused, match="is a member already"):
+        with pytest.raises(Refused, check=ALREADY_A_MEMBER.matches):
             newcomer(config, NewMember(name, 0, address), None)
 
 

@@ -28,6 +28,7 @@ from farmd.cluster.protocol.values.binary import voter_set_text
 from farmd.daemon.mirrors import registers
 from farmd.daemon.mirrors.registers import Registers
 from farmd.daemon.runtime import engine as supervisor
+from farmd.findings.catalogue.members import QUORUM_IS_THERE
 from farmd.host.launch import PlainProcesses
 from farmd.mirror.connection.keys import WITNESS, Keys, make
 from farmd.model.nodes import BootId, NodeId
@@ -361,7 +362,7 @@ def test_a_server_goes_on_alone_only_without_a_majority(tmp_path: Path, monkeypa
     monkeypatch.setattr(keeper, "_running", lambda: asyncio.sleep(0, engine))
     monkeypatch.setattr(supervisor, "_report", lambda _: asyncio.sleep(0, report))
 
-    with pytest.raises(Refused, match="a majority of the voters is there"):
+    with pytest.raises(Refused, check=QUORUM_IS_THERE.matches):
         asyncio.run(keeper.go_on_alone())
     assert (ended, store.voter_set()) == ([], voter_set_text(first_voter_set(ALL)))
 

@@ -31,6 +31,7 @@ from farmd.daemon.admin.certificate import ServerCertificate
 from farmd.daemon.api import server as api
 from farmd.daemon.api import unix_socket
 from farmd.daemon.runtime.events import EventLog, given
+from farmd.findings.catalogue.accounts import LAST_ADMIN
 from farmd.joining import certificates, founding
 from farmd.joining.founding import NAMED, NAMED_KEY
 from farmd.model.callers import AccessRole, Caller
@@ -133,9 +134,9 @@ def test_changes_on_a_node_that_was_cut_off_bring_no_removed_account_back() -> N
 def test_the_last_admin_stays() -> None:
     start = {"ops": Account("ops", AccessRole.ADMIN, "x", 1)}
 
-    with pytest.raises(Refused, match="nobody would be an admin"):
+    with pytest.raises(Refused, check=LAST_ADMIN.matches):
         accounts.removed(start, "ops")
-    with pytest.raises(Refused, match="nobody would be an admin"):
+    with pytest.raises(Refused, check=LAST_ADMIN.matches):
         accounts.changed(start, "ops", AccessRole.CONTROL, None)
 
 

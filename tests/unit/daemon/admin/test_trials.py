@@ -22,6 +22,7 @@ from farmd.config.mirror.reader import IMAGE_FILE, TRIAL_RESULT, TRIAL_RUNNING, 
 from farmd.config.module.reader import parse_module
 from farmd.config.module.values import ModuleConfig
 from farmd.daemon.modules.trial import StandbyTrial
+from farmd.findings.catalogue.module_commands import NOT_A_STANDBY, STANDBY_TEST_RUNNING
 from farmd.host.launch import LastingProcess, PlainProcesses
 from farmd.mirror.node.local.clone import DirectoryClone, ImageClone, check_room
 from farmd.modules.machine import ModuleState, Readiness
@@ -75,7 +76,7 @@ def test_a_trial_is_told_and_kept(tmp_path: Path) -> None:
     async def story() -> None:
         stage = TrialStage(tmp_path)
         stage.trial.begin()
-        with pytest.raises(Refused, match="is being tried"):
+        with pytest.raises(Refused, check=STANDBY_TEST_RUNNING.matches):
             stage.trial.begin()
         runs = asyncio.create_task(stage.trial.run())
         text = "started on a clone of its standby's copy and answered after 1.2 s: 42 rows"
@@ -118,7 +119,7 @@ def test_only_a_standby_is_tried_and_only_if_somebody_says_how(tmp_path: Path) -
     with pytest.raises(NotFound, match="does not know how"):
         stage.trial.begin()
     stage.keeper.standing = ModuleState.PRIM, Readiness.READY
-    with pytest.raises(Refused, match="only a standby"):
+    with pytest.raises(Refused, check=NOT_A_STANDBY.matches):
         stage.trial.begin()
 
 

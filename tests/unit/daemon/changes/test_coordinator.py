@@ -36,6 +36,8 @@ from farmd.daemon.changes.round import LOCK, NEWEST, TAKE, AskServer
 from farmd.daemon.changes.routes import ConfigurationRoutes
 from farmd.daemon.membership.join import ClusterAdmission, InviteBody, JoinBody
 from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.findings.catalogue.member_commands import TIEBREAKER_UNSAFE
+from farmd.findings.catalogue.revisions import NO_NEW_KEY
 from farmd.joining import farm_text
 from farmd.joining.token import JoinToken
 from farmd.mirror.protocol.generation import Generation
@@ -720,7 +722,7 @@ def test_servers_with_neighbouring_keys_understand_each_other() -> None:
     assert not set(rings[0].keys.values()) & set(rings[-1].keys.values())
     assert {each.hash_key for each in rings} == {rings[0].hash_key}  # Clients stay where they are.
     assert (files[2].keys["ca.pem"], files[3].keys["ca.pem"]) == ("old", "new")
-    with pytest.raises(Refused, match="no new key"):
+    with pytest.raises(Refused, check=NO_NEW_KEY.matches):
         after(KeyStep.USE, files[0], lambda *_: ("", ""))
 
 
@@ -776,7 +778,7 @@ def test_a_store_gets_the_third_vote_only_if_every_server_reaches_it(
     assert cluster.files("node0") == files
 
     monkeypatch.setattr("farmd.daemon.runtime.store_check.open_store", lambda *_: Mock())  # It makes every swap.
-    with pytest.raises(Refused, match="does not honour conditional writes"):
+    with pytest.raises(Refused, check=TIEBREAKER_UNSAFE.matches):
         asyncio.run(cluster.change("node0", voted, "ops", "a careless store"))
 
     monkeypatch.setattr("farmd.daemon.runtime.store_check.open_store", lambda *_: FolderStore(tmp_path))

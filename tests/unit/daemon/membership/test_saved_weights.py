@@ -26,6 +26,7 @@ from farmd.daemon.membership.leave import Departure
 from farmd.daemon.membership.saved_weights import SavedWeights
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.engine_client import EngineClient
+from farmd.findings.catalogue.member_commands import COMMAND_OVERTAKEN
 from farmd.model.nodes import BootId, MemberState, NodeId
 from farmd.model.view import ConfigId, View, weights_table
 from tests.unit import farms
@@ -323,5 +324,5 @@ def test_an_order_that_no_view_shows_is_said_to_wait_only_while_the_engine_asks(
     if is_asking:
         assert asyncio.run(order) is None
     else:
-        with pytest.raises(Refused, match="it did not take effect"):
+        with pytest.raises(Refused, check=COMMAND_OVERTAKEN.matches):
             asyncio.run(order)

@@ -12,6 +12,7 @@ import pytest
 from farmd.base.errors import KernelError, Refused
 from farmd.config.mirror.reader import FILE, Directory, MirrorConfig, load, save
 from farmd.daemon.mirrors.manager import Mirrors
+from farmd.findings.catalogue.directories import MOUNT_IN_FOLDER
 from farmd.host.launch import LastingProcess, PlainProcesses
 from farmd.mirror.datapath import covers, kernel_mounts, removal
 from farmd.mirror.datapath.mount_places import BACKING
@@ -48,7 +49,7 @@ def test_what_cannot_be_unmounted_stops_the_removal(folder: Path, monkeypatch: p
 
 def test_a_folder_with_a_mount_is_never_deleted(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(removal, "mounted_in", lambda _: [folder / BACKING])
-    with pytest.raises(Refused, match="something is mounted at"):
+    with pytest.raises(Refused, check=MOUNT_IN_FOLDER.matches):
         removal.delete(folder)
     assert (folder / BACKING / "file").exists()
     assert (folder / FILE).exists()

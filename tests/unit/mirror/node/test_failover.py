@@ -12,6 +12,7 @@ import pytest
 
 from farmd.base.errors import Refused
 from farmd.config.mirror.reader import MODULE_KEYS, Directory, MirrorConfig
+from farmd.findings.catalogue.agent import PRIMARY_NEEDS_THIS_NODE
 from farmd.mirror.node.arbitration.readiness import FailoverCheck
 from farmd.mirror.node.monitors.no_primary import PrimaryWatch
 from farmd.mirror.protocol.arbiter import Register
@@ -60,7 +61,7 @@ def test_a_primary_that_is_cut_off_from_the_arbiter_may_hand_over() -> None:
     async def story() -> None:
         one, two = _pair()
         one.arbiter.read.side_effect = OSError("no route")
-        with pytest.raises(Refused, match="would step down"):
+        with pytest.raises(Refused, check=PRIMARY_NEEDS_THIS_NODE.matches):
             await two.failover.refuse_stop()
         await one.failover.refuse_swap()
 
