@@ -12,6 +12,7 @@ from pathlib import Path
 
 from farmd.base.errors import BadRequest, ConfigError, Problem, reason_and_file
 from farmd.base.phrases import listed, suggestion
+from farmd.config.module.check_targets import target_fault
 from farmd.config.module.failover_rules import CLUSTER, REMOTE, parse_rules, resources_of
 from farmd.config.module.folder import MOST_BYTES, Merge, circles, load_any
 from farmd.config.module.ocf import agent_mistakes
@@ -110,6 +111,8 @@ def _about_checks(module: ModuleConfig) -> Iterator[Finding]:
     for check in module.checks:
         if fault := build_fault(check):
             yield fault.kind(file=module.source, **fault.values)
+        elif fault := target_fault(check, module.source):
+            yield fault
         elif odd := odd_character(check.target if check.kind is CheckKind.COMMAND else check.arguments or ""):
             yield found.TYPOGRAPHIC_ARGUMENTS(check=check.resource, odd=odd)
 

@@ -19,6 +19,7 @@ from farmd.cli.module.install import check
 from farmd.cli.session import Session
 from farmd.config.farm import reader
 from farmd.config.module import store
+from farmd.config.module.check_targets import target_fault
 from farmd.config.module.folder import load_any
 from farmd.config.module.review import build_fault, review
 from farmd.config.module.scripts import CALLED
@@ -26,6 +27,7 @@ from farmd.config.module.source import name_of
 from farmd.config.module.values import CheckKind, ModuleCheck
 from farmd.config.safekit.package import load_package
 from farmd.daemon.modules import trial
+from farmd.findings.catalogue.check_targets import CHECK_HOST
 from farmd.modules import standby
 from farmd.modules.machine import TRANSITIONS, ModuleState
 from tests.unit.config.samples import FARM, MODULE, SAVED, USERCONFIG
@@ -117,6 +119,36 @@ def test_reading_a_script_does_not_run_it(tmp_path):
     _, warnings = reviewed(folder_with(tmp_path / "shop", {"module.toml": WEB, "bin/config": script}))
 
     assert (warnings, (tmp_path / "ran").exists()) == ([], False)
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        'tcp = "192.0.2.300:80"',
+        'tcp = "192.0.2.1 :80"',
+        'tcp = "192.0.2.1/24:80"',
+        'tcp = "www..example:80"',
+        'tcp = "[2001:db8:::1]:80"',
+        'dns = "a.example@192.0.2.1,192.0.2.2"',
+        'http = "http://192.0.2.1.1/"',
+        'http = "http://192.0.2.1/is it well"',
+        'http = "http://192.0.2.1/café"',
+    ],
+)
+def test_a_target_that_nobody_could_answer_is_refused_at_its_line_but_loads_if_it_is_stored(tmp_path, line):
+    folder = folder_with(tmp_path / "web", with_check(line))
+
+    with pytest.raises(ConfigError, match=r"module\.toml:3:", check=CHECK_HOST.matches):
+        reviewed(folder)
+
+    assert load_any(folder).name == "web"
+
+
+@pytest.mark.parametrize(
+    "host", ["192.0.2.1", "127.1", "[fe80::1%eth0]", "localhost", "_db-1.example.", "café.example"]
+)
+def test_a_target_may_be_any_address_or_name(host):
+    assert target_fault(ModuleCheck(CheckKind.TCP, "x", f"{host}:80"), "module.toml") is None
 
 
 def test_add_refuses_the_same_but_a_stored_module_still_loads(tmp_path):

@@ -1,0 +1,41 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Finds targets of checks that no server could ever answer. The reader lets them pass, so that stored modules load."""
+
+from __future__ import annotations
+
+import re
+import socket
+from contextlib import suppress
+from ipaddress import ip_address
+from urllib.parse import urlsplit
+
+from farmd.config.module.values import CheckKind, ModuleCheck, host_port
+from farmd.findings.catalogue.check_targets import CHECK_HOST, CHECK_URL
+from farmd.findings.finding import Finding
+
+_NAME = re.compile(r"([\w-]{1,63}\.)*(?!\d+\.?$)[\w-]{1,63}\.?")
+"""A host's name. Its last label is not a number: that is a mistyped address."""
+_NOT_IN_URL = re.compile(r"[^!-~]")
+
+
+def target_fault(check: ModuleCheck, file: str) -> Finding | None:
+    """What is wrong with the host or the URL of a check in `file` that the reader has accepted."""
+    if check.kind is CheckKind.TCP:
+        host = host_port(check.target)[0]
+    elif check.kind is CheckKind.DNS:
+        host = host_port(check.target.partition("@")[2], 53)[0]
+    elif check.kind is CheckKind.HTTP:
+        if odd := _NOT_IN_URL.search(check.target.partition("#")[0]):
+            return CHECK_URL(file=file, check=check.resource, character=f"U+{ord(odd[0]):04X}", value=check.target)
+        host = urlsplit(check.target).hostname or ""
+    else:
+        return None
+    return None if _is_host(host) else CHECK_HOST(file=file, check=check.resource, host=host[:60], value=check.target)
+
+
+def _is_host(text: str) -> bool:
+    with suppress(ValueError):
+        return bool(ip_address(text))
+    with suppress(OSError, ValueError):  # The resolver also takes short forms, such as 127.1.
+        return " " not in text and bool(socket.inet_aton(text))
+    return _NAME.fullmatch(text) is not None
