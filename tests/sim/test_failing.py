@@ -5,13 +5,15 @@ from __future__ import annotations
 
 import pytest
 
+from tests.sim.batches import batches
 from tests.sim.failing import Mutant, mutated, ride
 
 SEEDS = 200
 
 
-def test_an_engine_that_ends_when_a_command_fails_is_exclusive_and_heals() -> None:
-    outcomes = [ride(seed) for seed in range(20)]
+@pytest.mark.parametrize("batch", batches(4))
+def test_an_engine_that_ends_when_a_command_fails_is_exclusive_and_heals(batch: int) -> None:
+    outcomes = [ride(seed) for seed in range(batch * 5, (batch + 1) * 5)]
     assert [outcome for outcome in outcomes if outcome.violation or outcome.stuck] == []
 
 

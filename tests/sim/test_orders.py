@@ -23,6 +23,7 @@ from tests.sim.world import MS, SECOND, Farm
 N0, N1, N2 = map(NodeId, range(3))
 
 
+@pytest.mark.long
 def test_no_view_undoes_the_last_order() -> None:
     storms = [Orders(seed) for seed in range(8)]
     for storm in storms:

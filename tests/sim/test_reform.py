@@ -194,7 +194,7 @@ def test_a_server_that_comes_back_with_the_old_file_owns_nothing_until_it_has_th
     assert world.whole()
 
 
-@pytest.mark.parametrize("added", [1, 2, 4])
+@pytest.mark.parametrize("added", [1, 2, pytest.param(4, marks=pytest.mark.long)])
 def test_servers_are_added_in_one_go(added: int) -> None:
     world = formed(Farm(3, spare=4))
     watch = Watch.begin(world)
@@ -335,9 +335,9 @@ def test_new_servers_that_start_first_do_not_found_a_farm_of_their_own() -> None
     assert world.whole()
 
 
-@pytest.mark.parametrize("batch", batches(4))
+@pytest.mark.parametrize("batch", batches(10))
 def test_no_bucket_is_served_twice_whatever_files_come(batch: int) -> None:
-    outcomes = [reform.ride(seed) for seed in range(batch * 25, (batch + 1) * 25)]
+    outcomes = [reform.ride(seed) for seed in range(batch * 10, (batch + 1) * 10)]
     assert [outcome.seed for outcome in outcomes if outcome.violation] == []
     assert [outcome.seed for outcome in outcomes if outcome.stuck] == []
 

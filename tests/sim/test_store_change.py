@@ -91,7 +91,9 @@ def all_cuts(mishap: str) -> list[float]:
     return [cut_after(messages, mishap, victim) for messages in range(MESSAGES) for victim in (N0, N1)]
 
 
-@pytest.mark.parametrize("mishap", ["none", "power", "late farmd"])
+@pytest.mark.parametrize(
+    "mishap", ["none", *(pytest.param(each, marks=pytest.mark.long) for each in ("power", "late farmd"))]
+)
 def test_two_never_serve_one_client_while_the_store_changes(mishap: str) -> None:
     served = all_cuts(mishap)
     assert served[:2] == served[-2:] == [1.0, 1.0]

@@ -20,8 +20,9 @@ def test_no_bucket_is_served_twice_and_every_farm_heals(batch: int) -> None:
     assert sum(outcome.storm for outcome in outcomes) / BATCH > 0.25
 
 
-def test_the_same_over_real_datagrams() -> None:
-    for seed in range(1000, 1010):
+@pytest.mark.parametrize("batch", batches(5))
+def test_the_same_over_real_datagrams(batch: int) -> None:
+    for seed in (1000 + 2 * batch, 1001 + 2 * batch):
         outcome = ride(seed, draw_farm(seed, wire=True))
         assert (outcome.violation, outcome.stuck) == (None, None), seed
 

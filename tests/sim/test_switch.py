@@ -11,6 +11,7 @@ from farmd.cluster.protocol.memory.leases import Lease
 from farmd.cluster.protocol.values.requests import Drain, Ready, SetWeight
 from farmd.config.farm.values import TIMINGS
 from farmd.model.nodes import NodeId
+from tests.sim.batches import batches
 from tests.sim.calm import formed, status, wait
 from tests.sim.test_reform import Watch
 from tests.sim.world import MS, SECOND, Farm, World
@@ -36,15 +37,15 @@ def switch_off(world: World, rng: random.Random, off_ms: int, back_ms: dict[Node
 
 @pytest.mark.parametrize("carrier", [False, True])
 @pytest.mark.parametrize(("off_ms", "gap_ms"), [(150, 0), (250, 0), (450, 0), (800, 10), (800, 150), (4000, 2000)])
-def test_no_node_is_given_up(carrier: bool, off_ms: int, gap_ms: int) -> None:
-    for seed in range(4):
-        rng, world = random.Random(seed), formed(Farm(3, timing=TIMINGS["default"]), seed)
-        order = rng.sample(NODES, 3)
-        switch_off(world, rng, off_ms, {node: at * gap_ms for at, node in enumerate(order)}, carrier=carrier)
-        for _ in range((off_ms + 2 * gap_ms + 2000) // 100):
-            wait(world, 100 * MS)
-            assert all(status(world, node).view.members == set(NODES) for node in NODES), seed
-        assert world.whole()
+@pytest.mark.parametrize("seed", batches(4))
+def test_no_node_is_given_up(carrier: bool, off_ms: int, gap_ms: int, seed: int) -> None:
+    rng, world = random.Random(seed), formed(Farm(3, timing=TIMINGS["default"]), seed)
+    order = rng.sample(NODES, 3)
+    switch_off(world, rng, off_ms, {node: at * gap_ms for at, node in enumerate(order)}, carrier=carrier)
+    for _ in range((off_ms + 2 * gap_ms + 2000) // 100):
+        wait(world, 100 * MS)
+        assert all(status(world, node).view.members == set(NODES) for node in NODES), seed
+    assert world.whole()
 
 
 def test_a_node_whose_port_stays_down_is_given_up_after_three_seconds() -> None:
@@ -80,24 +81,24 @@ def test_a_link_that_flaps_keeps_no_dead_node_in_the_view() -> None:
 
 @pytest.mark.parametrize("carrier", [False, True])
 @pytest.mark.parametrize("off_ms", [350, 450, 1500])
-def test_an_order_given_while_the_switch_is_away_resets_no_connection(carrier: bool, off_ms: int) -> None:
-    for seed in range(6):
-        rng, world = random.Random(seed), formed(Farm(3, timing=TIMINGS["default"]), seed)
-        earlier, node = rng.sample(NODES, 2)
-        world.request(earlier, Drain(earlier))
-        wait(world, 300 * MS)
-        watch = Watch.begin(world)  # Some of these connections are in held buckets when the switch fails.
-        world.request(earlier, Ready(earlier))
-        wait(world, 200 * MS + rng.randrange(100 * MS))
-        switch_off(world, rng, off_ms, {one: rng.randrange(20) for one in NODES}, carrier=carrier)
-        wait(world, off_ms * MS // 2)
-        world.request(rng.choice(NODES), Drain(node) if seed % 2 else SetWeight(node, 1, None), is_lasting=True)
-        before = status(world, 0).view
-        watch.run(off_ms * MS // 2 + SECOND, 10 * MS)
-        watch.cut.clear()
-        watch.poll(0)
-        assert (watch.cut, watch.reset) == (set(), set()), seed
-        assert status(world, 0).view.owners != before.owners, seed
+@pytest.mark.parametrize("seed", batches(6))
+def test_an_order_given_while_the_switch_is_away_resets_no_connection(carrier: bool, off_ms: int, seed: int) -> None:
+    rng, world = random.Random(seed), formed(Farm(3, timing=TIMINGS["default"]), seed)
+    earlier, node = rng.sample(NODES, 2)
+    world.request(earlier, Drain(earlier))
+    wait(world, 300 * MS)
+    watch = Watch.begin(world)  # Some of these connections are in held buckets when the switch fails.
+    world.request(earlier, Ready(earlier))
+    wait(world, 200 * MS + rng.randrange(100 * MS))
+    switch_off(world, rng, off_ms, {one: rng.randrange(20) for one in NODES}, carrier=carrier)
+    wait(world, off_ms * MS // 2)
+    world.request(rng.choice(NODES), Drain(node) if seed % 2 else SetWeight(node, 1, None), is_lasting=True)
+    before = status(world, 0).view
+    watch.run(off_ms * MS // 2 + SECOND, 10 * MS)
+    watch.cut.clear()
+    watch.poll(0)
+    assert (watch.cut, watch.reset) == (set(), set()), seed
+    assert status(world, 0).view.owners != before.owners, seed
 
 
 def test_a_member_that_gets_no_lease_after_an_outage_does_not_hold_orders_up(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -12,7 +12,9 @@ from tests.sim.takeover import Loss, takeover_ns
 from tests.sim.world import MS, SIM_FAST, SIM_TIMING, Farm
 
 
-@pytest.mark.parametrize("timing", [SIM_TIMING, SIM_FAST], ids=["100/500", "50/300"])
+@pytest.mark.parametrize(
+    "timing", [SIM_TIMING, pytest.param(SIM_FAST, marks=pytest.mark.long)], ids=["100/500", "50/300"]
+)
 @pytest.mark.parametrize("loss", [Loss.POWER, Loss.LINK, Loss.MUTE])
 def test_takeover_waits_for_the_promise_and_for_nothing_else(timing: Timing, loss: Loss) -> None:
     times = sorted(takeover_ns(seed, timing, loss, 3, seed % 3) for seed in range(12))

@@ -8,6 +8,7 @@ import pytest
 from farmd.cluster.protocol.values.commands import EventType
 from farmd.model.nodes import NodeId
 from farmd.model.view import voter_set_of_one
+from tests.sim.batches import batches
 from tests.sim.calm import formed, wait
 from tests.sim.storm import CALM_NS, STORM_NS, Storm, draw_farm, ride
 from tests.sim.world import MS, SECOND, Farm
@@ -32,10 +33,10 @@ class Clones(Storm):
             self._world.at(CALM_NS + self._random.randrange(STORM_NS), self._world.clone, self._one())
 
 
-def test_clones_in_storms() -> None:
-    for seed in range(8):
-        outcome = ride(seed, draw_farm(seed, wire=False), Clones)
-        assert (outcome.violation, outcome.stuck) == (None, None), seed
+@pytest.mark.parametrize("seed", batches(8))
+def test_clones_in_storms(seed: int) -> None:
+    outcome = ride(seed, draw_farm(seed, wire=False), Clones)
+    assert (outcome.violation, outcome.stuck) == (None, None), seed
 
 
 @pytest.mark.parametrize("number", [0, 2, 3])

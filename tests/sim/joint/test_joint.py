@@ -42,6 +42,7 @@ def test_a_one_way_cut_stops_commits_no_longer_than_the_docs_say(third: Third, w
         history.commits(*history.world.pair, within_s=within_s - 0.2)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [25, 187, 602])
 def test_a_view_that_voters_have_forgotten_lets_no_old_database_answer(seed: int) -> None:
     """The long form found that defect in these storms."""
@@ -59,6 +60,7 @@ def test_shipped_code_that_lacks_a_safeguard_is_caught(mutant: JointMutant) -> N
     assert any(exposed(mutant, seed) for seed in range(10))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("third", Third)
 def test_a_seed_is_the_same_history_each_time(third: Third) -> None:
     """Else nobody could look into a seed that fails."""

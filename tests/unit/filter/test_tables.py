@@ -23,6 +23,7 @@ from farmd.model.nodes import NodeId
 from farmd.model.planes import Planes
 from farmd.model.rules import Address, Affinity, Protocol, Rule
 from tests.native.buckets import bucket_of
+from tests.sim.batches import batches
 from tests.unit import farms
 
 KEYS = st.binary(min_size=16, max_size=16)
@@ -148,7 +149,7 @@ def fits(affinity: Affinity, vip: Address, protocol: Protocol) -> bool:
     return affinity is not Affinity.PACKET_ID or (vip.version == 4 and protocol is Protocol.UDP)
 
 
-@pytest.mark.parametrize("number", range(4))
+@pytest.mark.parametrize("number", batches(4))
 def test_a_full_table_finds_everything_and_nothing_else(number: int) -> None:
     draw = random.Random(number)
     vips, rules = full_farm(draw)

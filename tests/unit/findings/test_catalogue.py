@@ -4,6 +4,7 @@
 import ast
 import json
 import re
+from functools import cache
 from importlib import import_module
 from pathlib import Path
 from string import Formatter
@@ -20,12 +21,17 @@ from farmd.findings.template import fill, outline
 from farmd.findings.verdict import SUMMARY_CHARACTERS, HealthVerdict
 
 ROOT = Path(__file__).parents[3]
-TREES = {str(path.relative_to(ROOT)): ast.parse(path.read_text()) for path in (ROOT / "farmd").rglob("*.py")}
 KINDS = [kind for variants in kinds_by_code().values() for kind in variants]
 
 SENTENCES = {"text", "why", "cause", "next_step", "remedy", "trouble", "waits_for"}
 """The keys and attributes that hold sentences."""
 READING = {"startswith", "endswith", "partition", "rpartition", "split", "removeprefix", "removesuffix", "find"}
+
+
+@cache
+def nodes_by_file():
+    paths = (ROOT / "farmd").rglob("*.py")
+    return {str(path.relative_to(ROOT)): list(ast.walk(ast.parse(path.read_text()))) for path in paths}
 
 
 def needed(template):
@@ -36,9 +42,9 @@ def needed(template):
 def test_codes_are_words_and_each_is_made_once() -> None:
     made = [
         node.args[0].value
-        for file, tree in TREES.items()
+        for file, nodes in nodes_by_file().items()
         if file.startswith("farmd/findings/catalogue/")
-        for node in ast.walk(tree)
+        for node in nodes
         if isinstance(node, ast.Call) and getattr(node.func, "id", "") in ("error", "warning", "refusal")
     ]
 
@@ -52,15 +58,15 @@ def test_an_event_has_one_code() -> None:
 def test_every_call_gives_the_values_that_its_sentences_need() -> None:
     """A missing value would show only when that very thing goes wrong."""
     holes, calls = [], 0
-    for file, tree in TREES.items():
-        imports = (node for node in ast.walk(tree) if isinstance(node, ast.ImportFrom))
+    for file, nodes in nodes_by_file().items():
+        imports = (node for node in nodes if isinstance(node, ast.ImportFrom))
         known = {
             name.name: getattr(import_module(node.module), name.name)
             for node in imports
             if str(node.module).startswith("farmd.findings.catalogue.")
             for name in node.names
         }
-        for call in (node for node in ast.walk(tree) if isinstance(node, ast.Call)) if known else ():
+        for call in (node for node in nodes if isinstance(node, ast.Call)) if known else ():
             called = call.func.value if getattr(call.func, "attr", "") == "error" else call.func
             given = {keyword.arg for keyword in call.keywords}
             for branch in (called.body, called.orelse) if isinstance(called, ast.IfExp) else (called,):
@@ -76,9 +82,9 @@ def test_every_call_gives_the_values_that_its_sentences_need() -> None:
 def test_every_refusal_comes_from_the_catalogue() -> None:
     bare = [
         f"{file}:{node.lineno}"
-        for file, tree in TREES.items()
+        for file, nodes in nodes_by_file().items()
         if not file.startswith("farmd/lab/")
-        for node in ast.walk(tree)
+        for node in nodes
         if isinstance(node, ast.Call) and ast.unparse(node.func).rpartition(".")[2] == "Refused"
     ]
 
@@ -107,7 +113,7 @@ def reads_a_sentence(node):
 
 def test_no_code_reads_a_sentence() -> None:
     """It finds searches and cuts in a field that holds a sentence. It cannot follow a sentence into a variable."""
-    readers = {file for file, tree in TREES.items() if any(map(reads_a_sentence, ast.walk(tree)))}
+    readers = {file for file, nodes in nodes_by_file().items() if any(map(reads_a_sentence, nodes))}
 
     assert readers - {"farmd/findings/legacy.py"} == set()
 

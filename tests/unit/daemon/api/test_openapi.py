@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from functools import cache
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -41,6 +42,7 @@ def app(tmp_path_factory: pytest.TempPathFactory) -> ASGIApp:
     return server.build(farm, [*people.routes, *mirrors.routes], guard, farm.log.append)  # type: ignore[arg-type]
 
 
+@cache
 def described(app: ASGIApp) -> dict[str, Any]:
     document: dict[str, Any] = json.loads(asyncio.run(send(app, "GET", "/v1/openapi", {}))[2])
     return document

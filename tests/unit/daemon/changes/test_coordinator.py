@@ -448,9 +448,10 @@ async def history(cluster: Cluster) -> list[str]:
     return [address for each in done for address in each]
 
 
-def test_no_change_that_was_confirmed_gets_lost(tmp_path: Path) -> None:
+@pytest.mark.parametrize("seeds", [3, pytest.param(12, marks=pytest.mark.long)])
+def test_no_change_that_was_confirmed_gets_lost(tmp_path: Path, seeds: int) -> None:
     confirmed = 0
-    for seed in range(12):
+    for seed in range(seeds):
         (home := tmp_path / str(seed)).mkdir()
         cluster = Cluster(home)
         cluster.loss = random.Random(seed)
@@ -461,7 +462,7 @@ def test_no_change_that_was_confirmed_gets_lost(tmp_path: Path) -> None:
         assert found[0] == found[1] == found[2], seed
         assert [address for address in done if f'"{address}"' not in found[0].farm_toml] == [], seed
         confirmed += len(done)
-    assert confirmed > 12
+    assert confirmed > seeds
 
 
 def test_a_change_that_nobody_confirms_takes_itself_back_on_every_server(
