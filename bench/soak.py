@@ -15,7 +15,9 @@ import statistics
 import sys
 import time
 from collections import Counter
-from typing import Any
+from collections.abc import Callable
+from functools import partial
+from typing import Any, TypeVar
 
 from bench.report import publish, table
 from bench.vrrp import KEEPALIVED, Bystanders
@@ -32,6 +34,7 @@ _CONNECTIONS = 4
 _ROUND_S = 60.0
 _RECORDED_S = 11.0
 """farmd asks its engine for pauses every ten seconds."""
+_T = TypeVar("_T")
 
 
 def main() -> int:
@@ -71,7 +74,7 @@ def soak(farm: Farm, minutes: int) -> dict[str, Any]:
         succeeded, failed = succeeded + asked.succeeded, failed + asked.failed
         loads.append(os.getloadavg()[0])
         for node in nodes:
-            for event in farm.events(node, after=last[node]):
+            for event in _patiently(farm, partial(farm.events, node, after=last[node])):
                 last[node] = event["id"]
                 events[event["type"]] += 1
                 if event["type"] == "member.failed":  # Each survivor tells of it.
@@ -94,8 +97,21 @@ def soak(farm: Farm, minutes: int) -> dict[str, Any]:
     }
 
 
+def _patiently(farm: Farm, ask: Callable[[], _T]) -> _T:
+    """Under load a farmd may not answer for a while, which must not end the run."""
+    answers: list[_T] = []
+
+    def has_answered() -> bool:
+        answers.append(ask())
+        return True
+
+    farm.wait("farmd answers", has_answered, seconds=120)
+    return answers[0]
+
+
 def _pauses(farm: Farm) -> dict[str, int]:
-    records = [one for host in farm.lab.plan.serving for one in farm.status(host.name)["timing"]]
+    said = [_patiently(farm, partial(farm.status, host.name)) for host in farm.lab.plan.serving]
+    records = [one for status in said for one in status["timing"]]
     return {
         "engine_pause_ms": max(one["engine_pause"]["milliseconds"] for one in records),
         "heartbeat_delay_ms": max(one["heartbeat_delay"]["milliseconds"] for one in records),
