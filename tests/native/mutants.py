@@ -56,7 +56,7 @@ MUTANTS = (
     Mutant("a client can begin a search", "forward.h", "ttl & 1 && is_node_mac(t, ctx, eth->from)", "ttl & 1"),
     Mutant("an older node resets the count", "forward.h", "(marked & TRAIL_HOPS) > hops ?", "1 ?"),
     Mutant("the checksum loses a carry", "forward.h", "sum + (sum >> 16) & 0xffff", "sum + 1 & 0xffff"),
-    Mutant("a node that is asked alone names itself", "neighbour.h", "*mac = ours ?", "*mac = 1 ?"),
+    Mutant("a node that is asked alone names itself", "neighbour.h", "ours ? mac_number", "1 ? mac_number"),
     Mutant("a floating VIP is at the virtual MAC", "neighbour.h", "!floating->number && !t->directed", "!t->directed"),
     Mutant("a search starts over at every node", "forward.h", " || trail & TRAIL_SEARCH", ""),
     Mutant(
