@@ -8,7 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from farmd.base.errors import Refused
 from farmd.config.farm.values import Delivery
+from farmd.findings.catalogue.member_commands import LAST_NODE
 from farmd.findings.verdict import verdict
 from farmd.lab import netns
 from farmd.lab.plan import PORT_BY_ADDRESS, Routing
@@ -138,7 +140,9 @@ def test_an_api_that_refuses_moves_nothing_and_a_standby_with_a_bad_token_is_pas
             cloud.wait_finding(node, "ocf-standby-unfit")
         farm.wait("the owner knows", lambda: cloud.passed_over(first) == {second, third})
         assert [farm.lab.api(node).module("front").data["state"] for node in (second, third)] == ["SECOND"] * 2
-        farm.lab.api(first).drain(first)
+        with pytest.raises(Refused, check=LAST_NODE.matches):
+            farm.lab.api(first).drain(first)
+        farm.lab.api(first).drain(first, force=True)
         asked = len(api.requests)
         farm.wait("all have asked again and again", lambda: len(api.requests) > asked + 12)
         assert (owner(farm, "front"), cloud.answers(), cloud.runs()) == (first, first, running)
