@@ -74,7 +74,7 @@ def _cuts(lab: Lab, count: int, *, shows_steps: bool) -> dict[str, Any]:
 
 
 def _upgrade(lab: Lab) -> None:
-    """Engines and agents outlive the package's installation, so both of the database's servers boot again."""
+    """Agents outlive the package's installation, so both of the database's servers boot again."""
     for node in NODES:
         lab.server(node).install(newest_package())
     _cuts(lab, 2, shows_steps=False)
