@@ -15,6 +15,7 @@ from farmd.findings.catalogue.timing import PAUSE_OUTLASTS_TIMING
 from farmd.model.answers import TimingData
 
 _API_TIMEOUT_S = 2.0
+_ENOUGH_S = 86400
 _UNITS = (("days", 86400), ("hours", 3600), ("minutes", 60))
 
 
@@ -42,10 +43,12 @@ def judge(records: Mapping[str, TimingData | None]) -> Iterator[Diagnosis]:
     waited = max(known, key=lambda name: known[name]["heartbeat_delay"]["milliseconds"])
     pause, delay = known[paused]["engine_pause"], known[waited]["heartbeat_delay"]
     fastest = Timing.fastest_for(max(pause["milliseconds"], delay["milliseconds"]) * 1_000_000)
-    span = _span(min(one["observed_seconds"] for one in known.values()))
-    advice = f"Over {span}, " + (
+    observed_s = min(one["observed_seconds"] for one in known.values())
+    advice = f"Over {_span(observed_s)}, " + (
         f"the fastest timing that would have held is {_setting(fastest)}" if fastest else "no timing would have held"
     )
+    if observed_s < _ENOUGH_S:
+        advice += "; wait for a record of a busy day before you go by that"
     if silent := [name for name in records if name not in known]:
         advice += f"; there is no record from {listed(silent)}"
     timing = Timing.of_ms(known[paused]["heartbeat_ms"], known[paused]["lease_ms"])

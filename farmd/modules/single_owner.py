@@ -33,6 +33,8 @@ class OwnerSeen:
     """Members that have a weight in the module's group."""
     able: frozenset[NodeId] = frozenset()
     """Members that could run it: not drained, the module neither stopped nor broken there."""
+    drained: frozenset[NodeId] = frozenset()
+    """Members that would be able if no other were."""
     is_orphaned: bool = False
     """A node outside the view has the weight, so it has not said that the application has ended there."""
     owner_weight: int = 0
@@ -83,7 +85,7 @@ class SingleOwner:
             self.why, self._is_able, self.is_elsewhere = "this node hears no majority of the farm", False, True
             return False
         self._lease_s = now_s
-        self._is_able = seen.me in seen.able
+        self._is_able = seen.me in seen.able | seen.drained
         # An owner that cannot run the module any more must give its clients up before another node is chosen.
         chosen = min(seen.owners or seen.able, key=lambda node: (-self.priorities.get(node, 0), node), default=None)
         if not seen.is_orphaned or seen.owners:

@@ -150,7 +150,8 @@ def _explained(imported: Imported, output: Path) -> str:
     lost = sum(one.fate == "lost" for one in notes)
     result = f"Wrote {counted(len(imported.modules), 'module')} to {output}"
     result += f", without {counted(lost, 'lost line')}" if lost else ""
-    return "\n\n".join([*parts, f"{result}. Next: farmctl import take-over {output}"])
+    force = " (with --force, if you can do without what is lost)" if lost else ""
+    return "\n\n".join([*parts, f"{result}. Next: farmctl import take-over {output}{force}"])
 
 
 def _short(text: str) -> str:

@@ -261,9 +261,8 @@ class LightModule(Controller):
             allowed,
             has_lease=report.started and report.has_lease,
             owners=frozenset(node for node in view.members if view.weights[self._group][node]),
-            able=frozenset(
-                well - view.drained or well
-            ),  # If all healthy nodes are drained, one of them runs the module.
+            able=frozenset(well - view.drained or well),  # If all are drained, one of them runs the module.
+            drained=frozenset(well & view.drained),
             owner_weight=max(view.weights[self._group][node] for node in view.members),
             is_orphaned=self._has_job
             and any(view.weights[self._group][node] for node in self._names.keys() - view.members),

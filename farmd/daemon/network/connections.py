@@ -26,7 +26,7 @@ from farmd.host.net import conntrack, interfaces, link_state, sockets
 from farmd.host.net.sockets import Connection
 from farmd.model.nodes import CONNECTIONS_CUT
 from farmd.model.planes import Planes
-from farmd.model.rules import NO_RULE, Address, Affinity, ClientConnection, Protocol, Rule, RuleBook
+from farmd.model.rules import ALL_PORTS, NO_RULE, Address, Affinity, ClientConnection, Protocol, Rule, RuleBook
 from farmd.model.view import Ballot
 
 Hash = Callable[[bytes, Affinity, Address, int], int]
@@ -132,9 +132,12 @@ def count_behind_balancer(sockets: Iterable[Connection], rules: Sequence[Rule], 
     """The census where an outside balancer places connections. Buckets mean nothing there, so all are forgettable.
 
     A connection counts by its port alone, because the balancer may have rewritten the VIP to an address of the node.
+    But a rule for all ports counts only its VIP's: the node's own connections have some port, too.
     """
-    ports = {port for rule in rules if rule.protocol is Protocol.TCP for port in rule.ports}
-    established = sum(socket.vport in ports and not socket.lingering for socket in sockets)
+    tcp = [rule for rule in rules if rule.protocol is Protocol.TCP]
+    ports = {port for rule in tcp if rule.ports != ALL_PORTS for port in rule.ports}
+    vips = {rule.vip for rule in tcp if rule.ports == ALL_PORTS}
+    established = sum((socket.vport in ports or socket.vip in vips) and not socket.lingering for socket in sockets)
     return Census(established, 0, tuple(plane.held for plane in planes))
 
 

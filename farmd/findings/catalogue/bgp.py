@@ -18,7 +18,7 @@ BGP_CANNOT_ANNOUNCE = error(
 BGP_DAEMON_DOWN = error(
     "bgp-daemon-down",
     "no routing daemon answers on {me}, so routers may send it no clients: {cause}",
-    "See `systemctl status frr bird`. FRR needs bgpd=yes in /etc/frr/daemons. "
+    "Install FRR or BIRD, or see `systemctl status frr bird`. FRR needs bgpd=yes in /etc/frr/daemons. "
     "If the daemon has its socket elsewhere, set `routing_socket` below [node] in farm.toml",
     runbook="vip-not-announced",
     logged_as=_LOGGED,

@@ -22,7 +22,7 @@ from farmd.model.rules import Group
 from farmd.model.unavailability import Unavailability
 from farmd.model.view import weights_table
 from farmd.modules.loops import LoopCounter
-from farmd.modules.machine import ModuleMachine
+from farmd.modules.machine import ModuleMachine, ModuleState, Readiness
 from farmd.modules.preference import STEP_DOWN
 from farmd.modules.single_owner import PATIENCE_S, SUCCESSOR_WAITS_S, OwnerSeen, SingleOwner
 from farmd.modules.supervisor import ModuleSupervisor
@@ -53,6 +53,12 @@ def test_a_drained_owner_gives_it_up_before_the_next_one_begins() -> None:
     assert not old.poll(1.0, OwnerSeen(NodeId(0), False, True, nodes(0), nodes(1)), NAMES)
     assert not new.poll(1.0, OwnerSeen(NodeId(1), False, True, nodes(0), nodes(1)), NAMES)
     assert new.poll(2.0, OwnerSeen(NodeId(1), False, True, nodes(), nodes(1)), NAMES)
+
+
+def test_a_drained_node_stands_by() -> None:
+    owner = SingleOwner()
+    assert not owner.poll(0.0, OwnerSeen(NodeId(0), False, True, nodes(1), nodes(1), drained=nodes(0)), NAMES)
+    assert owner.standing(ModuleState.WAIT, Readiness.NOT_READY) == (ModuleState.SECOND, Readiness.READY)
 
 
 def test_a_drained_node_runs_it_only_if_nobody_else_can() -> None:

@@ -204,6 +204,8 @@ def test_connections_behind_a_balancer_are_counted_by_port() -> None:
     ]
     census = count_behind_balancer(found, FARM.rules, [Planes(held=6), Planes()])
     assert (census.established, census.held, census.forgettable) == (2, 0, (6, 0))
+    any_port = replace(FARM.rules[0], vip=ip_address("10.77.0.100"), protocol=Protocol.TCP, port=0, last_port=65535)
+    assert count_behind_balancer(found, [any_port], [Planes()]).established == 1
 
 
 def test_the_status_says_where_the_health_urls_are() -> None:
