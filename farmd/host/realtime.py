@@ -24,8 +24,9 @@ def run_first() -> str:
 
 
 def run_in_turn() -> None:
-    """Undo `run_first`. Raises OSError."""
+    """Run as an ordinary process. Raises OSError."""
     os.sched_setscheduler(0, os.SCHED_OTHER, os.sched_param(0))
+    os.setpriority(os.PRIO_PROCESS, 0, 0)  # An inherited nice value would starve the others, or this process.
 
 
 def wanted_ns() -> int:
