@@ -370,7 +370,7 @@ tests:
           - exp_labels: {severity: info, farm: web, node: node1, interface: eth0}
             exp_annotations:
               summary: 'A filter runs in generic mode.'
-              description: 'The filter on eth0 of node1 in farm web costs more CPU than in native mode. `farmctl status` says why it is not native.'
+              description: 'The filter on eth0 of node1 in farm web costs more CPU than in native mode or at tc. `farmctl status` says why.'
               runbook_url: '/user/farmd/runbooks/node-unhealthy.html'
   # FarmMirrorNotServing and FarmMirrorNotInSync: db loses its secondary, then its primary; logs is well.
   - interval: 15s

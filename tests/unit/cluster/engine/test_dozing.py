@@ -6,6 +6,8 @@ from __future__ import annotations
 import asyncio
 import select
 import socket
+import struct
+import time
 from contextlib import closing
 from pathlib import Path
 
@@ -27,6 +29,7 @@ from tests.unit.cluster.engine.test_wire import A, B, channel, dropped, meet, op
 
 MS, S = 10**6, 10**9
 REPEAT = Repeat(HEARTBEAT, 4, (77,))
+SO_TIMESTAMPNS = 35
 
 
 def test_a_repeat_shares_the_heartbeat_that_was_read() -> None:
@@ -54,6 +57,20 @@ def test_the_short_way_through_the_channel_refuses_what_the_long_way_does() -> N
     assert dropped(ours.open(third, 0, frozenset({A}))) is DropReason.MISNUMBERED
     meet(ours, channel(B, 23))
     assert dropped(ours.open(theirs.seal(REPEAT, is_routine=True)[0], 0)) is DropReason.NEW_BOOT
+
+
+def wait_for_timestamps() -> None:
+    """The kernel turns them on a moment after the first socket has asked. Until then it gives the time of reading."""
+    with socket.socket(type=socket.SOCK_DGRAM) as probe:
+        probe.setsockopt(socket.SOL_SOCKET, SO_TIMESTAMPNS, 1)
+        probe.bind(("127.0.0.1", 0))
+        while True:
+            probe.sendto(b"x", probe.getsockname())
+            time.sleep(0.001)
+            read_ns = time.time_ns()
+            seconds, nanoseconds = struct.unpack("qq", probe.recvmsg(1, 64)[1][0][2])
+            if seconds * 10**9 + nanoseconds < read_ns:
+                return
 
 
 def test_only_other_datagrams_wake_an_engine_that_dozes_and_then_all_come_in_order(tmp_path: Path) -> None:
@@ -84,6 +101,7 @@ def test_only_other_datagrams_wake_an_engine_that_dozes_and_then_all_come_in_ord
         transport.send_to(places, (), frozenset())
         peer.bind(("127.0.0.2", 0))
         peer.connect(("127.0.0.1", config.port))
+        wait_for_timestamps()
         asyncio.run(scene(transport, peer))
 
 

@@ -12,6 +12,7 @@ from typing import Any, cast
 
 import pytest
 
+from farmd.base.clock import boot_ns
 from farmd.base.errors import Refused
 from farmd.cluster.engine.config_store import ConfigStore
 from farmd.cluster.engine.orders import request_of
@@ -174,10 +175,12 @@ def leave(engine: ObedientEngine, config: FarmConfig, meanwhile: Callable[[], No
     async def scene() -> None:
         supervisor = cast(EngineSupervisor, engine)
         before, after = (Departure(supervisor, config, lambda _, text, *__: told.append(text)) for _ in range(2))
-        before.begin(0.3, force=force)
+        before.begin(3600, force=force)
         await before.has_drained()
         assert before._task is not None
         before._task.cancel()
+        boot, _, *forced = mark_of(config).read_text().split()
+        mark_of(config).write_text(" ".join([boot, str(boot_ns()), *forced]))  # The hour has passed.
         meanwhile()
         after.resume()
         assert after._task is not None

@@ -595,9 +595,10 @@ def test_a_swap_is_refused_only_while_the_standby_could_not_serve(monkeypatch: p
     keeper.config.rules = [ModuleRule("db", ip_address("192.0.2.1"), Protocol.TCP, range(3306, 3307))]
     standby = module_with(mirrors, keeper, AsyncMock())
     standby._machine.state = PairState.SECOND
+    manager = MagicMock(pair=lambda _: standby, agents_unfit=lambda _: "")
 
     async def call(*_: str, within_s: float) -> MagicMock:
-        return MagicMock(data=await routes._fitness(MagicMock(pair=lambda _: standby), MagicMock()))
+        return MagicMock(data=await routes._fitness(manager, MagicMock()))
 
     def set_fault(fault: str) -> None:
         knock = TimeoutError() if "firewall" in fault else ConnectionRefusedError()
