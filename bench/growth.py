@@ -8,8 +8,8 @@ pays for the switch, and for the way of its datagrams up to the receivers' socke
 previous release (`packaging/previous`). In the failover a cable is pulled. It lasts until other nodes have answered
 every sampled bucket of that node, as an observer on the switch sees it.
 
-While a cluster is founded, all its nodes vote and talk to each other. For 32 nodes that is more than two cores can do.
-So a cluster of more than ten is founded with the timing `slow`, and then gets the default.
+Two cores cannot carry the heartbeats of 32 nodes at the default rate, so a cluster of more than ten has the timing
+`slow`.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from pathlib import Path
 
 from bench.report import publish, table
 from farmd.base.errors import FarmError
-from farmd.config.farm.values import MAX_VOTERS
+from farmd.config.farm.values import MAX_VOTERS, TIMINGS
 from farmd.lab import netns, probe
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
@@ -36,9 +36,8 @@ from farmd.lab.observer import Observer
 from farmd.lab.plan import LabPlan
 from farmd.lab.probe import Prober
 from tests.lab.builds import previous_release, started_from
-from tests.lab.reloads import reload, replaced, rewrite
 
-_FOUNDED_AT_ONCE = 10
+_MOST_AT_DEFAULT = 10
 _SETTLE_S = 14.0
 """After a start, nodes send broadcast frames for ten seconds, and count their connections more often."""
 _RATE, _SAMPLED = 500, 5
@@ -51,6 +50,7 @@ class Cost:
 
     release: str
     nodes: int
+    timing: str
     kind: str
     engine: float
     daemon: float
@@ -63,6 +63,7 @@ class Failover:
     """One pulled cable."""
 
     nodes: int
+    timing: str
     victim: str
     kind: str
     takeover_ms: float | None
@@ -93,9 +94,9 @@ def main() -> int:
                 failovers += [
                     fail_over(farm, serving, victim) for victim in [serving[-1], serving[0]][: 1 + (nodes > 4)]
                 ]
-    columns = ("release", "nodes", "kind", "engine %", "farmd %", "others %", "all %")
+    columns = ("release", "nodes", "timing", "kind", "engine %", "farmd %", "others %", "all %")
     print(table(columns, [list(asdict(one).values()) for one in costs]))
-    headers = ("nodes", "victim", "kind", "takeover ms", "doubles", "leases lost")
+    headers = ("nodes", "timing", "victim", "kind", "takeover ms", "doubles", "leases lost")
     print(table(headers, [list(asdict(one).values()) for one in failovers]))
     data = {"seconds": arguments.seconds, "costs": [*map(asdict, costs)], "failovers": [*map(asdict, failovers)]}
     print(f"written to {publish('growth', data)}")
@@ -108,7 +109,7 @@ def _sizes(text: str) -> list[int]:
 
 @contextmanager
 def _cluster(nodes: int, package: Path | None = None) -> Iterator[Farm]:
-    timing = "slow" if nodes > _FOUNDED_AT_ONCE else "default"
+    timing = "slow" if nodes > _MOST_AT_DEFAULT else "default"
     lab, began_s = Lab(LabPlan(f"g{os.getpid() % 10**6}", nodes=nodes, timing=timing)), time.monotonic()
     with ExitStack() as stack:
         stack.callback(lab.down)
@@ -116,22 +117,10 @@ def _cluster(nodes: int, package: Path | None = None) -> Iterator[Farm]:
             stack.enter_context(started_from(package))
         lab.up()
         farm, names = Farm(lab), [host.name for host in lab.plan.serving]
-        _wait_for_owners(farm, names, seconds=60 + nodes)
-        if timing != "default":
-            print(f"{nodes} nodes are a cluster after {time.monotonic() - began_s:.0f} s", file=sys.stderr)
-            _speed_up(farm, names)
+        _wait_for_owners(farm, names, seconds=60 + 2 * nodes)
+        _wait_seldom(farm, "voters are chosen", lambda: [*_kinds(farm, names[0]).values()].count("voter") <= MAX_VOTERS)
         print(f"{nodes} nodes serve after {time.monotonic() - began_s:.0f} s", file=sys.stderr)
         yield farm
-
-
-def _speed_up(farm: Farm, names: Sequence[str]) -> None:
-    """From the timing `slow` to the default. Each farmd restarts for that."""
-    _wait_seldom(farm, "the voters are chosen", lambda: [*_kinds(farm, names[0]).values()].count("voter") <= MAX_VOTERS)
-    before = farm.status(names[0])["config_hash"]
-    rewrite(farm, names, replaced('timing = "slow"', 'timing = "default"'))
-    reload(farm, names)
-    _wait_seldom(farm, "the default is in force", lambda: all(farm.status(n)["config_hash"] != before for n in names))
-    _wait_for_owners(farm, names, seconds=60)
 
 
 def _wait_seldom(farm: Farm, what: str, condition: Callable[[], bool], seconds: float = 90) -> None:
@@ -170,7 +159,16 @@ def at_rest(farm: Farm, release: str, seconds: float) -> list[Cost]:
 
     engine, daemon, other = parts = (ProcessRole.ENGINE, ProcessRole.DAEMON, ProcessRole.OTHER)
     costs = [
-        Cost(release, len(hosts), kind, mean(kind, engine), mean(kind, daemon), mean(kind, other), mean(kind, *parts))
+        Cost(
+            release,
+            len(hosts),
+            farm.lab.plan.timing,
+            kind,
+            mean(kind, engine),
+            mean(kind, daemon),
+            mean(kind, other),
+            mean(kind, *parts),
+        )
         for kind in dict.fromkeys(kinds.values())
     ]
     print(*costs, sep="\n", file=sys.stderr)
@@ -205,11 +203,11 @@ def fail_over(farm: Farm, serving: list[str], victim: str) -> Failover:
             time.sleep(1.0)
             fault_ns = time.time_ns()
             farm.lab.link_down(victim)
-            time.sleep(3.0)
+            time.sleep(TIMINGS[plan.timing].lease_ms / 1000 + 2.5)
         all_ms, doubles = probe.takeover_of(observer, victim, fault_ns).all_ms, observer.observation().doubles
     _wait_for_owners(farm, serving, seconds=30)
     lost = sum(event["type"] == "lease.lost" for name in serving for event in farm.events(name, after=last[name]))
-    found = Failover(plan.nodes, victim, kind, all_ms and round(all_ms), doubles, lost)
+    found = Failover(plan.nodes, plan.timing, victim, kind, all_ms and round(all_ms), doubles, lost)
     print(found, file=sys.stderr)
     return found
 
