@@ -12,6 +12,7 @@ from farmd.lab.lab import Lab
 from farmd.model.answers import EventData, FarmStatus
 
 _POLL_S = 0.05
+_LONGEST_POLL_S = 1.0
 
 
 class Farm:
@@ -26,12 +27,7 @@ class Farm:
 
     def buckets(self, node: str, *, group: str = "default") -> dict[str, int]:
         """How many buckets of a group each node has in the view of `node`."""
-        return {
-            member["name"]: share["buckets"]
-            for member in self.status(node)["members"]
-            for share in member["groups"]
-            if share["group"] == group
-        }
+        return _buckets(self.status(node), group)
 
     def connections(self, node: str) -> dict[str, int]:
         """How many connections each node has, as `node` knows it from heartbeats."""
@@ -39,17 +35,20 @@ class Farm:
 
     def serves(self, node: str) -> bool:
         """Whether `node` says that it serves: a started view and a valid lease."""
-        status = self.status(node)
-        view = status["view"]
-        return status["phase"] == "serving" and view is not None and view["started"] and status["lease"]["valid"]
+        return _serves(self.status(node))
 
     def wait_serving(self, nodes: Collection[str], *, seconds: float = 30) -> float:
         """Wait until exactly `nodes` own buckets, all agree on the view, and each serves; the seconds it took."""
 
         def formed() -> bool:
-            owners = [{name for name, count in self.buckets(node).items() if count} for node in nodes]
-            views = {(self.status(node)["view"] or {"ballot": node})["ballot"] for node in nodes}
-            return all(self.serves(node) for node in nodes) and owners == [set(nodes)] * len(nodes) and len(views) == 1
+            ballots = set()
+            for node in nodes:
+                status = self.status(node)
+                owners = {name for name, count in _buckets(status, "default").items() if count}
+                if status["view"] is None or not _serves(status) or owners != set(nodes):
+                    return False
+                ballots.add(status["view"]["ballot"])
+            return len(ballots) == 1
 
         return self.wait(f"{', '.join(sorted(nodes))} serve and nobody else does", formed, seconds=seconds)
 
@@ -61,6 +60,7 @@ class Farm:
         began = time.monotonic()
         last: FarmError | None = None
         while True:
+            asked = time.monotonic()
             try:
                 if condition():
                     return time.monotonic() - began
@@ -73,7 +73,8 @@ class Farm:
                 raise TimedOut(
                     subject, f"the lab waited {seconds:.0f} s in vain until {what}{reason}", "Read the nodes' logs"
                 )
-            time.sleep(_POLL_S)
+            # A condition that starts programs would take a whole processor from the farm that it waits for.
+            time.sleep(min(max(_POLL_S, time.monotonic() - asked), _LONGEST_POLL_S))
 
     def last_event(self, node: str) -> int:
         """The id of the newest event of `node`; 0 if it has none."""
@@ -90,6 +91,20 @@ class Farm:
             if event["type"] == kind:
                 return event
         raise NotFound(f"event {kind}", f"{node} has none after {after}", "Wait for it")
+
+
+def _buckets(status: FarmStatus, group: str) -> dict[str, int]:
+    return {
+        member["name"]: share["buckets"]
+        for member in status["members"]
+        for share in member["groups"]
+        if share["group"] == group
+    }
+
+
+def _serves(status: FarmStatus) -> bool:
+    view = status["view"]
+    return status["phase"] == "serving" and view is not None and view["started"] and status["lease"]["valid"]
 
 
 def event_ns(event: EventData) -> int:
