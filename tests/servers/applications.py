@@ -9,6 +9,7 @@ from pathlib import Path
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.plan import GATEWAY, VIP
+from tests.servers.bytecode import install
 from tests.servers.conftest import MakeServers
 from tests.servers.test_cluster import ctl
 
@@ -55,7 +56,7 @@ def two_servers(make_servers: MakeServers, package: Path) -> Lab:
     lab = make_servers(len(NODES), clients=1, packages=_PACKAGES)
     for node in NODES:
         sh(lab, node, _PREPARE)
-        lab.server(node).install(package)
+        install(lab, node, package)
     said = ctl(lab, "node1", "init", "--vip", str(VIP), "--port", "80")
     ctl(lab, "node2", "join", *said.partition("farmctl join")[2].split()[:2])
     Farm(lab).wait_serving(NODES, seconds=60)

@@ -24,6 +24,7 @@ from farmd.lab.lab import Lab
 from farmd.lab.plan import GATEWAY, VIP
 from farmd.model.nodes import Power
 from tests.servers import committing
+from tests.servers.bytecode import install
 
 NODES = ["node1", "node2", "node3"]
 PAIR = NODES[:2]
@@ -115,7 +116,7 @@ def form_farm(lab: Lab, package: Path, *, delivery: str = "", nodes: Sequence[st
     nodes = nodes or [host.name for host in lab.plan.members]
     for node in nodes:
         lab.server(node).run(["ip", "route", "add", "default", "via", str(GATEWAY)])
-        lab.server(node).install(package)
+        install(lab, node, package)
     must(lab, "node1", "farmctl", "init", *(["--vip", str(VIP), "--port", "80"] if has_vip else []))
     if delivery:
         change = rf'/^(virtual_mac|delivery)/d; s/^\[farm\]$/&\ndelivery = "{delivery}"/'

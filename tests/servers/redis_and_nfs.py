@@ -9,6 +9,7 @@ from pathlib import Path
 
 from farmd.lab.lab import Lab
 from farmd.lab.plan import VIP
+from tests.servers.bytecode import install
 from tests.servers.conftest import MakeServers
 from tests.servers.database import NODES, PAIR, add_module, must
 from tests.servers.documents import recipe
@@ -50,7 +51,7 @@ def servers_with(make: MakeServers, package: Path, *units: str) -> Lab:
     def prepare(node: str) -> None:
         others = {"postgresql", "mariadb", "redis-server", "nfs-ganesha"} - set(units if node in PAIR else ())
         must(lab, node, "systemctl", "disable", "--now", *others)
-        lab.server(node).install(package)
+        install(lab, node, package)
 
     on_each(NODES, prepare)
     return lab

@@ -10,6 +10,7 @@ import pytest
 from farmd.lab.farm import Farm
 from farmd.lab.plan import GATEWAY
 from tests.lab.routers import Routers
+from tests.servers.bytecode import install
 from tests.servers.documents import recipe
 from tests.servers.installing import must
 
@@ -28,7 +29,7 @@ def test_the_guide_announces_a_vip_outside_of_the_subnet(make_servers, package) 
 
     try:
         routers.start_router()
-        server.install(package)
+        install(lab, "node1", package)
         must(lab, "node1", f"farmctl init --vip {FAR} --port 80 --delivery directed")
         must(lab, "node1", r"sed -i 's/^\[farm\]$/&\nbgp = true/' /etc/farmd/farm.toml; farmctl apply")
         farm.wait("farmd misses bgpd", lambda: codes() == {"bgp-daemon-down"}, seconds=60)

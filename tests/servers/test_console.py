@@ -15,6 +15,7 @@ from farmd.lab.lab import Lab
 from farmd.lab.plan import GATEWAY, VIP
 from farmd.model.nodes import Power
 from tests.browser.conftest import Person, chromium_of
+from tests.servers.bytecode import install
 from tests.servers.conftest import MakeServers
 from tests.servers.database import NODES, PACKAGES, PAIR, must, sql
 
@@ -27,7 +28,7 @@ def lab(module_servers: MakeServers, package: Path) -> Lab:
     lab = module_servers(len(NODES), clients=1, packages=PACKAGES)
     for node in NODES:
         must(lab, node, "ip", "route", "add", "default", "via", str(GATEWAY))
-        lab.server(node).install(package)
+        install(lab, node, package)
     entry = "host all all 10.77.0.0/24 trust"
     must(lab, "node1", "sh", "-c", f"echo {entry} >>/etc/postgresql/15/main/pg_hba.conf; systemctl reload postgresql")
     must(lab, "node1", "farmctl", "init", "--vip", str(VIP), "--port", "80")

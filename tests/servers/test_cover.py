@@ -11,6 +11,7 @@ import pytest
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.model.nodes import Power
+from tests.servers.bytecode import install
 from tests.servers.conftest import MakeServers
 from tests.servers.database import PACKAGES, PAIR, must
 
@@ -56,7 +57,7 @@ def begin_mirror(lab: Lab, directory: str) -> None:
 def test_a_database_that_starts_at_boot_finds_the_cover(make_servers: MakeServers, package: Path) -> None:
     lab = make_servers(len(PAIR), clients=1, packages=PACKAGES)
     for node in PAIR:
-        lab.server(node).install(package)
+        install(lab, node, package)
         must(lab, node, "systemctl", "stop", UNIT)
     begin_mirror(lab, DATA)
     must(lab, "node1", "systemctl", "start", UNIT)
@@ -96,7 +97,7 @@ def test_a_database_that_starts_at_boot_finds_the_cover(make_servers: MakeServer
     psql(lab, "node2", "INSERT INTO t VALUES (-1)")
     must(lab, "node2", "systemctl", "stop", UNIT)
     for node in PAIR:
-        lab.server(node).install(package)
+        install(lab, node, package)
     assert must(lab, "node2", "findmnt", "-no", "SOURCE", "-T", DATA) == f"farmd-cover[{DATA}]\n"
     must(lab, "node2", "farmctl", "mirror", "start", "db")
     for node in PAIR:

@@ -25,6 +25,7 @@ from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.plan import GATEWAY, VIP
 from farmd.modules.takeover import RETURN_S, SILENT_PATIENCE_S
+from tests.servers.bytecode import install
 from tests.servers.conftest import MakeServers
 from tests.servers.counting import Told, add_counter, ask_counter, asking, go_on
 from tests.servers.database import (
@@ -71,7 +72,7 @@ def lab(module_servers: MakeServers, package: Path, tmp_path_factory: pytest.Tem
     form_farm(lab, package, nodes=PAIR)
     add_counter(lab, "db", PORT)
     lab.server(WITNESS).run(["ip", "route", "add", "default", "via", str(GATEWAY)])
-    lab.server(WITNESS).install(package)
+    install(lab, WITNESS, package)
     with shared_disk(lab, tmp_path_factory.mktemp("shared") / "disk"):
         yield lab
 

@@ -15,6 +15,7 @@ import pytest
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.plan import GATEWAY, VIP
+from tests.servers.bytecode import install
 from tests.servers.conftest import MakeServers
 from tests.servers.database import (
     LISTEN,
@@ -76,7 +77,7 @@ def cluster(make: MakeServers, package: Path) -> Lab:
 
     def prepare(node: str) -> None:
         lab.server(node).run(["ip", "route", "add", "default", "via", str(GATEWAY)])
-        lab.server(node).install(package)
+        install(lab, node, package)
         sh(lab, node, LISTEN + _OTHER_IDS.format(number=400 + NODES.index(node)))
 
     with ThreadPoolExecutor() as pool:

@@ -13,6 +13,7 @@ from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.plan import GATEWAY, VIP
 from farmd.model.nodes import Power
+from tests.servers.bytecode import install
 from tests.servers.conftest import MakeServers
 
 pytestmark = pytest.mark.lab
@@ -26,7 +27,7 @@ def lab(module_servers: MakeServers, package: Path) -> Lab:
     lab = module_servers(len(NODES) + 1, clients=1)
     for node in (*NODES, WITNESS):
         lab.server(node).run(["ip", "route", "add", "default", "via", str(GATEWAY)])
-        lab.server(node).install(package)
+        install(lab, node, package)
     return lab
 
 

@@ -15,6 +15,7 @@ from farmd.lab.lab import Lab
 from farmd.lab.plan import VIP
 from farmd.lab.serverdisk import sources_for
 from tests.servers import database
+from tests.servers.bytecode import install
 from tests.servers.conftest import MakeServers
 from tests.servers.counting import asking
 from tests.servers.database import NODES, PAIR, add_module, committing_clients, must, sql
@@ -49,7 +50,7 @@ def test_the_new_version_has_all_rows_and_fails_over(make_servers: MakeServers, 
     lab = make_servers(len(NODES), clients=1, packages=("postgresql", "valkey-server"), debian=(13,))
     must(lab, "node3", "systemctl", "disable", "--now", "postgresql", "valkey-server")
     on_each(PAIR, lambda node: install_15(lab, node))
-    on_each(NODES, lambda node: lab.server(node).install(package))
+    on_each(NODES, lambda node: install(lab, node, package))
     database.form_farm(lab, package)
     must(lab, "node1", "sh", "-ec", f"{database.LISTEN} systemctl restart postgresql@15-main")
     add_module(lab, "postgresql", "postgresql", "--service postgresql@15-main")

@@ -17,6 +17,7 @@ from farmd.lab.lab import Lab
 from farmd.lab.plan import GATEWAY, VIP
 from farmd.model.nodes import Power
 from tests.servers.applications import sh
+from tests.servers.bytecode import install
 from tests.servers.conftest import MakeServers
 from tests.servers.database import NODES, PAIR, sql
 from tests.servers.documents import ROOT, blocks, recipe
@@ -34,13 +35,13 @@ systemctl restart nginx
 """A web server with Debian's own site instead of the lab's."""
 
 
-def servers(make_servers: MakeServers, package: Path, *packages: str, install: Sequence[str]) -> Lab:
+def servers(make_servers: MakeServers, package: Path, *packages: str, installed: Sequence[str]) -> Lab:
     lab = make_servers(len(NODES), clients=1, packages=packages)
     for node in NODES:
         sh(lab, node, f"mkdir {_HERE}; ip route add default via {GATEWAY} || true")
         shutil.copy(package, lab.server(node).path(_HERE))
     with ThreadPoolExecutor() as pool:
-        list(pool.map(lambda node: lab.server(node).install(package), install))
+        list(pool.map(lambda node: install(lab, node, package), installed))
     return lab
 
 
@@ -85,15 +86,15 @@ class TestWebsite:
     @pytest.fixture(scope="class")
     @classmethod
     def lab(cls, module_servers: MakeServers, package: Path) -> Iterator[Lab]:
-        lab = servers(module_servers, package, "bind9", "prometheus", install=["node3"])
+        lab = servers(module_servers, package, "bind9", "prometheus", installed=["node3"])
         for node in PAIR:
             sh(lab, node, _AS_INSTALLED)
         yield lab
         lab.down()
 
     def test_the_readme_installs_a_cluster(self, lab: Lab) -> None:
-        (install,) = (block for block in blocks(ROOT / "README.md") if "farmctl init" in block)
-        follow(lab, install.splitlines(), "node1 node2", "node1", "node2", "node1")
+        (steps,) = (block for block in blocks(ROOT / "README.md") if "farmctl init" in block)
+        follow(lab, steps.splitlines(), "node1 node2", "node1", "node2", "node1")
         Farm(lab).wait_serving(PAIR, seconds=60)
         assert "<html" in type_in(lab, "client1", "curl -fsS http://192.0.2.100/")
 
@@ -132,7 +133,7 @@ class TestWebsite:
 
 
 def test_the_postgresql_guide_ends_with_a_database_that_fails_over(make_servers: MakeServers, package: Path) -> None:
-    lab = servers(make_servers, package, "postgresql", install=NODES)
+    lab = servers(make_servers, package, "postgresql", installed=NODES)
     sh(lab, "node1", in_lab("echo 'host all all 192.0.2.0/24 trust' >>/etc/postgresql/15/main/pg_hba.conf"))
     commands = [block for block in blocks(ROOT / "docs/how-to/postgresql.md", "sh") if not block.startswith("#!")]
     assert [block.count("\n") for block in commands[:-1]] == [1] * 5, "five commands, and then the check"
@@ -155,5 +156,5 @@ def test_the_postgresql_guide_ends_with_a_database_that_fails_over(make_servers:
 
 
 def test_the_postgresql_example(make_servers: MakeServers, package: Path) -> None:
-    lab = servers(make_servers, package, "postgresql", install=NODES)
+    lab = servers(make_servers, package, "postgresql", installed=NODES)
     assert "accepting connections" in example(lab, "postgresql")

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.servers.bytecode import install
 from tests.servers.conftest import MakeServers
 from tests.servers.database import PAIR, must
 from tests.servers.test_cover import begin_mirror
@@ -20,7 +21,7 @@ pytestmark = pytest.mark.lab
 def test_a_mirror_starts_under_systemd_and_replicates(make_servers: MakeServers, package: Path) -> None:
     lab = make_servers(len(PAIR), clients=1)
     for node in PAIR:
-        lab.server(node).install(package)
+        install(lab, node, package)
         must(lab, node, "mkdir", "/srv/data")
     begin_mirror(lab, "/srv/data")
 

@@ -13,6 +13,7 @@ from farmd.config.farm.keyring import KeyRing
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.plan import VIP
+from tests.servers.bytecode import install
 from tests.servers.conftest import MakeServers
 
 pytestmark = pytest.mark.lab
@@ -47,7 +48,7 @@ systemctl start "$unit" || "$SAFE/safekit" stop -i start_both
 def lab(module_servers: MakeServers, package: Path) -> Lab:
     lab = module_servers(1, clients=1)
     server = lab.server("node1")
-    server.install(package)
+    install(lab, "node1", package)
     server.run(["sh", "-c", "umask 077; cat > /etc/farmd/farm.key"], text=KeyRing.new().render())
     server.run(["sh", "-c", "cat > /etc/farmd/farm.toml"], text=FARM_TOML)
     assert server.run(["systemctl", "restart", "farmd"]).returncode == 0

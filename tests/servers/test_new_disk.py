@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from farmd.model.nodes import Power
+from tests.servers.bytecode import install
 from tests.servers.conftest import MakeServers
 from tests.servers.database import PAIR, must
 from tests.servers.test_cover import begin_mirror, wait_for
@@ -29,7 +30,7 @@ def test_the_messages_lead_from_an_empty_disk_to_a_copy(make_servers: MakeServer
 
     shell("mkdir /srv/disk; truncate -s 64M /srv/old; mkfs.ext4 -q /srv/old; mount -o loop /srv/old /srv/disk")
     for node in PAIR:
-        lab.server(node).install(package)
+        install(lab, node, package)
         must(lab, node, "mkdir", "-p", "/srv/disk/db")
     begin_mirror(lab, "/srv/disk/db")
     must(lab, "node1", "sh", "-ec", "echo rows > /srv/disk/db/table")

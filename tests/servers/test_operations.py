@@ -14,6 +14,7 @@ from farmd.base.errors import FarmError
 from farmd.client import Client
 from farmd.lab.farm import Farm
 from farmd.lab.plan import GATEWAY, PORT_BY_ADDRESS, VIP
+from tests.servers.bytecode import install
 from tests.servers.conftest import newer
 
 NODES = ["node1", "node2"]
@@ -25,7 +26,7 @@ def lab(module_servers, package):
     lab = module_servers(len(NODES), clients=1)
     for node in NODES:
         lab.server(node).run(["ip", "route", "add", "default", "via", str(GATEWAY)])
-        lab.server(node).install(package)
+        install(lab, node, package)
     init = ["farmctl", "init", "--timing", "slow", "--vip", str(VIP), "--port", str(PORT_BY_ADDRESS)]
     began = lab.server("node1").run(init)
     line = re.search(r"farmctl join \S+ \S+", began.stdout)

@@ -11,6 +11,7 @@ from farmd.lab.farm import Farm
 from farmd.lab.plan import VIP
 from farmd.modules import catalogue
 from tests.servers.applications import NODES, sh, wait_serving
+from tests.servers.bytecode import install
 from tests.servers.conftest import MakeServers
 from tests.servers.test_cluster import ctl
 
@@ -39,7 +40,7 @@ def test_the_ready_module_finds_it_and_moves_it(make_servers: MakeServers, packa
     lab = make_servers(2, packages=("postgresql",))
     for node in NODES:
         sh(lab, node, _AS_PGDG)
-        lab.server(node).install(package)
+        install(lab, node, package)
     initdb = f"cd /; runuser -u postgres -- /usr/pgsql-15/bin/initdb -N {DATA}"
     sh(lab, "node1", f"{initdb}; echo 'port = 5433' >>{DATA}/postgresql.conf; systemctl start postgresql-15")
     sh(lab, "node1", f"{_PSQL} -c 'CREATE TABLE kept AS SELECT 42'")

@@ -19,6 +19,7 @@ from farmd.lab.lab import Lab
 from farmd.lab.plan import GATEWAY, VIP
 from tests.released import recordings
 from tests.servers import database
+from tests.servers.bytecode import install
 from tests.servers.conftest import MakeServers, newer
 from tests.servers.database import NODES, PAIR, committing_clients, goes_on, in_order, must, other
 from tests.servers.test_cluster import ctl, nobody_notices
@@ -96,7 +97,7 @@ def test_a_backup_of_the_previous_release_restores(make_servers: MakeServers, pa
     lab = make_servers(len(NODES), clients=1, packages=database.PACKAGES)
     for node in NODES:
         lab.server(node).run(["ip", "route", "add", "default", "via", str(GATEWAY)])
-        lab.server(node).install(package)
+        install(lab, node, package)
         lab.server(node).path("/var/tmp/backup").write_bytes((recorded / "backup.json").read_bytes())
         ctl(lab, node, "restore", "/var/tmp/backup")
 

@@ -14,6 +14,7 @@ from farmd.config.farm.values import HEALTH_PORT, Delivery
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.plan import VIP, VIP6, Routing
+from tests.servers.bytecode import install
 from tests.servers.conftest import MakeServers
 from tests.servers.database import wait_state
 from tests.servers.test_firewall import sh
@@ -34,7 +35,7 @@ def rented(make_servers: MakeServers, package: Path, count: int, routing: Routin
     lab = make_servers(count, clients=1, routing=routing, delivery=Delivery.EXTERNAL, balancer=False)
     names = [host.name for host in lab.plan.members]
     with ThreadPoolExecutor() as pool:
-        list(pool.map(lambda node: lab.server(node).install(package), names))
+        list(pool.map(lambda node: install(lab, node, package), names))
     try:
         yield lab
     except BaseException:

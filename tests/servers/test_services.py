@@ -14,6 +14,7 @@ from farmd.lab.lab import Lab
 from farmd.lab.plan import GATEWAY, VIP
 from farmd.model.nodes import Power
 from tests.lab.traffic import clients_there
+from tests.servers.bytecode import install
 from tests.servers.conftest import MakeServers
 from tests.servers.installing import NODES, assert_served_by, must
 
@@ -34,7 +35,7 @@ systemctl restart unbound vsftpd
 def lab(module_servers: MakeServers, package: Path) -> Lab:
     lab = module_servers(len(NODES), clients=1, packages=("unbound", "vsftpd"))
     for node in NODES:
-        lab.server(node).install(package)
+        install(lab, node, package)
         must(lab, node, SET_UP)
     said = must(lab, "node1", f"farmctl init --vip {VIP} --port 80 --port 53/udp --port 21 --port 30000-30099")
     must(lab, "node2", re.findall(r"farmctl join \S+ \S+", said)[0])

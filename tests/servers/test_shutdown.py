@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from farmd.lab.lab import Lab
+from tests.servers.bytecode import install
 from tests.servers.conftest import MakeServers
 from tests.servers.database import PAIR, must
 from tests.servers.test_cover import begin_mirror, wait_for
@@ -42,7 +43,7 @@ def wait_for_event(lab: Lab, node: str, pattern: str) -> None:
 def test_a_mirror_ends_after_other_services_and_before_the_network(make_servers: MakeServers, package: Path) -> None:
     lab = make_servers(len(PAIR), clients=1)
     for node in PAIR:
-        lab.server(node).install(package)
+        install(lab, node, package)
         must(lab, node, "mkdir", FILES)
     begin_mirror(lab, FILES)
     start(lab, "node1", UNITS | {"last": LAST})

@@ -15,6 +15,7 @@ from farmd.lab.connections import Connections
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.plan import GATEWAY, PORT_BY_ADDRESS, VIP
+from tests.servers.bytecode import install
 from tests.servers.conftest import MakeServers
 from tests.servers.test_cluster import NODES, ctl
 
@@ -29,7 +30,7 @@ def lab(module_servers: MakeServers, package: Path) -> Iterator[Lab]:
     for node in NODES:
         lab.server(node).run(["ip", "route", "add", "default", "via", str(GATEWAY)])
     with ThreadPoolExecutor() as pool:
-        list(pool.map(lambda node: lab.server(node).install(package), NODES))
+        list(pool.map(lambda node: install(lab, node, package), NODES))
     yield lab
     assert lab.foreign_frames() == {}
 

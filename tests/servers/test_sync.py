@@ -19,6 +19,7 @@ from farmd.lab import load
 from farmd.lab.farm import Farm
 from farmd.lab.plan import GATEWAY, VIP
 from farmd.model.nodes import Power
+from tests.servers.bytecode import install
 from tests.servers.documents import ROOT, blocks
 from tests.servers.installing import NODES, assert_served_by, form, must
 from tests.servers.test_manual import type_in
@@ -101,7 +102,7 @@ def lab(module_servers, package, folder):
         )
         unit = "/etc/systemd/system/certbot.service.d"
         must(lab, node, f"mkdir {unit}; printf '{renew}\\n' > {unit}/lab.conf; systemctl daemon-reload")
-        lab.server(node).install(package)
+        install(lab, node, package)
         must(lab, node, "sync --file-system /")
 
     with ThreadPoolExecutor() as pool:
