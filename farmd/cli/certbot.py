@@ -95,6 +95,7 @@ def _add_module(session: Session, yes: bool) -> None:
     from farmd.cli.module.install import TerminalOperator
     from farmd.config.farm import reader
     from farmd.config.module.sharing import certbot_module
+    from farmd.config.toml_text import tables
     from farmd.operations.module_add import NewModule, add_module
 
     config, operator = reader.load(DEFAULT_CONFIG), TerminalOperator(session, yes)
@@ -106,7 +107,7 @@ def _add_module(session: Session, yes: bool) -> None:
             "certbot", f"it has no timer, such as {_TIMERS[0]}", "Install your distribution's package of it"
         )
     say(text := certbot_module(installed[0], config.shared))
-    if "reload_command" not in text:
+    if "reload_command" not in tables(text)["shared"][0]:
         note("farmctl: no shared path has a reload_command. Add one with `farmctl module edit certbot`")
     if not yes:
         operator.agree("Add this module?", default=True)

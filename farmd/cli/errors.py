@@ -55,12 +55,6 @@ _BY_CODE = {
 }
 
 
-class Unhealthy(FarmError):
-    """The command worked, and found that the farm, this server or a mirror is not healthy."""
-
-    code = "unhealthy"
-
-
 def exit_code(error: FarmError) -> ExitCode:
     """The exit code of `error`; `FAILED` if its kind has no exit code of its own."""
     return _BY_CODE.get(error.code, ExitCode.FAILED)

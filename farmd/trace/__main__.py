@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from farmd.base.clock import utc_of_s
+from farmd.base.envelope import error_data
 from farmd.base.errors import FarmError
 from farmd.config.farm import reader
 from farmd.filter.reasons import Verdict
@@ -37,8 +38,7 @@ def main(argv: Sequence[str]) -> int:
     try:
         tracer.run(reader.load(arguments.config), options, _tell)
     except FarmError as error:
-        parts = {"code": error.code, "subject": error.subject, "cause": error.cause, "next_step": error.next_step}
-        _tell({"type": "error", **parts})
+        _tell({"type": "error", **error_data(error)})
         return 1
     return 0
 

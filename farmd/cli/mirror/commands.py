@@ -14,10 +14,9 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from farmd.base.errors import FarmError, TimedOut
+from farmd.base.errors import FarmError, TimedOut, error_from
 from farmd.base.phrases import counted
 from farmd.base.places import DEFAULT_STATE_DIR
-from farmd.cli.errors import Unhealthy
 from farmd.cli.mirror.directories import directories_of
 from farmd.cli.mirror.render import bar, findings, link_warnings, next_steps, step_after_verify, summary, warnings_of
 from farmd.cli.mirror.state_option import with_state
@@ -26,6 +25,7 @@ from farmd.cli.output import note, say, say_json, warn
 from farmd.cli.session import Session, verb
 from farmd.config.mirror.reader import MirrorConfig, as_text, check, load, mirror_names, size
 from farmd.findings.catalogue.directories import GUARD_MOUNTS_FAILED
+from farmd.findings.catalogue.health import Unhealthy
 from farmd.host.progress import LONGEST_S
 from farmd.operations.progress import run, wait, wait_until
 
@@ -172,7 +172,7 @@ def cover(
     found = list(cover_all(state.resolve()))
     covered = [path for path, error in found if error is None]
     session.emit("Covers", {"paths": covered}, "\n".join(f"{path} is covered" for path in covered))
-    if failed := [f"{path} is not covered: {str(error).removeprefix(f'{path}: ')}" for path, error in found if error]:
+    if failed := [f"{path} is not covered: {_without_subject(error, path)}" for path, error in found if error]:
         raise GUARD_MOUNTS_FAILED.error(cause="; ".join(failed))
 
 
@@ -413,10 +413,19 @@ def _compare(session: Session, name: str, what: str, body: dict[str, Any] | None
     _wait_with_progress(session, has_ended, math.inf)
     result: dict[str, Any] = job["result"]
     if job["state"] == "failed" or job["number"] != number:
-        cause = result.get("error", f"another {what} began").removeprefix(f"{what}: ")
+        cause = result.get("error", f"another {what} began")
+        if "failure" in result:
+            cause = _without_subject(error_from(result["failure"]), what)
         raise FarmError(f"{what} of {name}", cause, "Try again")
     session.emit(f"Mirror{what.capitalize()}", result, findings(what, result))
     return result
+
+
+def _without_subject(error: Exception, subject: str) -> str:
+    """The words of `error`, for a sentence that names `subject` already."""
+    if isinstance(error, FarmError) and error.subject == subject:
+        return f"{error.cause}. {error.next_step}"
+    return str(error)
 
 
 def _command(session: Session, name: str, what: str, body: dict[str, Any]) -> None:

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from farmd.base.places import DEFAULT_CONFIG
-from farmd.cli.errors import Unhealthy
 from farmd.cli.output import Style, note
 from farmd.cli.session import Session, verb, wait_for_start
+from farmd.findings.catalogue.health import Unhealthy
 
 if TYPE_CHECKING:
     from farmd.doctor.finding import Diagnosis

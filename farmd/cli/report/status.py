@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Annotated
 
 from farmd.base.errors import DaemonUnreachable, FarmError, TimedOut
 from farmd.base.phrases import counted, duration
-from farmd.cli.errors import Unhealthy
 from farmd.cli.module_text import MODULE_HEADS, READINESS_COLOURS, module_cells, modules_table
 from farmd.cli.output import Style, age, note, say, table
 from farmd.cli.session import Session, verb
+from farmd.findings.catalogue.health import Unhealthy
 from farmd.findings.legacy import completed_story
 from farmd.findings.verdict import is_explained
 from farmd.model.nodes import Role

@@ -15,7 +15,7 @@ from typing import IO, Annotated, Any
 
 import typer
 
-from farmd.base.errors import BadRequest, FarmError
+from farmd.base.errors import BadRequest, FarmError, error_from
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.cli.output import Style, local_clock, note, say, say_json
 from farmd.cli.session import Session, verb
@@ -61,7 +61,6 @@ def trace(
 
     The verdict `tx` means that the filter answered the packet itself, or sent it on to another node.
     """
-    from farmd.base.errors import error_of
     from farmd.config.farm import reader
 
     arguments = ["--config", str(config), "--rate", str(rate), "--seconds", str(seconds)]
@@ -73,7 +72,7 @@ def trace(
         for line in lines:
             event = json.loads(line)
             if event["type"] == "error":
-                raise error_of(event["code"], event["subject"], event["cause"], event["next_step"])
+                raise error_from(event)
             if session.json:
                 say_json(event, stream=True)
             else:
@@ -117,13 +116,11 @@ def _tracer(arguments: list[str]) -> Iterator[Iterator[str]]:
 
 def _output_lines(process: subprocess.Popen[str], output: IO[str], complaints: IO[str]) -> Iterator[str]:
     """Yield each line of `output`. If the tracer fails without an error event, print its stderr and raise FarmError."""
-    last = ""
     for line in output:
-        last = line
         if json.loads(line)["type"] == "error":
             _print_stderr(complaints)
         yield line
-    if process.wait() != 0 and '"error"' not in last:
+    if process.wait() != 0:
         _print_stderr(complaints)
         raise FarmError("the tracer", f"it ended with status {process.returncode}", "Report it with the lines above")
 

@@ -1,7 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
 """The short reasons of `farmd.findings.verdict`. The status has a problem with the details of each."""
 
+from farmd.base.errors import FarmError
 from farmd.findings.finding import error
+
+
+class Unhealthy(FarmError):
+    """A command of farmctl worked, and found that the farm, this server or a mirror is not healthy."""
+
+    code = "unhealthy"
+
 
 _EVENTS = "See `farmctl events` for what happened"
 

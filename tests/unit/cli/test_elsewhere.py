@@ -13,13 +13,13 @@ import pytest
 from farmd.base.clock import boot_ns
 from farmd.base.errors import NotFound, Refused, TimedOut
 from farmd.cli.cluster.drain import leave, undrain
-from farmd.cli.errors import Unhealthy
 from farmd.cli.module.commands import swap
 from farmd.cli.report.status import status
 from farmd.cli.session import Session
 from farmd.client import Answer
 from farmd.config.module.values import ModuleConfig, PairConfig
 from farmd.daemon.policy.status import LocalFacts, farm_status
+from farmd.findings.catalogue.health import Unhealthy
 from farmd.findings.catalogue.mirrors import MODULE_SPLIT_BRAIN
 from tests.unit import fake_farmd, farms
 from tests.unit.findings.worded import module_problems

@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass, field
 from typing import Any
 
+from farmd.base.envelope import error_data
 from farmd.base.errors import FarmError, TimedOut, reason_and_file
 from farmd.base.tasks import Tasks
 from farmd.findings.catalogue.agent import COMPARISON_RUNNING, PEER_NOT_CONNECTED, VERIFY_INCONCLUSIVE
@@ -97,6 +98,8 @@ class Comparisons:
             job.state = "done"
         except (OSError, TimeoutError, FarmError) as error:
             job.state, job.result = "failed", {"error": reason_and_file(error)}
+            if isinstance(error, FarmError):
+                job.result["failure"] = error_data(error)
 
     def on_peer_lost(self) -> None:
         """Fail the running job. The job's task cannot do that: the task may be cancelled before it starts."""
