@@ -22,17 +22,17 @@ from farmd.model.view import Ballot
 
 _AGAIN_S = 0.2
 _REST = 10
-"""The pause after a look is so many times its processor time: busy hosts track many thousands of connections.
+"""The pause after a poll is so many times its processor time: busy hosts track many thousands of connections.
 
-Elapsed time would not do. A farmd that has just started is busy, and the first clients wait for its next look."""
+Elapsed time would not do. A farmd that has just started is busy, and the first clients wait for its next poll."""
 _LONGEST_S = 10.0
-"""The longest pause. What was noted more than 30 s ago counts as over, and a look itself may take some seconds."""
+"""The longest pause. What was noted more than 30 s ago counts as over, and a poll itself may take some seconds."""
 _COUNT_REST = 100
-"""As `_REST`, of the elapsed time, while no bucket is in transition. Only a number in `status` needs that look."""
+"""As `_REST`, of the elapsed time, while no bucket is in transition. Only a number in `status` needs that poll."""
 
 
 class NatWatch:
-    """One node's look at its connection tracking."""
+    """One node's poll of its connection tracking."""
 
     def __init__(self, config: FarmConfig, hash_key: bytes) -> None:
         self._config = config
@@ -48,7 +48,7 @@ class NatWatch:
 
     @property
     def finds(self) -> bool:
-        """Whether the last look found a connection, or knew a port that NAT serves."""
+        """Whether the last poll found a connection, or knew a port that NAT serves."""
         return bool(self._known)
 
     @property

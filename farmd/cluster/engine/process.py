@@ -143,10 +143,10 @@ class Engine:
             self._directed = Directed(config, controls.planes, controls.routes, names, transport.ask, self._send)
         places = Whereabouts(config.shared_vips, names if config.filters else (), config.shared_mac)
         self._announcer = Announcer(places, self._filter.has_lease, lambda: self._node.speaks)
-        self._replayer = None if controls.syns is None else Replayer(controls.syns, self._tell)
+        self._replayer = None if controls.syns is None else Replayer(controls.syns, self._emit)
         self._listeners = None
         if controls.guard is not None:
-            self._listeners = ListenerGuard(controls.guard, self._hinder, self._tell, self._replayer)
+            self._listeners = ListenerGuard(controls.guard, self._hinder, self._emit, self._replayer)
         self._reach, self._wants_vote = (True, False), False
         self._stop = asyncio.Event()
         self._surprise: Exception | None = None
@@ -157,7 +157,7 @@ class Engine:
             self._node, config.me.id, self._configs, self._request, lambda: self._server.is_called
         )
         self._unattended = Unattended(
-            self._server, self._node, config.me.id, self._configs, self._hinder, self._leave, self._tell, controls
+            self._server, self._node, config.me.id, self._configs, self._hinder, self._leave, self._emit, controls
         )
 
     async def run(self) -> None:
@@ -319,14 +319,14 @@ class Engine:
                 case Announce():
                     self._announcer.announce()
                 case Happened(event):
-                    self._tell(event)
+                    self._emit(event)
                 case Halt():
                     self._stop.set()
 
-    def _hinder(self, group: int, hindrance: Unavailability, count: int, *, is_ordered: bool = False) -> None:
-        self._execute(self._node.hinder(self._catch_up(), group, hindrance, count, is_ordered=is_ordered))
+    def _hinder(self, group: int, cause: Unavailability, count: int, *, is_ordered: bool = False) -> None:
+        self._execute(self._node.hinder(self._catch_up(), group, cause, count, is_ordered=is_ordered))
 
-    def _tell(self, event: Event) -> None:
+    def _emit(self, event: Event) -> None:
         log(self._config.me.name, event.type, event.text)
         self._server.publish({"type": event.type, "text": event.text, "data": dict(event.data)})
 

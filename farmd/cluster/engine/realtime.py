@@ -48,8 +48,8 @@ class OverloadGuard:
     processors, as many engines on one machine can.
     """
 
-    def __init__(self, now_ns: int, tell: Callable[[str], None]) -> None:
-        self._tell = tell
+    def __init__(self, now_ns: int, emit: Callable[[str], None]) -> None:
+        self._emit = emit
         self._since_ns, self._wanted_ns = now_ns, wanted_ns()
         self._next_ns = now_ns
         self._is_in_turn = False
@@ -70,7 +70,7 @@ class OverloadGuard:
                 self._is_in_turn, self._next_ns = True, now_ns + _IN_TURN_NS
             finding = ENGINE_OVERLOADED()
             if not self.warnings(now_ns):
-                self._tell(str(finding))
+                self._emit(str(finding))
             self._found = finding, now_ns
 
     def warnings(self, now_ns: int) -> tuple[Finding, ...]:

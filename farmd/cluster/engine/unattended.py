@@ -56,7 +56,7 @@ FAREWELL_S = 60.0
 """As `farmctl leave` gives connections by default. Nobody counts them here, so the node waits that long in any case."""
 _POLL_S = 1.0
 _MOST_ASKED = 64
-"""VIPs in one look, by turns. Each takes 20 us, in which the engine sends no heartbeat."""
+"""VIPs in one poll, by turns. Each takes 20 us, in which the engine sends no heartbeat."""
 _REPAIR_POLLS = 5
 """A daemon that is healthy puts a VIP back within a second, or says itself that it cannot."""
 _SILENT = SILENT | {MemberState.UNHEARD}
@@ -64,9 +64,9 @@ _NO_FILTER = FilterControls()
 
 
 class HinderGroup(Protocol):
-    """Says of a group whether a hindrance is there."""
+    """Says of a group whether an unavailability is there."""
 
-    def __call__(self, group: int, hindrance: Unavailability, count: int, *, is_ordered: bool = False) -> None:
+    def __call__(self, group: int, cause: Unavailability, count: int, *, is_ordered: bool = False) -> None:
         """See `Node.hinder`."""
 
 
@@ -81,7 +81,7 @@ class Unattended:
         configs: Mapping[ConfigId, EngineConfig],
         hinder: HinderGroup,
         leave: Callable[[], None],
-        tell: Callable[[Event], None],
+        emit: Callable[[Event], None],
         controls: FilterControls = _NO_FILTER,
     ) -> None:
         """`server` knows whether a daemon is connected."""
@@ -89,7 +89,7 @@ class Unattended:
         self._node, self._me, self._configs = node, me, configs
         self._hinder = hinder
         self._leave = leave
-        self._tell = tell
+        self._emit = emit
         self._vips: deque[Address] = deque()
         self._absent: set[Address] = set()
         """Those of `_vips` that were not on this host at their last turn."""
@@ -97,9 +97,9 @@ class Unattended:
         """Those of `_vips` that the engine has found on this host. A daemon may be about to add the others."""
         self._places = Whereabouts((), (), None)
         self._macs: dict[str, bytes] = {}
-        """The MAC addresses of the service interfaces, at the last look at which a daemon was connected."""
+        """The MAC addresses of the service interfaces, at the last poll at which a daemon was connected."""
         self._missed = 0
-        """At how many looks in a row one of them was gone although a daemon was there."""
+        """At how many polls in a row one of them was gone although a daemon was there."""
         self._undo_due_ns: int | None = None
         """When this node must undo an unconfirmed change, as a daemon said last; None if it need not."""
         self._steps_aside = False
@@ -159,7 +159,7 @@ class Unattended:
         if self._poll is not None:
             self._poll.cancel()
         self._poll = asyncio.get_running_loop().call_later(_POLL_S, self._poll_again)
-        with suppress(OSError, KernelError):  # A look that fails finds nothing.
+        with suppress(OSError, KernelError):  # A poll that fails finds nothing.
             self._miss_vips()
             self._compare_macs()
             self._miss_filter()
@@ -174,7 +174,7 @@ class Unattended:
                 "the other nodes wait for this node to undo the unconfirmed change of the configuration. "
                 "It gives all its clients away, so that they can go on without it"
             )
-            self._tell(Event(EventType.UNDO_LATE, text, {}))
+            self._emit(Event(EventType.UNDO_LATE, text, {}))
         self._steps_aside = steps_aside
 
     def _miss_vips(self) -> None:
@@ -213,7 +213,7 @@ class Unattended:
     def _begin(self, besides: str = "", cause: str = "farmd does not run here, or hangs") -> None:
         if not self._given_away:
             text = f"{cause}{besides}: this node takes no new clients that others can serve"
-            self._tell(Event(EventType.ENGINE_ORPHANED, text, {}))
+            self._emit(Event(EventType.ENGINE_ORPHANED, text, {}))
             self._given_away = True
             self._say(True)
             self._farewell = asyncio.get_running_loop().call_later(FAREWELL_S, self._go)

@@ -44,7 +44,7 @@ def step(state: State, now_ns: int, inbox: Inbox) -> None:
         state.alone = False
         close(state, now_ns)
         third = "the third vote" if state.settings.third_vote else "an answer from the gateway"
-        state.tell(EventType.ALONE_ENDED, f"without {third} this node serves nothing", exclusive=True)
+        state.emit(EventType.ALONE_ENDED, f"without {third} this node serves nothing", exclusive=True)
         return
     if state.leaving:
         return
@@ -57,7 +57,7 @@ def step(state: State, now_ns: int, inbox: Inbox) -> None:
     if allowed and now_ns >= lost_ns(state):
         _serve_all(state, now_ns, inbox.view_intent(state, now_ns))
         exclusive = state.settings.third_vote
-        state.tell(EventType.ALONE_STARTED, "the other node is lost: this one serves everything", exclusive=exclusive)
+        state.emit(EventType.ALONE_STARTED, "the other node is lost: this one serves everything", exclusive=exclusive)
 
 
 def next_ns(state: State) -> int:

@@ -245,18 +245,18 @@ class Asker:
             if state.started and _is_done(state, wanted.ask):
                 del self._wanted[key]
                 epoch = state.view.epoch
-                state.tell(EventType.REQUEST_DONE, f"done: {what} (view {epoch})", request=what, epoch=epoch)
-            elif wanted.has_waited and state.waits_outside(now_ns):  # The others may have got a later order.
+                state.emit(EventType.REQUEST_DONE, f"done: {what} (view {epoch})", request=what, epoch=epoch)
+            elif wanted.has_waited and state.waits_outside(now_ns):  # The others may have got a later command.
                 del self._wanted[key]
                 text = f"request dropped, as the other nodes served without this node meanwhile: {what}"
-                state.tell(EventType.REQUEST_EXPIRED, text, request=what)
+                state.emit(EventType.REQUEST_EXPIRED, text, request=what)
             elif is_late and not _has_proposer(state, now_ns):
                 # Send nothing now: a peer would carry the request out before this node sees that it is outdated.
                 next_ns = now_ns + 2 * state.settings.timing.heartbeat_ns
                 self._wanted[key] = replace(wanted, until_ns=now_ns + REQUEST_LIFE_NS, next_ns=next_ns, has_waited=True)
             elif now_ns >= wanted.until_ns:
                 del self._wanted[key]
-                state.tell(
+                state.emit(
                     EventType.REQUEST_EXPIRED,
                     f"request dropped, as the nodes did not agree on it in time: {what}",
                     request=what,

@@ -19,7 +19,7 @@ from farmd.cluster.protocol.values.commands import Send
 from farmd.cluster.protocol.values.messages import Heartbeat, Repeat
 from farmd.model.nodes import NodeId
 
-_TELLINGS = 3
+_NEWS_REPEATS = 3
 """So often spared peers are told news, because a datagram may be lost."""
 _TURNS = 4
 """A peer is spared no more, and so looks silent, when it has missed so many of its turns to send here."""
@@ -112,7 +112,7 @@ def _says_the_same(new: Heartbeat, old: Heartbeat) -> bool:
 def _repeat(state: State, said: Heartbeat, heard_seqs: tuple[int, ...]) -> None:
     pace = state.pace
     pace.repeats += 1
-    without = pace.spared if pace.repeats >= _TELLINGS else frozenset()
+    without = pace.spared if pace.repeats >= _NEWS_REPEATS else frozenset()
     if without:  # One of them by turns, so that none keeps old news, and a broken way between two nodes shows.
         without -= {sorted(without)[(pace.repeats + state.me) % len(without)]}
     state.out.append(Send(None, Repeat(said, state.seq, heard_seqs), pace.astray, without, is_routine=True))

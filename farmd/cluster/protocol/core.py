@@ -311,10 +311,10 @@ class Node:
         return self._tick(now_ns)
 
     def hinder(
-        self, now_ns: int, group: int, hindrance: Unavailability, count: int, *, is_ordered: bool = False
+        self, now_ns: int, group: int, cause: Unavailability, count: int, *, is_ordered: bool = False
     ) -> list[Command]:
         """This node cannot serve new clients of `count` rules of `group`: see `Fitness.change`."""
-        hinder(self._state, now_ns, group, hindrance, count, is_ordered=is_ordered)
+        hinder(self._state, now_ns, group, cause, count, is_ordered=is_ordered)
         beat(self._state, now_ns)
         return self._tick(now_ns)
 
@@ -324,7 +324,7 @@ class Node:
         if for_ns > state.settings.timing.lease_ns // 2:
             milliseconds = for_ns // 1_000_000
             text = f"the engine did not run for {milliseconds} ms"
-            state.tell(EventType.ENGINE_STALLED, text, milliseconds=milliseconds)
+            state.emit(EventType.ENGINE_STALLED, text, milliseconds=milliseconds)
         for peer in state.peers.values():
             peer.forgive(now_ns, for_ns)
         return self._tick(now_ns)
@@ -342,7 +342,7 @@ class Node:
         if for_ns > state.settings.timing.lease_ns // 2:
             milliseconds = for_ns // 1_000_000
             text = f"this virtual machine was paused for {milliseconds} ms"
-            state.tell(EventType.ENGINE_STALLED, text, milliseconds=milliseconds)
+            state.emit(EventType.ENGINE_STALLED, text, milliseconds=milliseconds)
         return self._tick(now_ns)
 
     @property

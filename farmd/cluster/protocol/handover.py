@@ -103,8 +103,8 @@ def inherit(state: State, now_ns: int, handover: Handover) -> None:
     state.last_started, state.replaced = _view(handover["last_started"]), _view(handover["replaced"])
     for node, known in handover["peers"].items():
         state.peers[NodeId(int(node))] = _peer(NodeId(int(node)), known)
-    for group, hindrance, count in handover["hindrances"]:
-        state.fitness.change(now_ns, group, Unavailability(hindrance), count)
+    for group, cause, count in handover["hindrances"]:
+        state.fitness.change(now_ns, group, Unavailability(cause), count)
     _take_filter(state, handover)
     # The core sends this only on a change, and the heir's shell has not heard it yet.
     state.out.append(WantVote(state.wants_vote))

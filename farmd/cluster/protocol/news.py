@@ -16,18 +16,18 @@ def emit_view(state: State, now_ns: int) -> None:
     state.last_started, state.replaced = view, before
     members = sorted(view.members)
     names = ", ".join(state.name(node) for node in members) or "nobody"
-    state.tell(EventType.VIEW_STARTED, f"view {view.epoch} started: {names}", epoch=view.epoch, members=members)
+    state.emit(EventType.VIEW_STARTED, f"view {view.epoch} started: {names}", epoch=view.epoch, members=members)
     if (before is None or before.config_id != view.config_id) and not state.has_config:
         text = (
             f"configuration {view.config_id:016x} is in force, which this node does not have: it takes no new clients"
         )
-        state.tell(EventType.CONFIG_LACKING, text, file=f"{view.config_id:016x}", epoch=view.epoch)
+        state.emit(EventType.CONFIG_LACKING, text, file=f"{view.config_id:016x}", epoch=view.epoch)
     if before is None:
         return
     for node in sorted(view.members - before.members):
         if node in state.peers:
             state.peers[node].failed = False
-        state.tell(EventType.MEMBER_JOINED, f"{state.name(node)} joined", member=node, epoch=view.epoch)
+        state.emit(EventType.MEMBER_JOINED, f"{state.name(node)} joined", member=node, epoch=view.epoch)
     for node in sorted(before.members - view.members):
         _gone(state, now_ns, node)
     _changes(state, before, view)
@@ -47,7 +47,7 @@ def _gone(state: State, now_ns: int, node: NodeId) -> None:
     peer = state.peers.get(node)
     orderly = state.leaving if peer is None else peer.left or (peer.last is not None and peer.last.leaving)
     if orderly or is_dismissed(state, node):
-        state.tell(EventType.MEMBER_LEFT, f"{state.name(node)} left", member=node, epoch=state.view.epoch)
+        state.emit(EventType.MEMBER_LEFT, f"{state.name(node)} left", member=node, epoch=state.view.epoch)
         return
     state.hold_down.failed(now_ns, node)
     if peer is not None:
@@ -59,7 +59,7 @@ def _gone(state: State, now_ns: int, node: NodeId) -> None:
     text = f"clients cannot reach {state.name(node)}" if unfit else f"{state.name(node)} failed"
     connections = None if peer is None or peer.last is None else peer.last.established
     more = {"unfit": unfit, "connections": connections}
-    state.tell(EventType.MEMBER_FAILED, text, member=node, epoch=state.view.epoch, **more)
+    state.emit(EventType.MEMBER_FAILED, text, member=node, epoch=state.view.epoch, **more)
 
 
 def emit_failover(state: State, now_ns: int) -> None:
@@ -74,15 +74,15 @@ def emit_failover(state: State, now_ns: int) -> None:
         "program_ns": now_ns - started_ns,
     }
     text = f"takeover done {(now_ns - heard_ns) / 1e9:.3f} s after the last heartbeat"
-    state.tell(EventType.FAILOVER_DONE, text, epoch=state.view.epoch, **phases)
+    state.emit(EventType.FAILOVER_DONE, text, epoch=state.view.epoch, **phases)
 
 
 def _changes(state: State, before: View, view: View) -> None:
     for node in sorted(view.drained - before.drained):
-        state.tell(EventType.MEMBER_DRAINED, f"{state.name(node)} takes no new clients", member=node, epoch=view.epoch)
+        state.emit(EventType.MEMBER_DRAINED, f"{state.name(node)} takes no new clients", member=node, epoch=view.epoch)
     for node in sorted(before.drained - view.drained):
         does = "takes clients again" if node in view.members else "is no longer drained"
-        state.tell(EventType.MEMBER_READY, f"{state.name(node)} {does}", member=node, epoch=view.epoch)
+        state.emit(EventType.MEMBER_READY, f"{state.name(node)} {does}", member=node, epoch=view.epoch)
     if len(before.weights) != len(view.weights):
         return  # Other groups: nobody changed a weight.
     _hindered(state, before, view)
@@ -94,7 +94,7 @@ def _changes(state: State, before: View, view: View) -> None:
         for number, (was, weight) in enumerate(zip(old, new, strict=True)):
             if was != weight and number in view.members:
                 text = f"weight of {state.name(NodeId(number))} changed from {was} to {weight}{where}"
-                state.tell(EventType.WEIGHT_CHANGED, text, member=number, group=group, weight=weight, epoch=view.epoch)
+                state.emit(EventType.WEIGHT_CHANGED, text, member=number, group=group, weight=weight, epoch=view.epoch)
 
 
 def _hindered(state: State, before: View, view: View) -> None:
@@ -106,8 +106,8 @@ def _hindered(state: State, before: View, view: View) -> None:
         to = sorted({NodeId(owner) for owner in view.owners[group]} & view.members)
         for node in sorted((now - was) & view.members):
             text = f"{state.name(node)} gives its clients of {name} to {', '.join(map(state.name, to))}"
-            state.tell(EventType.SHARE_GIVEN, text, member=node, group=name, to=to, epoch=view.epoch)
+            state.emit(EventType.SHARE_GIVEN, text, member=node, group=name, to=to, epoch=view.epoch)
         # A drained node, or one without a weight, no longer counts as hindered, but it takes no clients.
         for node in sorted(node for node in was - now if view.weight(group, node)):
             text = f"{state.name(node)} takes clients of {name} again"
-            state.tell(EventType.SHARE_TAKEN, text, member=node, group=name, epoch=view.epoch)
+            state.emit(EventType.SHARE_TAKEN, text, member=node, group=name, epoch=view.epoch)

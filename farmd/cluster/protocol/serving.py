@@ -156,7 +156,7 @@ def use_config(state: State, now_ns: int, config: Settings | None) -> None:
         state.unanswered = (0,) * len(config.weights)
         state.out.append(WriteTables(config.config_id))
         text = f"this node uses configuration {config.config_id:016x}"
-        state.tell(EventType.CONFIG_IN_FORCE, text, file=f"{config.config_id:016x}")
+        state.emit(EventType.CONFIG_IN_FORCE, text, file=f"{config.config_id:016x}")
 
 
 def begin(state: State, now_ns: int, start: Start) -> None:
@@ -296,7 +296,7 @@ def open_share(state: State, now_ns: int) -> None:
     emit_failover(state, now_ns)
     if state.lost:
         state.lost = False
-        state.tell(EventType.LEASE_REGAINED, "lease regained: this node serves its share again", epoch=state.view.epoch)
+        state.emit(EventType.LEASE_REGAINED, "lease regained: this node serves its share again", epoch=state.view.epoch)
 
 
 def vouch(state: State, now_ns: int, request: Request) -> None:
@@ -320,7 +320,7 @@ def expire(state: State, now_ns: int) -> None:
         state.lost |= served
         if served and not is_planned:
             text = "lease lost: this node serves nothing; if the view changes meanwhile, it loses its held connections"
-            state.tell(EventType.LEASE_LOST, text, epoch=state.view.epoch)
+            state.emit(EventType.LEASE_LOST, text, epoch=state.view.epoch)
 
 
 def close(state: State, now_ns: int) -> None:
@@ -342,7 +342,7 @@ def close_lease(state: State) -> None:
 def end_alone(state: State) -> None:
     """Go back to serving by a majority's consent only."""
     state.alone = False
-    state.tell(EventType.ALONE_ENDED, "this node no longer serves alone: it needs a majority again", exclusive=True)
+    state.emit(EventType.ALONE_ENDED, "this node no longer serves alone: it needs a majority again", exclusive=True)
 
 
 def write(state: State, now_ns: int, planes: tuple[Planes, ...]) -> None:

@@ -45,5 +45,5 @@ def shares_to_open(state: State) -> tuple[int, ...]:
         if group in state.settings.fenced and name not in state.vouched and shares[group]:
             shares[group] = 0
             text = f"the clients of {name} wait until farmd is sure that no other node has taken it over"
-            state.tell(EventType.SHARE_DOUBTED, text, group=group)
+            state.emit(EventType.SHARE_DOUBTED, text, group=group)
     return tuple(shares)

@@ -75,7 +75,7 @@ class Directed:
         if (list(interfaces), reads_ttl) != (list(self._interfaces), self._reads_ttl):
             self._known.clear()  # The peers' addresses were written for the old interfaces, or the old filter.
         self._interfaces, self._reads_ttl = interfaces, reads_ttl
-        self._tell(None)
+        self._send_macs(None)
 
     def forget_routes(self) -> None:
         """Send nothing on until a view says to whom."""
@@ -89,7 +89,7 @@ class Directed:
             self._repeat()
 
     def _repeat(self) -> None:
-        self._tell(None)
+        self._send_macs(None)
         pause_s = _EVERY_S if self._others <= self._known.keys() else _SEARCHING_EVERY_S
         self._timer = asyncio.get_running_loop().call_later(pause_s, self._repeat)
 
@@ -111,9 +111,9 @@ class Directed:
         for place, mac in enumerate(macs[: len(self._interfaces)]):
             self._routes.write_mac(place, sender, mac, reads_ttl=self._reads_ttl and READS_TTL in message.macs)
         self._known[sender] = message.macs
-        self._tell(sender)
+        self._send_macs(sender)
 
-    def _tell(self, to: NodeId | None) -> None:
+    def _send_macs(self, to: NodeId | None) -> None:
         macs = [mac_of(name, self._ask) for name in self._interfaces]
         if self._reads_ttl and len(macs) < _MOST_MACS:
             macs.append(READS_TTL)

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 _POLL_EVERY_S = 0.05
 _REST = 20
-"""The pause after a look is this many times as long as the look: hundreds of rules may be missing."""
+"""The pause after a poll is this many times as long as the poll: hundreds of rules may be missing."""
 _RESTART_NS = 2_000_000_000
 """How long clients are held back for an application that no other node can serve."""
 _RANGE_AGAIN_S = 1.0
@@ -52,17 +52,17 @@ class ListenerGuard:
         self,
         guard: KernelGuard,
         hinder: Hinder,
-        tell: Callable[[Event], None],
+        emit: Callable[[Event], None],
         replayer: Replayer | None = None,
     ) -> None:
-        """`hinder(group, hindrance, rules)` tells the farm how many rules are hindered; `tell` tells people.
+        """`hinder(group, cause, rules)` tells the farm how many rules are hindered; `emit` logs an event.
 
         `replayer` gives an application that is back those of its clients that were held back.
         """
         self._rules: dict[int, Rule] = {}
         self._guard = guard
         self._hinder = hinder
-        self._tell = tell
+        self._emit = emit
         self._replayer = replayer
         self._relieved = GuardClients()
         self._timer: asyncio.TimerHandle | None = None
@@ -158,7 +158,7 @@ class ListenerGuard:
         if lost:
             self._write()
         for rule in lost:
-            self._tell(Event(EventType.SERVICE_LOST, f"nothing listens on {rule.place} any more", {"rule": rule.name}))
+            self._emit(Event(EventType.SERVICE_LOST, f"nothing listens on {rule.place} any more", {"rule": rule.name}))
         if self.missing and self._timer is None:
             self._poll_later()
 
@@ -193,7 +193,7 @@ class ListenerGuard:
         for rule, since_ns in back:
             gone_ms = (boot_ns() - since_ns) // 1_000_000
             text = f"something listens on {rule.place} again, after {gone_ms / 1000:.1f} s"
-            self._tell(Event(EventType.SERVICE_BACK, text, {"rule": rule.name, "gone_ms": gone_ms}))
+            self._emit(Event(EventType.SERVICE_BACK, text, {"rule": rule.name, "gone_ms": gone_ms}))
         for group in sorted({rule.group for rule, _ in back}):
             self._say(group)
         if self.missing:

@@ -21,9 +21,9 @@ _PORTION = 64
 class Replayer:
     """Answers clients that nobody has answered, and tells people how many there were."""
 
-    def __init__(self, syns: KernelSyns, tell: Callable[[Event], None]) -> None:
+    def __init__(self, syns: KernelSyns, emit: Callable[[Event], None]) -> None:
         self._syns = syns
-        self._tell = tell
+        self._emit = emit
         self._commands: deque[tuple[tuple[int, ...], int]] = deque()
         self._count = 0
 
@@ -48,7 +48,7 @@ class Replayer:
             if self._count:
                 who = "client" if self._count == 1 else "clients"
                 text = f"answered {self._count} {who} whose first packet came while nobody served them"
-                self._tell(Event(EventType.CLIENTS_ANSWERED, text, {"clients": self._count}))
+                self._emit(Event(EventType.CLIENTS_ANSWERED, text, {"clients": self._count}))
             self._count = 0
         if self._commands:
             asyncio.get_running_loop().call_soon(self._go_on)

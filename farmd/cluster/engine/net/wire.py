@@ -66,7 +66,7 @@ _MOST_COPIES = 8
 _LATE = 64 << 8 * STEP_BYTES - 1
 """64 steps of average size. A datagram that far behind is neither merely late nor a copy from a second network."""
 _RESEAL_NS = 40_000_000
-_TELL_NS = 1_000_000_000
+_PAST_EVERY_NS = 1_000_000_000
 
 
 class Frame(IntEnum):
@@ -134,7 +134,7 @@ class Dropped:
 class _Session:
     boot: BootId
     seq: int
-    told_ns: int = -_TELL_NS
+    past_sent_ns: int = -_PAST_EVERY_NS
     """When the sender was told last that it is behind."""
 
 
@@ -283,7 +283,7 @@ class Channel:
             return Dropped(DropReason.UNKNOWN_KEY)
         session = self._sessions.get(sender)
         if session is not None and session.boot == boot and seq <= session.seq:
-            return self._tell_past(session, sender, datagram, now_ns)
+            return self._send_past(session, sender, datagram, now_ns)
         known = self._ciphers.get((key_id, sender, boot))
         if known is not None and (seq < known.seq or (seq == known.seq and known.copies >= _MOST_COPIES)):
             return Dropped(DropReason.DUPLICATE)  # Somebody replays an incarnation that has ended.
@@ -355,14 +355,14 @@ class Channel:
             self._ciphers = {key: cipher for key, cipher in self._ciphers.items() if key[1] != sender or key[2] == boot}
         return Dropped(DropReason.ANSWER)
 
-    def _tell_past(self, session: _Session, sender: NodeId, datagram: bytes, now_ns: int) -> Dropped:
+    def _send_past(self, session: _Session, sender: NodeId, datagram: bytes, now_ns: int) -> Dropped:
         """Drop an old datagram. Tell its sender if it is far behind; only once a second, as anybody can replay it."""
         _, key_id, _, _, _, _, seq = HEADER.unpack_from(datagram)
-        if session.seq - seq < _LATE or now_ns < session.told_ns + _TELL_NS:
+        if session.seq - seq < _LATE or now_ns < session.past_sent_ns + _PAST_EVERY_NS:
             return Dropped(DropReason.DUPLICATE)
         if self._decrypt(key_id, sender, session.boot, seq, datagram) is None:
             return Dropped(DropReason.FORGED)  # It must not use up the notice that a restored server needs.
-        session.told_ns = now_ns
+        session.past_sent_ns = now_ns
         notice = self._seal(Frame.PAST, _CHALLENGE.pack(sender, session.boot, session.seq))
         return Dropped(DropReason.DUPLICATE, notice)
 

@@ -3,7 +3,7 @@
 0, and stay members with their lease.
 
 Nodes are judged against each other: a rule that nobody serves any more makes no node worse than another. Each node
-finds out by itself what hinders it. Its heartbeats carry its worst hindrance and its burden for each group. When a
+finds out by itself what hinders it. Its heartbeats carry its worst unavailability and its burden for each group. When a
 burden has become smaller the node says RECOVERING for a hold-down, which doubles with every repetition, so that an
 application that dies every second does not move clients every second.
 """
@@ -30,19 +30,17 @@ class Fitness:
         self._until_ns: dict[int, int] = {}
         self._hold_down = HoldDown(timing)
         self.said = b""
-        """For heartbeats: the worst hindrance of each group, without zeros at the end."""
+        """For heartbeats: the worst unavailability of each group, without zeros at the end."""
         self.burdens = b""
         """For heartbeats: the burden of each group, without zeros at the end."""
 
-    def change(
-        self, now_ns: int, group: int, hindrance: Unavailability, count: int, *, is_ordered: bool = False
-    ) -> None:
-        """`hindrance` now affects `count` rules of `group`; 0 or False: none.
+    def change(self, now_ns: int, group: int, cause: Unavailability, count: int, *, is_ordered: bool = False) -> None:
+        """`cause` now affects `count` rules of `group`; 0 or False: none.
 
         `is_ordered`: a person wants it, for example a restart. That makes no later hold-down longer.
         """
         before = self._rules(group)
-        self.there[group, hindrance] = count
+        self.there[group, cause] = count
         now = self._rules(group)
         if now > before:
             if not before and not is_ordered:
@@ -69,10 +67,10 @@ class Fitness:
         self._until_ns = {group: until_ns for group, until_ns in self._until_ns.items() if until_ns > now_ns}
         worst = dict.fromkeys(self._until_ns, Unavailability.RECOVERING)
         burdens = dict.fromkeys(self._until_ns, 1)
-        for (group, hindrance), count in self.there.items():
+        for (group, cause), count in self.there.items():
             if count:
-                worst[group] = max(hindrance, worst.get(group, Unavailability.NONE))
-                more = RULE_BURDEN * count if hindrance is Unavailability.NO_LISTENER else FULL_BURDEN
+                worst[group] = max(cause, worst.get(group, Unavailability.NONE))
+                more = RULE_BURDEN * count if cause is Unavailability.NO_LISTENER else FULL_BURDEN
                 burdens[group] = min(burdens.get(group, 0) + more, FULL_BURDEN)
         before = self.said, self.burdens
         groups = range(max(worst, default=-1) + 1)

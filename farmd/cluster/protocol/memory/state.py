@@ -423,8 +423,8 @@ class State:
         """Remember the highest ballot counter seen anywhere, so that the next one is above it."""
         self.top_counter = max(self.top_counter, ballot.counter)
 
-    def tell(self, kind: EventType, text: str, **data: object) -> None:
-        """Let people know."""
+    def emit(self, kind: EventType, text: str, **data: object) -> None:
+        """Log an event."""
         self.out.append(Happened(Event(kind, text, data)))
 
     def name(self, node: NodeId) -> str:

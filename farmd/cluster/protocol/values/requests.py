@@ -9,7 +9,7 @@ from farmd.model.nodes import BootId, NodeId
 from farmd.model.view import View
 
 PROMPT_NS = 2_000_000_000
-"""A person's command waits this long for a view to carry its request out. Then the person may order other things."""
+"""A person's command waits this long for a view to carry its request out. Then the person may give other commands."""
 
 
 @dataclass(frozen=True, slots=True)

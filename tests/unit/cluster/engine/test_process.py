@@ -168,7 +168,7 @@ def test_a_slow_start_is_no_stall_but_a_pause_after_it_is(tmp_path: Path, monkey
     monkeypatch.setattr(engine_room, "go_realtime", pause)
     monkeypatch.setattr(engine_room, "service_interfaces", lambda _: ())
     monkeypatch.setattr(engine_room, "boot_ns", lambda: boot_ns() + late_ns)
-    monkeypatch.setattr(Engine, "_tell", tell)
+    monkeypatch.setattr(Engine, "_emit", tell)
 
     async def scene() -> None:
         config = alone(tmp_path)
