@@ -42,8 +42,8 @@ from bench.mirror_failback import BLOCK, CHANGED, PER_FOLDER, connect_over_link
 from bench.report import publish, table
 from farmd.base.files import handles
 from farmd.mirror.datapath.beneath import sync_file_system
-from tests.mirror.logpair import LogPair
-from tests.mirror.pair import EngineProcess
+from tests.mirror.support.logpair import LogPair
+from tests.mirror.support.pair import EngineProcess
 
 WORKER = "bench.engine_worker"
 Way = dict[str, Any]

@@ -28,9 +28,9 @@ from bench.report import publish, table
 from farmd.config.mirror.reader import IMAGE_FILE
 from farmd.mirror.datapath.beneath import sync_file_system
 from farmd.mirror.datapath.packing import pack
-from tests.mirror.images import PlainImage
-from tests.mirror.pair import Pair
-from tests.mirror.trees import differences
+from tests.mirror.support.images import PlainImage
+from tests.mirror.support.pair import Pair
+from tests.mirror.support.trees import differences
 
 CASES = ["bare", "file mode", "image alone", "image mode"]
 IMAGE_BYTES = 1 << 30

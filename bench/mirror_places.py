@@ -23,8 +23,8 @@ from mmap import mmap
 from pathlib import Path
 
 from farmd.mirror.connection.keys import Keys
-from tests.mirror.certificates import Credentials, make_credentials
-from tests.mirror.pair import Pair, connected
+from tests.mirror.support.certificates import Credentials, make_credentials
+from tests.mirror.support.pair import Pair, connected
 
 MIB = 1 << 20
 Ends = tuple[socket.socket, socket.socket]

@@ -17,7 +17,7 @@ import time
 from pathlib import Path
 
 from bench.report import publish, spread, table
-from tests.mirror.nodes import MirrorNode, TwoNodes
+from tests.mirror.support.nodes import MirrorNode, TwoNodes
 
 FOLDERS = 100
 GOAL_MS = 200

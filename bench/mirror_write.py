@@ -28,7 +28,7 @@ from pathlib import Path
 from bench.mirror_places import MIB, Place, disk, loopback, place
 from bench.pgbench import Database, Load
 from bench.report import publish, table
-from tests.mirror.certificates import make_credentials
+from tests.mirror.support.certificates import make_credentials
 
 CASES = ["bare", "mounted alone", "strict", "barrier", "async", "strict, TLS"]
 DATABASE_CASES = ["bare", "mounted alone", "strict", "strict, TLS", "standby", "standby, TLS"]

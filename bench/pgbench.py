@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from bench.checksum import warm
-from tests.mirror.certificates import make_credentials
+from tests.mirror.support.certificates import make_credentials
 from tests.mirror.test_databases import as_postgres, postgres, postgres_programs
 
 ADDRESS = "127.54.32.1"

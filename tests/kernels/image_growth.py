@@ -16,7 +16,7 @@ import pytest
 from farmd.config.mirror.reader import IMAGE_FILE
 from farmd.mirror.datapath.image import Image
 from farmd.mirror.datapath.packing import pack
-from tests.mirror.pair import Pair
+from tests.mirror.support.pair import Pair
 
 pytestmark = pytest.mark.root
 

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from farmd.config.mirror.reader import load, save
-from tests.mirror.nodes import DEADLINE_S, Failed, MirrorNode, TwoNodes, begin, equal, mutated
+from tests.mirror.support.nodes import DEADLINE_S, Failed, MirrorNode, TwoNodes, begin, equal, mutated
 from tests.mirror.test_loss import Writer
 from tests.promises import never
 

@@ -19,10 +19,10 @@ from farmd.base.files.handles import scoped
 from farmd.mirror.datapath.copy_state import UNTRUSTED
 from farmd.mirror.datapath.directories import cover_all
 from farmd.mirror.datapath.flag_file import FlagFile
-from tests.mirror.nodes import MirrorNode, TwoNodes, begin, equal
+from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal
+from tests.mirror.support.writing import until
 from tests.mirror.test_disks import write
 from tests.mirror.test_sharing import DISKS, Btrfs, Xfs, rot, run
-from tests.mirror.writing import until
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 

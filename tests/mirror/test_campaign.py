@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The short form of `python -m tests.mirror.campaign`: a few kills under every database, and the negative control."""
+"""The short form of `tests.mirror.support.campaign`: a few kills under every database, and the negative control."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.mirror.campaign import Part, parts
-from tests.mirror.killing import KINDS, Tally
-from tests.mirror.nodes import mutated
-from tests.mirror.servers import DATABASES
+from tests.mirror.support.campaign import Part, parts
+from tests.mirror.support.killing import KINDS, Tally
+from tests.mirror.support.nodes import mutated
+from tests.mirror.support.servers import DATABASES
 from tests.promises import BrokenPromise, never
 
 pytestmark = [pytest.mark.root, pytest.mark.lab, pytest.mark.timeout(3600)]
@@ -49,8 +49,8 @@ def test_commits_are_lost_when_fsync_does_not_wait() -> None:
 
 FORGETS_A_ROW = """
 import sys
-if "tests.mirror.killing" in sys.orig_argv:
-    from tests.mirror.servers import Sqlite
+if "tests.mirror.support.killing" in sys.orig_argv:
+    from tests.mirror.support.servers import Sqlite
     rows = Sqlite.rows
     Sqlite.rows = lambda self, client: rows(self, client) - {1}
 """

@@ -27,9 +27,9 @@ from farmd.mirror.datapath.removal import remove
 from farmd.mirror.protocol.generation import Generation
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
 from farmd.model.nodes import NodeId
-from tests.mirror.nodes import MirrorNode, TwoNodes, begin, equal, mutated
-from tests.mirror.power import unmount
-from tests.mirror.writing import until
+from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal, mutated
+from tests.mirror.support.power import unmount
+from tests.mirror.support.writing import until
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.mirror.pair import Pair
-from tests.mirror.trees import differences
+from tests.mirror.support.pair import Pair
+from tests.mirror.support.trees import differences
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 

@@ -15,9 +15,9 @@ import pytest
 
 from farmd.base.files.durable import sync_folder
 from farmd.mirror.datapath.kernel_mounts import is_ours
-from tests.mirror.nodes import DEADLINE_S, Failed, MirrorNode, TwoNodes, begin, equal, mutated
-from tests.mirror.operations import Actor, Planner, name_fd, prepare
-from tests.mirror.trees import differences
+from tests.mirror.support.nodes import DEADLINE_S, Failed, MirrorNode, TwoNodes, begin, equal, mutated
+from tests.mirror.support.operations import Actor, Planner, name_fd, prepare
+from tests.mirror.support.trees import differences
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 

@@ -20,9 +20,9 @@ from farmd.config.mirror.reader import WANTED
 from farmd.mirror.datapath.copy_state import MUST_COMPARE_ALL
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.datapath.kernel_mounts import top
-from tests.mirror.nodes import MirrorNode, TwoNodes, begin, equal
-from tests.mirror.power import VolatileDisk
-from tests.mirror.volatile import SICK
+from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal
+from tests.mirror.support.power import VolatileDisk
+from tests.mirror.support.volatile import SICK
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.mirror.nodes import TwoNodes, begin, equal, mutated
+from tests.mirror.support.nodes import TwoNodes, begin, equal, mutated
 from tests.mirror.test_disks import write
 from tests.unit.findings.worded import mirror_problems
 

@@ -23,11 +23,11 @@ from farmd.mirror.activitylog import journal_file
 from farmd.mirror.activitylog.extents import Bitmap, ExtentKind, Mark, extent_of_name
 from farmd.mirror.datapath import beneath
 from farmd.mirror.resync.frames import FrameSocket, Op
-from tests.mirror.logpair import LogPair
-from tests.mirror.nodes import mutated
-from tests.mirror.operations import Actor, Planner, prepare
-from tests.mirror.pair import DEADLINE_S, MIRROR, connected
-from tests.mirror.writing import until
+from tests.mirror.support.logpair import LogPair
+from tests.mirror.support.nodes import mutated
+from tests.mirror.support.operations import Actor, Planner, prepare
+from tests.mirror.support.pair import DEADLINE_S, MIRROR, connected
+from tests.mirror.support.writing import until
 
 pytestmark = pytest.mark.root
 

@@ -15,9 +15,9 @@ from farmd.base.files import handles
 from farmd.mirror.activitylog import journal_file
 from farmd.mirror.activitylog.extents import Bitmap, Extent, ExtentKind, Mark
 from farmd.mirror.datapath import beneath
-from tests.mirror.logpair import LogPair
-from tests.mirror.nodes import mutated
-from tests.mirror.pair import MIRROR
+from tests.mirror.support.logpair import LogPair
+from tests.mirror.support.nodes import mutated
+from tests.mirror.support.pair import MIRROR
 from tests.mirror.test_failback import poke
 
 pytestmark = pytest.mark.root

@@ -19,10 +19,10 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import FarmError
-from tests.mirror.nodes import Failed, MirrorNode, TwoNodes, begin, equal
-from tests.mirror.power import Disk
-from tests.mirror.proxy import Proxy
-from tests.mirror.writing import lines, until, writing
+from tests.mirror.support.nodes import Failed, MirrorNode, TwoNodes, begin, equal
+from tests.mirror.support.power import Disk
+from tests.mirror.support.proxy import Proxy
+from tests.mirror.support.writing import lines, until, writing
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.mirror.nodes import TwoNodes, begin, equal, mutated
+from tests.mirror.support.nodes import TwoNodes, begin, equal, mutated
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 

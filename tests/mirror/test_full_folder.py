@@ -14,8 +14,8 @@ import pytest
 from farmd.config.mirror.reader import WANTED
 from farmd.mirror.datapath.copy_state import UNTRUSTED, VERIFY_FINDING
 from farmd.mirror.datapath.flag_file import FlagFile
-from tests.mirror.nodes import MirrorNode, TwoNodes, begin, equal, mutated
-from tests.mirror.power import VolatileDisk
+from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal, mutated
+from tests.mirror.support.power import VolatileDisk
 from tests.mirror.test_disks import DISKS, TABLE, on_disk, sick, write
 from tests.mirror.test_sharing import run
 

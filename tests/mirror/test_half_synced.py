@@ -18,7 +18,7 @@ from farmd.base.files.handles import scoped
 from farmd.mirror.resync import attributes
 from farmd.mirror.resync.frames import FrameSocket, Meta, Op
 from farmd.mirror.resync.log_target import LogResyncTarget
-from tests.mirror.nodes import TwoNodes, begin, mutated
+from tests.mirror.support.nodes import TwoNodes, begin, mutated
 from tests.mirror.test_disks import write
 from tests.mirror.test_patching import PLAIN, TAKEN, at, hexed
 

@@ -23,12 +23,12 @@ from farmd.mirror.datapath.beneath import handle_of, remove_tree
 from farmd.mirror.datapath.covers import is_covered
 from tests.checksum.test_long_paths import link_in_the_deepest_directory
 from tests.health import unhealthy
-from tests.mirror.logpair import LogPair
-from tests.mirror.nodes import MirrorNode, TwoNodes, begin, equal, mutated
-from tests.mirror.power import VolatileDisk
+from tests.mirror.support.logpair import LogPair
+from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal, mutated
+from tests.mirror.support.power import VolatileDisk
+from tests.mirror.support.writing import until
 from tests.mirror.test_disks import write
 from tests.mirror.test_sharing import DISKS, Btrfs, run
-from tests.mirror.writing import until
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 

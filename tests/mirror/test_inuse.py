@@ -20,7 +20,7 @@ from farmd.mirror.datapath import covers, in_use
 from farmd.mirror.datapath.kernel_mounts import mounted_in, top, unmount_all
 from farmd.mirror.datapath.mount_places import BACKING
 from farmd.mirror.datapath.mount_places import mounts as mounts_of
-from tests.mirror.nodes import TwoNodes, begin, equal
+from tests.mirror.support.nodes import TwoNodes, begin, equal
 from tests.mirror.test_sharing import run
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]

@@ -18,7 +18,7 @@ from farmd.config.mirror.reader import NEXT, NEXT_REFUSED, SOCKET, Directory, as
 from farmd.mirror.datapath import covers
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.datapath.kernel_mounts import FUSE_TYPE, is_ours, layers
-from tests.mirror.nodes import MirrorNode, TwoNodes, begin, equal, mutated
+from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal, mutated
 from tests.mirror.test_sharing import run
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]

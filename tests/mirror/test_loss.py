@@ -19,11 +19,11 @@ import pytest
 from farmd.mirror.activitylog import journal_file
 from farmd.mirror.datapath.filesystem import EventKind, MirrorFileSystem, MountSettings
 from tests.checksum.rig import disk
-from tests.mirror.certificates import make_credentials
-from tests.mirror.pair import MIRROR, EngineError, EngineProcess, Pair, connected
-from tests.mirror.power import Disk
-from tests.mirror.trees import differences
-from tests.mirror.writing import until
+from tests.mirror.support.certificates import make_credentials
+from tests.mirror.support.pair import MIRROR, EngineError, EngineProcess, Pair, connected
+from tests.mirror.support.power import Disk
+from tests.mirror.support.trees import differences
+from tests.mirror.support.writing import until
 
 pytestmark = pytest.mark.root
 
@@ -234,7 +234,7 @@ def test_a_thread_that_dies_of_a_defect_ends_the_data_path() -> None:
     """Else changes would wait for ever for a log that nobody writes, and no node would step down."""
     with Pair() as pair:
         pair.primary.close()
-        pair.primary = EngineProcess(module="tests.mirror.dying")
+        pair.primary = EngineProcess(module="tests.mirror.support.dying")
         pair.start()
         (pair.mount / "harmless").write_text("x")
         writer = Writer(pair.mount / "deadly", bytes(4 << 20))

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.mirror.logpair import LogPair
-from tests.mirror.pair import EngineError, Pair, connected
+from tests.mirror.support.logpair import LogPair
+from tests.mirror.support.pair import EngineError, Pair, connected
 from tests.mirror.test_loss import Writer
 
 pytestmark = pytest.mark.root
@@ -35,7 +35,7 @@ class Maker(Writer):
 
 
 def preload_library(name: str, folder: Path) -> str:
-    source, library = Path(__file__).with_name(f"{name}.c"), folder / f"{name}.so"
+    source, library = Path(__file__).parent / f"support/{name}.c", folder / f"{name}.so"
     subprocess.run(["cc", "-shared", "-fPIC", "-O1", "-Wall", "-Werror", source, "-o", library], check=True)
     return str(library)
 

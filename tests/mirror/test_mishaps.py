@@ -24,12 +24,12 @@ from typing import Any
 import pytest
 
 from farmd.base.files.handles import scoped
-from tests.mirror.certificates import make_credentials
-from tests.mirror.operations import name_fd
-from tests.mirror.pair import EngineError, EngineProcess, Pair, connected
+from tests.mirror.support.certificates import make_credentials
+from tests.mirror.support.operations import name_fd
+from tests.mirror.support.pair import EngineError, EngineProcess, Pair, connected
+from tests.mirror.support.trees import differences
+from tests.mirror.support.writing import until
 from tests.mirror.test_memory import preload_library
-from tests.mirror.trees import differences
-from tests.mirror.writing import until
 
 pytestmark = pytest.mark.root
 LATE = 0

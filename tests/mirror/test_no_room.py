@@ -18,8 +18,8 @@ from farmd.model.nodes import NodeId
 from farmd.model.view import NO_BALLOT
 from farmd.registers.voter import VoterAsk
 from farmd.registers.voter_disk import ALONE, VoterDisk
-from tests.mirror.nodes import TwoNodes, begin, equal
-from tests.mirror.power import Disk
+from tests.mirror.support.nodes import TwoNodes, begin, equal
+from tests.mirror.support.power import Disk
 from tests.mirror.test_disks import write
 from tests.mirror.test_sharing import Btrfs, Xfs, run
 

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from farmd.config.mirror.reader import FILE
-from tests.mirror.nodes import VOTERS, MirrorNode, TwoNodes, begin, equal, mutated
-from tests.mirror.trees import differences
+from tests.mirror.support.nodes import VOTERS, MirrorNode, TwoNodes, begin, equal, mutated
+from tests.mirror.support.trees import differences
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 

@@ -17,10 +17,10 @@ import pytest
 
 from farmd.mirror.datapath.kernel_mounts import layers, top
 from farmd.mirror.datapath.packing import pack
-from tests.mirror.images import PlainImage
-from tests.mirror.nodes import MirrorNode, TwoNodes, begin
-from tests.mirror.trees import differences
-from tests.mirror.writing import until
+from tests.mirror.support.images import PlainImage
+from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin
+from tests.mirror.support.trees import differences
+from tests.mirror.support.writing import until
 from tests.unit.findings.worded import mirror_problems
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]

@@ -22,8 +22,8 @@ from farmd.mirror.datapath.packing import pack, unpack
 from farmd.mirror.node.local import snapshot
 from farmd.mirror.protocol.record import MirrorRecord
 from farmd.model.nodes import NodeId
-from tests.mirror.images import PlainImage
-from tests.mirror.nodes import Failed, TwoNodes, begin
+from tests.mirror.support.images import PlainImage
+from tests.mirror.support.nodes import Failed, TwoNodes, begin
 from tests.mirror.test_sharing import Xfs, run
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]

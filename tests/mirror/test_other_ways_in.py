@@ -12,7 +12,7 @@ from time import sleep
 import pytest
 
 from farmd.mirror.datapath.covers import is_covered
-from tests.mirror.nodes import TwoNodes, begin
+from tests.mirror.support.nodes import TwoNodes, begin
 from tests.mirror.test_sharing import run
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]

@@ -19,8 +19,8 @@ from farmd.base.errors import FarmError, Refused
 from farmd.config.mirror.reader import IMAGE_FILE
 from farmd.mirror.datapath import packing
 from farmd.mirror.datapath.packing import pack, refuse_half_removed, unpack
-from tests.mirror.power import Disk
-from tests.mirror.trees import differences
+from tests.mirror.support.power import Disk
+from tests.mirror.support.trees import differences
 
 pytestmark = pytest.mark.root
 

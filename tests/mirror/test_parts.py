@@ -24,8 +24,8 @@ from farmd.mirror.datapath.filesystem import compose
 from farmd.mirror.datapath.kernel_mounts import BindMounts, layers
 from farmd.mirror.datapath.native import excludes
 from farmd.mirror.resync.checksum import ChecksumRun, Options, PassMode, PassProgress, Reads
-from tests.mirror.power import Disk, unmount
-from tests.mirror.trees import differences
+from tests.mirror.support.power import Disk, unmount
+from tests.mirror.support.trees import differences
 
 pytestmark = pytest.mark.root
 

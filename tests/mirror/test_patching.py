@@ -23,7 +23,7 @@ import pytest
 from farmd.base.errors import FarmError
 from farmd.mirror.node.local.journal import as_memory_file
 from farmd.mirror.resync.frames import FrameSocket, Meta, Op
-from tests.mirror.pair import EngineProcess
+from tests.mirror.support.pair import EngineProcess
 
 pytestmark = pytest.mark.root
 

@@ -21,9 +21,9 @@ from farmd.base.files.durable import exchange
 from farmd.base.files.handles import scoped
 from farmd.mirror.datapath.native import excludes
 from tests.checksum.rig import disk
-from tests.mirror.operations import BEYOND, Actor, Planner, compare_with_plain, name_fd, prepare
-from tests.mirror.pair import DEADLINE_S, EngineError, Pair
-from tests.mirror.trees import differences
+from tests.mirror.support.operations import BEYOND, Actor, Planner, compare_with_plain, name_fd, prepare
+from tests.mirror.support.pair import DEADLINE_S, EngineError, Pair
+from tests.mirror.support.trees import differences
 
 pytestmark = pytest.mark.root
 

@@ -13,9 +13,9 @@ import time
 
 import pytest
 
-from tests.mirror.nodes import MirrorNode, TwoNodes, begin, equal
-from tests.mirror.power import VolatileDisk
-from tests.mirror.writing import lines, writing
+from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal
+from tests.mirror.support.power import VolatileDisk
+from tests.mirror.support.writing import lines, writing
 
 pytestmark = [pytest.mark.root, pytest.mark.lab, pytest.mark.timeout(3600)]
 

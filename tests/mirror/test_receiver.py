@@ -33,7 +33,12 @@ def compile_with_receiver(target: Path, program: str, *extra: str) -> Path:
     """Build a program with the receiver and sanitizers."""
     sources = [str(ROOT / "cext/mirror" / name) for name in SOURCES]
     command = ["clang", "-std=gnu11", "-O1", "-g", "-fno-sanitize-recover=all", "-Wall", "-Wextra", "-Werror"]
-    command += ["-Wno-sign-compare", f"-I{ROOT / 'cext/mirror'}", str(ROOT / "tests/mirror" / program), *sources]
+    command += [
+        "-Wno-sign-compare",
+        f"-I{ROOT / 'cext/mirror'}",
+        str(ROOT / "tests/mirror/support" / program),
+        *sources,
+    ]
     subprocess.run([*command, *extra, "-pthread", "-lssl", "-lcrypto", "-lxxhash", "-o", str(target)], check=True)
     return target
 

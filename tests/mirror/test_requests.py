@@ -17,9 +17,9 @@ from pathlib import Path
 import pytest
 
 from farmd.base.files.handles import scoped
-from tests.mirror.pair import DEADLINE_S, Pair
-from tests.mirror.trees import differences
-from tests.mirror.writing import until
+from tests.mirror.support.pair import DEADLINE_S, Pair
+from tests.mirror.support.trees import differences
+from tests.mirror.support.writing import until
 
 pytestmark = pytest.mark.root
 

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from farmd.mirror.protocol.record import decode_slots
-from tests.mirror.logpair import live_journal
-from tests.mirror.nodes import MirrorNode, TwoNodes, begin, equal
+from tests.mirror.support.logpair import live_journal
+from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal
+from tests.mirror.support.writing import until
 from tests.mirror.test_disks import write
-from tests.mirror.writing import until
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 

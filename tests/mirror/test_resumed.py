@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.mirror.nodes import MirrorNode, TwoNodes, equal
-from tests.mirror.writing import until
+from tests.mirror.support.nodes import MirrorNode, TwoNodes, equal
+from tests.mirror.support.writing import until
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 

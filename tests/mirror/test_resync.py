@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.mirror.nodes import TwoNodes, begin
-from tests.mirror.trees import differences
+from tests.mirror.support.nodes import TwoNodes, begin
+from tests.mirror.support.trees import differences
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 

@@ -13,11 +13,11 @@ from pathlib import Path
 import pytest
 
 from tests.checksum import rig
-from tests.mirror.logpair import LogPair
-from tests.mirror.nodes import TwoNodes, begin, equal
-from tests.mirror.power import Disk
+from tests.mirror.support.logpair import LogPair
+from tests.mirror.support.nodes import TwoNodes, begin, equal
+from tests.mirror.support.power import Disk
+from tests.mirror.support.trees import differences
 from tests.mirror.test_sharing import Xfs
-from tests.mirror.trees import differences
 
 pytestmark = pytest.mark.root
 

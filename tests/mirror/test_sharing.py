@@ -28,11 +28,11 @@ from farmd.mirror.node.local.clone import DirectoryClone
 from farmd.mirror.node.local.snapshot import CopySnapshot, share_tree
 from farmd.mirror.protocol.record import MirrorRecord
 from farmd.model.nodes import NodeId
-from tests.mirror.nodes import MirrorNode, TwoNodes, begin, equal
-from tests.mirror.power import Disk
+from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal
+from tests.mirror.support.power import Disk
+from tests.mirror.support.trees import differences
+from tests.mirror.support.writing import until
 from tests.mirror.test_disks import write
-from tests.mirror.trees import differences
-from tests.mirror.writing import until
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from farmd.config.farm.values import ServerConfig
 from farmd.config.mirror.reader import WANTED, address, load
 from farmd.doctor.examine import daemon_and_mirrors
-from tests.mirror.nodes import DEADLINE_S, MirrorNode, TwoNodes, begin, equal
+from tests.mirror.support.nodes import DEADLINE_S, MirrorNode, TwoNodes, begin, equal
 
 
 def _restart_farmd(node: MirrorNode) -> None:

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 from farmd.base.errors import FarmError
-from tests.mirror.nodes import MirrorNode, TwoNodes, begin, equal, mutated
+from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal, mutated
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.mirror.nodes import TwoNodes
+from tests.mirror.support.nodes import TwoNodes
 
 pytestmark = [pytest.mark.root, pytest.mark.lab, pytest.mark.timeout(900)]
 

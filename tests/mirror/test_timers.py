@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from farmd.config.mirror.reader import FILE
-from tests.mirror.nodes import TwoNodes, begin, equal, mutated
-from tests.mirror.power import VolatileDisk
+from tests.mirror.support.nodes import TwoNodes, begin, equal, mutated
+from tests.mirror.support.power import VolatileDisk
 from tests.mirror.test_disks import write
 from tests.mirror.test_hangs import SLOW_LAST_PASS, frozen, silent, takes_over
 

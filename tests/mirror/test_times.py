@@ -9,5 +9,6 @@ from pathlib import Path
 
 def test_every_waiting_time_is_sent_although_files_keep_changing(tmp_path: Path) -> None:
     drop_unused = ["-O2", "-fwhole-program"]  # So the rest of the data path need not be linked.
-    subprocess.run(["gcc", *drop_unused, Path(__file__).with_name("times.c"), "-o", tmp_path / "times"], check=True)
+    source = Path(__file__).parent / "support/times.c"
+    subprocess.run(["gcc", *drop_unused, source, "-o", tmp_path / "times"], check=True)
     assert subprocess.check_output([tmp_path / "times"], text=True, timeout=60) == "70000 of 70000"

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.mirror.certificates import make_credentials
-from tests.mirror.pair import EngineError, Pair, connected
-from tests.mirror.trees import differences
+from tests.mirror.support.certificates import make_credentials
+from tests.mirror.support.pair import EngineError, Pair, connected
+from tests.mirror.support.trees import differences
 
 pytestmark = pytest.mark.root
 

@@ -33,8 +33,8 @@ from farmd.mirror.node import trial
 from farmd.mirror.node.local.clone import DirectoryClone, ImageClone
 from farmd.mirror.node.sandbox import Sandbox
 from farmd.modules.catalogue import trial_script
-from tests.mirror.nodes import DEADLINE_S, MirrorNode, TwoNodes, begin, equal
-from tests.mirror.power import Disk
+from tests.mirror.support.nodes import DEADLINE_S, MirrorNode, TwoNodes, begin, equal
+from tests.mirror.support.power import Disk
 from tests.mirror.test_databases import as_postgres, postgres, postgres_programs
 from tests.mirror.test_sharing import Xfs
 

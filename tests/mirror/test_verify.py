@@ -20,9 +20,9 @@ import pytest
 
 from farmd.base.errors import FarmError
 from farmd.base.files.handles import scoped
-from tests.mirror.nodes import Failed, MirrorNode, TwoNodes, mutated
+from tests.mirror.support.nodes import Failed, MirrorNode, TwoNodes, mutated
+from tests.mirror.support.trees import differences
 from tests.mirror.test_resync import _load
-from tests.mirror.trees import differences
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 

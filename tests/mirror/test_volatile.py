@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.mirror.power import VolatileDisk
-from tests.mirror.volatile import BLOCK, CACHE_BYTES, Cache
+from tests.mirror.support.power import VolatileDisk
+from tests.mirror.support.volatile import BLOCK, CACHE_BYTES, Cache
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.mirror.nodes import TwoNodes, begin, equal
-from tests.mirror.servers import found
-from tests.mirror.suites import build_fsx, build_pjdfstest, run_pjdfstest, run_regression_tests
+from tests.mirror.support.nodes import TwoNodes, begin, equal
+from tests.mirror.support.servers import found
+from tests.mirror.support.suites import build_fsx, build_pjdfstest, run_pjdfstest, run_regression_tests
 from tests.promises import never
 
 pytestmark = [pytest.mark.root, pytest.mark.lab, pytest.mark.timeout(1200)]

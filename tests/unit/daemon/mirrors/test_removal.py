@@ -16,8 +16,8 @@ from farmd.findings.catalogue.directories import MOUNT_IN_FOLDER
 from farmd.host.launch import LastingProcess, PlainProcesses
 from farmd.mirror.datapath import covers, kernel_mounts, removal
 from farmd.mirror.datapath.mount_places import BACKING
-from tests.mirror.nodes import mutated
-from tests.mirror.writing import until
+from tests.mirror.support.nodes import mutated
+from tests.mirror.support.writing import until
 
 LINE = "36 1 0:30 / {} rw - ext4 /dev/vda rw\n"
 

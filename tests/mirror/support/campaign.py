@@ -1,18 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
 """Kill the primary node of a mirrored database again and again, and count the commits that the other node has.
 
-    python -m tests.mirror.campaign --database all --kills 1000 --jobs 4 --minutes 75 --out campaign.json
-    python -m tests.mirror.campaign --database postgresql --kills 60 --seed 1
-    python -m tests.mirror.campaign --database sqlite --kills 10 --control
+    python -m tests.mirror.support.campaign --database all --kills 1000 --jobs 4 --minutes 75 --out campaign.json
+    python -m tests.mirror.support.campaign --database postgresql --kills 60 --seed 1
+    python -m tests.mirror.support.campaign --database sqlite --kills 10 --control
 
 Each turn: clients commit and write down every acknowledgement; at a random moment something of the primary node ends,
-in one of thirteen ways (`tests.mirror.killing.KINDS`); the other node is promoted, the database recovers there, checks
-itself, and its rows are held against the ledgers. Then the first node comes back while new clients write. At times it
-is handed over in the planned way as well. With `--control` fsync does not wait for the peer (`--ack async`) and
-cables are pulled: commits must be lost then.
+in one of thirteen ways (`tests.mirror.support.killing.KINDS`); the other node is promoted, the database recovers there,
+checks itself, and its rows are held against the ledgers. Then the first node comes back while new clients write. At
+times it is handed over in the planned way as well. With `--control` fsync does not wait for the peer (`--ack async`)
+and cables are pulled: commits must be lost then.
 
-The kills are shared among parts, each on a mirror of its own in a box of its own (`tests.mirror.box`); `--jobs` of them
-run at once. Turns are mostly waiting, so twice as many as there are cores is about right. A part's seed is made
+The kills are shared among parts, each on a mirror of its own in a box of its own (`tests.mirror.support.box`); `--jobs`
+of them run at once. Turns are mostly waiting, so twice as many as there are cores is about right. A part's seed is made
 of `--seed` and its number; what a kill meets depends on the machine's timing as well. A part that fails ends, and keeps
 its disks, ledgers and logs below TMPDIR (/var/tmp without one); the others go on.
 
@@ -40,9 +40,9 @@ from pathlib import Path
 from typing import Any
 
 from bench.report import host_facts, spread, table
-from tests.mirror.box import boxed
-from tests.mirror.killing import KINDS, Tally, interrupt
-from tests.mirror.servers import DATABASES
+from tests.mirror.support.box import boxed
+from tests.mirror.support.killing import KINDS, Tally, interrupt
+from tests.mirror.support.servers import DATABASES
 
 _PART_KILLS = 50
 """At most, on one mirror: a database grows, and another one is created in seconds."""
@@ -71,7 +71,7 @@ class Part:
 
     def run(self, control: bool, until: float, tell: queue.Queue[Part]) -> None:
         """In a box of its own, until it has ended; `tell` gets it after each turn."""
-        words = [sys.executable, "-m", "tests.mirror.killing", "--database", self.database]
+        words = [sys.executable, "-m", "tests.mirror.support.killing", "--database", self.database]
         words += ["--kills", str(self.kills), "--seed", str(self.seed), *(["--control"] if control else [])]
         words += ["--until", str(until)] if math.isfinite(until) else []
         command = boxed(words)
@@ -194,7 +194,7 @@ def merged(all_parts: list[Part]) -> list[Tally]:
 def as_json(campaign: Campaign, arguments: argparse.Namespace, seed: int, minutes: float) -> dict[str, Any]:
     """Everything that was seen, with the command that does it again."""
     tallies = merged(campaign.parts)
-    command = " ".join(["python", "-m", "tests.mirror.campaign", *sys.argv[1:]])
+    command = " ".join(["python", "-m", "tests.mirror.support.campaign", *sys.argv[1:]])
     if not arguments.seed:
         command += f" --seed {seed}"
     rows = [

@@ -20,8 +20,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+from tests.mirror.support.volatile import SICK
 from tests.mirror.test_databases import as_postgres, postgres_programs
-from tests.mirror.volatile import SICK
 from tests.promises import never
 
 _DEADLINE_S = 120.0
@@ -306,9 +306,9 @@ class Sqlite(Database):
         self._folder = folder
 
     def client(self, number: int, ledger: Path) -> subprocess.Popen[bytes]:
-        command = [sys.executable, "-m", "tests.mirror.sqlite_client", str(self._path(number)), str(number)]
+        command = [sys.executable, "-m", "tests.mirror.support.sqlite_client", str(self._path(number)), str(number)]
         with ledger.open("wb") as out:
-            here = Path(__file__).parents[2]
+            here = Path(__file__).parents[3]
             client = subprocess.Popen(command, stdout=out, stderr=subprocess.DEVNULL, cwd=here)
         self._clients.append(client)
         return client

@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from tests.mirror.nodes import MirrorNode
+from tests.mirror.support.nodes import MirrorNode
 
 
 class Writer:

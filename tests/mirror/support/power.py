@@ -5,8 +5,8 @@
 file system stops at once. Page cache and uncommitted journal are gone at the next mount; what the kernel had written
 back by itself stays. An acknowledged write is believed.
 
-`VolatileDisk` also loses what was written and not flushed, for the disk has a write cache (`tests.mirror.volatile`):
-any part of it, in any order.
+`VolatileDisk` also loses what was written and not flushed, for the disk has a write cache
+(`tests.mirror.support.volatile`): any part of it, in any order.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests.mirror.volatile import BLOCK, GONE, NAME, READY
+from tests.mirror.support.volatile import BLOCK, GONE, NAME, READY
 
 _SHUTDOWN = 0x8004587D
 _NO_LOG_FLUSH = 2
@@ -95,9 +95,9 @@ class VolatileDisk(Disk):
     def mount(self) -> None:
         """A process that serves it, the loop device, the file system."""
         self._under.mkdir(exist_ok=True)
-        words = [sys.executable, "-m", "tests.mirror.volatile", str(self.image), str(self._under)]
+        words = [sys.executable, "-m", "tests.mirror.support.volatile", str(self.image), str(self._under)]
         words += ["--seed", str(self._dice.randrange(1 << 32)), *(["--deaf"] if self.is_deaf else [])]
-        here = Path(__file__).parents[2]
+        here = Path(__file__).parents[3]
         self._server = subprocess.Popen(words, stdout=subprocess.PIPE, text=True, cwd=here, start_new_session=True)
         try:
             self._hear(READY)

@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """A disk with a volatile write cache: one file in a FUSE file system, for a loop device with direct I/O.
 
-`python -m tests.mirror.volatile IMAGE POINT` serves POINT/disk, as large as IMAGE, until it is unmounted. Every write
-stays in memory until a flush, which the loop device sends as an fsync; only then IMAGE has it. Beyond `CACHE_BYTES` the
-oldest go to IMAGE without one, as a disk does. SIGUSR1 is the loss of power: of what was not flushed some sectors
-arrive, in any order, and after that every request fails. With `--deaf` flushes are acknowledged and not done; nothing
-but IMAGE as it was at the start, and what did not fit in the cache, survives then.
+`python -m tests.mirror.support.volatile IMAGE POINT` serves POINT/disk, as large as IMAGE, until it is unmounted. Every
+write stays in memory until a flush, which the loop device sends as an fsync; only then IMAGE has it. Beyond
+`CACHE_BYTES` the oldest go to IMAGE without one, as a disk does. SIGUSR1 is the loss of power: of what was not flushed
+some sectors arrive, in any order, and after that every request fails. With `--deaf` flushes are acknowledged and not
+done; nothing but IMAGE as it was at the start, and what did not fit in the cache, survives then.
 
 Sectors of 512 bytes are whole or not there; of blocks that were written several times any version may be what stays.
 The protocol is that of linux/fuse.h, 7.31.

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A bad wire: `python -m tests.mirror.proxy LISTEN_PORT HOST PORT` forwards TCP and does what its standard input says.
+"""A bad wire: `python -m tests.mirror.support.proxy LISTEN_PORT HOST PORT` forwards TCP, as its standard input says.
 
 One order a line: `delay SECONDS` (of everything, in each direction), `rate BYTES` a second (0: no limit), `flip COUNT`
 (one bit of the next COUNT pieces that go to HOST), `stall` (nothing moves any more), `go` (as at first).
@@ -96,9 +96,9 @@ class Proxy:
     """A wire that runs in a network namespace, and our hand on it."""
 
     def __init__(self, netns: str, port: int, host: str, to: int) -> None:
-        command = ["nsenter", f"--net=/run/netns/{netns}", sys.executable, "-m", "tests.mirror.proxy"]
+        command = ["nsenter", f"--net=/run/netns/{netns}", sys.executable, "-m", "tests.mirror.support.proxy"]
         command += [str(port), host, str(to)]
-        here = Path(__file__).parents[2]
+        here = Path(__file__).parents[3]
         self._process = subprocess.Popen(
             command, cwd=here, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1
         )

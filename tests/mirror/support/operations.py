@@ -16,8 +16,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from tests.mirror.pair import Pair
-from tests.mirror.trees import differences
+from tests.mirror.support.pair import Pair
+from tests.mirror.support.trees import differences
 
 FOLDERS = [b"", b"sub", b"sub/deep", b"other", b"\xff\xfe raw"]
 NAMES = [b"a", b"b", b"c", b"d e", b"new\nline", b"\x80\x81", b"n" * 255, b"sub", b"deep", b"other", b"\xff\xfe raw"]

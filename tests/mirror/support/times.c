@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // Runs times_send_all() on many files, while a program changes each file again as soon as its time was taken.
 // Prints how many files had their time sent exactly once.
-#include "../../cext/mirror/times.c"
+#include "../../../cext/mirror/times.c"
 #include <stdio.h>
 
 #define FILES 70000

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from tests.mirror.test_databases import as_postgres, postgres_programs
 
-_DOWNLOADS = Path(__file__).parents[2] / ".build/suites"
+_DOWNLOADS = Path(__file__).parents[3] / ".build/suites"
 _DOWNLOAD = r"""
 download() {  # a source package; then packages of programs. Goes into the folder that has them.
     mkdir -p "$1/lists/partial"

@@ -42,8 +42,8 @@ from farmd.model.nodes import NodeId
 from farmd.model.view import first_voter_set
 from farmd.registers.voter_disk import VOTER_SET_FILE
 from tests import forkserver
-from tests.mirror.power import Disk
-from tests.mirror.trees import differences
+from tests.mirror.support.power import Disk
+from tests.mirror.support.trees import differences
 from tests.promises import never
 
 DEADLINE_S = 60.0

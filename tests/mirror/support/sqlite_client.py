@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`python -m tests.mirror.sqlite_client PATH NUMBER`: commits rows to a SQLite database and prints each that is."""
+"""`python -m tests.mirror.support.sqlite_client PATH NUMBER`: commits rows to SQLite, and prints each commit."""
 
 from __future__ import annotations
 

@@ -23,8 +23,8 @@ from farmd.mirror.activitylog.log_manager import CHECKPOINT_S
 from farmd.mirror.datapath.native import excludes
 from farmd.mirror.node.local.journal import as_memory_file
 from farmd.mirror.resync.log_resync import differences_by_path
-from tests.mirror.pair import DEADLINE_S, MIRROR, EngineProcess, Pair, connected
-from tests.mirror.trees import differences
+from tests.mirror.support.pair import DEADLINE_S, MIRROR, EngineProcess, Pair, connected
+from tests.mirror.support.trees import differences
 
 
 def live_journal(path: Path, mirror: bytes) -> Bitmap:

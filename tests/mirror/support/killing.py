@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One database on one mirror whose primary is killed again and again: a part of `tests.mirror.campaign`.
+"""One database on one mirror whose primary is killed again and again: a part of `tests.mirror.support.campaign`.
 
-`python -m tests.mirror.killing --database NAME --kills N --seed S` is one such part; it prints a JSON object a turn.
+`python -m tests.mirror.support.killing --database NAME --kills N --seed S` is one such part; it prints a JSON object a
+turn.
 """
 
 from __future__ import annotations
@@ -25,10 +26,10 @@ from typing import Any
 
 from farmd.base.errors import FarmError, Refused
 from farmd.mirror.datapath.directories import cover_all
-from tests.mirror.nodes import MirrorNode, TwoNodes, equal
-from tests.mirror.power import VolatileDisk
-from tests.mirror.servers import DATABASES, Database, end_at_once
-from tests.mirror.volatile import SICK
+from tests.mirror.support.nodes import MirrorNode, TwoNodes, equal
+from tests.mirror.support.power import VolatileDisk
+from tests.mirror.support.servers import DATABASES, Database, end_at_once
+from tests.mirror.support.volatile import SICK
 from tests.promises import BrokenPromise, never
 
 KINDS = {
