@@ -56,6 +56,23 @@ def test_a_pause_that_a_timing_keeps_costs_no_lease(timing: Timing) -> None:
     assert troubles(world, seen) == []
 
 
+@pytest.mark.parametrize("timing", [FASTEST, CORNERS["25/500"], SIM_TIMING], ids=["fastest", "25/500", "default"])
+def test_a_late_timer_begins_no_detour_but_stolen_frames_do_in_time(timing: Timing) -> None:
+    world = formed(Farm(3, timing=timing))
+    state, beat_ns = world.hosts[NodeId(0)].node._state, timing.heartbeat_ns
+    while state.pace.astray:  # A start begins with a detour.
+        wait(world, SECOND)
+    for number in range(6):
+        world.stall(NodeId(number % 3), 8 * MS)
+        wait(world, 5 * beat_ns + world.random.randrange(beat_ns))
+        assert not state.pace.astray
+    world.network.cut = {(NodeId(0), other) for other in world.hosts}
+    while not state.pace.astray:
+        wait(world, beat_ns // 10)
+    sent_ns = state.lease.sent_ns(state.seq)
+    assert state.lease.deadline_ns - sent_ns > beat_ns * 3 // 2, "the echo of a broadcast frame takes one heartbeat"
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(2))
 def test_a_change_between_the_extremes_costs_no_lease(seed: int) -> None:

@@ -17,6 +17,7 @@ from farmd.cluster.protocol.memory.peers import Peer, boot_tag
 from farmd.cluster.protocol.memory.state import State
 from farmd.cluster.protocol.values.commands import Send
 from farmd.cluster.protocol.values.messages import Heartbeat, Repeat
+from farmd.cluster.protocol.values.settings import NEVER_NS
 from farmd.model.nodes import NodeId
 
 _NEWS_REPEATS = 3
@@ -174,8 +175,14 @@ def _is_astray(state: State, now_ns: int, peer: Peer) -> bool:
     A peer says for `contact_ns` after our last heartbeat that it hears us. Waiting that long could cost the lease. So
     we also check which heartbeat it names: without a loss, that one is at most two intervals old. Under another ballot
     the peer may name an old heartbeat although it gets the new ones (`Peer.heard`).
+
+    A lease of more than five heartbeats can wait longer. With a short heartbeat it has to: otherwise every timer that
+    is late by a few milliseconds would begin a detour, and a node on a detour never rests.
     """
+    beat_ns = state.heartbeat_ns
+    oldest_ns = max(beat_ns * 5 // 2, min(state.view.lease_ns - beat_ns * 5 // 2, state.contact_ns))
     is_named = peer.mine is not None and peer.ballot == state.view.ballot
     sent_ns = state.lease.sent_ns(peer.mine_seq) if is_named else None
-    misses_ours = sent_ns is not None and now_ns - sent_ns > state.heartbeat_ns * 5 // 2
-    return peer.is_astray(now_ns, state.heartbeat_ns * 3 // 2, state.born_ns, misses_ours=misses_ours)
+    has_lost_us = peer.mine is None and peer.mutual_ns != NEVER_NS
+    misses_ours = has_lost_us or (sent_ns is not None and now_ns - sent_ns > oldest_ns)
+    return peer.is_astray(now_ns, oldest_ns - beat_ns, state.born_ns, misses_ours=misses_ours)

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import errno
+import os
 import socket
 import struct
 from collections.abc import Iterable
@@ -58,6 +59,18 @@ def way(destination: Address, source: Address | None = None) -> KernelWay:
         if is_lack(error):
             raise
         return KernelWay.NONE if error.errno == errno.ENETUNREACH else KernelWay.OTHER
+
+
+def local_interface(own: Address) -> str:
+    """The interface that has the address `own`. Raises OSError, also if none has it.
+
+    A list of addresses or interfaces may wait for the kernel's lock on all interfaces, for seconds. This never does.
+    """
+    data, start, end = _ask(own, None, _AS_IN_TABLE)
+    found = {kind: data[at:to] for kind, at, to in attributes(data, start + _MESSAGE.size, end)}
+    if _way_of(data, start, end) is not KernelWay.LOCAL or _INTERFACE not in found:
+        raise OSError(errno.EADDRNOTAVAIL, os.strerror(errno.EADDRNOTAVAIL))
+    return socket.if_indextoname(struct.unpack("=i", found[_INTERFACE])[0])
 
 
 def advertised_s(destination: Address, source: Address) -> float | None:

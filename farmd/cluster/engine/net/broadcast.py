@@ -14,12 +14,11 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from ipaddress import ip_address
 
-from farmd.base.errors import KernelError
 from farmd.base.net.checksum import internet_checksum, packet_checksum
 from farmd.cluster.protocol.values.commands import PeerStatus
 from farmd.findings.catalogue.engine import FRAMES_DIVERTED
 from farmd.findings.finding import Finding
-from farmd.host.net.addresses import interface_of
+from farmd.host.net.routes import local_interface
 from farmd.model.nodes import MemberState, NodeId
 from farmd.model.rules import Address
 
@@ -79,11 +78,11 @@ class BroadcastFrames:
 
     def send(self, source: tuple[str, int], to: tuple[str, int], datagram: bytes) -> None:
         """Send from one of this host's addresses and ports to another host's."""
-        with suppress(OSError, KernelError):  # Broadcast is only the second way: the ordinary frame may still arrive.
+        with suppress(OSError):  # Broadcast is only the second way: the ordinary frame may still arrive.
             if self._wire is None:
                 self._wire = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK, 0)
             own, other = ip_address(source[0]), ip_address(to[0])
-            where = (interface_of(own), 0x0800 if own.version == 4 else 0x86DD, 0, 0, _EVERYBODY)
+            where = (local_interface(own), 0x0800 if own.version == 4 else 0x86DD, 0, 0, _EVERYBODY)
             self._wire.sendto(packet(own, other, udp(own, other, source[1], to[1], datagram)), where)
 
     def close(self) -> None:

@@ -15,10 +15,9 @@ from contextlib import suppress
 from ipaddress import IPv6Address, ip_address
 
 from farmd.base.clock import boot_ns
-from farmd.base.errors import KernelError
 from farmd.host.frames.neighbour import ETH_P_FARM
 from farmd.host.frames.packet_filter import LOAD_WORD, accept_if, attach
-from farmd.host.net.addresses import interface_of
+from farmd.host.net.routes import local_interface
 
 _HEAD = struct.Struct("!4s?16sH")
 """The tag; whether the sender gets no UDP; the sender's address; the length of the datagram, as frames are padded."""
@@ -71,9 +70,9 @@ class SegmentFrames:
         if self._is_on and self.wire is not None:
             own = ip_address(source)
             wide = own.packed if own.version == 6 else bytes(10) + b"\xff\xff" + own.packed
-            with suppress(OSError, KernelError):  # The interface is down or gone.
+            with suppress(OSError):  # The interface is down or gone.
                 frame = _HEAD.pack(_TAG, self._lacks_udp, wide, len(datagram)) + datagram
-                self.wire.sendto(frame, (interface_of(own), ETH_P_FARM, 0, 0, _EVERYBODY))
+                self.wire.sendto(frame, (local_interface(own), ETH_P_FARM, 0, 0, _EVERYBODY))
 
     def receive(self, limit: int, peers: Container[str]) -> Iterator[tuple[bytes, str]]:
         """The datagrams from `peers` among the next `limit` frames, each with its source address."""

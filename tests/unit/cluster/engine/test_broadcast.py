@@ -17,6 +17,7 @@ from farmd.cluster.engine.net import broadcast, transport
 from farmd.cluster.protocol.memory.peers import Peer
 from farmd.cluster.protocol.values.commands import PeerStatus, Send
 from farmd.host.net.addresses import interface_of
+from farmd.host.net.routes import local_interface
 from farmd.model.nodes import MemberState, NodeId
 from farmd.model.view import NO_BALLOT
 from tests.unit.cluster.protocol.playbook import N0, N1, Playbook, ballot
@@ -42,6 +43,17 @@ def test_packets_are_as_the_kernel_would_make_them(source: str, destination: str
 def test_the_interface_of_an_address() -> None:
     found = [interface_of(ip_address(one)) for one in ("127.0.0.1", "::1", "192.0.2.77", "2001:db8::77")]
     assert found == ["lo", "lo", "", ""]
+
+
+@pytest.mark.root
+@pytest.mark.parametrize(("own", "neighbour"), [("10.1.0.1/24", "10.1.0.2"), ("2001:db8::1/64", "2001:db8::2")])
+def test_the_engine_finds_the_interface_of_its_address_by_the_routes(own: str, neighbour: str) -> None:
+    with Namespace() as here, Namespace() as there:
+        here.wire("eth7", there, "eth0")
+        here.ip(f"addr add {own} dev eth7" + " nodad" * (":" in own))
+        assert here.run(local_interface, ip_address(own.split("/")[0])) == "eth7"
+        with pytest.raises(OSError, match="Cannot assign"):
+            here.run(local_interface, ip_address(neighbour))
 
 
 def test_a_peer_that_does_not_hear_us_is_tried_on_both_ways_for_a_while() -> None:
