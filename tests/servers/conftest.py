@@ -74,5 +74,5 @@ def newer(package: Path, folder: Path, version: str = "9.9.9", *, breaks: bool =
     if breaks:
         (folder / "tree/usr/sbin/farmd").write_text("#!/bin/sh\nexit 1\n")
     file = folder / f"farmd_{version}.deb"
-    subprocess.run(["dpkg-deb", "-Zgzip", "-b", folder / "tree", file], check=True, stdout=subprocess.DEVNULL)
+    subprocess.run(["dpkg-deb", "-Zgzip", "-z1", "-b", folder / "tree", file], check=True, stdout=subprocess.DEVNULL)
     return file
