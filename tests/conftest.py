@@ -47,6 +47,17 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
         pytest.fail(lacking, pytrace=False)
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item: pytest.Item):
+    """A lab's logs end with the lab, so a failure takes them along."""
+    report = yield
+    if report.failed and item.get_closest_marker("lab") and not missing_privilege():
+        from tests.lab.evidence import of_own_labs
+
+        report.sections.extend(of_own_labs())
+    return report
+
+
 @cache
 def missing_privilege() -> str | None:
     """Why tests marked `root` or `lab` cannot run here; None if they can."""

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 from playwright.sync_api import Browser, Page, sync_playwright
+from playwright.sync_api import TimeoutError as PlaywrightTimeout
 
 from farmd.lab.farm import Farm
 from tests.lab.conftest import _maker
@@ -85,7 +86,10 @@ class Person:
 
     def reads(self, words: str, *, seconds: float = 60) -> None:
         """Wait until the page says so."""
-        self.page.get_by_text(words).first.wait_for(timeout=seconds * 1000)
+        try:
+            self.page.get_by_text(words).first.wait_for(timeout=seconds * 1000)
+        except PlaywrightTimeout:
+            pytest.fail(f"{self.page.url} does not say {words!r}, but:\n{self.page.inner_text('body')}")
 
     def close(self) -> None:
         """Nothing went wrong in the browser. 409 is a refusal, 503 came while farmd started again."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import itertools
 import json
-import os
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -15,6 +14,7 @@ from farmd.host.cgroups import ControlGroup
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.plan import LabPlan
+from tests.lab.evidence import own_prefix
 
 MakeFarm = Callable[..., Farm]
 
@@ -23,7 +23,7 @@ _numbers = itertools.count()
 
 def lab_name() -> str:
     """A name that no other lab on this machine has. Names are short, so they recur; a module's lab may still stand."""
-    names = (f"t{os.getpid() % 10**5}x{next(_numbers) % 10}" for _ in range(10))
+    names = (f"{own_prefix()}{next(_numbers) % 10}" for _ in range(10))
     return next(name for name in names if not LabPlan(name=name).directory.exists())
 
 
