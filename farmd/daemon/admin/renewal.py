@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
-from contextlib import suppress
 from enum import Enum, auto
 from typing import Any
 
@@ -50,14 +49,17 @@ def standby_step(agent: AgentStatus, *, is_upgrading: bool) -> RenewalStep:
 def primary_step(
     here: Mapping[str, Any], there: Mapping[str, Any], standby: Mapping[str, Any], *, can_move: bool
 ) -> RenewalStep:
-    """`here` and `there` are the two nodes' answers at /v1/upgrade, and `standby` is the other agent's status."""
+    """`here` and `there` are the two nodes' answers at /v1/upgrade, and `standby` is the other agent's status.
+
+    The last two are empty while the other node does not answer, as when its own upgrade restarts its farmd.
+    """
     if here["runs"] or there.get("runs"):
         return RenewalStep.WAIT
-    ages_s = [one.get("state_age_s", math.inf) for one in (here, there) if one["state"] == "done"]
+    ages_s = [one.get("state_age_s", math.inf) for one in (here, there) if one.get("state") == "done"]
     if min(ages_s, default=math.inf) > _AFTER_UPGRADE_S:
         return RenewalStep.LEAVE
     has_other_package = any(here[key] != there.get(key) for key in ("kind", "architecture"))
-    is_same = here["version"] == there["version"] and (has_other_package or here["files"] == there.get("files"))
+    is_same = here["version"] == there.get("version") and (has_other_package or here["files"] == there.get("files"))
     is_ready = is_same and standby.get("outdated") is False
     return RenewalStep.SWITCH_OVER if is_ready and can_move else RenewalStep.WAIT
 
@@ -107,12 +109,14 @@ class MirrorRenewal(Controller):
             return RenewalStep.LEAVE
         if name in self._moved:
             return self._moved[name]
-        pair, step = self._modules.pair(name), RenewalStep.LEAVE
+        pair = self._modules.pair(name)
         here = await self._get(self._me, "/v1/upgrade")
-        with suppress(FarmError):
+        try:
             there = await self._get(pair.peer, "/v1/upgrade")
             standby = await self._get(pair.peer, f"/v1/mirrors/{name}")
-            step = primary_step(here, there, standby, can_move=pair.can_move)
+        except FarmError:
+            there = standby = {}
+        step = primary_step(here, there, standby, can_move=pair.can_move)
         if step is RenewalStep.SWITCH_OVER:
             self._moved[name] = RenewalStep.LEAVE
             try:
@@ -120,7 +124,8 @@ class MirrorRenewal(Controller):
                     await self._modules.order(name, "swap", "its mirror has to run the upgraded farmd")
                 self._moved[name] = RenewalStep.WAIT
             except Refused as error:
-                self._emit("module.refused", f"{name} cannot move for the upgrade: {error.cause}", {"module": name})
+                text = f"{name} cannot move for the upgrade: {error.cause}"
+                self._emit("module.refused", text, {"module": name, "verb": "swap"})
         return step
 
     async def _get(self, node: str, path: str) -> Mapping[str, Any]:

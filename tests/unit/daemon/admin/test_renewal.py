@@ -42,3 +42,8 @@ def test_a_standby_restarts_when_it_is_in_sync_and_the_upgrade_stays(agent, is_u
 )
 def test_a_primary_moves_only_right_after_an_upgrade_and_only_to_the_new_code(here, there, standby, step) -> None:
     assert primary_step(DONE | here, DONE | there, standby, can_move=True) is step
+
+
+@pytest.mark.parametrize(("here", "step"), [({}, RenewalStep.WAIT), (LONG_AGO, RenewalStep.LEAVE)])
+def test_a_primary_waits_for_a_peer_whose_upgrade_restarts_its_farmd(here, step) -> None:
+    assert primary_step(DONE | here, {}, {}, can_move=True) is step
