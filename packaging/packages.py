@@ -164,7 +164,8 @@ def _deb(tree: Path, architecture: str, words: dict[str, str], out: Path, compre
     _write(tree / "usr/share/doc/farmd/changelog.gz", gzip.compress(changelog.encode(), mtime=0))
     _write(tree / "usr/share/lintian/overrides/farmd", (debian / "lintian-overrides").read_bytes())
     layout.note_kind(tree, Kind.DEB)
-    files = list(_files(tree / "usr"))
+    conffile = layout.below(tree, layout.NEEDRESTART)  # dpkg keeps its sum elsewhere.
+    files = [file for top in ("etc", "usr") for file in _files(tree / top) if file != conffile]
     sums = (f"{hashlib.md5(file.read_bytes()).hexdigest()}  {file.relative_to(tree)}\n" for file in files)
     _write(control / "md5sums", "".join(sums).encode())
     # Not dpkg's hooks: a conffile stays listed after a downgrade, and earlier releases then cannot upgrade that node.
