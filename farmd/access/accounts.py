@@ -8,8 +8,13 @@ import re
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field, replace
 
-from farmd.base.errors import BadRequest, NotFound
-from farmd.findings.catalogue.accounts import ACCOUNT_OF_OTHER_KIND, LAST_ADMIN
+from farmd.findings.catalogue.accounts import (
+    ACCOUNT_OF_OTHER_KIND,
+    LAST_ADMIN,
+    NO_SUCH_USER,
+    NOT_A_USER_NAME,
+    USERS_UNREADABLE,
+)
 from farmd.model.callers import AccessRole
 
 TOKEN = "sha256:"
@@ -52,15 +57,11 @@ Accounts = Mapping[str, Account]
 def changed(accounts: Accounts, name: str, role: AccessRole | None, secret: str | None) -> dict[str, Account]:
     """With a new or a changed account; None keeps what it has. Raises BadRequest, NotFound, Refused."""
     if not _NAME.fullmatch(name):
-        raise BadRequest(
-            "name", f"{name!r} is not a valid name", "Use up to 64 lower-case letters, digits, and . _ @ -"
-        )
+        raise NOT_A_USER_NAME.error(text=repr(name))
     old = accounts.get(name)
     if old is None or not old.is_there:
         if role is None or secret is None:
-            raise NotFound(
-                f"user {name}", "there is no such user", "See `farmctl user list`, or add it with `user add`"
-            )
+            raise NO_SUCH_USER.error(name=name, may_add=True)
         old = Account(name, role, secret, 0 if old is None else old.revision)
     new = replace(old, role=role or old.role, secret=secret or old.secret, revision=old.revision + 1)
     if new.is_program != old.is_program:
@@ -73,7 +74,7 @@ def removed(accounts: Accounts, name: str) -> dict[str, Account]:
     """Without this account. Raises NotFound, Refused."""
     old = accounts.get(name)
     if old is None or not old.is_there:
-        raise NotFound(f"user {name}", "there is no such user", "See `farmctl user list`")
+        raise NO_SUCH_USER.error(name=name)
     gone = replace(old, role=AccessRole.NOBODY, secret="", revision=(old.removals + 1) * _REMOVAL)
     return _kept_admin(accounts, dict(accounts) | {name: gone})
 
@@ -101,7 +102,7 @@ def parse(text: str) -> dict[str, Account]:
             if not _NAME.fullmatch(one.name) or not isinstance(one.secret, str) or type(one.revision) is not int:
                 raise ValueError(f"{one.name!r} is not an account")
     except (ValueError, TypeError, KeyError, RecursionError) as error:
-        raise BadRequest("the list of users", f"it cannot be read ({error})", "Copy it from another node") from error
+        raise USERS_UNREADABLE.error(cause=error) from error
     return {one.name: one for one in found}
 
 

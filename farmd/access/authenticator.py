@@ -10,8 +10,14 @@ from dataclasses import replace
 from farmd.access import passes, secrets
 from farmd.access.accounts import Account, Accounts
 from farmd.access.passes import LoginSession
-from farmd.base.errors import NotPermitted
 from farmd.config.farm.keyring import KeyRing
+from farmd.findings.catalogue.accounts import (
+    API_TOKEN_INVALID,
+    NO_ACCOUNT_FOR_LOGIN,
+    PASS_UNCHECKABLE,
+    SESSION_WITHOUT_CLUSTER,
+    TICKET_UNCHECKABLE,
+)
 from farmd.model.callers import STRANGER, AccessRole, Caller
 
 _SCHEME = "Bearer "
@@ -39,7 +45,7 @@ class Authenticator:
             return STRANGER if local is None else Caller(local, AccessRole.ADMIN), ""
         text = authorization.removeprefix(_SCHEME)
         if self._ring is None or text == authorization:
-            raise NotPermitted("your access pass", "this server cannot check it", "Send `Authorization: Bearer PASS`")
+            raise PASS_UNCHECKABLE.error()
         if text.startswith(_SESSION):
             account, _ = self.session(text)
             return Caller(account.name, account.role), ""
@@ -58,14 +64,14 @@ class Authenticator:
         """The account and a new session of a person whose identity is proven. NotPermitted without such an account."""
         account = self.accounts.get(name)
         if self._ring is None or account is None or not account.is_there or account.is_program:
-            raise NotPermitted(f"user {name}", "there is no account of that name", "An administrator can add it")
+            raise NO_ACCOUNT_FOR_LOGIN.error(name=name)
         now_s = int(time.time())
         return account, self._text(account, LoginSession(name, now_s, now_s))
 
     def session(self, text: str) -> tuple[Account, LoginSession]:
         """Whose session it is. NotPermitted if it has ended."""
         if self._ring is None:
-            raise NotPermitted("your session", "this server is not in a cluster", "Ask another server")
+            raise SESSION_WITHOUT_CLUSTER.error()
         return passes.read_session(self._ring, self.accounts, text.removeprefix(_SESSION), time.time())
 
     def renewed(self, text: str) -> str:
@@ -82,7 +88,7 @@ class Authenticator:
     def admitted(self, ticket: str, address: str) -> tuple[Account, str]:
         """The account and session of a ticket. NotPermitted if the ticket is invalid, or from another address."""
         if self._ring is None or not address:
-            raise NotPermitted("your ticket", "this server cannot check it", "Log in again")
+            raise TICKET_UNCHECKABLE.error()
         account, session = passes.read_session(self._ring, self.accounts, ticket, time.time(), address)
         return account, self._text(account, session)
 
@@ -94,7 +100,7 @@ class Authenticator:
         name, _, token = text.rpartition(".")
         account = self.accounts.get(name)
         if account is None or not account.is_there or not secrets.is_token(token, account.secret):
-            raise NotPermitted("your token", "it is not valid any more", "Make another one with `farmctl user token`")
+            raise API_TOKEN_INVALID.error()
         return Caller(account.name, account.role)
 
 

@@ -18,12 +18,21 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote, urlencode, urlsplit
 
-from farmd.base.errors import FarmError, NotPermitted, PeerError, reason
+from farmd.base.errors import reason
 from farmd.base.net import tls
 from farmd.base.net.http_client import exchange
 from farmd.config.positions import Mistake
 from farmd.config.toml_text import config_error, read_text, tables
-from farmd.findings.catalogue.other_systems import EMAIL_NOT_VERIFIED, NAME_NOT_TOLD, USERINFO_OF_ANOTHER
+from farmd.findings.catalogue.other_systems import (
+    EMAIL_NOT_VERIFIED,
+    ID_TOKEN_OF_OTHER_LOGIN,
+    ID_TOKEN_UNREADABLE,
+    NAME_NOT_TOLD,
+    PROVIDER_OF_OTHER_ISSUER,
+    PROVIDER_REFUSES,
+    PROVIDER_UNREACHABLE,
+    USERINFO_OF_ANOTHER,
+)
 
 FILE = "openid.toml"
 _WITHIN_S = 10.0
@@ -119,10 +128,9 @@ def claims_in(provider: OpenIdProvider, token: str, nonce: str, now_s: float) ->
         if not (isinstance(claims["sub"], str) and claims["sub"]):
             raise ValueError("no subject")
     except (ValueError, LookupError, TypeError) as error:
-        cause = f"the provider's ID token cannot be read ({error!r})"
-        raise NotPermitted("login", cause, f"See `issuer` in {FILE}") from error
+        raise ID_TOKEN_UNREADABLE.error(cause=repr(error), file=FILE) from error
     if not is_ours:
-        raise NotPermitted("login", "the provider's ID token is for another login, or too old", "Sign in again")
+        raise ID_TOKEN_OF_OTHER_LOGIN.error()
     return claims
 
 
@@ -160,7 +168,7 @@ async def _place(provider: OpenIdProvider, name: str) -> str:
     found = await _description(provider)
     place = str(found.get(name, ""))
     if found.get("issuer") != provider.issuer or not place.startswith("https://"):
-        raise PeerError(provider.issuer, "it names another issuer, or no https:// address", f"See `issuer` in {FILE}")
+        raise PROVIDER_OF_OTHER_ISSUER.error(issuer=provider.issuer, file=FILE)
     return place
 
 
@@ -173,9 +181,8 @@ async def _ask(method: str, url: str, headers: Mapping[str, str], body: bytes = 
             answer = await exchange(connection, method, target, {"Host": parts.netloc, **headers}, body)
         found = json.loads(answer.body)
     except (OSError, ValueError) as error:  # TimeoutError is an OSError.
-        cause = f"it does not answer as a provider does: {reason(error, 'no answer')}"
-        raise PeerError(host, cause, "Try again") from error
+        raise PROVIDER_UNREACHABLE.error(host=host, cause=reason(error, "no answer")) from error
     if answer.status != 200 or not isinstance(found, dict):
         said = found.get("error_description") or found.get("error") if isinstance(found, dict) else ""
-        raise FarmError(host, f"it says {answer.status} {said}".rstrip(), f"Sign in again; see {FILE}")
+        raise PROVIDER_REFUSES.error(host=host, status=answer.status, said=str(said or ""), file=FILE)
     return found

@@ -25,8 +25,15 @@ from dataclasses import dataclass
 from typing import Any
 
 from farmd.access.accounts import Account, Accounts
-from farmd.base.errors import NotPermitted
 from farmd.config.farm.keyring import KeyRing
+from farmd.findings.catalogue.accounts import (
+    PASS_EXPIRED,
+    PASS_OF_OTHER_KEY,
+    SESSION_EXPIRED,
+    SESSION_IDLE,
+    SESSION_INVALID,
+    TICKET_EXPIRED,
+)
 from farmd.model.callers import AccessRole, Caller
 
 VALID_S = 3600
@@ -61,15 +68,10 @@ def read(ring: KeyRing, text: str, now_s: float) -> tuple[Caller, str]:
     """Whose pass it is, and the digest of its request. NotPermitted if it is none of this cluster's, or too old."""
     claims = _opened(ring, "pass", text)
     if claims is None:
-        step = "Log in again; between nodes: compare farm.key on both"
-        raise NotPermitted("your access pass", "it was not made with this cluster's key", step)
+        raise PASS_OF_OTHER_KEY.error()
     name, role, at_s, request = claims
     if abs(now_s - at_s) > VALID_S:
-        raise NotPermitted(
-            "your access pass",
-            f"it is {abs(now_s - at_s) / 3600:.1f} h old by this node's clock",
-            "Log in again; between nodes: set their clocks (`timedatectl`)",
-        )
+        raise PASS_EXPIRED.error(age_h=abs(now_s - at_s) / 3600)
     return Caller(name, AccessRole(role)), request
 
 
@@ -86,15 +88,15 @@ def read_session(
     account = accounts.get(_name(text))
     claims = None if account is None else _opened(ring, _kind(account, address), text)
     if account is None or claims is None or not account.is_there:
-        raise NotPermitted("your session", "it is not valid any more", "Log in again")
+        raise SESSION_INVALID.error()
     session = LoginSession(*claims)
     if address and abs(now_s - session.seen_s) > TICKET_S:
-        raise NotPermitted("your ticket", "it is too old", "Log in again")
+        raise TICKET_EXPIRED.error()
     watches = account.role is AccessRole.MONITOR
     if now_s - session.began_s > (WATCHING_S if watches else SESSION_S):
-        raise NotPermitted("your session", "it has expired", "Log in again")
+        raise SESSION_EXPIRED.error()
     if not watches and now_s - session.seen_s > IDLE_S:
-        raise NotPermitted("your session", f"nobody has used it for {IDLE_S // 60} minutes", "Log in again")
+        raise SESSION_IDLE.error(idle_min=IDLE_S // 60)
     return account, session
 
 

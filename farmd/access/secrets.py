@@ -9,7 +9,7 @@ import os
 import secrets
 
 from farmd.access.accounts import TOKEN
-from farmd.base.errors import BadRequest
+from farmd.findings.catalogue.accounts import PASSWORD_TOO_SHORT
 
 MIN_LENGTH = 10
 _TOKEN_BYTES = 20
@@ -23,9 +23,7 @@ def of_password(password: str) -> str:
     from cryptography.hazmat.primitives.kdf.argon2 import Argon2id
 
     if len(password) < MIN_LENGTH:
-        raise BadRequest(
-            "password", f"it has less than {MIN_LENGTH} characters", "Choose a longer one, such as a sentence"
-        )
+        raise PASSWORD_TOO_SHORT.error(least=MIN_LENGTH)
     kept = Argon2id(salt=os.urandom(16), length=32, iterations=_ROUNDS, lanes=1, memory_cost=_MEMORY_KIB)
     return kept.derive_phc_encoded(password.encode())
 

@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from ipaddress import IPv6Address
 
-from farmd.base.errors import NotPermitted
+from farmd.findings.catalogue.accounts import TOO_MANY_LOGINS
 
 FREE = 5
 """Wrong passwords from one address before it has to wait."""
@@ -31,7 +31,7 @@ class LoginTries:
         if left_s <= 0:
             self._wrong.pop(place, None)
         elif count >= FREE:
-            raise NotPermitted("login", f"{count} passwords were wrong", f"Wait {left_s:.0f} s, then try again")
+            raise TOO_MANY_LOGINS.error(count=count, left_s=left_s)
 
     def wrong(self, address: str, now_s: float) -> None:
         """A password from there was wrong."""

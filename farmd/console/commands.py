@@ -8,14 +8,23 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 from urllib.parse import quote
 
-from farmd.base.errors import BadRequest, FarmError, NotFound, error_of
+from farmd.base.errors import FarmError
 from farmd.console.fates import moves_by_itself
 from farmd.console.seen import GONE, Seen, share
 from farmd.console.texts import count, say
 from farmd.console.views.board import Slab, services, slabs
 from farmd.console.views.copies import CopyPair, pair, pairs
 from farmd.console.views.overview import node_href
+from farmd.findings.catalogue.console import (
+    COMPARISON_NOT_IN_SYNC,
+    NO_COMMAND_OF_BARE_MIRROR,
+    NO_MODULE_ON_NODE,
+    NO_PAGE_OF_NODE,
+    NO_SUCH_CONSOLE_COMMAND,
+    NOT_A_WEIGHT,
+)
 from farmd.findings.catalogue.operations import CONSOLE_CANNOT_REMOVE_ITSELF, MODULE_STILL_RUNS
+from farmd.findings.finding import reworded
 from farmd.findings.legacy import remedy_of
 from farmd.model.answers import MemberData, PredictionData
 from farmd.model.nodes import MAX_WEIGHT, MemberChange, Role
@@ -109,7 +118,7 @@ def question(seen: Seen, what: str, given: Mapping[str, str]) -> CommandQuestion
     if what in _ABOUT_NODES:
         member = seen.member(given.get("node", ""))
         if member is None:
-            raise NotFound(f"node {given.get('node', '')}", "the cluster has no such node", "Go back to the overview")
+            raise NO_PAGE_OF_NODE.error(name=given.get("node", ""))
         return _ABOUT_NODES[what](seen, member, given)
     if what == "third-vote":
         return _third_vote(seen, given)
@@ -152,7 +161,7 @@ def question(seen: Seen, what: str, given: Mapping[str, str]) -> CommandQuestion
         call = Call("DELETE", f"/v1/users/{quote(name, safe='')}")
         title, detail = say("user.remove_title", name=name), say("user.remove_detail", name=name)
         return CommandQuestion(title, detail, say("user.remove"), "/users", (call,))
-    raise NotFound(f"order {what}", "there is no such command", "Go back to the overview")
+    raise NO_SUCH_CONSOLE_COMMAND.error(verb=what)
 
 
 def _drain(seen: Seen, member: MemberData, _: Mapping[str, str]) -> CommandQuestion:
@@ -208,7 +217,7 @@ def _weight(seen: Seen, member: MemberData, given: Mapping[str, str]) -> Command
     old = max((part["weight"] for part in member["groups"]), default=100)
     text = given.get("weight", str(old))
     if not text.isascii() or not text.isdigit() or int(text[:4]) > MAX_WEIGHT:
-        raise BadRequest("weight", f"{text!r} is not a weight", f"Give a whole number from 0 to {MAX_WEIGHT}")
+        raise NOT_A_WEIGHT.error(text=repr(text), most=MAX_WEIGHT)
     call = Call("POST", f"/v1/members/{quote(name, safe='')}/weight", {"weight": int(text)})
     title, detail = say("order.weight_title", node=name), say("order.weight_detail")
     preview = Preview(name, MemberChange.WEIGHT, int(text))
@@ -280,7 +289,7 @@ def _module(seen: Seen, what: str, module: str, node: str, then: str) -> Command
     have = sorted(told, key=lambda name: told[name]["state"] in ("PRIM", "ALONE"))
     nodes = have if node == "all" and what in ("start", "stop") else [node]
     if not nodes or not set(nodes) <= set(have):
-        raise NotFound(f"module {module}", f"{node} does not have this module", "Go back to the overview")
+        raise NO_MODULE_ON_NODE.error(module=module, node=node)
     path = f"/modules/{quote(module, safe='')}"
     verb, body = ("prim", {"accept": "first"}) if what == "first" else (what, {})
     calls = tuple(Call("POST", f"{seen.api(one)}{path}/{verb}", body) for one in nodes)
@@ -310,7 +319,7 @@ def _mirror(seen: Seen, what: str, name: str, node: str) -> CommandQuestion:
     """A mirror without a module."""
     path = f"/mirrors/{quote(name, safe='')}"
     if what not in _ON_MIRROR:
-        raise NotFound(f"order {what}", "a mirror without a module knows no such command", "Go back to the overview")
+        raise NO_COMMAND_OF_BARE_MIRROR.error(verb=what)
     verb, body = _ON_MIRROR[what]
     call = Call("POST", f"{seen.api(node)}{path}/{verb}", body)
     title = say(f"order.{what}_title", module=name, node=node)
@@ -324,9 +333,7 @@ def _compare(seen: Seen, what: str, name: str, given: Mapping[str, str]) -> Comm
     """Whether the two copies of a mirror are equal; `mend` makes them so."""
     copies = pair(seen, name)
     if copies is None or not copies.in_sync:
-        raise BadRequest(
-            f"data of {name}", "one of the two replicas lacks data now", "Wait until both nodes have all data"
-        )
+        raise COMPARISON_NOT_IN_SYNC.error(mirror=name)
     path = f"{seen.api(copies.primary)}/mirrors/{quote(name, safe='')}/verify"
     title = say(f"compare.{what}_title", module=name, node=copies.primary, other=copies.second)
     detail = say(f"compare.{what}_detail", node=copies.primary, other=copies.second)
@@ -347,9 +354,7 @@ def loss_of(error: FarmError, copies: CopyPair | None) -> tuple[str, FarmError]:
     if not error.accept or copies is None:
         return "", error
     step = remedy_of(error) + say("order.accept_below")
-    told = error_of(error.code, copies.name, copies.named(error.cause), copies.named(step))
-    told.finding = error.finding
-    return error.accept, told
+    return error.accept, reworded(error, subject=copies.name, next_step=step)
 
 
 def with_prediction(seen: Seen, asked: CommandQuestion, preview: Preview, predicted: PredictionData) -> CommandQuestion:

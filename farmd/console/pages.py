@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from farmd.base.errors import BadRequest, FarmError, NotFound
+from farmd.base.errors import FarmError, NotFound
 from farmd.base.phrases import with_node_name
 from farmd.console.commands import CommandQuestion, is_stopped, question, with_prediction
 from farmd.console.seen import Seen
@@ -27,6 +27,7 @@ from farmd.console.views.copies import pair
 from farmd.console.views.editor import mistakes
 from farmd.console.views.timeline import MOST_LINES, SPANS_S, NodeHistory, chart
 from farmd.console.visit import ClusterPoller, Visit, with_old_events
+from farmd.findings.catalogue.console import MODULE_NAME_TAKEN, NO_MODULE_TO_EDIT, NO_PAGE_OF_NODE, NO_PAGE_OF_SERVICE
 from farmd.model.answers import PlanData
 from farmd.model.callers import AccessRole
 from farmd.model.storydata import StoryData
@@ -86,7 +87,7 @@ async def node(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page
     seen = await poller.poll(visit)
     member = seen.member(wanted.path["name"])
     if member is None:
-        raise NotFound(f"node {wanted.path['name']}", "the cluster has no such node", "Go back to the overview")
+        raise NO_PAGE_OF_NODE.error(name=wanted.path["name"])
     answers = nodepage.answers(seen, member)
     values = {
         "member": member,
@@ -105,7 +106,7 @@ async def service(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> P
     kind, name = ServiceKind(wanted.path["kind"]), wanted.path["name"]
     one = next((one for one in services(seen) if one.kind is kind and one.name == name), None)
     if one is None:
-        raise NotFound(name, "the cluster has nothing of this name", "Go back to the overview")
+        raise NO_PAGE_OF_SERVICE.error(name=name)
     answers = servicepage.answers(seen, one)
     copies = pair(seen, name)
     rules, client = seen.rules(name), wanted.query.get("client", "").strip()
@@ -249,8 +250,7 @@ async def add_module(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -
         try:
             name = given.get("name", "").strip() or ready
             if name in seen.module_names():
-                step = "Give the new module another name, or change the settings of the existing module"
-                raise BadRequest(f"module {name}", "a module of this name exists already", step)
+                raise MODULE_NAME_TAKEN.error(module=name)
             path = f"{seen.api(node)}/catalogue/{quote(ready, safe='')}"
             plan = (await visit.command("POST", path, asked)).data
             plan["notes"] = [with_node_name(node, note) for note in plan["notes"]]
@@ -290,11 +290,7 @@ async def configuration(poller: ClusterPoller, visit: Visit, wanted: PageAddress
     current = (await visit.get("/v1/configuration")).data
     module, modules = wanted.query.get("module", ""), current.get("modules", {})
     if module and module not in modules:
-        raise NotFound(
-            f"module {module}",
-            "it has no module.toml that could be changed here",
-            "Use `farmctl module edit` on a node",
-        )
+        raise NO_MODULE_TO_EDIT.error(module=module)
     values = {
         "current": current["revision"],
         "module": module,

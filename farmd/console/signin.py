@@ -16,6 +16,7 @@ from starlette.routing import Route
 
 from farmd.base.errors import FarmError, NotPermitted
 from farmd.console.visit import HEADERS, RULES, AsksFarmd, ask, client_of, form_of, is_ours, remember
+from farmd.findings.catalogue.other_systems import PROVIDER_DENIES_LOGIN
 
 _COOKIE = "__Host-farmd-openid"
 """Between the way to the provider and back: the browser's secret, and the page that it wants."""
@@ -63,8 +64,8 @@ class SignIn:
             response.delete_cookie(_COOKIE, secure=True, httponly=True, samesite="lax")
             return response
         if "error" in given:
-            cause = f"your company's account says {given.get('error_description') or given['error']}"
-            return await self._page(request, "/", NotPermitted("login", cause, "Try again"))
+            said = given.get("error_description") or given["error"]
+            return await self._page(request, "/", PROVIDER_DENIES_LOGIN.error(said=said))
         verifier, to = secrets.token_urlsafe(32), _own(given.get("to", "/"))
         try:
             body = {"verifier": verifier, "redirect": redirect}

@@ -26,7 +26,7 @@ from starlette.routing import Match, Route
 
 from farmd import __version__
 from farmd.base.clock import utc_text
-from farmd.base.errors import BadRequest, ConfigError, FarmError, NotFound, NotPermitted
+from farmd.base.errors import ConfigError, FarmError
 from farmd.console.commands import FOR_ADMINS, Call, loss_of, planned, question
 from farmd.console.markup import ProseTemplate, manual_href, manual_page
 from farmd.console.pages import PAGES, Page, PageAddress, plan_page, previewed
@@ -50,6 +50,8 @@ from farmd.console.visit import (
     visit_of,
 )
 from farmd.findings.catalogue.accounts import ACCOUNT_EXISTS
+from farmd.findings.catalogue.console import CROSS_SITE_REQUEST, NO_SUCH_PAGE, PAGE_NEEDS_ROLE, SIGNED_OUT
+from farmd.findings.finding import reworded
 from farmd.joining.caller import PORT
 from farmd.model.answers import PlanData
 from farmd.model.callers import AccessRole
@@ -121,10 +123,10 @@ class Console:
             match, scope = route.matches({"type": "http", "method": "GET", "path": path})
             if match is Match.FULL:
                 if not visit.role.may(least := self._least(path)):
-                    raise NotPermitted(path, "you may not do that", f"Sign in with the role {least}")
+                    raise PAGE_NEEDS_ROLE.error(path=path, role=least)
                 kind = path.split("/")[1]
                 return await make(self._poller, visit, PageAddress({"kind": kind, **scope["path_params"]}, query))
-        raise NotFound(path, say("error.not_found"), "Go back to the overview")
+        raise NO_SUCH_PAGE.error(path=path)
 
     def _least(self, path: str) -> AccessRole:
         """Who may open the page at `path`."""
@@ -170,7 +172,7 @@ class Console:
         try:
             page = manual_page(manual_href(asked).rpartition("/")[2])
         except (KeyError, OSError):
-            return self._failed(NotFound(asked, say("error.not_found"), "Go back to the overview"))
+            return self._failed(NO_SUCH_PAGE.error(path=asked))
         html = self._templates.get_template("manual.html").render(manual=page)
         return HTMLResponse(html, headers={"Content-Security-Policy": RULES, **HEADERS})
 
@@ -191,12 +193,10 @@ class Console:
     async def _giver(self, request: Request) -> Visit:
         """Who gives a command. Raises NotPermitted, also if another site's page sent it."""
         if not is_ours(request):
-            raise NotPermitted(
-                "this command", "a page of another site sent it", "Open the console and run the command there"
-            )
+            raise CROSS_SITE_REQUEST.error()
         visit = await visit_of(self._farmd, request)
         if visit is None:
-            raise NotPermitted("this command", "you are not signed in any more", "Sign in and run it again")
+            raise SIGNED_OUT.error()
         return visit
 
     async def _command(self, request: Request) -> Response:
@@ -243,7 +243,7 @@ class Console:
             said = (await visit.command("POST", f"{_CONFIGURATION}/difference", {"farm_toml": text})).data
         except FarmError as error:
             if isinstance(error, ConfigError):  # Its line is one that this person has never seen.
-                error = BadRequest(form.get("vip", ""), error.cause, error.next_step)
+                error = reworded(error, subject=form.get("vip", ""))
             return self._html(asking, visit, 409, failure=error)
         return self._html(page, visit, text=text, **_checked(said))
 

@@ -16,10 +16,11 @@ from urllib.parse import parse_qsl
 from starlette.requests import Request
 from starlette.responses import Response
 
-from farmd.base.errors import BadRequest, ConfigError, FarmError, NotPermitted, Problem
+from farmd.base.errors import ConfigError, FarmError, NotPermitted, Problem
 from farmd.base.net.http_client import HttpAnswer
 from farmd.client import Answer, read_answer
 from farmd.console.seen import GONE, Seen, know_longest
+from farmd.findings.catalogue.console import FORM_WITHOUT_FILE, UPLOAD_EMPTY, UPLOAD_INCOMPLETE, UPLOAD_TOO_LARGE
 from farmd.model.answers import EventData
 from farmd.model.callers import AccessRole
 
@@ -157,7 +158,7 @@ class FormFile:
         """Its contents, in pieces of at most `most` bytes. Raises BadRequest."""
         boundary = re.search('boundary="?([^";]+)', self._request.headers.get("content-type", ""))
         if boundary is None:
-            raise BadRequest("the form", "it has no file", "Choose a file")
+            raise FORM_WITHOUT_FILE.error()
         end = b"\r\n--" + boundary[1].encode()
         held, has_begun = b"", False
         async for chunk in self._request.stream():
@@ -174,15 +175,15 @@ class FormFile:
             while has_begun and len(held) >= most + len(end):
                 yield held[:most]
                 held = held[most:]
-        raise BadRequest("the file", "only a part of it arrived", "Send it again")
+        raise UPLOAD_INCOMPLETE.error()
 
     async def whole(self, most: int) -> bytes:
         """All of it. Raises BadRequest if it has more than `most` bytes."""
         async for data in self.pieces(most):
             if len(data) == most:
-                raise BadRequest("the file", f"it has more than {most >> 10} KiB", "Choose a smaller one")
+                raise UPLOAD_TOO_LARGE.error(most_kib=most >> 10)
             return data
-        raise BadRequest("the file", "it is empty", "Choose another one")
+        raise UPLOAD_EMPTY.error()
 
 
 class ClusterPoller:

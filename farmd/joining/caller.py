@@ -11,12 +11,19 @@ from email.utils import formatdate, parsedate_to_datetime
 from ipaddress import ip_address
 from typing import Any, NamedTuple
 
-from farmd.base.errors import FarmError, PeerError, TimedOut, reason
+from farmd.base.errors import FarmError, reason
 from farmd.base.net import tls
 from farmd.base.places import DEFAULT_SOCKET
 from farmd.client import Client
 from farmd.config.farm.values import API_PORT
-from farmd.findings.catalogue.founding import CLOCKS_DIFFER, ONLY_HEARTBEATS, OTHER_AUTHORITY
+from farmd.findings.catalogue.founding import (
+    API_PORT_SILENT,
+    CLOCKS_DIFFER,
+    JOIN_TIMED_OUT,
+    ONLY_HEARTBEATS,
+    OTHER_AUTHORITY,
+    PEER_CERTIFICATE_REJECTED,
+)
 from farmd.joining.token import JoinToken, fingerprint
 from farmd.model.rules import Address
 
@@ -72,13 +79,10 @@ class RemoteServer(Client):
         finally:
             connection.close()
 
-    def _timed_out(self, method: str) -> TimedOut:
-        cause = f"it did not answer within {self.timeout_s:g} s"
-        return TimedOut(
-            f"farmd on {self._address}", cause, "See `journalctl -u farmd` there, then try again with a new token"
-        )
+    def _timed_out(self, method: str) -> FarmError:
+        return JOIN_TIMED_OUT.error(address=self._address, within_s=self.timeout_s)
 
-    def _unreachable(self, error: OSError) -> PeerError:
+    def _unreachable(self, error: OSError) -> FarmError:
         return unreachable(self._address, error)
 
 
@@ -118,18 +122,11 @@ def _compare_clocks(address: str, date: str | None) -> None:
         raise CLOCKS_DIFFER.error(here=formatdate(usegmt=True), address=address, there=date)
 
 
-def unreachable(address: str, error: OSError | http.client.HTTPException) -> PeerError:
+def unreachable(address: str, error: OSError | http.client.HTTPException) -> FarmError:
     """Why a call to farm-web has failed: its certificate is not accepted, or its port does not answer."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        cause = f"TCP port {PORT} answers, but this server does not accept its certificate ({error.verify_message})"
-        step = (
-            "The certificate is only for that server's first address in farm.toml: use that address. "
-            "If you did, compare the servers' clocks, and see `farmctl status` there"
-        )
-        return PeerError(f"server {address}", cause, step)
-    opening = "`farmctl firewall --open`, with `--from ADDRESS` if this server is in another network"
-    step = f"Check the address, see `systemctl status farm-web` there, and let the port through: {opening}"
-    return PeerError(f"server {address}", f"TCP port {PORT} does not answer ({reason(error)})", step)
+        return PEER_CERTIFICATE_REJECTED.error(address=address, port=PORT, cause=error.verify_message)
+    return API_PORT_SILENT.error(address=address, port=PORT, cause=reason(error))
 
 
 def only_heard(subject: str, names: Sequence[str]) -> FarmError:

@@ -8,7 +8,8 @@ import socket
 import threading
 from collections.abc import Callable, Iterator
 
-from farmd.base.errors import KernelError, reason
+from farmd.base.errors import reason
+from farmd.findings.catalogue.founding import JOIN_PORT_TAKEN
 from farmd.findings.catalogue.host import JOIN_TCP_CLOSED, JOIN_UDP_CLOSED
 
 _BYTES = 1400
@@ -30,10 +31,8 @@ def answering(address: str, port: int, orders_port: int) -> Iterator[None]:
             try:
                 one.bind((address, number))
             except OSError as error:
-                step = f"See which program uses the port: `ss -{kind[0].lower()}lnp sport = {number}`"
-                raise KernelError(
-                    f"{kind} port {number}", f"this server cannot listen on it: {reason(error)}", step
-                ) from error
+                option, cause = kind[0].lower(), reason(error)
+                raise JOIN_PORT_TAKEN.error(protocol=kind, port=number, option=option, cause=cause) from error
         orders.listen()
         listener.settimeout(_TRY_S / 5)
 

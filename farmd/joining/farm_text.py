@@ -9,9 +9,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from farmd.base.errors import NotFound
 from farmd.config.farm.values import HEALTH_PORT, Delivery
 from farmd.config.toml_text import tables
+from farmd.findings.catalogue.founding import NO_MEMBER_IN_FILE
 from farmd.model.rules import Address, Protocol, ServicePorts, ports_text
 
 _ADDRESSES = re.compile(r"(?ms)^[ \t]*addresses\s*=\s*\[.*?\]")
@@ -200,7 +200,7 @@ def _change_member(text: str, name: str, change: Callable[[str], str]) -> str:
         if tables(found[0])["member"][0].get("name") == name:
             table, rest = change(found[0]), text[found.end() :]
             return (text[: found.start()] + table + (rest if table else rest.lstrip("\n"))).rstrip() + "\n"
-    raise NotFound(f"node {name}", "farm.toml has no such member", "See `farmctl status`")
+    raise NO_MEMBER_IN_FILE.error(name=name)
 
 
 def _table(member: NewMember) -> str:

@@ -10,7 +10,7 @@ import re
 import secrets
 from dataclasses import dataclass, field
 
-from farmd.base.errors import BadRequest
+from farmd.findings.catalogue.founding import TOKEN_MISTYPED
 
 VALID_S = 600
 _AUTHORITY_BYTES = 15
@@ -38,8 +38,7 @@ class JoinToken:
         except (binascii.Error, ValueError):
             data = b""
         if len(data) != _AUTHORITY_BYTES + _SECRET_BYTES:
-            step = "Copy the whole line that `farmctl init` or `farmctl invite` printed"
-            raise BadRequest("the token", "it is incomplete or mistyped", step)
+            raise TOKEN_MISTYPED.error()
         return cls(data[:_AUTHORITY_BYTES], data[_AUTHORITY_BYTES:])
 
     def render(self) -> str:

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Any
 
 from farmd.base.clock import utc_text
-from farmd.base.errors import NotFound
 from farmd.base.files.durable import replace_file
+from farmd.findings.catalogue.revisions import NO_SUCH_REVISION
 from farmd.revisions.files import ClusterFiles
 from farmd.revisions.revision import Revision
 
@@ -54,7 +54,7 @@ class RevisionArchive:
         for one in reversed(self.all()):
             if one.revision.number == number:
                 return one.revision
-        raise NotFound(f"revision {number}", "this server does not have that revision", "See `farmctl history`")
+        raise NO_SUCH_REVISION.error(number=number)
 
     def before(self, revision: Revision) -> Revision | None:
         """The revision that `revision` was made from; None if this server does not have it."""

@@ -15,8 +15,14 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence, Set
 from dataclasses import dataclass
 
-from farmd.base.errors import FarmError, PeerError
-from farmd.findings.catalogue.revisions import AWAITS_CONFIRMATION, CHANGE_OVERTAKEN, CHANGE_UNDER_WAY, TOO_FEW_REACHED
+from farmd.base.errors import FarmError
+from farmd.findings.catalogue.revisions import (
+    AWAITS_CONFIRMATION,
+    CHANGE_OVERTAKEN,
+    CHANGE_UNDER_WAY,
+    TOO_FEW_HAVE_REVISION,
+    TOO_FEW_REACHED,
+)
 from farmd.model.nodes import NodeId
 from farmd.model.view import Voters
 from farmd.revisions.revision import Revision, RevisionRank
@@ -85,6 +91,4 @@ def check_taken(voters: Voters, took: Collection[NodeId], new: Revision, alone: 
     if has_majority(voters, took) or alone:
         return
     here = len(voters & set(took))
-    cause = f"only {here} of {len(voters)} voters have revision {new.number}: {'; '.join(failures)}"
-    step = "Fix that. Servers that have the revision pass it on; if `farmctl history` lacks it then, order it again"
-    raise PeerError("the configuration", cause, step)
+    raise TOO_FEW_HAVE_REVISION.error(reached=here, voters=len(voters), number=new.number, cause="; ".join(failures))

@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 
-from farmd.base.errors import ConfigError, FarmError, NotFound, Refused, reason, writing
+from farmd.base.errors import ConfigError, FarmError, Refused, reason, writing
 from farmd.base.files.durable import replace_file, sync_folder, sync_tree
 from farmd.base.places import DEFAULT_STATE_DIR
 from farmd.config.farm import reader
@@ -24,7 +24,7 @@ from farmd.config.module.review import review
 from farmd.config.module.store import earlier, keep, named_as
 from farmd.config.text_file import decode_anyhow
 from farmd.config.toml_text import read_text
-from farmd.findings.catalogue.revisions import MODULE_CHANGE_UNDONE, MODULES_TOO_LARGE
+from farmd.findings.catalogue.revisions import MODULE_CHANGE_UNDONE, MODULES_TOO_LARGE, NO_EARLIER_MODULE
 from farmd.revisions.archive import RevisionArchive
 from farmd.revisions.files import AUTHORITY, FARM_KEY, KEYS, ClusterFiles, StoredFile, shared, with_own
 
@@ -285,7 +285,7 @@ def earlier_module(farm_toml: Path, name: str) -> Iterator[Path]:
         yield earlier(farm_toml, name)
         return
     if (back := next((index for index, one in enumerate(versions) if one and one != now), None)) is None:
-        raise NotFound(f"module {name}", "no earlier version of it is kept", "See `farmctl history`")
+        raise NO_EARLIER_MODULE.error(module=name)
     if back and (revisions[back - 1].is_undo or revisions[back].confirm_s):
         raise MODULE_CHANGE_UNDONE.error(module=name)
     with tempfile.TemporaryDirectory(prefix="farmctl-") as staging:

@@ -14,7 +14,7 @@ from email.message import EmailMessage
 from email.utils import formatdate, make_msgid
 from urllib.parse import SplitResult, unquote_to_bytes, urlsplit
 
-from farmd.base.errors import FarmError, PeerError, reason
+from farmd.base.errors import FarmError, reason
 from farmd.base.net import tls
 from farmd.base.phrases import sentences_of
 from farmd.config.farm.values import Notify
@@ -113,7 +113,7 @@ def _post(parts: SplitResult, farm: str, story: StoryData) -> None:
         answer = connection.getresponse()
         answer.read()
         if not 200 <= answer.status < 300:
-            raise PeerError("webhook", f"status {answer.status}", "")
+            raise http.client.HTTPException(f"status {answer.status}")
     finally:
         connection.close()
 

@@ -7,9 +7,11 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from farmd.base.errors import BadRequest, FarmError, error_of
+from farmd.base.errors import FarmError
 from farmd.console.texts import say
 from farmd.console.views import story
+from farmd.findings.catalogue.console import PACKAGE_NOT_ARRIVED
+from farmd.findings.finding import reworded
 from farmd.model.answers import CatalogueData, PlanData
 from farmd.model.forecast import GONE_MS, MOVED_MS
 
@@ -48,7 +50,7 @@ def in_fields(error: FarmError) -> FarmError:
     def field(text: str) -> str:
         return _OPTION.sub(lambda option: say(f"add.{option[1]}_field"), text)
 
-    return error_of(error.code, field(error.subject), field(error.cause), field(error.next_step))
+    return reworded(error, subject=field(error.subject), cause=field(error.cause), next_step=field(error.next_step))
 
 
 def name_of(file: str) -> str:
@@ -59,7 +61,7 @@ def name_of(file: str) -> str:
 def packed(form: Mapping[str, str]) -> dict[str, Any]:
     """A package with its macros, as the API takes them. Raises BadRequest."""
     if not form.get("package"):
-        raise BadRequest("the package", "the file is too large, or did not arrive", "Choose it again")
+        raise PACKAGE_NOT_ARRIVED.error()
     macros = {name.removeprefix("macro."): value for name, value in form.items() if name.startswith("macro.")}
     return {"module": form.get("name", "").strip(), "package": form["package"], "macros": macros}
 

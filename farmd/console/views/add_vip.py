@@ -9,9 +9,8 @@ from contextlib import suppress
 from ipaddress import ip_address
 from itertools import chain, count
 
-from farmd.base.errors import BadRequest
 from farmd.config.toml_text import tables
-from farmd.console.texts import say
+from farmd.findings.catalogue.console import TYPED_PORT_INVALID, TYPED_VIP_INVALID
 
 _PORTS = re.compile(r"(any|[1-9][0-9]{0,4}(?:-[1-9][0-9]{0,4})?)(?:/(tcp|udp))?")
 
@@ -24,7 +23,7 @@ def with_ports(farm_toml: str, vip: str, ports: str, taken: Collection[str] = ()
     """
     address = _canonical(vip.strip())
     if not address:
-        raise BadRequest(say("vip.address"), say("vip.no_address", text=vip.strip()), say("vip.address_step"))
+        raise TYPED_VIP_INVALID.error(text=vip.strip())
     wanted = _ports(ports)
     file = tables(farm_toml)
     rules = file.get("rule", [])
@@ -48,7 +47,7 @@ def _ports(text: str) -> Sequence[tuple[str, str]]:
     found = []
     for word in text.lower().replace(",", " ").split() or [""]:
         if (match := _PORTS.fullmatch(word)) is None:
-            raise BadRequest(say("vip.ports"), say("vip.no_port", text=word), say("vip.ports_detail"))
+            raise TYPED_PORT_INVALID.error(text=word)
         found.append((match[1], match[2] or "tcp"))
     return list(dict.fromkeys(found))
 

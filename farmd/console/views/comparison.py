@@ -40,7 +40,7 @@ def comparison(copies: CopyPair) -> CopyComparison | None:
         return CopyComparison("warn", say("compare.running"), detail, work.get("share", 0.0))
     result = job["result"]
     if job["state"] == "failed":
-        return CopyComparison("bad", say("compare.failed"), copies.named(f"{result.get('error', '')}."))
+        return CopyComparison("bad", say("compare.failed"), f"{result.get('error', '')}.")
     names = tuple(
         (one["path"], say(f"compare.{one['kind']}", node=copies.primary, other=copies.second))
         for one in result["findings"]

@@ -111,16 +111,7 @@ class CopyPair:
             return progress(resync)
         if self.silent:
             return say("data.silent", node=self.silent)
-        return self.speaker and with_node_name(self.speaker, self.named(str(self.told[self.speaker]["why"])))
-
-    def named(self, text: str) -> str:
-        """`text` of a mirror with the servers' names for its `node 1` and `node 2`."""
-        numbers = {copy["node"]: node for node, copy in self.told.items() if "node" in copy}
-        if len(numbers) == 1 and self.silent:
-            numbers[3 - next(iter(numbers))] = self.silent
-        for number, node in numbers.items():
-            text = text.replace(f"node {number}", node)
-        return text
+        return self.speaker and with_node_name(self.speaker, str(self.told[self.speaker]["why"]))
 
 
 def progress(resync: Mapping[str, Any]) -> str:

@@ -135,7 +135,7 @@ def doubt(seen: Seen, copies: CopyPair) -> Statement | None:
         return Statement("copies1", "warn", say("data.differ", name=name), detail)
     for node, copy in copies.told.items():
         if copy.get("has_disk_trouble"):
-            detail = seen.sentence(with_node_name(node, copies.named(copy["trouble"])))
+            detail = seen.sentence(with_node_name(node, copy["trouble"]))
             return Statement("copies1", "warn", say("data.trouble", name=name), ended(detail))
     return None
 

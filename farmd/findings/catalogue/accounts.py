@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Why a change of the accounts is refused."""
+"""Why a change of the accounts, a login or a session is refused."""
 
+from farmd.base.errors import BadRequest, NotFound, NotPermitted
+from farmd.findings.catalogue.api import WRONG_TYPE
 from farmd.findings.finding import refusal
 
 ACCOUNT_OF_OTHER_KIND = refusal(
@@ -15,3 +17,70 @@ LAST_ADMIN = refusal(
 ACCOUNT_EXISTS = ACCOUNT_OF_OTHER_KIND.variant(
     about="{name}", text="an account of this name exists already", remedy="Press Change in its line"
 )
+NOT_A_USER_NAME = WRONG_TYPE.variant(
+    about="name", text="{text} is not a valid name", remedy="Use up to 64 lower-case letters, digits, and . _ @ -"
+)
+NO_SUCH_USER = refusal(
+    "no-such-user",
+    "user {name}",
+    "there is no such user",
+    "See `farmctl user list`{may_add:?, or add it with `user add`}",
+    raises=NotFound,
+)
+NO_ACCOUNT_FOR_LOGIN = NO_SUCH_USER.variant(
+    text="there is no account of that name", remedy="An administrator can add it", raises=NotPermitted
+)
+USERS_UNREADABLE = refusal(
+    "users-unreadable",
+    "the list of users",
+    "it cannot be read ({cause})",
+    "Copy it from another node",
+    raises=BadRequest,
+)
+PASSWORD_TOO_SHORT = refusal(
+    "password-too-short",
+    "password",
+    "it has less than {least} characters",
+    "Choose a longer one, such as a sentence",
+    raises=BadRequest,
+)
+TOO_MANY_LOGINS = refusal(
+    "too-many-logins",
+    "login",
+    "{count} passwords were wrong",
+    "Wait {left_s:.0f} s, then try again",
+    raises=NotPermitted,
+)
+
+PASS_OF_OTHER_KEY = refusal(
+    "pass-invalid",
+    "your access pass",
+    "it was not made with this cluster's key",
+    "Log in again; between nodes: compare farm.key on both",
+    raises=NotPermitted,
+)
+PASS_UNCHECKABLE = PASS_OF_OTHER_KEY.variant(
+    text="this server cannot check it", remedy="Send `Authorization: Bearer PASS`"
+)
+PASS_EXPIRED = refusal(
+    "pass-expired",
+    "your access pass",
+    "it is {age_h:.1f} h old by this node's clock",
+    "Log in again; between nodes: set their clocks (`timedatectl`)",
+    raises=NotPermitted,
+)
+API_TOKEN_INVALID = refusal(
+    "api-token-invalid",
+    "your token",
+    "it is not valid any more",
+    "Make another one with `farmctl user token`",
+    raises=NotPermitted,
+)
+SESSION_INVALID = refusal(
+    "session-invalid", "your session", "it is not valid any more", "Log in again", raises=NotPermitted
+)
+SESSION_WITHOUT_CLUSTER = SESSION_INVALID.variant(text="this server is not in a cluster", remedy="Ask another server")
+TICKET_UNCHECKABLE = SESSION_INVALID.variant(about="your ticket", text="this server cannot check it")
+SESSION_EXPIRED = refusal("session-expired", "your session", "it has expired", "Log in again", raises=NotPermitted)
+SESSION_IDLE = SESSION_EXPIRED.variant(text="nobody has used it for {idle_min} minutes")
+TICKET_EXPIRED = SESSION_EXPIRED.variant(about="your ticket", text="it is too old")

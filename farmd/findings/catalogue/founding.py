@@ -1,7 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Why this server cannot found a cluster, join one, or be restored into one."""
 
-from farmd.findings.catalogue.changes import VIP_TAKEN
+from farmd.base.errors import BadRequest, KernelError, PeerError
+from farmd.findings.catalogue.api import NO_SUCH_MEMBER, PEER_TIMED_OUT
+from farmd.findings.catalogue.changes import PORT_TAKEN, VIP_TAKEN
+from farmd.findings.catalogue.member_commands import TOKEN_INVALID
 from farmd.findings.finding import refusal
 
 BACKUP_OF_OTHER_SERVER = refusal(
@@ -16,6 +19,37 @@ OTHER_AUTHORITY = refusal(
     "it is not a member of the cluster that made the token",
     "Copy the whole line again; if it is right, somebody on the network answers for that address",
 )
+TOKEN_MISTYPED = TOKEN_INVALID.variant(
+    text="it is incomplete or mistyped",
+    remedy="Copy the whole line that `farmctl init` or `farmctl invite` printed",
+    raises=BadRequest,
+)
+API_PORT_SILENT = refusal(
+    "peer-unreachable",
+    "server {address}",
+    "TCP port {port} does not answer ({cause})",
+    "Check the address, see `systemctl status farm-web` there, and let the port through: `farmctl firewall --open`, "
+    "with `--from ADDRESS` if this server is in another network",
+    raises=PeerError,
+)
+PEER_CERTIFICATE_REJECTED = refusal(
+    "peer-certificate-rejected",
+    "server {address}",
+    "TCP port {port} answers, but this server does not accept its certificate ({cause})",
+    "The certificate is only for that server's first address in farm.toml: use that address. If you did, compare the "
+    "servers' clocks, and see `farmctl status` there",
+    raises=PeerError,
+)
+JOIN_TIMED_OUT = PEER_TIMED_OUT.variant(
+    about="farmd on {address}", remedy="See `journalctl -u farmd` there, then try again with a new token"
+)
+JOIN_PORT_TAKEN = PORT_TAKEN.variant(
+    about="{protocol} port {port}",
+    text="this server cannot listen on it: {cause}",
+    remedy="See which program uses the port: `ss -{option}lnp sport = {port}`",
+    raises=KernelError,
+)
+NO_MEMBER_IN_FILE = NO_SUCH_MEMBER.variant(text="farm.toml has no such member")
 CLOCKS_DIFFER = refusal(
     "clocks-differ",
     "this server's clock",

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Findings about systems that farmd talks to: identity providers, mail servers, webhooks."""
 
-from farmd.base.errors import BadRequest, NotPermitted, PeerError
+from farmd.base.errors import BadRequest, FarmError, NotPermitted, PeerError
 from farmd.findings.finding import refusal
 
 NAME_NOT_TOLD = refusal(
@@ -34,6 +34,39 @@ OWNERS_UNREADABLE = refusal(
     "Sign in with a password, or remove that file: the other nodes have its content",
     runbook="console",
     raises=BadRequest,
+)
+ID_TOKEN_UNREADABLE = refusal(
+    "openid-token-invalid",
+    "login",
+    "the provider's ID token cannot be read ({cause})",
+    "See `issuer` in {file}",
+    runbook="console",
+    raises=NotPermitted,
+)
+ID_TOKEN_OF_OTHER_LOGIN = ID_TOKEN_UNREADABLE.variant(
+    text="the provider's ID token is for another login, or too old", remedy="Sign in again"
+)
+PROVIDER_UNREACHABLE = refusal(
+    "openid-provider-unusable",
+    "{host}",
+    "it does not answer as a provider does: {cause}",
+    "Try again",
+    runbook="console",
+    raises=PeerError,
+)
+PROVIDER_OF_OTHER_ISSUER = PROVIDER_UNREACHABLE.variant(
+    about="{issuer}", text="it names another issuer, or no https:// address", remedy="See `issuer` in {file}"
+)
+PROVIDER_REFUSES = refusal(
+    "openid-provider-refuses",
+    "{host}",
+    "it says {status}{said:? {said}}",
+    "Sign in again; see {file}",
+    runbook="console",
+    raises=FarmError,
+)
+PROVIDER_DENIES_LOGIN = PROVIDER_REFUSES.variant(
+    about="login", text="your company's account says {said}", remedy="Try again", raises=NotPermitted
 )
 
 MAIL_NOT_SENT = refusal(

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Why a new revision is refused: somebody else's change, an edit, or an undo is in its way."""
 
+from farmd.base.errors import NotFound, PeerError
 from farmd.findings.catalogue.changes import CONFIRMED_TOO_LATE, EDIT_DROPS_MEMBER, ROLLBACK_REVIVES_MIRROR
 from farmd.findings.catalogue.files import TOO_LARGE
 from farmd.findings.finding import refusal
@@ -69,3 +70,18 @@ MODULE_CHANGE_UNDONE = CONFIRMED_TOO_LATE.variant(
 )
 NO_NEW_KEY = refusal("no-new-key", "the keys", "there is no new key yet", "Run `farmctl rekey`")
 CHANGE_NOT_TAKEN = refusal("change-not-taken", "{subject}", "{cause}", "{remedy}")
+TOO_FEW_HAVE_REVISION = refusal(
+    "too-few-voters-have-revision",
+    "the configuration",
+    "only {reached} of {voters} voters have revision {number}: {cause}",
+    "Fix that. Servers that have the revision pass it on; if `farmctl history` lacks it then, order it again",
+    raises=PeerError,
+)
+NO_SUCH_REVISION = refusal(
+    "no-such-revision",
+    "revision {number}",
+    "this server does not have that revision",
+    "See `farmctl history`",
+    raises=NotFound,
+)
+NO_EARLIER_MODULE = NO_SUCH_REVISION.variant(about="module {module}", text="no earlier version of it is kept")
