@@ -14,8 +14,8 @@ from playwright.sync_api import Browser, Page, expect, sync_playwright
 
 from farmd.joining import certificates
 from tests.browser.conftest import picture
+from tests.unit.console.browsing import PASSWORD, Site
 from tests.unit.console.stage import RunningStage, Stage
-from tests.unit.console.test_site import PASSWORD, Site
 from tests.unit.fake_farmd import member
 
 

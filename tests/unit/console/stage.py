@@ -42,7 +42,7 @@ from farmd.model.answers import (
 from farmd.model.callers import AccessRole
 from farmd.model.storydata import BudgetPart, StoryCell, StoryData, StoryRow
 from farmd.modules.catalogue import entries
-from tests.unit.console.test_site import Site
+from tests.unit.console.browsing import Site
 from tests.unit.fake_farmd import farm_status
 
 NODES = ("node1", "node2", "node3", "node4")
@@ -141,7 +141,7 @@ class Cluster:
         """The mirror below a module in this state."""
         peer = str(11 + NODES.index(_PAIRS[name][_PAIRS[name][0] == node]))
         role = {"PRIM": "primary", "ALONE": "primary", "SECOND": "secondary"}.get(state, "waiting")
-        why = "" if state in ("PRIM", "SECOND") else f"node {2 - (node == _PAIRS[name][1])} is lost"
+        why = "" if state in ("PRIM", "SECOND") else f"{_PAIRS[name][_PAIRS[name][0] == node]} is lost"
         told = MirrorData(
             name=name,
             role=role,
@@ -266,7 +266,7 @@ class Stage(Site):
         self.orders.append({**place, **body})
         if place.get("verb") == "prim" and body.get("accept") != self.loss:
             cause = f"this replica is {self.loss}. Whatever was acknowledged since 03:12 would be lost"
-            step = "Start node 2 instead, and promote it. Only if it is lost for good, promote this node"
+            step = "Start node2 instead, and promote it. Only if it is lost for good, promote this node"
             raise Refused("promote", cause, step, self.loss)
         return Operation(accepted=True, text="done")
 

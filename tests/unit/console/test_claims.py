@@ -11,9 +11,8 @@ from typing import Any, cast
 import pytest
 
 from farmd.model.answers import ProblemData, ThirdVoteData
+from tests.unit.console.browsing import answers, words
 from tests.unit.console.stage import NODES, Cluster, Stage
-from tests.unit.console.test_scenes import answers
-from tests.unit.console.test_site import words
 
 Read = Callable[[str], str]
 

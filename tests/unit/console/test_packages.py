@@ -12,7 +12,7 @@ import pytest
 
 from farmd.daemon.changes.routes import ConfigurationRoutes
 from tests.unit.config.test_safekit import SHOP, package
-from tests.unit.console.test_site import OURS, Site, send, words
+from tests.unit.console.browsing import OURS, Site, send, words
 from tests.unit.daemon.changes.test_coordinator import Cluster
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from farmd.base.errors import BadRequest, ConfigError, Problem
+from farmd.base.errors import ConfigError, Problem
 from farmd.base.manual import manual, topics
 from farmd.config.farm import reader
 from farmd.console.markup import ProseTemplate, manual_href, manual_page
@@ -20,8 +20,10 @@ from farmd.console.views.add_vip import with_ports
 from farmd.console.views.editor import mistakes
 from farmd.console.views.timeline import NodeHistory, chart
 from farmd.findings.catalogue import kinds_by_code
+from farmd.findings.catalogue.console import TYPED_VIP_INVALID
+from tests.raising import raises_kind
+from tests.unit.console.browsing import words
 from tests.unit.console.stage import Cluster, Stage
-from tests.unit.console.test_site import words
 
 NOW = "2026-12-17T12:07:30+00:00"
 FARM_TOML = (Path(__file__).parents[3] / "examples/farm.toml").read_text()
@@ -145,7 +147,7 @@ def test_a_form_adds_ports_to_a_vip_or_a_vip_with_a_group_of_its_own():
     [("", "80"), ("192.0.2.7/24", "80"), ('fe80::1%"', "80"), ("192.0.2.7", ""), ("192.0.2.7", "http")],
 )
 def test_a_form_refuses_what_is_no_address_or_port(vip, ports):
-    with pytest.raises(BadRequest):
+    with raises_kind(TYPED_VIP_INVALID, text=ports if vip == "192.0.2.7" else vip):
         with_ports(FARM_TOML, vip, ports)
 
 

@@ -14,16 +14,10 @@ import pytest
 from farmd.console.texts import moment
 from farmd.console.views import story as storypage
 from farmd.model.answers import ProblemData
+from tests.unit.console.browsing import answers, words
 from tests.unit.console.stage import Stage
-from tests.unit.console.test_site import words
 
 CALM = ["Everything is running", "All mirrored data is on two nodes", "Nothing to do"]
-
-
-def answers(page: str) -> list[str]:
-    """The three headings."""
-    found = re.findall(r'<div class="answer">.*?<h2>(.*?)</h2>', page.partition('data-live="answers"')[2], re.DOTALL)
-    return [unescape(one) for one in found]
 
 
 @pytest.mark.parametrize(
@@ -230,7 +224,7 @@ def test_a_module_is_stopped_before_it_is_removed_and_its_primary_last(tmp_path:
 
         for node in ("node1", "node2"):
             site.cluster.have(node, "shopdb", "mirror", "STOP", "NotReady")
-        await asyncio.sleep(0.5)  # One look at the cluster serves everybody for so long.
+        site.forget()
         assert removal in unescape((await site.browse("GET", "/modules/shopdb"))[1])
         assert await site.browse("POST", removal) == (303, "/")
         assert site.orders[-1] == {"module": "shopdb"}
@@ -335,14 +329,14 @@ def test_checks_are_paused_and_go_on_and_a_start_at_boot_is_switched_off(tmp_pat
         assert [(one["node"], one["verb"]) for one in site.orders] == [("node2", "pause"), ("node2", "boot-off")]
 
         site.cluster.have("node2", "website", "farm", "UP", "Ready", paused=True, at_boot="off")
-        await asyncio.sleep(0.5)  # One look at the cluster serves everybody for so long.
+        site.forget()
         page = unescape((await site.browse("GET", "/modules/website"))[1])
         assert "Its checks are paused Does not start at boot" in words(page)
         resume = "/order/resume?modules=website&node=node2"
         assert resume in page
         problem = ProblemData(severity="warning", text="its checks are paused", next_step="Resume them")
         site.cluster.said["node2"]["problems"] = [problem | {"module": "website", "order": "resume"}]
-        await asyncio.sleep(0.5)
+        site.forget()
         for name, is_there in (("control", True), ("monitor", False)):  # The third answer has a button for it.
             await site.sign_in(name)
             assert (resume in unescape((await site.browse("GET", "/"))[1])) is is_there
@@ -419,7 +413,7 @@ def _compared(differences: int, findings: list[dict[str, str]], *, repaired: boo
             "Both replicas are being compared 42 %, about 2 min left",
             False,
         ),
-        ({"job": _job("failed", error="node 1 was lost")}, "did not finish node1 was lost.", False),
+        ({"job": _job("failed", error="the peer was lost")}, "did not finish the peer was lost.", False),
         ({"job": _compared(0, [])}, "Both replicas are equal 1,234 files and directories were compared.", False),
         (
             {"job": _compared(1, [{"kind": "data", "path": "a/<b>"}])},

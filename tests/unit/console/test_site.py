@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The console before the real API of a farm that is not there: sessions, pages, orders, and its texts."""
+"""The console before the real API of a farm that is not there: sessions, pages, commands, and its texts."""
 
 from __future__ import annotations
 
@@ -10,8 +10,7 @@ import os
 import re
 import time
 from base64 import b64decode
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from functools import cache
+from collections.abc import AsyncIterator, Callable, Mapping
 from html import unescape
 from pathlib import Path
 from types import SimpleNamespace
@@ -20,179 +19,28 @@ from unittest.mock import AsyncMock
 from urllib.parse import urlencode
 
 import pytest
-from starlette.applications import Starlette
 from starlette.requests import Request
-from starlette.types import ASGIApp, Message
 
-from farmd.access import accounts, secrets
-from farmd.access.authenticator import Authenticator
-from farmd.base.errors import BadRequest, DaemonUnreachable, FarmError, NotPermitted
+from farmd.base.errors import DaemonUnreachable, FarmError
 from farmd.base.net.http_client import HttpAnswer
-from farmd.client import Answer
 from farmd.cluster.engine.report import EngineReport
-from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
-from farmd.console.site import Console
 from farmd.console.texts import TEXTS, ended
 from farmd.console.views.charts import curve, numbers
 from farmd.console.visit import FormFile
 from farmd.daemon.admin.history import ConnectionHistory, NodeSeries
-from farmd.daemon.admin.openid import OpenIdRoutes
-from farmd.daemon.admin.users import Users
-from farmd.daemon.api import server
 from farmd.daemon.changes.routes import ConfigurationRoutes
 from farmd.daemon.runtime.routes import ApiRoute
+from farmd.findings.catalogue.accounts import SESSION_INVALID
 from farmd.model.answers import MirrorData, ModuleData, ProblemData
-from farmd.model.callers import AccessRole
 from farmd.model.rules import Address
+from tests.raising import raises_kind
 from tests.unit import farms
-from tests.unit.console.forecast import ForecastingFarmd
+from tests.unit.console.browsing import OURS, PASSWORD, Site, send, words
 from tests.unit.daemon.changes.test_coordinator import Cluster
 from tests.unit.fake_farmd import member
 
 CONSOLE = Path(__file__).parents[3] / "farmd" / "console"
-PASSWORD = "correct horse"
-OURS = {"sec-fetch-site": "same-origin"}
-
-
-async def send(
-    app: ASGIApp, method: str, target: str, headers: Mapping[str, str], body: bytes = b""
-) -> tuple[int, dict[str, str], bytes]:
-    """One request, without a network; of an endless answer the first piece."""
-    path, _, query = target.partition("?")
-    fields = [(name.lower().encode(), value.encode()) for name, value in headers.items()]
-    scope: dict[str, Any] = {
-        "type": "http",
-        "method": method,
-        "path": path,
-        "raw_path": path.encode(),
-        "query_string": query.encode(),
-    }
-    scope |= {"headers": [(b"host", b"node1:4807"), *fields], "client": ("192.0.2.9", 1), "server": ("node1", 4807)}
-    scope |= {"scheme": "https", "http_version": "1.1", "state": {}, "root_path": ""}
-    given, got, status = [body], bytearray(), 0
-    answered: dict[str, str] = {}
-    ended = asyncio.Event()
-
-    async def receive() -> Message:
-        if given:
-            return {"type": "http.request", "body": given.pop(), "more_body": False}
-        await ended.wait()
-        return {"type": "http.disconnect"}
-
-    async def answer(message: Message) -> None:
-        nonlocal status
-        if message["type"] == "http.response.start":
-            status = message["status"]
-            for name, value in ((name.decode(), value.decode()) for name, value in message["headers"]):
-                assert value == value.strip()  # Or the server would not send it.
-                answered[name] = f"{answered[name]}\n{value}" if name in answered else value
-        else:
-            got.extend(message["body"])
-            if message.get("more_body") and got:
-                ended.set()
-
-    await app(scope, receive, answer)
-    return status, answered, bytes(got)
-
-
-class AloneNodes:
-    """A cluster of one."""
-
-    others: tuple[str, ...] = ()
-
-    async def call(self, node: str, method: str, path: str, body: Any = None, *, within_s: float = 5.0) -> Answer[Any]:
-        raise FarmError(node, "there is none", "")
-
-    async def call_all(self, method: str, path: str, body: Any = None, **_: Any) -> dict[str, Answer[Any] | FarmError]:
-        return {}
-
-
-@cache
-def _hashed_password():
-    """Hashing is slow by design."""
-    return secrets.of_password(PASSWORD)
-
-
-class Site:
-    """The console and what is behind it; `ask` is a browser that keeps its cookie."""
-
-    def __init__(self, folder: Path, more: Sequence[ApiRoute] = ()) -> None:
-        self.guard = guard = Authenticator(KeyRing.new())
-        self.farm = ForecastingFarmd(folder)
-        for name in ("admin", "control", "monitor"):
-            new = accounts.changed(guard.accounts, name, AccessRole(name), _hashed_password())
-            guard.accounts = new
-        people = Users(folder, guard, AloneNodes(), self.farm.log.append)  # type: ignore[arg-type]
-        guard.accounts = guard.accounts or new
-        company = OpenIdRoutes(folder, folder, guard, AloneNodes(), self.farm.log.append)  # type: ignore[arg-type]
-        self.orders: list[dict[str, Any]] = []
-        """What was asked of the paths below."""
-        revision = {
-            "number": 7,
-            "made_at": "2026-08-01T12:00:00.000Z",
-            "made_by": "ops on node1",
-            "why": "farmctl apply",
-        }
-        revision |= {"confirm_s": 0}
-        known = {"revision": revision, "farm_toml": "# ours\n", "is_in_force": True}
-        known["modules"] = {"shop": 'services = ["nginx"]\n'}
-        usual = (
-            ApiRoute("/v1/configuration", "Configuration", self._say(known)),
-            ApiRoute("/v1/configuration/revisions", "RevisionList", self._say({"revisions": [revision]})),
-            ApiRoute("/v1/configuration/difference", "Change", self._difference, "POST"),
-            ApiRoute("/v1/configuration", "Change", self._take, "POST"),
-        )
-        self._api = server.from_network(
-            server.build(self.farm, [*people.routes, *company.routes, *more, *usual], guard)
-        )
-        self.app = Starlette(routes=Console(self).routes)
-        self.cookies: dict[str, str] = {}
-
-    def _say(self, data: dict[str, Any]) -> Callable[[Request], Awaitable[dict[str, Any]]]:
-        async def answer(_: Request) -> dict[str, Any]:
-            return data
-
-        return answer
-
-    async def _difference(self, request: Request) -> dict[str, Any]:
-        body = await request.json()
-        text = body.get("farm_toml") or body.get("module_toml", "")
-        if "prot" in text:
-            raise BadRequest(
-                "farm.toml:2:1" if "farm_toml" in body else "module.toml:2:1",
-                '"prot" is unknown',
-                'Did you mean "port"?',
-            )
-        return {"revision": 7, "text": "this is what would change", "difference": "-# ours\n+# yours", "later": []}
-
-    async def _take(self, request: Request) -> dict[str, Any]:
-        self.orders.append(await request.json())
-        return {"revision": 8, "text": "revision 8 is on all nodes", "difference": "", "later": []}
-
-    async def ask(self, method: str, target: str, headers: Mapping[str, str], body: bytes = b"") -> HttpAnswer:
-        """What the console asks farmd."""
-        status, _, got = await send(self._api, method, target, headers, body)
-        return HttpAnswer(status, got)
-
-    async def browse(
-        self, method: str, target: str, *, headers: Mapping[str, str] = OURS, **form: str
-    ) -> tuple[int, str]:
-        """Status, and the page or where it leads."""
-        known = {"cookie": "; ".join(f"{name}={value}" for name, value in self.cookies.items())}
-        status, got, body = await send(self.app, method, target, {**headers, **known}, urlencode(form).encode())
-        for cookie in got.get("set-cookie", "").splitlines():
-            assert cookie.startswith("__Host-farmd")
-            assert {"HttpOnly", "Secure", "Path=/", "SameSite=lax"} <= set(cookie.split("; "))
-            name, _, value = cookie.partition(";")[0].partition("=")
-            self.cookies[name] = value
-            if "Max-Age=0" in cookie:
-                del self.cookies[name]
-        return status, got.get("location", "") or body.decode()
-
-    async def sign_in(self, name: str) -> None:
-        status, _ = await self.browse("POST", "/login", name=name, password=PASSWORD)
-        assert status == 303
 
 
 @pytest.fixture
@@ -202,11 +50,6 @@ def site(tmp_path: Path) -> Site:
 
 def run(story: Callable[[], Any]) -> None:
     asyncio.run(story())
-
-
-def words(html: str) -> str:
-    """What a reader sees."""
-    return " ".join(re.sub(r"<[^>]+>", " ", html.partition("<body>")[2]).split())
 
 
 def module(state: str, readiness: str, *, mode: str = "farm", trouble: str = "", waits_for: str = "") -> ModuleData:
@@ -291,7 +134,10 @@ def test_an_open_page_ends_when_its_reader_has_another_role(site: Site, monkeypa
     run(story)
 
 
-def test_the_overview_says_who_serves_and_what_to_do(site: Site) -> None:
+def test_the_overview_says_who_serves_and_what_to_do(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    clock = SimpleNamespace(monotonic=lambda: 100.0)
+    monkeypatch.setattr("farmd.console.visit.time", clock)
+
     async def story() -> None:
         await site.sign_in("monitor")
         calm = words((await site.browse("GET", "/"))[1])
@@ -300,7 +146,8 @@ def test_the_overview_says_who_serves_and_what_to_do(site: Site) -> None:
         assert "web 10.77.0.100, port 80 33 % of clients 33 % of clients 33 % of clients" in calm
 
         site.farm.current["members"][1]["state"] = "failed"
-        await asyncio.sleep(0.5)  # One look at the cluster serves everybody for so long.
+        assert "Nothing to do" in words((await site.browse("GET", "/"))[1]), "one poll serves everybody for a moment"
+        clock.monotonic = lambda: 100.5
         lost = words((await site.browse("GET", "/"))[1])
         assert "Everything is still running" in lost
         assert "Switch node2 on" in lost
@@ -331,7 +178,7 @@ def test_what_one_may_not_do_is_not_there_and_is_refused(site: Site) -> None:
     assert site.farm.asked == []
 
 
-def test_an_order_has_no_preview_if_farmd_cannot_predict(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_command_has_no_preview_if_farmd_cannot_predict(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     async def lacking(*_: object) -> None:
         raise FarmError("GET", "there is no such path", "Use a path below /v1/")
 
@@ -344,7 +191,7 @@ def test_an_order_has_no_preview_if_farmd_cannot_predict(site: Site, monkeypatch
     run(story)
 
 
-def test_an_order_says_its_price_and_another_sites_page_cannot_give_it(site: Site) -> None:
+def test_a_command_says_its_price_and_another_sites_page_cannot_give_it(site: Site) -> None:
     async def story() -> None:
         await site.sign_in("control")
         question = words((await site.browse("GET", "/order/drain?node=node2"))[1])
@@ -412,7 +259,7 @@ def test_a_mirror_that_lacks_its_second_copy_is_the_second_answer(site: Site) ->
 
 
 @pytest.mark.parametrize(("role", "order"), [("primary", "swap"), ("waiting", "prim")])
-def test_a_mirror_without_a_module_has_its_orders_on_phones_too(site: Site, role: str, order: str) -> None:
+def test_a_mirror_without_a_module_has_its_commands_on_phones_too(site: Site, role: str, order: str) -> None:
     mirror = MirrorData(
         name="db", role=role, in_sync=role == "primary", directory="/srv/db", why="", wanted=True, serving=True
     )
@@ -578,7 +425,7 @@ def test_many_servers_fold_into_strips(site: Site) -> None:
         assert (await site.browse("GET", "/order/drain?node=node64"))[0] == 200
         for one in site.farm.current["members"][1:]:
             one["state"] = "failed"
-        await asyncio.sleep(0.5)  # One look at the cluster serves everybody for so long.
+        site.forget()
         page = (await site.browse("GET", "/"))[1]
         assert "node2, node3 and 61 more" in words(page)
         assert "node4," not in words(page)
@@ -605,7 +452,7 @@ def test_a_test_message_is_one_button(tmp_path: Path) -> None:
     assert asked == ["/v1/stories/test"]
 
 
-def test_events_are_found_by_who_ordered_them(site: Site) -> None:
+def test_events_are_found_by_who_gave_the_command(site: Site) -> None:
     site.farm.log.append("drain.requested", "node2 drains", {"by": "ops"})
     site.farm.log.append("module.failed", "node3 has failed", {})
 
@@ -659,13 +506,13 @@ def test_a_page_goes_on_at_another_server_from_the_same_address(site: Site, monk
             assert (status, '<meta http-equiv="refresh"' in page) == (503, True)
         assert await site.browse("GET", f"/login?to=/events&ticket={ticket}", headers={}) == (303, "/events")
         assert "monitor has read-only access" in (await site.browse("GET", "/"))[1]
-        with pytest.raises(NotPermitted):
+        with raises_kind(SESSION_INVALID):
             site.guard.admitted(ticket, "192.0.2.10")
 
     run(story)
 
 
-def test_an_open_page_is_told_its_parts(site: Site) -> None:
+def test_an_open_page_is_sent_its_parts(site: Site) -> None:
     async def story() -> None:
         await site.sign_in("monitor")
         _, stream = await site.browse("GET", "/live?at=%2F")
@@ -769,9 +616,9 @@ def test_every_text_is_there_and_is_used() -> None:
 def test_an_upgrade_that_replaces_the_templates_breaks_no_page_of_the_version_that_runs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    console = Console(Site(tmp_path))
-    monkeypatch.setattr("builtins.open", lambda *_: pytest.fail("it is read from the disk"))
-    assert console._templates.get_template("login.html")
+    site = Site(tmp_path)
+    monkeypatch.setattr("builtins.open", lambda *_, **__: pytest.fail("it is read from the disk"))
+    assert asyncio.run(site.browse("GET", "/login"))[0] == 200
 
 
 def test_a_sentence_has_one_end() -> None:

@@ -11,15 +11,17 @@ from typing import Any
 
 import pytest
 
-from farmd.base.errors import KernelError, Refused
 from farmd.config.farm import reader
 from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.daemon.changes.host_rules import check_node_table
 from farmd.daemon.changes.reload import Reloader
 from farmd.daemon.changes.startup import examine
+from farmd.findings.catalogue.changes import VIP_INVALID
+from farmd.findings.catalogue.founding import FORWARDED_FRAMES_BLOCKED, NEW_SERVER_NOT_FLOODED
 from farmd.host.net import interfaces
 from farmd.joining import farm_text, frames
 from farmd.joining.farm_text import NewMember
+from tests.raising import raises_kind
 from tests.unit.joining.ports import ports
 from tests.unit.namespaces import Namespace
 
@@ -97,8 +99,9 @@ def test_where_nothing_is_flooded_servers_pass_clients_on(network: Network) -> N
 
     assert not network.floods()
     assert network.fitting(Delivery.FLOOD, may_change=True) is Delivery.DIRECTED
-    with pytest.raises(Refused, match="does not get the frames"):
+    with raises_kind(NEW_SERVER_NOT_FLOODED) as caught:
         network.fitting(Delivery.FLOOD, may_change=False)
+    assert caught.value.cause == NEW_SERVER_NOT_FLOODED.text  # Its variant has the same code.
 
 
 def test_directed_needs_no_foreign_source_address(network: Network) -> None:
@@ -109,12 +112,14 @@ def test_directed_needs_no_foreign_source_address(network: Network) -> None:
         assert network.fitting(delivery, may_change=True) is Delivery.DIRECTED
 
 
-def test_a_switch_that_isolates_the_servers_is_refused(network: Network) -> None:
+def test_a_switch_that_isolates_the_servers_is_refused(network: Network, monkeypatch) -> None:
     network.each_port("isolated on")
+    monkeypatch.setattr(frames, "_TRIES", 1)  # No answer can come.
 
     for delivery in (Delivery.FLOOD, Delivery.DIRECTED):
-        with pytest.raises(Refused, match="pass clients on"):
+        with raises_kind(FORWARDED_FRAMES_BLOCKED) as caught:
             network.fitting(delivery, may_change=True)
+        assert caught.value.cause == FORWARDED_FRAMES_BLOCKED.text
 
 
 @pytest.mark.parametrize("asked", ["gateway", "node"])
@@ -136,8 +141,9 @@ def test_a_server_objects_to_a_vip_that_no_host_can_have(network: Network, vip: 
     wanted = replace(FLOOD, vips=(IPv4Address(vip), IPv4Address("10.1.0.254"), IPv4Address("10.2.0.255")))
 
     assert network.objections(wanted, FLOOD) == [f"VIP {vip}"]
-    with pytest.raises(KernelError, match=r"broadcast address of 10\.1\.0\.0/24"):
+    with raises_kind(VIP_INVALID, vip=vip) as caught:
         network.check_edit(wanted, FLOOD)
+    assert "10.1.0.0/24" in caught.value.values["cause"]
     network.check_edit(wanted, wanted)
 
 

@@ -14,18 +14,28 @@ from pathlib import Path
 
 import pytest
 
-from farmd.base.errors import BadRequest, NotFound, Refused
+from farmd.base.errors import BadRequest
 from farmd.config.farm import reader
 from farmd.config.farm.values import FarmConfig, Profile
 from farmd.config.store_url import part_of
 from farmd.daemon.changes.edits import back_to
 from farmd.daemon.membership.join import newcomer
+from farmd.findings.catalogue.founding import (
+    ADDRESS_RESERVED,
+    API_PORT_SILENT,
+    CLOCKS_DIFFER,
+    NO_MEMBER_IN_FILE,
+    PEER_CERTIFICATE_REJECTED,
+    TOKEN_MISTYPED,
+)
+from farmd.findings.catalogue.host import JOIN_TCP_CLOSED, JOIN_UDP_CLOSED
 from farmd.findings.catalogue.member_commands import ALREADY_A_MEMBER
 from farmd.joining import caller, certificates, echo, farm_text, founding
 from farmd.joining.farm_text import NewMember
 from farmd.joining.token import JoinToken, fingerprint
 from farmd.model.nodes import Role
 from farmd.revisions.files import ClusterFiles, shared
+from tests.raising import assert_kind, raises_kind
 from tests.unit.joining.ports import ports
 
 FIRST = NewMember("node1", 0, "192.0.2.11")
@@ -48,7 +58,7 @@ def test_a_token_survives_being_copied_by_hand() -> None:
 
 @pytest.mark.parametrize("text", ["", "PIKH7", "1" * 40, "PIKH7-GYJ6U-4RN4Q-OPI4T-UOJRT-WYNYL-2TDBZ-LJV"])
 def test_half_a_token_is_refused(text: str) -> None:
-    with pytest.raises(BadRequest, match="incomplete or mistyped"):
+    with raises_kind(TOKEN_MISTYPED):
         JoinToken.parse(text)
 
 
@@ -102,17 +112,18 @@ def test_a_servers_certificate_is_its_authoritys_and_for_its_address() -> None:
     assert names.get_values_for_type(x509.IPAddress) == [ip_address("192.0.2.11")]
 
 
-def test_who_answers_is_heard_and_who_does_not_is_refused() -> None:
+def test_who_answers_is_heard_and_who_does_not_is_refused(monkeypatch) -> None:
     here = "127.0.0.1"
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as free, socket.socket() as orders:
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as free, socket.socket() as api:
         free.bind((here, 0))
-        orders.bind((here, 0))
-        ports = free.getsockname()[1], orders.getsockname()[1]
+        api.bind((here, 0))
+        ports = free.getsockname()[1], api.getsockname()[1]
 
-        with pytest.raises(Refused, match=f"TCP port {ports[1]}"):
+        with raises_kind(JOIN_TCP_CLOSED, port=ports[1]):
             echo.check(here, here, *ports, b"nonce")
-        orders.listen()
-        with pytest.raises(Refused, match="do not come back"):
+        api.listen()
+        with raises_kind(JOIN_UDP_CLOSED, port=ports[0], size=1400), monkeypatch.context() as hurried:
+            hurried.setattr(echo, "_TRIES", 1)
             echo.check(here, here, *ports, b"nonce")
     with echo.answering(here, *ports):
         echo.check(here, here, *ports, b"nonce")
@@ -125,12 +136,12 @@ def test_a_join_that_was_cut_short_can_be_done_again_and_nobody_else_takes_the_n
     assert newcomer(config, replace(SECOND, number=0), None) == SECOND
     assert newcomer(config, NewMember("node4", 0, "192.0.2.14"), None).number == 3
     for name, address in (("node2", "192.0.2.14"), ("node4", "192.0.2.12")):
-        with pytest.raises(Refused, check=ALREADY_A_MEMBER.matches):
+        with raises_kind(ALREADY_A_MEMBER):
             newcomer(config, NewMember(name, 0, address), None)
 
 
 @pytest.mark.parametrize("off_s", [-90_000, 4000])
-def test_another_time_is_told_before_a_certificate_is_not_believed(monkeypatch: pytest.MonkeyPatch, off_s: int) -> None:
+def test_differing_clocks_are_reported_before_a_certificate_fails(monkeypatch: pytest.MonkeyPatch, off_s: int) -> None:
     class OtherServer:
         """Answers as farm-web does, by its own clock."""
 
@@ -147,7 +158,7 @@ def test_another_time_is_told_before_a_certificate_is_not_believed(monkeypatch: 
             return formatdate(time.time() + off_s, usegmt=True)
 
     monkeypatch.setattr(http.client, "HTTPSConnection", OtherServer)
-    with pytest.raises(Refused, match="this server's clock: it says"):
+    with raises_kind(CLOCKS_DIFFER, address="192.0.2.11"):
         caller.authority_of("192.0.2.11", JoinToken.new("authority"))
 
 
@@ -171,7 +182,7 @@ def test_servers_come_and_go_and_comments_stay() -> None:
     assert read(two).profile is Profile.AVAILABLE
     assert "# ours\n[metrics]" in two
     assert [str(member.addresses[0]) for member in read(moved).members] == ["192.0.2.11", "192.0.2.99"]
-    with pytest.raises(NotFound, match="no such member"):
+    with raises_kind(NO_MEMBER_IN_FILE, name="node3"):
         farm_text.without_member(two, "node3")
 
 
@@ -230,14 +241,13 @@ def test_a_certificate_is_renewed_for_another_address_another_authority_and_befo
 def test_an_address_that_means_a_whole_network_is_no_vip(vip: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(founding, "_interfaces", lambda: [ip_interface("10.77.0.11/24")])
     assert founding.address_beside(ip_address("10.77.0.100")) == ip_address("10.77.0.11")
-    with pytest.raises(Refused, match=r"broadcast address of 10\.77\.0\.0/24"):
+    with raises_kind(ADDRESS_RESERVED, address=vip) as caught:
         founding.address_beside(ip_address(vip))
+    assert "10.77.0.0/24" in caught.value.values["cause"]
 
 
 def test_a_certificate_for_another_address_is_not_called_a_closed_port() -> None:
     error = ssl.SSLCertVerificationError()
     error.verify_message = "IP address mismatch"
-    said = caller.unreachable("192.0.2.21", error)
-    assert said.cause.endswith("does not accept its certificate (IP address mismatch)")
-    assert "first address" in said.next_step
-    assert "let the port through" in caller.unreachable("192.0.2.21", ConnectionRefusedError()).next_step
+    assert_kind(caller.unreachable("192.0.2.21", error), PEER_CERTIFICATE_REJECTED, cause="IP address mismatch")
+    assert_kind(caller.unreachable("192.0.2.21", ConnectionRefusedError()), API_PORT_SILENT, address="192.0.2.21")

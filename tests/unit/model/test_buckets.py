@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import random
+from collections import Counter
 
 import pytest
 from hypothesis import given, settings
@@ -27,7 +28,8 @@ weights = st.dictionaries(nodes, st.integers(0, 255), max_size=10)
 
 
 def owner_maps(seed: int, owners: list[int]) -> bytes:
-    return bytes(random.Random(seed).choices([*owners, NOBODY], k=BUCKETS))
+    dice = random.Random(seed)
+    return dice.randbytes(BUCKETS).translate(bytes(dice.choices([*owners, NOBODY], k=256)))
 
 
 histories = st.builds(owner_maps, st.integers(0, 2**32), st.lists(nodes, max_size=10))
@@ -76,10 +78,10 @@ def test_shares_are_exact(previous: bytes, table: dict[NodeId, int]) -> None:
 @given(histories, weights)
 def test_no_bucket_moves_without_need(previous: bytes, table: dict[NodeId, int]) -> None:
     owners = assign(previous, table)
+    moves = Counter(zip(previous, owners, strict=True))
     for node in table:
         before, after = previous.count(node), owners.count(node)
-        stayed = sum(old == new == node for old, new in zip(previous, owners, strict=True))
-        assert stayed == min(before, after), "a node both lost and gained buckets"
+        assert moves[node, node] == min(before, after), "a node both lost and gained buckets"
 
 
 @settings(derandomize=True, deadline=None, max_examples=60)

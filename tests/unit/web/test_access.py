@@ -15,14 +15,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from farmd.access import accounts, authenticator, passes, secrets
 from farmd.access.accounts import Account
 from farmd.access.authenticator import Authenticator
 from farmd.access.passes import LoginSession
 from farmd.access.tries import FREE, WAIT_S, LoginTries
-from farmd.base.errors import BadRequest, NotPermitted, Refused
 from farmd.base.net.http_client import exchange
 from farmd.base.net.httpd import ClientLimits, HttpServer
 from farmd.client import network_socket
@@ -31,14 +28,24 @@ from farmd.daemon.admin.certificate import ServerCertificate
 from farmd.daemon.api import server as api
 from farmd.daemon.api import unix_socket
 from farmd.daemon.runtime.events import EventLog, given
-from farmd.findings.catalogue.accounts import LAST_ADMIN
+from farmd.findings.catalogue.accounts import (
+    LAST_ADMIN,
+    PASS_EXPIRED,
+    PASS_OF_OTHER_KEY,
+    PASSWORD_TOO_SHORT,
+    SESSION_EXPIRED,
+    SESSION_IDLE,
+    SESSION_INVALID,
+    TOO_MANY_LOGINS,
+)
 from farmd.joining import certificates, founding
 from farmd.joining.founding import NAMED, NAMED_KEY
 from farmd.model.callers import AccessRole, Caller
 from farmd.web.__main__ import build
 from farmd.web.certificate import ShownCertificates
 from farmd.web.forwarding import Farmd
-from tests.unit.console.test_site import send
+from tests.raising import raises_kind
+from tests.unit.console.browsing import send
 from tests.unit.fake_farmd import FakeFarmd
 from tests.unit.farms import config
 
@@ -61,9 +68,9 @@ def test_a_pass_that_is_forged_old_or_of_another_cluster_is_refused() -> None:
     admin = passes.issue(KeyRing.new(), Caller("ops", AccessRole.ADMIN), NOW_S, "x")
 
     for wrong in ("", ".", "x", good[:-6], admin, f"{admin.partition('.')[0]}.{good.partition('.')[2]}", "é.é"):
-        with pytest.raises(NotPermitted, match="cluster's key"):
+        with raises_kind(PASS_OF_OTHER_KEY):
             passes.read(RING, wrong, NOW_S)
-    with pytest.raises(NotPermitted, match="h old"):
+    with raises_kind(PASS_EXPIRED):
         passes.read(RING, good, NOW_S + passes.VALID_S + 1)
 
 
@@ -81,7 +88,7 @@ def test_passwords_and_tokens_are_known_again_and_nothing_else_is() -> None:
     assert not secrets.is_password(token, kept_token)
     assert secrets.is_token(token, kept_token)
     assert not secrets.is_token(token, kept)
-    with pytest.raises(BadRequest, match="less than"):
+    with raises_kind(PASSWORD_TOO_SHORT, least=secrets.MIN_LENGTH):
         secrets.of_password("horse")
 
 
@@ -97,15 +104,16 @@ def test_a_session_ends_when_idle_after_a_day_and_with_another_password() -> Non
     changed = known | {"ops": account("ops", AccessRole.CONTROL, "battery staple")}
     gone = known | {"ops": replace(ops, role=AccessRole.NOBODY)}
     for who, shown, now_s, why in (
-        (known, text, 2001 + passes.IDLE_S, "30 minutes"),
-        (known, used, 1001 + passes.SESSION_S, "has expired"),
-        (changed, text, 2000, "not valid any more"),
-        (gone, text, 2000, "not valid any more"),
-        (known, "x", 2000, "not valid any more"),
-        (known, passes.issue(RING, OPS, 2000, "x"), 2000, "not valid any more"),
+        (known, text, 2001 + passes.IDLE_S, SESSION_IDLE(idle_min=30)),
+        (known, used, 1001 + passes.SESSION_S, SESSION_EXPIRED()),
+        (changed, text, 2000, SESSION_INVALID()),
+        (gone, text, 2000, SESSION_INVALID()),
+        (known, "x", 2000, SESSION_INVALID()),
+        (known, passes.issue(RING, OPS, 2000, "x"), 2000, SESSION_INVALID()),
     ):
-        with pytest.raises(NotPermitted, match=why):
+        with raises_kind(why.kind) as caught:
             passes.read_session(RING, who, shown, now_s)
+        assert caught.value.values == why.values
 
 
 def test_changes_on_two_nodes_that_do_not_hear_each_other_are_both_kept() -> None:
@@ -134,9 +142,9 @@ def test_changes_on_a_node_that_was_cut_off_bring_no_removed_account_back() -> N
 def test_the_last_admin_stays() -> None:
     start = {"ops": Account("ops", AccessRole.ADMIN, "x", 1)}
 
-    with pytest.raises(Refused, check=LAST_ADMIN.matches):
+    with raises_kind(LAST_ADMIN):
         accounts.removed(start, "ops")
-    with pytest.raises(Refused, check=LAST_ADMIN.matches):
+    with raises_kind(LAST_ADMIN):
         accounts.changed(start, "ops", AccessRole.CONTROL, None)
 
 
@@ -146,7 +154,7 @@ def test_who_guesses_has_to_wait_and_others_have_not() -> None:
         tries.check("192.0.2.1", 100)
         tries.wrong("192.0.2.1", 100)
 
-    with pytest.raises(NotPermitted, match="Wait 50 s"):
+    with raises_kind(TOO_MANY_LOGINS, count=FREE, left_s=50):
         tries.check("192.0.2.1", 110)
     tries.check("192.0.2.2", 110)
     tries.check("192.0.2.1", 100 + WAIT_S)

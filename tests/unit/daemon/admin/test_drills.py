@@ -18,7 +18,7 @@ from farmd.daemon.admin import drills
 from farmd.daemon.admin.drills import Drills
 from farmd.daemon.api import server
 from farmd.model.callers import STRANGER, Caller
-from tests.unit.console.test_site import send
+from tests.unit.console.browsing import send
 from tests.unit.fake_farmd import FakeFarmd
 
 PAUSE_MS = 250

@@ -32,7 +32,7 @@ from farmd.daemon.admin.openid import OpenIdRoutes
 from farmd.daemon.admin.users import AccountsBody
 from farmd.joining import certificates
 from farmd.model.callers import AccessRole
-from tests.unit.console.test_site import Site
+from tests.unit.console.browsing import Site
 
 SECRET = "known to both"
 

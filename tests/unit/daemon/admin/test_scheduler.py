@@ -18,7 +18,7 @@ from farmd.access.accounts import Account
 from farmd.base.errors import Refused
 from farmd.daemon.admin.scheduler import Scheduler
 from farmd.model.callers import AccessRole, Caller
-from tests.unit.console.test_site import Site, words
+from tests.unit.console.browsing import Site, words
 
 CALL = {"method": "POST", "path": "/v1/members/node2/drain", "body": {}}
 

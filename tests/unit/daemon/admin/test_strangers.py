@@ -39,7 +39,7 @@ from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
 from farmd.model.callers import AccessRole, Caller
 from tests.unit import farms
-from tests.unit.console.test_site import send
+from tests.unit.console.browsing import send
 from tests.unit.fake_farmd import FakeFarmd
 from tests.unit.web.test_access import farm_web
 

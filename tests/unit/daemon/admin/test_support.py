@@ -20,7 +20,7 @@ from farmd.daemon.admin import support
 from farmd.daemon.admin.support import SupportRoutes
 from farmd.daemon.api.server import build
 from farmd.daemon.runtime.peers import ClusterNodes
-from tests.unit.console.test_site import OURS, Site, send
+from tests.unit.console.browsing import OURS, Site, send
 from tests.unit.fake_farmd import FakeFarmd, serving
 
 

@@ -19,7 +19,7 @@ from farmd.model.answers import Operation
 from farmd.modules.as_client import clients_check
 from farmd.modules.machine import ModuleState, Readiness
 from tests.unit import farms
-from tests.unit.console.test_site import send
+from tests.unit.console.browsing import send
 from tests.unit.fake_farmd import FakeFarmd
 
 VIP, PATH, STEP_S = "127.0.0.1", "/v1/drills/db/swap", 0.15

@@ -26,7 +26,7 @@ from farmd.install import layout
 from farmd.install.layout import Kind
 from farmd.model.answers import ServiceData
 from farmd.model.nodes import MemberState
-from tests.unit.console.test_site import send
+from tests.unit.console.browsing import send
 from tests.unit.fake_farmd import FakeFarmd, farm_status
 from tests.unit.install.debs import SUMS, deb
 

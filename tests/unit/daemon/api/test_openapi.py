@@ -22,7 +22,7 @@ from farmd.daemon.admin.users import Users
 from farmd.daemon.api import server
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.host.launch import PlainProcesses
-from tests.unit.console.test_site import AloneNodes, send
+from tests.unit.console.browsing import AloneNodes, send
 from tests.unit.fake_farmd import FakeFarmd
 
 WORDS = ["force", "reason", "weight", "group", "name", "password", "role", "token", "text", "after", "limit", "client"]
