@@ -17,9 +17,22 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 from urllib.parse import quote, urlencode
 
-from farmd.base.errors import AnswerLost, DaemonUnreachable, FarmError, NotPermitted, TimedOut, error_from, reason
+from farmd.base.errors import AnswerLost as AnswerLost
+from farmd.base.errors import DaemonUnreachable as DaemonUnreachable
+from farmd.base.errors import FarmError, error_from, reason
+from farmd.base.errors import NotPermitted as NotPermitted
 from farmd.base.errors import RemoteError as RemoteError
+from farmd.base.errors import TimedOut as TimedOut
 from farmd.base.places import DEFAULT_SOCKET, LABS_DIR
+from farmd.findings.catalogue.client import (
+    ANSWER_LOST,
+    ANSWER_NOT_FARMDS,
+    FARMD_TIMED_OUT,
+    NO_SOCKET,
+    NOBODY_LISTENS,
+    REMEDY_IN_LAB,
+    SOCKET_FORBIDDEN,
+)
 from farmd.model.envelope import API_VERSION
 from farmd.model.nodes import LEAVE_WITHIN_S
 
@@ -325,13 +338,11 @@ class Client:
             payload = b"" if body is None else json.dumps(body).encode()
             status, raw = self._exchange(method, target, headers, payload, within_s)
         except TimeoutError as error:
-            raise self._timed_out(method) from error
-        except PermissionError as error:
-            raise NotPermitted(
-                f"socket {self.path}",
-                "you may not open it",
-                "Run farmctl as root, or as a member of the socket's group",
+            raise FARMD_TIMED_OUT.error(
+                socket=self.path, within_s=self.timeout_s, may_be_done=method != "GET"
             ) from error
+        except PermissionError as error:
+            raise SOCKET_FORBIDDEN.error(socket=self.path) from error
         except OSError as error:
             raise self._unreachable(error) from error
         return read_answer(status, raw, f"socket {self.path}", kind)
@@ -356,28 +367,16 @@ class Client:
             raise OSError("the answer is incomplete or not HTTP")
         return int(status[1]), body
 
-    def _timed_out(self, method: str) -> TimedOut:
-        rest = "" if method == "GET" else "; what you asked for may still be done"
-        return TimedOut(
-            f"farmd on {self.path}",
-            f"it did not answer within {self.timeout_s:g} s{rest}",
-            "See `journalctl -u farmd`, or wait longer with --timeout",
-        )
-
     def _unreachable(self, error: OSError) -> FarmError:
-        kind = DaemonUnreachable
+        kind = ANSWER_LOST
         if isinstance(error, FileNotFoundError):
-            cause = "there is no such socket, so farmd does not run, or listens on another socket"
+            kind = NO_SOCKET
         elif isinstance(error, ConnectionRefusedError):
-            cause = "nobody listens on it: farmd is starting, or has stopped"
-        else:
-            kind, cause = AnswerLost, f"the connection failed ({reason(error)})"
-        step = "See `systemctl status farmd`: if it is active, try again in some seconds. --socket names another socket"
-        home = self.path.parent
+            kind = NOBODY_LISTENS
+        values, home = {"socket": self.path, "cause": reason(error)}, self.path.parent
         if home.parent.parent == LABS_DIR:
-            start = f"farmctl lab start --name {home.parent.name} {home.name}"
-            step = f"If farmd has ended, as after `farmctl leave`, run `{start}`: a lab has no systemd"
-        return kind(f"socket {self.path}", cause, step)
+            return kind.variant(remedy=REMEDY_IN_LAB).error(**values, lab=home.parent.name, host=home.name)
+        return kind.error(**values)
 
 
 def read_answer(status: int, raw: bytes, subject: str, kind: str | None = None) -> Answer[Any]:
@@ -396,8 +395,4 @@ def read_answer(status: int, raw: bytes, subject: str, kind: str | None = None) 
             raise ValueError(f"{envelope['kind']} with status {status}")
         return Answer(data, envelope["node"], envelope["generatedAt"], tuple(envelope["warnings"]), envelope)
     except (ValueError, KeyError, TypeError) as error:
-        raise DaemonUnreachable(
-            subject,
-            f"what answers there does not speak {API_VERSION} ({error})",
-            "Check --socket, and that farmd and farmctl are of the same release",
-        ) from error
+        raise ANSWER_NOT_FARMDS.error(subject=subject, version=API_VERSION, cause=error) from error

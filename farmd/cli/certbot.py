@@ -15,11 +15,20 @@ from typing import Annotated
 
 import typer
 
-from farmd.base.errors import BadRequest, FarmError, TimedOut, writing
+from farmd.base.errors import writing
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.cli.output import note, say
 from farmd.cli.session import Session, verb
 from farmd.cli.sync import LossOption
+from farmd.findings.catalogue.tools import (
+    CERTBOT_FAILED,
+    CERTBOT_MISSING,
+    CERTBOT_NOT_SHARED,
+    CERTBOT_NOT_SHARED_YET,
+    CERTBOT_TIMER_MISSING,
+    CERTIFICATE_NOT_RENEWED,
+)
+from farmd.findings.catalogue.usage import AUTHENTICATOR_IS_LOCAL, CERTBOT_TOKEN_MISSING
 from farmd.model.sync import CONSOLE_LINK
 from farmd.operations.progress import run, wait
 from farmd.operations.sync import sync
@@ -56,13 +65,13 @@ def certbot(
         _run_hook(session, hook)
         return
     if local := [word for word in arguments or () if word in _LOCAL_AUTHENTICATORS]:
-        raise BadRequest(local[0], "it puts the token on this node only", "Leave it out: farmd publishes the token")
+        raise AUTHENTICATOR_IS_LOCAL.error(option=local[0])
     if shutil.which("certbot") is None:
-        raise FarmError("certbot", "it is not installed", "Install it on every node: apt install certbot")
+        raise CERTBOT_MISSING.error()
     if _directory(session) is None:
         _add_module(session, yes)
     if not session.follow(wait(lambda: _directory(session) is not None, _AGENT_S, what="the sync agent")):
-        raise TimedOut("certbot", "its directory is not shared yet", "See `farmctl status`, then run this again")
+        raise CERTBOT_NOT_SHARED_YET.error()
     folder = _directory(session)
     assert folder is not None
     session.follow(sync(session, "publish", [str(folder)], accept=accept, note="before certbot"))
@@ -71,10 +80,9 @@ def certbot(
     # certbot goes on if a hook fails. And it calls none if it keeps a certificate, or fails early.
     session.follow(sync(session, "publish", [str(folder)], note="after certbot"))
     if status:
-        step = f"See its message above. Each node must serve {folder / _CHALLENGES} at /.well-known/acme-challenge"
-        raise FarmError("certbot", f"it has failed with status {status}", step)
+        raise CERTBOT_FAILED.error(status=status, folder=folder / _CHALLENGES)
     if console and not (folder / CONSOLE_LINK).is_symlink():
-        raise FarmError("--console", "certbot has kept the certificate that it had", "Add --force-renewal")
+        raise CERTIFICATE_NOT_RENEWED.error()
 
 
 def _command(folder: Path, arguments: Sequence[str]) -> list[str]:
@@ -103,9 +111,7 @@ def _add_module(session: Session, yes: bool) -> None:
         return
     installed = [name for name in _TIMERS for folder in _UNITS if Path(folder, name).exists()]
     if not installed:
-        raise FarmError(
-            "certbot", f"it has no timer, such as {_TIMERS[0]}", "Install your distribution's package of it"
-        )
+        raise CERTBOT_TIMER_MISSING.error(timer=_TIMERS[0])
     say(text := certbot_module(installed[0], config.shared))
     if "reload_command" not in tables(text)["shared"][0]:
         note("farmctl: no shared path has a reload_command. Add one with `farmctl module edit certbot`")
@@ -119,7 +125,7 @@ def _add_module(session: Session, yes: bool) -> None:
 def _run_hook(session: Session, hook: str) -> None:
     """Quiet, since certbot reports all output of a hook."""
     if (folder := _directory(session)) is None:
-        raise FarmError("certbot's hook", "no shared path has `certbot = true`", "Run `farmctl certbot` again")
+        raise CERTBOT_NOT_SHARED.error()
     with writing(folder, "Make room there"):
         if hook == "deploy":
             _link_console(folder)
@@ -132,7 +138,7 @@ def _run_hook(session: Session, hook: str) -> None:
 
 def _set_token(folder: Path, *, is_there: bool) -> None:
     if not _TOKEN.fullmatch(token := os.environ.get("CERTBOT_TOKEN", "")):
-        raise BadRequest("--hook", "CERTBOT_TOKEN has no token", "Only certbot calls this")
+        raise CERTBOT_TOKEN_MISSING.error()
     if not is_there:
         (folder / token).unlink(missing_ok=True)
         return

@@ -10,10 +10,11 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from farmd.base.errors import ConfigError, FarmError, NotPermitted, reason
+from farmd.base.errors import ConfigError, reason
 from farmd.cli.output import envelope, say_json
 from farmd.cli.session import Session, verb
-from farmd.findings.catalogue.tools import FILE_EXISTS
+from farmd.findings.catalogue.tools import FILE_EXISTS, NEW_FILE_UNWRITABLE
+from farmd.findings.catalogue.usage import FILE_NEEDS_ROOT
 
 if TYPE_CHECKING:
     from farmd.config.farm.values import FarmConfig
@@ -68,9 +69,9 @@ def write_new(path: Path, data: bytes) -> None:
     except FileExistsError as error:
         raise FILE_EXISTS.error(path=path) from error
     except PermissionError as error:
-        raise NotPermitted(str(path), "you may not write there", "Run farmctl as root") from error
+        raise FILE_NEEDS_ROOT.error(path=path) from error
     except OSError as error:
-        raise FarmError(str(path), f"it cannot be written: {reason(error)}", "Check the path") from error
+        raise NEW_FILE_UNWRITABLE.error(path=path, cause=reason(error)) from error
 
 
 def _write_new(path: Path, data: bytes) -> None:

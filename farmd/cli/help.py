@@ -12,13 +12,14 @@ from typing import Annotated, Any
 import typer
 
 from farmd import __version__
-from farmd.base.errors import DaemonUnreachable, NotFound, NotPermitted
+from farmd.base.errors import DaemonUnreachable, NotPermitted
 from farmd.base.manual import linked_topic, manual, title_of, topics
 from farmd.base.phrases import paragraph
 from farmd.cli.errors import exit_code_table
 from farmd.cli.output import say
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue import kinds_by_code
+from farmd.findings.catalogue.usage import NO_SUCH_TOPIC
 from farmd.findings.finding import FindingKind
 from farmd.findings.template import outline
 
@@ -59,9 +60,7 @@ def help(  # noqa: A001 - the command's name
     if not any(parts):
         commands = getattr(root.command, "commands", {})
         near = difflib.get_close_matches(asked, list(dict.fromkeys([*pages, *commands, *kinds_by_code()])))
-        guess = f"Did you mean {' or '.join(f'`farmctl help {one}`' for one in near)}? " if near else ""
-        step = f"{guess}`farmctl help topics` lists the manual's pages"
-        raise NotFound(f"help {asked}", "there is no such command, code or topic", step)
+        raise NO_SUCH_TOPIC.error(topic=asked, guesses=" or ".join(f"`farmctl help {one}`" for one in near))
     text = "\n\n".join(filter(None, parts))
     if session.json:
         session.emit("Help", {"topic": asked, "text": text}, text)

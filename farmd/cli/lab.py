@@ -10,11 +10,12 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from farmd.base.errors import BadRequest, FarmError
+from farmd.base.errors import FarmError
 from farmd.cli.options import family
 from farmd.cli.output import note, table
 from farmd.cli.session import Session, verb
 from farmd.config.farm.values import AttachMode, Delivery, Profile
+from farmd.findings.catalogue.usage import BAD_TIMING, LAB_PACKAGE_MISSING
 from farmd.lab.plan import DEFAULT_DEBIAN, NetworkManager, Routing
 from farmd.model.nodes import Power
 
@@ -94,7 +95,7 @@ def up(
     from farmd.lab.plan import LabPlan
 
     if timing not in TIMINGS:
-        raise BadRequest("--timing", f"there is no timing {timing!r}", f"Use one of {', '.join(TIMINGS)}")
+        raise BAD_TIMING.error(text=repr(timing), known=TIMINGS)
     files = _package_files(package or ())
     plan = LabPlan(
         name=name,
@@ -130,7 +131,7 @@ def _package_files(packages: Sequence[str]) -> list[Path]:
     """The .deb files among `packages`. Raises BadRequest if a file is missing."""
     files = [Path(one) for one in packages if one.endswith(".deb")]
     if missing := next((file for file in files if not file.is_file()), None):
-        raise BadRequest("--package", f"there is no file {missing}", "Check the path; `make deb` writes into dist/")
+        raise LAB_PACKAGE_MISSING.error(path=missing)
     return files
 
 

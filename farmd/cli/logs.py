@@ -8,10 +8,11 @@ from typing import Annotated
 
 import typer
 
-from farmd.base.errors import BadRequest, FarmError
 from farmd.cli.module.commands import module_names, output
 from farmd.cli.output import ReaderGone
 from farmd.cli.session import Session, verb
+from farmd.findings.catalogue.tools import JOURNALCTL_FAILED, JOURNALCTL_MISSING
+from farmd.findings.catalogue.usage import JOURNAL_IS_LOCAL
 
 _LINES = 200
 _UNITS = ("farmd*", "farm-*")
@@ -36,15 +37,14 @@ def logs(
         output(session, module, follow)
         return
     if session.node is not None:
-        step = f"Log in there, or run `farmctl events --node {session.node}`"
-        raise BadRequest("--node", "a node's journal can be read only on that node", step)
+        raise JOURNAL_IS_LOCAL.error(node=session.node)
     command = ["journalctl", "--no-pager", f"--lines={_LINES}", *(f"--unit={unit}" for unit in _UNITS)]
     command += ["--follow"] * follow + ["--output=json"] * session.json
     try:
         status = subprocess.run(command, check=False).returncode
     except FileNotFoundError:
-        raise FarmError("logs", "this machine has no journalctl", "See `farmctl events`") from None
+        raise JOURNALCTL_MISSING.error() from None
     if status == _SIGPIPE:
         raise ReaderGone
     if status:
-        raise FarmError("logs", "journalctl could not show farmd's log", "Run it as root, or see `farmctl events`")
+        raise JOURNALCTL_FAILED.error(status=status)

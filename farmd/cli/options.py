@@ -12,10 +12,10 @@ from typing import Annotated, Any
 
 import typer
 
-from farmd.base.errors import BadRequest
 from farmd.cli.output import note, say
 from farmd.cli.session import ALL, VERBS, Session, on_all
 from farmd.cli.waiting import Waiting
+from farmd.findings.catalogue.usage import COMMAND_IS_FOR_ONE_NODE, COMMAND_IS_LOCAL, CONSENT_NEEDED
 
 _COMPLETION_TIMEOUT_S = 0.2
 
@@ -69,13 +69,9 @@ def add_verb(app: typer.Typer, function: Callable[..., None]) -> None:
         session = (arguments["context"] if "context" in taken else arguments.pop("ctx")).obj
         session = session.override(**{parameter.name: arguments.pop(parameter.name) for parameter in added})
         if session.node is not None and not any_node:
-            raise BadRequest(
-                "--node",
-                "this command works only on the node where it runs",
-                "Log in there and run it without --node",
-            )
+            raise COMMAND_IS_LOCAL.error()
         if session.node == ALL and one_node:
-            raise BadRequest("--node all", "this command is for one node", "Name that node")
+            raise COMMAND_IS_FOR_ONE_NODE.error()
         if waiting:
             arguments = waiting.arguments(arguments)
         if session.node == ALL:
@@ -111,8 +107,7 @@ def agree(question: str, *, default: bool = False) -> None:
         if sys.stdin.isatty():
             raise
         note("")
-        cause = "it needs your consent, but there is no terminal to ask on"
-        raise BadRequest("this command", cause, "Run it again with --yes to agree") from None
+        raise CONSENT_NEEDED.error() from None
     if not agreed:
         raise typer.Abort
 

@@ -9,11 +9,12 @@ from typing import Annotated
 
 import typer
 
-from farmd.base.errors import BadRequest, NotFound, Refused
+from farmd.base.errors import NotFound, Refused
 from farmd.cli.mirror import commands as mirrors
 from farmd.cli.module import commands as modules
 from farmd.cli.options import AcceptOption, EmptyOption, YesOption
 from farmd.cli.session import Session, verb
+from farmd.findings.catalogue.usage import FORCE_NEEDS_STANDALONE, PROMOTION_IS_LOCAL
 from farmd.operations.pairs import primary_of
 
 NameArgument = Annotated[
@@ -42,7 +43,7 @@ def switchover(
         mirrors.swap(session, name, force)
         return
     if force:
-        raise BadRequest("--force", f"{name} is not a standalone mirror", "Run it without --force")
+        raise FORCE_NEEDS_STANDALONE.error(name=name)
     modules.swap(replace(session, node=session.node or primary_of(session, name) or None), name, wait)
 
 
@@ -68,8 +69,7 @@ def promote(
     elif session.node is None:
         mirrors.promote(session, name, accept or "nothing", yes, force)
     else:
-        cause = "a standalone mirror is promoted on the node itself"
-        raise BadRequest("--node", cause, f"Log in on {session.node} and run it without --node")
+        raise PROMOTION_IS_LOCAL.error(node=session.node)
 
 
 def _is_standalone_mirror(session: Session, name: str) -> bool:

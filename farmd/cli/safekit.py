@@ -12,10 +12,16 @@ import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from farmd.base.errors import BadRequest, FarmError
+from farmd.base.errors import FarmError
 from farmd.base.places import DEFAULT_SOCKET
 from farmd.base.terminal import printable
 from farmd.client import Client
+from farmd.findings.catalogue.usage import (
+    NO_SUCH_SAFEKIT_COMMAND,
+    SAFEKIT_MODULE_MISSING,
+    SAFEKIT_VALUE_MISSING,
+    XPATH_MISSING,
+)
 
 _SEVERITIES = {"printi": "info", "printw": "warning", "printe": "error"}
 _COMMANDS = ("start", "stop", "restart", "stopstart", "forcestop")
@@ -42,10 +48,10 @@ class _Call:
             elif rest:
                 self.options[word] = rest.pop(0)
             else:
-                raise BadRequest(f"safekit {word}", "its value is missing", "Add the value")
+                raise SAFEKIT_VALUE_MISSING.error(option=word)
         self.module = self.options.get("-m") or os.environ.get("SAFEMODULE", "")
         if not self.module and self.words[:1] != ["xpath-get"]:
-            raise BadRequest("safekit", "no module is named", "Add -m MODULE")
+            raise SAFEKIT_MODULE_MISSING.error()
 
 
 def main() -> None:
@@ -73,7 +79,7 @@ def run(arguments: Sequence[str]) -> int:
         return 0
     handler = _HANDLERS.get(verb)
     if handler is None:
-        raise BadRequest(f"safekit {verb}", "farmd does not have this command", "See `farmctl module --help`")
+        raise NO_SUCH_SAFEKIT_COMMAND.error(verb=verb)
     return handler(call)
 
 
@@ -118,7 +124,7 @@ def _xpath(call: _Call) -> int:
     from xml.etree import ElementTree  # The file is `safeconf.xml`, which farmd wrote.
 
     if len(call.words) != 3:
-        raise BadRequest("xpathGet", "it takes an XPath and a file", "Write xpathGet XPATH FILE")
+        raise XPATH_MISSING.error()
     path, attribute = re.fullmatch(r"(.*?)(?:/@([\w.-]+))?", call.words[1]).groups()  # type: ignore[union-attr]
     root = ElementTree.parse(call.words[2]).getroot()
     found = root.iterfind(f".{path}" if path.startswith("//") else path.removeprefix(f"/{root.tag}/"))

@@ -21,10 +21,10 @@ from farmd.config.mirror import reader
 from farmd.config.mirror.reader import FILE, load
 from farmd.config.text_file import decode_anyhow
 from farmd.doctor.facts import KeyFacts, PeerFacts, PortFacts, PortHolder, VipFacts
-from farmd.doctor.finding import AS_ROOT
 from farmd.filter.routes import peer_macs
 from farmd.findings.catalogue.footprint import STANDBY_LACKS
 from farmd.findings.catalogue.host import MIRROR_PORT_CLOSED, PORT_CLOSED
+from farmd.findings.catalogue.tools import DOCTOR_CANNOT_READ
 from farmd.host.frames import claims, gateway
 from farmd.host.net import interfaces, link_state
 from farmd.host.net.addresses import places
@@ -83,7 +83,7 @@ def key_file(path: Path) -> KeyFacts:
     except ConfigError as error:
         return KeyFacts(str(path), mode, error.cause)
     except OSError as error:
-        raise KernelError(str(path), f"it cannot be read: {reason(error)}", AS_ROOT) from error
+        raise DOCTOR_CANNOT_READ.error(path=path, cause=reason(error)) from error
     return KeyFacts(str(path), mode, "")
 
 

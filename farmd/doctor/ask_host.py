@@ -13,9 +13,9 @@ from farmd.base.files import selinux
 from farmd.base.files.mount_table import MountTable
 from farmd.base.net import sysctl
 from farmd.doctor.facts import HostFacts
-from farmd.doctor.finding import AS_ROOT
 from farmd.filter.control import OBJECT, TC_OBJECT
 from farmd.filter.kernel import capabilities, load
+from farmd.findings.catalogue.tools import DOCTOR_CANNOT_READ
 from farmd.host.realtime import lock_memory, run_first
 
 _BTF = Path("/sys/kernel/btf/vmlinux")
@@ -62,7 +62,7 @@ def _lines(path: Path) -> list[str]:
     except FileNotFoundError:
         return []
     except OSError as error:
-        raise KernelError(str(path), f"it cannot be read: {reason(error)}", AS_ROOT) from error
+        raise DOCTOR_CANNOT_READ.error(path=path, cause=reason(error)) from error
 
 
 def _try_object() -> tuple[str | None, str]:

@@ -14,9 +14,6 @@ from farmd.findings import finding as catalogue
 if TYPE_CHECKING:
     from farmd.model.answers import ProblemData
 
-AS_ROOT = "Run `farmctl doctor` as root. If you did, fix that error first"
-"""The remedy after a file that is there could not be read."""
-
 
 class Level(StrEnum):
     """How bad it is."""

@@ -8,9 +8,10 @@ import socket
 import struct
 import time
 
-from farmd.base.errors import KernelError, reason
+from farmd.base.errors import reason
 from farmd.config.farm.values import FarmConfig
 from farmd.doctor.flood import FloodTally, FrameTarget, decode, encode
+from farmd.findings.catalogue.tools import FLOOD_TEST_FAILED
 from farmd.host.frames.neighbour import ETH_P_FARM
 from farmd.model.interfaces import InterfaceFacts
 
@@ -34,8 +35,7 @@ def run(config: FarmConfig, link: InterfaceFacts, seconds: float) -> FloodTally:
                     wire.send(encode(config, link.mac, tally.hail(kind)))
                 _listen(config, wire, tally, time.monotonic() + _EVERY_S)
     except OSError as error:
-        step = "Run as root, or with CAP_NET_RAW, while the interface is up"
-        raise KernelError(f"interface {link.name}", f"the flooding test failed: {reason(error)}", step) from error
+        raise FLOOD_TEST_FAILED.error(interface=link.name, cause=reason(error)) from error
     return tally
 
 

@@ -18,10 +18,11 @@ from importlib import metadata
 from pathlib import Path
 
 from farmd import __version__
-from farmd.base.errors import FarmError, NotPermitted, writing
+from farmd.base.errors import writing
 from farmd.base.manual import manual
 from farmd.base.packages import install_advice
 from farmd.findings.catalogue.install import (
+    INSTALLATION_STOPPED,
     INSTALLED_FROM_PACKAGE,
     IS_INSTALLED_COPY,
     LIBRARIES_MISSING,
@@ -29,6 +30,7 @@ from farmd.findings.catalogue.install import (
     NOT_INSTALLED,
     PYTHON_UNREADABLE,
 )
+from farmd.findings.catalogue.usage import INSTALLATION_NEEDS_ROOT
 from farmd.install import layout
 from farmd.install.layout import Kind
 
@@ -98,7 +100,7 @@ def _check_may_change(step_with_package: str) -> None:
     if (kind := layout.installed_kind()) in _REMOVERS:
         raise INSTALLED_FROM_PACKAGE.error(kind=kind, remedy=step_with_package)
     if os.geteuid():
-        raise NotPermitted("farmd's installation", "only root may change it", "Run it again with sudo")
+        raise INSTALLATION_NEEDS_ROOT.error()
 
 
 def _has_systemd() -> bool:
@@ -158,4 +160,4 @@ def _run(steps: str, command: str) -> None:
     environment = os.environ | {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin"}
     script = ["sh", "-c", layout.scriptlet(Kind.WHEEL, steps)]
     if subprocess.run(script, env=environment, stdout=sys.stderr, check=False).returncode:
-        raise FarmError(f"`{command}`", "it has stopped, for the reason above", "Mend that, then run it again")
+        raise INSTALLATION_STOPPED.error(command=command)

@@ -12,6 +12,15 @@ from typing import TYPE_CHECKING, Any
 from farmd.base.errors import AnswerLost, BadRequest, DaemonUnreachable, FarmError, PeerError, TimedOut
 from farmd.base.phrases import duration, listed
 from farmd.base.places import DEFAULT_CONFIG
+from farmd.findings.catalogue.operations import (
+    RELOAD_NOT_ACCEPTED,
+    RELOAD_TIMED_OUT,
+    REVISION_LATE,
+    REVISION_LATE_BEHIND,
+    REVISION_LATE_NO_FARMD,
+    REVISION_LATE_NO_QUORUM,
+    VOTERS_LATE,
+)
 from farmd.findings.catalogue.revisions import EDIT_BLOCKS_ROLLBACK, LAST_CHANGE_UNDONE, REVISION_TAKEN_BACK
 from farmd.findings.legacy import is_confirmation
 from farmd.model.answers import ProblemData
@@ -28,7 +37,6 @@ _IN_FORCE_S = 60.0
 _VOTERS_S = 30.0
 _RELOAD_S = 60.0
 """A reload waits this long for the next farmd."""
-_NO_MAJORITY = "this server has no majority of the voters"
 
 
 def apply(cluster: Clients, **wanted: Any) -> Steps[None]:
@@ -77,10 +85,9 @@ def reload(cluster: Clients) -> Steps[None]:
     client = patient_client(cluster)
     answer = client.reload()
     if not (yield from wait(lambda: _has_reloaded(client), _RELOAD_S)):
-        cause = f"farm.toml is valid, but farmd has not started with it after {duration(_RELOAD_S)}"
-        raise TimedOut("reload", cause, "See `farmctl status` and `journalctl -u farmd` on that server")
+        raise RELOAD_TIMED_OUT.error(waited=duration(_RELOAD_S))
     if not answer.data["accepted"]:
-        raise FarmError("reload", answer.data["text"], "")
+        raise RELOAD_NOT_ACCEPTED.error(cause=answer.data["text"])
     yield from answered("reload", answer)
 
 
@@ -114,11 +121,12 @@ def wait_in_force(cluster: Clients, made: int) -> Steps[Mapping[str, Any]]:
         return bool(number > made or (number == made and now["is_in_force"]))
 
     def why() -> str:
-        return f": {_NO_MAJORITY}; `farmctl status` says what to do" if _remedy_for_quorum(cluster) else ""
+        no_quorum = ": this server has no majority of the voters; `farmctl status` says what to do"
+        return no_quorum if _remedy_for_quorum(cluster) else ""
 
     within_s = _IN_FORCE_S * _slack()
     if not (yield from wait(is_settled, within_s, what=f"revision {made} to come into force", why=why)):
-        raise not_in_force(cluster, "the configuration", f"revision {made} is not in force after {within_s:.0f} s")
+        raise not_in_force(cluster, made, within_s)
     return now
 
 
@@ -136,7 +144,7 @@ def wait_for_voters(cluster: Clients, achieved: str, most_s: float = math.inf) -
 
     in_time = yield from wait(has_ended, min(_VOTERS_S, most_s), what="the voters of farm.toml to come into force")
     if waiting is not None and not in_time:
-        raise TimedOut("the cluster", f"{achieved}, but {waiting['text']}", waiting["next_step"])
+        raise VOTERS_LATE.error(achieved=achieved, cause=waiting["text"], remedy=waiting["next_step"])
     if waiting is not None:
         yield Progress("voters", f"{waiting['text']}. {waiting['next_step']}.")
 
@@ -230,8 +238,10 @@ def _remedy_for_quorum(cluster: Clients) -> str:
     return ""
 
 
-def not_in_force(cluster: Clients, subject: str, cause: str) -> TimedOut:
-    """The error for a revision that is late. It names the servers that cannot take the revision, and why."""
+def not_in_force(cluster: Clients, number: int, within_s: float, node: str = "") -> FarmError:
+    """The error for a revision that is late here, or on `node`. It names the servers that cannot take it, and why."""
+    subject = f"node {node}" if node else "the configuration"
+    late = {"subject": subject, "number": number, "within_s": within_s, "node": node}
     reasons, mute = [], []
     with suppress(FarmError):
         for member in cluster.client().status().data["members"]:
@@ -244,12 +254,9 @@ def not_in_force(cluster: Clients, subject: str, cause: str) -> TimedOut:
                     # That server's engine still sends heartbeats, so the farm waits for its farmd.
                     mute.append(member["name"])
     if reasons:
-        return TimedOut(
-            subject, f"{cause}: {'; '.join(reasons)}", "Fix that: the node then takes the revision by itself"
-        )
+        return REVISION_LATE_BEHIND.error(**late, cause="; ".join(reasons))
     if mute:
-        step = f"Run `systemctl start farmd` on {listed(mute)}: it then takes the revision by itself"
-        return TimedOut(subject, f"{cause}: farmd does not answer on {listed(mute)}", step)
-    if step := _remedy_for_quorum(cluster):
-        return TimedOut(subject, f"{cause}: {_NO_MAJORITY}", step)
-    return TimedOut(subject, cause, "See in `farmctl status` which nodes it waits for")
+        return REVISION_LATE_NO_FARMD.error(**late, silent=mute)
+    if remedy := _remedy_for_quorum(cluster):
+        return REVISION_LATE_NO_QUORUM.error(**late, remedy=remedy)
+    return REVISION_LATE.error(**late)

@@ -11,10 +11,22 @@ from datetime import datetime, timedelta
 from typing import TYPE_CHECKING
 
 from farmd.base.envelope import envelope
-from farmd.base.errors import DaemonUnreachable, FarmError, NotFound, PeerError, Refused, TimedOut
+from farmd.base.errors import DaemonUnreachable, FarmError, PeerError, Refused, TimedOut
 from farmd.base.phrases import counted, duration, listed
 from farmd.findings.catalogue.member_commands import LEAVE_CALLED_OFF, UNSERVED_AFTER_UNDO
-from farmd.findings.catalogue.operations import DRAIN_ENDED, LEAVE_FAILED
+from farmd.findings.catalogue.operations import (
+    DRAIN_ENDED,
+    DRAIN_NODE_LOST,
+    DRAIN_NOT_MOVED,
+    DRAIN_TIMED_OUT,
+    DRAIN_TIMED_OUT_ONE,
+    DRAIN_TIMED_OUT_UNCOUNTED,
+    DRAIN_UNHEARD,
+    DRAINED_NODE_GONE,
+    LEAVE_FAILED,
+    LEAVE_UNCONFIRMED,
+    NOT_AGREED,
+)
 from farmd.model.nodes import CONNECTIONS_CUT, SILENT, MemberState
 from farmd.operations.clients import Clients
 from farmd.operations.progress import Progress, Steps, answered, done, wait, warnings_of
@@ -81,7 +93,7 @@ def drain_node(
 
     limit_s = math.inf if timeout_s is None else timeout_s
     if not answer.data["accepted"] and not (yield from wait(has_begun, min(limit_s, _BEGIN_S))):
-        raise not_agreed(f"drain of {node}")
+        raise NOT_AGREED.error(command=f"drain of {node}")
     if not waits:
         return
     try:
@@ -135,31 +147,18 @@ def _check_goes_on(now: DrainProgress, *, has_begun: bool) -> None:
     if has_begun and now.state == MemberState.UP:
         raise DRAIN_ENDED.error(node=node)
     if now.state == MemberState.UNHEARD:
-        raise PeerError(
-            f"drain of {node}",
-            f"the drain goes on, but this server does not hear {node} and cannot see when its last connection ends",
-            f"Ask {node} itself: `farmctl --node {node} drain {node}`",
-        )
+        raise DRAIN_UNHEARD.error(node=node)
 
 
-def _not_drained(node: str, last: DrainProgress | None, limit_s: float) -> TimedOut:
-    left = "an unknown number of" if last is None or last.connections is None else last.connections
-    are = "connection is" if left == 1 else "connections are"
-    return TimedOut(
-        f"drain of {node}",
-        f"{left} {are} left after {duration(limit_s)}; the drain goes on",
-        f"Wait with `farmctl drain {node}`, or end it with `farmctl undrain {node}`. "
-        "If their number does not fall, see `farmctl drain --help`",
-    )
+def _not_drained(node: str, last: DrainProgress | None, limit_s: float) -> FarmError:
+    left = None if last is None else last.connections
+    kind = {None: DRAIN_TIMED_OUT_UNCOUNTED, 1: DRAIN_TIMED_OUT_ONE}.get(left, DRAIN_TIMED_OUT)
+    return kind.error(node=node, connections=left, waited=duration(limit_s))
 
 
 def _went_away(first: DrainProgress, last: DrainProgress) -> Steps[None]:
     if first.state not in AWAY:
-        raise PeerError(
-            f"drain of {last.node}",
-            f"the node went away ({last.state}) before its last connection ended",
-            f"It stays drained when it comes back. See `farmctl status`, and `journalctl -u farmd` on {last.node}",
-        )
+        raise DRAIN_NODE_LOST.error(node=last.node, state=last.state)
     text = f"{last.node} is not in the farm ({last.state}); it stays drained when it comes back"
     yield Progress("done", text, last.node, outcome="done", kind="remark")
 
@@ -185,8 +184,7 @@ def _wait_moved(client: Client, node: str, groups: set[str], within_s: float) ->
     text = f"waiting until another node serves {listed(moving)}"
     yield Progress("move", text, node, {"groups": moving}, kind="remark")
     if not (yield from wait(lambda: groups <= _served(client), within_s)):
-        cause = f"its connections have ended, but no other node serves {listed(moving)} yet"
-        raise TimedOut(f"drain of {node}", cause, f"Leave {node} switched on, and see `farmctl status`")
+        raise DRAIN_NOT_MOVED.error(node=node, groups=moving)
 
 
 def leave_farm(cluster: Clients, *, force: bool, within_s: int, wait_s: float = math.inf) -> Steps[None]:
@@ -237,13 +235,11 @@ def _follow_leave(client: Client, seen: int, within_s: float) -> Steps[None]:
     """
     last: DrainProgress | None = None
     has_begun, answered_s = False, time.monotonic()
-    cause = "farmd does not say that the node has left, so the node may still serve connections"
-    unknown = TimedOut("leave", cause, "See `farmctl status` on another node before you switch this one off")
 
     def has_left() -> Steps[bool]:
         nonlocal last, has_begun, answered_s, seen
         if (asked_s := time.monotonic()) >= answered_s + _RESTART_S:
-            raise unknown
+            raise LEAVE_UNCONFIRMED.error()
         try:
             for event in client.events(after=seen, wait_s=_POLL_S if last else 0).data["events"]:
                 if event["type"] == "leave.failed":
@@ -270,13 +266,7 @@ def _follow_leave(client: Client, seen: int, within_s: float) -> Steps[None]:
 
     # The request for events does the waiting. A pause could miss the last events of a farmd that ends.
     if not (yield from wait(has_left, within_s, every_s=_POLL_S / 50, ignores=())):
-        raise unknown
-
-
-def not_agreed(command: str) -> TimedOut:
-    """The error for a command that still waits. A script must not take it for done: farmd may drop it."""
-    cause = "this server has not seen the other nodes agree to it; it may be cut off from them"
-    return TimedOut(command, cause, "See `farmctl status`. If other servers serve, run the command on one of them")
+        raise LEAVE_UNCONFIRMED.error()
 
 
 def _served(client: Client, by: str = "") -> set[str]:
@@ -294,4 +284,4 @@ def _progress(client: Client, node: str) -> DrainProgress | None:
     for member in members:
         if member["name"] == node:
             return DrainProgress(node, member["state"], member["connections"])
-    raise NotFound(f"node {node}", "it has left the farm, or was removed", "See `farmctl status`")
+    raise DRAINED_NODE_GONE.error(name=node)

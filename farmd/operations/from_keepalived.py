@@ -31,7 +31,17 @@ from farmd.config.module.reader import MODULE_FILE
 from farmd.config.module.review import review
 from farmd.config.module.values import CheckKind, CheckPhase, ModuleAction, ModuleCheck, ModuleConfig
 from farmd.config.module.writer import render_module
-from farmd.findings.catalogue.keepalived import CANNOT_TAKE_OVER, GIVEN_BACK, LINES_ARE_LOST, NOT_GIVEN_BACK
+from farmd.findings.catalogue.keepalived import (
+    CANNOT_TAKE_OVER,
+    GIVEN_BACK,
+    KEEPALIVED_KEEPS_VIP,
+    KEEPALIVED_LACKS_VIPS,
+    KEEPALIVED_NOT_SWITCHED,
+    LINES_ARE_LOST,
+    NOT_GIVEN_BACK,
+    TAKE_OVER_REVISION_LATE,
+    TAKE_OVER_UNSERVED,
+)
 from farmd.operations.change import commit
 from farmd.operations.clients import Clients
 from farmd.operations.module_change import is_managed, refuse_other_edits
@@ -157,7 +167,7 @@ class _TakeOver:
                 yield from self._switch(node, "stop")
             # keepalived may have no master for the reason for which the modules have no owner.
             if not (yield from wait(self._is_back, _WITHIN_S, what="keepalived to take the VIPs")):
-                raise FarmError("keepalived", "it has started, but has not taken its VIPs, so farmd keeps them", "")
+                raise KEEPALIVED_LACKS_VIPS.error()
         yield from self._apply([], remove=[_SWITCH, *(one.name for one in self._modules)])
 
     def _apply(
@@ -184,7 +194,7 @@ class _TakeOver:
             return now["revision"]["number"] >= made and now["is_in_force"] and there == wanted
 
         if not (yield from wait(lambda: all(map(has_it, self._nodes)), _WITHIN_S, what="all nodes to follow")):
-            raise FarmError(f"revision {made}", "not all nodes have taken it", "See `farmctl status`")
+            raise TAKE_OVER_REVISION_LATE.error(number=made)
 
     def _add_switch(self) -> None:
         with tempfile.TemporaryDirectory(prefix="farmctl-") as temporary:
@@ -215,9 +225,9 @@ class _TakeOver:
             return bool(failure) or (data["state"], data["readiness"]) == ("UP", "Ready")
 
         if not ((yield from wait(is_ordered, _WITHIN_S)) and (yield from wait(has_ended, _WITHIN_S))) or failure:
-            cause = f"it does not {'stop' if verb == 'start' else 'start'}: {failure or 'no answer in time'}"
-            step = "If systemd does not run it, add --stop-command and --start-command"
-            raise FarmError(f"keepalived on {node}", cause, step)
+            raise KEEPALIVED_NOT_SWITCHED.error(
+                node=node, verb="stop" if verb == "start" else "start", cause=failure or "no answer in time"
+            )
 
     def _poll(self, module: ModuleConfig) -> dict[str, ModuleData]:
         nodes = filter(module.is_on, dict.fromkeys([*self._nodes, *module.priorities]))
@@ -250,7 +260,7 @@ class _TakeOver:
             if not _owner(seen):
                 raise _unserved(module, seen, "See whether a notify script stops the service when keepalived ends")
             if node := _holder(seen):
-                raise FarmError(f"keepalived on {node}", "it still has the VIP", "Check --stop-command")
+                raise KEEPALIVED_KEEPS_VIP.error(node=node)
 
     def _is_back(self) -> bool:
         return all(_holder(seen) or not _owner(seen) for seen in map(self._poll, self._modules))
@@ -278,4 +288,4 @@ def _unserved(module: ModuleConfig, seen: Mapping[str, ModuleData], step: str) -
     causes = "; ".join(
         f"on {node}, {data['waits_for'] or data['trouble'] or data['state']}" for node, data in seen.items()
     )
-    return FarmError(f"module {module.name}", f"no node can run it: {causes or 'the nodes do not answer'}", step)
+    return TAKE_OVER_UNSERVED.error(module=module.name, cause=causes or "the nodes do not answer", remedy=step)

@@ -12,10 +12,12 @@ from farmd.base.errors import DaemonUnreachable, FarmError, PeerError, Refused, 
 from farmd.findings.catalogue.member_commands import LAST_NODE, WOULD_LOSE_QUORUM
 from farmd.findings.catalogue.operations import (
     KEYS_WOULD_MISS_NODES,
+    NODE_DOES_NOT_LEAVE,
     NODE_NOT_LOST,
     NODE_STILL_ANSWERS,
     NOT_A_MEMBER,
     REMOVE_ELSEWHERE,
+    REMOVED_VOTER_NEEDED,
 )
 from farmd.findings.finding import reworded
 from farmd.model.answers import MemberData
@@ -126,7 +128,7 @@ def _advise_rerun(node: str) -> Iterator[None]:
         yield
     except (PeerError, TimedOut) as error:
         step = f"{error.next_step}. Then run `farmctl remove {node}` again: {node} may still know the cluster's keys"
-        raise type(error)(error.subject, error.cause, step) from error
+        raise reworded(error, next_step=step) from error
 
 
 def _members(cluster: Clients, node: str) -> tuple[MemberData, Sequence[MemberData]]:
@@ -187,7 +189,7 @@ def _let_go(cluster: Clients, member: MemberData, *, leaves: bool) -> Steps[None
         except (Refused, DaemonUnreachable, PeerError, TimedOut):
             return
         if not _wait_state(cluster, node, SILENT, _EVERYWHERE_S):
-            raise TimedOut(f"node {node}", "it does not leave the farm", f"Switch {node} off, then run this again")
+            raise NODE_DOES_NOT_LEAVE.error(node=node)
 
 
 def _wait_state(cluster: Clients, node: str, states: Collection[str], within_s: float) -> bool:
@@ -202,8 +204,7 @@ def _rekey(cluster: Clients, others: Sequence[MemberData], **how: Any) -> Steps[
     """
     # The only server left may still need the removed server's vote. With new keys it could no longer get that vote.
     if not others and not wait_until(lambda: cluster.client().configuration().data["is_settled"], _EVERYWHERE_S):
-        step = "Switch the removed server off. Then run `farmctl undrain NODE --alone` here, with this server's name"
-        raise TimedOut("new keys", "this server still needs the vote of a server that was removed", step)
+        raise REMOVED_VOTER_NEEDED.error()
     names = _present(others)
     _wait_everywhere(cluster, names, cluster.client().configuration().data["revision"]["number"])
     for number, step in enumerate(_STEPS, start=1):
@@ -219,9 +220,8 @@ def _present(members: Sequence[MemberData]) -> list[str]:
 def _wait_everywhere(cluster: Clients, names: Sequence[str], revision: int) -> None:
     for name in names:
         if not wait_until(partial(_has, cluster.on(name).client(), revision), _EVERYWHERE_S):
-            cause = f"revision {revision} is not in force there after {_EVERYWHERE_S:.0f} s"
-            late = not_in_force(cluster, f"node {name}", cause)
-            raise TimedOut(late.subject, late.cause, f"{late.next_step}. Then run the same command again")
+            late = not_in_force(cluster, revision, _EVERYWHERE_S, name)
+            raise reworded(late, next_step=f"{late.next_step}. Then run the same command again")
 
 
 def _has(client: Client, revision: int) -> bool:

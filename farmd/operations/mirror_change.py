@@ -10,7 +10,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from farmd.base.errors import DaemonUnreachable, FarmError, Refused, TimedOut
+from farmd.base.errors import DaemonUnreachable, FarmError, Refused
 from farmd.findings.catalogue.mirror_changes import (
     BAD_MIRROR_CHANGE,
     CHANGE_FAILED,
@@ -18,6 +18,7 @@ from farmd.findings.catalogue.mirror_changes import (
     STANDBY_MOVE_WITHOUT_FARMD,
 )
 from farmd.findings.catalogue.module_commands import MIRROR_PORT_CLOSED
+from farmd.findings.catalogue.operations import MIRROR_CHANGE_TIMED_OUT, MODULE_FILE_LATE
 from farmd.model.module_options import MirrorOptions
 from farmd.operations.change import commit
 from farmd.operations.clients import Clients
@@ -64,7 +65,7 @@ def change_mirror(cluster: Clients, config: Path, name: str, wanted: MirrorOptio
         yield Progress("restart", f"{name} restarts")
     what = f"the mirror of {name} to change"
     if not (yield from wait(lambda: not client.mirror_change(name).data["is_running"], _CHANGE_S, what=what)):
-        raise TimedOut(f"module {name}", "its mirror has not changed yet", f"See `farmctl module status {name}`")
+        raise MIRROR_CHANGE_TIMED_OUT.error(module=name)
     if plan["restarts"]:
         yield from wait(lambda: _has_started(cluster, name), _START_S, what=f"{name} to start")
     if (now := client.mirror_change(name).data)["is_due"] or now["failure"]:
@@ -155,8 +156,7 @@ def _write(cluster: Clients, config: Path, name: str, text: str) -> Steps[None]:
         return has_peer and has == (pair.directories, pair.exclude, pair.image_bytes)
 
     if not (yield from wait(is_loaded, _RELOAD_S, what="farmd to load the change")):
-        step = f"See `farmctl status`, then run `farmctl module change {name}`"
-        raise TimedOut(f"module {name}", "its new module.toml is not in force yet", step)
+        raise MODULE_FILE_LATE.error(module=name)
 
 
 def _has_started(cluster: Clients, name: str) -> bool:

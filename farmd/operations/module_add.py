@@ -15,10 +15,11 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from farmd.base.errors import BadRequest, Refused
+from farmd.base.errors import Refused
 from farmd.base.terminal import printable
 from farmd.findings.catalogue.module_commands import MIRROR_PORT_CLOSED
 from farmd.findings.catalogue.operations import MODULE_EXISTS, MODULE_HAS_OTHER_VIPS, PLAN_LOSES_FILES
+from farmd.findings.catalogue.usage import OPTIONS_NEED_READY_MODULE, VIP_AMBIGUOUS, VIP_MISSING
 from farmd.model import forecast
 from farmd.model.module_options import ReadyOptions
 from farmd.operations.change import patient_client
@@ -71,10 +72,7 @@ def add_module(cluster: Clients, config: Path, new: NewModule, operator: Operato
             finally:  # A warning may explain the error.
                 yield from warnings_of("files", (printable(f"{one.text}. {one.remedy}.") for one in found))
         else:
-            step = (
-                "Leave out --vip and similar options: the module's files set those, and --set fills a package's macros"
-            )
-            raise BadRequest(str(source), "it is not one of the ready modules", step)
+            raise OPTIONS_NEED_READY_MODULE.error(source=source)
         text = f"module {name} is {result}: see `farmctl module show {name}`"
         data_here = bool(wanted.other) and is_managed(config)
         if data_here:
@@ -142,8 +140,7 @@ def _plan(cluster: Clients, name: str, module: str, wanted: ReadyOptions) -> Pla
     if not wanted.vip:
         vips = client.status().data["vips"]
         if len(vips) != 1:
-            cause = "the farm has several virtual IPs" if vips else "the farm has no virtual IP yet"
-            raise BadRequest("--vip", cause, f"Write farmctl module add {name} --vip ADDRESS")
+            raise (VIP_AMBIGUOUS if vips else VIP_MISSING).error(name=name)
         wanted = replace(wanted, vip=vips[0])
     modules = client.modules().data["modules"]
     refuse_lost_vips(modules, module, wanted.vip)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from farmd.base.envelope import envelope
 from farmd.base.errors import ConfigError, DaemonUnreachable, FarmError, file_of
 from farmd.findings.catalogue.revisions import CHANGE_NOT_TAKEN, OTHER_EDITS
-from farmd.findings.finding import parts_of
+from farmd.findings.finding import parts_of, reworded
 from farmd.model.nodes import Role
 from farmd.operations.change import commit
 from farmd.operations.clients import Clients
@@ -53,7 +53,7 @@ def put_in_force(
             cluster.client().reload()
     except DaemonUnreachable as error:
         cause = f"its files are changed, but farmd does not run and cannot use them ({error.cause})"
-        raise DaemonUnreachable(f"module {name}", cause, error.next_step) from None
+        raise reworded(error, subject=f"module {name}", cause=cause) from None
     except FarmError as error:
         if error.code != FarmError.code:
             raise

@@ -5,8 +5,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from farmd.base.errors import FarmError
 from farmd.base.terminal import printable
+from farmd.findings.catalogue.operations import MODULE_DID_NOT_START
 
 if TYPE_CHECKING:
     from farmd.model.answers import ModuleData
@@ -37,7 +37,5 @@ def start_failure(module: ModuleData) -> str:
 
 def require_started(module: ModuleData) -> None:
     """Raises FarmError if the module's application does not start."""
-    if trouble := start_failure(module):
-        name = module["name"]
-        step = f"Fix that, then run `farmctl module start {name}`; see `farmctl module output {name}`"
-        raise FarmError(f"module {name}", trouble, step)
+    if cause := start_failure(module):
+        raise MODULE_DID_NOT_START.error(module=module["name"], cause=cause)

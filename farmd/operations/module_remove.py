@@ -7,8 +7,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from farmd.base.errors import FarmError, TimedOut
-from farmd.findings.catalogue.operations import MODULE_FOLDER_MISSING, REMOVAL_LACKS_QUORUM
+from farmd.base.errors import FarmError
+from farmd.findings.catalogue.operations import MODULE_FOLDER_MISSING, MODULE_NOT_STOPPED, REMOVAL_LACKS_QUORUM
 from farmd.model.nodes import SILENT
 from farmd.operations.change import commit, patient_client
 from farmd.operations.clients import Clients
@@ -121,5 +121,4 @@ def _stop(cluster: Clients, client: Client, module: str, config: Path) -> Steps[
                 raise
             # A server that is away learns of the removal when it is back.
     if not (yield from wait(lambda: client.module(module).data["state"] == "STOP", _STOP_S)):
-        step = f"End it with `farmctl module forcestop {module}`, then remove it again"
-        raise TimedOut(f"module {module}", f"it has not stopped within {_STOP_S:g} s", step)
+        raise MODULE_NOT_STOPPED.error(module=module, within_s=_STOP_S)

@@ -4,9 +4,9 @@
     def restart(cluster: Clients, node: str) -> Steps[None]:
         yield Progress("restart", f"{node} restarts", node)
         if not (yield from wait(lambda: is_back(cluster, node), 60, what=f"{node} to come back")):
-            raise TimedOut(...)
+            raise NOT_BACK.error(node=node)
 
-An operation prints nothing. It fails by raising a FarmError.
+An operation prints nothing. It fails by raising an error of the catalogue.
 """
 
 from __future__ import annotations

@@ -6,13 +6,13 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from farmd.base.errors import FarmError, Refused, TimedOut
+from farmd.base.errors import FarmError, Refused
 from farmd.base.phrases import duration
-from farmd.findings.catalogue.operations import LEAVES_ANYWAY
+from farmd.findings.catalogue.operations import LEAVES_ANYWAY, NOT_AGREED, UNDRAIN_TIMED_OUT
 from farmd.findings.legacy import departing_node
 from farmd.model.nodes import SILENT, MemberState
 from farmd.operations.clients import Clients
-from farmd.operations.drain import AWAY, not_agreed
+from farmd.operations.drain import AWAY
 from farmd.operations.progress import Progress, Steps, answered, wait, wait_until
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ def undrain_node(cluster: Clients, node: str, *, alone: bool = False) -> Steps[N
     answer = client.ready(node, alone=True) if alone else _ready(client, node)
     yield from answered("undrain", answer)
     if not answer.data["accepted"]:
-        raise not_agreed(f"undrain of {node}")
+        raise NOT_AGREED.error(command=f"undrain of {node}")
 
 
 def warn_of_old_copies(client: Client, node: str) -> Steps[bool]:
@@ -112,6 +112,5 @@ def _comes_back_drained(client: Client, node: str) -> bool:
         return bool(state) and state not in AWAY
 
     if not wait_until(is_back, _JOIN_S):
-        step = "It goes on trying: see `farmctl status`. If it comes back drained, run this again"
-        raise TimedOut(f"ready of {node}", f"it is not in the farm after {duration(_JOIN_S)}", step)
+        raise UNDRAIN_TIMED_OUT.error(node=node, waited=duration(_JOIN_S))
     return state in (MemberState.DRAINING, MemberState.DRAINED)

@@ -10,17 +10,22 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from farmd.base.errors import (
-    BadRequest,
     DaemonUnreachable,
-    FarmError,
     KernelError,
     PeerError,
     TimedOut,
     reason,
 )
 from farmd.base.phrases import listed
-from farmd.findings.catalogue.operations import NODE_WITHOUT_PACKAGE, PACKAGE_MISSING, UPGRADE_UNHEALTHY
+from farmd.findings.catalogue.operations import (
+    NODE_UPGRADE_FAILED,
+    NODE_WITHOUT_PACKAGE,
+    PACKAGE_MISSING,
+    UPGRADE_TIMED_OUT,
+    UPGRADE_UNHEALTHY,
+)
 from farmd.findings.catalogue.updates import MIRROR_OUTDATED
+from farmd.findings.catalogue.usage import PACKAGE_UNREADABLE, SEVERAL_PACKAGES
 from farmd.install import package
 from farmd.install.layout import Kind
 from farmd.model.nodes import SILENT
@@ -105,11 +110,11 @@ def _read(files: Sequence[Path]) -> dict[package.Package, bytes]:
         try:
             data = file.read_bytes()
         except OSError as error:
-            raise BadRequest(str(file), f"it cannot be read: {reason(error)}", "Name farmd's package") from error
+            raise PACKAGE_UNREADABLE.error(package=file, cause=reason(error)) from error
         offered[package.read(data, str(file))] = data
     kinds = {(one.kind, one.architecture) for one in offered}
     if len(kinds) < len(offered) or len({one.version for one in offered}) > 1:
-        raise BadRequest(" ".join(map(str, files)), "these are several packages", "Name only the new package")
+        raise SEVERAL_PACKAGES.error(files=" ".join(map(str, files)))
     return offered
 
 
@@ -156,11 +161,9 @@ def _follow(client: Client, name: str) -> Steps[str]:
             yield Progress("install", f"{name}: {now['state']}", name, {"state": code})
         state, version = now["state"], now["version"]
         if code in _FAILURES:
-            step = f"The servers after it keep their version. See `journalctl -u farm-upgrade` on {name}"
-            raise FarmError(f"the upgrade of {name}", f"it {state}", step)
+            raise NODE_UPGRADE_FAILED.error(node=name, state=state)
         return bool(code == _DONE)
 
     if not (yield from wait(has_ended, _SERVER_S, every_s=_POLL_S, ignores=_AWAY)):
-        step = f"See `journalctl -u farm-upgrade` on {name}"
-        raise TimedOut(f"the upgrade of {name}", f"it takes longer than {_SERVER_S:.0f} s", step)
+        raise UPGRADE_TIMED_OUT.error(node=name, within_s=_SERVER_S)
     return version

@@ -9,7 +9,13 @@ from __future__ import annotations
 
 import struct
 
-from farmd.base.errors import KernelError, reason
+from farmd.base.errors import reason
+from farmd.findings.catalogue.tools import (
+    KERNEL_FIELD_MISSING,
+    KERNEL_TYPE_MISSING,
+    KERNEL_TYPES_MISSING,
+    KERNEL_TYPES_UNREADABLE,
+)
 
 VMLINUX = "/sys/kernel/btf/vmlinux"
 _MAGIC = 0xEB9F
@@ -38,7 +44,7 @@ class Types:
             self._places = [0]
             self._scan(header + types, header + types + types_size)
         except (struct.error, ValueError, IndexError) as error:
-            raise _unreadable(f"they cannot be read ({error})") from error
+            raise KERNEL_TYPES_UNREADABLE.error(path=VMLINUX, cause=error) from error
 
     def _scan(self, at: int, end: int) -> None:
         while at < end:
@@ -54,7 +60,7 @@ class Types:
         for name in path.split("."):
             found = self._member(at, name)
             if found is None:
-                raise _unreadable(f"struct {structure} has no field {path}")
+                raise KERNEL_FIELD_MISSING.error(path=VMLINUX, name=structure, field=path)
             bits, at = found
             total += bits
         return total // 8
@@ -73,7 +79,7 @@ class Types:
             # The same text may stand in the table as the tail of another, so a different place is compared by text.
             if info >> 24 & 0x1F == kind and info & 0xFFFF and (where == wanted or self._text(where) == name):
                 return at
-        raise _unreadable(f"{name} is not among them")
+        raise KERNEL_TYPE_MISSING.error(path=VMLINUX, name=name)
 
     def _member(self, at: int, name: str) -> tuple[int, int] | None:
         """Offset in bits and place of the type of a member, also inside members without a name."""
@@ -109,10 +115,4 @@ def running_kernel() -> Types:
         with open(VMLINUX, "rb") as file:
             return Types(file.read())
     except OSError as error:
-        raise _unreadable(reason(error)) from error
-
-
-def _unreadable(cause: str) -> KernelError:
-    return KernelError(
-        f"kernel types in {VMLINUX}", cause, "Boot a kernel with CONFIG_DEBUG_INFO_BTF, as distributions build theirs"
-    )
+        raise KERNEL_TYPES_MISSING.error(path=VMLINUX, cause=reason(error)) from error

@@ -19,8 +19,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from farmd.base.errors import FarmError
 from farmd.base.packages import install_advice
+from farmd.findings.catalogue.tools import BCC_BROKEN, BCC_IS_ANOTHER, BCC_MISSING, KERNEL_HEADERS_MISSING
 
 DISTRIBUTION = Path("/usr/lib/python3/dist-packages")
 MODULES = Path("/lib/modules")
@@ -32,11 +32,10 @@ _SOURCE_VARIABLE = "BCC_KERNEL_SOURCE"
 def load_bcc(places: Sequence[Path] = ()) -> Any:
     """The distribution's `bcc` module. FarmError, with the package to install, if it is not there."""
     module = sys.modules.get("bcc") or _import_ours(places or _system_places())
-    if module is None or not hasattr(module, "BPF"):
-        cause = "the distribution's Python module bcc is not installed"
-        if module is not None:
-            cause = f"{module.__file__} is another package of that name"
-        raise FarmError("bcc", cause, f"{install_advice('bcc')} (bcc is not in the Python package index)")
+    if module is None:
+        raise BCC_MISSING.error(advice=install_advice("bcc"))
+    if not hasattr(module, "BPF"):
+        raise BCC_IS_ANOTHER.error(path=module.__file__, advice=install_advice("bcc"))
     return module
 
 
@@ -60,8 +59,7 @@ def _import_ours(places: Sequence[Path]) -> Any:
             spec.loader.exec_module(module)
         except (ImportError, OSError) as error:
             del sys.modules["bcc"]
-            step = install_advice("bcc", again=True)
-            raise FarmError("bcc", f"{path} cannot be loaded: {error}", step) from error
+            raise BCC_BROKEN.error(path=path, cause=error, advice=install_advice("bcc", again=True)) from error
         return module
     try:
         return importlib.import_module("bcc")
@@ -87,8 +85,7 @@ def kernel_headers(
         return
     pair = _newest_pair(sources)
     if pair is None:
-        cause = f"there are none for {release}, and bcc needs them to compile the probes"
-        raise FarmError("kernel headers", cause, install_advice("kernel headers"))
+        raise KERNEL_HEADERS_MISSING.error(release=release, advice=install_advice("kernel headers"))
     with TemporaryDirectory(prefix="farmd-headers-") as tree:
         merge(Path(tree), pair)
         os.environ[_SOURCE_VARIABLE] = tree

@@ -11,7 +11,7 @@ from enum import IntEnum
 from ipaddress import IPv4Network, IPv6Network
 from pathlib import Path
 
-from farmd.base.errors import KernelError
+from farmd.findings.catalogue.tools import KERNEL_SYMBOLS_HIDDEN
 from farmd.model.rules import MAX_VIPS, Address
 from farmd.trace.btf import Types
 
@@ -72,8 +72,7 @@ def source(types: Types, symbols: Sequence[str], scope: Scope) -> str:
     """The whole program. `symbols` are lines of /proc/kallsyms. KernelError if this kernel lacks what it needs."""
     filters = code_of(_FILTERS, symbols)
     if not filters:
-        cause = f"it does not tell where {_FILTERS[0]} is, so drops cannot be told apart"
-        raise KernelError("kernel symbols", cause, "Run as root, with kernel.kptr_restrict below 2")
+        raise KERNEL_SYMBOLS_HIDDEN.error(function=_FILTERS[0])
     mask, value = client_words(scope.client)
     names: dict[str, object] = {name: types.offset(*where) for name, where in _FIELDS.items()}
     names |= {f"KIND_{kind.name}": kind.value for kind in RecordKind}

@@ -17,13 +17,14 @@ from ipaddress import IPv4Network, IPv6Network
 from pathlib import Path
 from typing import Any
 
-from farmd.base.errors import FarmError, KernelError, NotFound, reason
+from farmd.base.errors import FarmError, reason
 from farmd.client import Client
 from farmd.config.farm.values import AttachMode, ClusterConfig, Delivery, FarmConfig
 from farmd.filter.links import mode_of
 from farmd.filter.reasons import Verdict
 from farmd.filter.tap import HEAD_BYTES, Tap, WantedPackets
-from farmd.findings.catalogue.tools import NO_FILTER_TO_TRACE
+from farmd.findings.catalogue.api import NO_SUCH_VIP
+from farmd.findings.catalogue.tools import KERNEL_SYMBOLS_UNREADABLE, NO_FILTER_TO_TRACE, PROBES_NOT_ATTACHED
 from farmd.host.net import interfaces
 from farmd.model.rules import Address
 from farmd.trace import btf, loader, program
@@ -64,7 +65,7 @@ def run(config: FarmConfig, options: TraceRequest, tell: Tell) -> None:
         raise NO_FILTER_TO_TRACE.error()
     vips = config.vips if options.vip is None else (options.vip,)
     if not set(vips) <= set(config.vips):
-        raise NotFound(f"VIP {options.vip}", "the farm has no such VIP", f"It has {', '.join(map(str, config.vips))}")
+        raise NO_SUCH_VIP.error(vip=options.vip, known=", ".join(map(str, config.vips)))
     with ExitStack() as stack:
         tap = stack.enter_context(Tap(config.pin_dir, _wish(options)))
         pcap = None if options.pcap is None else stack.enter_context(PcapFile(options.pcap, HEAD_BYTES))
@@ -95,14 +96,13 @@ def _compile(types: btf.Types, options: TraceRequest, vips: tuple[Address, ...],
     try:
         symbols = _KALLSYMS.read_text().splitlines()
     except OSError as error:
-        raise KernelError(str(_KALLSYMS), f"it cannot be read: {reason(error)}", "Run as root") from error
+        raise KERNEL_SYMBOLS_UNREADABLE.error(path=_KALLSYMS, cause=reason(error)) from error
     text = program.source(types, symbols, scope)
     with loader.kernel_headers() as headers:
         try:
             probes = bcc.BPF(text=text)
         except Exception as error:  # bcc raises nothing more precise, and prints the compiler's words to stderr
-            step = "Run as root with CAP_BPF and CAP_PERFMON; if you did, report it with the lines above"
-            raise KernelError("trace probes", f"bcc cannot compile or attach them: {error}", step) from error
+            raise PROBES_NOT_ATTACHED.error(cause=error) from error
     table = probes["vips"]
     for vip in vips:
         table[table.Key.from_buffer_copy(program.mapped(vip))] = ctypes.c_uint8(1)

@@ -11,13 +11,14 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from farmd.base.errors import BadRequest, NotPermitted, reason
+from farmd.base.errors import reason
 from farmd.base.phrases import listed
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.cli.cluster.init import start_units
 from farmd.cli.files import write_new
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.founding import BACKUP_OF_OTHER_SERVER
+from farmd.findings.catalogue.usage import KEYS_NEED_ROOT, NOT_A_BACKUP
 
 if TYPE_CHECKING:
     from farmd.config.farm.values import FarmConfig
@@ -43,7 +44,7 @@ def backup(
     from farmd.revisions.revision import Revision
 
     if os.geteuid() != 0:
-        raise NotPermitted("the cluster's keys", "only root may read them", "Run the same command with sudo")
+        raise KEYS_NEED_ROOT.error()
     config = reader.load(DEFAULT_CONFIG)
     saved = Revision(1, utc_text(), config.me.name, "restored from a backup", folder.read(config))
     others = {}
@@ -79,9 +80,7 @@ def restore(
         data = json.loads(file.read_text())
         saved, others = Revision.decode(data), data.get("others", {})
     except (OSError, ValueError, LookupError, TypeError) as error:
-        raise BadRequest(
-            str(file), f"it is not a backup of a cluster ({reason(error)})", "Name a file that `farmctl backup` wrote"
-        ) from error
+        raise NOT_A_BACKUP.error(path=file, cause=reason(error)) from error
     members = reader.parse(saved.files.farm_toml, file, host_name=saved.made_by).members
     places = {one.addresses[0]: one.name for one in members}
     own = next((address for address in founding.own_addresses() if address in places), None)

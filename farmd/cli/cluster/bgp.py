@@ -10,8 +10,8 @@ from typing import Annotated
 
 import typer
 
-from farmd.base.errors import BadRequest
 from farmd.cli.session import Session, verb
+from farmd.findings.catalogue.usage import BAD_ROUTER, ROUTER_IS_LINK_LOCAL, ROUTER_IS_RESERVED
 from farmd.host.net.addresses import BGP_SIGNAL
 from farmd.host.routing_daemons import RoutingDaemon
 from farmd.model.rules import Address
@@ -58,15 +58,14 @@ def bgp(
 
 
 def _router(text: str) -> Address:
-    step = "Give the router's address in this server's network, such as 192.0.2.1 or 2001:db8::1"
     try:
         address = ip_address(text)
     except ValueError as error:
-        raise BadRequest("--router", f"{text!r} is not an IP address", step) from error
+        raise BAD_ROUTER.error(text=repr(text)) from error
     if address.is_multicast or address.is_unspecified or address.is_loopback:
-        raise BadRequest("--router", f"no router can have {address}", step)
+        raise ROUTER_IS_RESERVED.error(address=address)
     if address.version == 6 and (address.is_link_local or "%" in text):
-        raise BadRequest("--router", f"{address} is link-local", step)
+        raise ROUTER_IS_LINK_LOCAL.error(address=address)
     return address
 
 

@@ -12,11 +12,12 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from farmd.base.errors import BadRequest, FarmError
+from farmd.base.errors import FarmError
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.cli.output import note
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.host import FIREWALL_FAILED
+from farmd.findings.catalogue.usage import BAD_NETWORK, NO_PORTS_TO_OPEN
 
 if TYPE_CHECKING:
     from farmd.host.firewall.control import FirewallData
@@ -58,8 +59,7 @@ def firewall(
     elif more:
         openings = needs.to_join(founding.address_towards(more[0][more[0].num_addresses // 2]), more, MEMBERSHIP_PORT)
     else:
-        step = "`farmctl init` and `join` open its ports. For members behind a router, add --from NETWORK"
-        raise BadRequest("this server", "it is in no cluster", step)
+        raise NO_PORTS_TO_OPEN.error()
     data = control.examine(openings, opens=opens)
     session.emit("Firewall", data, _report(data))
 
@@ -68,7 +68,7 @@ def _network(text: str) -> Network:
     try:
         return ip_network(text, strict=False)
     except ValueError as error:
-        raise BadRequest("--from", f"{text!r} is no address or network", "Write for example 192.0.2.0/24") from error
+        raise BAD_NETWORK.error(text=repr(text)) from error
 
 
 def _report(data: FirewallData) -> str:

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from farmd.base.errors import BadRequest, FarmError, Refused
+from farmd.base.errors import FarmError, Refused
 from farmd.cli.cluster.configuration import AloneOption
 from farmd.cli.cluster.firewall import FirewallYes, offer_here
 from farmd.cli.output import note
@@ -30,6 +30,18 @@ from farmd.findings.catalogue.founding import (
     SERVER_CANNOT_SERVE,
     SERVER_WAS_REMOVED,
 )
+from farmd.findings.catalogue.install import NEW_NODE_DOES_NOT_SERVE, UNITS_DO_NOT_ANSWER, UNITS_DO_NOT_START
+from farmd.findings.catalogue.usage import (
+    BAD_IP_VERSION,
+    BAD_MEMBER_ADDRESS,
+    BAD_NEW_VIP,
+    BAD_OWN_ADDRESS,
+    BAD_PORT,
+    BAD_TIMING,
+    ON_HOST_NEEDS_EXTERNAL,
+    OPTION_NEEDS_VIP,
+    PORTS_OVERLAP,
+)
 from farmd.model.rules import RuleBook, ServicePorts, at_port
 from farmd.operations.members import warn_of_missing_vote
 from farmd.operations.progress import wait_until
@@ -38,6 +50,7 @@ from farmd.operations.undrain import SERVES_S, give_up_lost
 if TYPE_CHECKING:
     from farmd.config.farm.values import FarmConfig
     from farmd.doctor.finding import Diagnosis
+    from farmd.findings.finding import FindingKind
     from farmd.joining.farm_text import NewMember
     from farmd.joining.network import FirstNetwork
     from farmd.model.rules import Address
@@ -103,13 +116,13 @@ def init(
     from farmd.joining.caller import PORT
     from farmd.revisions.files import ClusterFiles
 
-    address = _parse_address("--vip", vip, "Give an address that no server has yet")
-    given = _parse_address("--address", own_address, "See `ip address`")
+    address = _parse_address(vip, BAD_NEW_VIP)
+    given = _parse_address(own_address, BAD_OWN_ADDRESS)
     if timing not in TIMINGS:
-        raise BadRequest("--timing", f"there is no timing {timing!r}", f"Use one of {', '.join(TIMINGS)}")
+        raise BAD_TIMING.error(text=repr(timing), known=TIMINGS)
     ports = _parse_ports(port or ())
     if address is None and (ports or on_host):
-        raise BadRequest("--port" if ports else "--on-host", "it is about a VIP, and there is none", "Add --vip")
+        raise OPTION_NEEDS_VIP.error(option="--port" if ports else "--on-host")
     if _is_member_already(session, address, ports, farm=name):
         return
     wheel.ensure(note)
@@ -121,7 +134,7 @@ def init(
     if is_external:
         text = _external_text(name, me, address, ports, place, on_host=on_host)
     elif on_host:
-        raise BadRequest("--on-host", "it is for delivery external", "Leave it out, or add --delivery external")
+        raise ON_HOST_NEEDS_EXTERNAL.error()
     else:
         if address is not None:
             founding.check_free(address, own)
@@ -194,12 +207,10 @@ def join(
     try:
         there = ip_address(address)
     except ValueError as error:
-        raise BadRequest(
-            "ADDRESS", f"{address!r} is not an IP address", "Copy the line that the other server printed"
-        ) from error
-    given = _parse_address("--address", own_address, "See `ip address`")
+        raise BAD_MEMBER_ADDRESS.error(text=repr(address)) from error
+    given = _parse_address(own_address, BAD_OWN_ADDRESS)
     if given is not None and given.version != there.version:
-        raise BadRequest("--address", f"the cluster's servers use IPv{there.version}", "See `ip address`")
+        raise BAD_IP_VERSION.error(version=there.version)
     if _is_member_already(session, there):
         return
     wheel.ensure(note)
@@ -231,12 +242,12 @@ def join(
     session.done(f"{name} {does}. See `farmctl status`; let another server in with `farmctl invite`.", node=name)
 
 
-def _parse_address(option: str, text: str | None, next_step: str) -> Address | None:
+def _parse_address(text: str | None, invalid: FindingKind) -> Address | None:
     """The value of an option, if it is given. Raises BadRequest."""
     try:
         return None if text is None else ip_address(text)
     except ValueError as error:
-        raise BadRequest(option, f"{text!r} is not an IP address", next_step) from error
+        raise invalid.error(text=repr(text)) from error
 
 
 def _parse_ports(texts: Iterable[str]) -> list[ServicePorts]:
@@ -244,10 +255,10 @@ def _parse_ports(texts: Iterable[str]) -> list[ServicePorts]:
     try:
         ports = list(dict.fromkeys(map(ServicePorts.parse, texts)))
     except ValueError as error:
-        raise BadRequest("--port", str(error), "Write for example 80, 53/udp or 30000-30099") from error
+        raise BAD_PORT.error(cause=error) from error
     for one, other in combinations(ports, 2):
         if one.overlaps(other):
-            raise BadRequest("--port", f"{one} and {other} overlap", "Name each port once")
+            raise PORTS_OVERLAP.error(ports=[str(one), str(other)])
     return ports
 
 
@@ -422,7 +433,7 @@ def start_units() -> None:
     with suppress(subprocess.TimeoutExpired):  # The server is busy; systemd goes on starting the units.
         done = subprocess.run(command, capture_output=True, text=True, timeout=_UNITS_S, check=False)
         if done.returncode:
-            raise FarmError("farmd", f"it does not start: {done.stderr.strip()}", "See `journalctl -u farmd`")
+            raise UNITS_DO_NOT_START.error(said=done.stderr.strip())
     note("farmd starts")
 
 
@@ -439,8 +450,7 @@ def _start(session: Session, name: str) -> None:
     _wait_for_start(("farmd", "farm-engine"), lambda: bool(session.client().status().data["phase"]))
     _wait_for_start(("farm-web",), lambda: _web_listens(str(config.me.addresses[0])))
     if not wait_until(lambda: session.client().status().data["phase"] == "serving", SERVES_S * slack):
-        step = "See `farmctl status`. When it serves, `farmctl invite` prints the line for the next server"
-        raise FarmError(name, f"it does not serve after {SERVES_S * slack} s", step)
+        raise NEW_NODE_DOES_NOT_SERVE.error(me=name, within_s=SERVES_S * slack)
 
 
 def announce_changes(config: FarmConfig) -> None:
@@ -483,5 +493,5 @@ def _wait_for_start(units: Sequence[str], is_up: Callable[[], bool]) -> None:
     while not wait_until(is_up, progress.QUIET_S):
         used_ns = sum(asyncio.run(systemd.show(unit)).used_ns for unit in units)
         if not start.goes_on(time.monotonic(), used_ns):
-            raise FarmError(units[0], start.verdict(), f"See `journalctl -u {' -u '.join(units)}`")
+            raise UNITS_DO_NOT_ANSWER.error(process=units[0], why=start.verdict(), units=" -u ".join(units))
         note(f"{units[0]} is still starting")

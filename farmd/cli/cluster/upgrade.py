@@ -4,15 +4,13 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
 from farmd.cli.session import Session, verb
+from farmd.findings.catalogue import kinds_by_code
 from farmd.operations.upgrade import upgrade_all
-
-if TYPE_CHECKING:
-    pass
 
 
 @verb()
@@ -39,4 +37,5 @@ def upgrade(
     Each module of mode mirror is switched over once, so that its mirror runs the new version; a paused module is not.
     No other client notices.
     """
+    kinds_by_code()  # An error needs the catalogue, and the upgrade replaces its files under this process.
     session.follow(upgrade_all(session, packages, force=force))

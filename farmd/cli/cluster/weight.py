@@ -7,13 +7,14 @@ from typing import Annotated
 
 import typer
 
-from farmd.base.errors import NotFound
 from farmd.cli.options import NodeArgument
 from farmd.cli.output import table, warn
 from farmd.cli.session import Session, verb
+from farmd.findings.catalogue.api import NO_SUCH_FARM_MEMBER
+from farmd.findings.catalogue.operations import NOT_AGREED
+from farmd.findings.catalogue.usage import GROUP_NOT_ON_NODE
 from farmd.model.answers import GroupShare
 from farmd.model.nodes import MAX_WEIGHT
-from farmd.operations.drain import not_agreed
 
 
 @verb(any_node=True)
@@ -39,19 +40,17 @@ def weight(
     answer = session.client().set_weight(node, value, group)
     session.show(answer, answer.data["text"])
     if not answer.data["accepted"]:
-        raise not_agreed(f"weight of {node}")
+        raise NOT_AGREED.error(command=f"weight of {node}")
 
 
 def _show(session: Session, node: str, group: str | None) -> None:
     answer = session.client().status()
     members = {member["name"]: member for member in answer.data["members"]}
     if node not in members:
-        raise NotFound(f"node {node}", "the farm has no such member", f"It has {', '.join(members)}")
+        raise NO_SUCH_FARM_MEMBER.error(name=node, names=", ".join(members))
     shares = [share for share in members[node]["groups"] if group in (None, share["group"])]
     if group is not None and not shares:
-        raise NotFound(
-            f"group {group}", f"{node} serves no such group", f"Use one of {', '.join(answer.data['groups'])}"
-        )
+        raise GROUP_NOT_ON_NODE.error(name=group, node=node, names=answer.data["groups"])
     warn(answer.warnings)
     head = ("GROUP", "WEIGHT", "NOW", "BUCKETS", "SHARE")
     shown = table(head, [_row(share) for share in shares], right=head[1:], style=session.style)

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from farmd.base.errors import FarmError, TimedOut, error_from
+from farmd.base.errors import FarmError, error_from
 from farmd.base.phrases import counted
 from farmd.base.places import DEFAULT_STATE_DIR
 from farmd.cli.mirror.directories import directories_of
@@ -25,7 +25,22 @@ from farmd.cli.output import note, say, say_json, warn
 from farmd.cli.session import Session, verb
 from farmd.config.mirror.reader import MirrorConfig, as_text, check, load, mirror_names, size
 from farmd.findings.catalogue.directories import GUARD_MOUNTS_FAILED
-from farmd.findings.catalogue.health import Unhealthy
+from farmd.findings.catalogue.health import (
+    MIRROR_DISKS_UNHEALTHY,
+    MIRRORS_NOT_IN_SYNC,
+    MIRRORS_NOT_READY,
+    RESYNC_HALTED,
+    RESYNC_LACKS_ROOM,
+    VERIFY_FOUND_DIFFERENCES,
+)
+from farmd.findings.catalogue.operations import (
+    COMPARISON_FAILED,
+    COMPARISON_WITHOUT_AGENT,
+    MIRROR_SWITCHOVER_TIMED_OUT,
+    RESYNC_GOES_ON,
+    RESYNC_WITHOUT_PEER,
+    RESYNC_WITHOUT_PRIMARY,
+)
 from farmd.host.progress import LONGEST_S
 from farmd.operations.progress import run, wait, wait_until
 
@@ -231,12 +246,11 @@ def status(
     wrong = [each for each in found if not each["in_sync"]]
     if check and wrong:
         causes = "; ".join(f"{each['name']}: {each['why']}" for each in wrong)
-        raise Unhealthy("mirror", f"not in sync: {causes}", "See `farmctl mirror status` on both nodes")
+        raise MIRRORS_NOT_IN_SYNC.error(cause=causes)
     if check and (affected := [each["name"] for each in found if each.get("has_disk_trouble")]):
-        cause = f"{', '.join(affected)}: a disk has trouble, or `verify` has found differences"
-        raise Unhealthy("mirror", cause, "See the line `trouble` above")
+        raise MIRROR_DISKS_UNHEALTHY.error(mirrors=affected)
     if check and (affected := [each["name"] for each in found if each.get("has_failover_trouble")]):
-        raise Unhealthy("mirror", f"{', '.join(affected)}: not ready for a failover", "See the line `trouble` above")
+        raise MIRRORS_NOT_READY.error(mirrors=affected)
 
 
 @verb()
@@ -283,10 +297,7 @@ def swap(session: Session, name: MirrorArgument, force: ForceOption = False) -> 
     warn([text for each in client.mirrors().data["mirrors"] if each["name"] == name for text in link_warnings(each)])
     _command(session, name, "swap", {"force": force})
     if not wait_until(lambda: bool(client.mirror(name).data.get("peer", {}).get("primary")), _START_S):
-        cause = "the other node has not said that it is primary"
-        if trouble := client.mirror(name).data.get("trouble"):
-            cause += f" ({trouble})"
-        raise TimedOut(f"swap of {name}", cause, f"See `farmctl mirror status {name}` there")
+        raise MIRROR_SWITCHOVER_TIMED_OUT.error(mirror=name, cause=client.mirror(name).data.get("trouble", ""))
 
 
 @verb(any_node=True)
@@ -333,14 +344,12 @@ def resync(
             warn([warned])
         peer_lost_at_s = 0.0 if data["peer"]["connected"] else peer_lost_at_s or time.monotonic()
         if peer_lost_at_s and time.monotonic() - peer_lost_at_s > _START_S:
-            step = "Start the other node: the resync then begins by itself"
-            raise TimedOut(f"resync of {name}", data["trouble"] or data["why"], step)
+            raise RESYNC_WITHOUT_PEER.error(mirror=name, cause=data["trouble"] or data["why"])
         _progress(session, data)
         return False
 
     if not _wait_with_progress(session, is_in_sync, wait):
-        step = f"It goes on: see `farmctl mirror status {name}`"
-        raise TimedOut(f"resync of {name}", f"it has not ended after {wait:g} s", step)
+        raise RESYNC_GOES_ON.error(mirror=name, within_s=wait)
     if data["trouble"] not in ("", warned):
         warn([data["trouble"]])
     moved = data["last_resync"] or {}
@@ -350,13 +359,11 @@ def resync(
 def _check_resync(name: str, data: dict[str, Any]) -> None:
     """Raise FarmError if the resync cannot go on."""
     if data["role"] != "primary":
-        cause = f"this node is not primary any more ({data['why']})"
-        raise FarmError(f"resync of {name}", cause, f"See `farmctl mirror status {name}`")
+        raise RESYNC_WITHOUT_PRIMARY.error(mirror=name, why=data["why"])
     if data.get("resync_halted"):
-        raise Unhealthy(f"resync of {name}", data["trouble"] or "the resync cannot go on", f"Now {data['why']}")
+        raise RESYNC_HALTED.error(mirror=name, cause=data["trouble"] or "the resync cannot go on", why=data["why"])
     if data.get("resync_lacks_room"):
-        step = "Make room there, or remove files here. The resync then goes on by itself"
-        raise Unhealthy(f"resync of {name}", "the other node's disk has no room for this copy", step)
+        raise RESYNC_LACKS_ROOM.error(mirror=name)
 
 
 def _wait_with_progress(session: Session, probe: Callable[[], bool], within_s: float) -> bool:
@@ -382,10 +389,13 @@ def verify(
     errors = result["counters"]["errors"] + result["counters"]["files_changing"]
     if errors or (result["differences"] and not repair):
         words = ("file was repaired", "files were repaired") if repair else ("file differs", "files differ")
-        cause = f"{counted(result['differences'], *words)}, {errors} could not be compared"
-        if bad := result.get("disk_errors"):
-            cause += f"; the primary's disk cannot read {bad} of them"
-        raise Unhealthy(f"mirror {name}", cause, step_after_verify(name, result, repaired=repair))
+        raise VERIFY_FOUND_DIFFERENCES.error(
+            mirror=name,
+            files=counted(result["differences"], *words),
+            not_compared=errors,
+            unreadable=result.get("disk_errors", 0),
+            remedy=step_after_verify(name, result, repaired=repair),
+        )
 
 
 @verb()
@@ -403,8 +413,7 @@ def _compare(session: Session, name: str, what: str, body: dict[str, Any] | None
         nonlocal job
         data = client.mirror(name).data
         if not (job := data.get("job") or {}):
-            cause = f"the mirror's agent ended meanwhile ({data['why']})"
-            raise FarmError(f"{what} of {name}", cause, f"Run `farmctl mirror start {name}`, then try again")
+            raise COMPARISON_WITHOUT_AGENT.error(command=what, mirror=name, why=data["why"])
         if job["number"] != number or job["state"] != "running":
             return True
         _progress(session, data)
@@ -416,7 +425,7 @@ def _compare(session: Session, name: str, what: str, body: dict[str, Any] | None
         cause = result.get("error", f"another {what} began")
         if "failure" in result:
             cause = _without_subject(error_from(result["failure"]), what)
-        raise FarmError(f"{what} of {name}", cause, "Try again")
+        raise COMPARISON_FAILED.error(command=what, mirror=name, cause=cause)
     session.emit(f"Mirror{what.capitalize()}", result, findings(what, result))
     return result
 

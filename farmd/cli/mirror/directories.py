@@ -6,11 +6,12 @@ from __future__ import annotations
 from dataclasses import replace
 from pathlib import Path
 
-from farmd.base.errors import BadRequest, NotFound, reason
+from farmd.base.errors import reason
 from farmd.base.files import btrfs
 from farmd.base.files.handles import scoped
 from farmd.base.files.links import open_folder, real_path
 from farmd.config.mirror.reader import Directory, named
+from farmd.findings.catalogue.usage import DIRECTORY_NAMED_TWICE, DIRECTORY_NOT_REACHED, NO_DIRECTORY_TO_MIRROR
 
 
 def directories_of(words: list[str], exclude: list[str], image_bytes: int) -> tuple[Directory, ...]:
@@ -22,13 +23,13 @@ def directories_of(words: list[str], exclude: list[str], image_bytes: int) -> tu
         told, _, rest = word.rpartition("=") if not Path(word).is_dir() else ("", "", word)
         path = Path(rest)
         if not path.is_dir():
-            raise NotFound(rest, "there is no such directory", "Make it, then try again")
+            raise NO_DIRECTORY_TO_MIRROR.error(path=rest)
         try:
             path = real_path(path)
             with scoped(open_folder(path)) as fd:
                 seen = label(fd)
         except OSError as error:
-            raise BadRequest(str(error.filename), reason(error), "Or name the directory itself") from error
+            raise DIRECTORY_NOT_REACHED.error(path=str(error.filename), cause=reason(error)) from error
         own = btrfs.is_mount_point(path)
         found.append(
             Directory(str(path), told, image_bytes=0 if found else image_bytes, own_mount=own, created_with=seen)
@@ -47,7 +48,7 @@ def _refuse_duplicates(directories: tuple[Directory, ...]) -> None:
     for each in directories:
         st = Path(each.path).stat()
         if (other := seen.setdefault((st.st_dev, st.st_ino), each.path)) != each.path:
-            raise BadRequest(each.path, f"it is the same directory as {other}", "Name each directory once")
+            raise DIRECTORY_NAMED_TWICE.error(path=each.path, other=other)
 
 
 def _patterns_of(name: str, exclude: list[str], names: list[str]) -> tuple[str, ...]:

@@ -18,10 +18,11 @@ from typing import Annotated, Any
 
 import typer
 
-from farmd.base.errors import FarmError, writing
+from farmd.base.errors import writing
 from farmd.base.phrases import last_line_of
 from farmd.base.places import DEFAULT_STATE_DIR, EVENTS_FILE
 from farmd.cli.session import VERBS, Session
+from farmd.findings.catalogue.install import FARMD_FOR_STATE_FAILED
 from farmd.operations.progress import wait_until
 
 _START_S = 60.0
@@ -65,8 +66,7 @@ def _farmd_for(state: Path) -> Iterator[Path]:
             try:
                 wait_until(lambda: socket.exists() or farmd.poll() is not None, _START_S)
                 if not socket.exists():
-                    cause = f"farmd did not start for it: {last_line_of(Path(log.name))}"
-                    raise FarmError(f"--state {state}", cause, "Fix that, then try again")
+                    raise FARMD_FOR_STATE_FAILED.error(folder=state, said=last_line_of(Path(log.name)))
                 yield socket
             finally:
                 farmd.terminate()

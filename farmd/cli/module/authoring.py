@@ -13,7 +13,7 @@ from typing import Annotated
 
 import typer
 
-from farmd.base.errors import BadRequest, ConfigError, FarmError, NotFound, writing
+from farmd.base.errors import ConfigError, writing
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.base.terminal import printable
 from farmd.cli.errors import print_error
@@ -26,6 +26,8 @@ from farmd.cli.module.install import (
 from farmd.cli.output import note
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.revisions import MODULE_EDIT_OVERTAKEN, MODULE_ROLLBACK_REVIVES_MIRROR
+from farmd.findings.catalogue.tools import EDITOR_FAILED, EDITOR_MISSING
+from farmd.findings.catalogue.usage import NO_MODULE_FOLDER
 from farmd.operations.module_change import has_mirror, put_in_force, refuse_other_edits
 
 ModuleNameArgument = Annotated[str, typer.Argument(metavar="MODULE", help="A module's name")]
@@ -154,19 +156,17 @@ def _folder(config: Path, module: str) -> Path:
 
     folder = config.absolute().parent / MODULES / module
     if name_problem(module) or not folder.is_dir():
-        raise NotFound(f"module {module}", f"there is no such module in {folder.parent}", "See `farmctl module list`")
+        raise NO_MODULE_FOLDER.error(module=module, folder=folder.parent)
     return folder
 
 
 def _open_editor(path: Path) -> None:
     command = os.environ.get("VISUAL") or os.environ.get("EDITOR") or next(filter(shutil.which, _EDITORS), "")
     if not command:
-        raise BadRequest(
-            "EDITOR", "this server has no editor that farmctl knows", "Install nano, or set the variable EDITOR"
-        )
+        raise EDITOR_MISSING.error()
     status = subprocess.run([*shlex.split(command), str(path)], check=False).returncode
     if status:
-        raise FarmError(command, f"it ended with status {status}", "Nothing has changed")
+        raise EDITOR_FAILED.error(program=command, status=status)
 
 
 def _files(folder: Path) -> dict[Path, bytes]:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from farmd.base.errors import BadRequest, FarmError, NotFound, TimedOut
+from farmd.base.errors import FarmError, NotFound
 from farmd.base.terminal import printable
 from farmd.cli.module.authoring import convert, edit, new, package, undo
 from farmd.cli.module.change import change
@@ -20,6 +20,17 @@ from farmd.cli.output import local_clock, note, say, say_json, table
 from farmd.cli.report.status import list_modules
 from farmd.cli.session import Session, verb
 from farmd.config.module.values import BootPolicy
+from farmd.findings.catalogue.operations import (
+    MODULE_TIMED_OUT,
+    MODULE_TIMED_OUT_WITH_REMEDY,
+    SWITCHOVER_CAME_BACK,
+    SWITCHOVER_DID_NOT_START,
+    SWITCHOVER_NO_STANDBY_YET,
+    SWITCHOVER_NOT_HEALTHY,
+    SWITCHOVER_NOT_LEFT,
+)
+from farmd.findings.catalogue.usage import BAD_STATE
+from farmd.findings.finding import reworded
 from farmd.operations.module_condition import condition, require_started, start_failure
 from farmd.operations.pairs import primary_of
 from farmd.operations.progress import wait_until
@@ -160,7 +171,7 @@ def swap(session: Session, module: ModuleArgument, wait: WaitOption = 120) -> No
         mine = here.module(module).data
     except NotFound as error:
         if primary := primary_of(session, module):
-            raise NotFound(error.subject, error.cause, f"Run `farmctl --node {primary} switchover {module}`") from None
+            raise reworded(error, next_step=f"Run `farmctl --node {primary} switchover {module}`") from None
         raise
     there = _other_node(session, mine) if wait else None
     if there is None:
@@ -211,21 +222,22 @@ def _arrived(here: Client, there: Client, module: str, wait_s: float) -> ModuleD
 
     is_over = wait_until(is_settled, wait_s)
     if failure:
-        now = "The module runs here again" if mine["serving"] else f"Here {condition(mine)}"
-        where = f"on {peer}. If it is in a replicated file, fix it on {me}"
-        step = f"{now}. Fix that {where}. Then run `farmctl --node {peer} module start {module}`"
-        raise FarmError(f"module {module}", f"it did not start on {peer}: {failure}", step)
+        raise SWITCHOVER_DID_NOT_START.error(
+            module=module,
+            me=me,
+            peer=peer,
+            cause=failure,
+            is_back=mine["serving"],
+            here="" if mine["serving"] else condition(mine),
+        )
     if is_back:
-        step = f"The module runs on {me}. See `farmctl status`, and swap again when both copies are in sync"
-        raise FarmError(f"module {module}", f"the swap to {peer} failed: {on_peer}", step)
+        raise SWITCHOVER_CAME_BACK.error(module=module, me=me, peer=peer, on_peer=on_peer)
     if not is_over and mine["state"] in ("PRIM", "ALONE"):
-        text = f"it is still on {me} after {wait_s:g} s: {condition(mine)}"
-        step = f"farmctl has not called the swap off. See `farmctl --node {me} module show {module}`"
-        raise TimedOut(f"module {module}", text, step)
+        raise SWITCHOVER_NOT_LEFT.error(module=module, me=me, within_s=wait_s, here=condition(mine))
     if not is_over:
-        late = f"it runs on {peer}, but this copy is not in sync" if runs_there else f"it is not healthy on {peer}"
-        text = f"{late} after {wait_s:g} s: {on_peer}; here {condition(mine)}"
-        raise TimedOut(f"module {module}", text, f"See `farmctl --node {peer} module show {module}`")
+        raise (SWITCHOVER_NO_STANDBY_YET if runs_there else SWITCHOVER_NOT_HEALTHY).error(
+            module=module, peer=peer, within_s=wait_s, on_peer=on_peer, here=condition(mine)
+        )
     return mine
 
 
@@ -258,7 +270,7 @@ def waitstate(
     known = ("STOP", "WAIT", "ALONE", "UP", "PRIM", "SECOND", "Ready")
     target = next((one for one in known if one.lower() == wanted.lower()), "")
     if not target:
-        raise BadRequest("STATE", f"there is no state {wanted!r}", f"Give one of {', '.join(known)}")
+        raise BAD_STATE.error(text=repr(wanted), known=known)
     data = _wait(session, module, target, wait, ends_early=False)
     session.emit("Module", data, condition(data))
 
@@ -283,9 +295,14 @@ def _wait(session: Session, module: str, target: str, wait_s: float, *, ends_ear
         return False
 
     if not wait_until(is_settled, wait_s):
-        why = f", and waits: {data['waits_for']}" if data["waits_for"] else ""
-        text = f"it is still {data['state']} ({data['readiness']}) after {wait_s:g} s{why}"
-        raise TimedOut(f"module {module}", text, data.get("way_out") or f"See `farmctl module show {module}`")
+        raise (MODULE_TIMED_OUT_WITH_REMEDY if data.get("way_out") else MODULE_TIMED_OUT).error(
+            module=module,
+            state=data["state"],
+            readiness=data["readiness"],
+            within_s=wait_s,
+            waits_for=data["waits_for"],
+            remedy=data.get("way_out", ""),
+        )
     return data
 
 

@@ -10,10 +10,10 @@ from typing import Annotated
 
 import typer
 
-from farmd.base.errors import FarmError
 from farmd.cli.options import agree
 from farmd.cli.output import note
 from farmd.cli.session import Session, verb
+from farmd.findings.catalogue.operations import DRILL_ENDED_BADLY
 
 _GOOD, _BAD = ("module.drilled", "module.trial_passed"), ("module.drill_failed", "module.trial_failed")
 _WAIT_S = 30.0
@@ -58,6 +58,6 @@ def _print_result(session: Session, module: str, last: int) -> None:
             last = event["id"]
             if event["type"] in (*_GOOD, *_BAD) and event["data"]["module"] == module:
                 if event["type"] in _BAD:
-                    raise FarmError("the drill", event["text"], f"See `farmctl module events {module}`")
+                    raise DRILL_ENDED_BADLY.error(module=module, cause=event["text"])
                 session.emit("Drill", event["data"], event["text"])
                 return

@@ -10,10 +10,11 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from farmd.base.phrases import counted
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.cli.output import Style, note
 from farmd.cli.session import Session, verb, wait_for_start
-from farmd.findings.catalogue.health import Unhealthy
+from farmd.findings.catalogue.health import DOCTOR_FAILED
 
 if TYPE_CHECKING:
     from farmd.doctor.finding import Diagnosis
@@ -60,8 +61,7 @@ def doctor(
     session.emit("DoctorReport", report, render(findings, session.style), node=server.name)
     if level is Level.FAIL:
         failed = sum(finding.level is Level.FAIL for finding in findings)
-        cause = f"{failed} check{'' if failed == 1 else 's'} failed"
-        raise Unhealthy(server.name, cause, "Do what the lines with -> say, then run `farmctl doctor` again")
+        raise DOCTOR_FAILED.error(me=server.name, checks=counted(failed, "check"))
 
 
 def render(findings: list[Diagnosis], style: Style) -> str:

@@ -10,9 +10,10 @@ from typing import Annotated
 
 import typer
 
-from farmd.base.errors import BadRequest, FarmError
 from farmd.cli.output import Style
 from farmd.cli.session import Session, verb
+from farmd.findings.catalogue.tools import FILTER_DISAGREES
+from farmd.findings.catalogue.usage import BAD_ENDPOINT, BAD_PROTOCOL, PORT_OUT_OF_RANGE, SERVICE_PORT_MISSING
 from farmd.model.buckets import BUCKETS
 from farmd.model.explanation import Explanation, PlanesData
 from farmd.model.question import PacketKind
@@ -91,11 +92,7 @@ def explain(
     data = answer.data
     session.show(answer, render(data, answer.node, session.style))
     if data["proof"] is not None and not data["proof"]["agrees"]:
-        raise FarmError(
-            f"the filter on {data['proof']['node']}",
-            "it does not do what the nodes have agreed on",
-            "Ask again. If this persists, restart farmd on that node, and report this with the output above",
-        )
+        raise FILTER_DISAGREES.error(node=data["proof"]["node"])
 
 
 def parse_endpoint(text: str) -> Endpoint:
@@ -104,19 +101,19 @@ def parse_endpoint(text: str) -> Endpoint:
     if text.startswith("["):
         host, bracket, port = text[1:].partition("]")
         if not bracket or (port and not port.startswith(":")):
-            raise _bad(text)
+            raise BAD_ENDPOINT.error(argument=text)
         port = port[1:] if port else ""
     elif text.count(":") == 1:
         host, _, port = text.partition(":")
         if not port:
-            raise _bad(text)
+            raise BAD_ENDPOINT.error(argument=text)
     try:
         address = str(ip_address(host))
         number = int(port) if port else None
     except ValueError as error:
-        raise _bad(text) from error
+        raise BAD_ENDPOINT.error(argument=text) from error
     if number is not None and not 0 <= number <= 65535:
-        raise BadRequest(text, f"there is no port {number}", "Ports go up to 65535")
+        raise PORT_OUT_OF_RANGE.error(argument=text, port=number)
     return Endpoint(address, number)
 
 
@@ -125,9 +122,9 @@ def parse_service(text: str, *, portless: bool = False) -> tuple[Endpoint, str |
     place, slash, name = text.partition("/")
     endpoint = parse_endpoint(place)
     if endpoint.port is None and not portless:
-        raise BadRequest(text, "the port is missing", "Write VIP:PORT, such as 192.0.2.10:443 or [2001:db8::10]:443")
+        raise SERVICE_PORT_MISSING.error(argument=text)
     if slash and name not in [protocol.value for protocol in Protocol]:
-        raise BadRequest(text, f"{name!r} is not a protocol of a rule", "Write /tcp or /udp, or leave it out")
+        raise BAD_PROTOCOL.error(argument=text, text=repr(name))
     return endpoint, name or None
 
 
@@ -174,11 +171,3 @@ def _line(name: str, text: str) -> str:
 def _planes(planes: PlanesData) -> str:
     held = [text for name, text in _PLANES if planes[name]]  # type: ignore[literal-required]
     return f"bucket is {' and '.join(held)}" if held else "bucket is neither owned nor held"
-
-
-def _bad(text: str) -> BadRequest:
-    return BadRequest(
-        text,
-        "it is not an address with an optional port",
-        "Write 203.0.113.7, 203.0.113.7:51514 or [2001:db8::7]:51514",
-    )

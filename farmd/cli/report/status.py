@@ -15,7 +15,7 @@ from farmd.base.phrases import counted, duration
 from farmd.cli.module_text import MODULE_HEADS, READINESS_COLOURS, module_cells, modules_table
 from farmd.cli.output import Style, age, note, say, table
 from farmd.cli.session import Session, verb
-from farmd.findings.catalogue.health import Unhealthy
+from farmd.findings.catalogue.health import CLUSTER_UNHEALTHY
 from farmd.findings.legacy import completed_story
 from farmd.findings.verdict import is_explained
 from farmd.model.nodes import Role
@@ -100,9 +100,9 @@ def status(
     _print(session, answer, said)
     health = verdict_with(answer.data, said)
     if not health.is_healthy and (wait or check):
-        waited = f" after {duration(wait_duration)}" if wait else ""
+        waited = duration(wait_duration) if wait else ""
         subject = f"farm {answer.data['farm']}" if answer.data["farm"] else answer.node
-        raise Unhealthy(subject, f"not healthy{waited}: {health.text}", health.remedy)
+        raise CLUSTER_UNHEALTHY.error(subject=subject, waited=waited, cause=health.text, remedy=health.remedy)
 
 
 @verb(any_node=True, name="list")

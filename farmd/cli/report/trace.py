@@ -15,10 +15,12 @@ from typing import IO, Annotated, Any
 
 import typer
 
-from farmd.base.errors import BadRequest, FarmError, error_from
+from farmd.base.errors import error_from
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.cli.output import Style, local_clock, note, say, say_json
 from farmd.cli.session import Session, verb
+from farmd.findings.catalogue.tools import TRACER_FAILED
+from farmd.findings.catalogue.usage import BAD_TRACED_CLIENT, BAD_TRACED_VIP, BAD_VERDICT
 from farmd.model.rules import at_port
 
 _COLOURS = {"pass": "green", "tx": "green", "drop": "yellow"}
@@ -85,15 +87,14 @@ def _checked(client: str | None, vip: str | None, verdicts: list[str]) -> list[s
     try:
         checked += ["--client", str(ip_network(client, strict=False))] if client else []
     except ValueError as error:
-        step = "Write 203.0.113.7, 203.0.113.0/24 or 2001:db8::/64"
-        raise BadRequest(f"--client {client}", "it is neither an address nor a network", step) from error
+        raise BAD_TRACED_CLIENT.error(client=client) from error
     try:
         checked += ["--vip", str(ip_address(vip))] if vip else []
     except ValueError as error:
-        raise BadRequest(f"--vip {vip}", "it is not an address", "`farmctl status` lists the VIPs") from error
+        raise BAD_TRACED_VIP.error(vip=vip) from error
     for each in verdicts:
         if each not in _VERDICTS:
-            raise BadRequest(f"--verdict {each}", "there is no such verdict", f"Write one of {', '.join(_VERDICTS)}")
+            raise BAD_VERDICT.error(verdict=each, known=_VERDICTS)
         checked += ["--verdict", each]
     return checked
 
@@ -122,7 +123,7 @@ def _output_lines(process: subprocess.Popen[str], output: IO[str], complaints: I
         yield line
     if process.wait() != 0:
         _print_stderr(complaints)
-        raise FarmError("the tracer", f"it ended with status {process.returncode}", "Report it with the lines above")
+        raise TRACER_FAILED.error(status=process.returncode)
 
 
 def _print_stderr(complaints: IO[str]) -> None:

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The short reasons of `farmd.findings.verdict`. The status has a problem with the details of each."""
+"""The short reasons of `farmd.findings.verdict`, whose details are in the status; and farmctl's errors with exit 3."""
 
 from farmd.base.errors import FarmError
-from farmd.findings.finding import error
+from farmd.findings.finding import error, refusal
 
 
 class Unhealthy(FarmError):
@@ -29,3 +29,35 @@ NODE_UNATTENDED = NODE_UNAVAILABLE.variant(
 )
 NODES_UNAVAILABLE = NODE_UNAVAILABLE.variant(text="no server can serve all of group {group} ({why})")
 NOBODY_SERVES = NODE_UNAVAILABLE.variant(text="nobody serves {module}", runbook="no-primary")
+
+# ---- a command of farmctl has found that something is not healthy ----
+
+CLUSTER_UNHEALTHY = refusal(
+    "cluster-unhealthy", "{subject}", "not healthy{waited:? after {waited}}: {cause}", "{remedy}", raises=Unhealthy
+)
+DOCTOR_FAILED = refusal(
+    "server-unhealthy",
+    "{me}",
+    "{checks} failed",
+    "Do what the lines with -> say, then run `farmctl doctor` again",
+    raises=Unhealthy,
+)
+MIRRORS_NOT_IN_SYNC = refusal(
+    "mirror-unhealthy", "mirror", "not in sync: {cause}", "See `farmctl mirror status` on both nodes", raises=Unhealthy
+)
+MIRROR_DISKS_UNHEALTHY = MIRRORS_NOT_IN_SYNC.variant(
+    text="{mirrors:,}: a disk has trouble, or `verify` has found differences", remedy="See the line `trouble` above"
+)
+MIRRORS_NOT_READY = MIRROR_DISKS_UNHEALTHY.variant(text="{mirrors:,}: not ready for a failover")
+RESYNC_HALTED = refusal("resync-halted", "resync of {mirror}", "{cause}", "Now {why}", raises=Unhealthy)
+RESYNC_LACKS_ROOM = RESYNC_HALTED.variant(
+    text="the other node's disk has no room for this copy",
+    remedy="Make room there, or remove files here. The resync then goes on by itself",
+)
+VERIFY_FOUND_DIFFERENCES = refusal(
+    "verify-failed",
+    "mirror {mirror}",
+    "{files}, {not_compared} could not be compared{unreadable:?; the primary's disk cannot read {unreadable} of them}",
+    "{remedy}",
+    raises=Unhealthy,
+)

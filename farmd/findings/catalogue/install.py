@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Why farmd is not installed, upgraded or uninstalled from a wheel or a package."""
+"""Why farmd is not installed, upgraded or uninstalled from a wheel or a package, or does not start then."""
 
+from farmd.base.errors import FarmError
 from farmd.findings.catalogue.admin import PACKAGE_DAMAGED
+from farmd.findings.catalogue.host import START_FAILED, START_HANGS
 from farmd.findings.finding import refusal
 
 PACKAGE_CUT_SHORT = PACKAGE_DAMAGED.variant(
@@ -30,3 +32,24 @@ PYTHON_UNREADABLE = refusal(
     "Run `pipx reinstall --python /usr/bin/python3 farmd`, then try it again",
 )
 LIBRARIES_MISSING = refusal("libraries-missing", "farmd's compiled modules", "{cause}", "{advice}, then try it again")
+INSTALLATION_STOPPED = refusal(
+    "installation-failed",
+    "`{command}`",
+    "it has stopped, for the reason above",
+    "Mend that, then run it again",
+    raises=FarmError,
+)
+UNITS_DO_NOT_START = START_FAILED.variant(
+    about="farmd", text="it does not start: {said}", remedy="See `journalctl -u farmd`"
+)
+UNITS_DO_NOT_ANSWER = START_HANGS.variant(remedy="See `journalctl -u {units}`", raises=FarmError)
+NEW_NODE_DOES_NOT_SERVE = refusal(
+    "new-node-not-serving",
+    "{me}",
+    "it does not serve after {within_s} s",
+    "See `farmctl status`. When it serves, `farmctl invite` prints the line for the next server",
+    raises=FarmError,
+)
+FARMD_FOR_STATE_FAILED = UNITS_DO_NOT_START.variant(
+    about="--state {folder}", text="farmd did not start for it: {said}", remedy="Fix that, then try again"
+)

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Refusals of the import from keepalived, and of the take-over of its VIPs."""
 
-from farmd.base.errors import BadRequest
+from farmd.base.errors import BadRequest, FarmError
+from farmd.findings.catalogue.operations import REVISION_LATE
 from farmd.findings.finding import refusal
 
 _PAGE = "from-keepalived"
@@ -50,4 +51,24 @@ NOT_GIVEN_BACK = refusal(
     "{cause}; then the way back failed, too: {second}",
     "See `farmctl status`. Run this command again, or start keepalived on all nodes and remove the modules {modules}",
     runbook=_PAGE,
+)
+
+# ---- why a step fails; the two above repeat it ----
+
+TAKE_OVER_UNSERVED = refusal(
+    "take-over-unserved", "module {module}", "no node can run it: {cause}", "{remedy}", raises=FarmError
+)
+TAKE_OVER_REVISION_LATE = REVISION_LATE.variant(
+    about="revision {number}", text="not all nodes have taken it", remedy="See `farmctl status`", raises=FarmError
+)
+KEEPALIVED_NOT_SWITCHED = refusal(
+    "keepalived-not-switched",
+    "keepalived on {node}",
+    "it does not {verb}: {cause}",
+    "If systemd does not run it, add --stop-command and --start-command",
+    raises=FarmError,
+)
+KEEPALIVED_KEEPS_VIP = KEEPALIVED_NOT_SWITCHED.variant(text="it still has the VIP", remedy="Check --stop-command")
+KEEPALIVED_LACKS_VIPS = KEEPALIVED_NOT_SWITCHED.variant(
+    about="keepalived", text="it has started, but has not taken its VIPs, so farmd keeps them", remedy=""
 )

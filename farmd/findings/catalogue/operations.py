@@ -1,11 +1,19 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Why an operation on a member or a module is refused before farmd is asked, or ends early."""
+"""Why an operation on a member, a module or a mirror is refused before farmd is asked, or ends early."""
 
-from farmd.base.errors import Refused
-from farmd.findings.catalogue.admin import CANNOT_REMOVE_ITSELF, NOT_INSTALLED_FROM_PACKAGE, PACKAGE_DOES_NOT_FIT
+from farmd.base.errors import FarmError, PeerError, Refused, TimedOut
+from farmd.findings.catalogue.admin import (
+    CANNOT_REMOVE_ITSELF,
+    DRILL_FAILED,
+    NOT_INSTALLED_FROM_PACKAGE,
+    PACKAGE_DOES_NOT_FIT,
+    UPGRADE_FAILED,
+)
 from farmd.findings.catalogue.api import NO_SUCH_NODE
+from farmd.findings.catalogue.health import CLUSTER_UNHEALTHY
 from farmd.findings.catalogue.module_commands import MODULE_IS_STOPPED
-from farmd.findings.finding import refusal
+from farmd.findings.catalogue.modules import MODULE_FAILED
+from farmd.findings.finding import Severity, refusal
 
 MODULE_STILL_RUNS = refusal("module-still-runs", "module {module}", "it runs", "Stop it everywhere, then remove it")
 CONSOLE_CANNOT_REMOVE_ITSELF = CANNOT_REMOVE_ITSELF.variant(
@@ -82,11 +90,11 @@ LEAVES_ANYWAY = refusal(
     "it leaves all the same, as a server does that shuts down",
     "If {node} reboots, `farmctl status --wait` waits until it is back",
 )
-UPGRADE_UNHEALTHY = refusal(
-    "cluster-unhealthy",
-    "the upgrade",
-    "the cluster is not healthy: {cause}",
-    "Fix that first: `farmctl status` says how. To upgrade without fixing it, use --force",
+UPGRADE_UNHEALTHY = CLUSTER_UNHEALTHY.variant(
+    about="the upgrade",
+    text="the cluster is not healthy: {cause}",
+    remedy="Fix that first: `farmctl status` says how. To upgrade without fixing it, use --force",
+    raises=Refused,
 )
 NODE_WITHOUT_PACKAGE = NOT_INSTALLED_FROM_PACKAGE.variant(
     about="{node}", text="farmd was not installed from its package there"
@@ -97,3 +105,208 @@ PACKAGE_MISSING = PACKAGE_DOES_NOT_FIT.variant(
     remedy="Give `farmctl upgrade` a package for each kind of server",
 )
 LEAVE_FAILED = refusal("leave-failed", "leave", "{cause}", "See `farmctl status`, then run this again")
+
+# ---- drain and leave ----
+
+NOT_AGREED = refusal(
+    "command-not-agreed",
+    "{command}",
+    "this server has not seen the other nodes agree to it; it may be cut off from them",
+    "See `farmctl status`. If other servers serve, run the command on one of them",
+    raises=TimedOut,
+)
+"""The command still waits. A script must not take it for done: farmd may drop it."""
+DRAIN_UNHEARD = refusal(
+    "drain-unheard",
+    "drain of {node}",
+    "the drain goes on, but this server does not hear {node} and cannot see when its last connection ends",
+    "Ask {node} itself: `farmctl --node {node} drain {node}`",
+    raises=PeerError,
+)
+DRAIN_TIMED_OUT = refusal(
+    "drain-timed-out",
+    "drain of {node}",
+    "{connections} connections are left after {waited}; the drain goes on",
+    "Wait with `farmctl drain {node}`, or end it with `farmctl undrain {node}`. "
+    "If their number does not fall, see `farmctl drain --help`",
+    raises=TimedOut,
+)
+DRAIN_TIMED_OUT_ONE = DRAIN_TIMED_OUT.variant(text="1 connection is left after {waited}; the drain goes on")
+DRAIN_TIMED_OUT_UNCOUNTED = DRAIN_TIMED_OUT.variant(
+    text="an unknown number of connections are left after {waited}; the drain goes on"
+)
+DRAIN_NODE_LOST = refusal(
+    "drain-node-lost",
+    "drain of {node}",
+    "the node went away ({state}) before its last connection ended",
+    "It stays drained when it comes back. See `farmctl status`, and `journalctl -u farmd` on {node}",
+    raises=PeerError,
+)
+DRAIN_NOT_MOVED = refusal(
+    "drain-not-moved",
+    "drain of {node}",
+    "its connections have ended, but no other node serves {groups} yet",
+    "Leave {node} switched on, and see `farmctl status`",
+    raises=TimedOut,
+)
+DRAINED_NODE_GONE = NO_SUCH_NODE.variant(text="it has left the farm, or was removed", remedy="See `farmctl status`")
+LEAVE_UNCONFIRMED = refusal(
+    "leave-timed-out",
+    "leave",
+    "farmd does not say that the node has left, so the node may still serve connections",
+    "See `farmctl status` on another node before you switch this one off",
+    raises=TimedOut,
+)
+NODE_DOES_NOT_LEAVE = LEAVE_UNCONFIRMED.variant(
+    about="node {node}", text="it does not leave the farm", remedy="Switch {node} off, then run this again"
+)
+UNDRAIN_TIMED_OUT = refusal(
+    "undrain-timed-out",
+    "ready of {node}",
+    "it is not in the farm after {waited}",
+    "It goes on trying: see `farmctl status`. If it comes back drained, run this again",
+    raises=TimedOut,
+)
+
+# ---- the configuration ----
+
+RELOAD_TIMED_OUT = refusal(
+    "reload-timed-out",
+    "reload",
+    "farm.toml is valid, but farmd has not started with it after {waited}",
+    "See `farmctl status` and `journalctl -u farmd` on that server",
+    raises=TimedOut,
+)
+RELOAD_NOT_ACCEPTED = refusal("reload-not-accepted", "reload", "{cause}", "", raises=FarmError)
+_LATE = "revision {number} is not in force{node:? there} after {within_s:.0f} s"
+REVISION_LATE = refusal(
+    "revision-not-in-force", "{subject}", _LATE, "See in `farmctl status` which nodes it waits for", raises=TimedOut
+)
+REVISION_LATE_BEHIND = REVISION_LATE.variant(
+    text=_LATE + ": {cause}", remedy="Fix that: the node then takes the revision by itself"
+)
+REVISION_LATE_NO_FARMD = REVISION_LATE.variant(
+    text=_LATE + ": farmd does not answer on {silent}",
+    remedy="Run `systemctl start farmd` on {silent}: it then takes the revision by itself",
+)
+REVISION_LATE_NO_QUORUM = REVISION_LATE.variant(
+    text=_LATE + ": this server has no majority of the voters", remedy="{remedy}"
+)
+MODULE_FILE_LATE = REVISION_LATE.variant(
+    about="module {module}",
+    text="its new module.toml is not in force yet",
+    remedy="See `farmctl status`, then run `farmctl module change {module}`",
+)
+VOTERS_LATE = refusal("voters-not-in-force", "the cluster", "{achieved}, but {cause}", "{remedy}", raises=TimedOut)
+REMOVED_VOTER_NEEDED = VOTERS_LATE.variant(
+    about="new keys",
+    text="this server still needs the vote of a server that was removed",
+    remedy="Switch the removed server off. Then run `farmctl undrain NODE --alone` here, with this server's name",
+)
+
+# ---- upgrades ----
+
+NODE_UPGRADE_FAILED = UPGRADE_FAILED.variant(
+    about="the upgrade of {node}",
+    text="it {state}",
+    remedy="The servers after it keep their version. See `journalctl -u farm-upgrade` on {node}",
+    raises=FarmError,
+)
+UPGRADE_TIMED_OUT = refusal(
+    "upgrade-timed-out",
+    "the upgrade of {node}",
+    "it takes longer than {within_s:.0f} s",
+    "See `journalctl -u farm-upgrade` on {node}",
+    raises=TimedOut,
+)
+
+# ---- modules ----
+
+MODULE_DID_NOT_START = MODULE_FAILED.variant(
+    severity=Severity.REFUSAL,
+    about="module {module}",
+    text="{cause}",
+    remedy="Fix that, then run `farmctl module start {module}`; see `farmctl module output {module}`",
+    raises=FarmError,
+)
+MODULE_TIMED_OUT = refusal(
+    "module-timed-out",
+    "module {module}",
+    "it is still {state} ({readiness}) after {within_s:g} s{waits_for:?, and waits: {waits_for}}",
+    "See `farmctl module show {module}`",
+    raises=TimedOut,
+)
+MODULE_TIMED_OUT_WITH_REMEDY = MODULE_TIMED_OUT.variant(remedy="{remedy}")
+MODULE_NOT_STOPPED = MODULE_TIMED_OUT.variant(
+    text="it has not stopped within {within_s:g} s",
+    remedy="End it with `farmctl module forcestop {module}`, then remove it again",
+)
+MIRROR_CHANGE_TIMED_OUT = refusal(
+    "mirror-change-timed-out",
+    "module {module}",
+    "its mirror has not changed yet",
+    "See `farmctl module status {module}`",
+    raises=TimedOut,
+)
+SWITCHOVER_CAME_BACK = refusal(
+    "switchover-failed",
+    "module {module}",
+    "the swap to {peer} failed: {on_peer}",
+    "The module runs on {me}. See `farmctl status`, and swap again when both copies are in sync",
+    raises=FarmError,
+)
+SWITCHOVER_DID_NOT_START = SWITCHOVER_CAME_BACK.variant(
+    text="it did not start on {peer}: {cause}",
+    remedy="{is_back:?The module runs here again}{here:?Here {here}}. Fix that on {peer}. If it is in a replicated "
+    "file, fix it on {me}. Then run `farmctl --node {peer} module start {module}`",
+)
+SWITCHOVER_NOT_LEFT = refusal(
+    "switchover-timed-out",
+    "module {module}",
+    "it is still on {me} after {within_s:g} s: {here}",
+    "farmctl has not called the swap off. See `farmctl --node {me} module show {module}`",
+    raises=TimedOut,
+)
+SWITCHOVER_NOT_HEALTHY = SWITCHOVER_NOT_LEFT.variant(
+    text="it is not healthy on {peer} after {within_s:g} s: {on_peer}; here {here}",
+    remedy="See `farmctl --node {peer} module show {module}`",
+)
+SWITCHOVER_NO_STANDBY_YET = SWITCHOVER_NOT_HEALTHY.variant(
+    text="it runs on {peer}, but this copy is not in sync after {within_s:g} s: {on_peer}; here {here}"
+)
+DRILL_ENDED_BADLY = DRILL_FAILED.variant(
+    about="the drill", text="{cause}", remedy="See `farmctl module events {module}`"
+)
+
+# ---- standalone mirrors ----
+
+MIRROR_SWITCHOVER_TIMED_OUT = SWITCHOVER_NOT_LEFT.variant(
+    about="swap of {mirror}",
+    text="the other node has not said that it is primary{cause:? ({cause})}",
+    remedy="See `farmctl mirror status {mirror}` there",
+)
+RESYNC_GOES_ON = refusal(
+    "resync-goes-on",
+    "resync of {mirror}",
+    "it has not ended after {within_s:g} s",
+    "It goes on: see `farmctl mirror status {mirror}`",
+    raises=TimedOut,
+)
+RESYNC_WITHOUT_PEER = refusal(
+    "resync-waits-for-peer",
+    "resync of {mirror}",
+    "{cause}",
+    "Start the other node: the resync then begins by itself",
+    raises=TimedOut,
+)
+RESYNC_WITHOUT_PRIMARY = refusal(
+    "resync-lost-primary",
+    "resync of {mirror}",
+    "this node is not primary any more ({why})",
+    "See `farmctl mirror status {mirror}`",
+    raises=FarmError,
+)
+COMPARISON_FAILED = refusal("comparison-failed", "{command} of {mirror}", "{cause}", "Try again", raises=FarmError)
+COMPARISON_WITHOUT_AGENT = COMPARISON_FAILED.variant(
+    text="the mirror's agent ended meanwhile ({why})", remedy="Run `farmctl mirror start {mirror}`, then try again"
+)
