@@ -16,7 +16,7 @@ from collections.abc import Callable, Generator, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
-from farmd.base.errors import FarmError, NotFound
+from farmd.base.errors import DaemonUnreachable, FarmError, NotFound, TimedOut
 
 if TYPE_CHECKING:
     from farmd.client import Answer
@@ -127,6 +127,31 @@ def wait(
 def wait_until(condition: Callable[[], bool], within_s: float) -> bool:
     """`wait` for a caller that shows no progress."""
     return run(wait(condition, within_s))
+
+
+def retry(call: Callable[[], T], within_s: float, is_passing: Callable[[FarmError], bool], every_s: float) -> T:
+    """Return what `call` returns. Repeat it after an error that `is_passing`; after `within_s`, raise that error."""
+    answers: list[T] = []
+    failure: FarmError | None = None
+
+    def is_over() -> bool:
+        nonlocal failure
+        try:
+            answers.append(call())
+        except FarmError as error:
+            failure = error
+            return not is_passing(error)
+        return True
+
+    run(wait(is_over, within_s, every_s=every_s))
+    if failure is not None and not answers:
+        raise failure
+    return answers[0]
+
+
+def is_restarting(error: FarmError) -> bool:
+    """Whether a farmd that starts again may have caused `error`."""
+    return isinstance(error, DaemonUnreachable | TimedOut)
 
 
 def slow_call(call: Callable[[], T], what: str) -> Steps[T]:

@@ -4,20 +4,20 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
+from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any
 
 from farmd.base.envelope import envelope
-from farmd.base.errors import DaemonUnreachable, Refused, TimedOut, error_from
+from farmd.base.errors import error_from
 from farmd.base.phrases import counted, in_bytes
 from farmd.findings.catalogue.sync import SYNC_AGENT_STARTING
 from farmd.operations.clients import Clients
-from farmd.operations.progress import Progress, Steps
+from farmd.operations.progress import Progress, Steps, is_restarting, retry
 
 if TYPE_CHECKING:
-    from farmd.client import Answer, Client
-    from farmd.model.sync import SyncJob, SyncStep
+    from farmd.model.sync import SyncStep
 
 _RESTART_S = 30.0
 """The job goes on while farmd restarts."""
@@ -28,18 +28,13 @@ _SHOWN = 20
 def sync(cluster: Clients, action: str, paths: Sequence[str] = (), **wanted: Any) -> Steps[list[SyncStep]]:
     """Carry out one of the actions of `Client.begin_sync`. Returns its steps."""
     client = cluster.client()
-    begun = _begin(client, action, paths, wanted)
+    # The agent restarts when the shared paths or the members have changed.
+    begun = retry(lambda: client.begin_sync(action, paths, **wanted), _RESTART_S, SYNC_AGENT_STARTING.matches, _AGAIN_S)
     steps: list[SyncStep] = []
     copied_s: dict[str, float] = {}
-    heard_s = said_s = began_s = time.monotonic()
+    said_s = began_s = time.monotonic()
     while True:
-        try:
-            job = client.sync_job(begun.data["job"], len(steps)).data
-        except (DaemonUnreachable, TimedOut):
-            if time.monotonic() - heard_s > _RESTART_S:
-                raise
-            time.sleep(_AGAIN_S)
-            continue
+        job = retry(partial(client.sync_job, begun.data["job"], len(steps)), _RESTART_S, is_restarting, _AGAIN_S).data
         heard_s = time.monotonic()
         for step in job["steps"]:
             steps.append(step)
@@ -61,18 +56,6 @@ def sync(cluster: Clients, action: str, paths: Sequence[str] = (), **wanted: Any
     data = {"text": text, "version": last.get("version", 0), "steps": steps}
     yield Progress("done", text, outcome="done", kind="result", answer=envelope("SyncResult", data, node=begun.node))
     return steps
-
-
-def _begin(client: Client, action: str, paths: Sequence[str], wanted: Mapping[str, Any]) -> Answer[SyncJob]:
-    """The agent restarts when the shared paths or the members have changed."""
-    until_s = time.monotonic() + _RESTART_S
-    while True:
-        try:
-            return client.begin_sync(action, paths, **wanted)
-        except Refused as error:
-            if not SYNC_AGENT_STARTING.matches(error) or time.monotonic() > until_s:
-                raise
-        time.sleep(_AGAIN_S)
 
 
 def _lines(step: SyncStep, *, is_whole: bool) -> Iterator[tuple[str, Any]]:

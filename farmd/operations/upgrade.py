@@ -31,7 +31,7 @@ from farmd.install.layout import Kind
 from farmd.model.nodes import SILENT
 from farmd.operations.clients import Clients
 from farmd.operations.pairs import ask_pairs, verdict_with
-from farmd.operations.progress import Progress, Steps, done, run, wait
+from farmd.operations.progress import Progress, Steps, done, retry, wait
 
 if TYPE_CHECKING:
     from farmd.client import Client
@@ -138,15 +138,7 @@ def _send(client: Client, data: bytes) -> None:
 
 def _state_of(client: Client) -> dict[str, Any]:
     """A server's upgrade state. Its farmd gets time to start, because an upgrade restarts it."""
-    now: dict[str, Any] = {}
-
-    def answers() -> bool:
-        now.update(client.upgrade_state().data)
-        return True
-
-    if not run(wait(answers, _START_S, every_s=_POLL_S, ignores=_AWAY)):
-        answers()  # It raises why not.
-    return now
+    return retry(client.upgrade_state, _START_S, lambda error: isinstance(error, _AWAY), _POLL_S).data
 
 
 def _follow(client: Client, name: str) -> Steps[str]:

@@ -3,13 +3,15 @@
 
 from __future__ import annotations
 
-import time
+import math
 from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Annotated
 
 from farmd.base.errors import DaemonUnreachable, TimedOut
 from farmd.cli.output import age, local_clock, note, say, say_json, table
 from farmd.cli.session import Session, verb
+from farmd.operations.progress import is_restarting, retry
 
 if TYPE_CHECKING:
     import typer
@@ -70,15 +72,12 @@ def _follow(session: Session, client: Client, after: int) -> None:
 
 
 def _next(client: Client, after: int) -> Sequence[EventData]:
-    told = False
-    while True:
-        try:
-            return client.events(after, _PAGE, _LONG_POLL_S).data["events"]
-        except (DaemonUnreachable, TimedOut) as error:
-            if not told:
-                note(f"farmctl: {error.cause}; waiting for it")
-            told = True
-            time.sleep(_RETRY_S)
+    ask = partial(client.events, after, _PAGE, _LONG_POLL_S)
+    try:
+        return ask().data["events"]
+    except (DaemonUnreachable, TimedOut) as error:
+        note(f"farmctl: {error.cause}; waiting for it")
+    return retry(ask, math.inf, is_restarting, _RETRY_S).data["events"]
 
 
 def _print(session: Session, page: Sequence[EventData]) -> None:

@@ -9,7 +9,7 @@ from farmd.base.errors import DaemonUnreachable, NotFound, Refused
 from farmd.findings.catalogue.member_commands import LEAVE_CALLED_OFF
 from farmd.operations import __main__ as program
 from farmd.operations.drain import leave_for_shutdown
-from farmd.operations.progress import Progress, done, run, wait
+from farmd.operations.progress import Progress, done, is_restarting, retry, run, wait
 from farmd.operations.record import OperationRecord, steps_file
 
 
@@ -21,6 +21,16 @@ def test_a_wait_outlasts_a_restart_of_farmd_but_not_the_loss_of_its_subject():
         run(wait(MagicMock(side_effect=NotFound("node2", "it is gone", "See")), 30))
     with pytest.raises(DaemonUnreachable):
         run(wait(MagicMock(side_effect=away), 30, ignores=()))
+
+
+def test_a_call_is_repeated_only_after_a_passing_error_and_only_for_a_while():
+    away, refused = DaemonUnreachable("farmd", "it restarts", "Wait"), Refused("sync", "it is busy", "Wait")
+
+    assert retry(MagicMock(side_effect=[away, away, None]), 30, is_restarting, 0.001) is None
+    with pytest.raises(Refused):
+        retry(MagicMock(side_effect=[away, refused, 1]), 30, is_restarting, 0.001)
+    with pytest.raises(DaemonUnreachable):
+        retry(MagicMock(side_effect=[away, 1]), 0, is_restarting, 0.001)
 
 
 def test_an_operation_hears_of_an_interrupt_while_its_progress_is_shown():
