@@ -2,7 +2,7 @@
 """The client of a node's local API: blocking, standard library only, one connection a call.
 
 It never repeats a request, and writes its HTTP by hand, because importing http.client takes longer than most commands.
-It tells farmd 95 % of the caller's time limit, so that farmd's word on a silent node still arrives.
+It gives farmd 95 % of the caller's time limit, so that farmd's word on a silent node still arrives.
 """
 
 from __future__ import annotations
@@ -258,7 +258,7 @@ class Client:
         return self._call("GET", f"{module_path(name)}/output?{query}", "ModuleOutput")
 
     def order_module(self, name: str, verb: str, body: dict[str, Any] | None = None) -> Answer[Operation]:
-        """Give a module an order such as `start`, or pass on a script's report (`say`, `resources`)."""
+        """Give a module a command such as `start`, or pass on a script's report (`say`, `resources`)."""
         return self._call("POST", f"{module_path(name)}/{quote(verb, safe='')}", "Operation", body or {})
 
     def drill(self, module: str, *, standby: bool = False) -> Answer[Operation]:
@@ -314,7 +314,7 @@ class Client:
         return self._call("POST", "/v1/mirrors", "Mirror", {"mirror": mirror})
 
     def order_mirror(self, name: str, verb: str, body: dict[str, Any]) -> Answer[dict[str, Any]]:
-        """Give a mirror an order."""
+        """Give a mirror a command."""
         return self._call("POST", f"/v1/mirrors/{quote(name, safe='')}/{quote(verb, safe='')}", "Operation", body)
 
     def firewall(self, ports: Sequence[str], *, peer: str = "", opens: bool = False) -> Answer[Any]:
@@ -352,15 +352,15 @@ class Client:
     ) -> tuple[int, bytes]:
         """The status and the body of the answer. Raises OSError, also if the answer breaks off or is not HTTP.
 
-        `http.client` would do this as well, but importing it takes longer than running most orders.
+        `http.client` would do this as well, but importing it takes longer than running most commands.
         """
         fields = {"Host": "farmd", "Connection": "close", "Content-Length": str(len(payload))} | dict(headers)
         lines = [f"{method} {target} HTTP/1.1", *(f"{name}: {value}" for name, value in fields.items()), "", ""]
-        with socket.socket(socket.AF_UNIX) as line:
-            line.settimeout(within_s)
-            line.connect(str(self.path))
-            line.sendall("\r\n".join(lines).encode("latin-1", "replace") + payload)
-            head, _, body = b"".join(iter(lambda: line.recv(_PIECE), b"")).partition(b"\r\n\r\n")
+        with socket.socket(socket.AF_UNIX) as connection:
+            connection.settimeout(within_s)
+            connection.connect(str(self.path))
+            connection.sendall("\r\n".join(lines).encode("latin-1", "replace") + payload)
+            head, _, body = b"".join(iter(lambda: connection.recv(_PIECE), b"")).partition(b"\r\n\r\n")
         status = re.match(rb"HTTP/1\.1 (\d{3}) ", head)
         length = re.search(rb"(?i)\r\ncontent-length: *(\d+)", head)
         if status is None or length is None or int(length[1]) != len(body):

@@ -79,7 +79,7 @@ def _of_command(context: Any, words: list[str]) -> str:
 
 def _of_finding(kinds: list[FindingKind]) -> str:
     """What the catalogue says of a code: each way in which farmd words it."""
-    told = (
+    wordings = (
         paragraph(
             f"{kind.code} ({kind.severity})",
             outline(f"{kind.about}: {kind.text}".removeprefix(": ")),
@@ -87,7 +87,7 @@ def _of_finding(kinds: list[FindingKind]) -> str:
         )
         for kind in kinds
     )
-    return "\n".join(dict.fromkeys(told))
+    return "\n".join(dict.fromkeys(wordings))
 
 
 def _index(pages: dict[str, Path]) -> str:
@@ -118,9 +118,9 @@ def version(session: Session) -> None:
     try:
         answer = session.client().status()
         running, node = next((one["version"] for one in answer.data.get("machine", ())), None), answer.node
-        told = f"farmd {running or 'of an unknown version'} on {node}"
+        of_farmd = f"farmd {running or 'of an unknown version'} on {node}"
     except (DaemonUnreachable, NotPermitted) as error:
         if session.node is not None:
             raise
-        told = f"farmd cannot be asked: {error.cause}"
-    session.emit("Versions", {"farmctl": __version__, "farmd": running}, f"farmctl {__version__}\n{told}", node)
+        of_farmd = f"farmd cannot be asked: {error.cause}"
+    session.emit("Versions", {"farmctl": __version__, "farmd": running}, f"farmctl {__version__}\n{of_farmd}", node)

@@ -16,7 +16,7 @@ MODULE_HEADS = ("MODE", "STATE", "", "SINCE", "CLIENTS", "TROUBLE")
 
 
 def modules_table(modules: list[ModuleData], now: str, style: Style, *, with_steps: bool = True) -> str:
-    """One line a module: what it does here, since when, and its trouble."""
+    """One line a module: what it does here, since when, and what is wrong."""
     rows = [(one["name"], *module_cells(one, now, with_step=with_steps)) for one in modules]
     return table(("MODULE", *MODULE_HEADS), rows, style=style, colours=READINESS_COLOURS)
 
@@ -26,5 +26,5 @@ def module_cells(one: ModuleData | str, now: str, *, with_step: bool) -> tuple[s
     if isinstance(one, str):
         return "mirror", "unknown", "", "", "", one
     clients = "yes" if one["serving"] else "no"
-    trouble = fault_of(one if with_step else one | {"way_out": ""})
-    return one["mode"], one["state"], one["readiness"], age(one["since"], now), clients, trouble
+    fault = fault_of(one if with_step else one | {"way_out": ""})
+    return one["mode"], one["state"], one["readiness"], age(one["since"], now), clients, fault

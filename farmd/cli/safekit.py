@@ -110,7 +110,7 @@ def _state(call: _Call) -> int:
 
 
 def _ignore_loop_command(call: _Call) -> int:
-    """`incloop`, `checkloop` and `resetloop` do nothing: farmd counts the restarts that a script orders with `-i`."""
+    """`incloop`, `checkloop` and `resetloop` do nothing: farmd counts the restarts that a script asks for with `-i`."""
     return 0
 
 

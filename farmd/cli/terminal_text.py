@@ -62,9 +62,9 @@ class TerminalText:
             [self._words(cell) for cell in row.children] for part in table.children for row in part.children
         )
         for first, *cells in rows:
-            told = (f"{head}: {cell}" if head else cell for head, cell in zip(heads[1:], cells, strict=True) if cell)
+            fields = (f"{head}: {cell}" if head else cell for head, cell in zip(heads[1:], cells, strict=True) if cell)
             yield "\n".join(
-                [_wrapped(first, width), *(textwrap.indent(_wrapped(one, width - 4), "    ") for one in told)]
+                [_wrapped(first, width), *(textwrap.indent(_wrapped(one, width - 4), "    ") for one in fields)]
             )
 
     def _words(self, node: SyntaxTreeNode) -> str:

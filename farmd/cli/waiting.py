@@ -20,7 +20,7 @@ class Waiting:
     limit_s: float
     """What `--wait` without a number means."""
     is_switch: bool
-    """The verb does not wait unless it is told to."""
+    """The verb does not wait unless it is asked to."""
 
     @classmethod
     def of(cls, parameters: Sequence[inspect.Parameter]) -> Waiting | None:

@@ -65,7 +65,7 @@ def vip(facts: VipFacts, on_host: bool, running: bool) -> Diagnosis:
 
 
 def health(facts: HealthFacts, running: bool) -> Diagnosis:
-    """What the health URL tells a load balancer now."""
+    """What the health URL reports to a load balancer now."""
     if facts.status == HTTPStatus.OK:
         return ok("health", f"{facts.url} says 200: {facts.text}")
     if facts.status is not None:

@@ -169,8 +169,8 @@ def data_outside(name: str, folders: list[str]) -> Diagnosis:
 def mirror(status: MirrorData) -> Diagnosis:
     """Whether applications can use a mirror, and whether a failover would lose nothing."""
     name = status["name"]
-    if trouble := status.get("cover_trouble"):
-        return found("mirror", MIRROR_COVER_FAILED(mirror=name, trouble=trouble, why=status["why"]))
+    if cause := status.get("cover_trouble"):
+        return found("mirror", MIRROR_COVER_FAILED(mirror=name, trouble=cause, why=status["why"]))
     if status["role"] == "stopped" and not status["wanted"]:
         return found("mirror", MIRROR_STOPPED(mirror=name))
     if not status["serving"]:

@@ -212,7 +212,7 @@ class _TakeOver:
         """`start` stops keepalived on `node`, and `stop` starts it, if it was stopped."""
         client, failure = self._cluster.on(node).client(), ""
 
-        def is_ordered() -> bool:
+        def has_accepted() -> bool:
             return bool(client.order_module(_SWITCH, verb))
 
         def has_ended() -> bool:
@@ -224,7 +224,7 @@ class _TakeOver:
                 failure = data["decisions"][-1]["cause"] if data["decisions"] else data["trouble"]
             return bool(failure) or (data["state"], data["readiness"]) == ("UP", "Ready")
 
-        if not ((yield from wait(is_ordered, _WITHIN_S)) and (yield from wait(has_ended, _WITHIN_S))) or failure:
+        if not ((yield from wait(has_accepted, _WITHIN_S)) and (yield from wait(has_ended, _WITHIN_S))) or failure:
             raise KEEPALIVED_NOT_SWITCHED.error(
                 node=node, verb="stop" if verb == "start" else "start", cause=failure or "no answer in time"
             )

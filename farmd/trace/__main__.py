@@ -36,9 +36,9 @@ def main(argv: Sequence[str]) -> int:
         pcap=arguments.pcap,
     )
     try:
-        tracer.run(reader.load(arguments.config), options, _tell)
+        tracer.run(reader.load(arguments.config), options, _emit)
     except FarmError as error:
-        _tell({"type": "error", **error_data(error)})
+        _emit({"type": "error", **error_data(error)})
         return 1
     return 0
 
@@ -56,7 +56,7 @@ def _parse(argv: Sequence[str]) -> argparse.Namespace:
     return parser.parse_args(argv)
 
 
-def _tell(event: dict[str, Any]) -> None:
+def _emit(event: dict[str, Any]) -> None:
     at_ns = event.pop("at_ns", None)
     if at_ns is not None:
         event = {"at": utc_of_s(at_ns / 1e9, "microseconds"), **event}
@@ -65,5 +65,5 @@ def _tell(event: dict[str, Any]) -> None:
 
 
 if __name__ == "__main__":
-    signal.signal(signal.SIGINT, signal.SIG_DFL)  # the probes end with the process; there is nothing to put in order
+    signal.signal(signal.SIGINT, signal.SIG_DFL)  # the probes end with the process; there is nothing to clean up
     sys.exit(main(sys.argv[1:]))

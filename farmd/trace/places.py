@@ -40,7 +40,7 @@ class ClientPlaces:
         """Where the sender of a packet to a VIP belongs; an empty place if the daemon does not answer."""
         if rule is None and packet.protocol in _BY_ADDRESS:
             rule = self._steers_by_address(packet)
-        if rule is None or rule.affinity is Affinity.PACKET_ID:  # a `Packet` does not tell its identification
+        if rule is None or rule.affinity is Affinity.PACKET_ID:  # a `Packet` does not have its identification
             return ClientPlace()
         port = packet.source_port if rule.affinity is Affinity.CLIENT_IP_PORT else None
         key = (packet.source, port, rule.index)

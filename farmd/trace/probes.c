@@ -235,7 +235,7 @@ static inline int read_socket(u64 sk, struct tuple *t)
 	return is_ours(&t->source, &t->target);
 }
 
-static inline int tell_socket(u64 sk, u32 kind, u32 reason)
+static inline int emit_socket(u64 sk, u32 kind, u32 reason)
 {
 	struct tuple t = {};
 	struct record *r;
@@ -255,12 +255,12 @@ static inline int tell_socket(u64 sk, u32 kind, u32 reason)
 
 RAW_TRACEPOINT_PROBE(tcp_receive_reset)
 {
-	return tell_socket(ctx->args[0], KIND_RESET_RECEIVED, 0);
+	return emit_socket(ctx->args[0], KIND_RESET_RECEIVED, 0);
 }
 
 RAW_TRACEPOINT_PROBE(tcp_retransmit_skb)
 {
-	return tell_socket(ctx->args[0], KIND_RETRANSMIT, 0);
+	return emit_socket(ctx->args[0], KIND_RETRANSMIT, 0);
 }
 
 // The segment that is answered with a reset, if there is one; else the connection that the kernel gives up.
@@ -270,7 +270,7 @@ RAW_TRACEPOINT_PROBE(tcp_send_reset)
 	struct record *r;
 
 	if (!skb)
-		return tell_socket(ctx->args[0], KIND_RESET_SENT, 0);
+		return emit_socket(ctx->args[0], KIND_RESET_SENT, 0);
 	packet = read_u64(skb + SKB_HEAD) + read_u16(skb + SKB_NETWORK);
 	if (!ip_is_ours(packet) || !skb_is_here(skb))
 		return 0;

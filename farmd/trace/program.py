@@ -48,7 +48,7 @@ the frames it drops are freed."""
 
 
 class RecordKind(IntEnum):
-    """What a record tells."""
+    """What a record reports."""
 
     STACK_DROP = 1
     RESET_SENT = 2

@@ -39,7 +39,7 @@ _FOLLOW_NS = 500_000_000
 _KALLSYMS = Path("/proc/kallsyms")
 _API_TIMEOUT_S = 1.0
 
-Tell = Callable[[dict[str, Any]], None]
+Emit = Callable[[dict[str, Any]], None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,8 +55,8 @@ class TraceRequest:
     pcap: Path | None = None
 
 
-def run(config: FarmConfig, options: TraceRequest, tell: Tell) -> None:
-    """Trace, and `tell` every event; first one of type "start", last one "summary".
+def run(config: FarmConfig, options: TraceRequest, emit: Emit) -> None:
+    """Trace, and `emit` every event; first one of type "start", last one "summary".
 
     Errors: FarmError with the package to install without bcc or headers; KernelError without root, BTF, or a filter
     (start farmd first); NotFound for a VIP that is none.
@@ -67,7 +67,7 @@ def run(config: FarmConfig, options: TraceRequest, tell: Tell) -> None:
     if not set(vips) <= set(config.vips):
         raise NO_SUCH_VIP.error(vip=options.vip, known=", ".join(map(str, config.vips)))
     with ExitStack() as stack:
-        tap = stack.enter_context(Tap(config.pin_dir, _wish(options)))
+        tap = stack.enter_context(Tap(config.pin_dir, _wanted_packets(options)))
         pcap = None if options.pcap is None else stack.enter_context(PcapFile(options.pcap, HEAD_BYTES))
         types = btf.running_kernel()
         modes = _modes(config)
@@ -77,10 +77,10 @@ def run(config: FarmConfig, options: TraceRequest, tell: Tell) -> None:
         places = ClientPlaces(config, daemon, time.monotonic_ns)
         names = types.enumerators("skb_drop_reason")
         sampler = Sampler(config, places, names)
-        tell(_start(config, modes, headers))
+        emit(_start(config, modes, headers))
         before = _counters(daemon)
-        pace = _watch(probes, tap, sampler, options, tell, pcap)
-        tell(_summary(probes, tap, pace, before, _counters(daemon)))
+        pace = _watch(probes, tap, sampler, options, emit, pcap)
+        emit(_summary(probes, tap, pace, before, _counters(daemon)))
 
 
 def _compile(types: btf.Types, options: TraceRequest, vips: tuple[Address, ...], *, at_tc: bool) -> tuple[Any, str]:
@@ -109,16 +109,16 @@ def _compile(types: btf.Types, options: TraceRequest, vips: tuple[Address, ...],
     return probes, headers
 
 
-def _wish(options: TraceRequest) -> WantedPackets:
+def _wanted_packets(options: TraceRequest) -> WantedPackets:
     mask, client = (struct.pack("=QQ", *words) for words in program.client_words(options.client))
     vip = bytes(16) if options.vip is None else program.mapped(options.vip)
     return WantedPackets(options.verdicts, mask, client, vip, options.rate)
 
 
 def _watch(
-    probes: Any, tap: Tap, sampler: Sampler, options: TraceRequest, tell: Tell, pcap: PcapFile | None
+    probes: Any, tap: Tap, sampler: Sampler, options: TraceRequest, emit: Emit, pcap: PcapFile | None
 ) -> LineLimit:
-    """Poll until a bound is met; says how many events were told."""
+    """Poll until a bound is met; says how many events were emitted."""
     raw: list[bytes] = []
     probes["records"].open_ring_buffer(lambda _context, data, size: raw.append(ctypes.string_at(data, size)))
     epoch_ns = time.time_ns() - time.monotonic_ns()
@@ -137,33 +137,33 @@ def _watch(
         for event in sampler.settle(time.monotonic_ns()):
             if not pace.allows(time.monotonic_ns()):
                 continue
-            tell({"at_ns": epoch_ns + event.at_ns, **event.data})
+            emit({"at_ns": epoch_ns + event.at_ns, **event.data})
             if pcap is not None and event.head:
                 pcap.write(epoch_ns + event.at_ns, event.head, event.length)
-            if pace.told == options.limit:
+            if pace.emitted == options.limit:
                 return pace
     return pace
 
 
 class LineLimit:
-    """At most `rate` events in any second of the clock; counts what was told and what was not."""
+    """At most `rate` events in any second of the clock; counts what was emitted and what was not."""
 
     def __init__(self, rate: int) -> None:
         self._rate = rate
         self._second = -1
         self._used = 0
-        self.told = 0
+        self.emitted = 0
         self.withheld = 0
 
     def allows(self, now_ns: int) -> bool:
-        """Whether one more may be told now."""
+        """Whether one more may be emitted now."""
         if now_ns // 1_000_000_000 != self._second:
             self._second, self._used = now_ns // 1_000_000_000, 0
         if self._used >= self._rate:
             self.withheld += 1
             return False
         self._used += 1
-        self.told += 1
+        self.emitted += 1
         return True
 
 
@@ -193,7 +193,7 @@ def _summary(
     before: Mapping[tuple[str | None, str], int],
     after: Mapping[tuple[str | None, str], int],
 ) -> dict[str, Any]:
-    """The last line: what was told, what the bounds held back, and what the filter itself counted meanwhile."""
+    """The last line: what was emitted, what the bounds held back, and what the filter itself counted meanwhile."""
     held_back = sum(int(value.value) for value in probes["suppressed"].values())
     counted = [
         {"rule": rule, "reason": reason, "packets": packets - before.get((rule, reason), 0)}
@@ -202,7 +202,7 @@ def _summary(
     ]
     return {
         "type": "summary",
-        "events": pace.told,
+        "events": pace.emitted,
         "suppressed": {"frames": tap.suppressed, "kernel_events": held_back, "over_rate": pace.withheld},
         "counted": counted,
     }

@@ -120,9 +120,8 @@ def offer_for_mirror(session: Session, nodes: Sequence[str], port: int, *, yes: 
 
 def _examine_on(session: Session, node: str, ports: Sequence[str], peer: str) -> Examine:
     def examine(opens: bool) -> FirewallData:
-        is_here = (
-            session.client().status().node == node
-        )  # Nodes of a hand-made cluster take no orders from the network.
+        # Nodes of a hand-made cluster take no commands from the network.
+        is_here = session.client().status().node == node
         data: FirewallData = (
             replace(session, node=None if is_here else node).client().firewall(ports, peer=peer, opens=opens).data
         )

@@ -20,7 +20,7 @@ def directories_of(words: list[str], exclude: list[str], image_bytes: int) -> tu
 
     found: list[Directory] = []
     for word in words:
-        told, _, rest = word.rpartition("=") if not Path(word).is_dir() else ("", "", word)
+        given_name, _, rest = word.rpartition("=") if not Path(word).is_dir() else ("", "", word)
         path = Path(rest)
         if not path.is_dir():
             raise NO_DIRECTORY_TO_MIRROR.error(path=rest)
@@ -32,7 +32,7 @@ def directories_of(words: list[str], exclude: list[str], image_bytes: int) -> tu
             raise DIRECTORY_NOT_REACHED.error(path=str(error.filename), cause=reason(error)) from error
         own = btrfs.is_mount_point(path)
         found.append(
-            Directory(str(path), told, image_bytes=0 if found else image_bytes, own_mount=own, created_with=seen)
+            Directory(str(path), given_name, image_bytes=0 if found else image_bytes, own_mount=own, created_with=seen)
         )
     directories = named(tuple(found))
     _refuse_duplicates(directories)
@@ -53,9 +53,9 @@ def _refuse_duplicates(directories: tuple[Directory, ...]) -> None:
 
 def _patterns_of(name: str, exclude: list[str], names: list[str]) -> tuple[str, ...]:
     """The patterns for the directory `name`: those that begin with `name:`, and those without a directory's name."""
-    told = [pattern.partition(":") for pattern in exclude]
+    parts = [pattern.partition(":") for pattern in exclude]
     return tuple(
         rest if before in names and colon else before + colon + rest
-        for before, colon, rest in told
+        for before, colon, rest in parts
         if before not in names or not colon or before == name
     )

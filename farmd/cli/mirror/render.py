@@ -118,7 +118,7 @@ def _for_the_other(config: MirrorConfig) -> str:
 
 
 def _work(data: dict[str, Any]) -> list[str]:
-    """Lines about changes to send, the running or last resync, and trouble."""
+    """Lines about changes to send, the running or last resync, and failures."""
     lines = []
     if data["dirty"]:
         marked = in_bytes(data["dirty"]["bytes"])

@@ -279,18 +279,18 @@ def _wait(session: Session, module: str, target: str, wait_s: float, *, ends_ear
     """Wait until the module is in the state `target` or, with `ends_early`, until its start fails. Raises TimedOut."""
     client = session.client()
     data = client.module(module).data
-    tell_at_s, told = time.monotonic() + _QUIET_S, ""
+    report_at_s, reported = time.monotonic() + _QUIET_S, ""
 
     def is_settled() -> bool:
-        nonlocal data, told
+        nonlocal data, reported
         data = client.module(module).data
         is_there = target in (data["readiness"], data["state"])
         if (is_there and (target == "Ready" or data["readiness"] != "Transient")) or (
             ends_early and start_failure(data)
         ):
             return True
-        if ends_early and data["waits_for"] not in ("", told) and time.monotonic() >= tell_at_s:
-            told = data["waits_for"]
+        if ends_early and data["waits_for"] not in ("", reported) and time.monotonic() >= report_at_s:
+            reported = data["waits_for"]
             note(condition(data))
         return False
 

@@ -221,12 +221,12 @@ def _voters(status: FarmStatus) -> str:
 
 def _story(status: FarmStatus, now: str) -> str:
     """The last failover."""
-    if not (told := status.get("stories", [])):
+    if not (stories := status.get("stories", [])):
         return ""
-    text = told[-1]["text"]
+    text = stories[-1]["text"]
     if not status["problems"]:  # The problem that the story mentions has ended since.
-        text = past_of(completed_story(told[-1]))
-    return f"{age(told[-1]['at'], now)} ago: {text} (farmctl story {told[-1]['id']})"
+        text = past_of(completed_story(stories[-1]))
+    return f"{age(stories[-1]['at'], now)} ago: {text} (farmctl story {stories[-1]['id']})"
 
 
 def _members(status: FarmStatus, now: str, style: Style) -> str:

@@ -240,7 +240,7 @@ def test_without_a_daemon_or_a_rule_there_is_no_owner() -> None:
 def test_pace() -> None:
     pace = LineLimit(2)
     assert [pace.allows(at) for at in (0, 1, 2, 1_000_000_000, 1_000_000_001)] == [True, True, False, True, True]
-    assert (pace.told, pace.withheld) == (4, 1)
+    assert (pace.emitted, pace.withheld) == (4, 1)
 
 
 def test_the_pcap_is_readable_by_others(tmp_path: Path) -> None:
