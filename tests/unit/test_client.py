@@ -26,6 +26,8 @@ from farmd.base.errors import (
     reason,
 )
 from farmd.client import Client
+from farmd.findings.catalogue.client import ANSWER_LOST, FARMD_TIMED_OUT, NO_SOCKET, NOBODY_LISTENS
+from tests.raising import raises_kind
 from tests.unit.fake_farmd import Served, clean_environment, farm_status, serving
 
 
@@ -107,13 +109,13 @@ def test_an_error_of_a_later_release_keeps_its_code(farm: Served) -> None:
 
 
 def test_no_socket_and_a_dead_socket_are_unreachable(tmp_path: Path) -> None:
-    with pytest.raises(DaemonUnreachable, match="there is no such socket"):
+    with raises_kind(NO_SOCKET, cause="No such file or directory"):
         Client(tmp_path / "api.sock").status()
     with socket.socket(socket.AF_UNIX) as dead:
         dead.bind(str(tmp_path / "api.sock"))
-    with pytest.raises(DaemonUnreachable, match="nobody listens"):
+    with raises_kind(NOBODY_LISTENS, cause="Connection refused"):
         Client(tmp_path / "api.sock").status()
-    with pytest.raises(DaemonUnreachable, match="too long"):
+    with raises_kind(ANSWER_LOST, cause="AF_UNIX path too long"):
         Client(tmp_path / ("x" * 200)).status()
 
 
@@ -164,7 +166,7 @@ def test_a_daemon_that_hangs_times_out(tmp_path: Path) -> None:
             pass
 
     path = tmp_path / "api.sock"
-    with impostor(path, listen_only), pytest.raises(TimedOut, match=r"0\.2 s; what you asked for may still be done"):
+    with impostor(path, listen_only), raises_kind(FARMD_TIMED_OUT, within_s=0.2, may_be_done=True):
         Client(path, timeout_s=0.2).ready("node1")
 
 
@@ -176,7 +178,7 @@ def test_the_client_needs_only_the_standard_library() -> None:
     assert seen.stdout.strip() == "['__main__', 'farmd']"
 
 
-def test_a_failed_connection_is_told_in_words() -> None:
+def test_a_failed_connection_is_reported_in_words() -> None:
     at_once = "Connect call failed ('127.0.0.1', 80)"
     both = f"Multiple exceptions: [Errno 111] Connect call failed ('::1', 80, 0, 0), [Errno 111] {at_once}"
     assert {reason(OSError(111, at_once)), reason(OSError(both))} == {"Connection refused"}

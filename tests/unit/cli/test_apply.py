@@ -21,17 +21,17 @@ CHANGES = "+ port = 81\n\nNobody will serve this any more"
 def test_apply_goes_on_when_a_restart_cuts_the_answer_off(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], confirm_s: int, is_made: bool
 ) -> None:
-    number, orders = 4, 0
+    number, requests = 4, 0
 
     def exchange(_: Client, method: str, target: str, *_rest: object) -> tuple[int, bytes]:
-        nonlocal number, orders
+        nonlocal number, requests
         data: dict[str, Any] = {"revision": number, "difference": "" if number == 5 else CHANGES, "text": "-"}
         kind = "Change"
         if (method, target) == ("POST", "/v1/configuration"):
             assert not (confirm_s and number == 5), "farmd refuses that until the change is confirmed"
-            orders += 1
-            number = data["revision"] = 5 if is_made or orders > 1 else 4
-            if orders == 1:
+            requests += 1
+            number = data["revision"] = 5 if is_made or requests > 1 else 4
+            if requests == 1:
                 raise OSError("the answer is incomplete or not HTTP")
         elif target == "/v1/configuration":
             kind, data = "Configuration", {"revision": {"number": number, "confirm_s": confirm_s}, "is_in_force": True}

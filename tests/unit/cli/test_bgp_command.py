@@ -8,8 +8,9 @@ from ipaddress import ip_address
 import pytest
 
 from farmd.cli.cluster.bgp import Peering, bird_text, frr_text
+from farmd.findings.catalogue.usage import BAD_ROUTER
 from tests.servers.documents import ROOT, blocks
-from tests.unit.fake_farmd import farmctl
+from tests.unit.cli.failing import fails
 
 
 def test_the_guide_shows_what_the_command_prints() -> None:
@@ -18,7 +19,6 @@ def test_the_guide_shows_what_the_command_prints() -> None:
 
 
 @pytest.mark.parametrize("router", ["router1", "fe80::1", "224.0.0.1"])
-def test_an_unfit_router_prints_no_configuration(router) -> None:
-    done = farmctl("bgp", "frr", "--as", "65001", "--router-as", "65000", "--router", router)
-    assert (done.returncode, done.stdout) == (2, "")
-    assert "--router" in done.stderr
+def test_an_unfit_router_prints_no_configuration(router, capsys) -> None:
+    error = fails(["bgp", "frr", "--as", "65001", "--router-as", "65000", "--router", router], 2, BAD_ROUTER)
+    assert (error.subject, capsys.readouterr().out) == ("--router", "")

@@ -29,6 +29,11 @@ from farmd.cli.main import everyday, run
 from farmd.cli.options import agree
 from farmd.cli.report.explain import parse_endpoint, parse_service
 from farmd.client import Answer, Client, read_answer
+from farmd.findings.catalogue.client import FARMD_TIMED_OUT, NO_SOCKET
+from farmd.findings.catalogue.tools import FILE_EXISTS, FILTER_DISAGREES, NEW_FILE_UNWRITABLE
+from farmd.findings.catalogue.usage import CONSENT_NEEDED
+from tests.raising import raises_kind
+from tests.unit.cli.failing import fails
 from tests.unit.fake_farmd import (
     Served,
     clean_environment,
@@ -78,24 +83,29 @@ def test_every_kind_of_error_has_its_exit_code() -> None:
     assert seen == expected
 
 
-def test_the_help_lists_every_exit_code() -> None:
-    text = farmctl("help", "exit-codes").stdout
+def test_the_help_lists_every_exit_code(capsys) -> None:
+    run(["help", "exit-codes"])
+    text = capsys.readouterr().out
     assert set(MEANING) == set(ExitCode)
     for code, meaning in MEANING.items():
         assert re.search(rf"^ +{int(code)}  {re.escape(meaning)}$", text, re.MULTILINE)
 
 
 @pytest.mark.parametrize("arguments", [[], ["lab"]])
-def test_no_verb_shows_the_help(arguments: list[str]) -> None:
-    result = farmctl(*arguments)
-    assert (result.returncode, result.stderr) == (0, "")
-    assert "Usage: farmctl" in result.stdout
+def test_no_verb_shows_the_help(arguments: list[str], capsys) -> None:
+    code = run(arguments)
+
+    out, err = capsys.readouterr()
+    assert (code, err) == (0, "")
+    assert "Usage: farmctl" in out
 
 
 @pytest.mark.parametrize("family", [["module"], ["mirror"], ["user"], ["lab"]])
-def test_the_list_of_verbs_has_whole_sentences(family: list[str]) -> None:
+def test_the_list_of_verbs_has_whole_sentences(family: list[str], capsys, monkeypatch) -> None:
     """A sentence that is too long for a terminal of 80 columns would end in "..."."""
-    listed = farmctl(*family, "--help", COLUMNS="80").stdout.partition("Commands:")[2].partition("\n\n")[0]
+    monkeypatch.setenv("COLUMNS", "80")
+    run([*family, "--help"])
+    listed = capsys.readouterr().out.partition("Commands:")[2].partition("\n\n")[0]
     assert listed.count("\n") > 4
     assert [line for line in listed.splitlines() if line.endswith("...")] == []
 
@@ -116,11 +126,13 @@ def test_the_list_of_verbs_has_whole_sentences(family: list[str]) -> None:
         (["explain", "somewhere"], "farmctl: somewhere: it is not an address"),
     ],
 )
-def test_wrong_usage_is_2_and_one_line_on_stderr(arguments: list[str], says: str) -> None:
-    result = farmctl(*arguments)
-    assert (result.returncode, result.stdout) == (2, "")
-    assert result.stderr.startswith(says)
-    assert result.stderr.count("\n") == 1
+def test_wrong_usage_is_2_and_one_line_on_stderr(arguments: list[str], says: str, capsys) -> None:
+    code = run(arguments)
+
+    out, err = capsys.readouterr()
+    assert (code, out) == (2, "")
+    assert err.startswith(says)
+    assert err.count("\n") == 1
 
 
 def test_a_verb_is_known_without_the_other_families() -> None:
@@ -138,17 +150,17 @@ def test_a_missing_daemon_is_6(tmp_path: Path) -> None:
     )
 
 
-def test_a_missing_daemon_of_a_lab_is_told_how_to_start() -> None:
-    result = farmctl("--socket", "/run/farmd-lab/nolab/node2/api.sock", "ready", "node2")
-    assert result.returncode == 6
-    assert "run `farmctl lab start --name nolab node2`" in result.stderr
+def test_a_missing_daemon_of_a_lab_names_the_command_that_starts_it() -> None:
+    error = fails(["--socket", "/run/farmd-lab/nolab/node2/api.sock", "ready", "node2"], 6, NO_SOCKET)
+
+    assert "run `farmctl lab start --name nolab node2`" in error.next_step
 
 
 def test_a_daemon_that_hangs_is_7(tmp_path: Path) -> None:
     with socket.socket(socket.AF_UNIX) as deaf:
         deaf.bind(str(tmp_path / "api.sock"))
         deaf.listen()
-        assert farmctl("--timeout", "0.2", "--socket", str(tmp_path / "api.sock"), "status").returncode == 7
+        fails(["--timeout", "0.1", "--socket", str(tmp_path / "api.sock"), "status"], 7, FARMD_TIMED_OUT, within_s=0.1)
 
 
 @pytest.mark.root
@@ -246,13 +258,13 @@ def test_start_up_imports_nothing_heavy() -> None:
     assert [name for name in seen if name.startswith(("farmd.lab", "farmd.daemon", "farmd.host"))] == []
 
 
-def test_everyday_orders_need_no_typer_and_do_the_same(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
+def test_everyday_commands_need_no_typer_and_do_the_same(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
     farm.append("note", "hello")
     for words in (["status"], ["--json", "status", "--check"], ["--no-color", "events"]):
         line = [*words, "--socket", str(farm.path)]
-        order = everyday(line)
-        assert order is not None
-        order()
+        command = everyday(line)
+        assert command is not None
+        command()
         quick = _without_times(capsys.readouterr().out)
         assert carry_out(line) == 0
         assert _without_times(capsys.readouterr().out) == quick
@@ -285,16 +297,16 @@ def test_a_question_without_a_terminal_names_the_way(monkeypatch: pytest.MonkeyP
     """`ssh node1 farmctl module add nginx ...`, or Ansible."""
     monkeypatch.setattr(sys, "stdin", io.StringIO("y\n"))
     agree("Add this module?")
-    with pytest.raises(BadRequest) as caught:
+    with raises_kind(CONSENT_NEEDED):
         agree("Add this module?")
-    assert "--yes" in caught.value.next_step
     monkeypatch.setattr(sys, "stdin", io.StringIO("n\n"))
     with pytest.raises(typer.Abort):
         agree("Add this module?")
 
 
-def test_version() -> None:
-    assert re.fullmatch(r"farmctl \d+\.\d+\.\d+\S*\n", farmctl("--version").stdout)
+def test_version(capsys) -> None:
+    assert run(["--version"]) == 0
+    assert re.fullmatch(r"farmctl \d+\.\d+\.\d+\S*\n", capsys.readouterr().out)
 
 
 # -- explain ----------------------------------------------------------------------------------------------------------
@@ -371,10 +383,9 @@ def test_explain_asks_about_other_packets(farm: Served) -> None:
 
 def test_explain_fails_when_the_program_disagrees(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
     farm.backend.agrees = False
-    assert ctl(farm, "explain", "203.0.113.7", "--json") == 1
+    fails(["--socket", str(farm.path), "explain", "203.0.113.7", "--json"], 1, FILTER_DISAGREES, node="node1")
     output = capsys.readouterr()
     assert json.loads(output.out)["data"]["proof"]["agrees"] is False
-    assert "does not do what the nodes have agreed on" in output.err
 
 
 # -- events and counters ----------------------------------------------------------------------------------------------
@@ -530,10 +541,9 @@ def test_keygen_makes_a_private_file_once(tmp_path: Path, capsys: pytest.Capture
     text = file.read_text()
     assert KeyRing.parse(text, file).render() == text
 
-    assert run(["keygen", str(file)]) == 8
+    fails(["keygen", str(file)], 8, FILE_EXISTS, path=file)
     assert file.read_text() == text
-    assert "it exists" in capsys.readouterr().err
-    assert run(["keygen", str(tmp_path / "no" / "farm.key")]) == 1
+    fails(["keygen", str(tmp_path / "no" / "farm.key")], 1, NEW_FILE_UNWRITABLE)
 
 
 @pytest.mark.parametrize("closed", [1, 2])

@@ -17,9 +17,22 @@ import pytest
 from farmd.base.errors import DaemonUnreachable, FarmError, Refused, TimedOut
 from farmd.cli.main import run
 from farmd.cli.session import Session
+from farmd.findings.catalogue.api import NO_SUCH_FARM_MEMBER
+from farmd.findings.catalogue.operations import (
+    DRAIN_ENDED,
+    DRAIN_NODE_LOST,
+    DRAIN_NOT_MOVED,
+    DRAIN_TIMED_OUT,
+    DRAIN_UNHEARD,
+    LEAVE_FAILED,
+    LEAVE_UNCONFIRMED,
+    NOT_AGREED,
+)
+from farmd.findings.catalogue.usage import GROUP_NOT_ON_NODE
 from farmd.model.answers import FarmStatus, MirrorData
 from farmd.operations import members
 from farmd.operations.drain import DrainProgress
+from tests.unit.cli.failing import fails
 from tests.unit.fake_farmd import Served, farm_status, line_of, running_farmctl, serving
 
 
@@ -29,8 +42,18 @@ def farm(tmp_path: Path) -> Iterator[Served]:
         yield served
 
 
+@pytest.fixture(autouse=True)
+def short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("farmd.operations.drain._POLL_S", 0.005)
+    monkeypatch.setattr("farmd.operations.progress._POLL_S", 0.005)
+
+
+def at(farm: Served, *arguments: str) -> list[str]:
+    return ["--socket", str(farm.path), *arguments]
+
+
 def ctl(farm: Served, *arguments: str) -> int:
-    return run(["--socket", str(farm.path), *arguments])
+    return run(at(farm, *arguments))
 
 
 def test_drain_prints_the_connections_as_they_fall(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
@@ -66,10 +89,13 @@ def test_drain_waits_until_another_node_serves_what_has_moved(
 
     monkeypatch.setattr(farm.backend, "status", moving)
 
-    assert ctl(farm, "drain", "node2", "--timeout", "60" if arrives else "0.5") == (0 if arrives else 7)
+    if arrives:
+        assert ctl(farm, "drain", "node2", "--timeout", "60") == 0
+    else:
+        fails(at(farm, "drain", "node2", "--timeout", "0.05"), 7, DRAIN_NOT_MOVED, node="node2", groups=["default"])
     said = capsys.readouterr()
     assert "waiting until another node serves" in said.err
-    assert ("drained in" in said.out, "Leave node2 switched on" in said.err) == (arrives, not arrives)
+    assert ("drained in" in said.out) == arrives
 
 
 def test_drain_in_json_is_one_object_a_line(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
@@ -92,13 +118,17 @@ def test_no_wait_returns_at_once(farm: Served, capsys: pytest.CaptureFixture[str
     assert capsys.readouterr().out == "node2 takes no new clients\n"
 
 
-def test_a_wait_that_is_over_is_7_and_says_that_the_drain_goes_on(
-    farm: Served, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_a_wait_that_is_over_is_7_and_says_that_the_drain_goes_on(farm: Served) -> None:
     farm.backend.draining = [12] * 1000
 
-    assert ctl(farm, "drain", "node2", "--timeout", "0.3") == 7
-    assert "12 connections are left after 0.3s; the drain goes on." in capsys.readouterr().err
+    fails(
+        at(farm, "drain", "node2", "--timeout", "0.05"),
+        7,
+        DRAIN_TIMED_OUT,
+        node="node2",
+        connections=12,
+        waited="0.05s",
+    )
 
 
 def test_the_last_serving_node_needs_force(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
@@ -108,7 +138,7 @@ def test_the_last_serving_node_needs_force(farm: Served, capsys: pytest.CaptureF
     assert farm.backend.asked[-1] == ("drain", "node1", True, None)
 
 
-def test_the_wait_ends_when_somebody_ends_the_drain(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_wait_ends_when_somebody_ends_the_drain(farm: Served) -> None:
     status, states = farm.backend.status, ["draining", "draining", "up"]
 
     async def taken_back() -> FarmStatus:
@@ -119,8 +149,7 @@ def test_the_wait_ends_when_somebody_ends_the_drain(farm: Served, capsys: pytest
 
     farm.backend.status = taken_back  # type: ignore[method-assign]
 
-    assert ctl(farm, "drain", "node2") != 0
-    assert "somebody has ended the drain" in capsys.readouterr().err
+    fails(at(farm, "drain", "node2"), 8, DRAIN_ENDED, node="node2")
 
 
 def test_a_node_that_is_away_stays_drained(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
@@ -130,14 +159,13 @@ def test_a_node_that_is_away_stays_drained(farm: Served, capsys: pytest.CaptureF
     assert "not in the farm (failed)" in capsys.readouterr().err
 
 
-def test_a_node_that_only_others_hear_is_not_drained(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_node_that_only_others_hear_is_not_drained(farm: Served) -> None:
     farm.backend.current["members"][1].update({"state": "unheard", "connections": 34})
 
-    assert ctl(farm, "drain", "node2") == 1
-    assert "farmctl --node node2 drain node2" in capsys.readouterr().err
+    fails(at(farm, "drain", "node2"), 1, DRAIN_UNHEARD, node="node2")
 
 
-def test_a_node_that_dies_while_it_drains_is_a_failure(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_node_that_dies_while_it_drains_is_a_failure(farm: Served) -> None:
     status, calls = farm.backend.status, 0
 
     async def dying() -> FarmStatus:
@@ -151,8 +179,7 @@ def test_a_node_that_dies_while_it_drains_is_a_failure(farm: Served, capsys: pyt
     farm.backend.draining = [12] * 1000
     farm.backend.status = dying  # type: ignore[method-assign]
 
-    assert ctl(farm, "drain", "node2") == 1
-    assert "went away (failed) before its last connection ended" in capsys.readouterr().err
+    fails(at(farm, "drain", "node2"), 1, DRAIN_NODE_LOST, state="failed")
 
 
 def test_ctrl_c_ends_the_waiting_and_says_what_goes_on(farm: Served) -> None:
@@ -185,7 +212,7 @@ def test_a_daemon_restart_does_not_end_the_waiting(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("has_left", [False, True])
 def test_leave_waits_while_farmd_starts_again_and_fails_if_it_ends_too_early(
-    farm: Served, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], has_left: bool
+    farm: Served, monkeypatch: pytest.MonkeyPatch, has_left: bool
 ) -> None:
     faults: list[FarmError] = [TimedOut("farmd", "it is slow", "Wait"), DaemonUnreachable("farmd", "it ended", "-")]
 
@@ -198,9 +225,11 @@ def test_leave_waits_while_farmd_starts_again_and_fails_if_it_ends_too_early(
         raise DaemonUnreachable("farmd", "it ended", "-")
 
     monkeypatch.setattr(farm.backend, "status", status)
-    monkeypatch.setattr("farmd.operations.drain._LEAVE_MORE_S", 30 if has_left else 1)
-    assert (ctl(farm, "leave", "--within", "0") == 0) == has_left
-    assert ("may still serve" in capsys.readouterr().err) != has_left
+    monkeypatch.setattr("farmd.operations.drain._LEAVE_MORE_S", 30 if has_left else 0.1)
+    if has_left:
+        assert ctl(farm, "leave", "--within", "0") == 0
+    else:
+        fails(at(farm, "leave", "--within", "0"), 7, LEAVE_UNCONFIRMED)
 
 
 def test_ready_and_leave(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
@@ -225,14 +254,12 @@ def test_weight_sets_and_shows(farm: Served, capsys: pytest.CaptureFixture[str])
 
 
 def test_weight_of_what_is_not_there_is_4(farm: Served) -> None:
-    assert ctl(farm, "weight", "node9") == 4
+    fails(at(farm, "weight", "node9"), 4, NO_SUCH_FARM_MEMBER, name="node9")
     assert ctl(farm, "weight", "node9", "5") == 4
-    assert ctl(farm, "weight", "node2", "--group", "nope") == 4
+    fails(at(farm, "weight", "node2", "--group", "nope"), 4, GROUP_NOT_ON_NODE, name="nope")
 
 
-def test_leave_waits_no_longer_when_the_node_stays_and_says_why(
-    farm: Served, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_leave_waits_no_longer_when_the_node_stays_and_says_why(farm: Served, monkeypatch: pytest.MonkeyPatch) -> None:
     usual, reasons = farm.backend.status, ["too few would stay", "`farmctl undrain` was run"]
 
     async def status() -> FarmStatus:
@@ -243,8 +270,7 @@ def test_leave_waits_no_longer_when_the_node_stays_and_says_why(
 
     monkeypatch.setattr(farm.backend, "status", status)
     for reason in tuple(reasons):
-        assert ctl(farm, "leave") == 8
-        assert reason in capsys.readouterr().err
+        fails(at(farm, "leave"), 8, LEAVE_FAILED, cause=reason)
 
 
 @pytest.mark.parametrize("before", ["up", "drained"])
@@ -300,13 +326,10 @@ def test_the_last_connection_is_one() -> None:
     assert str(DrainProgress("node2", "draining", 1)) == "node2  DRAINING  1 connection left"
 
 
-@pytest.mark.parametrize("order", ["drain node2 --timeout 0 --no-wait", "ready node2", "weight node2 5"])
-def test_an_order_that_no_view_carries_out_fails(
-    order: str, farm: Served, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.mark.parametrize("command", ["drain node2 --timeout 0 --no-wait", "ready node2", "weight node2 5"])
+def test_a_command_that_no_view_carries_out_fails(command: str, farm: Served, monkeypatch: pytest.MonkeyPatch) -> None:
     farm.backend.current["members"][1].update({"state": "failed", "connections": None})
     for method in ("drain", "ready", "set_weight"):
         monkeypatch.setattr(farm.backend, method, AsyncMock(return_value={"accepted": False, "text": "ordered"}))
 
-    assert ctl(farm, *order.split()) == 7
-    assert "may be cut off" in capsys.readouterr().err
+    fails(at(farm, *command.split()), 7, NOT_AGREED)

@@ -19,8 +19,10 @@ from farmd.cli.session import Session
 from farmd.client import Answer
 from farmd.config.module.values import ModuleConfig, PairConfig
 from farmd.daemon.policy.status import LocalFacts, farm_status
-from farmd.findings.catalogue.health import Unhealthy
+from farmd.findings.catalogue.health import CLUSTER_UNHEALTHY, SELF_GONE
 from farmd.findings.catalogue.mirrors import MODULE_SPLIT_BRAIN
+from farmd.findings.catalogue.operations import LEAVES_ANYWAY
+from tests.raising import raises_kind
 from tests.unit import fake_farmd, farms
 from tests.unit.findings.worded import module_problems
 
@@ -52,7 +54,7 @@ def lines(capsys: pytest.CaptureFixture[str]) -> list[str]:
     return [" ".join(line.split()) for line in capsys.readouterr().out.splitlines()]
 
 
-def test_a_healthy_database_is_shown_and_other_troubles_of_its_nodes_are_not(
+def test_a_healthy_database_is_shown_and_other_problems_of_its_nodes_are_not(
     nodes: dict[str | None, MagicMock], capsys: pytest.CaptureFixture[str]
 ) -> None:
     says(nodes["node3"], PRIM, {"severity": "error", "text": "web is down", "next_step": "Start it", "module": "web"})
@@ -64,16 +66,18 @@ def test_a_healthy_database_is_shown_and_other_troubles_of_its_nodes_are_not(
     ]
 
 
-def test_a_stopped_standby_is_told_once(nodes: dict[str | None, MagicMock], capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_stopped_standby_is_shown_once(
+    nodes: dict[str | None, MagicMock], capsys: pytest.CaptureFixture[str]
+) -> None:
     text = "module db is stopped on node2, so it would not take over"
     says(nodes["node2"], STOPPED)
     says(nodes["node3"], PRIM, {"severity": "error", "text": text, "next_step": "Start it", "module": "db"})
-    with pytest.raises(Unhealthy, match=text):
+    with raises_kind(CLUSTER_UNHEALTHY, cause=f"node3 says: {text}"):
         status(SESSION, check=True)
     assert [line for line in lines(capsys) if line.startswith("!")] == [f"!! node3 says: {text}"]
 
 
-def test_what_a_person_must_decide_is_told_with_its_server(
+def test_what_a_person_must_decide_is_shown_with_its_server(
     nodes: dict[str | None, MagicMock], capsys: pytest.CaptureFixture[str]
 ) -> None:
     says(nodes["node2"], SECOND | {"state": "WAIT", "waits_for": "this copy is old", "way_out": "Run this"})
@@ -113,22 +117,22 @@ def test_the_steps_of_a_split_brain_are_printed_once(
     "left",
     [{"phase": "left"}, *({"phase": "", "members": [{"name": "node1", "state": s}]} for s in ("left", "joining"))],
 )
-@pytest.mark.parametrize(("state", "orders"), [("drained", 2), ("up", 1)])
+@pytest.mark.parametrize(("state", "commands"), [("drained", 2), ("up", 1)])
 def test_one_ready_brings_back_a_node_that_was_drained_and_has_left(
-    nodes: dict[str | None, MagicMock], left: dict[str, Any], state: str, orders: int
+    nodes: dict[str | None, MagicMock], left: dict[str, Any], state: str, commands: int
 ) -> None:
     back = [{"members": [{"name": "node1", "state": each}]} for each in ("joining", state)]
     nodes[None].status.side_effect = [MagicMock(data=each) for each in (left, {"members": []}, *back)]
     nodes[None].ready.return_value = Answer({"accepted": True, "text": ""}, "node1", NOW, (), {})
     undrain(SESSION, "node1")
-    assert nodes[None].ready.call_count == orders
+    assert nodes[None].ready.call_count == commands
     assert nodes[None].status.call_count == 4, "it waits until the node is back"
 
 
 def test_a_server_that_has_left_is_not_healthy(nodes: dict[str | None, MagicMock]) -> None:
     """A script would reboot the next server."""
     nodes[None].status.return_value.data.update(farm="", phase="left", pairs={}, members=[])
-    with pytest.raises(Unhealthy, match="until it is back"):
+    with raises_kind(CLUSTER_UNHEALTHY, cause=SELF_GONE().text):
         status(SESSION, check=True)
 
 
@@ -136,7 +140,7 @@ def test_ready_fails_for_a_server_that_shuts_down(nodes: dict[str | None, MagicM
     leaves = [{"text": "node2 leaves the farm", "is_departure": True}]
     looks = [{"phase": "serving", "members": [], "problems": each} for each in (leaves, [], leaves)]
     nodes[None].status.side_effect = [MagicMock(data=each) for each in looks]
-    with pytest.raises(Refused, match="shuts down"):
+    with raises_kind(LEAVES_ANYWAY, node="node2"):
         undrain(SESSION, "node2")
 
 

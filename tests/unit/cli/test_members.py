@@ -13,12 +13,27 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from farmd.base.errors import BadRequest, PeerError, Refused, TimedOut
+from farmd.base.errors import PeerError, Refused
 from farmd.cli.cluster import backup, configuration, members
 from farmd.cli.cluster import init as cluster
 from farmd.cli.session import Session
 from farmd.config.farm import reader
-from farmd.findings.catalogue.founding import PORT_NOT_SERVED
+from farmd.findings.catalogue.founding import (
+    BACKUP_OF_OTHER_SERVER,
+    ONLY_HEARTBEATS,
+    PORT_NOT_SERVED,
+    SERVER_WAS_REMOVED,
+    VIP_ANSWERS,
+)
+from farmd.findings.catalogue.operations import (
+    NOT_A_MEMBER,
+    REMOVED_VOTER_NEEDED,
+    REVISION_LATE_BEHIND,
+    REVISION_LATE_NO_FARMD,
+    REVISION_LATE_NO_QUORUM,
+    VOTERS_LATE,
+)
+from farmd.findings.catalogue.usage import BAD_PORT
 from farmd.host.frames import claims
 from farmd.host.net import interfaces
 from farmd.joining import farm_text, founding, frames, network
@@ -28,6 +43,7 @@ from farmd.operations import members as operation
 from farmd.revisions.archive import RevisionArchive
 from farmd.revisions.files import ClusterFiles
 from farmd.revisions.revision import Revision
+from tests.raising import raises_kind
 from tests.unit.fake_farmd import member
 from tests.unit.joining.ports import ports
 
@@ -99,7 +115,7 @@ def test_a_removal_that_was_cut_short_goes_on_when_it_is_typed_again(
     members.remove(session, "node3")
     assert cluster.changes[-3:] == ["add", "use", "drop"]
     assert cluster.changes.count("node3") == 1
-    with pytest.raises(Refused, match="no such member"):
+    with raises_kind(NOT_A_MEMBER, name="node3"):
         members.remove(session, "node3")
 
 
@@ -185,7 +201,7 @@ def test_the_last_server_gets_new_keys_only_when_it_needs_no_vote_of_the_removed
     monkeypatch.setattr(Session, "client", lambda _: cluster)
     monkeypatch.setattr(operation, "commit", cluster.change)
     monkeypatch.setattr(operation, "_EVERYWHERE_S", 0)
-    with pytest.raises(TimedOut, match="still needs the vote"):
+    with raises_kind(REMOVED_VOTER_NEEDED):
         members.remove(Session.from_environment(), "node3")
     assert cluster.changes == ["node3"]
 
@@ -202,8 +218,9 @@ def test_a_removal_that_is_not_in_force_names_the_server_that_cannot_write_it(mo
     monkeypatch.setattr(cluster, "configuration", stuck)
     monkeypatch.setattr(Session, "client", lambda session: cluster.client(session))
     monkeypatch.setattr(change, "_IN_FORCE_S", 0)
-    with pytest.raises(TimedOut, match=r"s: on node2 it cannot be written\. Fix .* `farmctl remove node3` again"):
+    with raises_kind(REVISION_LATE_BEHIND, cause="on node2 it cannot be written") as caught:
         members.remove(Session.from_environment(), "node3")
+    assert "`farmctl remove node3` again" in caught.value.next_step
 
 
 def test_a_late_revision_names_the_node_whose_farmd_is_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -217,7 +234,7 @@ def test_a_late_revision_names_the_node_whose_farmd_is_stopped(monkeypatch: pyte
     monkeypatch.setattr(cluster, "configuration", asked)
     monkeypatch.setattr(Session, "client", lambda session: cluster.client(session))
     monkeypatch.setattr(change, "_IN_FORCE_S", 0)
-    with pytest.raises(TimedOut, match=r"does not answer on node2\. Run `systemctl start farmd` on node2:"):
+    with raises_kind(REVISION_LATE_NO_FARMD, silent=["node2"]):
         list(change.wait_in_force(Session.from_environment(), 1))
 
 
@@ -229,7 +246,7 @@ def test_a_removal_is_not_done_while_the_removed_server_votes(monkeypatch: pytes
     monkeypatch.setattr(Session, "client", lambda _: cluster)
     monkeypatch.setattr(operation, "commit", cluster.change)
     monkeypatch.setattr(change, "_VOTERS_S", 0)
-    with pytest.raises(TimedOut, match="node3 is no longer a member, but the disk of node2 is full"):
+    with raises_kind(VOTERS_LATE, achieved="node3 is no longer a member", cause=late["text"]):
         members.remove(Session.from_environment(), "node3")
     assert cluster.changes == ["node3", "add", "use", "drop"]
 
@@ -252,10 +269,10 @@ def test_a_playbook_may_run_init_and_join_again(tmp_path: Path, monkeypatch: pyt
     assert status["phase"] == "serving", "the first time was cut short before farmd started again"
     assert cluster._is_member_already(session, other)
     assert ["nothing to do" in text for text in done] == [False, True]
-    with pytest.raises(Refused, check=PORT_NOT_SERVED.matches):
+    with raises_kind(PORT_NOT_SERVED, port="80"):
         cluster._is_member_already(session, vip, ports("80"))
     status["problems"] = [{"text": "this server is out of the cluster", "next_step": "-", "explains_all": True}]
-    with pytest.raises(Refused, match="out of the cluster"):
+    with raises_kind(SERVER_WAS_REMOVED, cause="this server is out of the cluster"):
         cluster._is_member_already(session, vip)
     status["problems"] = []
     assert cluster._is_member_already(session, vip, ports("443"))
@@ -269,7 +286,7 @@ def test_a_second_cluster_of_the_same_name_is_refused(tmp_path: Path, monkeypatc
     monkeypatch.setattr(network, "of_first", lambda *_: network.FirstNetwork(ip_address("192.0.2.12"), None))
     monkeypatch.setattr(interfaces, "facts", lambda _: ("eth0",))
     monkeypatch.setattr(claims, "claims", lambda vips, *_: dict.fromkeys(vips, answering))
-    with pytest.raises(Refused, match="a host answers for it already"):
+    with raises_kind(VIP_ANSWERS, vip="192.0.2.100"):
         cluster.init(Session.from_environment(), "192.0.2.100", ["80"])
     assert not list(tmp_path.iterdir())
 
@@ -286,7 +303,7 @@ def test_a_new_server_of_any_name_becomes_the_old_one_whose_address_it_has(
     monkeypatch.setattr(founding, "FOLDER", folder)
     monkeypatch.setattr(backup, "start_units", lambda: None)
     monkeypatch.setattr(founding, "own_addresses", lambda: [ip_address("127.0.0.1")])
-    with pytest.raises(Refused, match=r"addresses in the backup: old1 at 192\.0\.2\.11 and old2 at 192\.0\.2\.12"):
+    with raises_kind(BACKUP_OF_OTHER_SERVER, addresses="old1 at 192.0.2.11 and old2 at 192.0.2.12"):
         backup.restore(Session(tmp_path), tmp_path / "saved")
 
     monkeypatch.setattr(founding, "own_addresses", lambda: [ip_address("127.0.0.1"), ip_address("192.0.2.12")])
@@ -332,7 +349,7 @@ def test_new_keys_name_a_server_that_is_heard_but_does_not_answer(monkeypatch: p
     mute.configuration.side_effect = PeerError("server node3", "it is silent", "Wait")
     monkeypatch.setattr(Session, "client", lambda session: mute if session.node == "node3" else cluster)
     monkeypatch.setattr(operation, "_ANSWER_S", 0)
-    with pytest.raises(Refused, match=r"heartbeats come from node3, .* farm-web there \(TCP port 4807\)"):
+    with raises_kind(ONLY_HEARTBEATS, nodes=["node3"], port=4807):
         members.rekey(Session.from_environment())
 
     mute.configuration.side_effect = Refused("node3", "it says why itself", "Fix that")
@@ -387,12 +404,13 @@ def test_a_revision_that_waits_for_a_majority_says_so(
     session.client().status().data = {"members": [member(1), member(2, "failed")], "problems": [problem]}
     monkeypatch.setattr(progress, "_REMIND_S", 0.01)
     monkeypatch.setattr(change, "_IN_FORCE_S", 0.5)
-    with pytest.raises(TimedOut, match=r"no majority of the voters\. Run `farmctl undrain node1 --alone`"):
+    with raises_kind(REVISION_LATE_NO_QUORUM, remedy=problem["next_step"]):
         Session(Path()).follow(change.wait_in_force(session, 6))
     assert "no majority of the voters; `farmctl status` says" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("given", [["0"], ["65536"], ["http"], ["90-80"], ["53/sctp"], [""], ["8080", "8000-8099"]])
 def test_init_refuses_what_is_no_port(given: list[str]) -> None:
-    with pytest.raises(BadRequest, match="--port"):
+    with raises_kind(BAD_PORT) as caught:
         cluster._parse_ports(given)
+    assert caught.value.subject == "--port"

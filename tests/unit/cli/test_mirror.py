@@ -20,6 +20,9 @@ from farmd.cli.mirror.render import next_steps, summary
 from farmd.config.mirror.reader import FILE, load, remember, size
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.doctor import ask_farm, farm
+from farmd.findings.catalogue.health import MIRRORS_NOT_IN_SYNC, VERIFY_FOUND_DIFFERENCES
+from farmd.findings.catalogue.member_commands import TIEBREAKER_UNSAFE
+from farmd.findings.catalogue.mirror_settings import DIRECTORIES_OVERLAP
 from farmd.host.launch import PlainProcesses
 from farmd.mirror.datapath.copy_state import BEFORE, SNAPSHOT, UNTRUSTED, VERIFY_FINDING, check_removal
 from farmd.mirror.datapath.directories import namespace_warnings
@@ -31,6 +34,7 @@ from farmd.mirror.protocol.record import MirrorRecord, encode_slot
 from farmd.model.answers import MirrorData
 from farmd.model.nodes import NodeId
 from farmd.registers.files import FolderStore
+from tests.unit.cli.failing import fails
 from tests.unit.fake_farmd import Served, serving
 
 
@@ -86,11 +90,11 @@ def test_what_create_says_for_the_other_node_is_right(
     (tmp_path / "w al").mkdir()
     words = [word.format(wal=tmp_path / "w al") for word in more]
     _, out, _ = _farmctl(capsys, *_create(tmp_path, *words))
-    program, *order = shlex.split(out.splitlines()[1])
+    program, *words = shlex.split(out.splitlines()[1])
     assert program == "farmctl"
     one = load(tmp_path / "mirrors/db")
     (tmp_path / "mirrors/db/mirror.toml").unlink()  # The other node has none yet.
-    assert _farmctl(capsys, *order)[0] == 0
+    assert _farmctl(capsys, *words)[0] == 0
     two = load(tmp_path / "mirrors/db")
     assert two == replace(one, node=2, listen=one.peer, peer=one.listen)
 
@@ -107,7 +111,7 @@ def test_what_create_says_for_the_other_node_is_right(
         (("--arbiter", "me"), 2, "names no store"),
     ],
 )
-def test_a_mistake_is_told_and_changes_nothing(
+def test_a_mistake_is_reported_and_changes_nothing(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], more: tuple[str, ...], code: int, said: str
 ) -> None:
     found, _, error = _farmctl(capsys, *_create(tmp_path, *more))
@@ -116,12 +120,12 @@ def test_a_mistake_is_told_and_changes_nothing(
     assert list((tmp_path / "data").iterdir()) == []
 
 
-@pytest.mark.parametrize(("told", "name"), [("wal=", "wal"), ("", "data")])
+@pytest.mark.parametrize(("prefix", "name"), [("wal=", "wal"), ("", "data")])
 def test_an_exclusion_may_name_the_only_directory(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], told: str, name: str
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], prefix: str, name: str
 ) -> None:
     words = _create(tmp_path, "--exclude", f"{name}:*.tmp", "--exclude", "other:x")
-    words[words.index("--directory") + 1] = f"{told}{tmp_path}/data"
+    words[words.index("--directory") + 1] = f"{prefix}{tmp_path}/data"
     assert _farmctl(capsys, *words)[0] == 0
     assert load(tmp_path / "mirrors/db").exclude == ("*.tmp", "other:x")
 
@@ -178,8 +182,7 @@ def test_a_directory_of_another_mirror_is_refused(tmp_path: Path, capsys: pytest
     assert _farmctl(capsys, *_create(tmp_path))[0] == 0
     words = _create(tmp_path)
     words[words.index("db")] = "other"
-    code, _, error = _farmctl(capsys, *words)
-    assert (code, "of mirror db" in error) == (8, True)
+    fails(words, 8, DIRECTORIES_OVERLAP, other="db")
     assert not (tmp_path / "mirrors/other").exists()
 
 
@@ -189,7 +192,7 @@ def test_a_mirror_that_does_not_run_is_shown_and_named(tmp_path: Path, capsys: p
     assert (code, "STOPPED" in out) == (0, True)
     code, out, _ = _farmctl(capsys, "mirror", "status", "db", "--json")
     assert (code, json.loads(out)["data"]["role"]) == (0, "stopped")
-    assert _farmctl(capsys, "mirror", "status", "--check")[0] == 3
+    fails(["mirror", "status", "--check"], 3, MIRRORS_NOT_IN_SYNC)
     for verb in ("promote", "demote", "swap", "resync", "verify", "diff", "stop"):
         code, _, error = _farmctl(capsys, "mirror", verb, "db")
         assert (code, "farmctl mirror start db" in error) == (6, True), verb
@@ -286,13 +289,12 @@ def test_a_directory_without_its_cover_is_named_even_if_the_file_has_a_mistake(
     ],
 )
 def test_verify_advises_a_repair_only_where_it_helps(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], found: tuple[int, int, int], advice: str
+    monkeypatch: pytest.MonkeyPatch, found: tuple[int, int, int], advice: str
 ) -> None:
     differences, errors, changing = found
     result = {"counters": {"errors": errors, "files_changing": changing}, "differences": differences, "disk_errors": 0}
     monkeypatch.setattr("farmd.cli.mirror.commands._compare", lambda *_: result)
-    code, _, error = _farmctl(capsys, "mirror", "verify", "db")
-    assert (code, advice in error) == (3, True), error
+    assert advice in fails(["mirror", "verify", "db"], 3, VERIFY_FOUND_DIFFERENCES).values["remedy"]
 
 
 @pytest.mark.parametrize(("here", "there"), [("/keys/node-1", "/keys/node-2"), ("/etc/farmd/db", "/etc/farmd/db")])
@@ -327,7 +329,7 @@ def test_the_summary_says_what_is_special() -> None:
     assert "no limit: nobody writes" in summary(data | {"resync": work, "pace": fast})
 
 
-def test_a_mount_that_is_not_seen_from_here_is_told(tmp_path: Path) -> None:
+def test_a_mount_that_is_not_seen_from_here_is_reported(tmp_path: Path) -> None:
     assert namespace_warnings({}) == []
     assert namespace_warnings({"/proc": top(Path("/proc")).device}) == []
     (text,) = namespace_warnings({str(tmp_path): "0:1"})
@@ -342,9 +344,9 @@ def test_sizes(text: str, wanted: int) -> None:
         size(text + "!")
 
 
-@pytest.mark.parametrize(("order", "is_offered"), [("swap", True), ("start", False)])
-def test_help_offers_node_only_where_it_works(capsys: pytest.CaptureFixture[str], order: str, is_offered: bool) -> None:
-    run(["mirror", order, "--help"])
+@pytest.mark.parametrize(("verb", "is_offered"), [("swap", True), ("start", False)])
+def test_help_offers_node_only_where_it_works(capsys: pytest.CaptureFixture[str], verb: str, is_offered: bool) -> None:
+    run(["mirror", verb, "--help"])
     assert ("--node" in capsys.readouterr().out) == is_offered
 
 
@@ -354,7 +356,7 @@ def test_create_refuses_a_store_that_ignores_conditions(
     words = _create(tmp_path, "--arbiter", "https://store.example/votes")
     monkeypatch.setattr("farmd.daemon.runtime.store_check.DEFAULT_CONFIG", tmp_path / "farm.toml")
     monkeypatch.setattr("farmd.daemon.runtime.store_check.open_store", lambda *_: Mock())  # It makes every swap.
-    assert "does not honour conditional writes" in _farmctl(capsys, *words)[2]
+    fails(words, 8, TIEBREAKER_UNSAFE)
     assert not (tmp_path / "mirrors/db").exists()
 
     monkeypatch.setattr("farmd.daemon.runtime.store_check.open_store", lambda *_: FolderStore(tmp_path))

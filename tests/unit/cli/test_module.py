@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Orders of `farmctl module` end well only if what was ordered is so."""
+"""Commands of `farmctl module` end well only if their aim is reached."""
 
 from __future__ import annotations
 
@@ -9,12 +9,21 @@ from unittest.mock import MagicMock, Mock
 
 import pytest
 
-from farmd.base.errors import FarmError, PeerError, TimedOut
+from farmd.base.errors import PeerError
 from farmd.cli.errors import ExitCode
 from farmd.cli.main import run
 from farmd.cli.module.commands import output, pause, show, start, swap
 from farmd.cli.session import Session
 from farmd.client import Answer
+from farmd.findings.catalogue.operations import (
+    MODULE_TIMED_OUT_WITH_REMEDY,
+    SWITCHOVER_CAME_BACK,
+    SWITCHOVER_DID_NOT_START,
+    SWITCHOVER_NOT_HEALTHY,
+    SWITCHOVER_NOT_LEFT,
+)
+from farmd.operations.module_condition import condition
+from tests.raising import raises_kind
 
 SESSION = Session(Path())
 PRIM: dict[str, Any] = {"name": "db", "peer": "node2", "state": "PRIM", "readiness": "Ready", "serving": True}
@@ -57,7 +66,7 @@ def test_a_start_outlasts_what_it_waits_for(
 
 def test_a_start_that_still_waits_says_for_what(monkeypatch: pytest.MonkeyPatch) -> None:
     nodes_say(monkeypatch, [WAITS | {"way_out": "Run this"}], [])
-    with pytest.raises(TimedOut, match=r"still WAIT .* waits: 192.0.2.1 does not answer. Run this"):
+    with raises_kind(MODULE_TIMED_OUT_WITH_REMEDY, state="WAIT", waits_for=WAITS["waits_for"], remedy="Run this"):
         start(SESSION, "db", 0.02)
 
 
@@ -76,7 +85,7 @@ def test_a_swap_ends_well_when_the_other_node_has_it(
 def test_a_swap_fails_when_the_module_comes_back(monkeypatch: pytest.MonkeyPatch) -> None:
     """This node is SECOND for a while, and the other one PRIM until a check has looked."""
     nodes_say(monkeypatch, [PRIM, *[SECOND] * 5, PRIM], [SECOND, STARTS, PRIM | {"serving": False}, GAVE_UP])
-    with pytest.raises(FarmError, match=r"did not start on node2: .* ended with status 1. The module runs here again"):
+    with raises_kind(SWITCHOVER_DID_NOT_START, peer="node2", cause=GAVE_UP["trouble"], is_back=True):
         swap(SESSION, "db")
 
 
@@ -92,25 +101,26 @@ def test_a_swap_to_a_node_that_fails_says_where_the_module_runs(
     monkeypatch: pytest.MonkeyPatch, here: list[dict[str, Any]], there: list[dict[str, Any]], cause: str
 ) -> None:
     nodes_say(monkeypatch, [PRIM, *here], [SECOND, *there])
-    with pytest.raises(FarmError, match=f"the swap to node2 failed: {cause}.* The module runs on node1"):
+    with raises_kind(SWITCHOVER_CAME_BACK, peer="node2", me="node1") as caught:
         swap(SESSION, "db", 2)
+    assert caught.value.values["on_peer"].startswith(cause)
 
 
 def test_a_swap_that_takes_too_long_says_how_it_is_on_both_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     nodes_say(monkeypatch, [PRIM, SECOND], [SECOND, WAITS])
-    with pytest.raises(TimedOut, match=r"there db is WAIT .* does not answer; here db is SECOND"):
+    with raises_kind(SWITCHOVER_NOT_HEALTHY, on_peer=f"there {condition(WAITS)}", here=condition(SECOND)):
         swap(SESSION, "db", 0.02)
 
 
 def test_a_swap_that_has_not_left_yet_names_the_old_primary(monkeypatch: pytest.MonkeyPatch) -> None:
     nodes_say(monkeypatch, [PRIM], [SECOND])
-    with pytest.raises(TimedOut, match=r"still on node1 .* not called the swap off. See `farmctl --node node1 "):
+    with raises_kind(SWITCHOVER_NOT_LEFT, me="node1", here=condition(PRIM)):
         swap(SESSION, "db", 0.02)
 
 
 def test_a_swap_that_fails_on_both_nodes_says_where_the_replicated_files_are(monkeypatch: pytest.MonkeyPatch) -> None:
     nodes_say(monkeypatch, [PRIM, SECOND, WAITS | {"fails": True}], [SECOND, GAVE_UP])
-    with pytest.raises(FarmError, match="If it is in a replicated file, fix it on node1"):
+    with raises_kind(SWITCHOVER_DID_NOT_START, me="node1", is_back=False):
         swap(SESSION, "db")
 
 

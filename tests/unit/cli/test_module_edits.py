@@ -12,14 +12,17 @@ from unittest.mock import MagicMock
 import pytest
 import typer
 
-from farmd.base.errors import FarmError, NotFound, Refused, error_of
+from farmd.base.errors import FarmError, NotFound, error_of
 from farmd.cli.module.install import remove
 from farmd.cli.session import Session, on_all
 from farmd.config.module import store
+from farmd.findings.catalogue.operations import PEER_MAY_BE_NEWER, REMOVAL_LACKS_QUORUM
+from farmd.findings.catalogue.revisions import OTHER_EDITS
 from farmd.operations.module_advice import advice_after_removal
 from farmd.operations.module_change import put_in_force, refuse_other_edits
 from farmd.operations.module_remove import refuse_without_majority
 from farmd.revisions.files import AUTHORITY, ClusterFiles, StoredFile, edited
+from tests.raising import raises_kind
 
 BEFORE = ClusterFiles("[farm]\n", {}, {"web/module.toml": StoredFile(b"services = []\n")})
 WEB = {"web/module.toml": StoredFile(b'services = ["nginx"]\n'), "web/bin/logo": StoredFile(b"\xff")}
@@ -37,9 +40,9 @@ def test_an_edit_of_another_file_is_named(tmp_path: Path) -> None:
 
     refuse_other_edits(session(BEFORE), config, "web")
     refuse_other_edits(session(ClusterFiles("[farm]\n", {}, WEB)), config, "web")
-    with pytest.raises(Refused, match=r"^farm\.toml: it has an edit on this server"):
+    with raises_kind(OTHER_EDITS, files=["farm.toml"]):
         refuse_other_edits(session(ClusterFiles("[farm]\nport = 4805\n", {}, WEB)), config, "web")
-    with pytest.raises(Refused, match=r"^modules/web/bin/logo, modules/web/module\.toml: "):
+    with raises_kind(OTHER_EDITS, files=["modules/web/bin/logo", "modules/web/module.toml"]):
         refuse_other_edits(session(ClusterFiles("[farm]\n", {}, WEB)), config, "db")
 
 
@@ -133,7 +136,7 @@ def test_a_removal_asks_at_a_terminal_and_says_how_to_start_the_application(
 
 
 def test_a_database_is_not_removed_where_nobody_knows_whether_its_copy_is_the_newest() -> None:
-    with pytest.raises(Refused, match=r"may have newer data.*promote db --accept stale"):
+    with raises_kind(PEER_MAY_BE_NEWER, module="db"):
         advice_after_removal(DATABASE, copy("waiting", None))
 
 
@@ -151,7 +154,7 @@ def test_a_module_is_not_stopped_for_a_removal_that_no_majority_can_agree_to() -
         return [{"name": f"node{number}", "voter": True, "state": state} for number, state in enumerate(states, 1)]
 
     refuse_without_majority("db", members("up", "up", "failed"))
-    with pytest.raises(Refused, match="node2 cannot; it was not stopped"):
+    with raises_kind(REMOVAL_LACKS_QUORUM, away=["node2"]):
         refuse_without_majority("db", members("up", "failed"))
 
 
@@ -223,7 +226,7 @@ def test_a_removal_judges_the_copies_after_the_stop(
     server.client().module().node = "this server"
     copies = copy(was, "neither", in_sync=True), copy("waiting", newer)
     monkeypatch.setattr("farmd.operations.module_remove._my_copy", lambda client, _: copies[client.order_module.called])
-    with nullcontext() if where else pytest.raises(Refused, match="may have newer data"):
+    with nullcontext() if where else raises_kind(PEER_MAY_BE_NEWER):
         remove(server, "db", yes=True, config=tmp_path / "farm.toml")
     assert server.change.called == bool(where)
     if where:
@@ -231,7 +234,7 @@ def test_a_removal_judges_the_copies_after_the_stop(
 
 
 @pytest.mark.parametrize("has_it", ["node1", "node2", ""])
-def test_an_order_to_all_nodes_fails_only_if_all_lack_the_module(monkeypatch: pytest.MonkeyPatch, has_it: str) -> None:
+def test_a_command_to_all_nodes_fails_only_if_all_lack_the_module(monkeypatch: pytest.MonkeyPatch, has_it: str) -> None:
     client = MagicMock()
     client.status().data = {"members": [{"name": "node1"}, {"name": "node2"}]}
     monkeypatch.setattr(Session, "client", lambda _: client)

@@ -19,6 +19,8 @@ from farmd.cli.main import run
 from farmd.cli.options import add_verb
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.member_commands import NOT_IN_A_CLUSTER
+from farmd.findings.catalogue.usage import COMMAND_IS_FOR_ONE_NODE, FORCE_NEEDS_STANDALONE, PROMOTION_IS_LOCAL
+from tests.unit.cli.failing import fails
 from tests.unit.fake_farmd import serving
 
 
@@ -114,10 +116,16 @@ def test_one_command_serves_modules_and_standalone_mirrors(did, line, function, 
 
 
 @pytest.mark.parametrize(
-    "line", ["promote db --node all", "switchover db --node all", "switchover db --force", "promote files --node node2"]
+    ("line", "kind"),
+    [
+        ("promote db --node all", COMMAND_IS_FOR_ONE_NODE),
+        ("switchover db --node all", COMMAND_IS_FOR_ONE_NODE),
+        ("switchover db --force", FORCE_NEEDS_STANDALONE),
+        ("promote files --node node2", PROMOTION_IS_LOCAL),
+    ],
 )
-def test_what_cannot_be_meant_is_refused(did, line):
-    assert run(line.split()) == ExitCode.USAGE
+def test_what_cannot_be_meant_is_refused(did, line, kind):
+    fails(line.split(), ExitCode.USAGE, kind)
     assert did.mock_calls == []
 
 

@@ -19,10 +19,13 @@ from farmd.cli.module.commands import why
 from farmd.cli.output import Style, age, table
 from farmd.cli.report.status import STATE_COLOURS, render, spell_out_watch
 from farmd.client import Answer, Client
+from farmd.findings.catalogue.health import CLUSTER_UNHEALTHY, SELF_WITHOUT_LEASE
+from farmd.findings.catalogue.tools import NO_NODES_TO_ASK
 from farmd.model.answers import FarmStatus, GroupShare, MirrorData, ModuleData
 from farmd.model.nodes import MemberState
 from farmd.operations.module_condition import condition
 from tests.health import unhealthy
+from tests.unit.cli.failing import fails
 from tests.unit.fake_farmd import Served, farm_status, farmctl, line_of, member, running_farmctl, serving
 
 NOW = "2026-08-01T12:03:12.400Z"
@@ -84,7 +87,7 @@ def test_a_story_does_not_call_a_farm_unwell_that_has_no_problem_any_more() -> N
     assert "not healthy yet" in shown(status)
 
 
-def test_a_farm_in_trouble_says_so_first() -> None:
+def test_a_farm_with_problems_says_so_first() -> None:
     status = farm_status()
     status["rules"] = []
     status["exclusive"] = False
@@ -264,15 +267,18 @@ def test_check_exits_3_and_still_shows(farm: Served) -> None:
 @pytest.mark.parametrize(
     ("other", "own"), [("warning", "node3 is failed"), ("error", "node3 is failed"), ("warning", "x")]
 )
-def test_check_gives_the_step_that_belongs_to_its_reason(
-    farm: Served, capsys: pytest.CaptureFixture[str], other: str, own: str
-) -> None:
+def test_check_gives_the_step_that_belongs_to_its_reason(farm: Served, other: str, own: str) -> None:
     farm.backend.current["members"][2]["state"] = "failed"
     farm.backend.current["problems"].append({"severity": other, "text": "mirror db lags", "next_step": "See db"})
     farm.backend.problem(own)
 
-    assert run(["--socket", str(farm.path), "status", "--check"]) == 3
-    assert capsys.readouterr().err.endswith("not healthy: node3 is failed. Look at it.\n")
+    fails(
+        ["--socket", str(farm.path), "status", "--check"],
+        3,
+        CLUSTER_UNHEALTHY,
+        cause="node3 is failed",
+        remedy="Look at it",
+    )
 
 
 def test_wait_ends_when_the_last_node_is_there(
@@ -286,6 +292,7 @@ def test_wait_ends_when_the_last_node_is_there(
         return await answer()
 
     monkeypatch.setattr(farm.backend, "status", status)
+    monkeypatch.setattr("farmd.cli.report.status._POLL_S", 0.001)
 
     code = run(["--socket", str(farm.path), "status", "--wait", "--wait-duration", "30"])
 
@@ -307,11 +314,16 @@ def test_wait_does_not_end_while_a_standby_is_half_copied(farm: Served) -> None:
     assert (run(wait), unhealthy(witness, {"node2": farm.backend.current})) == (0, [])
 
 
-def test_wait_gives_up_with_3(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
+def test_wait_gives_up_with_3(farm: Served) -> None:
     farm.backend.current["lease"]["valid"] = False
 
-    assert run(["--socket", str(farm.path), "status", "--wait", "--wait-duration", "0.3"]) == 3
-    assert "not healthy after 0.3s: this node has no lease" in capsys.readouterr().err
+    fails(
+        ["--socket", str(farm.path), "status", "--wait", "--wait-duration", "0.05"],
+        3,
+        CLUSTER_UNHEALTHY,
+        waited="0.05s",
+        cause=SELF_WITHOUT_LEASE().text,
+    )
 
 
 def test_wait_may_begin_before_farmd_does(tmp_path: Path) -> None:
@@ -389,9 +401,6 @@ def test_without_an_engine_the_modules_and_mirrors_are_shown(
     assert "the membership engine: it does not run" in said.err
 
 
-def test_a_server_that_has_left_cannot_ask_all_nodes_and_says_so(
-    farm: Served, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_a_server_that_has_left_cannot_ask_all_nodes_and_says_so(farm: Served) -> None:
     farm.backend.current["members"] = []
-    assert run(["--socket", str(farm.path), "--node", "all", "status"]) == 8
-    assert "is in no farm, or has left it" in capsys.readouterr().err
+    fails(["--socket", str(farm.path), "--node", "all", "status"], 8, NO_NODES_TO_ASK)

@@ -9,10 +9,11 @@ from unittest.mock import MagicMock
 import pytest
 
 from farmd.access import accounts
-from farmd.base.errors import BadRequest, Refused
 from farmd.cli.cluster import user
+from farmd.findings.catalogue.accounts import ACCOUNT_OF_OTHER_KIND
 from farmd.findings.catalogue.files import NO_PASSWORD
 from farmd.model.callers import AccessRole
+from tests.raising import raises_kind
 
 
 @pytest.fixture(name="session")
@@ -38,7 +39,7 @@ def test_only_a_new_account_gets_the_default_role(session: MagicMock) -> None:
 @pytest.mark.parametrize(("old", "new"), [("scrypt:x", f"{accounts.TOKEN}x"), (f"{accounts.TOKEN}x", "scrypt:x")])
 def test_no_token_replaces_a_password_and_no_password_a_token(old: str, new: str) -> None:
     known = accounts.changed({}, "screen", AccessRole.MONITOR, old)
-    with pytest.raises(Refused, match="would stop working"):
+    with raises_kind(ACCOUNT_OF_OTHER_KIND):
         accounts.changed(known, "screen", None, new)
     assert (
         accounts.changed(accounts.removed(known, "screen"), "screen", AccessRole.MONITOR, new)["screen"].secret == new
@@ -52,5 +53,5 @@ def test_a_password_on_standard_input_loses_only_its_line_end(monkeypatch: pytes
     user.password(session, "screen", from_stdin=True)
 
     session.client().set_user.assert_called_once_with("screen", password="two words ")
-    with pytest.raises(BadRequest, check=NO_PASSWORD.matches):
+    with raises_kind(NO_PASSWORD):
         user.password(session, "screen", from_stdin=True)

@@ -12,7 +12,6 @@ import pytest
 from scapy.layers.inet6 import ICMPv6ND_NA, ICMPv6NDOptDstLLAddr, IPv6
 from scapy.layers.l2 import ARP, Ether
 
-from farmd.base.errors import KernelError
 from farmd.base.files.mount_table import MountTable
 from farmd.base.net import port_owner
 from farmd.config.farm.values import FarmConfig
@@ -20,7 +19,9 @@ from farmd.doctor import ask_farm, ask_host, flood
 from farmd.doctor.ask_host import bpffs_of
 from farmd.doctor.finding import Level
 from farmd.doctor.flood import FloodTally, FrameTarget, Hail
+from farmd.findings.catalogue.tools import DOCTOR_CANNOT_READ
 from farmd.host.frames.claims import read_claim
+from tests.raising import raises_kind
 from tests.unit import farms
 
 FARM = farms.config()
@@ -168,5 +169,5 @@ def test_a_file_that_cannot_be_read_is_taken_neither_for_missing_nor_for_damaged
     assert ask_host._lines(tmp_path / "missing") == []
     assert ask_farm.key_file(tmp_path / "missing").mode is None
     for look in (ask_host._lines, ask_farm.key_file):
-        with pytest.raises(KernelError, match="it cannot be read: Is a directory"):
+        with raises_kind(DOCTOR_CANNOT_READ, path=tmp_path, cause="Is a directory"):
             look(tmp_path)

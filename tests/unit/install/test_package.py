@@ -9,9 +9,10 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import Refused
-from farmd.findings.catalogue.install import NOT_A_PACKAGE
+from farmd.findings.catalogue.install import NOT_A_PACKAGE, PACKAGE_CUT_SHORT
 from farmd.install import package
 from farmd.install.layout import Kind
+from tests.raising import raises_kind
 from tests.unit.install.debs import SUMS, deb
 
 
@@ -27,7 +28,7 @@ def test_a_deb_is_read_as_dpkg_wrote_it(tmp_path: Path, how: str) -> None:
 def test_a_download_that_was_cut_short_is_refused(tmp_path: Path) -> None:
     data = deb(tmp_path / "one").read_bytes()
     for length in range(8, len(data) - 1):
-        with pytest.raises(Refused, match="cut short"):
+        with raises_kind(PACKAGE_CUT_SHORT):
             package.read(data[:length], "one")
 
 
@@ -44,5 +45,5 @@ def test_a_damaged_byte_is_never_a_crash(tmp_path: Path, how: str) -> None:
 
 @pytest.mark.parametrize("data", [b"", b"<html>404</html>", b"PK\3\4" + bytes(200), b"\xed\xab\xee\xdb" + bytes(200)])
 def test_another_file_is_refused(data: bytes) -> None:
-    with pytest.raises(Refused, check=NOT_A_PACKAGE.matches):
+    with raises_kind(NOT_A_PACKAGE):
         package.read(data, "one")

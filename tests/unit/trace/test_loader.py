@@ -10,10 +10,20 @@ from pathlib import Path
 
 import pytest
 
-from farmd.base.errors import FarmError, KernelError
+from farmd.base.packages import install_advice
 from farmd.cli.main import run
+from farmd.findings.catalogue.tools import (
+    BCC_BROKEN,
+    BCC_IS_ANOTHER,
+    BCC_MISSING,
+    KERNEL_HEADERS_MISSING,
+    KERNEL_SYMBOLS_HIDDEN,
+    KERNEL_TYPE_MISSING,
+    KERNEL_TYPES_UNREADABLE,
+)
 from farmd.trace import loader, program
 from farmd.trace.btf import Types
+from tests.raising import raises_kind
 
 
 @pytest.fixture(autouse=True)
@@ -29,14 +39,15 @@ def package(folder: Path, text: str) -> Path:
 
 
 def test_without_bcc_it_says_what_to_install(tmp_path: Path) -> None:
-    with pytest.raises(FarmError, match=r"not installed.*apt-get install python3-bpfcc"):
+    with raises_kind(BCC_MISSING) as caught:
         loader.load_bcc((tmp_path,))
+    assert "apt-get install python3-bpfcc" in caught.value.values["advice"]
     assert "bcc" not in sys.modules
 
 
 def test_the_package_of_the_same_name_is_not_taken_for_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.syspath_prepend(str(package(tmp_path, "VERSION = 1")))
-    with pytest.raises(FarmError, match=r"another package of that name.*apt-get install python3-bpfcc"):
+    with raises_kind(BCC_IS_ANOTHER, path=tmp_path / "bcc/__init__.py", advice=install_advice("bcc")):
         loader.load_bcc((tmp_path / "nothing",))
 
 
@@ -47,10 +58,11 @@ def test_the_distributions_bcc_is_found_by_its_place(tmp_path: Path, monkeypatch
     monkeypatch.delitem(sys.modules, "bcc.parts")
 
 
-def test_a_broken_bcc_is_told_with_its_reason(tmp_path: Path) -> None:
+def test_a_broken_bcc_is_reported_with_its_reason(tmp_path: Path) -> None:
     place = package(tmp_path, "raise OSError('libbcc.so.0: cannot open shared object file')")
-    with pytest.raises(FarmError, match=r"libbcc\.so\.0.*--reinstall"):
+    with raises_kind(BCC_BROKEN, cause="libbcc.so.0: cannot open shared object file") as caught:
         loader.load_bcc((place,))
+    assert "--reinstall" in caught.value.values["advice"]
     assert "bcc" not in sys.modules
 
 
@@ -90,10 +102,11 @@ def test_headers_of_another_kernel_are_merged_and_taken_away_again(tmp_path: Pat
 def test_without_headers_it_says_what_to_install(tmp_path: Path) -> None:
     missing = tmp_path / "none"
     with (
-        pytest.raises(FarmError, match=r"none for 6\.18\.1.*apt-get install linux-headers"),
+        raises_kind(KERNEL_HEADERS_MISSING, release="6.18.1") as caught,
         loader.kernel_headers("6.18.1", modules=missing, sources=tmp_path, kheaders=missing),
     ):
         pass
+    assert "apt-get install linux-headers" in caught.value.values["advice"]
 
 
 def test_a_tree_named_by_the_user_is_taken(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
@@ -145,19 +158,20 @@ def test_offsets_come_from_the_kernels_types() -> None:
 
 @pytest.mark.parametrize(("structure", "path"), [("outer", "absent"), ("nowhere", "a"), ("outer", "a.deeper")])
 def test_what_the_kernel_does_not_have_is_an_error(structure: str, path: str) -> None:
-    with pytest.raises(KernelError, match="kernel types"):
+    with raises_kind(KERNEL_TYPE_MISSING, name=structure):
         Types(make_btf()).offset(structure, path)
 
 
 @pytest.mark.parametrize("blob", [b"", b"x" * 24, make_btf()[:60]])
 def test_a_broken_blob_is_an_error(blob: bytes) -> None:
-    with pytest.raises(KernelError, match="cannot be read"):
+    with raises_kind(KERNEL_TYPES_UNREADABLE) as caught:
         Types(blob)
+    assert caught.value.values["cause"]
 
 
 def test_a_kernel_that_hides_its_symbols_is_an_error() -> None:
     scope = program.Scope(1, (), None, 100)
-    with pytest.raises(KernelError, match="kptr_restrict"):
+    with raises_kind(KERNEL_SYMBOLS_HIDDEN):
         program.source(Types(make_btf()), ["0000000000000000 T do_xdp_generic"], scope)
 
 

@@ -173,7 +173,9 @@ def test_a_drop_has_its_reason() -> None:
         (IPv6(src=VIP6, dst=CLIENT6) / ICMPv6ND_NA(tgt=VIP6), CLIENT6, VIP6, Reason.ND_ANSWERED),
     ],
 )
-def test_an_answer_of_the_filter_is_told_as_the_clients(layers: Layers, client: str, vip: str, reason: Reason) -> None:
+def test_an_answer_of_the_filter_is_reported_as_the_clients(
+    layers: Layers, client: str, vip: str, reason: Reason
+) -> None:
     (event,) = told(sampler(), sample_of(layers, Verdict.TX, reason, rule=0))
 
     assert (event["verdict"], event["reason"]) == ("tx", reason.value)
@@ -195,7 +197,7 @@ def test_events_come_in_the_order_of_their_times_and_not_too_early() -> None:
 
 
 @pytest.mark.parametrize("kind", [RecordKind.RESET_RECEIVED, RecordKind.RETRANSMIT, RecordKind.RESET_SENT])
-def test_kernel_events_name_the_client_whichever_side_told_them(kind: RecordKind) -> None:
+def test_kernel_events_name_the_client_whichever_side_reported_them(kind: RecordKind) -> None:
     (event,) = told(sampler(), tuple_record(kind, VIP, 80, CLIENT, 40000))
 
     assert (event["type"], event["client"], event["port"]) == (kind.name.lower().replace("_", "-"), CLIENT, 40000)
