@@ -39,7 +39,7 @@ _FOLLOW_NS = 500_000_000
 _KALLSYMS = Path("/proc/kallsyms")
 _API_TIMEOUT_S = 1.0
 
-Emit = Callable[[dict[str, Any]], None]
+TraceOutput = Callable[[dict[str, Any]], None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +55,7 @@ class TraceRequest:
     pcap: Path | None = None
 
 
-def run(config: FarmConfig, options: TraceRequest, emit: Emit) -> None:
+def run(config: FarmConfig, options: TraceRequest, emit: TraceOutput) -> None:
     """Trace, and `emit` every event; first one of type "start", last one "summary".
 
     Errors: FarmError with the package to install without bcc or headers; KernelError without root, BTF, or a filter
@@ -116,7 +116,7 @@ def _wanted_packets(options: TraceRequest) -> WantedPackets:
 
 
 def _watch(
-    probes: Any, tap: Tap, sampler: Sampler, options: TraceRequest, emit: Emit, pcap: PcapFile | None
+    probes: Any, tap: Tap, sampler: Sampler, options: TraceRequest, emit: TraceOutput, pcap: PcapFile | None
 ) -> LineLimit:
     """Poll until a bound is met; says how many events were emitted."""
     raw: list[bytes] = []
