@@ -63,6 +63,16 @@ def agents_advice(name: str, text: str, *, has_module: bool) -> str:
     return re.sub("(resync|verify|diff|status) NAME", rf"\1 {name}", text)
 
 
+def has_own_failure(status: AgentStatus, of_connection: str) -> bool:
+    """Whether an agent without `findings` complains of more than what it says `of_connection` to its peer."""
+    return status.get("trouble", "") not in ("", of_connection)
+
+
+def closed_port(rule: str) -> int:
+    """The port that a peer has found closed, if it gives only the rule's name, such as `tcp port 80`."""
+    return int(rule.split()[-1])
+
+
 def departing_node(problem: ProblemData) -> str:
     """The node that a problem with `is_departure` is about."""
     if values := problem.get("values"):
@@ -128,6 +138,12 @@ def is_about_image(error: FarmError) -> bool:
 def removal_outcome(last_line: str, code: str) -> str:
     """The last line of a mirror's removal, with `code` for the words of one that began before an upgrade."""
     return re.sub(r"^/.* keeps its image: ", code, last_line)
+
+
+def kept_by_undo(difference: str) -> list[str]:
+    """The files that a timed undo does not restore, if farmd answers without `kept_by_undo`."""
+    keys = re.findall(r"(?m)^([\w.-]+): changed$", difference)
+    return keys + ["farm.toml"] * ("\n\nThe servers keep their new addresses and names" in difference)
 
 
 def is_confirmation(revision: Mapping[str, Any]) -> bool:

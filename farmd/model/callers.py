@@ -6,6 +6,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import StrEnum
 
+_ON = " on "
+
 
 class AccessRole(StrEnum):
     """What a caller may do; each role may also do what those before it may."""
@@ -31,6 +33,15 @@ class Caller:
 
     name: str
     role: AccessRole
+
+    @property
+    def account(self) -> str:
+        """The name without the node that `on` has added. No account has a blank in its name."""
+        return self.name.partition(_ON)[0]
+
+    def on(self, node: str) -> Caller:
+        """This caller as other nodes know it: "ops on node1". The first node that it has asked stays."""
+        return self if self.name != self.account else Caller(f"{self.name}{_ON}{node}", self.role)
 
 
 STRANGER = Caller("somebody", AccessRole.NOBODY)

@@ -106,10 +106,10 @@ class Scheduler(Controller):
                 about,
             )
             return
-        # Use the planner's present role: the account may have been removed or demoted. Root has no account. "ops on
-        # node1" is the account ops, who asked through node1.
-        account = self._accounts().get(command.by.partition(" on ")[0])
-        caller = Caller(command.by, AccessRole(command.role) if account is None else account.role)
+        # Use the planner's present role: the account may have been removed or demoted. Root has no account.
+        caller = Caller(command.by, AccessRole(command.role))
+        if (account := self._accounts().get(caller.account)) is not None:
+            caller = Caller(command.by, account.role)
         try:
             for call in command.calls:
                 await self._nodes.call(

@@ -37,15 +37,19 @@ from farmd.findings.catalogue.api import (
     ALONE_NEEDS_ADMIN,
     BODY_WITHOUT_LENGTH,
     CLIENT_MISSING,
+    INTERNAL_ERROR,
     IP_VERSIONS_DIFFER,
+    MALFORMED_REQUEST,
+    NO_SUCH_PATH,
     NOT_A_MEMBER_CHANGE,
     PASS_FOR_ANOTHER_REQUEST,
     ROLE_TOO_LOW,
     VIP_OR_PORT_MISSING,
     WEIGHT_OUT_OF_RANGE,
     WITHIN_OUT_OF_RANGE,
+    WRONG_METHOD,
 )
-from farmd.model.answers import ErrorData, EventList, Operation, PredictionData
+from farmd.model.answers import EventList, Operation, PredictionData
 from farmd.model.callers import AccessRole, Caller
 from farmd.model.explanation import Explanation
 from farmd.model.nodes import LEAVE_WITHIN_S, MAX_WEIGHT, MemberChange
@@ -269,28 +273,20 @@ class _Api:
     async def on_http_error(self, request: Request, error: HTTPException) -> Response:
         if error.status_code == 404 and not self._backend.is_member:
             return await self.on_farm_error(request, self._backend.outside())
-        subject = f"{request.method} {request.url.path}"
+        asked = {"method": request.method, "path": request.url.path}
         if error.status_code == 404:
-            cause, next_step = "there is no such path", "Use a path below /v1/, as listed in the API reference"
+            found = NO_SUCH_PATH(**asked)
         elif error.status_code == 405:
-            allowed = (error.headers or {}).get("Allow", "another method")
-            cause, next_step = "the path does not take this method", f"Use {allowed}"
+            found = WRONG_METHOD(**asked, allowed=(error.headers or {}).get("Allow", "another method"))
         else:
-            cause, next_step = error.detail, "Correct the request and send it again"
-        code = "not-found" if error.status_code == 404 else "bad-request"
-        data = ErrorData(code=code, subject=subject, cause=cause, next_step=next_step)
-        return self._envelope("Error", data, error.status_code, error.headers)
+            found = MALFORMED_REQUEST(**asked, cause=error.detail)
+        return self._envelope("Error", error_data(found.as_error()), error.status_code, error.headers)
 
     async def on_crash(self, request: Request, error: Exception) -> Response:
-        subject = f"{request.method} {request.url.path}"
-        _log.error("%s failed inside farmd", subject, exc_info=error)
-        data = ErrorData(
-            code="failed",
-            subject=subject,
-            cause=f"farmd has a fault ({type(error).__name__}: {error})",
-            next_step="Report it with the traceback from `journalctl -u farmd`",
-        )
-        return self._envelope("Error", data, 500)
+        method, path = request.method, request.url.path
+        _log.error("%s %s failed inside farmd", method, path, exc_info=error)
+        fault = INTERNAL_ERROR.error(method=method, path=path, exception=type(error).__name__, cause=error)
+        return self._envelope("Error", error_data(fault), 500)
 
     def _envelope(
         self, kind: str, data: Mapping[str, Any], status: int = 200, headers: Mapping[str, str] | None = None

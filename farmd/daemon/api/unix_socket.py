@@ -15,9 +15,10 @@ from pathlib import Path
 
 from starlette.types import ASGIApp
 
-from farmd.base.errors import FarmError, KernelError, reason
+from farmd.base.errors import FarmError, reason
 from farmd.base.net.accepting import BACKLOG
 from farmd.base.net.httpd import ClientLimits, HttpServer, inherited, pass_on, passed_on
+from farmd.findings.catalogue.api import API_SOCKET_NOT_MADE
 from farmd.findings.catalogue.tools import API_SOCKET_BLOCKED, API_SOCKET_IN_USE
 
 OWN = 0o117
@@ -116,5 +117,4 @@ def _remove_stale(path: Path) -> None:
 
 
 def _cannot(path: Path, error: OSError) -> FarmError:
-    step = "Run farmd as root and make sure that the folder can be written"
-    return KernelError(f"API socket {path}", f"cannot be made: {reason(error)}", step)
+    return API_SOCKET_NOT_MADE.error(path=path, cause=reason(error))

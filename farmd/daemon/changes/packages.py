@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from farmd.base.envelope import error_data
 from farmd.base.errors import FarmError
 from farmd.config.module import store
 from farmd.config.module.folder import load_any
@@ -19,8 +20,7 @@ from farmd.config.safekit.explain import Explained, explain
 from farmd.config.safekit.package import is_package, unpack
 from farmd.daemon.changes.requests import PackageBody
 from farmd.findings.catalogue.api import PACKAGE_NOT_BASE64
-from farmd.findings.finding import Finding
-from farmd.model.answers import ErrorData
+from farmd.findings.finding import Finding, reworded
 from farmd.revisions import folder
 from farmd.revisions.files import StoredFile
 
@@ -51,7 +51,7 @@ def examine(body: PackageBody, farm_toml: Path) -> dict[str, Any]:
                 text = load_any(staged).summary
         except FarmError as error:
             subject = error.subject.removeprefix(f"{sent.file}/")
-            problem = ErrorData(code=error.code, subject=subject, cause=error.cause, next_step=error.next_step)
+            problem = error_data(reworded(error, subject=subject))
     words = [{"line": one.line, "word": one.word.strip(), "effect": one.effect, "text": one.says} for one in sent.words]
     answer = {"words": words, "macros": {**sent.macros, **sent.changed}, "text": text, "problem": problem}
     return answer | {"warnings": [one.as_problem() for one in warnings]}

@@ -14,7 +14,7 @@ from farmd.daemon.changes import rules
 from farmd.daemon.changes.host_rules import check_node_table, host_faults, new_faults, taken_vips
 from farmd.daemon.changes.mirror_ends import is_removed_by_reload, mirrors_of
 from farmd.daemon.changes.proposal import Proposal, Via
-from farmd.daemon.changes.warnings import warnings, weights_warning
+from farmd.daemon.changes.warnings import paragraphs, warnings, weights_warnings
 from farmd.daemon.policy.prediction import Prediction
 from farmd.daemon.runtime.configs import ConfigUndo, LocalConfigs
 from farmd.daemon.runtime.engine import EngineSupervisor
@@ -38,7 +38,7 @@ class Reloader:
 
     def warnings(self, edited: FarmConfig, view: View | None) -> str:
         """What `farmctl apply` would warn of for the configuration `edited`."""
-        return warnings(self._config, edited) + weights_warning(self._config, edited, view)
+        return paragraphs([*warnings(self._config, edited), *weights_warnings(self._config, edited, view)])
 
     def edit_faults(self, edited: FarmConfig) -> list[FarmError]:
         """The faults that `edited` adds on this host and its network, as `apply` finds them. Call it in a thread."""

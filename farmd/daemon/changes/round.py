@@ -12,12 +12,13 @@ from contextlib import suppress
 from typing import Any
 
 from farmd.base.clock import boot_ns
-from farmd.base.errors import DaemonUnreachable, FarmError, PeerError, TimedOut, error_of
+from farmd.base.errors import DaemonUnreachable, FarmError, PeerError, TimedOut
 from farmd.config.farm.values import TIMINGS, FarmConfig, Member
 from farmd.daemon.changes.cluster_rules import HeardNodes, check_reached
 from farmd.daemon.changes.initial_data import MirrorContent, absent_from_new_pairs, new_mirrors
 from farmd.findings.catalogue.api import PEER_TOO_OLD
 from farmd.findings.catalogue.timing import TIMING_NEEDS_ALL, TIMING_NEEDS_UPGRADE
+from farmd.findings.finding import reworded
 from farmd.model.nodes import NodeId
 from farmd.revisions.change_lock import LOCK_NS, ChangeLock, has_majority
 from farmd.revisions.revision import Revision
@@ -157,7 +158,7 @@ class ChangeRound:
         except FarmError as error:  # Add the server's name, so that people know where to fix it.
             if self._has_new_timing and PEER_TOO_OLD.matches(error):
                 raise TIMING_NEEDS_UPGRADE.error(node=member.name) from error
-            raise error_of(error.code, f"{member.name}: {error.subject}", error.cause, error.next_step) from error
+            raise reworded(error, subject=f"{member.name}: {error.subject}") from error
 
     async def _give(self, member: Member, begins: str) -> str:
         """Why `member` has not taken the revision; "" if it has."""

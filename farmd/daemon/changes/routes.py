@@ -35,7 +35,14 @@ from farmd.daemon.changes.requests import (
 )
 from farmd.daemon.changes.revision_check import check_revision, check_undo
 from farmd.daemon.changes.round import LOCK, NEWEST, TAKE
-from farmd.daemon.changes.warnings import node_warning, undo_warning, warnings, weights_warning
+from farmd.daemon.changes.warnings import (
+    ChangeWarning,
+    node_warnings,
+    paragraphs,
+    undo_warnings,
+    warnings,
+    weights_warnings,
+)
 from farmd.daemon.policy.prediction import Prediction
 from farmd.daemon.runtime.controller import Controller, ControllerStatus
 from farmd.daemon.runtime.routes import ApiRoute
@@ -148,6 +155,7 @@ class ConfigurationRoutes(Controller):
         known = {"revision": about, "farm_toml": files.farm_toml, "is_in_force": is_in_force}
         known["is_reloaded"] = files != newest.files
         known["confirm_left_s"] = await asyncio.to_thread(self._coordinator.confirm_left_s)
+        known["kept_by_undo"] = await asyncio.to_thread(self._kept_by_undo, newest)
         texts = {path.rpartition("/")[0]: file for path, file in files.modules.items() if path.endswith(MODULE_TOML)}
         modules = {name: file.data.decode(errors="replace") for name, file in texts.items() if "/" not in name}
         is_settled = await asyncio.to_thread(self._is_settled)
@@ -155,6 +163,11 @@ class ConfigurationRoutes(Controller):
         former = self._former if newest.rank == self._began_with else await asyncio.to_thread(self._find_former)
         behind = await asyncio.to_thread(self._why_behind, newest)
         return known | {"former": former, "modules": modules, "is_settled": is_settled, "why_behind": behind}
+
+    def _kept_by_undo(self, newest: Revision) -> list[str]:
+        """The files that the timed undo of `newest` does not restore in full."""
+        before = self._coordinator.archive.before(newest) if newest.confirm_s else None
+        return [] if before is None else edited(before.files, newest.taken_back(before).files)
 
     def _why_behind(self, newest: Revision) -> str:
         """Why this server does not use the cluster's newest revision; "" if it knows of no reason."""
@@ -204,8 +217,7 @@ class ConfigurationRoutes(Controller):
         confirm_s, alone, coordinator = body.confirm_s, body.alone, self._coordinator
         if not 0 <= confirm_s <= _LONGEST_CONFIRM_S:
             raise CONFIRM_OUT_OF_RANGE.error(confirm_s=confirm_s)
-        caller = request.state.caller.name
-        by = caller if " on " in caller else f"{caller} on {self._config.me.name}"
+        by = request.state.caller.on(self._config.me.name).name
         via = Via.APPLY if body.is_edit else Via.ROLLBACK if body.changes == ["revision"] else Via.COMMAND
         changes, after, view = "", self._config, await self._view()
         heard = await coordinator.heard() if via is Via.ROLLBACK else {}
@@ -223,7 +235,7 @@ class ConfigurationRoutes(Controller):
             changes = self._changes(old.files, files, view) if files != old.files else ""
             if confirm_s:
                 check_undo(coordinator.newest().files, files, coordinator.farm_toml)
-                changes += undo_warning(coordinator.newest().files, old.files, files)
+                changes += paragraphs(undo_warnings(coordinator.newest().files, old.files, files))
             return files, why
 
         is_verdict = bool(body.confirm) or body.revision is not None
@@ -231,7 +243,7 @@ class ConfigurationRoutes(Controller):
         made = await coordinator.change(
             make, by, alone=alone, is_verdict=is_verdict, confirm_s=confirm_s, content=content
         )
-        own = node_warning(self._config, after, is_applied=made.new != made.old)
+        own = paragraphs(node_warnings(self._config, after, is_applied=made.new != made.old))
         if made.new == made.old:
             lead = "no change waits for a confirmation here; " if body.confirm else ""
             return _said(made.new, lead + self._nothing_new(made.new) + own, "")
@@ -259,9 +271,12 @@ class ConfigurationRoutes(Controller):
         after = await asyncio.to_thread(check_revision, Via.DIFF, newest, files, self._coordinator, serving)
         if body.ask_all:
             await self._coordinator.change(lambda _: (files, why), self._config.me.name, is_trial=True)
-        changes = await asyncio.to_thread(self._changes, newest.files, files, view)
-        more = {"files": edited(newest.files, files), "differing": await self._differing()}
-        own = node_warning(self._config, after, is_applied=bool(changes)).strip()
+        diff = await asyncio.to_thread(difference, newest.files, files)
+        warned = await asyncio.to_thread(self._warnings, newest.files, files, view)
+        changes = diff + paragraphs(warned)
+        more: dict[str, Any] = {"diff": diff, "warnings": [one.text for one in warned]}
+        more |= {"files": edited(newest.files, files), "differing": await self._differing()}
+        own = paragraphs(node_warnings(self._config, after, is_applied=bool(changes))).strip()
         return _said(newest, "this is what would change", changes) | more | {"node_edit": own}
 
     async def _differing(self) -> list[str]:
@@ -277,8 +292,11 @@ class ConfigurationRoutes(Controller):
 
     def _changes(self, old: ClusterFiles, new: ClusterFiles, view: View | None = None) -> str:
         """The difference from `old` to `new`, with warnings. Raises ConfigError if this server cannot use `new`."""
+        return difference(old, new) + paragraphs(self._warnings(old, new, view))
+
+    def _warnings(self, old: ClusterFiles, new: ClusterFiles, view: View | None) -> list[ChangeWarning]:
         after, before = (parse_here(files, self._coordinator.farm_toml) for files in (new, old))
-        return difference(old, new) + warnings(before, after) + weights_warning(self._config, after, view)
+        return [*warnings(before, after), *weights_warnings(self._config, after, view)]
 
     def _proposed(self, body: WantedFiles, newest: Revision) -> tuple[ClusterFiles, str]:
         """`_wanted`, with a review of the modules that a person has written. A rollback brings back what has run."""

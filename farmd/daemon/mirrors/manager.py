@@ -41,9 +41,10 @@ from farmd.daemon.mirrors.status import (
 from farmd.daemon.mirrors.symlinks import OutsideData, with_real_paths
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent, StepResult
 from farmd.daemon.runtime.events import dated
-from farmd.daemon.runtime.process import MISSED, KeptProcess
+from farmd.daemon.runtime.process import MISSED, KeptProcess, ProcessEvent
 from farmd.daemon.runtime.routes import ApiRoute, NoBody, read_body
 from farmd.daemon.runtime.store_check import try_arbiter
+from farmd.findings.catalogue.agent import PEER_LOST
 from farmd.findings.catalogue.module_commands import (
     MIRROR_HAS_MODULE,
     MIRROR_NOT_READY,
@@ -52,7 +53,7 @@ from farmd.findings.catalogue.module_commands import (
     NO_SUCH_MIRROR,
 )
 from farmd.findings.finding import Finding, Severity, reworded
-from farmd.findings.legacy import agents_advice, removal_outcome
+from farmd.findings.legacy import agents_advice, has_own_failure, removal_outcome
 from farmd.host.launch import LastingProcess, Launcher
 from farmd.mirror.connection.keys import check_keys
 from farmd.mirror.datapath.copy_state import check_removal
@@ -342,7 +343,7 @@ class Mirrors(Controller):
         try:
             answer = await self.order(name, "stop", body)
         except DaemonUnreachable:
-            self._process(name).trouble = ""  # Do not repeat why a start failed: that may be fixed by now.
+            self._process(name).failure = None  # Do not repeat why a start failed: that may be fixed by now.
             if was_wanted:
                 return {"accepted": True, "text": f"mirror {name} did not run, and will not be started"}
             raise self._process(name).absence() from None
@@ -396,7 +397,7 @@ class Mirrors(Controller):
                 round(_START_S * self._slack / _POLL_S)
             ):  # After a boot or a crash, `run` is about to start the agent.
                 role = (await self.status(name))["role"]
-                if role not in ("stopped", "starting") or not self._is_wanted(name) or self._process(name).trouble:
+                if role not in ("stopped", "starting") or not self._is_wanted(name) or self._process(name).failure:
                     break
                 await asyncio.sleep(_POLL_S)
         try:
@@ -421,12 +422,12 @@ class Mirrors(Controller):
             told.setdefault("outdated", True)  # An agent of the previous release does not say it.
         except DaemonUnreachable:
             told = stopped_status(self.folder(name))
-            if wanted:
-                told["why"] = process.trouble or "farmd is starting it. If this persists, see `farmctl events`"
             if (first := FirstAgent(self.folder(name))).runs():
                 told["why"] = first.why
-            if advice := disk_advice(told["why"]):
-                told["why"] += f". {advice}"
+            elif wanted and (failure := process.failure):
+                told["why"] = ". ".join(filter(None, (failure.cause, disk_advice(failure))))
+            elif wanted:
+                told["why"] = "farmd is starting it. If this persists, see `farmctl events`"
         except FarmError as error:
             told = stopped_status(self.folder(name)) | {"role": "silent", "why": error.cause, "hangs": process.hangs}
         said = {key: self._named(name, told[key]) for key in ("why", "trouble") if told.get(key)}
@@ -470,14 +471,14 @@ class Mirrors(Controller):
         if name in self._modules:
             self._modules[name].on_news()
 
-    def _hear_process(self, name: str, kind: str, text: str) -> None:
-        if kind == "started" and name in self._advice:
+    def _hear_process(self, name: str, event: ProcessEvent) -> None:
+        if event.kind == "started" and name in self._advice:
             self._advice.pop(name)()
-        data = {"mirror": name, "cause": text.partition(";")[0]}
-        if kind == MISSED:
-            self._emit("mirror.process.lost", text, {**data, UNWATCHED: True})
-        elif kind != "found" or self._emits_found:
-            self._emit(f"mirror.process.{kind}", text, data)
+        data = {"mirror": name, "cause": event.cause}
+        if event.kind == MISSED:
+            self._emit("mirror.process.lost", event.text, {**data, UNWATCHED: True})
+        elif event.kind != "found" or self._emits_found:
+            self._emit(f"mirror.process.{event.kind}", event.text, data)
 
     def _named(self, name: str, text: str) -> str:
         """An agent's text for people: with a server's name for "node 1"."""
@@ -492,7 +493,10 @@ class Mirrors(Controller):
         name, peer = status["name"], status.get("peer", {"connected": True})
         module = self._modules.get(name)
         found = mirror_finding(status, has_module=module is not None)
-        is_ours = status.get("trouble") and status["trouble"] != self._named(name, str(peer.get("trouble", "")))
+        if "findings" in status:
+            is_ours = any(one["code"] != PEER_LOST.code for one in status["findings"])
+        else:
+            is_ours = has_own_failure(status, self._named(name, str(peer.get("trouble", ""))))
         if not (found and module) or found.kind.severity is Severity.ERROR or peer["connected"] or is_ours:
             return found
         return found.kind(**found.values, node=module.nodes[2 - status["node"]])

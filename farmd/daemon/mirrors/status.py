@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+import errno
+import os
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
@@ -12,6 +14,7 @@ from typing import Any
 from farmd.base.errors import FarmError
 from farmd.config.farm.values import Member
 from farmd.config.mirror.reader import MirrorConfig, address, load, load_or_recall
+from farmd.findings.catalogue.host import START_FAILED
 from farmd.findings.catalogue.mirrors import (
     LINK_LEAVES_MIRROR,
     MIRROR_DISK_FULL,
@@ -36,6 +39,7 @@ from farmd.findings.legacy import promotion_advice
 from farmd.mirror.datapath.covers import uncovered
 from farmd.model.agent_status import AgentStatus, PromotionAdvice
 
+_DISK_ERRORS = (errno.EROFS, errno.EIO)
 _UNKNOWN = {"mirror": "", "node": 0, "directory": "", "directories": [], "exclude": [], "image_bytes": 0}
 
 
@@ -70,10 +74,21 @@ def will_restart_text(name: str, server: str) -> str:
     )
 
 
-def disk_advice(why: str) -> str:
+def disk_advice(failure: BaseException) -> str:
     """The next step if an agent does not start because of its disk; else ""."""
-    is_disk = why.endswith(("Read-only file system", "Input/output error"))
-    return "See `dmesg` and repair that disk. Until then only the other server can be primary" if is_disk else ""
+    advice = "See `dmesg` and repair that disk. Until then only the other server can be primary"
+    return advice if _is_disk_error(failure) else ""
+
+
+def _is_disk_error(error: BaseException) -> bool:
+    if isinstance(error, OSError):
+        return error.errno in _DISK_ERRORS
+    if error.__cause__ is not None:
+        return _is_disk_error(error.__cause__)
+    # A process that has ended leaves only its last line. Whether that is by the agent, Python or systemd, it ends with
+    # the C library's name of the error.
+    last_line = error.values.get("said", "") if isinstance(error, FarmError) and START_FAILED.matches(error) else ""
+    return any(last_line.endswith(os.strerror(number)) for number in _DISK_ERRORS)
 
 
 def path_findings(status: AgentStatus) -> Iterator[Finding]:

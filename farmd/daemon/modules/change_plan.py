@@ -9,7 +9,6 @@ from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from farmd.base.errors import FarmError
 from farmd.base.phrases import in_bytes, listed
 from farmd.config.farm.values import FarmConfig
 from farmd.config.mirror.reader import size
@@ -21,7 +20,7 @@ from farmd.daemon.modules.owners import owner_ids
 from farmd.daemon.modules.pair import MirrorModule
 from farmd.daemon.modules.plan import look_there, refuse_closed_ports, refuse_unfit_standby, undecided
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.findings.catalogue.mirror_changes import BAD_MIRROR_CHANGE, CHANGE_ON_STANDBY
+from farmd.findings.catalogue.mirror_changes import BAD_MIRROR_CHANGE, CHANGE_ON_STANDBY, KEY_NOT_REWRITTEN
 from farmd.findings.catalogue.module_commands import IMAGE_TOO_LARGE
 from farmd.host import datafolders
 from farmd.model.mirror_change import MirrorChangePlan
@@ -109,5 +108,4 @@ def _text(file: Path, old: PairConfig, new: PairConfig, image: str) -> str:
     try:
         return with_top_values(read_text(file), values) if values else ""
     except ValueError as error:
-        step = f"Write it as `{error} = ...` above the first table, with `farmctl module edit`"
-        raise FarmError(str(file), f"farmd cannot rewrite its key {error}", step) from None
+        raise KEY_NOT_REWRITTEN.error(file=file, key=error) from None

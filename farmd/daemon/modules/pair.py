@@ -54,7 +54,7 @@ from farmd.findings.catalogue.module_commands import (
     SWITCHOVER_STANDBY_STOPPED,
 )
 from farmd.findings.catalogue.updates import APPLICATION_UPDATING
-from farmd.findings.finding import Finding
+from farmd.findings.finding import Finding, event_of
 from farmd.findings.legacy import is_about_image
 from farmd.host import datafolders
 from farmd.mirror.datapath.covers import backing
@@ -357,7 +357,7 @@ class MirrorModule(Controller):
                 self._machine.hand_over()
             else:
                 why = f"{self._peer.name} was drained, or the module was stopped there, before the handover"
-                self._emit_about("module.refused", f"cannot hand over: {why}", why)
+                self._emit_about("module.refused", f"cannot hand over: {why}", why, {"verb": "swap"})
         return seen
 
     async def _ask_for_handover(self) -> None:
@@ -378,6 +378,7 @@ class MirrorModule(Controller):
 
     async def _direct(self, verb: MirrorVerb) -> None:
         refusal = None
+        data: dict[str, object] = {"verb": verb.name.lower()}
         try:
             # The application has ended: another process with open files there must not keep the module from serving.
             body = {"force": True, "lossless": True} if verb in (MirrorVerb.SWAP, MirrorVerb.DEMOTE) else {}
@@ -386,9 +387,11 @@ class MirrorModule(Controller):
             await self._mirrors.order(self._mirror.name, verb, body)
         except FarmError as error:
             refusal = refusal_seen(error, self._seen.copy, self.peer if self.peer_has_clients else "", self._mirror)
+            if refusal.why == error.cause:  # Otherwise farmd knows better than the mirror.
+                data |= event_of(error) | {"why": error.cause}
         for news in self._machine.answered(time.monotonic(), refusal):
             if isinstance(news, TellPair):
-                self._emit_about(news.kind, news.text)
+                self._emit_about(news.kind, news.text, "", data)
 
     async def _observe(self) -> PairSeen:
         in_view, peer_in_view, peer_wanted, drained = False, False, True, frozenset[NodeId]()
@@ -556,4 +559,4 @@ class MirrorStarter:
             cause, step = error.cause, error.next_step
         else:
             cause, step = f"{error.subject}: {error.cause}", error.next_step
-        return ". ".join(filter(None, (cause, disk_advice(cause) or step)))
+        return ". ".join(filter(None, (cause, disk_advice(error) or step)))

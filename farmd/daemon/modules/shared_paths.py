@@ -28,7 +28,7 @@ from farmd.daemon.runtime.context import DaemonContext
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.events import commanded_by
-from farmd.daemon.runtime.process import KeptProcess
+from farmd.daemon.runtime.process import KeptProcess, ProcessEvent
 from farmd.daemon.runtime.routes import ApiRoute, Query
 from farmd.findings.catalogue.sync import (
     NOTHING_IS_SHARED,
@@ -199,10 +199,10 @@ class SharedPaths(Controller):
             self._emit(event["type"], event["text"], event["data"])
         self.wake()
 
-    def _on_process(self, what: str, text: str) -> None:
+    def _on_process(self, event: ProcessEvent) -> None:
         self._is_ready = False
-        if what in ("failed", "hangs") or (what == "lost" and not self._is_ending):
-            self._emit(f"sync.agent_{what}", text)
+        if event.kind in ("failed", "hangs") or (event.kind == "lost" and not self._is_ending):
+            self._emit(f"sync.agent_{event.kind}", event.text)
         self.wake()
 
     def _data(self) -> SyncData:

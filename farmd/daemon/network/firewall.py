@@ -25,7 +25,7 @@ from typing import Any
 from starlette.requests import Request
 
 from farmd.base.clock import boot_ns
-from farmd.base.errors import BadRequest, FarmError
+from farmd.base.errors import FarmError
 from farmd.base.net.tcp_probe import refusal
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig, Member
@@ -34,8 +34,10 @@ from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEv
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
+from farmd.findings.catalogue.api import NOT_A_PORT_RANGE
 from farmd.findings.catalogue.host import MIRROR_PORT_CLOSED, PORT_CLOSED, PORT_REJECTS, PORT_UNTESTED
 from farmd.findings.finding import Finding
+from farmd.findings.legacy import closed_port
 from farmd.host.firewall import control, needs
 from farmd.host.firewall.openings import Opening, port_range
 from farmd.host.net.listeners import Listener
@@ -254,8 +256,7 @@ def _closed_port(node: str, port: int, *, rejects: bool = False) -> _ClosedPort:
 
 
 def _finding(found: _ClosedPort) -> Finding:
-    """A server of an earlier release has the port only in the name of the rule."""
-    port = found.get("port") or int(found["rule"].split()[-1])
+    port = found.get("port") or closed_port(found["rule"])
     return (PORT_REJECTS if found.get("rejects") else PORT_CLOSED)(server=found["node"], port=port)
 
 
@@ -265,7 +266,7 @@ def _openings(config: FarmConfig, ports: Sequence[object], peer: str) -> list[Op
     for text in ports:
         match = _PORTS.fullmatch(str(text))
         if match is None or not (numbers := port_range(match[1])) or not 0 < numbers[0] <= numbers[-1] < 65536:
-            raise BadRequest("ports", f"{text!r} is not a port", "Write for example 80/tcp, or 8000-8010/udp6 for IPv6")
+            raise NOT_A_PORT_RANGE.error(port=repr(text))
         version = 6 if match[3] else 4
         found += (
             needs.for_peer(config, peer, numbers[0]) if peer else needs.for_clients(config, match[2], numbers, version)

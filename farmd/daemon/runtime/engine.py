@@ -34,7 +34,7 @@ from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.configs import LocalConfigs
 from farmd.daemon.runtime.controller import EmitEvent
 from farmd.daemon.runtime.engine_client import EngineClient
-from farmd.daemon.runtime.process import KeptProcess
+from farmd.daemon.runtime.process import KeptProcess, ProcessEvent
 from farmd.findings.catalogue.members import BALLOTS_NOT_RAISED, QUORUM_IS_THERE
 from farmd.host.launch import LastingProcess, Launcher, reap
 from farmd.model.buckets import NO_OWNERS
@@ -165,10 +165,10 @@ class EngineSupervisor(EngineClient):
         """Whether the view uses our configuration, so that its group numbers are ours. True without a view."""
         return report.view is None or report.view.config_id == self._configs.current.id
 
-    def _emit_process(self, what: str, text: str) -> None:
-        if what == "started":
+    def _emit_process(self, event: ProcessEvent) -> None:
+        if event.kind == "started":
             self._maps_are_new = False  # A new engine has opened the present maps.
-        self._emit(f"engine.{what}", text)
+        self._emit(f"engine.{event.kind}", event.text)
 
     def _hear(self, event: dict[str, Any]) -> None:
         if event["type"] == UNWRITTEN:

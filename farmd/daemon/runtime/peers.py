@@ -175,9 +175,8 @@ class ClusterNodes(Controller):
     async def _exchange(
         self, member: Member, caller: Caller, method: str, path: str, body: bytes, within_s: float
     ) -> HttpAnswer:
-        name = caller.name if " on " in caller.name else f"{caller.name} on {self._config.me.name}"
         asked = passes.digest(method, path, body)
-        known = passes.issue(self._ring, Caller(name, caller.role), time.time(), asked)
+        known = passes.issue(self._ring, caller.on(self._config.me.name), time.time(), asked)
         headers = authenticator.header(known) | {"Content-Type": "application/json", "Farmd-Within": f"{within_s:g}"}
         try:
             async with asyncio.timeout(within_s):

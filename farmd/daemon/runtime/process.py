@@ -10,13 +10,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 
-from farmd.base.errors import DaemonUnreachable, FarmError, TimedOut
+from farmd.base.errors import FarmError, TimedOut
 from farmd.base.net.rpc import Line
 from farmd.base.net.rpc_format import Message
 from farmd.base.waiting import is_set_within, to_next
-from farmd.findings.catalogue.host import START_FAILED
+from farmd.findings.catalogue.host import PROCESS_NOT_RUNNING, PROCESS_NOT_STARTED, START_FAILED
 from farmd.findings.finding import reworded
 from farmd.host.launch import LastingProcess, Launcher, launch, reap
 from farmd.host.processes import is_ending, state_of, up_since_ms
@@ -35,6 +36,22 @@ _MISSES = 3
 """Missed answers in a row after which a process hangs. A single miss may mean that farmd itself was stalled."""
 
 
+@dataclass(frozen=True, slots=True)
+class ProcessEvent:
+    """What has happened to a kept process."""
+
+    kind: str
+    """`found`, `started`, `lost`, `hangs`, `failed` or `MISSED`."""
+    cause: str
+    reaction: str = ""
+    """What farmd does about it."""
+
+    @property
+    def text(self) -> str:
+        """For the event log."""
+        return f"{self.cause}; {self.reaction}" if self.reaction else self.cause
+
+
 class KeptProcess:
     """Keeps one process running while it is wanted. A process that runs already is taken over as it is."""
 
@@ -45,7 +62,7 @@ class KeptProcess:
         program: LastingProcess,
         launcher: Launcher,
         on_event: Callable[[Message], None],
-        emit: Callable[[str, str], None],
+        emit: Callable[[ProcessEvent], None],
         next_step: str,
         check: Callable[[], None] = lambda: None,
         why_slow: Callable[[], str] = lambda: "",
@@ -53,11 +70,10 @@ class KeptProcess:
     ) -> None:
         """`name` is the process's name in messages. `next_step` says what people can do when it does not run.
 
-        `emit` gets `found`, `started`, `lost`, `hangs`, `failed` or `MISSED`, and a sentence. `check` runs before each
-        start, and raises FarmError if the process could not work. `why_slow` names what may have delayed a start.
-        `slack`: see `Timing.slack`.
+        `check` runs before each start, and raises FarmError if the process could not work. `why_slow` names what may
+        have delayed a start. `slack`: see `Timing.slack`.
         """
-        self.trouble = ""
+        self.failure: FarmError | None = None
         """Why the process does not run although it is wanted."""
         self.hangs = False
         """The process runs but does not answer. It is ended, unless it waits for its disk."""
@@ -98,7 +114,7 @@ class KeptProcess:
                 if not is_wanted():
                     pause_s = _PAUSE_S
                 elif line is not None:
-                    self._emit("lost", f"the process of {self._name} ended; starting another")
+                    self._emit(ProcessEvent("lost", f"the process of {self._name} ended", "starting another"))
                     if now_s() - began_s > _STEADY_S:
                         pause_s = _PAUSE_S
                         continue
@@ -110,7 +126,8 @@ class KeptProcess:
     async def emit_if_missed(self) -> None:
         """Tell `MISSED` if the last process did not end in order. Call this before the first start."""
         if self._has_run_since_boot() and await self._connect() is None:
-            self._emit(MISSED, f"the process of {self._name} ended while no farmd watched it; starting another")
+            cause = f"the process of {self._name} ended while no farmd watched it"
+            self._emit(ProcessEvent(MISSED, cause, "starting another"))
 
     def _has_run_since_boot(self) -> bool:
         """Whether a process has made the socket since the boot. One that ends in order removes its socket."""
@@ -130,9 +147,9 @@ class KeptProcess:
         try:
             return await self.start()
         except FarmError as error:
-            if self.trouble != error.cause:
-                self._emit("failed", str(error))
-            self.trouble = error.cause
+            if self.failure is None or self.failure.cause != error.cause:
+                self._emit(ProcessEvent("failed", str(error)))
+            self.failure = error
             return None
 
     async def start(self) -> Line:
@@ -171,9 +188,11 @@ class KeptProcess:
             raise self.absence()
         return await line.ask(what, within_s=within_s, **arguments)
 
-    def absence(self) -> DaemonUnreachable:
+    def absence(self) -> FarmError:
         """The error that says why the process cannot be asked."""
-        return DaemonUnreachable(self._name, self.trouble or "it does not run on this server", self._next_step)
+        if self.failure is None:
+            return PROCESS_NOT_RUNNING.error(process=self._name, remedy=self._next_step)
+        return PROCESS_NOT_STARTED.error(process=self._name, cause=self.failure.cause, remedy=self._next_step)
 
     async def ended(self, within_s: float) -> bool:
         """Wait for the end of a process that was told to stop; whether it came in time."""
@@ -199,10 +218,12 @@ class KeptProcess:
                 if self._line is not None:
                     tasks = self._line.listen(self._on_event), self._end_if_it_hangs(self._line)
                     self._tasks = [asyncio.create_task(task) for task in tasks]
-                    self.trouble = ""
+                    self.failure = None
                     self._is_new.set()
-                    how = "started" if self._is_launching else "found"
-                    self._emit(how, f"{self._name} runs" + (" already: taking it over" if how == "found" else ""))
+                    if self._is_launching:
+                        self._emit(ProcessEvent("started", f"{self._name} runs"))
+                    else:
+                        self._emit(ProcessEvent("found", f"{self._name} runs already: taking it over"))
             return self._line
 
     async def _end_if_it_hangs(self, line: Line) -> None:
@@ -215,7 +236,7 @@ class KeptProcess:
             self.hangs = missed >= self._most_misses and not line.lost.is_set()
             # A process that waits for its disk cannot be killed, and goes on when the disk answers.
             if self.hangs and state_of(line.pid) != "D":
-                self._emit("hangs", f"{self._name} does not answer; ending its process {line.pid}")
+                self._emit(ProcessEvent("hangs", f"{self._name} does not answer", f"ending its process {line.pid}"))
                 line.end()
                 await line.lost.wait()
         self.hangs = False

@@ -1,13 +1,41 @@
 # SPDX-License-Identifier: Apache-2.0
 """Errors of the API: callers, fields and names that a request gets wrong."""
 
-from farmd.base.errors import BadRequest, NotFound, NotPermitted, Refused, TimedOut
+from farmd.base.errors import BadRequest, FarmError, KernelError, NotFound, NotPermitted, Refused, TimedOut
 from farmd.findings.finding import refusal
 
+API_SOCKET_NOT_MADE = refusal(
+    "api-socket-not-made",
+    "API socket {path}",
+    "cannot be made: {cause}",
+    "Run farmd as root and make sure that the folder can be written",
+    raises=KernelError,
+)
+_REQUEST = "{method} {path}"
+NO_SUCH_PATH = refusal(
+    "no-such-api-path",
+    _REQUEST,
+    "there is no such path",
+    "Use a path below /v1/, as listed in the API reference",
+    raises=NotFound,
+)
+WRONG_METHOD = refusal(
+    "wrong-method", _REQUEST, "the path does not take this method", "Use {allowed}", raises=BadRequest
+)
+MALFORMED_REQUEST = refusal(
+    "malformed-request", _REQUEST, "{cause}", "Correct the request and send it again", raises=BadRequest
+)
+INTERNAL_ERROR = refusal(
+    "internal-error",
+    _REQUEST,
+    "farmd has a fault ({exception}: {cause})",
+    "Report it with the traceback from `journalctl -u farmd`",
+    raises=FarmError,
+)
 PASS_FOR_ANOTHER_REQUEST = refusal(
     "pass-for-another-request", "your access pass", "it is for another request", "Ask again", raises=NotPermitted
 )
-ROLE_TOO_LOW = refusal("role-too-low", "{method} {path}", "{caller} may not do that", "{remedy}", raises=NotPermitted)
+ROLE_TOO_LOW = refusal("role-too-low", _REQUEST, "{caller} may not do that", "{remedy}", raises=NotPermitted)
 ALONE_NEEDS_ADMIN = refusal(
     "only-administrators",
     "--alone",
@@ -74,6 +102,7 @@ NOT_A_SEVERITY = WRONG_TYPE.variant(
 )
 NOT_A_VIP = WRONG_TYPE.variant(about="vip", text="{vip} is not an IP address", remedy="Give the module's virtual IP")
 NOT_A_PORT = WRONG_TYPE.variant(about="ports", text="{port} is not a port", remedy="Give ports such as 80 or 53/udp")
+NOT_A_PORT_RANGE = NOT_A_PORT.variant(remedy="Write for example 80/tcp, or 8000-8010/udp6 for IPv6")
 NOT_A_RATE = WRONG_TYPE.variant(
     about="rate_bytes_s", text="{rate_bytes_s} is not a valid rate", remedy="Give 0 or more bytes a second"
 )

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Findings about a server itself: its firewall, and the start of farmd's processes."""
 
-from farmd.base.errors import FarmError, KernelError, TimedOut
+from farmd.base.errors import DaemonUnreachable, FarmError, KernelError, TimedOut
 from farmd.findings.finding import error, refusal, warning
 
 # ---- firewalls ----
@@ -63,4 +63,8 @@ JOIN_UDP_CLOSED = JOIN_TCP_CLOSED.variant(
 # ---- starts ----
 
 START_FAILED = refusal("start-failed", "{process}", "it did not start: {said}", "{see_log}", raises=FarmError)
+PROCESS_NOT_RUNNING = refusal(
+    "process-not-running", "{process}", "it does not run on this server", "{remedy}", raises=DaemonUnreachable
+)
+PROCESS_NOT_STARTED = PROCESS_NOT_RUNNING.variant(text="{cause}")
 START_HANGS = refusal("start-hangs", "{process}", "{why}", "{see_log}", raises=TimedOut)

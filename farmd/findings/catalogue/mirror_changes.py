@@ -118,6 +118,13 @@ CHANGE_ON_STANDBY = MIRROR_NOT_PRIMARY.variant(
     remedy="Run this command on its primary: see `farmctl status`",
 )
 BAD_MIRROR_CHANGE = refusal("bad-mirror-change", "{option}", "{cause}", "{remedy}", raises=BadRequest)
+KEY_NOT_REWRITTEN = refusal(
+    "key-not-rewritten",
+    "{file}",
+    "farmd cannot rewrite its key {key}",
+    "Write it as `{key} = ...` above the first table, with `farmctl module edit`",
+    raises=FarmError,
+)
 CHANGE_REPLACES_DATA = refusal(
     "change-replaces-data",
     _MODULE,

@@ -42,6 +42,7 @@ from farmd.joining import farm_text
 from farmd.joining.token import JoinToken
 from farmd.mirror.protocol.generation import Generation
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
+from farmd.model.callers import AccessRole, Caller
 from farmd.model.nodes import BootId, NodeId
 from farmd.model.rules import Address
 from farmd.model.view import Ballot, ConfigId, VoterSet
@@ -1060,7 +1061,7 @@ def test_apply_and_the_status_of_every_server_name_a_full_disk_until_it_has_room
     apis = {name: api_of(keeper) for name, keeper in cluster.keepers.items()}
     deliver = cluster.deliver
 
-    request = SimpleNamespace(state=SimpleNamespace(caller=SimpleNamespace(name="ops")))
+    request = SimpleNamespace(state=SimpleNamespace(caller=Caller("ops", AccessRole.ADMIN)))
 
     async def by_api(source: str, target: str, path: str, body: Mapping[str, Any]) -> Mapping[str, Any]:
         return await (
@@ -1155,7 +1156,7 @@ def test_a_trial_changes_nothing_and_leaves_no_lock(cluster: Cluster) -> None:
 
 def test_diff_and_apply_name_an_edit_of_the_own_table(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     keeper, request = cluster.keepers["node0"], AsyncMock()
-    request.state.caller.name = "ops"
+    request.state.caller = Caller("ops", AccessRole.ADMIN)
     asyncio.run(cluster.change("node0", cluster.with_vip("node0", "192.0.2.103"), "ops", "a VIP"))
     api = api_of(keeper)
     assert asyncio.run(api._compare(request, DifferenceBody()))["node_edit"] == ""

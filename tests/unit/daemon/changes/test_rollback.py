@@ -19,7 +19,8 @@ from farmd.daemon.changes.edits import back_to
 from farmd.daemon.changes.former_ports import note_ports
 from farmd.daemon.changes.requests import ChangeBody
 from farmd.daemon.changes.revision_check import check_undo
-from farmd.daemon.changes.warnings import undo_warning, warnings, weights_warning
+from farmd.daemon.changes.warnings import paragraphs, undo_warnings, warnings, weights_warnings
+from farmd.model.callers import AccessRole, Caller
 from farmd.model.nodes import NodeId
 from farmd.operations.change import _before_last_change, _refuse_if_taken_back
 from farmd.revisions import folder
@@ -92,7 +93,7 @@ def test_an_undo_keeps_a_new_address_and_nothing_else(tmp_path: Path, more: tupl
     moved = old.files.farm_toml.replace("192.0.2.12", "192.0.2.22")
     new = old.next(replace(old.files, farm_toml=moved.replace(*more)), "", "ops", "a test", 60)
     assert new.taken_back(old).files.farm_toml == moved
-    assert "keep their new addresses" in undo_warning(old.files, old.files, new.files)
+    assert "keep their new addresses" in paragraphs(undo_warnings(old.files, old.files, new.files))
     check_undo(old.files, new.files, keeper.farm_toml)
 
 
@@ -114,7 +115,7 @@ def test_a_new_name_is_refused_if_the_undo_cannot_tell_whose_it_is(tmp_path: Pat
     keeper = Cluster(tmp_path).keepers["node0"]
     old = keeper.newest().files
     text = old.farm_toml.replace("node1", "web1").replace("number = 1", "number = 7")
-    assert "and names" in undo_warning(old, old, replace(old, farm_toml=text))
+    assert "and names" in paragraphs(undo_warnings(old, old, replace(old, farm_toml=text)))
     check_undo(old, replace(old, farm_toml=text), keeper.farm_toml)
     with pytest.raises(Refused, match="whether web1 is a new name of node1"):
         check_undo(old, replace(old, farm_toml=text.replace("192.0.2.12", "192.0.2.22")), keeper.farm_toml)
@@ -130,18 +131,20 @@ def test_a_change_warns_only_of_the_ordered_weights_that_it_replaces() -> None:
     now = farms.config()
     after = replace(now, weights=({**now.weights[0], NodeId(0): 50, NodeId(2): 50}, *now.weights[1:]))
     view = Mock(weights=[{**one, 0: 7, 1: 7} for one in now.weights])
-    assert weights_warning(now, after, view).splitlines()[3:] == ["  farmctl weight node1 7 --group default"]
+    assert paragraphs(weights_warnings(now, after, view)).splitlines()[3:] == [
+        "  farmctl weight node1 7 --group default"
+    ]
 
 
 def test_a_new_heartbeat_port_comes_with_a_warning_of_firewalls() -> None:
     now = farms.config()
-    assert "If a firewall blocks UDP port 4900" in warnings(now, replace(now, port=4900))
-    assert not warnings(now, now)
+    assert "If a firewall blocks UDP port 4900" in paragraphs(warnings(now, replace(now, port=4900)))
+    assert not paragraphs(warnings(now, now))
 
 
 def order(cluster: Cluster, **body: Any) -> int:
     """Order a change by the API of node0. Returns the revision's number."""
-    request = Mock(**{"state.caller.name": "ops"})
+    request = Mock(**{"state.caller": Caller("ops", AccessRole.ADMIN)})
     return int(asyncio.run(api_of(cluster.keepers["node0"])._change(request, ChangeBody(**body)))["revision"])
 
 
@@ -402,5 +405,5 @@ def test_a_second_rollback_does_not_bring_an_unconfirmed_change_back(waiting: Cl
 
 def test_a_shorter_drain_deadline_is_warned_of() -> None:
     long, short = farms.config(), replace(farms.config(), drain_deadline_s=5)
-    assert "may be reset within seconds" in warnings(long, short)
-    assert not warnings(short, long)
+    assert "may be reset within seconds" in paragraphs(warnings(long, short))
+    assert not paragraphs(warnings(short, long))

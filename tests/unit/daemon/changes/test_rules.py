@@ -16,6 +16,7 @@ from farmd.config.farm.keyring import KeyRing
 from farmd.daemon.changes.proposal import Via
 from farmd.daemon.changes.requests import ChangeBody, DifferenceBody
 from farmd.daemon.changes.revision_check import check_revision
+from farmd.model.callers import AccessRole, Caller
 from farmd.operations import change as operation
 from farmd.operations import progress
 from farmd.revisions import folder
@@ -169,7 +170,7 @@ def test_only_a_verdict_follows_a_change_that_waits_for_one(
     new, api = Newcomer(cluster, tmp_path, monkeypatch), api_of(cluster.keepers["node1"])
     asyncio.run(cluster.change("node0", cluster.with_vip("node0", "192.0.2.102"), "ops", "a test", confirm_s=60))
 
-    request = Mock(**{"state.caller.name": "eve"})
+    request = Mock(**{"state.caller": Caller("eve", AccessRole.ADMIN)})
     waits = r"revision 1, by ops, is not confirmed .* `farmctl confirm`.* `farmctl rollback`"
     with pytest.raises(Refused, match=waits):
         asyncio.run(new.join())

@@ -4,6 +4,8 @@
 from __future__ import annotations
 
 import asyncio
+import errno
+import os
 import time
 from ipaddress import ip_address
 from pathlib import Path
@@ -13,13 +15,16 @@ import pytest
 from starlette.requests import Request
 
 from farmd.base.clock import utc_of_s, utc_text
-from farmd.base.errors import DaemonUnreachable, FarmError, Refused, TimedOut
+from farmd.base.errors import DaemonUnreachable, FarmError, Refused, TimedOut, writing
 from farmd.config.farm.values import Member, ServerConfig
 from farmd.config.mirror.reader import WANTED, Directory, MirrorConfig, save
 from farmd.daemon import main
 from farmd.daemon.mirrors import symlinks
 from farmd.daemon.mirrors.manager import Mirrors, MirrorsModule
-from farmd.daemon.mirrors.status import ServerNames
+from farmd.daemon.mirrors.status import ServerNames, disk_advice
+from farmd.daemon.runtime.process import MISSED, ProcessEvent
+from farmd.findings.catalogue.agent import PEER_LOST, REPLICAS_DIFFER
+from farmd.findings.catalogue.host import START_FAILED
 from farmd.findings.legacy import agents_advice
 from farmd.host import datafolders
 from farmd.mirror.protocol import refusals
@@ -55,7 +60,7 @@ def test_the_advice_for_a_modules_split_brain_stops_the_application_first(tmp_pa
     mirrors = Mirrors(tmp_path, MagicMock(), MagicMock())
     save(tmp_path / "m", MirrorConfig("m", "0" * 32, 1, (Directory("/srv"),), "192.0.2.1:7800", "192.0.2.2:7800"))
     (tmp_path / "m" / WANTED).touch()
-    process = mirrors._processes["m"] = AsyncMock(trouble="", hangs=False)
+    process = mirrors._processes["m"] = AsyncMock(failure=None, hangs=False)
     process.ask.return_value = {"data": FALSE | {"name": "m", "role": "waiting", "why": "", "split": True}}
 
     def commands() -> list[str]:
@@ -78,7 +83,7 @@ def test_a_modules_mirror_calls_its_nodes_by_their_names(tmp_path: Path) -> None
         save(tmp_path / "m", MirrorConfig("m", "0" * 32, 1, (Directory("/srv"),), "192.0.2.1:7800", "192.0.2.2:7800"))
         (tmp_path / "m" / WANTED).touch()
         mirrors.subscribe("m", MirrorsModule(("node3", "node2")))
-        process = mirrors._processes["m"] = AsyncMock(trouble="", hangs=False)
+        process = mirrors._processes["m"] = AsyncMock(failure=None, hangs=False)
         why = "node 2 is being brought up to date"
         process.ask.return_value = {"data": FALSE | {"name": "m", "role": "secondary", "why": why}}
         (problem,) = (await mirrors.show()).problems
@@ -124,7 +129,7 @@ def test_a_silent_mirror_is_not_said_to_have_stopped(tmp_path: Path, error: type
     save(tmp_path / "m", MirrorConfig("m", "0" * 32, 1, (Directory("/srv"),), "192.0.2.1:7800", "192.0.2.2:7800"))
     (tmp_path / "m" / WANTED).touch()
     ask = AsyncMock(side_effect=error("mirror m", "it did not answer within 1 s", ""))
-    mirrors._processes["m"] = AsyncMock(ask=ask, trouble="it was killed", hangs=False)
+    mirrors._processes["m"] = AsyncMock(ask=ask, failure=FarmError("mirror m", "it was killed", ""), hangs=False)
 
     (problem,) = asyncio.run(mirrors.show()).problems
     assert problem["text"] == text
@@ -155,16 +160,16 @@ def test_a_signal_is_told_only_when_farmd_has_started_the_agent_again(tmp_path: 
     process = Mirrors(tmp_path, MagicMock(), told)._process("m")
     process._on_event({"type": "mirror.signalled", "text": "a signal", "data": {}, "at": utc_text()})
     for kind in ("lost", "failed", "started", "started"):
-        process._emit(kind, "")
+        process._emit(ProcessEvent(kind, ""))
     kinds = [call.args[0].rpartition(".")[2] for call in told.call_args_list]
     assert kinds == ["lost", "failed", "signalled", "started", "started"]
 
 
 def test_an_end_that_no_farmd_saw_is_a_loss_whose_time_is_unknown(tmp_path: Path) -> None:
     told = MagicMock()
-    Mirrors(tmp_path, MagicMock(), told)._hear_process("m", "missed", "it ended")
+    Mirrors(tmp_path, MagicMock(), told)._hear_process("m", ProcessEvent(MISSED, "it ended", "starting another"))
     told.assert_called_once_with(
-        "mirror.process.lost", "it ended", {"mirror": "m", "cause": "it ended", "unwatched": True}
+        "mirror.process.lost", "it ended; starting another", {"mirror": "m", "cause": "it ended", "unwatched": True}
     )
 
 
@@ -188,7 +193,7 @@ def test_farmd_takes_no_mirror_over_when_it_has_only_left_the_farm(tmp_path: Pat
     arguments = main._parse(["--config", str(tmp_path / "farm.toml"), *[main._LEFT] * has_left])
     daemon = main._daemon(arguments, ServerConfig("node1", tmp_path / "api.sock", tmp_path))
     next(part for part in daemon.controllers if isinstance(part, Mirrors))._process("m")._emit(
-        "found", "it runs already"
+        ProcessEvent("found", "it runs already")
     )
     assert len(daemon.events.since(0, 100)) == (not has_left)
 
@@ -283,3 +288,37 @@ def test_writes_that_wait_for_the_arbiter_are_an_error() -> None:
     status = {"name": "m", "wanted": True, "role": "primary", "serving": False, "in_sync": False}
     (problem,) = mirror_problems(status | {"why": "operations wait", "trouble": "no answer"})
     assert (problem["severity"], "operations wait" in problem["text"]) == ("error", True)
+
+
+def _unwritten(number):
+    with pytest.raises(FarmError) as caught, writing("mirror.toml", "See `df`"):
+        raise OSError(number, os.strerror(number))
+    return caught.value
+
+
+@pytest.mark.parametrize(
+    ("failure", "is_disk"),
+    [
+        (OSError(errno.EIO, ""), True),
+        (_unwritten(errno.EROFS), True),
+        (_unwritten(errno.EACCES), False),
+        (START_FAILED.error(process="m", said=f"/srv: {os.strerror(errno.EROFS)}", see_log=""), True),
+        (START_FAILED.error(process="m", said=f"/srv: {os.strerror(errno.ENOENT)}", see_log=""), False),
+    ],
+)
+def test_a_start_that_fails_on_the_disk_gets_advice(failure, is_disk) -> None:
+    assert bool(disk_advice(failure)) is is_disk
+
+
+@pytest.mark.parametrize(("kinds", "node"), [([PEER_LOST], "node2"), ([PEER_LOST, REPLICAS_DIFFER], None)])
+def test_a_mirrors_finding_is_about_the_peer_only_if_nothing_else_is_wrong(tmp_path: Path, kinds, node) -> None:
+    mirrors = Mirrors(tmp_path, MagicMock(), MagicMock())
+    save(tmp_path / "m", MirrorConfig("m", "0" * 32, 1, (Directory("/srv"),), "192.0.2.1:7800", "192.0.2.2:7800"))
+    (tmp_path / "m" / WANTED).touch()
+    mirrors.subscribe("m", MirrorsModule(("node1", "node2")))
+    findings = [{"code": kind.code, "runbook": "", "values": {}} for kind in kinds]
+    status = {"name": "m", "role": "secondary", "node": 1, "why": "", "peer": {"connected": False}}
+    mirrors._processes["m"] = AsyncMock()
+    mirrors._processes["m"].ask.return_value = {"data": FALSE | status | {"trouble": "any", "findings": findings}}
+    (problem,) = asyncio.run(mirrors.show()).problems
+    assert (problem["code"], problem.get("node")) == (PEER_LOST.code, node)

@@ -36,7 +36,7 @@ def test_a_process_that_waits_for_its_disk_hangs_until_it_answers_and_is_not_end
         server = LineServer(path, lambda *_: answer())
         await server.start()
         program = LastingProcess("", "", ())
-        process = KeptProcess("db", path, program, PlainProcesses(), print, lambda kind, _: told.append(kind), "")
+        process = KeptProcess("db", path, program, PlainProcesses(), print, lambda event: told.append(event.kind), "")
         await process.find(10)
         for hangs in (True, False):
             async with asyncio.timeout(30):
@@ -90,7 +90,7 @@ def test_a_process_that_died_while_farmd_was_down_is_reported_as_lost(tmp_path: 
         told = asyncio.Queue[str]()
         launcher = AsyncMock(start=AsyncMock(side_effect=KernelError("db", "it cannot be started", "")))
         program = LastingProcess("", "", ())
-        process = KeptProcess("db", path, program, launcher, print, lambda kind, _: told.put_nowait(kind), "")
+        process = KeptProcess("db", path, program, launcher, print, lambda event: told.put_nowait(event.kind), "")
         running = asyncio.create_task(process.run(lambda: True))
         kind = await asyncio.wait_for(told.get(), 30)
         running.cancel()
@@ -111,7 +111,7 @@ def test_a_new_process_counts_as_started_whoever_sees_it_first(tmp_path: Path) -
 
         launcher = AsyncMock(start=launch, see_log=str)
         program = LastingProcess("", "", ())
-        process = KeptProcess("db", path, program, launcher, print, lambda kind, _: told.append(kind), "")
+        process = KeptProcess("db", path, program, launcher, print, lambda event: told.append(event.kind), "")
         line = await process.start()
         line.close()
         await line.lost.wait()
@@ -131,7 +131,7 @@ def test_a_process_that_is_dying_is_not_taken_over_again(tmp_path: Path, monkeyp
         server = LineServer(path, AsyncMock())
         await server.start()
         program = LastingProcess("", "", ())
-        process = KeptProcess("db", path, program, PlainProcesses(), print, lambda kind, _: told.append(kind), "")
+        process = KeptProcess("db", path, program, PlainProcesses(), print, lambda event: told.append(event.kind), "")
         await process.find(10)
         for is_dying in (False, True):
             monkeypatch.setattr(keptprocess, "is_ending", lambda _, is_dying=is_dying: is_dying)
@@ -164,7 +164,7 @@ def test_a_process_that_another_caller_starts_during_a_pause_is_watched(
     async def die() -> list[str]:
         launcher = AsyncMock(start=AsyncMock(side_effect=KernelError("db", "not now", "")))
         program = LastingProcess("", "", ())
-        process = KeptProcess("db", path, program, launcher, print, lambda kind, _: told.put_nowait(kind), "")
+        process = KeptProcess("db", path, program, launcher, print, lambda event: told.put_nowait(event.kind), "")
         runs = asyncio.create_task(process.run(lambda: True))
         assert await told.get() == "failed"
         server = LineServer(path, lambda *_: {})
