@@ -25,7 +25,7 @@ TOKEN_MISTYPED = TOKEN_INVALID.variant(
     raises=BadRequest,
 )
 API_PORT_SILENT = refusal(
-    "peer-unreachable",
+    "peer-api-unreachable",
     "server {address}",
     "TCP port {port} does not answer ({cause})",
     "Check the address, see `systemctl status farm-web` there, and let the port through: `farmctl firewall --open`, "
