@@ -26,7 +26,10 @@ def of_own_labs() -> Iterator[tuple[str, str]]:
     for plan in sorted(LABS_DIR.glob(f"{own_prefix()}*/lab.json")):
         lab = Lab.open(plan.parent.name)
         for host in lab.plan.members:
-            yield f"{host.name} of lab {lab.plan.name}", "\n".join(_try(part, lab, host.name) for part in (_api, _log))
+            events, log = (_try(part, lab, host.name).splitlines() for part in (_api, _log))
+            texts = [text for line in events if (text := line.partition(": ")[2])]
+            rest = [line for line in log if not any(text in line for text in texts)]  # The log has the events, too.
+            yield f"{host.name} of lab {lab.plan.name}", "\n".join(events + rest)
 
 
 def _try(part: Callable[[Lab, str], str], lab: Lab, node: str) -> str:
@@ -49,4 +52,4 @@ def _log(lab: Lab, node: str) -> str:
         journal = ["journalctl", "--quiet", "--no-hostname", "--output=short-precise", f"--lines={_LINES}"]
         return lab.server(node).run(journal, timeout=_ANSWER_S).stdout
     log = lab.plan.home(lab.plan.host(node)) / "farmd.log"
-    return "\n".join(log.read_text(errors="replace").splitlines()[-_LINES // 2 :])
+    return "\n".join(log.read_text(errors="replace").splitlines()[-_LINES:])
