@@ -6,7 +6,7 @@ from __future__ import annotations
 import secrets
 from urllib.parse import urlsplit
 
-from farmd.base.errors import BadRequest
+from farmd.findings.catalogue.mirror_settings import NOT_A_STORE, PASSWORD_IN_STORE_NAME
 
 CREDENTIALS = "third-vote.key"
 """A file beside farm.toml, if the store wants to know who asks: lines `id: ...`, `secret: ...`, `region: ...`."""
@@ -32,9 +32,8 @@ def check_place(place: str) -> None:
     except ValueError:
         url, secret = urlsplit(""), None
     if secret:
-        step = f"Write `id: ...` and `secret: ...` into {CREDENTIALS} beside farm.toml, mode 0600"
-        raise BadRequest("the store", "its name has a password in it, which everybody would see", step)
+        raise PASSWORD_IN_STORE_NAME.error(file=CREDENTIALS)
     known = {"file": url.path.startswith("/"), "etcd": bool(url.netloc), "etcds": bool(url.netloc)}
     known |= dict.fromkeys(("http", "https"), bool(url.netloc) and len(url.path) > 1)
     if not known.get(url.scheme):
-        raise BadRequest(place, "this names no store", f"Write {FORMS}")
+        raise NOT_A_STORE.error(text=place, forms=FORMS)

@@ -6,9 +6,10 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from farmd.base.errors import KernelError, reason
+from farmd.base.errors import reason
 from farmd.filter._libbpf import lib
 from farmd.filter.kernel import kernel_error
+from farmd.findings.catalogue.attaching import NOT_ON_BPFFS, PIN_DIR_NOT_MADE
 
 BPFFS = Path("/sys/fs/bpf")
 
@@ -24,10 +25,6 @@ def prepare(pin_dir: Path) -> None:
     try:
         pin_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:
-        raise KernelError(
-            str(pin_dir),
-            f"the folder for pinned objects cannot be made: {reason(error)}",
-            "Run farmd as root, and set `pin_dir` to a folder below /sys/fs/bpf whose name has no dot",
-        ) from error
+        raise PIN_DIR_NOT_MADE.error(path=pin_dir, cause=reason(error)) from error
     if lib.farm_is_bpffs(os.fsencode(pin_dir)) != 1:
-        raise KernelError(str(pin_dir), "it is not on a bpffs", "Set `pin_dir` to a folder below /sys/fs/bpf")
+        raise NOT_ON_BPFFS.error(pin_dir=pin_dir)

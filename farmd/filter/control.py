@@ -20,6 +20,8 @@ from farmd.filter.generations import Generations
 from farmd.filter.kernel import Loaded, Map, Program, declared_maps, load, open_pin
 from farmd.filter.links import Attachment
 from farmd.filter.reasons import REASONS, VERDICTS, Reason, Verdict
+from farmd.findings.catalogue.attaching import TOO_MANY_INTERFACES
+from farmd.findings.catalogue.system import NO_SUCH_INTERFACE
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import NodeId
 from farmd.model.rules import Address, ClientConnection, RuleBook
@@ -273,11 +275,9 @@ def choose(config: ClusterConfig, interfaces: Sequence[InterfaceFacts]) -> tuple
     wanted = config.interfaces or tuple(known)
     names = [name for name in wanted if name in known]
     if wanted and not names:
-        cause = f"there is no such interface (there are: {', '.join(sorted(known)) or 'none'})"
-        raise KernelError(f"interface {wanted[0]}", cause, "Correct `interfaces` in farm.toml; see `ip link`")
+        raise NO_SUCH_INTERFACE.error(interface=wanted[0], known=sorted(known) or ["none"])
     if len(names) > tables.MAX_INTERFACES:
-        cause = f"the filter takes {tables.MAX_INTERFACES} interfaces, not {len(names)}"
-        raise KernelError("interfaces", cause, "Name only those that clients use")
+        raise TOO_MANY_INTERFACES.error(most=tables.MAX_INTERFACES, count=len(names))
     return tuple(known[name] for name in names)
 
 

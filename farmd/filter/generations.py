@@ -8,9 +8,9 @@ from collections.abc import Collection
 from pathlib import Path
 from typing import Self
 
-from farmd.base.errors import KernelError
 from farmd.filter._libbpf import ffi, lib
 from farmd.filter.kernel import Map, open_pin
+from farmd.findings.catalogue.attaching import FILTER_LACKS_TABLES
 from farmd.model.view import NO_CONFIG, ConfigId
 
 _BYTES = int(ffi.sizeof("struct farm_table"))
@@ -70,7 +70,7 @@ class Generations:
             if before != config_id:  # Rules may have other numbers now.
                 self._guard[_LISTENED:] = bytes(rule in listened for rule in range(len(self._guard) - _LISTENED))
         elif self.active != config_id:
-            raise KernelError("the filter", f"it has no tables of configuration {config_id:016x}", "Restart farmd")
+            raise FILTER_LACKS_TABLES.error(config_id=f"{config_id:016x}")
 
     def set_listened(self, rule: int, listened: bool) -> None:
         """Note whether an application has listened here for this rule: only then can the filter miss it."""

@@ -12,8 +12,9 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
-from farmd.base.errors import KernelError
+from farmd.base.errors import FarmError
 from farmd.filter._libbpf import ffi, lib
+from farmd.findings.catalogue.attaching import BPF_CALL_FAILED, FILTER_UNREADABLE, NO_FILTER_PINNED
 
 _VARIABLE = ".data."
 """Maps whose names begin so are variables of the filter: each lies in a section of its own."""
@@ -22,20 +23,19 @@ _CAPABILITIES = (12, 38, 39)
 _AS_ROOT = "Run it as root, or give it CAP_BPF, CAP_PERFMON and CAP_NET_ADMIN"
 
 
-def kernel_error(subject: str, number: int, what: str, next_step: str = "See `dmesg` and report it") -> KernelError:
+def kernel_error(subject: str, number: int, what: str, next_step: str = "See `dmesg` and report it") -> FarmError:
     """A KernelError for `-errno` (or errno) `number`, with the last lines that libbpf printed."""
     number = abs(number)
     if number in (errno.EPERM, errno.EACCES) and not _may_use_bpf():
         next_step = _AS_ROOT
     log = [line for line in ffi.string(lib.farm_log()).decode(errors="replace").splitlines() if line.strip()]
     detail = "; ".join(log[-6:])
-    cause = f"{what}: {os.strerror(number)}" + (f" ({detail})" if detail else "")
-    return KernelError(subject, cause, next_step)
+    return BPF_CALL_FAILED.error(subject=subject, what=what, cause=os.strerror(number), log=detail, remedy=next_step)
 
 
-def no_filter(pin_dir: Path) -> KernelError:
+def no_filter(pin_dir: Path) -> FarmError:
     """`pin_dir` has no filter."""
-    return KernelError(str(pin_dir), "no filter is pinned here", "Start farmd first: it loads the filter")
+    return NO_FILTER_PINNED.error(pin_dir=pin_dir)
 
 
 class Descriptor:
@@ -290,16 +290,14 @@ def declared_maps(path: Path) -> dict[str, MapShape]:
 
 
 def _open(path: Path) -> Any:
-    advice = "Build it: `python cext/build.py`"
     try:
         image = path.read_bytes()
     except OSError as refused:
-        cause = f"the compiled filter cannot be read: {refused.strerror}"
-        raise KernelError(str(path), cause, advice) from refused
+        raise FILTER_UNREADABLE.error(path=path, cause=refused.strerror) from refused
     lib.farm_log_start()
     handle = lib.bpf_object__open_mem(ffi.from_buffer(image), len(image), ffi.NULL)
     if handle == ffi.NULL:
-        raise kernel_error(str(path), ffi.errno, "this is not a compiled filter", advice)
+        raise kernel_error(str(path), ffi.errno, "this is not a compiled filter", FILTER_UNREADABLE.remedy)
     return handle
 
 

@@ -13,16 +13,18 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from farmd.base.errors import KernelError
+from farmd.base.errors import FarmError, KernelError
 from farmd.config.farm.values import AttachMode
 from farmd.filter import fence, ingress
 from farmd.filter._libbpf import lib
 from farmd.filter.kernel import FilterLink, Program, kernel_error, program_name, xdp_presence
+from farmd.findings.catalogue.attaching import NATIVE_MODE_ON_BOND, NATIVE_MODE_REFUSED, XDP_TAKEN
+from farmd.findings.catalogue.system import NO_SUCH_INTERFACE
 from farmd.model.interfaces import InterfaceFacts
 
 _VETH = "with native XDP on veth, frames to the virtual MAC would be lost"
 _VETH_DIRECTED = "veth loses packets that native XDP forwards, unless its other end has XDP or GRO on"
-_BOND = "a bond hands native XDP on to its members, of which the filter knows nothing"
+_BOND = NATIVE_MODE_ON_BOND.text
 _LRO = "segments that the card has joined (LRO) cannot be forwarded from tc"
 _TC_FAILED = "frames had passed the filter at tc unseen"
 _ORDERED = "farm.toml says so"
@@ -103,7 +105,7 @@ def attach(
     `failed`: it has missed frames in this mode, so `auto` takes the next one.
     """
     if wanted is AttachMode.NATIVE and facts.kind == "bond":  # All clients would be dropped.
-        raise KernelError(f"interface {facts.name}", _BOND, 'Set `attach_mode = "auto"` in farm.toml')
+        raise NATIVE_MODE_ON_BOND.error(interface=facts.name)
     before = mode_of(pin_dir, facts.ifindex)
     if before is None and wanted is not AttachMode.TC and (number := xdp_presence(facts.ifindex).any):
         raise _foreign(facts, number)
@@ -229,18 +231,12 @@ def _create(program: Program, facts: InterfaceFacts, mode: AttachMode) -> Filter
     if number in (errno.EBUSY, errno.EEXIST) and (other := xdp_presence(facts.ifindex).any):
         raise _foreign(facts, other)
     if number == errno.ENODEV:
-        raise KernelError(subject, "there is no such interface", "Correct `interfaces` in farm.toml; see `ip link`")
+        raise NO_SUCH_INTERFACE.error(interface=facts.name)
     if mode is AttachMode.NATIVE:
-        cause = f"{_driver(facts)} refused native XDP: {os.strerror(number)}"
-        raise KernelError(subject, cause, 'Set `attach_mode = "auto"` in farm.toml')
+        raise NATIVE_MODE_REFUSED.error(interface=facts.name, driver=_driver(facts), cause=os.strerror(number))
     raise kernel_error(subject, number, "the filter cannot be attached")
 
 
-def _foreign(facts: InterfaceFacts, number: int) -> KernelError:
+def _foreign(facts: InterfaceFacts, number: int) -> FarmError:
     mode = xdp_presence(facts.ifindex).word(number)
-    return KernelError(
-        f"interface {facts.name}",
-        f"another XDP program is attached to it: {program_name(number)} (id {number})",
-        f"Stop what attached it, or remove it with `ip link set dev {facts.name} {mode} off`; see `bpftool net`. "
-        'To keep it, set `attach_mode = "tc"` in farm.toml',
-    )
+    return XDP_TAKEN.error(interface=facts.name, program=program_name(number), number=number, mode=mode)

@@ -10,9 +10,9 @@ from __future__ import annotations
 from contextlib import suppress
 from pathlib import Path
 
-from farmd.base.errors import KernelError
 from farmd.filter import fence, links
 from farmd.filter.kernel import Map, Program
+from farmd.findings.catalogue.attaching import FILTER_OVERTAKEN
 
 IMAGE = "image"
 """The name of a dangling symbolic link. Its text is the digest of the file from which the programs were loaded."""
@@ -47,7 +47,7 @@ def put_in_place(pin_dir: Path, number: int) -> None:
     if not folder(pin_dir).is_dir():
         return
     if number_of(folder(pin_dir)) != number:
-        raise KernelError("the filter", "farmd has loaded a newer filter meanwhile", "Wait: another engine starts")
+        raise FILTER_OVERTAKEN.error()
     _copy_macs(pin_dir)
     with Program.get(folder(pin_dir) / "fence") as guard:
         for ifindex in fence.filtered(pin_dir):  # Behind a load balancer there is no filter.

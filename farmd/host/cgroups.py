@@ -12,9 +12,10 @@ from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
-from farmd.base.errors import KernelError, reason
+from farmd.base.errors import reason
 from farmd.base.files.mount_table import MountTable
 from farmd.base.lack import may_be_gone
+from farmd.findings.catalogue.system import CGROUP_NOT_LISTED, CGROUP_NOT_MADE, NO_CGROUP2, PROCESSES_HANG
 
 _FOLDER = "farmd"
 _END_S = 5.0
@@ -27,7 +28,7 @@ def mount() -> Path:
     for each in MountTable().entries:
         if each.mount.kind == "cgroup2":
             return each.path
-    raise KernelError("cgroups", "cgroup v2 is not mounted", "Run `mount -t cgroup2 none /sys/fs/cgroup/unified`")
+    raise NO_CGROUP2.error()
 
 
 def group_of(pid: int | str) -> str:
@@ -71,7 +72,7 @@ class ControlGroup:
         try:
             self.path.mkdir(parents=True, exist_ok=True)
         except OSError as error:
-            raise KernelError(f"cgroup {self.path}", f"cannot be made: {reason(error)}", "Run farmd as root") from error
+            raise CGROUP_NOT_MADE.error(path=self.path, cause=reason(error)) from error
 
     def command(self, argv: list[str]) -> list[str]:
         """The command line that enters the group and then becomes `argv`."""
@@ -98,13 +99,10 @@ class ControlGroup:
                     return found
             except OSError as error:
                 if time.monotonic() > deadline:
-                    cause = f"its processes cannot be listed: {reason(error)}"
-                    raise KernelError(f"cgroup {self.path}", cause, "Check farmd's resource limits") from error
+                    raise CGROUP_NOT_LISTED.error(path=self.path, cause=reason(error)) from error
             else:
                 if time.monotonic() > deadline:
-                    pids = ", ".join(map(str, left))
-                    step = "They hang in the kernel: look at `dmesg`"
-                    raise KernelError(f"processes {pids}", "they do not end", step)
+                    raise PROCESSES_HANG.error(pids=left)
                 found = found or len(left)
             self.end()  # Each time: a lack may have foiled the last one.
             await asyncio.sleep(_POLL_S)

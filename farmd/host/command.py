@@ -6,7 +6,8 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass
 
-from farmd.base.errors import KernelError, reason
+from farmd.base.errors import reason
+from farmd.findings.catalogue.system import PROGRAM_MISSING
 
 _NOTHING, _PIPE = asyncio.subprocess.DEVNULL, asyncio.subprocess.PIPE
 
@@ -33,7 +34,7 @@ async def run(argv: list[str], next_step: str, timeout_s: float | None = None) -
     try:
         process = await asyncio.create_subprocess_exec(*argv, stdin=_NOTHING, stdout=_PIPE, stderr=_PIPE)
     except OSError as error:
-        raise KernelError(argv[0], f"it cannot be run: {reason(error)}", next_step) from error
+        raise PROGRAM_MISSING.error(program=argv[0], cause=reason(error), remedy=next_step) from error
     try:
         async with asyncio.timeout(timeout_s):
             output, errors = await process.communicate()

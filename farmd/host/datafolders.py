@@ -32,7 +32,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from farmd.base.errors import FarmError, reason
+from farmd.base.errors import reason
 from farmd.base.files import btrfs
 from farmd.base.files.handles import scoped
 from farmd.base.files.links import may_lead, open_folder, read_link, real_path
@@ -41,6 +41,7 @@ from farmd.base.files.owners import give_to_local_owners, owners_of
 from farmd.base.files.walk import names_below
 from farmd.base.lack import may_be_gone
 from farmd.base.phrases import in_bytes
+from farmd.findings.catalogue.system import FOLDERS_NOT_EXAMINED
 from farmd.host import command, systemd
 from farmd.host.cgroups import group_of, mount, processes_in
 
@@ -57,7 +58,7 @@ async def ask(*words: str) -> Any:
     argv = systemd.unconfined([sys.executable, "-P", "-m", __name__, *words], "farmd looks for data", Path("/"), ())
     end = await command.run(argv, "Name the folders with --directory")
     if end.trouble:
-        raise FarmError(" ".join(words[1:]), end.trouble, "Name other folders")
+        raise FOLDERS_NOT_EXAMINED.error(folders=" ".join(words[1:]), cause=end.trouble)
     return json.loads(end.output)
 
 

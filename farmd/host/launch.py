@@ -17,9 +17,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol, TypeVar
 
-from farmd.base.errors import FarmError, KernelError, reason_and_file
+from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.phrases import last_line_of
 from farmd.findings.catalogue.host import START_FAILED, START_HANGS
+from farmd.findings.catalogue.system import PROCESS_NOT_STARTED, SYSTEMD_RUN_FAILED
 from farmd.findings.catalogue.tools import UNIT_STILL_RUNS
 from farmd.host import command, processes, systemd
 from farmd.host.progress import StartProgress
@@ -106,8 +107,7 @@ class PlainProcesses:
         try:
             self._running[program.unit] = _begin(program)
         except OSError as error:
-            cause = f"it cannot be started: {reason_and_file(error)}"
-            raise KernelError(program.unit, cause, "See the output of farmd") from error
+            raise PROCESS_NOT_STARTED.error(program=program.unit, cause=reason_and_file(error)) from error
 
     async def runs(self, program: LastingProcess) -> bool:
         """Whether the process that `start` began has not ended."""
@@ -201,7 +201,7 @@ class SystemdUnits:
         options.append(f"--property=StandardOutput=truncate:{output}")
         program, step = [sys.executable, "-I", "-m", module, *words], "Use farmctl on a server instead"
         if trouble := (await command.run(["systemd-run", *options, "--", *program], step)).trouble:
-            raise KernelError("systemd-run", trouble, step)
+            raise SYSTEMD_RUN_FAILED.error(program="systemd-run", cause=trouble)
 
     async def end(self, program: LastingProcess) -> None:
         """Do what `systemctl kill` does."""

@@ -16,12 +16,12 @@ from pathlib import Path
 from time import monotonic
 from typing import Any
 
-from farmd.base.errors import FarmError, reason
+from farmd.base.errors import reason
+from farmd.findings.catalogue.bgp import ROUTING_DAEMON_FAILED, ROUTING_DAEMON_UNREACHABLE
 from farmd.host import systemd
 from farmd.model.rules import Address
 
 SOCKETS = (Path("/run/frr/bgpd.vty"), Path("/run/bird/bird.ctl"))
-_NEXT_STEP = "See `systemctl status frr bird`"
 _ANSWER_S = 3.0
 _HELPER_S = 20.0
 _HELP_AGAIN_S = 60.0
@@ -76,7 +76,7 @@ class RoutingDaemonClient:
         except (OSError, ValueError, LookupError, TypeError, AttributeError) as error:
             self.close()
             cause = reason(error) if isinstance(error, OSError) else f"its answer is not understood: {error!r}"
-            raise FarmError(daemon.name, f"{daemon.name}: {cause}", _NEXT_STEP) from error
+            raise ROUTING_DAEMON_FAILED.error(daemon=daemon.name, cause=cause) from error
 
     def close(self) -> None:
         """Hang up. The next question connects again."""
@@ -99,7 +99,7 @@ class RoutingDaemonClient:
                 causes.append(f"{path}: {reason(error)}")
             else:
                 return daemon, line
-        raise FarmError("the routing daemon", "; ".join(causes), _NEXT_STEP)
+        raise ROUTING_DAEMON_UNREACHABLE.error(cause="; ".join(causes))
 
     def _dial(self, line: socket.socket, path: Path) -> None:
         """The socket is for the daemon's own group. farmd is not in it, so systemd connects `line` for it."""

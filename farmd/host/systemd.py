@@ -13,6 +13,14 @@ from glob import glob
 from pathlib import Path
 
 from farmd.base.errors import FarmError, KernelError, TimedOut, reason
+from farmd.findings.catalogue.system import (
+    DROP_IN_NOT_DELETED,
+    DROP_IN_UNWRITABLE,
+    SYSTEMCTL_FAILED,
+    SYSTEMCTL_TIMED_OUT,
+    UNIT_FAILED,
+    UNITS_NOT_ENABLED,
+)
 from farmd.host import command
 
 _BEGUN, _ACTIVE = "InactiveExitTimestampMonotonic", "ActiveEnterTimestampMonotonic"
@@ -153,7 +161,7 @@ async def set_enabled(units: Sequence[str], *, is_enabled: bool) -> None:
     # For a unit with an init script, systemctl itself writes into /etc.
     end = await command.run(unconfined(argv, "farmd sets what starts at boot", Path("/"), ()), "See `journalctl`")
     if end.trouble:
-        raise KernelError(f"`{' '.join(argv)}`", end.trouble, "Run that command yourself")
+        raise UNITS_NOT_ENABLED.error(program=" ".join(argv), cause=end.trouble)
 
 
 async def properties(unit: str, *names: str) -> str:
@@ -221,7 +229,7 @@ async def end_override(unit: str) -> None:
     except FileNotFoundError:
         return
     except OSError as error:
-        raise KernelError(str(path), f"it cannot be deleted: {reason(error)}", "See `systemctl cat`") from error
+        raise DROP_IN_NOT_DELETED.error(path=path, cause=reason(error)) from error
     await _systemctl("daemon-reload")
 
 
@@ -238,7 +246,7 @@ def _replaced(path: Path, text: str) -> bool:
         path.write_text(text)
         path.chmod(0o644)  # systemd shows the settings to all users anyway, and warns of a stricter mode.
     except OSError as error:
-        raise KernelError(str(path), f"it cannot be written: {reason(error)}", "See `systemctl cat`") from error
+        raise DROP_IN_UNWRITABLE.error(path=path, cause=reason(error)) from error
     return True
 
 
@@ -271,7 +279,7 @@ async def _job(verb: str, unit: str, timeout_s: float | None) -> None:
         state = await show(unit)
         if verb == "start" and not state.runs:
             words = await _last_words(state.invocation) if state.invocation else ""
-            raise FarmError(unit, words or f"it {state.trouble}", f"See `journalctl -u {unit}`") from error
+            raise UNIT_FAILED.error(unit=unit, cause=words or f"it {state.trouble}") from error
         raise
 
 
@@ -281,9 +289,9 @@ async def _systemctl(*arguments: str, timeout_s: float | None = _CALL_S, checked
     try:
         end = await command.run(["systemctl", *arguments], step, timeout_s)
     except TimeoutError:
-        raise TimedOut(f"`{call}`", f"it took longer than {timeout_s:g} s", "See `systemctl list-jobs`") from None
+        raise SYSTEMCTL_TIMED_OUT.error(program=call, within_s=timeout_s) from None
     if checked and end.trouble:
-        raise KernelError(f"`{call}`", end.trouble, "See `journalctl -xe`")
+        raise SYSTEMCTL_FAILED.error(program=call, cause=end.trouble)
     return end.output
 
 

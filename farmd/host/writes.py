@@ -28,10 +28,11 @@ from pathlib import Path, PurePath
 from typing import Any
 
 from farmd.base import libc
-from farmd.base.errors import KernelError, reason
+from farmd.base.errors import reason
 from farmd.base.files.handles import scoped
 from farmd.base.files.mount_table import MountTable
 from farmd.base.lack import may_be_gone
+from farmd.findings.catalogue.system import PROGRAM_FAILED
 from farmd.host import cgroups, command, systemd
 from farmd.host.datafolders import open_for_writing
 
@@ -102,7 +103,7 @@ async def ask(program: str, *words: str) -> Any:
     """What such a program answers. Raises FarmError, and TimeoutError if a disk hangs."""
     end = await command.run(as_root(program, *words), "Check farmd's installation", _ASK_S)
     if end.trouble:
-        raise KernelError(program, end.trouble, "See `journalctl`")
+        raise PROGRAM_FAILED.error(program=program, cause=end.trouble)
     return json.loads(end.output)
 
 

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address
 from typing import Any, TypeVar
 
-from farmd.base.errors import FarmError
+from farmd.findings.catalogue.lab import CONNECTIONS_UNANSWERED
 from farmd.lab.netns import in_namespace
 from farmd.lab.plan import SERVICE_PORTS, VIP, Host, LabPlan
 from farmd.model.rules import Address
@@ -129,8 +129,7 @@ class Connections:
         while self.tally().open < len(self._places):
             if time.monotonic() > deadline:
                 got = self.tally().open
-                cause = f"only {got} of {len(self._places)} connections were answered within {seconds:.0f} s"
-                raise FarmError("long-lived connections", cause, "See `farmctl lab status` and the nodes' logs")
+                raise CONNECTIONS_UNANSWERED.error(answered=got, count=len(self._places), within_s=seconds)
             time.sleep(0.05)
 
     def close(self) -> None:

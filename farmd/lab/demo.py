@@ -13,8 +13,8 @@ from collections.abc import Callable, Iterator
 from types import FrameType
 from typing import Any
 
-from farmd.base.errors import Refused
 from farmd.config.farm.values import AttachMode
+from farmd.findings.catalogue.lab import DEMO_RUNNING
 from farmd.lab import netns
 from farmd.lab.chapters import CHAPTERS, CONNECTIONS, DemoPromise, DemoRun
 from farmd.lab.connections import Connections
@@ -113,7 +113,7 @@ def _only_one() -> Iterator[None]:
         try:
             lock.bind("\0farmd-demo")
         except OSError as error:
-            raise Refused("demo", "another demo runs on this machine", "Wait for it, or end it") from error
+            raise DEMO_RUNNING.error() from error
         yield
 
 

@@ -7,7 +7,8 @@ import time
 from collections.abc import Callable, Collection
 from datetime import datetime
 
-from farmd.base.errors import FarmError, NotFound, TimedOut
+from farmd.base.errors import FarmError
+from farmd.findings.catalogue.lab import LAB_TIMED_OUT, NO_EVENT_YET
 from farmd.lab.lab import Lab
 from farmd.model.answers import EventData, FarmStatus
 
@@ -68,11 +69,7 @@ class Farm:
             except FarmError as error:
                 last = error
             if time.monotonic() - began > seconds:
-                reason = f"; the last answer was: {last}" if last else ""
-                subject = f"lab {self.lab.plan.name}"
-                raise TimedOut(
-                    subject, f"the lab waited {seconds:.0f} s in vain until {what}{reason}", "Read the nodes' logs"
-                )
+                raise LAB_TIMED_OUT.error(lab=self.lab.plan.name, within_s=seconds, what=what, last=last)
             # A condition that starts programs would take a whole processor from the farm that it waits for.
             time.sleep(min(max(_POLL_S, time.monotonic() - asked), _LONGEST_POLL_S))
 
@@ -90,7 +87,7 @@ class Farm:
         for event in self.events(node, after=after):
             if event["type"] == kind:
                 return event
-        raise NotFound(f"event {kind}", f"{node} has none after {after}", "Wait for it")
+        raise NO_EVENT_YET.error(type=kind, host=node, after=after)
 
 
 def _buckets(status: FarmStatus, group: str) -> dict[str, int]:

@@ -17,10 +17,20 @@ from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
 
-from farmd.base.errors import FarmError, NotFound, Refused
 from farmd.base.places import DEFAULT_SOCKET, LABS_DIR
 from farmd.client import Client
 from farmd.config.farm.values import AttachMode, Delivery, Profile
+from farmd.findings.catalogue.lab import (
+    HOST_WITHOUT_FARMD,
+    HOST_WITHOUT_LINK,
+    LAB_BUSY,
+    LAB_EXISTS,
+    LAB_PROCESS_MISSING,
+    LAB_STATE_UNREADABLE,
+    LAB_WITHOUT_ROUTER,
+    LAB_WITHOUT_SERVERS,
+    NO_SUCH_LAB,
+)
 from farmd.host.net import ethtool
 from farmd.lab import netns, network_managers, render, router
 from farmd.lab.mirrors import forget_mirrors
@@ -80,7 +90,7 @@ class Lab:
         """The lab called `name` that somebody built on this machine. NotFound if there is none."""
         plan = _read_plan(LabPlan(name, run_dir=run_dir, pin_dir=pin_dir))
         if plan is None:
-            raise NotFound(f"lab {name}", "there is no such lab on this machine", f"Run `farmctl lab up --name {name}`")
+            raise NO_SUCH_LAB.error(lab=name)
         return cls(plan)
 
     # -- building and removing ------------------------------------------------------------------------------------
@@ -92,11 +102,7 @@ class Lab:
         with self._alone():
             present = _read_plan(self.plan)
             if present is not None and present != self.plan and _is_whole(present):
-                raise Refused(
-                    f"lab {self.plan.name}",
-                    "it exists already, with other options",
-                    "Run `farmctl lab down`, or use another name",
-                )
+                raise LAB_EXISTS.error(lab=self.plan.name)
             if present != self.plan or not _is_whole(self.plan):
                 self._remove()
                 try:
@@ -138,7 +144,7 @@ class Lab:
         """A member as a server that can be rebooted and powered off. Refused if this lab has none."""
         member = self._member(host)
         if not self.plan.servers:
-            raise Refused(f"lab {self.plan.name}", "its nodes are not whole servers", "Build one with `--servers 3`")
+            raise LAB_WITHOUT_SERVERS.error(lab=self.plan.name)
         own_links = [link.device for link in member.links] if self.plan.network_managers else []
         return Server(member.name, member.namespace, self.plan.home(member), own_links)
 
@@ -232,7 +238,7 @@ class Lab:
 
     def _need_router(self) -> None:
         if not self.plan.is_routed:
-            raise Refused(f"lab {self.plan.name}", "it has no router", "Build one with `--routing hosts`")
+            raise LAB_WITHOUT_ROUTER.error(lab=self.plan.name)
 
     def _cut(self, pairs: Sequence[tuple[str, str]]) -> None:
         rules = render.cut_rules(self.plan, pairs)
@@ -248,9 +254,7 @@ class Lab:
             try:
                 lock.bind(f"\0farmd-lab/{self.plan.directory}")
             except OSError as error:
-                raise Refused(
-                    f"lab {self.plan.name}", "another process is building or removing it", "Wait for it"
-                ) from error
+                raise LAB_BUSY.error(lab=self.plan.name) from error
             yield
 
     def _build(self, progress: Callable[[str], None]) -> None:
@@ -373,7 +377,7 @@ class Lab:
     def _member(self, name: str) -> Host:
         host = self.plan.host(name)
         if not host.is_member:
-            raise Refused(host.name, "it runs no farmd", "Name a node or the witness")
+            raise HOST_WITHOUT_FARMD.error(host=host.name)
         return host
 
     def _signal(self, name: str, parts: Sequence[ProcessRole], number: signal.Signals) -> None:
@@ -384,12 +388,12 @@ class Lab:
             process for process in order if process.part in parts and netns.send_signal(host.namespace, process, number)
         ]
         if not hit:
-            raise Refused(host.name, f"no {' or '.join(parts)} runs there", "See `farmctl lab status`")
+            raise LAB_PROCESS_MISSING.error(host=host.name, processes=" or ".join(parts))
 
     def _link(self, name: str, network: int, *, up: bool) -> None:
         host = self.plan.host(name)
         if not 0 <= network < len(host.links):
-            raise Refused(host.name, f"it has no link to network {network}", f"It has {len(host.links)}")
+            raise HOST_WITHOUT_LINK.error(host=host.name, network=network, links=len(host.links))
         netns.ip_batch(self.plan.switch, render.link_command(host.links[network], up=up))
 
     def _host_status(self, host: Host) -> HostStatus:
@@ -446,8 +450,7 @@ def _read_plan(like: LabPlan) -> LabPlan | None:
     except FileNotFoundError:
         return None
     except (ValueError, TypeError) as error:
-        next_step = f"Run `farmctl lab down --name {like.name}`"
-        raise FarmError(str(_state_file(like)), f"unreadable: {error}", next_step) from error
+        raise LAB_STATE_UNREADABLE.error(path=_state_file(like), cause=error, lab=like.name) from error
 
 
 def _is_whole(plan: LabPlan) -> bool:

@@ -8,7 +8,7 @@ import signal
 import subprocess
 from dataclasses import dataclass
 
-from farmd.base.errors import FarmError
+from farmd.findings.catalogue.lab import NO_LOAD_REPORT
 from farmd.lab import netns
 from farmd.lab.plan import PORT_BY_CONNECTION, VIP, LabPlan
 
@@ -36,7 +36,7 @@ def parse(output: str) -> LoadResult:
     done = re.search(r"(\d+) requests in", output)
     rate = re.search(r"Requests/sec:\s+([\d.]+)", output)
     if done is None or rate is None:
-        raise FarmError("wrk", f"it printed no report: {output.strip()[:200]!r}", "Run it by hand on a client")
+        raise NO_LOAD_REPORT.error(output=repr(output.strip()[:200]))
     errors = re.search(r"Socket errors: connect (\d+), read (\d+), write (\d+), timeout (\d+)", output)
     answers = re.search(r"Non-2xx or 3xx responses: (\d+)", output)
     bad = int(answers[1]) if answers else 0

@@ -7,7 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from farmd.base.errors import FarmError
+from farmd.findings.catalogue.lab import LAB_NOT_REMOVED
 
 
 def forget_mirrors(lab: Path) -> None:
@@ -19,5 +19,4 @@ def forget_mirrors(lab: Path) -> None:
         command = [sys.executable, "-P", "-m", "farmd.mirror.datapath.removal", str(file.parent)]
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         if done.returncode:
-            step = "Fix that, then run `farmctl lab down` again"
-            raise FarmError(f"lab {lab.name}", f"it is not removed: {done.stderr.strip()}", step)
+            raise LAB_NOT_REMOVED.error(lab=lab.name, cause=done.stderr.strip())

@@ -22,7 +22,14 @@ from pathlib import Path
 from typing import TypeVar
 
 from farmd.base import libc
-from farmd.base.errors import FarmError, KernelError, NotPermitted
+from farmd.findings.catalogue.lab import (
+    LAB_LACKS_TOOLS,
+    LAB_NEEDS_ROOT,
+    LAB_PROCESSES_HANG,
+    LAB_PROGRAM_NOT_STARTED,
+    LAB_TOOL_FAILED,
+    NAMESPACE_NOT_ENTERED,
+)
 
 T = TypeVar("T")
 
@@ -54,12 +61,12 @@ class Process:
 def require_tools(extra: Mapping[str, str] | None = None) -> None:
     """Raise unless we are root and the tools of a lab are installed (`extra`: more commands with their packages)."""
     if os.geteuid() != 0:
-        raise NotPermitted("lab", "network namespaces need root", "Run the same command with sudo")
+        raise LAB_NEEDS_ROOT.error()
     packages = _PACKAGES | dict(extra or {})
     missing = sorted(tool for tool in packages if shutil.which(tool) is None)
     if missing:
         names = " ".join(sorted({packages[tool] for tool in missing}))
-        raise FarmError("lab", f"missing here: {', '.join(missing)}", f"Install with: apt-get install {names}")
+        raise LAB_LACKS_TOOLS.error(programs=missing, packages=names)
 
 
 def namespaces() -> list[str]:
@@ -77,7 +84,7 @@ def tool(argv: Sequence[str], *, subject: str, text: str | None = None) -> str:
     done = subprocess.run(argv, input=text, capture_output=True, text=True, check=False)
     if done.returncode != 0:
         words = " ".join(done.stderr.split()) or f"exit status {done.returncode}"
-        raise KernelError(subject, f"`{' '.join(argv)}` failed: {words}", "Run `farmctl lab down` and try again")
+        raise LAB_TOOL_FAILED.error(subject=subject, program=" ".join(argv), cause=words)
     return done.stdout
 
 
@@ -150,7 +157,7 @@ def start_detached(
             check=False,
         )
     if done.returncode != 0:
-        raise KernelError(namespace, f"`{argv[0]}` did not start", f"Read {log}")
+        raise LAB_PROGRAM_NOT_STARTED.error(subject=namespace, program=argv[0], log=log)
 
 
 def processes(namespace: str) -> list[Process]:
@@ -194,8 +201,7 @@ def clear(namespace: str, *, seconds: float = 10) -> None:
         for process in found:
             send_signal(namespace, process, signal.SIGKILL)
         if time.monotonic() > deadline:
-            pids = ", ".join(str(process.pid) for process in found)
-            raise FarmError(namespace, f"processes {pids} do not end", "They hang in the kernel; look at dmesg")
+            raise LAB_PROCESSES_HANG.error(namespace=namespace, pids=[process.pid for process in found])
 
 
 def delete_namespace(namespace: str) -> None:
@@ -209,7 +215,7 @@ def _set_namespace(namespace: str) -> None:
         try:
             libc.call("setns", handle.fileno(), _CLONE_NEWNET)
         except OSError as error:
-            raise KernelError(namespace, f"cannot enter it: {error.strerror}", "Run as root") from error
+            raise NAMESPACE_NOT_ENTERED.error(subject=namespace, cause=error.strerror) from error
 
 
 def _pids() -> list[int]:

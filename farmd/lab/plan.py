@@ -10,9 +10,19 @@ from functools import cached_property
 from ipaddress import IPv4Address, IPv4Interface, IPv6Address, IPv6Interface, ip_interface
 from pathlib import Path
 
-from farmd.base.errors import FarmError
 from farmd.base.places import LABS_DIR
 from farmd.config.farm.values import AttachMode, Delivery, Profile
+from farmd.findings.catalogue.lab import (
+    LAB_CLIENT_COUNT,
+    LAB_DELIVERY_NOT_ROUTED,
+    LAB_FLOOD_ON_STRICT_SWITCH,
+    LAB_NETWORK_COUNT,
+    LAB_NODE_COUNT,
+    LAB_PLAN_INVALID,
+    LAB_ROUTED_WITH_MANAGER,
+    LAB_UNKNOWN_DEBIAN,
+    NO_SUCH_LAB_HOST,
+)
 from farmd.model.rules import Address, Affinity
 
 VIP = IPv4Address("10.77.0.100")
@@ -151,42 +161,25 @@ class LabPlan:
     strict_switch: bool = False
 
     def __post_init__(self) -> None:
-        for wrong, cause, next_step in (
-            (
-                not re.fullmatch(r"[a-z0-9]{1,8}", self.name),
-                "not a lab's name",
-                "Use 1 to 8 lower-case letters and digits",
-            ),
-            (not 1 <= self.nodes <= MAX_LAB_NODES, f"{self.nodes} nodes", f"Ask for 1 to {MAX_LAB_NODES} nodes"),
-            (self.networks not in (1, 2), f"{self.networks} networks", "Ask for 1 or 2 networks"),
-            (
-                self.clients < 1 or not 1 <= self.clients * self.client_addresses <= _CLIENT_ADDRESSES,
-                f"{self.clients} clients with {self.client_addresses} addresses each",
-                f"Ask for at least one client and at most {_CLIENT_ADDRESSES} addresses in all",
-            ),
-            (
-                not self.debian or not set(self.debian) <= set(SUITES),
-                f"there are no servers with Debian {', '.join(map(str, self.debian))}",
-                f"Ask for Debian {' or '.join(map(str, SUITES))}",
-            ),
-            (
-                self.is_routed and self.delivery is not Delivery.EXTERNAL,
-                f"delivery {self.delivery} does not cross routers",
-                "Ask for delivery external",
-            ),
-            (
-                self.is_routed and bool(self.network_managers),
-                "a routed lab sets its servers' addresses itself",
-                "Ask for no network manager",
-            ),
-            (
-                self.strict_switch and self.delivery is Delivery.FLOOD and not self.servers,
-                "delivery flood does not get through a strict switch",
-                "Ask for delivery directed",
-            ),
-        ):
-            if wrong:
-                raise FarmError(f"lab {self.name!r}", cause, next_step)
+        if not re.fullmatch(r"[a-z0-9]{1,8}", self.name):
+            raise LAB_PLAN_INVALID.error(lab=self.name)
+        if not 1 <= self.nodes <= MAX_LAB_NODES:
+            raise LAB_NODE_COUNT.error(lab=self.name, nodes=self.nodes, most=MAX_LAB_NODES)
+        if self.networks not in (1, 2):
+            raise LAB_NETWORK_COUNT.error(lab=self.name, networks=self.networks)
+        if self.clients < 1 or not 1 <= self.clients * self.client_addresses <= _CLIENT_ADDRESSES:
+            raise LAB_CLIENT_COUNT.error(
+                lab=self.name, clients=self.clients, addresses=self.client_addresses, most=_CLIENT_ADDRESSES
+            )
+        if not self.debian or not set(self.debian) <= set(SUITES):
+            known = " or ".join(map(str, SUITES))
+            raise LAB_UNKNOWN_DEBIAN.error(lab=self.name, debian=self.debian, known=known)
+        if self.is_routed and self.delivery is not Delivery.EXTERNAL:
+            raise LAB_DELIVERY_NOT_ROUTED.error(lab=self.name, delivery=self.delivery)
+        if self.is_routed and self.network_managers:
+            raise LAB_ROUTED_WITH_MANAGER.error(lab=self.name)
+        if self.strict_switch and self.delivery is Delivery.FLOOD and not self.servers:
+            raise LAB_FLOOD_ON_STRICT_SWITCH.error(lab=self.name)
 
     @property
     def is_routed(self) -> bool:
@@ -261,8 +254,7 @@ class LabPlan:
         for host in self.hosts:
             if name == host.name or self.namespace(name) == host.namespace:
                 return host
-        known = ", ".join(host.name for host in self.hosts)
-        raise FarmError(name, f"lab {self.name} has no such host", f"Use one of {known}")
+        raise NO_SUCH_LAB_HOST.error(host=name, lab=self.name, known=[host.name for host in self.hosts])
 
     @property
     def virtual_mac(self) -> bytes | None:

@@ -7,8 +7,8 @@ import json
 from collections.abc import Iterable, Sequence
 from itertools import permutations
 
-from farmd.base.errors import FarmError
 from farmd.config.farm.values import HEALTH_PORT, Delivery, Profile
+from farmd.findings.catalogue.lab import HOST_IN_TWO_GROUPS
 from farmd.lab.plan import (
     FIRST_CLIENT_PORT,
     GATEWAY,
@@ -236,7 +236,7 @@ def split_pairs(plan: LabPlan, groups: Sequence[Sequence[str]]) -> list[tuple[st
         for name in group:
             full = name if name == GATEWAY_NAME else plan.host(name).name
             if side.setdefault(full, index) != index:
-                raise FarmError(name, "it is in two groups of the split", "Name each host once")
+                raise HOST_IN_TWO_GROUPS.error(host=name)
     everybody = [host.name for host in plan.hosts]
     if GATEWAY_NAME in side or not plan.is_routed:
         everybody.append(GATEWAY_NAME)

@@ -16,7 +16,7 @@ import tempfile
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from farmd.base.errors import FarmError
+from farmd.findings.catalogue.lab import LAB_DISK_NOT_BUILT
 from farmd.lab.network_managers import NETWORKD_UNITS, UDEV_UNITS
 from farmd.lab.plan import DEFAULT_DEBIAN, SUITES
 
@@ -141,7 +141,7 @@ def _run(argv: list[str]) -> None:
         log = Path(tempfile.gettempdir()) / "farmd-lab-disk.log"
         log.write_text(done.stdout + done.stderr)
         last = (done.stderr.strip().splitlines() or ["no message"])[-1]
-        raise FarmError("lab's disk", f"`{argv[0]}` failed: {last}", f"All of its output is in {log}")
+        raise LAB_DISK_NOT_BUILT.error(program=argv[0], cause=last, log=log)
 
 
 if __name__ == "__main__":

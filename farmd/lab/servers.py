@@ -20,8 +20,14 @@ import uuid
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from farmd.base.errors import FarmError, Refused, TimedOut
 from farmd.base.files.handles import scoped
+from farmd.findings.catalogue.lab import (
+    LAB_DISK_STILL_MOUNTED,
+    LAB_SERVER_COMMAND_FAILED,
+    LAB_SERVER_HANGS,
+    LAB_SERVER_OFF,
+    LAB_SERVER_TIMED_OUT,
+)
 from farmd.host.net import conntrack
 from farmd.lab import netns
 
@@ -211,14 +217,14 @@ class Server:
     def _running(self) -> int:
         pid = self.pid()
         if pid is None:
-            raise Refused(self.name, "it is off", f"Run `farmctl lab start {self.name}`")
+            raise LAB_SERVER_OFF.error(host=self.name)
         return pid
 
     def _must(self, argv: Sequence[str]) -> None:
         done = self.run(argv)
         if done.returncode != 0:
             words = (done.stderr or done.stdout).strip()
-            raise FarmError(self.name, f"`{' '.join(argv)}` failed: {words}", "Look at it with `farmctl lab exec`")
+            raise LAB_SERVER_COMMAND_FAILED.error(subject=self.name, program=" ".join(argv), cause=words)
 
     def _state(self) -> str:
         """systemd's word for it. Its own `--wait` gives up while the bus has not started, and hangs with a unit."""
@@ -231,7 +237,7 @@ class Server:
         while not condition():
             if time.monotonic() > deadline:
                 log = self.home / "console.log"
-                raise TimedOut(self.name, f"the lab waited {seconds:.0f} s in vain until {what}", f"Read {log}")
+                raise LAB_SERVER_TIMED_OUT.error(host=self.name, within_s=seconds, what=what, log=log)
             time.sleep(_POLL_S)
 
 
@@ -252,7 +258,7 @@ def kill_server(namespace: str, *, seconds: float = 20) -> None:
         ended = select.poll()  # Process 1 ends after all the others.
         ended.register(first, select.POLLIN)
         if not ended.poll(seconds * 1000):
-            raise TimedOut(namespace, "its processes do not end", "They hang in the kernel; look at dmesg")
+            raise LAB_SERVER_HANGS.error(namespace=namespace)
 
 
 def forget(namespace: str) -> None:
@@ -270,8 +276,7 @@ def wait_free(disk: Path, *, seconds: float = 60) -> None:
     deadline = time.monotonic() + seconds
     while device := netns.tool(["losetup", "-j", str(disk)], subject=str(disk)).partition(":")[0]:
         if time.monotonic() > deadline:
-            step = f"End the processes that `fuser -vm {device}` shows"
-            raise TimedOut(str(disk), "another process still has it mounted", step)
+            raise LAB_DISK_STILL_MOUNTED.error(path=disk, device=device)
         time.sleep(_POLL_S)
 
 

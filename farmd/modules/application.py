@@ -16,6 +16,7 @@ from farmd.base.phrases import said_of
 from farmd.config.module import store
 from farmd.config.module.folder import load_any
 from farmd.config.module.values import ModuleConfig, ModuleMode
+from farmd.findings.catalogue.files import WORKS_OUTSIDE_MIRROR
 from farmd.host import datafolders, systemd
 from farmd.modules import catalogue
 from farmd.modules.machine import RUNNING, ScriptCall, Transition, WaitReason
@@ -187,8 +188,7 @@ class ApplicationRunner:
             place = await datafolders.works_elsewhere((await systemd.show(unit)).main_pid, pair.works_in)
             if not place:
                 return
-        cause = f"it uses the directory {place} instead of the replicated {pair.works_in}"
-        raise FarmError(unit, cause, "Give it the same settings as on the other server")
+        raise WORKS_OUTSIDE_MIRROR.error(unit=unit, path=place, replicated=pair.works_in)
 
     async def _run(self, call: ScriptCall, row: Transition, only: Sequence[str]) -> str:
         if not self._scripts.has(call.name):

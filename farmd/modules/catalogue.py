@@ -20,7 +20,7 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-from farmd.base.errors import BadRequest, FarmError, NotFound
+from farmd.base.errors import FarmError
 from farmd.checks.dns import DnsCheck
 from farmd.checks.http import HttpCheck
 from farmd.checks.probe import CheckFailed
@@ -28,6 +28,19 @@ from farmd.config.farm.values import THIS_NODE
 from farmd.config.mirror.reader import overlap
 from farmd.config.module.values import MIRROR_PORT, ModuleMode
 from farmd.config.toml_text import read_text, tables
+from farmd.findings.catalogue.files import (
+    DATA_NOT_FOUND,
+    IMAGE_MISSING,
+    IMAGE_WITHOUT_MIRROR,
+    LISTENS_ON_LOOPBACK,
+    NO_READY_MODULE,
+    PEER_MISSING,
+    PEER_WITHOUT_MIRROR,
+    PORT_NOT_FOUND,
+    SERVICE_MISSING,
+    UNIT_NOT_INSTALLED,
+    UNIT_NOT_RUNNING,
+)
 from farmd.host import datafolders, settings_files, systemd, writes
 from farmd.host.cgroups import group_of, paths_by_id
 from farmd.host.net.listeners import listeners
@@ -210,26 +223,20 @@ async def plan(
     """
     entry = next((one for one in entries() if one.name == name), None)
     if entry is None:
-        known = ", ".join(one.name for one in entries())
-        raise NotFound(
-            f"module {name}", "there is no such folder, package or ready module", f"The ready modules are {known}"
-        )
+        raise NO_READY_MODULE.error(module=name, known=[one.name for one in entries()])
     is_mirror = entry.mode == ModuleMode.MIRROR
     if wanted.image and not is_mirror:
-        raise BadRequest("--image", f"{name} copies no data to another server", "Leave --image out")
+        raise IMAGE_WITHOUT_MIRROR.error(module=name)
     if wanted.other and not is_mirror:
-        command = f"farmctl module add mirror --service {wanted.service or 'UNIT'} --with {wanted.other}"
-        step = f"To have its data on two servers, run `{command} --vip {wanted.vip}`; otherwise leave --with out"
-        raise BadRequest("--with", f"{name} copies no data to another server", step)
+        raise PEER_WITHOUT_MIRROR.error(module=name, unit=wanted.service or "UNIT", other=wanted.other, vip=wanted.vip)
     if entry.checks:
         return _floating(entry, wanted)
     if not wanted.service and not entry.units:
-        raise BadRequest("--service", f"{name} needs the name of a systemd unit", "Add --service UNIT")
+        raise SERVICE_MISSING.error(name="--service", module=name)
     if is_mirror and not wanted.other:
-        step = f"Add --with NODE, the server that has the other copy of {name}"
-        raise BadRequest("--with", f"{name} is for two servers", step)
+        raise PEER_MISSING.error(name="--with", module=name)
     if entry.needs_image and not wanted.image:
-        raise BadRequest("--image", f"{name} needs an image: {entry.needs_image}", "Add its size, such as --image 200G")
+        raise IMAGE_MISSING.error(name="--image", module=name, why=entry.needs_image)
     unit, state = await _unit(entry, wanted.service)
     entry = entry.for_command(state.exec_start)
     notes = [entry.note] if entry.note else []
@@ -247,7 +254,7 @@ async def plan(
         found = await _data(entry, unit, state) if entry.usual or not given else []
         found, given = ([_behind_link(one, state) for one in some] for some in (found, given))
         if not (data := _outermost([*found, *given, *state.state_directories])):
-            raise BadRequest(unit, "it does not say where its data are", "Add --directory PATH")
+            raise DATA_NOT_FOUND.error(unit=unit)
         also = [one for one in _places(entry.also, unit) if not any(map(Path(one).is_relative_to, data))]
         directories = [*data, *also]
         directories += _settings_to_mirror(entry, unit, state.user, directories, notes)
@@ -308,8 +315,7 @@ def _ports(
     if own:
         # The unit listens on loopback only. The check at the VIP would fail on each server, and stop the module.
         if not _settings(entry, unit):
-            cause = "it answers programs on its own server only, so no client would reach it"
-            raise BadRequest(unit, cause, f"Set {entry.opened_by}, restart it, then add it")
+            raise LISTENS_ON_LOOPBACK.error(unit=unit, setting=entry.opened_by)
         notes.append(
             f"{unit} listens only for programs on this server now. farmd will make it listen on the network, too. "
             "Check that its own access rules let your clients in, and nobody else"
@@ -319,7 +325,7 @@ def _ports(
         chosen = entry.ports
         notes.append(f"{unit} listens on no external port now, so its ports are a guess: {', '.join(chosen)}")
     if not chosen:
-        raise BadRequest("--port", f"{unit} listens on no port that others can reach", "Start it, or add --port 80/tcp")
+        raise PORT_NOT_FOUND.error(unit=unit)
     return chosen
 
 
@@ -329,7 +335,7 @@ async def _data(entry: ReadyModule, unit: str, state: systemd.UnitState) -> list
     The first is the working directory of the unit's main process: a database changes to the directory of its data.
     """
     if not (state.main_pid or state.runs):
-        raise BadRequest(unit, "it does not run, so its data cannot be found", f"Start it: systemctl start {unit}")
+        raise UNIT_NOT_RUNNING.error(unit=unit)
     found: list[str] = []
     if state.main_pid:  # A unit has none if a script starts its application and ends, as Oracle's does.
         found = await datafolders.ask("find", str(state.main_pid), *_places(entry.usual, unit))
@@ -452,7 +458,7 @@ async def _unit(entry: ReadyModule, service: str) -> tuple[str, systemd.UnitStat
         if state.load == "loaded":
             return unit, state
     wanted = service or " or ".join(entry.units)
-    raise NotFound(f"unit {wanted}", "it is not installed on this server", "Install it, or name another with --service")
+    raise UNIT_NOT_INSTALLED.error(unit=wanted)
 
 
 def _spoken(vip: Address, port: str, speaks: str) -> str:

@@ -23,12 +23,23 @@ from farmd.filter.control import OBJECT, Filter, purge
 from farmd.filter.kernel import FilterLink, Map, load, xdp_presence
 from farmd.filter.links import is_pinned
 from farmd.filter.routes import KernelRoutes
+from farmd.findings.catalogue.attaching import (
+    BPF_CALL_FAILED,
+    FILTER_OVERTAKEN,
+    FILTER_UNREADABLE,
+    NATIVE_MODE_ON_BOND,
+    NATIVE_MODE_REFUSED,
+    NOT_ON_BPFFS,
+    XDP_TAKEN,
+)
+from farmd.findings.catalogue.system import NO_SUCH_INTERFACE
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import NodeId
 from farmd.model.planes import Planes
 from farmd.model.view import ConfigId
 from tests.packet.rig import CLIENT4, CLIENT6, KEY, VIP4, VIP6, VIRTUAL_MAC, Rig
 from tests.packet.test_decision import packet
+from tests.raising import raises_kind
 
 pytestmark = pytest.mark.root
 
@@ -99,7 +110,7 @@ def test_a_bond_gets_tc(rig: Rig) -> None:
         assert [one.mode for one in made.attachments] == ["tc"]
         made.close()
         wanted = replace(settings, interfaces=("bonded0",), attach_mode=AttachMode.NATIVE)
-        with pytest.raises(KernelError, match="a bond hands native XDP on"):
+        with raises_kind(NATIVE_MODE_ON_BOND):
             rig.run(Filter.attach, wanted, KEY, [facts])
 
 
@@ -119,7 +130,7 @@ def test_native_by_order_fails_where_the_driver_cannot(rig: Rig) -> None:
     lo = InterfaceFacts("lo", 1, bytes(6), "loopback", "", 65536)
     with second_farm(rig) as settings:
         wanted = replace(settings, interfaces=("lo",), attach_mode=AttachMode.NATIVE)
-        with pytest.raises(KernelError, match=r'refused native XDP.*`attach_mode = "auto"`'):
+        with raises_kind(NATIVE_MODE_REFUSED, interface="lo"):
             rig.run(Filter.attach, wanted, KEY, [lo])
 
 
@@ -210,7 +221,7 @@ def test_a_foreign_program_is_named_and_left_alone(rig: Rig) -> None:
     foreign = load(OBJECT, {}, ("farm_explain",))
     with second_farm(rig) as settings, rig.run(FilterLink.create, foreign.programs["farm_explain"], facts.ifindex, 0):
         number = foreign.programs["farm_explain"].identity()[0]
-        with pytest.raises(KernelError, match=rf"foreign0: another XDP program .* farm_explain \(id {number}\)"):
+        with raises_kind(XDP_TAKEN, interface="foreign0", program="farm_explain", number=number):
             rig.run(Filter.attach, replace(settings, interfaces=("foreign0",)), KEY, [facts])
         assert rig.run(xdp_presence, facts.ifindex).any == number
     foreign.close()
@@ -248,7 +259,7 @@ def test_a_new_layout_waits_for_an_engine_that_fills_it(fresh: Rig) -> None:
         made.close()
 
     number = waiting.number_of(waiting.folder(fresh.pin_dir))
-    with pytest.raises(KernelError, match="a newer filter"):
+    with raises_kind(FILTER_OVERTAKEN):
         fresh.run(waiting.put_in_place, fresh.pin_dir, number - 1)
     with closing(KernelRoutes(fresh.pin_dir)) as routes:
         routes.write_mac(0, NodeId(2), b"abcdef")
@@ -343,7 +354,7 @@ def test_detach_leaves_nothing(rig: Rig) -> None:
 
 
 def test_an_interface_that_does_not_exist(rig: Rig) -> None:
-    with pytest.raises(KernelError, match=r"interface eth7: there is no such interface \(there are: eth0\)"):
+    with raises_kind(NO_SUCH_INTERFACE, interface="eth7", known=["eth0"]):
         rig.attach(replace(rig.config, interfaces=("eth7",)))
     vanished = replace(rig.facts, name="eth8", ifindex=4711)
     with second_farm(rig) as settings, pytest.raises(KernelError, match="interface"):
@@ -351,15 +362,15 @@ def test_an_interface_that_does_not_exist(rig: Rig) -> None:
 
 
 def test_a_compiled_filter_that_is_missing_or_is_none(rig: Rig, tmp_path: Path) -> None:
-    with pytest.raises(KernelError, match=r"cannot be read: No such file.*cext/build\.py"):
+    with raises_kind(FILTER_UNREADABLE, cause="No such file or directory"):
         rig.run(Filter.attach, rig.config, KEY, [rig.facts], object_path=tmp_path / "none.o")
     (tmp_path / "text.o").write_text("no ELF file")
-    with pytest.raises(KernelError, match=r"not a compiled filter.*cext/build\.py"):
+    with raises_kind(BPF_CALL_FAILED, subject=tmp_path / "text.o", remedy=FILTER_UNREADABLE.remedy):
         rig.run(Filter.attach, rig.config, KEY, [rig.facts], object_path=tmp_path / "text.o")
 
 
 def test_pins_belong_on_a_bpffs(rig: Rig, tmp_path: Path) -> None:
-    with pytest.raises(KernelError, match="not on a bpffs"):
+    with raises_kind(NOT_ON_BPFFS):
         rig.attach(replace(rig.config, pin_dir=tmp_path / "pins"))
 
 

@@ -8,10 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from farmd.base.errors import KernelError
 from farmd.filter.planes import KernelPlanes
+from farmd.findings.catalogue.attaching import NO_FILTER_PINNED
 from tests.packet.rig import Rig
 from tests.packet.test_decision import packet
+from tests.raising import raises_kind
 
 pytestmark = pytest.mark.root
 
@@ -77,5 +78,5 @@ def test_it_can_be_renewed_after_it_ended(rig: Rig) -> None:
 
 
 def test_without_a_filter_there_is_nothing_to_open(tmp_path: Path) -> None:
-    with pytest.raises(KernelError, match="no filter is pinned here"):
+    with raises_kind(NO_FILTER_PINNED, pin_dir=tmp_path):
         KernelPlanes(tmp_path)

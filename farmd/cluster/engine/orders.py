@@ -5,8 +5,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from farmd.base.errors import FarmError
 from farmd.cluster.protocol.values.requests import Depart, Drain, Leave, Ready, Request, SetWeight
+from farmd.findings.catalogue.engine import UNKNOWN_ENGINE_REQUEST
 from farmd.model.nodes import NodeId
 
 
@@ -24,7 +24,7 @@ def request_of(arguments: dict[str, Any]) -> Request:
         case "leave":
             return Leave()
         case kind:
-            raise FarmError("the membership engine", f"it does not know the request {kind!r}", "Restart farmd")
+            raise UNKNOWN_ENGINE_REQUEST.error(what=kind)
 
 
 def arguments_of(request: Request) -> dict[str, Any]:

@@ -75,6 +75,7 @@ from farmd.cluster.protocol.values.requests import Leave, Request
 from farmd.cluster.protocol.values.settings import FAR_NS
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
+from farmd.findings.catalogue.engine import ENGINE_FAILED, UNKNOWN_ENGINE_CALL
 from farmd.findings.finding import Finding
 from farmd.model.nodes import BootId, NodeId
 from farmd.model.unavailability import Unavailability
@@ -354,7 +355,7 @@ class Engine:
             raise
         except Exception as surprise:
             self._fail(surprise)
-            raise FarmError("the membership engine", f"it failed: {surprise!r}", "A new engine starts") from surprise
+            raise ENGINE_FAILED.error(cause=repr(surprise)) from surprise
 
     def _do(self, what: str, arguments: dict[str, Any]) -> dict[str, Any]:
         self._unattended.hear(what, arguments)
@@ -411,7 +412,7 @@ class Engine:
                 if self._directed is not None:
                     self._directed.configure(arguments["interfaces"], reads_ttl=arguments.get("reads_ttl", False))
             case _:
-                raise FarmError("the membership engine", f"it does not know {what!r}", "Restart farmd on this node")
+                raise UNKNOWN_ENGINE_CALL.error(what=what)
         return {}
 
     def _bequeath(self) -> Handover | None:

@@ -18,21 +18,16 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 
-from farmd.base.errors import FarmError
 from farmd.base.net.rpc_format import Message
 from farmd.base.service_manager import notify_systemd
 from farmd.cluster.protocol.handover import Handover
+from farmd.findings.catalogue.engine import ENGINE_NOT_REPLACED
 
 OPTION = "--heir"
 """This option starts an engine as an heir. Its value is the descriptor of the socket to the ancestor."""
 LOAD_S = 60.0
 """How long an heir may take to load. Its ancestor serves meanwhile, so there is no hurry on a busy machine."""
 _AGAIN_S = 0.05
-_FAILED = (
-    "the membership engine",
-    "the new engine could not take over, so the old engine serves on",
-    "See `journalctl -u farm-engine`",
-)
 
 
 async def hand_over(bequeath: Callable[[], Handover | None], path: str) -> Message:
@@ -56,7 +51,7 @@ async def hand_over(bequeath: Callable[[], Handover | None], path: str) -> Messa
         if not ready:
             heir.kill()
             heir.wait()
-            raise FarmError(*_FAILED)
+            raise ENGINE_NOT_REPLACED.error()
         try:
             notify_systemd(f"MAINPID={heir.pid}")  # The unit goes on with another process.
             ours.setblocking(True)
@@ -72,7 +67,7 @@ def _start(to_ancestor: socket.socket, path: str) -> subprocess.Popen[bytes]:
     try:
         heir = subprocess.Popen([*words, OPTION, str(number)], pass_fds=[number], env=os.environ | {"PYTHONPATH": path})
     except OSError as error:
-        raise FarmError(*_FAILED) from error
+        raise ENGINE_NOT_REPLACED.error() from error
     with suppress(OSError):
         # The heir must load even if all processors are busy, but must not delay this engine.
         os.sched_setscheduler(heir.pid, os.SCHED_OTHER, os.sched_param(0))

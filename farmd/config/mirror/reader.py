@@ -19,14 +19,31 @@ from dataclasses import asdict, dataclass, fields, replace
 from pathlib import Path, PurePosixPath
 from typing import Any
 
-from farmd.base.errors import BadRequest, ConfigError, FarmError, NotFound, reason
+from farmd.base.errors import BadRequest, ConfigError, FarmError, reason
 from farmd.base.files.durable import replace_file
 from farmd.config.mirror import exclusions
 from farmd.config.module.values import host_port
 from farmd.config.positions import Mistake
 from farmd.config.store_url import check_place
 from farmd.config.toml_text import config_error, read_text
-from farmd.findings.catalogue.mirror_settings import DIRECTORIES_OVERLAP, MIRROR_EXISTS
+from farmd.findings.catalogue.mirror_settings import (
+    BAD_SETTING,
+    DIRECTORIES_OVERLAP,
+    DIRECTORY_NAME_TAKEN,
+    DIRECTORY_UNNAMED,
+    IMAGE_NOT_FIRST,
+    IMAGE_TOO_SMALL,
+    IMAGE_WITH_EXCLUSIONS,
+    MIRROR_EXISTS,
+    NO_MIRROR_FILE,
+    NOT_A_SIZE,
+    NOT_HOST_AND_PORT,
+    NOT_VOTERS,
+    OWN_DIRECTORIES_OVERLAP,
+    PATH_NOT_ABSOLUTE,
+    WITNESS_NEEDS_KEYS,
+)
+from farmd.findings.finding import reworded
 from farmd.model.nodes import NodeId
 
 FILE = "mirror.toml"
@@ -51,7 +68,6 @@ MIN_STANDBY_TIMEOUT_S, MIN_DISK_TIMEOUT_S, MAX_TIMEOUT_S = 1, 5, 3600
 """A standby test pauses the stream for 0.8 s, and the agent looks at its disk once a second."""
 _NAME = re.compile(r"[a-z0-9][a-z0-9-]{0,31}")
 _ID = re.compile(r"[0-9a-f]{32}")
-_CORRECT = "Correct it and try again"
 _PART = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 
 
@@ -196,7 +212,7 @@ def address(text: str) -> tuple[str, int]:
     try:
         return host_port(text)
     except ValueError as error:
-        raise BadRequest(text, "this is not HOST:PORT", "Write for example 192.0.2.1:7800") from error
+        raise NOT_HOST_AND_PORT.error(text=text) from error
 
 
 def voter_places(text: str) -> dict[NodeId, tuple[str, int]]:
@@ -205,7 +221,7 @@ def voter_places(text: str) -> dict[NodeId, tuple[str, int]]:
     for each in text.split(","):
         number, _, place = each.partition("=")
         if not number.isdigit():
-            raise BadRequest(text, "this is not NUMBER=HOST:PORT,...", "Have the farm write it: `farmctl reload`")
+            raise NOT_VOTERS.error(text=text)
         found[NodeId(int(number))] = address(place)
     return found
 
@@ -214,7 +230,7 @@ def size(text: str) -> int:
     """Convert `512M`, `20G`, `2T` or a plain number to bytes. Raises BadRequest."""
     found = re.fullmatch(r"([0-9]+)([KMGT]?)(?:i?B)?", text.strip(), re.IGNORECASE)
     if not found:
-        raise BadRequest(text, "this is not a size", "Write for example 512M, 20G or 2T")
+        raise NOT_A_SIZE.error(text=text)
     return int(found[1]) << 10 * "_KMGT".index(found[2].upper() or "_")
 
 
@@ -225,7 +241,7 @@ def check(config: MirrorConfig) -> MirrorConfig:
     return config
 
 
-def _faults(config: MirrorConfig) -> Iterator[tuple[tuple[str | int, ...], BadRequest]]:
+def _faults(config: MirrorConfig) -> Iterator[tuple[tuple[str | int, ...], FarmError]]:
     """Every invalid value, with its place in the file."""
     top: dict[str, tuple[bool, str]] = {
         "name": (bool(_NAME.fullmatch(config.name)), "a name has lower-case letters, digits and '-', 32 at most"),
@@ -243,7 +259,7 @@ def _faults(config: MirrorConfig) -> Iterator[tuple[tuple[str | int, ...], BadRe
         top[key] = (timeout_s == 0 or least_s <= timeout_s <= MAX_TIMEOUT_S, f"give {least_s} to {MAX_TIMEOUT_S}")
     for key, (right, cause) in top.items():
         if not right:
-            yield (key,), BadRequest(f"{key} {getattr(config, key)}", cause, _CORRECT)
+            yield (key,), BAD_SETTING.error(key=key, value=getattr(config, key), rule=cause)
     yield from _directory_faults(config)
     for key in ("listen", "peer", "arbiter"):
         try:
@@ -252,51 +268,43 @@ def _faults(config: MirrorConfig) -> Iterator[tuple[tuple[str | int, ...], BadRe
             yield (key,), error
     if config.arbiter.startswith(("witness:", "voters:")) and config.keys is None:
         cause = "a witness takes no claim without a certificate, and this mirror has no keys"
-        yield ("arbiter",), BadRequest(config.arbiter, cause, "Make keys: farmctl mirror keygen")
+        yield ("arbiter",), WITNESS_NEEDS_KEYS.error(arbiter=config.arbiter)
 
 
-def _directory_faults(config: MirrorConfig) -> Iterator[tuple[tuple[str | int, ...], BadRequest]]:
+def _directory_faults(config: MirrorConfig) -> Iterator[tuple[tuple[str | int, ...], FarmError]]:
     for number, each in enumerate(config.directories):
         place, path = ("directory", number), PurePosixPath(each.path)
         if not path.is_absolute() or path == PurePosixPath("/") or ".." in path.parts:
-            cause = "the path must begin with / and name a directory"
-            yield (*place, "path"), BadRequest(each.path, cause, _CORRECT)
+            yield (*place, "path"), PATH_NOT_ABSOLUTE.error(key="path", value=each.path)
         for at, error in _exclude_faults(each):
             yield (*place, *at), error
         if each.image_bytes and each.image_bytes < MIN_IMAGE_BYTES:
-            cause = f"an image has at least {MIN_IMAGE_BYTES >> 20} MiB"
-            yield (*place, "image_bytes"), BadRequest(f"image of {each.image_bytes} bytes", cause, _CORRECT)
+            yield (
+                (*place, "image_bytes"),
+                IMAGE_TOO_SMALL.error(key="image_bytes", value=each.image_bytes, least_mib=MIN_IMAGE_BYTES >> 20),
+            )
         if each.image_bytes and number:
-            cause = "only the first directory of a mirror can be an image"
-            yield (*place, "image_bytes"), BadRequest("image", cause, "Name this one first")
+            yield (*place, "image_bytes"), IMAGE_NOT_FIRST.error(key="image_bytes")
         for before in config.directories[:number]:
-            if (fault := _pair_fault(before, each)) is not None:
-                yield (*place, fault[0]), BadRequest(*fault[1:])
+            if (how := overlap(before.path, each.path)) is not None:
+                yield (*place, "path"), OWN_DIRECTORIES_OVERLAP.error(path=each.path, how=how, theirs=before.path)
+            elif before.name == each.name:
+                taken = DIRECTORY_NAME_TAKEN.error(key="name", value=each.name, path=each.path, theirs=before.path)
+                yield (*place, "name"), taken
         if config.several and not _PART.fullmatch(each.name):
-            cause = "the name of one of several directories has letters, digits, '.', '_' and '-', 64 at most"
-            yield (*place, "name"), BadRequest(f"directory {each.path}", cause, "Give it one: NAME=PATH")
+            yield (*place, "name"), DIRECTORY_UNNAMED.error(key="name", path=each.path)
 
 
-def _exclude_faults(each: Directory) -> Iterator[tuple[tuple[str | int, ...], BadRequest]]:
+def _exclude_faults(each: Directory) -> Iterator[tuple[tuple[str | int, ...], FarmError]]:
     for number, pattern in enumerate(each.exclude):
         cause = exclusions.fault(pattern)
         if cause is None and number >= exclusions.MAX_PATTERNS:
             cause = f"more than {exclusions.MAX_PATTERNS} patterns"
         if cause is not None:
-            yield ("exclude", number), BadRequest(f"exclude {pattern!r}", cause, _CORRECT)
+            yield ("exclude", number), BAD_SETTING.error(key="exclude", value=repr(pattern), rule=cause)
     if each.image_bytes and each.exclude:
         cause = "in image mode the whole image is replicated: nothing can be excluded"
-        yield ("exclude",), BadRequest("exclude", cause, "Leave out the patterns, or the image")
-
-
-def _pair_fault(one: Directory, other: Directory) -> tuple[str, str, str, str] | None:
-    """Why these two directories cannot be in one mirror: field, subject, cause, next step. None: they can."""
-    if (how := overlap(one.path, other.path)) is not None:
-        return "path", other.path, f"it {how} {one.path}", "Name each directory once, and none below another"
-    if one.name == other.name:
-        step = "Give one of them another name: NAME=PATH"
-        return "name", f"directory {other.path}", f"{one.path} has the name {other.name!r} already", step
-    return None
+        yield ("exclude",), IMAGE_WITH_EXCLUSIONS.error(key="exclude")
 
 
 def overlap(path: str, other: str) -> str | None:
@@ -318,7 +326,7 @@ def _arbiter(text: str) -> None:
             check_place(text)
         except BadRequest as error:
             step = "Use operator, witness:HOST:PORT, file:/PATH, https://HOST/BUCKET or etcd://HOST:2379"
-            raise BadRequest(error.subject, error.cause, step) from error
+            raise reworded(error, next_step=step) from error
 
 
 def load(folder: Path) -> MirrorConfig:
@@ -334,7 +342,7 @@ def load(folder: Path) -> MirrorConfig:
             step = f"Put it back, or copy {folder / STARTED_WITH} there and check its `arbiter`."
             raise ConfigError.of_file(path, "it is missing", step)
         step = "See `farmctl mirror status` and `farmctl mirror create`"
-        raise NotFound(f"mirror {folder.name}", f"{path} does not exist", step)
+        raise NO_MIRROR_FILE.error(mirror=folder.name, path=path)
     config = parse(read_text(path), path)
     if last is not None and set(last.paths) != set(config.paths):
         step = f"Write {', '.join(map(str, last.paths))} again. For other directories, remove and create the mirror."

@@ -10,7 +10,7 @@ from ipaddress import ip_address
 from urllib.parse import urlsplit
 
 from farmd.config.module.values import CheckKind, ModuleCheck, host_port
-from farmd.findings.catalogue.check_targets import CHECK_HOST, CHECK_URL
+from farmd.findings.catalogue.files import CHECK_HOST, CHECK_URL
 from farmd.findings.finding import Finding
 
 _NAME = re.compile(r"([\w-]{1,63}\.)*(?!\d+\.?$)[\w-]{1,63}\.?")

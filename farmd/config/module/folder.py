@@ -14,6 +14,7 @@ from farmd.config.module.values import CheckKind, ModuleConfig
 from farmd.config.positions import Mistake
 from farmd.config.text_file import encoding_of
 from farmd.config.toml_text import tables
+from farmd.findings.catalogue.files import NAME_MALFORMED, NAME_RESERVED
 from farmd.model.nodes import Role
 
 if TYPE_CHECKING:
@@ -66,20 +67,21 @@ def plain_file(name: str, data: bytes) -> bytes:
     return plain_module(data) if name == MODULE_FILE else data
 
 
-def name_problem(name: str) -> tuple[str, str] | None:
-    """Why a module cannot have this name, and the next step."""
-    if not _NAME.fullmatch(name):
-        hint = "Use up to 31 letters, digits, hyphens and underscores, a letter or digit first."
-        return f'a module cannot be named "{name[:60]}"', hint
-    if name == "default":
-        return 'a module cannot be named "default", which is a group of every farm', "Take another name."
-    return None
-
-
 def check_name(name: str) -> None:
     """Raises BadRequest if a module cannot have this name."""
-    if wrong := name_problem(name):
-        raise BadRequest(f"module {name}", *wrong)
+    if not _NAME.fullmatch(name):
+        raise NAME_MALFORMED.error(module=name)
+    if name == "default":
+        raise NAME_RESERVED.error(module=name)
+
+
+def name_problem(name: str) -> tuple[str, str] | None:
+    """Why a module cannot have this name, and the next step."""
+    try:
+        check_name(name)
+    except BadRequest as error:
+        return error.cause, error.next_step
+    return None
 
 
 def circles(modules: Sequence[ModuleConfig]) -> Iterator[Problem]:

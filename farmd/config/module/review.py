@@ -83,7 +83,7 @@ def check_rules(module: ModuleConfig) -> None:
             name = name.removeprefix(REMOTE)
             if not (name in known or name == CLUSTER or name.startswith("custom.") or name.endswith(("?", "*"))):
                 step = suggestion(name, known, f"Its checks are {listed(known) or 'none'}")
-                raise BadRequest(f"rule {rule.label}", f"module {module.name} has no check {name}", step)
+                raise found.RULE_WITHOUT_CHECK.error(rule=rule.label, module=module.name, check=name, suggestion=step)
 
 
 def _about_values(module: ModuleConfig) -> Iterator[Finding]:

@@ -8,7 +8,7 @@ import shutil
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from farmd.base.errors import BadRequest, ConfigError
+from farmd.base.errors import ConfigError
 from farmd.base.phrases import some_of
 from farmd.config.module.folder import plain_file
 from farmd.config.module.reader import MODULE_FILE
@@ -63,7 +63,7 @@ def stage(source: Path, target: Path, macros: Mapping[str, str], warn: Warn = la
     if not macros:
         return
     if not is_package(target):
-        raise BadRequest("--set", "only SafeKit's packages have macros", "Edit module.toml")
+        raise found.NO_MACROS.error()
     write_macros(target, read_macros(target) | dict(macros))
 
 

@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 
-from farmd.base.errors import BadRequest, ConfigError, FarmError, NotFound, error_of, writing
+from farmd.base.errors import ConfigError, FarmError, writing
 from farmd.base.files.durable import exchange, replace_file, sync_folder, sync_tree
 from farmd.config.farm import reader
 from farmd.config.farm.values import FarmConfig
@@ -25,6 +25,14 @@ from farmd.config.module.values import MIRROR_PORT
 from farmd.config.safekit.document import PORT_MACRO
 from farmd.config.safekit.package import is_package, read_macros, write_macros
 from farmd.config.toml_text import read_text, tables, with_top_values
+from farmd.findings.catalogue.files import (
+    DATA_DIRECTORY_MISSING,
+    MODULE_NAMES_NO_NODE,
+    NO_EARLIER_VERSION,
+    NO_MODULE_IN_FOLDER,
+    UNIT_OF_OTHER_MODULE,
+)
+from farmd.findings.finding import reworded
 
 KEPT = 3
 """Earlier versions of a module."""
@@ -94,7 +102,7 @@ def fit(farm_toml: Path, staged: Path, macros: Mapping[str, str]) -> None:
     _check_units(config, staged.name)
     nodes = [node.name for node in config.nodes]
     if unknown := load_any(staged).named_nodes.difference(nodes):  # Only here: a node may be removed later.
-        raise BadRequest(f"module {staged.name}", f"{min(unknown)} is no node", f"The nodes are {', '.join(nodes)}")
+        raise MODULE_NAMES_NO_NODE.error(module=staged.name, name=min(unknown), names=nodes)
     _check_data(config, staged.name, farm_toml.absolute().parent / MODULES / staged.name)
 
 
@@ -125,7 +133,7 @@ def undone_if_refused(farm_toml: Path, name: str, kept_as: str = _REFUSED) -> It
         kept = f"; what was refused is in {refused}" if now else ""
         result = "is as it was before" if before else "is not added"
         step = f"{error.next_step.rstrip('.')}. Module {name} {result}{kept}"
-        raise error_of(error.code, error.subject, error.cause, step) from error
+        raise reworded(error, next_step=step) from error
 
 
 @contextmanager
@@ -181,9 +189,7 @@ def _check_units(config: FarmConfig, name: str) -> None:
             one.removesuffix(".service") for one in other.services
         }
         if shared and not apart:
-            cause = f"{min(shared)} belongs to module {other.name}, and a stop of one would stop the other"
-            step = f"Use one module: add these VIPs and rules with `farmctl module edit {other.name}`"
-            raise BadRequest(f"module {name}", cause, step)
+            raise UNIT_OF_OTHER_MODULE.error(module=name, unit=min(shared), other=other.name)
 
 
 def _check_data(config: FarmConfig, name: str, current: Path) -> None:
@@ -198,8 +204,7 @@ def _check_data(config: FarmConfig, name: str, current: Path) -> None:
         return
     for path in pair.directories:
         if not Path(path).is_dir():
-            step = "Correct it (for a package: --set DIRECTORY=PATH), or add the module on the server that has the data"
-            raise BadRequest(f"module {name}", f"there is no directory {path} on {config.me.name}", step)
+            raise DATA_DIRECTORY_MISSING.error(module=name, path=path, me=config.me.name)
 
 
 @contextmanager
@@ -222,7 +227,7 @@ def remove(farm_toml: Path, name: str) -> Path:
     folder = farm_toml.absolute().parent / MODULES
     kept = keep(folder, name)
     if kept is None:
-        raise NotFound(f"module {name}", f"there is no such module in {folder}", "See `farmctl module list`")
+        raise NO_MODULE_IN_FOLDER.error(module=name, folder=folder)
     sync_folder(folder)
     return kept
 
@@ -232,7 +237,7 @@ def earlier(farm_toml: Path, name: str) -> Path:
     old = farm_toml.absolute().parent / MODULES / _OLD / name
     versions = sorted((one for one in old.glob("*") if one.name.isdigit()), key=lambda path: int(path.name))
     if not versions:
-        raise NotFound(f"module {name}", "no earlier version of it is kept", "See `farmctl module list`")
+        raise NO_EARLIER_VERSION.error(module=name)
     return versions[-1]
 
 

@@ -17,11 +17,12 @@ import zlib
 from collections.abc import Mapping
 from pathlib import Path, PurePosixPath
 
-from farmd.base.errors import BadRequest, ConfigError, reason
+from farmd.base.errors import ConfigError, reason
 from farmd.base.phrases import some_of
 from farmd.config.module.reader import MODULE_FILE
 from farmd.config.safekit.reader import SafeModule, parse_userconfig
 from farmd.config.text_file import decode_anyhow, read_bytes
+from farmd.findings.catalogue.files import NOT_A_MACRO
 
 USERCONFIG = "conf/userconfig.xml"
 MACROS = "macros.json"
@@ -136,7 +137,7 @@ def parse_settings(settings: list[str]) -> dict[str, str]:
     for one in settings:
         name, equal, value = one.partition("=")
         if not name or not equal:
-            raise BadRequest("--set", f'"{one}" is not a macro with a value', "Write --set NAME=VALUE")
+            raise NOT_A_MACRO.error(name=one)
         values[name.strip()] = value
     return values
 

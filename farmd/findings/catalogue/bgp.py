@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Findings about VIPs that are announced by BGP."""
 
-from farmd.findings.finding import error, warning
+from farmd.base.errors import FarmError
+from farmd.findings.finding import Severity, error, warning
 
 _SETTLED_S = 4.0
 """A routing daemon follows a change within this time."""
@@ -24,6 +25,14 @@ BGP_DAEMON_DOWN = error(
     logged_as=_LOGGED,
     after_s=_SETTLED_S,
 )
+ROUTING_DAEMON_UNREACHABLE = BGP_DAEMON_DOWN.variant(
+    severity=Severity.REFUSAL,
+    about="the routing daemon",
+    text="{cause}",
+    remedy="See `systemctl status frr bird`",
+    raises=FarmError,
+)
+ROUTING_DAEMON_FAILED = ROUTING_DAEMON_UNREACHABLE.variant(about="{daemon}", text="{daemon}: {cause}")
 BGP_NO_SESSION = error(
     "bgp-no-session",
     "{daemon} on {me} has no established BGP session, so routers send it no clients",

@@ -1,8 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the membership engine warns of. It reports the code and the values, so each code stands once here."""
+"""What the membership engine warns of, and why it fails. It reports a warning by code and values, without variants."""
 
+from farmd.base.errors import FarmError, KernelError, PeerError
+from farmd.findings.catalogue import doctor
 from farmd.findings.catalogue.doctor import REAL_TIME_REFUSED
-from farmd.findings.finding import warning
+from farmd.findings.finding import Severity, refusal, warning
 
 NO_REAL_TIME = REAL_TIME_REFUSED.variant(
     text="real-time scheduling was refused ({cause})",
@@ -83,3 +85,54 @@ ENGINE_KINDS = {
         *(NEW_PORT_SILENT, NEW_PORT_IN_USE),
     )
 }
+
+# ---- a farm.toml that would make a second farm ----
+
+UNNAMED_MEMBER_SERVES = refusal(
+    "unnamed-member-serves",
+    "{path}",
+    "it does not name member {number} ({address}), which serves in this farm",
+    "Give this server the farm.toml of the others",
+)
+FARM_RENAMED = refusal(
+    "farm-renamed",
+    "farm {farm}",
+    "it cannot be called {new_name} while it serves",
+    'Write `name = "{farm}"` in [farm] again. Or rename it, which interrupts its clients: 1. Run `farmctl leave '
+    "--force --within 1` on each server that is still in {farm}. 2. Only then write the new name there, and "
+    "restart farmd. 3. Wait until `farmctl status` says healthy. `rollback` cannot go back past a new name: edit "
+    "farm.toml and apply it instead",
+)
+
+# ---- failures ----
+
+_ENGINE = "the membership engine"
+HEARTBEAT_SOCKET_FAILED = doctor.HEARTBEAT_PORT_UNUSABLE.variant(
+    severity=Severity.REFUSAL,
+    about="membership socket {address} port {port}",
+    text="{why}",
+    remedy="See who uses the port with `ss -ulnp`. An older engine of this farm ends by itself within 90 s. "
+    "For another program, give the farm another `port` in farm.toml",
+    raises=KernelError,
+)
+RESTORED_FROM_SNAPSHOT = refusal(
+    "server-restored",
+    _ENGINE,
+    "this server was restored from a snapshot, with its memory, so its peers ignore its messages as old",
+    "Nothing to do: another engine starts",
+    raises=PeerError,
+)
+UNKNOWN_ENGINE_CALL = refusal(
+    "engine-call-unknown", _ENGINE, "it does not know '{what}'", "Restart farmd on this node", raises=FarmError
+)
+UNKNOWN_ENGINE_REQUEST = UNKNOWN_ENGINE_CALL.variant(
+    text="it does not know the request '{what}'", remedy="Restart farmd"
+)
+ENGINE_FAILED = refusal("engine-failed", _ENGINE, "it failed: {cause}", "A new engine starts", raises=FarmError)
+ENGINE_NOT_REPLACED = refusal(
+    "engine-not-replaced",
+    _ENGINE,
+    "the new engine could not take over, so the old engine serves on",
+    "See `journalctl -u farm-engine`",
+    raises=FarmError,
+)

@@ -3,8 +3,10 @@
 
 from __future__ import annotations
 
-from farmd.base.errors import BadRequest
-from farmd.findings.finding import refusal, warning
+from farmd.base.errors import BadRequest, FarmError, NotFound
+from farmd.findings.catalogue.api import NO_SUCH_NODE, VALUE_MISSING, WRONG_TYPE
+from farmd.findings.catalogue.module_commands import NO_SUCH_MODULE
+from farmd.findings.finding import Severity, refusal, warning
 
 NO_PASSWORD = refusal(
     "no-password-given",
@@ -56,6 +58,16 @@ CHECK_PATTERN = CHECK_ARGUMENTS.variant(
 )
 CHECK_QUESTION = CHECK_ARGUMENTS.variant(
     text="check {check} cannot be asked: {cause}", remedy="Write a host's name in `dns`, and an IP address in `text`"
+)
+CHECK_HOST = refusal(
+    "check-target-malformed",
+    "{file}",
+    'check {check} asks "{host}", which is neither an IP address nor a host\'s name',
+    "Write an address such as 192.0.2.1 or [2001:db8::1], or a name such as www.example.com",
+)
+CHECK_URL = CHECK_HOST.variant(
+    text="the URL of check {check} has a space or a character that is not ASCII ({character})",
+    remedy="Write it as it is sent: %20 for a space, and a host's name in its xn-- form",
 )
 NO_SCRIPT = refusal("script-missing", "{file}", 'there is no file "{value}" in bin for check {check}', "{suggestion}")
 COMMAND_AS_SCRIPT = NO_SCRIPT.variant(
@@ -128,3 +140,115 @@ LEFT_OUT = warning(
 )
 BAD_NAME = warning("module-bad-name", "{cause}", "Add it with --name NAME")
 DOES_NOT_FIT = warning("module-does-not-fit", "this server would refuse it: {cause}", "{step}")
+
+# ---- adding a module ----
+
+NAME_MALFORMED = BAD_NAME.variant(
+    severity=Severity.REFUSAL,
+    about="module {module}",
+    text='a module cannot be named "{module:.60}"',
+    remedy="Use up to 31 letters, digits, hyphens and underscores, a letter or digit first.",
+    raises=BadRequest,
+)
+NAME_RESERVED = NAME_MALFORMED.variant(
+    text='a module cannot be named "default", which is a group of every farm', remedy="Take another name."
+)
+RULE_WITHOUT_CHECK = refusal(
+    "no-such-check", "rule {rule}", "module {module} has no check {check}", "{suggestion}", raises=BadRequest
+)
+NO_MACROS = refusal(
+    "module-has-no-macros", "--set", "only SafeKit's packages have macros", "Edit module.toml", raises=BadRequest
+)
+NOT_A_MACRO = WRONG_TYPE.variant(
+    about="--set", text='"{name}" is not a macro with a value', remedy="Write --set NAME=VALUE"
+)
+MODULE_NAMES_NO_NODE = NO_SUCH_NODE.variant(
+    about="module {module}", text="{name} is no node", remedy="The nodes are {names:,}", raises=BadRequest
+)
+UNIT_OF_OTHER_MODULE = refusal(
+    "unit-in-two-modules",
+    "module {module}",
+    "{unit} belongs to module {other}, and a stop of one would stop the other",
+    "Use one module: add these VIPs and rules with `farmctl module edit {other}`",
+    raises=BadRequest,
+)
+DATA_DIRECTORY_MISSING = refusal(
+    "module-directory-missing",
+    "module {module}",
+    "there is no directory {path} on {me}",
+    "Correct it (for a package: --set DIRECTORY=PATH), or add the module on the server that has the data",
+    raises=BadRequest,
+)
+NO_MODULE_IN_FOLDER = NO_SUCH_MODULE.variant(
+    text="there is no such module in {folder}", remedy="See `farmctl module list`"
+)
+NO_EARLIER_VERSION = refusal(
+    "no-earlier-module",
+    "module {module}",
+    "no earlier version of it is kept",
+    "See `farmctl module list`",
+    raises=NotFound,
+)
+
+# ---- ready modules ----
+
+NO_READY_MODULE = NO_SUCH_MODULE.variant(
+    text="there is no such folder, package or ready module", remedy="The ready modules are {known:,}"
+)
+IMAGE_WITHOUT_MIRROR = refusal(
+    "module-copies-no-data",
+    "--image",
+    "{module} copies no data to another server",
+    "Leave --image out",
+    raises=BadRequest,
+)
+PEER_WITHOUT_MIRROR = IMAGE_WITHOUT_MIRROR.variant(
+    about="--with",
+    remedy="To have its data on two servers, run `farmctl module add mirror --service {unit} --with {other} "
+    "--vip {vip}`; otherwise leave --with out",
+)
+SERVICE_MISSING = VALUE_MISSING.variant(text="{module} needs the name of a systemd unit", remedy="Add --service UNIT")
+PEER_MISSING = VALUE_MISSING.variant(
+    text="{module} is for two servers", remedy="Add --with NODE, the server that has the other copy of {module}"
+)
+IMAGE_MISSING = VALUE_MISSING.variant(
+    text="{module} needs an image: {why}", remedy="Add its size, such as --image 200G"
+)
+UNIT_NOT_INSTALLED = refusal(
+    "unit-not-installed",
+    "unit {unit}",
+    "it is not installed on this server",
+    "Install it, or name another with --service",
+    raises=NotFound,
+)
+UNIT_NOT_RUNNING = refusal(
+    "unit-not-running",
+    "{unit}",
+    "it does not run, so its data cannot be found",
+    "Start it: systemctl start {unit}",
+    raises=BadRequest,
+)
+DATA_NOT_FOUND = refusal(
+    "data-not-found", "{unit}", "it does not say where its data are", "Add --directory PATH", raises=BadRequest
+)
+LISTENS_ON_LOOPBACK = refusal(
+    "listens-on-loopback",
+    "{unit}",
+    "it answers programs on its own server only, so no client would reach it",
+    "Set {setting}, restart it, then add it",
+    raises=BadRequest,
+)
+PORT_NOT_FOUND = refusal(
+    "port-not-found",
+    "--port",
+    "{unit} listens on no port that others can reach",
+    "Start it, or add --port 80/tcp",
+    raises=BadRequest,
+)
+WORKS_OUTSIDE_MIRROR = refusal(
+    "works-outside-mirror",
+    "{unit}",
+    "it uses the directory {path} instead of the replicated {replicated}",
+    "Give it the same settings as on the other server",
+    raises=FarmError,
+)

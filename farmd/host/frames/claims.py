@@ -12,6 +12,7 @@ from ipaddress import IPv4Address, IPv6Address
 
 from farmd.base.errors import KernelError, reason
 from farmd.config.farm.values import Delivery, FarmConfig
+from farmd.findings.catalogue.system import CANNOT_ASK_ABOUT_VIPS
 from farmd.host.frames import neighbour
 from farmd.host.frames.packet_filter import (
     JUMP,
@@ -126,8 +127,7 @@ def claims(vips: Sequence[Address], link: InterfaceFacts, source: IPv6Address | 
                     wire.bind((link.name, protocol))
                     _ask(wire, asked, link, source, found)
     except OSError as error:
-        step = "Run as root, or with CAP_NET_RAW, while the interface is up"
-        raise KernelError(f"interface {link.name}", f"it cannot be asked about VIPs: {reason(error)}", step) from error
+        raise CANNOT_ASK_ABOUT_VIPS.error(interface=link.name, cause=reason(error)) from error
     return found
 
 

@@ -13,8 +13,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from ipaddress import IPv4Address, IPv6Address
 
-from farmd.base.errors import KernelError
 from farmd.base.lack import is_lack
+from farmd.findings.catalogue.system import RAW_SOCKETS_FORBIDDEN
 from farmd.host.frames import neighbour
 from farmd.host.net.addresses import interface_of, places
 from farmd.model.interfaces import InterfaceFacts
@@ -48,8 +48,7 @@ async def reachable(
             with suppress(OSError):  # ENOBUFS here is no lack of ours: the interface drops the frame.
                 return await _ask(link, questions, answers, timeout_s)
     except PermissionError as error:
-        step = "Run as root, or with CAP_NET_RAW."
-        raise KernelError(f"gateway {gateway}", "this process may not open raw sockets", step) from error
+        raise RAW_SOCKETS_FORBIDDEN.error(gateway=gateway) from error
     except OSError as error:
         if is_lack(error):
             raise

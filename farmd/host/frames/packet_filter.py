@@ -9,7 +9,8 @@ from array import array
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 
-from farmd.base.errors import KernelError, reason
+from farmd.base.errors import reason
+from farmd.findings.catalogue.system import CANNOT_LISTEN_FOR_FRAMES
 
 LOAD_WORD, LOAD_HALF, LOAD_BYTE, JUMP, JUMP_IF_EQUAL, RETURN = 0x20, 0x28, 0x30, 0x05, 0x15, 0x06
 _SO_ATTACH_FILTER, _SO_ATTACH_REUSEPORT_CBPF = 26, 51
@@ -39,8 +40,7 @@ def hear(interface: str, protocol: int, program: Sequence[Instruction]) -> socke
             attach(ear, program)
             ear.bind((interface, protocol))
         except OSError as error:
-            cause = f"farmd cannot listen for frames on it: {reason(error)}"
-            raise KernelError(f"interface {interface}", cause, "See `ip link`") from error
+            raise CANNOT_LISTEN_FOR_FRAMES.error(interface=interface, cause=reason(error)) from error
         undo.pop_all()
     return ear
 

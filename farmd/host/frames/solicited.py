@@ -13,7 +13,8 @@ import struct
 from collections.abc import Sequence
 from ipaddress import IPv6Address
 
-from farmd.base.errors import KernelError, reason
+from farmd.base.errors import reason
+from farmd.findings.catalogue.attaching import MULTICAST_NOT_JOINED
 from farmd.host.frames.neighbour import solicited_group
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.rules import Address
@@ -35,7 +36,5 @@ def join(vips: Sequence[Address], interfaces: Sequence[InterfaceFacts]) -> socke
                 member.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP, request)
             except OSError as error:
                 member.close()
-                step = "Switch IPv6 on for this interface, or remove the IPv6 VIPs"
-                cause = f"it cannot join {group}: {reason(error)}"
-                raise KernelError(f"interface {facts.name}", cause, step) from error
+                raise MULTICAST_NOT_JOINED.error(interface=facts.name, address=group, cause=reason(error)) from error
     return member

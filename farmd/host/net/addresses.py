@@ -8,7 +8,8 @@ import struct
 from collections.abc import Iterator
 from ipaddress import IPv4Interface, IPv6Interface, ip_address, ip_interface
 
-from farmd.base.errors import KernelError, reason
+from farmd.base.errors import FarmError, reason
+from farmd.findings.catalogue.system import ADDRESSES_NOT_LISTED
 from farmd.host.net.dumps import attributes, dump
 from farmd.model.rules import Address
 
@@ -59,8 +60,8 @@ def beyond_host() -> set[Address]:
         raise _unlisted(error) from error
 
 
-def _unlisted(error: OSError) -> KernelError:
-    return KernelError("network addresses", f"they cannot be listed: {reason(error)}", "See `ip address`")
+def _unlisted(error: OSError) -> FarmError:
+    return ADDRESSES_NOT_LISTED.error(cause=reason(error))
 
 
 def _read() -> Iterator[tuple[Address, int, int, int]]:

@@ -15,7 +15,8 @@ from contextlib import AbstractContextManager, contextmanager
 from ipaddress import ip_address
 from pathlib import Path
 
-from farmd.base.errors import KernelError, reason
+from farmd.base.errors import reason
+from farmd.findings.catalogue.system import NAT_CONNECTIONS_NOT_LISTED
 from farmd.host.net.dumps import HEADER, attributes, dump
 from farmd.model.rules import Address, ClientConnection
 
@@ -65,8 +66,7 @@ def _entries(vips: Collection[Address], states: frozenset[bytes]) -> list[tuple[
     except OSError as error:
         if error.errno in _WITHOUT:
             return []
-        what = "connections that NAT passes on"
-        raise KernelError(what, f"they cannot be listed: {reason(error)}", "See `conntrack -L`") from error
+        raise NAT_CONNECTIONS_NOT_LISTED.error(cause=reason(error)) from error
 
 
 def forget(one: ClientConnection) -> None:

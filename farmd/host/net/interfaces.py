@@ -8,10 +8,11 @@ import struct
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from farmd.base.errors import KernelError
 from farmd.base.lack import may_be_gone
 from farmd.base.phrases import suggestion
 from farmd.config.farm.values import AttachMode, ClusterConfig
+from farmd.findings.catalogue.attaching import NO_INTERFACE_WITH_ADDRESS
+from farmd.findings.catalogue.system import INTERFACE_MISNAMED
 from farmd.host.net.addresses import places
 from farmd.host.net.dumps import REQUEST, attributes, dump
 from farmd.host.net.ethtool import driver_of, has_lro
@@ -88,7 +89,7 @@ def _by_name(name: str, links: Mapping[str, InterfaceFacts]) -> InterfaceFacts:
     if name in links:
         return links[name]
     hint = suggestion(name, list(links), f"There are: {', '.join(sorted(links)) or 'none'}.")
-    raise KernelError(f"interface {name}", "there is none of this name in this network namespace", hint)
+    raise INTERFACE_MISNAMED.error(interface=name, suggestion=hint)
 
 
 def _by_address(
@@ -97,12 +98,7 @@ def _by_address(
     for link in links.values():
         if link.name in holders.get(address, ()):
             return link
-    cause = f"the server has no interface with {address}"
-    raise KernelError(
-        f"address {address}",
-        cause,
-        "Configure it, or correct `name` in [node] or this member's addresses in farm.toml.",
-    )
+    raise NO_INTERFACE_WITH_ADDRESS.error(address=address)
 
 
 def every() -> tuple[InterfaceFacts, ...]:

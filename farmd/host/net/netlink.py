@@ -13,7 +13,8 @@ from importlib.machinery import ModuleSpec
 from importlib.util import find_spec, module_from_spec
 from typing import Any, TypeVar, cast
 
-from farmd.base.errors import KernelError
+from farmd.base.errors import FarmError
+from farmd.findings.catalogue.system import INTERFACE_GONE, NETLINK_FAILED, NETLINK_FORBIDDEN
 
 _T = TypeVar("_T")
 
@@ -51,13 +52,13 @@ def _talk(subject: str, work: Callable[[Any], _T]) -> _T:
         raise refused(subject, error.errno or 0) from error
 
 
-def refused(subject: str, code: int) -> KernelError:
+def refused(subject: str, code: int) -> FarmError:
     """The kernel's errno as a KernelError about `subject`."""
     if code in (errno.EPERM, errno.EACCES):
-        return KernelError(subject, "the kernel does not permit it", "Run as root, or with CAP_NET_ADMIN.")
+        return NETLINK_FORBIDDEN.error(subject=subject)
     if code == errno.ENODEV:
-        return KernelError(subject, "the interface is gone", "See `ip link` for the interfaces that exist.")
-    return KernelError(subject, f"the kernel answered: {os.strerror(code).lower()}", "See `dmesg` for more.")
+        return INTERFACE_GONE.error(subject=subject)
+    return NETLINK_FAILED.error(subject=subject, cause=os.strerror(code).lower())
 
 
 def attempt(call: Callable[[], object], expected: set[int]) -> int:

@@ -16,7 +16,8 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from ipaddress import IPv4Address, IPv6Address
 
-from farmd.base.errors import KernelError, reason
+from farmd.base.errors import FarmError, reason
+from farmd.findings.catalogue.system import NO_TCP_DIAG, SOCKETS_NOT_LISTED
 from farmd.host.net import dumps
 from farmd.model.rules import Address
 
@@ -164,8 +165,7 @@ def _dump(kind: int, question: bytes) -> Iterator[tuple[bytes, int, int]]:
         raise _refused(error) from error
 
 
-def _refused(error: OSError) -> KernelError:
-    subject = "TCP sockets behind the VIPs"
+def _refused(error: OSError) -> FarmError:
     if error.errno in (errno.ENOENT, errno.EPROTONOSUPPORT):
-        return KernelError(subject, "this kernel has no sock_diag for TCP", "Load it: modprobe tcp_diag.")
-    return KernelError(subject, f"they cannot be listed: {reason(error)}", "See `ss -tn`.")
+        return NO_TCP_DIAG.error()
+    return SOCKETS_NOT_LISTED.error(cause=reason(error))

@@ -13,9 +13,10 @@ import json
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
-from farmd.base.errors import KernelError, reason
+from farmd.base.errors import reason
 from farmd.base.files.durable import replace_file
 from farmd.base.lack import is_lack
+from farmd.findings.catalogue.system import FILE_UNREADABLE, FILE_UNWRITABLE, RUN_FILE_UNWRITABLE
 
 FILE = "net.json"
 
@@ -46,8 +47,7 @@ def load(folder: Path) -> HostChanges:
         )
     except (OSError, ValueError, TypeError, KeyError, AttributeError) as error:
         if is_lack(error):  # An empty record would be saved over the true one.
-            cause = f"it cannot be read: {reason(error)}"
-            raise KernelError(str(folder / FILE), cause, "Check farmd's resource limits") from error
+            raise FILE_UNREADABLE.error(path=folder / FILE, cause=reason(error)) from error
         return HostChanges()
 
 
@@ -57,10 +57,8 @@ def save(record: HostChanges, folder: Path) -> None:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         replace_file(folder / FILE, json.dumps(asdict(record), indent=1).encode())
     except OSError as error:
-        step = "Check the folder of engine_socket in farm.toml and its permissions."
-        if error.errno in (errno.ENOSPC, errno.EDQUOT):
-            step = "Make room on its file system."
-        raise KernelError(str(folder / FILE), f"it cannot be written: {reason(error)}", step) from error
+        kind = FILE_UNWRITABLE if error.errno in (errno.ENOSPC, errno.EDQUOT) else RUN_FILE_UNWRITABLE
+        raise kind.error(path=folder / FILE, cause=reason(error)) from error
 
 
 def discard(folder: Path) -> None:

@@ -13,8 +13,8 @@ from __future__ import annotations
 import json
 from collections.abc import Collection
 
-from farmd.base.errors import KernelError
 from farmd.base.net import sysctl
+from farmd.findings.catalogue.system import NFT_FAILED, NFT_TIMED_OUT
 from farmd.host import command
 from farmd.host.frames.client_probe import DNS_PORT, PAYLOAD, SEQUENCE
 from farmd.model.rules import ports_text
@@ -64,11 +64,11 @@ async def _nft(text: str) -> command.CommandEnd:
     try:
         return await command.run(["nft", "--json", text], "Install nftables", _WITHIN_S)
     except TimeoutError as error:
-        raise KernelError("nft", f"it did not end within {_WITHIN_S:g} s", "See `nft list ruleset`") from error
+        raise NFT_TIMED_OUT.error(program="nft", within_s=_WITHIN_S) from error
 
 
 async def _must(text: str) -> str:
     end = await _nft(text)
     if end.status:
-        raise KernelError(f"nftables table {TABLE}", end.trouble, "See `nft list ruleset`")
+        raise NFT_FAILED.error(program="nft", table=TABLE, cause=end.trouble)
     return end.output

@@ -37,9 +37,10 @@ from functools import partial
 from ipaddress import ip_address
 from typing import Any
 
-from farmd.base.errors import KernelError
+from farmd.base.errors import FarmError
 from farmd.base.net import sysctl
 from farmd.config.farm.values import FarmConfig
+from farmd.findings.catalogue.attaching import IPV6_OFF_ON_LO, OWN_MAC_IS_VIRTUAL, VIP_CONFIGURED_ELSEWHERE
 from farmd.host.frames.neighbour import link_local
 from farmd.host.net.addresses import BGP_HOME, BGP_SIGNAL, SCOPE_HOST, VIP_HOMES, beyond_host, places
 from farmd.host.net.link_ioctl import NO_ARP, index_of, mac_of, number_of
@@ -101,7 +102,7 @@ def planned(config: FarmConfig, interfaces: Sequence[InterfaceFacts]) -> list[st
     return phrases
 
 
-def obstacles(config: FarmConfig) -> dict[Address, KernelError]:
+def obstacles(config: FarmConfig) -> dict[Address, FarmError]:
     """The VIPs of `config` that this host cannot have as it is now, and why. Changes nothing."""
     if config.me.role is Role.WITNESS:
         return {}
@@ -109,12 +110,9 @@ def obstacles(config: FarmConfig) -> dict[Address, KernelError]:
     for vip in config.host_vips:
         there = set(holders.get(vip, ()))
         if (astray := there - VIP_HOMES) and config.filters and vip not in config.floating_vips:
-            name = min(astray)
-            cause = f"it is configured on {name}, so the kernel would announce this node's own MAC address for it"
-            found[vip] = KernelError(f"VIP {vip}", cause, f"Remove it there: ip address flush dev {name} to {vip}")
+            found[vip] = VIP_CONFIGURED_ELSEWHERE.error(address=vip, interface=min(astray))
         elif vip.version == 6 and not there and sysctl.read("ipv6/conf/lo/disable_ipv6") != 0:
-            step = "Switch it on: sysctl net.ipv6.conf.lo.disable_ipv6=0, or remove this VIP."
-            found[vip] = KernelError(f"VIP {vip}", "IPv6 is switched off on lo", step)
+            found[vip] = IPV6_OFF_ON_LO.error(address=vip)
     return found
 
 
@@ -338,8 +336,7 @@ def _accept(route: Any, *, work: _Work, facts: InterfaceFacts) -> None:
     if virtual is None:
         return  # VIPs are at the interface's own address.
     if facts.mac == virtual:
-        cause = "its own MAC address is the farm's virtual MAC, so switches would learn it"
-        raise KernelError(f"interface {facts.name}", cause, "Change virtual_mac in farm.toml, or the interface's.")
+        raise OWN_MAC_IS_VIRTUAL.error(interface=facts.name)
     entry = (facts.name, virtual.hex(":"))
     if facts.kind == "bridge":
         _promiscuous(route, work, facts)

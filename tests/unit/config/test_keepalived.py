@@ -7,11 +7,13 @@ import json
 
 import pytest
 
-from farmd.base.errors import ConfigError, FarmError
+from farmd.base.errors import ConfigError
 from farmd.config.keepalived.folder import read_import, write_import
 from farmd.config.keepalived.lines import ConfLines
 from farmd.config.keepalived.modules import NodeFile, import_files
 from farmd.config.module.review import review
+from farmd.findings.catalogue.keepalived import OUTPUT_EXISTS
+from tests.raising import raises_kind
 from tests.unit.fake_farmd import farmctl
 
 
@@ -164,9 +166,8 @@ def test_a_mistake_has_its_place(imported, text, line):
 def test_an_edited_module_is_not_overwritten(imported, tmp_path):
     found = imported(instance())
     (tmp_path / "out" / "VI_1" / "module.toml").write_text("# mine")
-    with pytest.raises(FarmError) as caught:
+    with raises_kind(OUTPUT_EXISTS):
         write_import(tmp_path / "out", found, ["a"], overwrite=False)
-    assert caught.value.finding == "import-output-exists"
 
 
 def test_the_command_needs_no_cluster_and_names_nodes_after_files(tmp_path):

@@ -11,7 +11,9 @@ import pytest
 
 from farmd.base.errors import ConfigError
 from farmd.config.mirror.reader import ACKS, Directory, MirrorConfig, as_text, check, clash, load, parse, save
+from farmd.findings.catalogue.mirror_settings import DIRECTORIES_OVERLAP
 from farmd.mirror.protocol.acks import AckMode
+from tests.raising import assert_kind
 
 GOOD = MirrorConfig(
     "db", "0" * 32, 1, (Directory("/srv/db", exclude=("*.tmp", "/a/b")),), "192.0.2.1:7800", "192.0.2.2:7800"
@@ -130,9 +132,7 @@ def test_a_directory_is_in_one_mirror_only(tmp_path: Path) -> None:
     assert clash(SEVERAL, tmp_path) is None
     for path, how in (("/ssd/wal", "is the same as"), ("/srv/db/x", "is below"), ("/ssd", "holds")):
         refused = clash(replace(GOOD, name="other", directories=(Directory(path),)), tmp_path)
-        assert refused is not None
-        assert how in refused.cause
-        assert "mirror db" in refused.cause
+        assert_kind(refused, DIRECTORIES_OVERLAP, how=how, other="db")
     assert clash(replace(GOOD, name="other", directories=(Directory("/srv/db2"),)), tmp_path) is None
 
 

@@ -9,12 +9,15 @@ from pathlib import Path
 
 import pytest
 
-from farmd.base.errors import BadRequest, ConfigError, Refused
+from farmd.base.errors import ConfigError
 from farmd.config.durations import seconds
 from farmd.config.farm import reader
 from farmd.config.module import store
 from farmd.config.module.reader import parse_module
 from farmd.config.module.values import CheckKind, CheckPhase, ModuleAction, ModuleConfig, host_port
+from farmd.findings.catalogue.files import RULE_WITHOUT_CHECK, UNIT_OF_OTHER_MODULE
+from farmd.findings.catalogue.revisions import CHANGE_OVERTAKEN
+from tests.raising import raises_kind
 
 WEB = """
 services = ["nginx"]
@@ -186,7 +189,7 @@ def test_modules_that_do_not_fit_together_are_refused_and_change_nothing(farm_to
 def test_a_service_belongs_to_one_module(farm_toml: Path, tmp_path: Path) -> None:
     """A stop of the second one would reset the clients of the first."""
     store.add(farm_toml, source(tmp_path, "web", 'services = ["cache", "nginx"]'))
-    with pytest.raises(BadRequest, match="nginx belongs to module web"):
+    with raises_kind(UNIT_OF_OTHER_MODULE, unit="nginx", other="web"):
         store.add(farm_toml, source(tmp_path, "shop", 'services = ["nginx.service"]'))
     store.add(farm_toml, source(tmp_path, "web", 'services = ["nginx"]'))
 
@@ -194,9 +197,8 @@ def test_a_service_belongs_to_one_module(farm_toml: Path, tmp_path: Path) -> Non
 def test_a_rule_about_a_check_that_is_missing_is_refused(farm_toml: Path, tmp_path: Path) -> None:
     """A check has the name of its target if it has none of its own, so the rule would never do anything."""
     text = 'failover = "x: if (%s == down) then stop();"\n[[check]]\ntcp = "192.0.2.1:80"\n'
-    with pytest.raises(BadRequest, match=r"has no check tcp\.web") as caught:
+    with raises_kind(RULE_WITHOUT_CHECK, check="tcp.web", suggestion="Its checks are tcp.192.0.2.1-80"):
         store.add(farm_toml, source(tmp_path, "web", text % "tcp.web"))
-    assert caught.value.next_step == "Its checks are tcp.192.0.2.1-80"
     for name in ("tcp.192.0.2.1-80", "tcp.?", "custom.queue", "cluster()"):
         store.add(farm_toml, source(tmp_path, "web", text % name))
 
@@ -216,18 +218,20 @@ def test_a_module_that_the_farm_refuses_leaves_nothing_behind(farm_toml: Path, t
     def is_refused(change: Callable[[], object]) -> None:
         with store.undone_if_refused(farm_toml, "web"):
             change()
-            raise Refused("VIP 192.0.2.100", "another host has it", "Give another one")
+            raise CHANGE_OVERTAKEN.error()
 
-    with pytest.raises(Refused, match="web is not added; what was refused is in"):
+    with raises_kind(CHANGE_OVERTAKEN) as caught:
         is_refused(lambda: store.add(farm_toml, source(tmp_path, "web", WEB)))
+    assert "web is not added; what was refused is in" in caught.value.next_step
     assert not (folder / "web").exists()
     store.add(farm_toml, source(tmp_path, "web", WEB))
     for change in (
         lambda: store.add(farm_toml, source(tmp_path, "web", f"{WEB}# refused\n")),
         lambda: store.remove(farm_toml, "web"),
     ):
-        with pytest.raises(Refused, match="as it was before"):
+        with raises_kind(CHANGE_OVERTAKEN) as caught:
             is_refused(change)
+        assert "as it was before" in caught.value.next_step
         assert (folder / "web" / "module.toml").read_text() == WEB
     assert "# refused" in (folder / ".earlier" / "web" / "refused" / "module.toml").read_text()
 

@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 
 from farmd.base.clock import boot_id
-from farmd.base.errors import BadRequest, ConfigError, Refused
+from farmd.base.errors import ConfigError, Refused
+from farmd.base.phrases import in_bytes
 from farmd.cluster.engine.settings.fingerprint import check_change
 from farmd.config.farm import reader
 from farmd.config.farm.values import FarmConfig
@@ -27,12 +28,21 @@ from farmd.daemon.changes.edits import with_module
 from farmd.daemon.changes.host_rules import unsafe_moves
 from farmd.daemon.changes.initial_data import check_new_pairs
 from farmd.daemon.changes.proposal import Proposal, Via
-from farmd.findings.catalogue.mirror_changes import MIRROR_CHANGE_HAS_NO_UNDO
+from farmd.findings.catalogue.changes import REPLICA_NODE_AWAY
+from farmd.findings.catalogue.files import DATA_DIRECTORY_MISSING
+from farmd.findings.catalogue.mirror_changes import (
+    IMAGE_CANNOT_SHRINK,
+    MIRROR_CHANGE_HAS_NO_UNDO,
+    MIRROR_SETTING_IS_FIXED,
+    NODES_REORDERED,
+    STANDBY_MOVE_NEEDS_PRIMARY,
+)
 from farmd.mirror.node.arbitration import arbiters
 from farmd.mirror.protocol.arbiter import Claim, ClaimReason
 from farmd.mirror.protocol.generation import Generation
 from farmd.modules import memory
 from farmd.revisions.files import ClusterFiles
+from tests.raising import raises_kind
 
 FARM = '[farm]\nname = "web"\n' + "".join(
     f'[[member]]\nname = "node{n}"\nnumber = {n}\naddresses = ["192.0.2.{n}"]\n' for n in (1, 2, 3)
@@ -97,12 +107,12 @@ def test_the_first_directory_can_be_in_an_image_that_can_only_grow() -> None:
     assert parse_module(render_module(module), module.file) == module
     assert "not a size" in problems(f'{plain}image = "1M"\n')
     assert "nothing can be excluded" in problems(f'{text}exclude = ["*.pid"]\n')
-    with pytest.raises(Refused, match="whether it has an image cannot change"):
+    with raises_kind(MIRROR_SETTING_IS_FIXED, what="whether it has an image"):
         check_change(farm(plain), config)
     check_change(config, larger := farm(text.replace("2G", "3G")))
-    with pytest.raises(Refused, match="cannot shrink"):
+    with raises_kind(IMAGE_CANNOT_SHRINK, size=in_bytes(3 << 30)):
         check_change(larger, config)
-    with pytest.raises(Refused, check=MIRROR_CHANGE_HAS_NO_UNDO.matches):
+    with raises_kind(MIRROR_CHANGE_HAS_NO_UNDO):
         rules.check(Proposal(Via.UNDO, larger, config))
 
 
@@ -139,7 +149,7 @@ def test_all_directories_but_the_first_and_the_exclusions_may_change() -> None:
         check_change(before, farm(other))
     check_change(before, farm())
     for other in ('"/srv/data"', '"/srv/ts", "/srv/db"'):
-        with pytest.raises(Refused, match=r"first directory.*undo that edit first.*module remove db1"):
+        with raises_kind(MIRROR_SETTING_IS_FIXED, module="db1", what="its first directory, /srv/db,"):
             check_change(before, farm(PAIR.replace('"/srv/db"', other)))
 
 
@@ -180,10 +190,13 @@ def test_a_standby_moves_only_if_both_future_nodes_agree_and_not_by_an_edit_befo
     before, after = farm(PAIR), farm(PAIR.replace("node2", "node3"))
     one, two, three = (member.id for member in after.members[:3])
     check_new_pairs(before, after, {one, three})
-    for agreed, away in (({one, two}, "node3"), ({two, three}, "node1")):
-        with pytest.raises(Refused, match=away):
+    for agreed, kind, values in (
+        ({one, two}, REPLICA_NODE_AWAY, {"node": "node3"}),
+        ({two, three}, STANDBY_MOVE_NEEDS_PRIMARY, {"stays": "node1"}),
+    ):
+        with raises_kind(kind, **values):
             check_new_pairs(before, after, agreed)
-    with pytest.raises(Refused, match="only its standby can move"):
+    with raises_kind(STANDBY_MOVE_NEEDS_PRIMARY):
         rules.check(Proposal(Via.START_MODULES, before, after))
 
 
@@ -192,13 +205,13 @@ def test_a_mistyped_directory_is_not_replicated_instead_of_the_data(tmp_path: Pa
     farm_toml.write_text(FARM + '[node]\nname = "node1"\n')
     source.mkdir()
     (source / "module.toml").write_text(PAIR.replace("/srv/db", str(data)))
-    with pytest.raises(BadRequest, match=f"no directory {data} on node1"):
+    with raises_kind(DATA_DIRECTORY_MISSING, path=data, me="node1"):
         modulestore.add(farm_toml, source)
     data.mkdir()
     assert modulestore.add(farm_toml, source) == "db"
 
     (source / "module.toml").write_text(PAIR.replace("/srv/db", str(tmp_path)))
-    with pytest.raises(Refused, match="cannot change"):
+    with raises_kind(MIRROR_SETTING_IS_FIXED):
         modulestore.add(farm_toml, source)
 
 
@@ -239,16 +252,16 @@ def test_what_is_wrong_in_this_farm_is_said_of_the_module() -> None:
 
 
 @pytest.mark.parametrize(
-    ("old", "new", "cause"),
+    ("old", "new", "kind", "values"),
     [
-        ('"node1", "node2"', '"node2", "node1"', "another place.*order: node1, node2"),
-        ('"node1", "node2"', '"node2", "node3"', "another place.*order: node3, node2"),
-        ("mode =", "mirror_port = 7805\nmode =", "mirror_port"),
+        ('"node1", "node2"', '"node2", "node1"', NODES_REORDERED, {"nodes": ["node1", "node2"]}),
+        ('"node1", "node2"', '"node2", "node3"', NODES_REORDERED, {"nodes": ["node3", "node2"]}),
+        ("mode =", "mirror_port = 7805\nmode =", MIRROR_SETTING_IS_FIXED, {"what": "its mirror_port"}),
     ],
 )
-def test_a_mirror_keeps_its_numbers_and_its_port(old: str, new: str, cause: str) -> None:
+def test_a_mirror_keeps_its_numbers_and_its_port(old: str, new: str, kind, values) -> None:
     """1. Somebody adds a module again, on its other node. 2. After its next restart no copy would know its record."""
-    with pytest.raises(Refused, match=cause):
+    with raises_kind(kind, **values):
         rules.check(Proposal(Via.DIFF, farm(PAIR), farm(PAIR.replace(old, new))))
 
 

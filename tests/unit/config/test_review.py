@@ -27,7 +27,7 @@ from farmd.config.module.source import name_of
 from farmd.config.module.values import CheckKind, ModuleCheck
 from farmd.config.safekit.package import load_package
 from farmd.daemon.modules import trial
-from farmd.findings.catalogue.check_targets import CHECK_HOST
+from farmd.findings.catalogue.files import CHECK_HOST
 from farmd.modules import standby
 from farmd.modules.machine import TRANSITIONS, ModuleState
 from tests.unit.config.samples import FARM, MODULE, SAVED, USERCONFIG

@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
-from farmd.base.errors import BadRequest, ConfigError, FarmError
+from farmd.base.errors import ConfigError, FarmError
 from farmd.config.farm import reader
 from farmd.config.module import store
 from farmd.config.module.folder import load_any
@@ -23,6 +23,8 @@ from farmd.config.safekit.document import SafeElement, parse_xml, render_xml
 from farmd.config.safekit.explain import explain_tree
 from farmd.config.safekit.reader import parse_userconfig
 from farmd.config.safekit.vocabulary import TAGS, WordEffect
+from farmd.findings.catalogue.files import NO_MACROS
+from tests.raising import raises_kind
 
 SHOP = """<!DOCTYPE safe>
 <safe>
@@ -357,7 +359,7 @@ def test_macros_are_for_packages(tmp_path: Path) -> None:
     (tmp_path / "web").mkdir()
     (tmp_path / "web" / "module.toml").write_text("")
 
-    with pytest.raises(BadRequest, match="only SafeKit's packages have macros"):
+    with raises_kind(NO_MACROS):
         stage(tmp_path / "web", tmp_path / "staged", {"A": "b"})
 
 

@@ -18,15 +18,16 @@ from hypothesis import strategies as st
 from scapy.layers.inet6 import ICMPv6ND_NA, ICMPv6ND_NS, ICMPv6NDOptDstLLAddr, ICMPv6NDOptSrcLLAddr, IPv6
 from scapy.layers.l2 import ARP, Ether
 
-from farmd.base.errors import KernelError
 from farmd.config.farm.values import Delivery, Profile
 from farmd.daemon.membership.gateway import GatewayMonitor
 from farmd.doctor import examine
+from farmd.findings.catalogue.system import RAW_SOCKETS_FORBIDDEN
 from farmd.host.frames import neighbour
 from farmd.host.frames.gateway import reachable
 from farmd.host.net import interfaces
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import MemberState
+from tests.raising import raises_kind
 from tests.unit import farms
 from tests.unit.fake_engine import FakeEngine
 from tests.unit.namespaces import Namespace
@@ -206,7 +207,7 @@ def test_raw_sockets_that_are_refused_are_an_error(monkeypatch: pytest.MonkeyPat
         monkeypatch.setattr("socket.socket", refuse)  # only now: the event loop has sockets of its own
         return await reachable(GW4, InterfaceFacts("eth0", 2, MAC, "", "", 1500), 0.1)
 
-    with pytest.raises(KernelError, match="may not open raw sockets"):
+    with raises_kind(RAW_SOCKETS_FORBIDDEN):
         asyncio.run(ask())
 
 

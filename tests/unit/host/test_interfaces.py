@@ -9,8 +9,10 @@ from ipaddress import ip_address
 
 import pytest
 
-from farmd.base.errors import KernelError
+from farmd.findings.catalogue.attaching import NO_INTERFACE_WITH_ADDRESS
+from farmd.findings.catalogue.system import INTERFACE_MISNAMED
 from farmd.host.net.interfaces import every, facts
+from tests.raising import raises_kind
 from tests.unit.namespaces import Namespace
 
 pytestmark = pytest.mark.root
@@ -55,12 +57,12 @@ def test_an_interface_is_found_by_its_addresses(host: Namespace) -> None:
 
 def test_a_point_to_point_address_is_ours_not_the_peers(host: Namespace) -> None:
     assert [link.name for link in host.run(facts, [ip_address("10.1.9.1")])] == ["right"]
-    with pytest.raises(KernelError, match=r"address 10\.1\.9\.2: the server has no interface"):
+    with raises_kind(NO_INTERFACE_WITH_ADDRESS, address="10.1.9.2"):
         host.run(facts, [ip_address("10.1.9.2")])
 
 
 def test_a_wrong_name_gets_a_suggestion(host: Namespace) -> None:
-    with pytest.raises(KernelError, match=r'interface lefty: .* Did you mean "left"'):
+    with raises_kind(INTERFACE_MISNAMED, interface="lefty", suggestion='Did you mean "left"?'):
         host.run(facts, ["lefty"])
 
 

@@ -8,9 +8,10 @@ from ipaddress import ip_address
 
 import pytest
 
-from farmd.base.errors import KernelError
+from farmd.findings.catalogue.system import NETLINK_FAILED
 from farmd.host.net import ethtool, link_state
 from farmd.host.net.addresses import places
+from tests.raising import raises_kind
 from tests.unit.namespaces import Namespace
 
 pytestmark = pytest.mark.root
@@ -54,7 +55,7 @@ def test_the_way_to_a_peer(pair: tuple[Namespace, Namespace]) -> None:
     here.ip("route add 198.51.100.0/24 via 192.0.2.254")
     assert here.run(link_state.next_hop, ip_address("192.0.2.2")) == ("eth0", True)
     assert here.run(link_state.next_hop, ip_address("198.51.100.7")) == ("eth0", False)
-    with pytest.raises(KernelError, match=r"route to 203\.0\.113\.1"):
+    with raises_kind(NETLINK_FAILED, subject="route to 203.0.113.1"):
         here.run(link_state.next_hop, ip_address("203.0.113.1"))
 
 

@@ -6,10 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from farmd.base.errors import TimedOut
+from farmd.findings.catalogue.host import START_HANGS
 from farmd.host import progress
 from farmd.host.launch import LastingProcess, PlainProcesses, launch
 from farmd.host.progress import LONGEST_S, QUIET_S, StartProgress
+from tests.raising import raises_kind
 
 S = 1_000_000_000
 
@@ -41,7 +42,7 @@ def test_a_process_is_ended_only_when_it_has_stopped_working(tmp_path: Path, mon
 
     async def start() -> None:
         monkeypatch.setattr(launcher, "used_ns", used_ns)
-        with pytest.raises(TimedOut, match="has done no work"):
+        with raises_kind(START_HANGS):
             await launch(launcher, program, "sleeper", lambda: asyncio.sleep(0))
         assert (used, await launcher.runs(program)) == ([], False)
 

@@ -9,10 +9,11 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from farmd.base.errors import KernelError
+from farmd.findings.catalogue.system import CANNOT_LISTEN_FOR_FRAMES
 from farmd.host.frames import packet_filter, reach
 from farmd.host.frames.reach import Choice, Reach, Seals, Silence
 from farmd.host.vips.answering import AnswerWatch
+from tests.raising import raises_kind
 from tests.unit import farms
 
 USUAL, SPARE = b"usual!", b"spare!"
@@ -128,7 +129,7 @@ def test_a_server_without_free_descriptors_says_that_it_cannot_hear(monkeypatch:
         raise OSError(24, "Too many open files")
 
     monkeypatch.setattr("socket.socket", refuse)
-    with pytest.raises(KernelError, match="interface eth0: farmd cannot listen for frames on it: Too many open files"):
+    with raises_kind(CANNOT_LISTEN_FOR_FRAMES, interface="eth0", cause="Too many open files"):
         packet_filter.hear("eth0", 0, [])
 
 

@@ -16,13 +16,15 @@ from typing import Any
 import pytest
 from pyroute2.netlink.exceptions import NetlinkError
 
-from farmd.base.errors import KernelError
 from farmd.base.net import sysctl
 from farmd.config.farm import reader
 from farmd.config.farm.values import AttachMode, Delivery, FarmConfig
+from farmd.findings.catalogue.attaching import IPV6_OFF_ON_LO, OWN_MAC_IS_VIRTUAL, VIP_CONFIGURED_ELSEWHERE
+from farmd.findings.catalogue.system import RUN_FILE_UNWRITABLE
 from farmd.host.net import interfaces
 from farmd.host.vips import setup
 from farmd.model.interfaces import InterfaceFacts
+from tests.raising import raises_kind
 from tests.unit.namespaces import Namespace
 
 pytestmark = pytest.mark.root
@@ -331,21 +333,21 @@ def test_without_its_record_remove_still_takes_the_vips_away(bench: Bench) -> No
 def test_a_vip_on_a_real_interface_is_refused(bench: Bench) -> None:
     bench.host.ip("address add 10.1.0.100/24 dev eth0")
 
-    with pytest.raises(KernelError, match=r"VIP 10\.1\.0\.100: it is configured on eth0.*ip address flush"):
+    with raises_kind(VIP_CONFIGURED_ELSEWHERE, address="10.1.0.100", interface="eth0"):
         bench.apply()
 
 
 def test_a_nic_that_has_the_virtual_mac_is_refused(bench: Bench) -> None:
     config = replace(bench.config, virtual_mac=bench.facts[0].mac)
 
-    with pytest.raises(KernelError, match="interface eth0: its own MAC address is the farm's virtual MAC"):
+    with raises_kind(OWN_MAC_IS_VIRTUAL, interface="eth0"):
         bench.host.run(setup.apply, config, bench.facts)
 
 
 def test_ipv6_switched_off_is_said(bench: Bench) -> None:
     bench.host.run(sysctl.write, "ipv6/conf/lo/disable_ipv6", 1)
 
-    with pytest.raises(KernelError, match="VIP fd01::100: IPv6 is switched off on lo"):
+    with raises_kind(IPV6_OFF_ON_LO, address="fd01::100"):
         bench.apply()
     assert [one["local"] for one in bench.addresses()] == ["10.1.0.100"], "it keeps no other VIP away"
     assert bench.config.virtual_mac.hex(":") in bench.macs()
@@ -358,7 +360,7 @@ def test_a_state_folder_that_cannot_be_written_is_no_matter(bench: Bench) -> Non
 def test_what_cannot_be_noted_is_not_changed(bench: Bench) -> None:
     config = replace(bench.config, engine_socket=Path("/proc/no/engine.sock"))
 
-    with pytest.raises(KernelError, match=r"/proc/no/net\.json: it cannot be written"):
+    with raises_kind(RUN_FILE_UNWRITABLE, path="/proc/no/net.json"):
         bench.host.run(setup.apply, config, bench.facts)
 
     assert bench.addresses() == []

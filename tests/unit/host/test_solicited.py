@@ -8,10 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from farmd.base.errors import KernelError
+from farmd.findings.catalogue.attaching import MULTICAST_NOT_JOINED
 from farmd.host.frames import solicited
 from farmd.host.frames.neighbour import solicited_group
 from farmd.host.net import interfaces
+from tests.raising import raises_kind
 from tests.unit.namespaces import Namespace
 
 
@@ -43,5 +44,5 @@ def test_an_interface_that_is_gone_is_named() -> None:
         host.ip("link add eth0 type veth peer name eth1")
         facts = host.run(interfaces.facts, ["eth0"])
         host.ip("link del eth0")
-        with pytest.raises(KernelError, match="interface eth0: it cannot join ff02::1:ff00:1"):
+        with raises_kind(MULTICAST_NOT_JOINED, interface="eth0", address="ff02::1:ff00:1"):
             host.run(solicited.join, [ip_address("fd01::1")], facts)

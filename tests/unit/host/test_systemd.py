@@ -12,9 +12,11 @@ from pathlib import Path
 
 import pytest
 
-from farmd.base.errors import FarmError, KernelError
+from farmd.base.errors import KernelError
+from farmd.findings.catalogue.system import UNIT_FAILED
 from farmd.host import command, systemd
 from farmd.host.command import CommandEnd
+from tests.raising import raises_kind
 
 
 def test_settings_replace_what_the_unit_says(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -93,9 +95,8 @@ def test_a_unit_that_does_not_start_says_why_itself(monkeypatch: pytest.MonkeyPa
 
     monkeypatch.setattr(command, "run", run)
     monkeypatch.setattr(systemd, "_systemctl", systemctl)
-    with pytest.raises(FarmError) as caught:
+    with raises_kind(UNIT_FAILED, unit="nginx", cause=why):
         asyncio.run(systemd.start("nginx"))
-    assert caught.value.cause == why
 
 
 def test_the_end_of_a_virtual_machine_that_has_died_is_not_waited_for(tmp_path: Path) -> None:

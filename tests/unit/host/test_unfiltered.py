@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from farmd.base.errors import Refused
 from farmd.config.farm import reader
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import Delivery, FarmConfig
@@ -18,9 +17,11 @@ from farmd.daemon.changes.files import parse_here
 from farmd.daemon.changes.host_rules import check_node_table
 from farmd.daemon.changes.startup import load_at_start
 from farmd.doctor import examine
+from farmd.findings.catalogue.changes import INTERFACE_UNUSABLE
 from farmd.host.vips.answering import AnswerWatch
 from farmd.host.vips.unfiltered import unfiltered
 from farmd.revisions import folder
+from tests.raising import raises_kind
 from tests.unit.joining.test_frames import TEXT
 from tests.unit.namespaces import Namespace
 
@@ -50,9 +51,10 @@ def edited(tmp_path: Path) -> FarmConfig:
     return reader.load(path)
 
 
-def test_no_order_revision_or_restart_takes_the_wrong_card(server: Namespace, edited: FarmConfig) -> None:
-    with pytest.raises(Refused, match=BOTH):
+def test_no_command_revision_or_restart_takes_the_wrong_card(server: Namespace, edited: FarmConfig) -> None:
+    with raises_kind(INTERFACE_UNUSABLE) as caught:
         server.run(check_node_table, edited, replace(edited, interfaces=()))
+    assert BOTH in caught.value.values["cause"]
     assert server.run(parse_here, folder.read(edited), edited.path).interfaces == ("eth0",)
     newest, _, told = server.run(partial(load_at_start, as_ordered=False), edited.path)
     assert (newest.config.interfaces, BOTH in told) == (("eth0",), True)

@@ -20,16 +20,19 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from farmd.base.errors import BadRequest, Refused
+from farmd.base.errors import Refused
 from farmd.cli.module import install
 from farmd.cli.session import Session
 from farmd.config.module.reader import parse_module
 from farmd.daemon.modules import routes
+from farmd.findings.catalogue.files import DATA_NOT_FOUND, LISTENS_ON_LOOPBACK, PEER_WITHOUT_MIRROR, UNIT_NOT_RUNNING
+from farmd.findings.catalogue.operations import MODULE_HAS_OTHER_VIPS
 from farmd.host import datafolders, systemd
 from farmd.model.module_options import ReadyOptions
 from farmd.modules import catalogue
 from farmd.operations import module_add
 from farmd.operations.module_add import refuse_lost_vips
+from tests.raising import raises_kind
 
 
 @pytest.mark.parametrize("entry", catalogue.entries(), ids=lambda entry: entry.name)
@@ -87,7 +90,7 @@ def test_a_database_that_answers_its_own_server_only_is_opened_or_refused(monkey
     assert ports("postgresql", "postgresql@15-main") == ("5433/tcp",)
     assert ports("mariadb", "mariadb") == ("5433/tcp",)
     for name in ("firebird", "postgresql"):
-        with pytest.raises(BadRequest, match="on its own server only"):
+        with raises_kind(LISTENS_ON_LOOPBACK):
             ports(name, name)
 
 
@@ -100,7 +103,7 @@ def test_mysql_on_loopback_is_refused_if_its_unit_takes_no_options(monkeypatch: 
     wanted = ReadyOptions("192.0.2.100", "mysql", (), "node2", ("/srv/data",))
 
     systemd_says(monkeypatch, ExecStart="{ argv[]=/usr/sbin/mysqld }")
-    with pytest.raises(BadRequest, match="on its own server only"):
+    with raises_kind(LISTENS_ON_LOOPBACK):
         asyncio.run(catalogue.plan("mariadb", wanted, "node1", {}))
     systemd_says(monkeypatch, ExecStart="{ argv[]=/usr/sbin/mysqld $MYSQLD_OPTS }")
     text = asyncio.run(catalogue.plan("mariadb", wanted, "node1", {})).text
@@ -114,24 +117,22 @@ def test_a_stopped_database_is_named_as_it_can_be_started(monkeypatch: pytest.Mo
     found = {"running": [], "inactive,failed": ["postgresql@15-main"]}
     monkeypatch.setattr(systemd, "running", AsyncMock(side_effect=lambda _, state="running": found[state]))
     wanted = ReadyOptions(vip="192.0.2.100", other="node2")
-    with pytest.raises(BadRequest, match="does not run") as caught:
+    with raises_kind(UNIT_NOT_RUNNING, unit="postgresql@15-main"):
         asyncio.run(catalogue.plan("postgresql", wanted, "node3", {}))
-    assert caught.value.next_step == "Start it: systemctl start postgresql@15-main"
 
 
 @pytest.mark.parametrize(("service", "named"), [("", "UNIT"), ("shop", "shop")])
 def test_a_container_with_a_second_server_is_sent_to_the_mirror(service: str, named: str) -> None:
     wanted = ReadyOptions(vip="192.0.2.100", service=service, other="node2")
-    with pytest.raises(BadRequest, match="copies no data") as caught:
+    with raises_kind(PEER_WITHOUT_MIRROR, unit=named, other="node2", vip="192.0.2.100"):
         asyncio.run(catalogue.plan("container", wanted, "node1", {}))
-    assert f"`farmctl module add mirror --service {named} --with node2 --vip 192.0.2.100`" in caught.value.next_step
 
 
 def test_a_second_site_takes_no_vip_from_the_first() -> None:
     modules: Any = [{"name": "nginx", "vips": ["192.0.2.100"]}]
     refuse_lost_vips(modules, "nginx", "192.0.2.100")
     refuse_lost_vips(modules, "shop", "192.0.2.101")
-    with pytest.raises(Refused, match=r"no node would serve 192\.0\.2\.100 any more"):
+    with raises_kind(MODULE_HAS_OTHER_VIPS, lost=["192.0.2.100"]):
         refuse_lost_vips(modules, "nginx", "192.0.2.101")
 
 
@@ -258,9 +259,8 @@ def test_the_data_of_oracle_have_to_be_named_and_its_settings_come_along(
     systemd_says(monkeypatch, MainPID=0)
     for folder in ("oradata", "dbs", "admin"):
         (root / ORACLE[1:] / folder).mkdir(parents=True)
-    with pytest.raises(BadRequest, match="does not say where its data are") as caught:
+    with raises_kind(DATA_NOT_FOUND):
         directories_of(root, "oracle", "oracle-xe-21c")
-    assert caught.value.next_step == "Add --directory PATH"
     found = directories_of(root, "oracle", "oracle-xe-21c", f"{ORACLE}/oradata")
     assert found == [f"{ORACLE}/oradata", f"{ORACLE}/dbs", f"{ORACLE}/admin"]
     assert directories_of(root, "oracle", "oracle-xe-21c", ORACLE) == [ORACLE]
@@ -286,9 +286,8 @@ def test_a_cluster_that_systemd_has_not_loaded_must_run_before_it_is_added(
     entries = [replace(one, instances=str(root)) for one in catalogue.entries() if one.instances]
     monkeypatch.setattr(catalogue, "entries", lambda: entries)
     systemd_says(monkeypatch, ActiveState="inactive")
-    with pytest.raises(BadRequest, match="does not run") as caught:
+    with raises_kind(UNIT_NOT_RUNNING, unit="postgresql@15-main"):
         directories_of(root, "postgresql", service, "/ts")
-    assert caught.value.next_step == "Start it: systemctl start postgresql@15-main"
 
 
 @pytest.mark.parametrize("vip", ["192.0.2.100", "2001:db8::100"])

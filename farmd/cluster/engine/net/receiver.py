@@ -18,12 +18,17 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from farmd.base.clock import boot_ns
-from farmd.base.errors import PeerError
 from farmd.cluster.engine.net.arrival_clock import ArrivalClock, ClockSteps
 from farmd.cluster.engine.net.transport import Arrival, SocketAddress, Transport
 from farmd.cluster.engine.net.wire import Channel, Dropped, DropReason, Opened, sender_of
 from farmd.cluster.protocol.values.commands import PeerStatus
-from farmd.findings.catalogue.engine import HEARTBEAT_FLOOD, HEARTBEAT_PORT_CLOSED, PEER_HAS_OTHER_KEY, PEER_MISNUMBERED
+from farmd.findings.catalogue.engine import (
+    HEARTBEAT_FLOOD,
+    HEARTBEAT_PORT_CLOSED,
+    PEER_HAS_OTHER_KEY,
+    PEER_MISNUMBERED,
+    RESTORED_FROM_SNAPSHOT,
+)
 from farmd.findings.finding import Finding
 from farmd.model.nodes import SILENT, MemberState, NodeId
 
@@ -242,8 +247,7 @@ class Receiver:
         if dropped.reason in _STRANGE:
             self._stranger, self._rubbish_ns = source[0], boot_ns()
         if dropped.reason is DropReason.OVERTAKEN:
-            cause = "this server was restored from a snapshot, with its memory, so its peers ignore its messages as old"
-            raise PeerError("the membership engine", cause, "Nothing to do: another engine starts")
+            raise RESTORED_FROM_SNAPSHOT.error()
         if dropped.reason in _OF_ANOTHER_KEY and (sender := sender_of(datagram)) in self._transport.nodes_at(source):
             self._warn(PEER_HAS_OTHER_KEY(peer=self._name(sender), address=source[0]), suspect=sender)
         if dropped.reason is DropReason.MISNUMBERED:

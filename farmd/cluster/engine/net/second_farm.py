@@ -18,7 +18,7 @@ from farmd.cluster.engine.net.wire import Channel, Dropped
 from farmd.cluster.protocol.values.messages import heartbeat_in
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import TIMINGS, FarmConfig
-from farmd.findings.catalogue.farm_identity import UNNAMED_MEMBER_SERVES
+from farmd.findings.catalogue.engine import UNNAMED_MEMBER_SERVES
 from farmd.model.nodes import BootId, NodeId
 from farmd.model.view import VoterSet
 

@@ -27,6 +27,7 @@ from farmd.cluster.engine.net.segment import SegmentFrames
 from farmd.cluster.engine.net.source_filter import accept_numbered, accept_only, set_routine_apart
 from farmd.cluster.engine.settings.engine_config import Endpoints
 from farmd.config.farm.values import ClusterConfig
+from farmd.findings.catalogue.engine import HEARTBEAT_SOCKET_FAILED
 from farmd.model.nodes import NodeId
 
 _RECEIVE_BUFFER = 1 << 20
@@ -306,10 +307,5 @@ def _open(address: str, port: int, *, is_shared: bool = False) -> socket.socket:
         own.bind((address, port))
     except OSError as error:
         own.close()
-        raise KernelError(
-            f"membership socket {address} port {port}",
-            reason(error),
-            "See who uses the port with `ss -ulnp`. An older engine of this farm ends by itself within 90 s. "
-            "For another program, give the farm another `port` in farm.toml",
-        ) from error
+        raise HEARTBEAT_SOCKET_FAILED.error(address=address, port=port, why=reason(error)) from error
     return own

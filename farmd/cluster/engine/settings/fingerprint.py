@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.pair import check_contents
-from farmd.findings.catalogue.farm_identity import FARM_RENAMED
+from farmd.findings.catalogue.engine import FARM_RENAMED
 
 
 def fingerprint(config: FarmConfig) -> str:

@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from farmd.base.errors import FarmError, PeerError
+from farmd.base.errors import FarmError
 from farmd.base.net.rpc import Line, LineServer
 from farmd.cluster.engine import process as engine_room
 from farmd.cluster.engine.config_store import ConfigStore
@@ -30,8 +30,10 @@ from farmd.cluster.protocol.values.messages import Fetch
 from farmd.config.farm import reader
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import Member
+from farmd.findings.catalogue.engine import RESTORED_FROM_SNAPSHOT
 from farmd.model.nodes import BootId, NodeId, Role
 from farmd.model.planes import CLOSED
+from tests.raising import raises_kind
 from tests.unit.alone import write_farm
 from tests.unit.cluster.engine.test_process import Filter, alone, before, engine_of, until
 from tests.unit.cluster.engine.test_wire import RING, SECOND, meet, opened
@@ -171,7 +173,7 @@ def test_an_engine_that_was_restored_from_a_snapshot_closes_the_filter_and_ends(
     with socket.socket(type=socket.SOCK_DGRAM) as wire:
         wire.bind(("127.0.0.2", config.port))
         wire.settimeout(10)
-        with pytest.raises(PeerError, match="restored from a snapshot"):
+        with raises_kind(RESTORED_FROM_SNAPSHOT):
             asyncio.run(asyncio.wait_for(scene(wire), 30))
     assert filter_.deadline_ns == 0
     assert set(filter_.planes.values()) == {CLOSED}
