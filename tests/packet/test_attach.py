@@ -126,7 +126,7 @@ def test_tc_where_the_driver_cannot(rig: Rig) -> None:
         made.close()
 
 
-def test_native_by_order_fails_where_the_driver_cannot(rig: Rig) -> None:
+def test_native_mode_in_farm_toml_fails_where_the_driver_cannot(rig: Rig) -> None:
     lo = InterfaceFacts("lo", 1, bytes(6), "loopback", "", 65536)
     with second_farm(rig) as settings:
         wanted = replace(settings, interfaces=("lo",), attach_mode=AttachMode.NATIVE)
@@ -227,6 +227,7 @@ def test_a_foreign_program_is_named_and_left_alone(rig: Rig) -> None:
     foreign.close()
 
 
+@pytest.mark.long
 def test_another_layout_begins_with_fresh_maps(fresh: Rig) -> None:
     with Map.get(fresh.pin_dir / "active") as active:
         generation = active.read(0, 8)[:4]
@@ -274,7 +275,7 @@ def test_a_new_layout_waits_for_an_engine_that_fills_it(fresh: Rig) -> None:
     again.close()
 
 
-def test_another_mode_by_order(fresh: Rig) -> None:
+def test_another_mode_by_farm_toml(fresh: Rig) -> None:
     made = fresh.attach(replace(fresh.config, attach_mode=AttachMode.NATIVE))
     (one,) = made.attachments
     assert (one.mode, one.reattached, one.reason) == ("native", True, "farm.toml says so; was tc before")
@@ -285,8 +286,9 @@ def test_another_mode_by_order(fresh: Rig) -> None:
     made.close()
 
 
-def test_auto_after_an_order_does_not_leave_a_veth_native(fresh: Rig) -> None:
-    """There native mode loses every frame to the virtual MAC, so nobody but an order may have it."""
+@pytest.mark.long
+def test_auto_after_a_fixed_mode_does_not_leave_a_veth_native(fresh: Rig) -> None:
+    """There native mode loses every frame to the virtual MAC, so only farm.toml may ask for it."""
     fresh.attach(replace(fresh.config, attach_mode=AttachMode.NATIVE)).close()
 
     made = fresh.attach()
@@ -300,7 +302,8 @@ def test_auto_after_an_order_does_not_leave_a_veth_native(fresh: Rig) -> None:
     made.close()
 
 
-def test_auto_after_an_order_does_not_try_the_driver(rig: Rig) -> None:
+@pytest.mark.long
+def test_auto_after_a_fixed_mode_does_not_try_the_driver(rig: Rig) -> None:
     """That may reset the card."""
     facts = extra(rig, "ordered0", kind="")
     with second_farm(rig) as settings:
@@ -313,6 +316,7 @@ def test_auto_after_an_order_does_not_try_the_driver(rig: Rig) -> None:
         made.close()
 
 
+@pytest.mark.long
 def test_an_interface_that_is_no_longer_named_is_released(fresh: Rig) -> None:
     facts = extra(fresh, "second0")
     both = fresh.run(Filter.attach, replace(fresh.config, interfaces=("eth0", "second0")), KEY, [fresh.facts, facts])
@@ -329,6 +333,7 @@ def test_an_interface_that_is_no_longer_named_is_released(fresh: Rig) -> None:
     assert fresh.program_on(fresh.facts.ifindex)
 
 
+@pytest.mark.long
 def test_an_interface_that_went_away_and_came_back(fresh: Rig) -> None:
     gone = extra(fresh, "plugged0")
     settings = replace(fresh.config, interfaces=("eth0", "plugged0"))
@@ -405,7 +410,7 @@ def test_a_missing_bpffs_is_mounted() -> None:
 class TestOnTheWire:
     """The attached filter on live traffic: the client's stack asks for the VIP, connects, and is answered."""
 
-    @pytest.fixture(params=[AttachMode.TC, AttachMode.GENERIC])
+    @pytest.fixture(params=[AttachMode.TC, pytest.param(AttachMode.GENERIC, marks=pytest.mark.long)])
     def wired(self, request: pytest.FixtureRequest) -> Iterator[Rig]:
         with Rig("attach-wire", request.param) as rig:
             for space, four, six in ((rig.node, "10.77.0.11", "fd77::11"), (rig.client, CLIENT4, CLIENT6)):

@@ -94,11 +94,10 @@ def addresses(loaded: Rig) -> None:
 class DirectedRig:
     """A rig in a directed farm; `rig.judge` as ever."""
 
-    def __init__(self, rig: Rig) -> None:
-        self.rig = rig
-        self.routes = KernelRoutes(rig.pin_dir)
-        self.control, rig.control = rig.control, KernelPlanes(rig.pin_dir)
-        rig.control.send_on()
+    def __init__(self, rig: Rig, routes: KernelRoutes, sending: KernelPlanes) -> None:
+        self.rig, self.routes = rig, routes
+        self.control, rig.control = rig.control, sending
+        rig.hold_lease()
         config = replace(rig.config, delivery=Delivery.DIRECTED)
         rig.run(rig.filter.configure, config, KEY, [rig.facts])
         self.meet(reads_ttl=True)
@@ -118,14 +117,20 @@ class DirectedRig:
     def close(self) -> None:
         for node in (OWNER, HOLDER, MACLESS):
             self.routes.write_mac(0, node, bytes(6))
-        self.routes.close()
-        self.rig.control.close()
         self.rig.control = self.control
 
 
+@pytest.fixture(scope="module")
+def opened(loaded: Rig) -> Iterator[tuple[KernelRoutes, KernelPlanes]]:
+    """Once for all tests: `send_on` rewrites every group, which takes longer than most tests."""
+    with closing(KernelRoutes(loaded.pin_dir)) as routes, closing(KernelPlanes(loaded.pin_dir)) as sending:
+        sending.send_on()
+        yield routes, sending
+
+
 @pytest.fixture
-def directed(rig: Rig) -> Iterator[DirectedRig]:
-    made = DirectedRig(rig)
+def directed(loaded: Rig, opened: tuple[KernelRoutes, KernelPlanes]) -> Iterator[DirectedRig]:
+    made = DirectedRig(loaded, *opened)
     yield made
     made.close()
 

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import replace
 from ipaddress import ip_address
 
@@ -41,15 +41,14 @@ def rules(affinity: Affinity, protocol: Protocol, port: int = 80, last_port: int
 
 
 @pytest.fixture
-def farm(rig: Rig) -> Iterator[Callable[..., None]]:
+def farm(rig: Rig) -> Callable[..., None]:
     """Puts rules in force."""
 
     def configure(made: tuple[Rule, ...], **changes: object) -> None:
         config = replace(rig.config, rules=made, **changes)  # type: ignore[arg-type]
         rig.run(rig.filter.configure, config, KEY, [rig.facts])
 
-    yield configure
-    rig.reset()
+    return configure
 
 
 def frame_of(
@@ -120,8 +119,13 @@ def expect_bucket(rig: Rig, frame: bytes, affinity: Affinity, client: str, extra
     expect(rig.judge(frame), frame, "drop-not-owner", rule)
 
 
+def is_quick(affinity: Affinity, tags: str) -> bool:
+    """Tags move the headers in the same way for every affinity, so `make test` tries them with one."""
+    return tags == "untagged" or affinity is Affinity.CLIENT_IP_PORT
+
+
 ROWS = [
-    (version, affinity, protocol, form, tags)
+    pytest.param(version, affinity, protocol, form, tags, marks=[] if is_quick(affinity, tags) else pytest.mark.long)
     for version in (4, 6)
     for affinity in Affinity
     for protocol in Protocol
@@ -215,9 +219,14 @@ RANGES = {
 
 @pytest.mark.parametrize("version", [4, 6])
 @pytest.mark.parametrize("protocol", list(Protocol))
-@pytest.mark.parametrize("form", ["fast lane", "options", "first fragment", "icmp error"])
-@pytest.mark.parametrize("name", RANGES)
-@pytest.mark.long
+@pytest.mark.parametrize(
+    ("name", "form"),
+    [
+        pytest.param(name, form, marks=[] if (name, form) == ("a range", "fast lane") else pytest.mark.long)
+        for name in RANGES
+        for form in ("fast lane", "options", "first fragment", "icmp error")
+    ],
+)
 def test_a_rule_names_its_ports_and_no_others(
     rig: Rig, farm: Callable[..., None], name: str, form: str, protocol: Protocol, version: int
 ) -> None:
