@@ -6,6 +6,7 @@ from __future__ import annotations
 from farmd.base.errors import BadRequest, FarmError, NotFound
 from farmd.findings.catalogue.api import NO_SUCH_NODE, VALUE_MISSING, WRONG_TYPE
 from farmd.findings.catalogue.module_commands import NO_SUCH_MODULE
+from farmd.findings.catalogue.usage import COMMAND_IS_FOR_ONE_NODE, NO_DIRECTORY_TO_MIRROR
 from farmd.findings.finding import Severity, refusal, warning
 
 NO_PASSWORD = refusal(
@@ -156,8 +157,8 @@ NAME_RESERVED = NAME_MALFORMED.variant(
 RULE_WITHOUT_CHECK = refusal(
     "no-such-check", "rule {rule}", "module {module} has no check {check}", "{suggestion}", raises=BadRequest
 )
-NO_MACROS = refusal(
-    "module-has-no-macros", "--set", "only SafeKit's packages have macros", "Edit module.toml", raises=BadRequest
+NO_MACROS = COMMAND_IS_FOR_ONE_NODE.variant(
+    about="--set", text="only SafeKit's packages have macros", remedy="Edit module.toml"
 )
 NOT_A_MACRO = WRONG_TYPE.variant(
     about="--set", text='"{name}" is not a macro with a value', remedy="Write --set NAME=VALUE"
@@ -172,11 +173,10 @@ UNIT_OF_OTHER_MODULE = refusal(
     "Use one module: add these VIPs and rules with `farmctl module edit {other}`",
     raises=BadRequest,
 )
-DATA_DIRECTORY_MISSING = refusal(
-    "module-directory-missing",
-    "module {module}",
-    "there is no directory {path} on {me}",
-    "Correct it (for a package: --set DIRECTORY=PATH), or add the module on the server that has the data",
+DATA_DIRECTORY_MISSING = NO_DIRECTORY_TO_MIRROR.variant(
+    about="module {module}",
+    text="there is no directory {path} on {me}",
+    remedy="Correct it (for a package: --set DIRECTORY=PATH), or add the module on the server that has the data",
     raises=BadRequest,
 )
 NO_MODULE_IN_FOLDER = NO_SUCH_MODULE.variant(
@@ -195,12 +195,8 @@ NO_EARLIER_VERSION = refusal(
 NO_READY_MODULE = NO_SUCH_MODULE.variant(
     text="there is no such folder, package or ready module", remedy="The ready modules are {known:,}"
 )
-IMAGE_WITHOUT_MIRROR = refusal(
-    "module-copies-no-data",
-    "--image",
-    "{module} copies no data to another server",
-    "Leave --image out",
-    raises=BadRequest,
+IMAGE_WITHOUT_MIRROR = COMMAND_IS_FOR_ONE_NODE.variant(
+    about="--image", text="{module} copies no data to another server", remedy="Leave --image out"
 )
 PEER_WITHOUT_MIRROR = IMAGE_WITHOUT_MIRROR.variant(
     about="--with",

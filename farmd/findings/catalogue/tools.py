@@ -3,6 +3,7 @@
 
 from farmd.base.errors import BadRequest, FarmError, KernelError, TimedOut
 from farmd.findings.catalogue.member_commands import NOT_IN_A_CLUSTER
+from farmd.findings.catalogue.system import FILE_UNREADABLE, FILE_UNWRITABLE, PROGRAM_FAILED, PROGRAM_MISSING
 from farmd.findings.finding import refusal
 
 FILE_EXISTS = refusal(
@@ -43,16 +44,8 @@ API_SOCKET_BLOCKED = API_SOCKET_IN_USE.variant(
     text="a file that is not a socket is in the way",
     remedy="Move it, or set another api_socket in farm.toml",
 )
-NEW_FILE_UNWRITABLE = refusal(
-    "file-unwritable", "{path}", "it cannot be written: {cause}", "Check the path", raises=FarmError
-)
-DOCTOR_CANNOT_READ = refusal(
-    "file-unreadable",
-    "{path}",
-    "it cannot be read: {cause}",
-    "Run `farmctl doctor` as root. If you did, fix that error first",
-    raises=KernelError,
-)
+NEW_FILE_UNWRITABLE = FILE_UNWRITABLE.variant(remedy="Check the path", raises=FarmError)
+DOCTOR_CANNOT_READ = FILE_UNREADABLE.variant(remedy="Run `farmctl doctor` as root. If you did, fix that error first")
 FLOOD_TEST_FAILED = refusal(
     "flood-test-failed",
     "interface {interface}",
@@ -70,11 +63,10 @@ FILTER_DISAGREES = refusal(
 
 # ---- other programs ----
 
-CERTBOT_MISSING = refusal(
-    "program-missing",
-    "certbot",
-    "it is not installed",
-    "Install it on every node: apt install certbot",
+CERTBOT_MISSING = PROGRAM_MISSING.variant(
+    about="certbot",
+    text="it is not installed",
+    remedy="Install it on every node: apt install certbot",
     raises=FarmError,
 )
 CERTBOT_TIMER_MISSING = CERTBOT_MISSING.variant(
@@ -89,8 +81,8 @@ EDITOR_MISSING = CERTBOT_MISSING.variant(
     remedy="Install nano, or set the variable EDITOR",
     raises=BadRequest,
 )
-EDITOR_FAILED = refusal(
-    "program-failed", "{program}", "it ended with status {status}", "Nothing has changed", raises=FarmError
+EDITOR_FAILED = PROGRAM_FAILED.variant(
+    text="it ended with status {status}", remedy="Nothing has changed", raises=FarmError
 )
 TRACER_FAILED = EDITOR_FAILED.variant(about="the tracer", remedy="Report it with the lines above")
 JOURNALCTL_FAILED = EDITOR_FAILED.variant(

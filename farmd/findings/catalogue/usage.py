@@ -1,22 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
 """What is wrong with a command line of farmctl or safekit. The value `text` is what was typed, in quotes."""
 
-from farmd.base.errors import BadRequest, NotFound, NotPermitted
+from farmd.base.errors import BadRequest, NotFound
 from farmd.findings.catalogue.api import NO_SUCH_GROUP, OUT_OF_RANGE, VALUE_MISSING, WRONG_TYPE
 from farmd.findings.catalogue.install import NOT_A_PACKAGE
 from farmd.findings.catalogue.member_commands import NOT_IN_A_CLUSTER
 from farmd.findings.catalogue.module_commands import NO_SUCH_MODULE, NO_SUCH_MODULE_COMMAND
+from farmd.findings.catalogue.system import ROOT_NEEDED
 from farmd.findings.finding import refusal
 
 # ---- who runs it, and where ----
 
-KEYS_NEED_ROOT = refusal(
-    "root-needed",
-    "the cluster's keys",
-    "only root may read them",
-    "Run the same command with sudo",
-    raises=NotPermitted,
-)
+KEYS_NEED_ROOT = ROOT_NEEDED.variant(about="the cluster's keys", text="only root may read them")
 FILE_NEEDS_ROOT = KEYS_NEED_ROOT.variant(about="{path}", text="you may not write there", remedy="Run farmctl as root")
 INSTALLATION_NEEDS_ROOT = KEYS_NEED_ROOT.variant(
     about="farmd's installation", text="only root may change it", remedy="Run it again with sudo"

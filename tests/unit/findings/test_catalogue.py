@@ -6,6 +6,7 @@ import json
 import re
 from functools import cache
 from importlib import import_module
+from inspect import ismodule
 from pathlib import Path
 from string import Formatter
 
@@ -16,7 +17,7 @@ from farmd.base.errors import NotFound, error_from
 from farmd.base.net.rpc_format import answer_line, opened
 from farmd.findings.catalogue import codes_by_event, kinds_by_code
 from farmd.findings.catalogue.members import NODE_REMOVED
-from farmd.findings.finding import error, refusal, warning, without_consequences
+from farmd.findings.finding import FindingKind, error, refusal, warning, without_consequences
 from farmd.findings.template import fill, outline
 from farmd.findings.verdict import SUMMARY_CHARACTERS, HealthVerdict
 
@@ -55,22 +56,32 @@ def test_an_event_has_one_code() -> None:
     assert all(codes_by_event()[event] == kind.code for kind in KINDS for event in kind.events)
 
 
+def imported_kinds(nodes):
+    """The kinds that a file can call, by the names that it would use: `NO_RULE`, or `found.NO_RULE`."""
+    known = {}
+    for node in nodes:
+        if isinstance(node, ast.ImportFrom) and str(node.module).startswith("farmd.findings.catalogue"):
+            for name in node.names:
+                imported, local = getattr(import_module(node.module), name.name), name.asname or name.name
+                inside = vars(imported) if ismodule(imported) else {}
+                known |= {local: imported} | {f"{local}.{key}": value for key, value in inside.items()}
+    return {name: kind for name, kind in known.items() if isinstance(kind, FindingKind)}
+
+
+def dotted_name(node):
+    return f"{dotted_name(node.value)}.{node.attr}" if isinstance(node, ast.Attribute) else getattr(node, "id", "")
+
+
 def test_every_call_gives_the_values_that_its_sentences_need() -> None:
     """A missing value would show only when that very thing goes wrong."""
     holes, calls = [], 0
     for file, nodes in nodes_by_file().items():
-        imports = (node for node in nodes if isinstance(node, ast.ImportFrom))
-        known = {
-            name.name: getattr(import_module(node.module), name.name)
-            for node in imports
-            if str(node.module).startswith("farmd.findings.catalogue.")
-            for name in node.names
-        }
+        known = imported_kinds(nodes)
         for call in (node for node in nodes if isinstance(node, ast.Call)) if known else ():
             called = call.func.value if getattr(call.func, "attr", "") == "error" else call.func
             given = {keyword.arg for keyword in call.keywords}
             for branch in (called.body, called.orelse) if isinstance(called, ast.IfExp) else (called,):
-                if (kind := known.get(getattr(branch, "id", ""))) and None not in given:
+                if (kind := known.get(dotted_name(branch))) and None not in given:
                     calls += 1
                     missing = needed(kind.about + kind.text + kind.remedy) - given
                     holes += [f"{file}:{call.lineno} {name}" for name in missing]
@@ -83,9 +94,8 @@ def test_every_refusal_comes_from_the_catalogue() -> None:
     bare = [
         f"{file}:{node.lineno}"
         for file, nodes in nodes_by_file().items()
-        if not file.startswith("farmd/lab/")
         for node in nodes
-        if isinstance(node, ast.Call) and ast.unparse(node.func).rpartition(".")[2] == "Refused"
+        if isinstance(node, ast.Call) and dotted_name(node.func).rpartition(".")[2] == "Refused"
     ]
 
     assert bare == []
