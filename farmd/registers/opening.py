@@ -11,6 +11,7 @@ from typing import TypeVar
 from farmd.base.errors import BadRequest, PeerError, reason_and_file
 from farmd.config.store_url import check_place
 from farmd.config.text_file import decode_anyhow
+from farmd.findings.catalogue.registers import CREDENTIALS_NOT_INCLUDED
 from farmd.registers.store import RegisterStore, StoredValue, no_answer, parse_credentials, read_credentials
 
 T = TypeVar("T")
@@ -44,7 +45,7 @@ def with_included(credentials: Mapping[str, str]) -> Mapping[str, str]:
     try:
         return {**credentials, **parse_credentials(decode_anyhow(path.read_bytes()), path)}
     except OSError as error:
-        raise BadRequest("include", reason_and_file(error), "Write that file on both servers") from error
+        raise CREDENTIALS_NOT_INCLUDED.error(cause=reason_and_file(error)) from error
 
 
 class RenewingStore:

@@ -21,12 +21,14 @@ import sys
 from functools import partial
 from pathlib import Path
 
-from farmd.base.errors import BadRequest, FarmError, reason, reason_and_file
+from farmd.base.errors import FarmError, reason, reason_and_file
 from farmd.base.net.accepting import BACKLOG, Acceptor
 from farmd.base.net.rpc_format import Message, answer_line
 from farmd.base.service_manager import show_life
 from farmd.config.farm.values import MOST_SLACK
 from farmd.config.mirror.reader import address
+from farmd.findings.catalogue.agent import KEYS_NOT_FOR_WITNESS, WITNESS_KEYS_UNUSABLE
+from farmd.findings.catalogue.registers import VOTE_FAILED, VOTER_DISK_FAILED
 from farmd.mirror.connection.keys import WITNESS, Keys, check_name, node_name
 from farmd.mirror.protocol.arbiter import decode_register
 from farmd.registers.voter import CAN_VOTE, VoterAsk
@@ -102,12 +104,12 @@ class RegisterServer:
             if self._only_nodes:
                 self._check_caller(tls, ask)
             if ask == CAN_VOTE and self._disk_trouble:
-                return number, FarmError("the register", self._disk_trouble, "Repair that disk")
+                return number, VOTER_DISK_FAILED.error(cause=self._disk_trouble)
             return number, answer_data(self._disk.answer(ask))
         except FarmError as error:
             return number, error
         except (ValueError, LookupError, TypeError, AttributeError, RecursionError, OSError) as error:
-            return number, FarmError("the register", reason_and_file(error), "Fix that, then try again")
+            return number, VOTE_FAILED.error(cause=reason_and_file(error))
 
     def _check_caller(self, tls: ssl.SSLObject, ask: VoterAsk) -> None:
         """Raise PeerError or ValueError unless the caller is a node, and a new value names that node as its holder.
@@ -166,13 +168,12 @@ async def _run(listen: tuple[str, int], server: RegisterServer, keys: Keys) -> N
 
 def _usable_keys(folder: Path, *, is_alone: bool) -> Keys:
     """The keys in `folder`. Raises BadRequest if TLS cannot use them, or if a lone witness has got a node's keys."""
-    step = "Give the folder `witness` of `farmctl mirror keygen`, with ca.pem, node.pem and node.key in it"
     try:
         Keys(folder).server()
     except OSError as error:
-        raise BadRequest(f"keys in {folder}", f"they cannot be used ({reason(error)})", step) from error
+        raise WITNESS_KEYS_UNUSABLE.error(folder=folder, cause=reason(error)) from error
     if is_alone and WITNESS not in (names := Keys(folder).names()):
-        raise BadRequest(f"keys in {folder}", f"they are for {', '.join(names) or 'nobody'}", step)
+        raise KEYS_NOT_FOR_WITNESS.error(folder=folder, names=names or ["nobody"])
     return Keys(folder)
 
 

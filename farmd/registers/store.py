@@ -9,8 +9,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
-from farmd.base.errors import BadRequest, PeerError, reason
+from farmd.base.errors import FarmError, reason
 from farmd.config.text_file import decode_anyhow
+from farmd.findings.catalogue.registers import CREDENTIALS_MALFORMED, STORE_SILENT
 
 ANSWER_S = 2.0
 """After this many seconds without an answer a store counts as unreachable. It may still carry out the request."""
@@ -72,12 +73,11 @@ def parse_credentials(text: str, path: Path) -> Mapping[str, str]:
         if not line or line.startswith("#"):
             continue
         if not colon:
-            raise BadRequest(f"{path}:{number}", "this is not `name: value`", "Write `id: ...` and `secret: ...`")
+            raise CREDENTIALS_MALFORMED.error(path=path, line=number)
         found[name.strip()] = value.strip()
     return found
 
 
-def no_answer(place: str, why: object) -> PeerError:
+def no_answer(place: str, why: object) -> FarmError:
     """The error to raise if the store did not answer as it should."""
-    step = "Check that both servers reach it, and that its credentials are right"
-    return PeerError(f"the store {place}", f"it does not answer ({reason(why)})", step)
+    return STORE_SILENT.error(place=place, cause=reason(why))

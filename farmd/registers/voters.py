@@ -15,8 +15,14 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from hashlib import sha256
 
-from farmd.base.errors import FarmError, PeerError, reason
+from farmd.base.errors import FarmError, reason
 from farmd.base.net.rpc_format import Message, opened, request_line
+from farmd.findings.catalogue.registers import (
+    NO_MAJORITY_ANSWERS,
+    REGISTER_CONTENDED,
+    WITNESS_HAS_OTHER_KEYS,
+    WITNESS_SILENT,
+)
 from farmd.model.nodes import NodeId
 from farmd.registers.copying import CopyRegisters
 from farmd.registers.majority import Change
@@ -57,16 +63,9 @@ class VoterConnections:
         except TimeoutError:
             why = "; ".join(f"{line.address}: {line.trouble or line.standing}" for line in self._lines)
             if len(self._lines) == 1:  # It is the witness of a mirror without a cluster.
-                step = "Check that address. Start the witness, open its TCP port, and see that its disk takes writes"
-                if self._lines[0].has_other_keys:
-                    step = "Give the witness and both nodes their folders from the same `farmctl mirror keygen`"
-                raise PeerError("the register", f"the witness does not answer ({why})", step) from None
-            step = (
-                "Start the servers that are off, and make sure that these TCP ports are open between all servers. "
-                "The disk of each voter must take writes. "
-                "If most voters are lost for good, run `farmctl undrain NODE --alone` with this server's name"
-            )
-            raise PeerError("the register", f"no majority answers ({why})", step) from None
+                kind = WITNESS_HAS_OTHER_KEYS if self._lines[0].has_other_keys else WITNESS_SILENT
+                raise kind.error(cause=why) from None
+            raise NO_MAJORITY_ANSWERS.error(cause=why) from None
         finally:
             asyncio.get_running_loop().call_later(_ROUND_S, _give_up, self._asked - before)
 
@@ -199,7 +198,7 @@ class VotersStore:
         """See `RegisterStore`. The value is on the disks of a majority on return."""
         change = self._carry_out(Change(name, old.data, new, random_bits), _SWAP_S)
         if change.granted is None:
-            raise PeerError("the voters", "somebody else changed the register at the same time", "Try it again")
+            raise REGISTER_CONTENDED.error()
         return _stored(new) if change.granted else None
 
     def _carry_out(self, change: Change, within_s: float) -> Change:

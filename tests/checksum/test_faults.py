@@ -16,7 +16,8 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import FarmError, PeerError
-from farmd.mirror.resync.checksum import ChecksumRun, Options, OtherEndFailed, PassMode
+from farmd.findings.catalogue.resync import OtherEndFailed
+from farmd.mirror.resync.checksum import ChecksumRun, Options, PassMode
 from tests.checksum.rig import LONG, disk, proxied, run, run_over
 from tests.checksum.trees import Maker, differences
 

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a mirror's agent finds wrong, and why it refuses a command."""
+"""What a mirror's agent finds wrong, and why it refuses a command or its keys."""
 
-from farmd.base.errors import DaemonUnreachable, FarmError, KernelError, PeerError, Refused, TimedOut
+from farmd.base.errors import BadRequest, DaemonUnreachable, FarmError, KernelError, PeerError, Refused, TimedOut
+from farmd.findings.catalogue.replica import SEE_LOG
 from farmd.findings.finding import Severity, error, refusal, warning
 
 AGENT_STOPPED = refusal(
@@ -25,6 +26,11 @@ PREPARATION_TIMED_OUT = COMMAND_TIMED_OUT.variant(
 )
 STILL_PACKING = COMMAND_TIMED_OUT.variant(
     about="promote", text="the files are still being copied into the image", remedy="Give the order again"
+)
+SEARCH_TIMED_OUT = COMMAND_TIMED_OUT.variant(
+    about="the order",
+    text="the search for programs that use the directory took too long, so nothing was changed{cause:?. {cause}}",
+    remedy="Give the order again. --force skips the search: programs then get errors on their open files",
 )
 ARBITER_UNREACHABLE = refusal(
     "arbiter-unreachable",
@@ -122,6 +128,10 @@ DIRECTORY_IN_USE = refusal(
 PEER_NOT_CONNECTED = refusal(
     "peer-not-connected", "{command}", "the peer is not connected", "See `farmctl mirror status`", raises=PeerError
 )
+PEER_BARRED = PEER_NOT_CONNECTED.variant(about="peer {address}", text="{cause}")
+PEER_NOT_REACHED = PEER_BARRED.variant(
+    text="it cannot be reached ({cause})", remedy="Make sure that it runs, and that no firewall blocks this port"
+)
 COMPARISON_RUNNING = refusal("comparison-running", "{command}", "a {running} is running", "Wait until it ends")
 VERIFY_INCONCLUSIVE = refusal(
     "verify-inconclusive",
@@ -137,6 +147,9 @@ UNMOUNTED = refusal(
 )
 NOT_MOUNTED = UNMOUNTED.variant(
     about="the mirror's directory", text="it is not mounted", remedy="See `farmctl mirror status`"
+)
+UNMOUNTED_IN_CHECKPOINT = UNMOUNTED.variant(
+    about="the checkpoint", text="the mirror was unmounted meanwhile", remedy=SEE_LOG
 )
 RESYNC_TIMED_OUT = refusal(
     "resync-timed-out",
@@ -176,6 +189,50 @@ STANDBY_TEST_INTERRUPTED = refusal(
     "standby-test-aborted", "the trial", "it was interrupted", "Try again", runbook="test-failover", raises=FarmError
 )
 STANDBY_TEST_ABORTED = STANDBY_TEST_INTERRUPTED.variant(text="{cause}", raises=KernelError)
+SANDBOX_FAILED = STANDBY_TEST_ABORTED.variant(
+    about="the sandbox cannot run the script", remedy="Fix that, then try again"
+)
+
+# ---- keys ----
+
+MIRROR_KEY_FILE_UNUSABLE = refusal(
+    "mirror-keys-unusable",
+    "{path}",
+    "{cause}",
+    "The folder must be node-{number} of `farmctl mirror keygen`, with {files:,} in it",
+    raises=BadRequest,
+)
+MIRROR_KEY_MISMATCH = MIRROR_KEY_FILE_UNUSABLE.variant(
+    text="it does not match {certificate} ({cause})", remedy="Copy the whole folder again, from one keygen"
+)
+MIRROR_CERTIFICATE_UNSIGNED = MIRROR_KEY_MISMATCH.variant(text="it has not signed {certificate}")
+KEYS_OF_ANOTHER_NODE = MIRROR_KEY_FILE_UNUSABLE.variant(
+    about="keys in {folder}",
+    text="they are for {names:,}, and this is {wanted}",
+    remedy="Copy the folder node-{number} of `farmctl mirror keygen`",
+)
+WITNESS_KEYS_UNUSABLE = KEYS_OF_ANOTHER_NODE.variant(
+    text="they cannot be used ({cause})",
+    remedy="Give the folder `witness` of `farmctl mirror keygen`, with ca.pem, node.pem and node.key in it",
+)
+KEYS_NOT_FOR_WITNESS = WITNESS_KEYS_UNUSABLE.variant(text="they are for {names:,}")
+MIRROR_TLS_FAILED = refusal(
+    "mirror-tls-failed",
+    "the peer",
+    "the TLS handshake failed ({cause})",
+    "Make sure that both nodes have keys",
+    raises=PeerError,
+)
+PEER_CERTIFICATE_MISNAMED = MIRROR_TLS_FAILED.variant(
+    text="its certificate is for {names:,}, not for {wanted}",
+    remedy="Make sure that each node has its own folder of keys",
+)
+STREAM_TLS_FAILED = MIRROR_TLS_FAILED.variant(
+    about="the connection to the peer",
+    text="{cause}",
+    remedy="Both nodes need keys from the same `farmctl mirror keygen`; a module's mirror gets them from farmd",
+    raises=KernelError,
+)
 
 # ---- in the agent's status. It names servers by number; farmd puts their names in ----
 

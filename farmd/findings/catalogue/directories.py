@@ -1,10 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
 """Why a mirror's directories or image cannot be used, covered or removed."""
 
-from farmd.base.errors import KernelError
+from farmd.base.errors import FarmError, KernelError
+from farmd.findings.catalogue.module_commands import NO_SUCH_MIRROR
+from farmd.findings.catalogue.tools import CERTBOT_MISSING
 from farmd.findings.finding import refusal
 
 GUARD_MOUNTS_FAILED = refusal("guard-mounts-failed", "farmctl mirror cover", "{cause}", "Fix that, then run it again")
+GUARD_MOUNT_REFUSED = GUARD_MOUNTS_FAILED.variant(
+    about="{path}",
+    text="it cannot be covered ({cause})",
+    remedy="Make sure that the directory is there; mirrors need root and a kernel that lets them mount",
+    raises=FarmError,
+)
 BACKING_DIRECTORY_IN_USE = refusal(
     "backing-directory-in-use",
     "{path}",
@@ -16,6 +24,24 @@ MIRROR_STILL_RUNS = refusal(
     "mirror {mirror}",
     "it still runs, or a process of its last run hangs",
     "Stop it first: `farmctl mirror stop {mirror}`. If that does not help, end what `fuser -v {path}` lists",
+)
+MIRROR_WAS_REMOVED = NO_SUCH_MIRROR.variant(text="it was removed", remedy="See `farmctl mirror create`")
+DIRECTORY_UNREACHABLE = refusal(
+    "mirror-directory-unreadable",
+    "{path}",
+    "it cannot be opened ({cause})",
+    "Mount its file system; if a folder above it was renamed, give that its old name again. If its disk was replaced, "
+    "or there is no copy here yet, make the directory, and run `farmctl mirror start {mirror}`: it says what else is "
+    "needed",
+    raises=FarmError,
+)
+IDENTITIES_UNREADABLE = refusal(
+    "directory-identities-damaged",
+    "{path}",
+    "it cannot be read: {cause}",
+    "Find out what happened to this file's disk. "
+    "Remove the file only if the mirrored directories were not replaced, and their usual disks are mounted",
+    raises=FarmError,
 )
 MOUNT_POINT_EMPTY = refusal(
     "mount-point-empty",
@@ -101,3 +127,63 @@ IMAGE_NOT_FILLED = refusal(
     raises=KernelError,
 )
 IMAGE_TOOL_FAILED = IMAGE_NOT_FILLED.variant(text="{program} failed ({cause})", remedy="Fix that; no file is lost")
+MKFS_MISSING = CERTBOT_MISSING.variant(about="{program}", remedy="{remedy}")
+IMAGE_CANNOT_GROW = refusal(
+    "image-cannot-grow",
+    "{path}",
+    "it cannot grow ({cause})",
+    "See the kernel's log (`dmesg`), and `df` on both nodes",
+    runbook="disk-full",
+    raises=KernelError,
+)
+IMAGE_MAY_NOT_GROW = IMAGE_CANNOT_GROW.variant(
+    remedy="The kernel wants CAP_SYS_RESOURCE for that, and an ext4 without errors: see `dmesg`"
+)
+IMAGE_MISSING = refusal(
+    "image-unusable",
+    "{path}",
+    "the image is not there",
+    "Put it back, or create the mirror again with --image",
+    raises=KernelError,
+)
+IMAGE_UNREADABLE = IMAGE_MISSING.variant(
+    text="the image cannot be opened ({cause})", remedy="See the kernel's log (`dmesg`)"
+)
+IMAGE_UNTRUSTED = IMAGE_MISSING.variant(
+    text="it is not a regular file that only root can write",
+    remedy="Do not mount it unless you know who made it. If it is this mirror's image, give it to root with mode 600; "
+    "otherwise move it away",
+)
+
+# ---- mounts ----
+
+DIRECTORY_NOT_MOUNTED = refusal(
+    "mount-failed",
+    "{path}",
+    "it cannot be mounted ({cause})",
+    "Make sure that the directory exists. `findmnt` shows what is mounted there",
+    raises=KernelError,
+)
+FUSE_NOT_MOUNTED = DIRECTORY_NOT_MOUNTED.variant(
+    text="{cause}", remedy="Mirrors need root, /dev/fuse, and a file system with handles: ext4, XFS, Btrfs or tmpfs."
+)
+DIRECTORIES_NOT_JOINED = DIRECTORY_NOT_MOUNTED.variant(
+    about="the mirror's directories",
+    text="{cause}",
+    remedy="Several directories need root and Linux 5.12 or newer; containers must allow mount namespaces",
+)
+IMAGE_NOT_MOUNTED = DIRECTORY_NOT_MOUNTED.variant(
+    text="the file system in it cannot be mounted ({cause})",
+    remedy="See the kernel's log. `e2fsck -fn` on {file} shows more and changes nothing; "
+    "that file is in this node's copy, whose path `farmctl mirror status` names",
+)
+NO_LOOP_DEVICES = DIRECTORY_NOT_MOUNTED.variant(
+    about="the image's loop device", text="it cannot be set up ({cause})", remedy="Run `modprobe loop`"
+)
+LOOP_DEVICES_TAKEN = NO_LOOP_DEVICES.variant(remedy="See `losetup -a`")
+IMAGE_STAYS_MOUNTED = refusal(
+    "unmount-failed", "{path}", "it cannot be unmounted ({cause})", "Stop the programs that use it", raises=KernelError
+)
+MIRROR_STAYS_MOUNTED = IMAGE_STAYS_MOUNTED.variant(
+    about="mirror {mirror}", text="{places} cannot be unmounted", remedy="Unmount it, then try again"
+)

@@ -28,7 +28,10 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from farmd.base.errors import FarmError, KernelError, reason
+from farmd.base.errors import FarmError, reason
+from farmd.findings.catalogue.agent import UNMOUNTED_IN_CHECKPOINT
+from farmd.findings.catalogue.replica import ACTIVITY_LOG_SILENT, ACTIVITY_LOG_UNWRITABLE
+from farmd.findings.catalogue.resync import CHECKPOINT_WITHOUT_PEER
 from farmd.mirror.activitylog.activitylog import ActivityLog, Batch, Bounds
 from farmd.mirror.activitylog.extents import (
     BLOCK_BYTES,
@@ -40,7 +43,7 @@ from farmd.mirror.activitylog.extents import (
     touched,
 )
 from farmd.mirror.activitylog.journal_file import open_for_writing
-from farmd.mirror.datapath.filesystem import SEE_LOG, DataEvent, EventKind, MirrorFileSystem, MountState
+from farmd.mirror.datapath.filesystem import DataEvent, EventKind, MirrorFileSystem, MountState
 
 CHECKPOINT_S = 30.0
 """Time between checkpoints while the peer is attached. It is shorter after an attach, or with many hot extents.
@@ -52,7 +55,7 @@ COOL_S = 5.0
 _WAIT_S = 60.0
 """How long `_do_between_changes` waits for the thread that takes events to run the action."""
 _TALLY_POLL_S = 0.002
-_UNWRITABLE = "the activity log cannot be written"
+_UNWRITABLE = ACTIVITY_LOG_UNWRITABLE.text
 
 
 class LogManager:
@@ -191,7 +194,7 @@ class LogManager:
     def _forget_synced(self) -> None:
         with self.changing_for("the checkpoint") as log:
             if self._last_synced_event is None:
-                raise KernelError("the checkpoint", "the peer was lost", SEE_LOG)
+                raise CHECKPOINT_WITHOUT_PEER.error()
             log.checkpointed(self._last_synced_event)
 
     @contextmanager
@@ -202,7 +205,7 @@ class LogManager:
                 yield log
         except OSError as error:
             self._failed(f"{_UNWRITABLE}: {reason(error)}")
-            raise KernelError(what, _UNWRITABLE, SEE_LOG) from error
+            raise ACTIVITY_LOG_UNWRITABLE.error(what=what) from error
 
     def await_tally(self, has_peer: Callable[[], bool]) -> None:
         """Both disks are synced. Wait until the log may forget what they have: see `farmd.mirror.protocol.tally`.
@@ -215,9 +218,9 @@ class LogManager:
             while self._may_forget < number and has_peer() and not self._over.wait(_TALLY_POLL_S):
                 pass
         if self._over.is_set():
-            raise KernelError("the checkpoint", "the mirror was unmounted meanwhile", SEE_LOG)
+            raise UNMOUNTED_IN_CHECKPOINT.error()
         if not has_peer():
-            raise KernelError("the checkpoint", "the peer was lost", SEE_LOG)
+            raise CHECKPOINT_WITHOUT_PEER.error()
 
     def may_forget(self, number: int) -> None:
         """Both nodes have raised their tally after the sync with this number."""
@@ -339,4 +342,4 @@ class LogManager:
         with self._lock:
             given_up = not done.is_set()
         if given_up:
-            raise KernelError("the activity log", "it does not answer", SEE_LOG)
+            raise ACTIVITY_LOG_SILENT.error()

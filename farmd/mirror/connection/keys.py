@@ -13,11 +13,18 @@ from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from farmd.base.errors import BadRequest, PeerError, reason
+from farmd.base.errors import reason
 from farmd.base.files.durable import sync_tree
 from farmd.base.net.certificates import certificate
 from farmd.base.net.tls import mutual
 from farmd.config.mirror.reader import MirrorConfig
+from farmd.findings.catalogue.agent import (
+    KEYS_OF_ANOTHER_NODE,
+    MIRROR_CERTIFICATE_UNSIGNED,
+    MIRROR_KEY_FILE_UNUSABLE,
+    MIRROR_KEY_MISMATCH,
+    PEER_CERTIFICATE_MISNAMED,
+)
 from farmd.findings.catalogue.tools import FOLDER_EXISTS
 
 if TYPE_CHECKING:
@@ -27,7 +34,6 @@ WITNESS = "mirror-witness"
 _ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
 """The order of the curve P-256. A private key is a number above 0 and below this one."""
 AUTHORITY, CERTIFICATE, KEY = _FILES = "ca.pem", "node.pem", "node.key"
-_COPY_AGAIN = "Copy the whole folder again, from one keygen"
 
 
 def node_name(node: int) -> str:
@@ -48,19 +54,18 @@ class Keys:
         """
         for path in (self.folder / name for name in (CERTIFICATE, KEY, AUTHORITY)):
             if cause := _why_unusable(path):
-                step = f"The folder must be node-{node} of `farmctl mirror keygen`, with {', '.join(_FILES)} in it"
-                raise BadRequest(str(path), cause, step)
+                raise MIRROR_KEY_FILE_UNUSABLE.error(path=path, cause=cause, number=node, files=_FILES)
         try:
             self.client()
         except OSError as error:
-            cause = f"it does not match {CERTIFICATE} ({reason(error)})"
-            raise BadRequest(str(self.folder / KEY), cause, _COPY_AGAIN) from error
+            raise MIRROR_KEY_MISMATCH.error(
+                path=self.folder / KEY, certificate=CERTIFICATE, cause=reason(error)
+            ) from error
         if not self._is_signed():
-            raise BadRequest(str(self.folder / AUTHORITY), f"it has not signed {CERTIFICATE}", _COPY_AGAIN)
+            raise MIRROR_CERTIFICATE_UNSIGNED.error(path=self.folder / AUTHORITY, certificate=CERTIFICATE)
         names, wanted = self.names(), node_name(node)
         if wanted not in names:
-            cause = f"they are for {', '.join(names) or 'nobody'}, and this is {wanted}"
-            raise BadRequest(f"keys in {self.folder}", cause, f"Copy the folder node-{node} of `farmctl mirror keygen`")
+            raise KEYS_OF_ANOTHER_NODE.error(folder=self.folder, names=names or ["nobody"], wanted=wanted, number=node)
 
     def _is_signed(self) -> bool:
         """Whether an authority in `ca.pem` has signed this node's certificate. TLS checks only the other side's."""
@@ -150,8 +155,7 @@ def check_name(tls: ssl.SSLObject | ssl.SSLSocket, *wanted: str) -> None:
     known: Any = (tls.getpeercert() or {}).get("subjectAltName", ())
     names = [value for kind, value in known if kind == "DNS"]
     if not set(wanted) & set(names):
-        cause = f"its certificate is for {', '.join(map(str, names)) or 'nobody'}, not for {' or '.join(wanted)}"
-        raise PeerError("the peer", cause, "Make sure that each node has its own folder of keys")
+        raise PEER_CERTIFICATE_MISNAMED.error(names=names or ["nobody"], wanted=" or ".join(wanted))
 
 
 def make_from_farm(folder: Path, farm: str, secrets: Sequence[bytes]) -> None:

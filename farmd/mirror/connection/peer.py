@@ -28,6 +28,7 @@ from farmd.base.net.accepting import Acceptor
 from farmd.base.net.rpc_format import Message
 from farmd.base.tasks import Tasks
 from farmd.config.mirror.reader import MirrorConfig, address
+from farmd.findings.catalogue.agent import PEER_BARRED, PEER_NOT_REACHED
 from farmd.findings.catalogue.mirror_settings import MIRROR_PORT_HELD
 from farmd.mirror.connection.control import MAX_BYTES, MESSAGE_NAME, Control
 from farmd.mirror.connection.keys import Keys, check_name, node_name
@@ -181,7 +182,7 @@ class MirrorPeer:
     async def call(self, kind: ConnectionKind, token: int) -> socket.socket:
         """Connect to the peer and send the greeting. Raises PeerError."""
         if self.barred:
-            raise PeerError(f"peer {self.config.peer}", self.barred, "See `farmctl mirror status`")
+            raise PEER_BARRED.error(address=self.config.peer, cause=self.barred)
         loop, (host, port) = asyncio.get_running_loop(), address(self.config.peer)
         sock = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET)
         sock.setblocking(False)
@@ -193,9 +194,7 @@ class MirrorPeer:
                 await loop.sock_sendall(sock, _GREETING.pack(_MAGIC, kind, self.config.node, self._mirror, token))
         except (OSError, TimeoutError) as error:
             sock.close()
-            cause = f"it cannot be reached ({reason(error, 'timed out')})"
-            step = "Make sure that it runs, and that no firewall blocks this port"
-            raise PeerError(f"peer {self.config.peer}", cause, step) from error
+            raise PEER_NOT_REACHED.error(address=self.config.peer, cause=reason(error, "timed out")) from error
         return sock
 
     # ---- connections from the peer ----

@@ -11,6 +11,7 @@ import threading
 from collections.abc import Iterator
 
 from farmd.base.errors import PeerError, reason
+from farmd.findings.catalogue.agent import MIRROR_TLS_FAILED
 from farmd.mirror.connection.keys import Keys, check_name
 
 _CHUNK = 256 * 1024
@@ -53,9 +54,7 @@ def _shake_hands(sock: socket.socket, keys: Keys, peer: str, *, server: bool) ->
     try:
         tls = context.wrap_socket(sock, server_side=server, server_hostname=None if server else peer)
     except (OSError, ssl.SSLError) as error:
-        raise PeerError(
-            "the peer", f"the TLS handshake failed ({reason(error)})", "Make sure that both nodes have keys"
-        ) from error
+        raise MIRROR_TLS_FAILED.error(cause=reason(error)) from error
     try:
         check_name(tls, peer)
     except PeerError:

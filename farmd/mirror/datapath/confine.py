@@ -15,7 +15,7 @@ from pathlib import Path
 
 import farmd
 from farmd.base import libc
-from farmd.base.errors import KernelError
+from farmd.findings.catalogue.replica import NO_PID_NAMESPACE, RECEIVER_DISK_FAILED, RECEIVER_NOT_CONFINED
 from farmd.mirror.datapath.native import library
 
 SYSTEM = ("/usr", "/lib", "/lib64", "/etc/ssl/openssl.cnf", "/proc/sys", "/proc/self/fd", "/proc/self/fdinfo")
@@ -43,10 +43,7 @@ def start_in_pid_namespace(
         try:
             libc.call("unshare", _CLONE_NEWPID)
         except OSError as error:
-            step = "Mirrors need root; see `sysctl user.max_pid_namespaces`. Containers must allow PID namespaces"
-            raise KernelError(
-                "the mirror's child process", f"it gets no PID namespace ({error.strerror})", step
-            ) from error
+            raise NO_PID_NAMESPACE.error(cause=error.strerror) from error
         return subprocess.Popen(command, pass_fds=fds, stdout=stdout)
 
     with ThreadPoolExecutor(1) as own:  # Use a new thread: all later children of that thread join the namespace.
@@ -81,14 +78,11 @@ def confine(root: int, receiver_folder: int = -1, readable: tuple[Path, ...] = (
         os.dup2(log, 1)
         os.dup2(log, 2)
     ffi, lib = library()
-    code = [Path(str(farmd.__file__)).parent, Path(sys.prefix), Path(sys.base_prefix)]
-    places = {str(path) for path in (*map(Path, SYSTEM), *code, *readable) if path != Path("/")}
+    python = [Path(str(farmd.__file__)).parent, Path(sys.prefix), Path(sys.base_prefix)]
+    places = {str(path) for path in (*map(Path, SYSTEM), *python, *readable) if path != Path("/")}
     lines = ffi.new("char[]", os.fsencode("\n".join(sorted(places, key=lambda path: (len(path), path)))))
     config = ffi.new("struct confine_config *", [root, receiver_folder, lines])
     error = ffi.new("char[]", 200)
-    if lib.mirror_confine(config, error, 200) < 0:
-        cause = ffi.string(error).decode(errors="replace")
-        step = "The receiving side needs root and Linux 5.12 or newer; containers must allow mount namespaces"
-        if cause.endswith(os.strerror(errno.EIO)):
-            step = "A disk of the receiving server has failed; `dmesg` there says why"
-        raise KernelError("the receiving process cannot be confined", cause, step)
+    if (code := lib.mirror_confine(config, error, 200)) < 0:
+        kind = RECEIVER_DISK_FAILED if code == -errno.EIO else RECEIVER_NOT_CONFINED
+        raise kind.error(cause=ffi.string(error).decode(errors="replace"))

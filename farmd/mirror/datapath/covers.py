@@ -30,7 +30,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from farmd.base.clock import boot_id
-from farmd.base.errors import FarmError, KernelError
+from farmd.base.errors import FarmError
 from farmd.base.files.links import open_folder
 from farmd.base.files.mount_table import Mount, MountEntry, MountTable
 from farmd.base.phrases import some_of
@@ -40,6 +40,8 @@ from farmd.findings.catalogue.directories import (
     GUARD_MOUNT_GONE,
     GUARD_MOUNT_HIDDEN,
     GUARD_MOUNT_MOVED,
+    GUARD_MOUNT_REFUSED,
+    MIRROR_STAYS_MOUNTED,
 )
 from farmd.mirror.datapath import directory_identity
 from farmd.mirror.datapath.flag_file import FlagFile
@@ -331,8 +333,7 @@ def uncover(config: MirrorConfig, folder: Path) -> None:
         unmount_all(path, _is_cover)
     close_copies(folder)
     if stays := [*own_mounts(folder), *filter(is_covered, config.paths)]:
-        places = " ".join(map(str, stays))
-        raise KernelError(f"mirror {config.name}", f"{places} cannot be unmounted", "Unmount it, then try again")
+        raise MIRROR_STAYS_MOUNTED.error(mirror=config.name, places=" ".join(map(str, stays)))
 
 
 def _hides(found: list[Mount], *, is_image: bool) -> bool:
@@ -357,8 +358,7 @@ def _explained(path: Path) -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        step = "Make sure that the directory is there; mirrors need root and a kernel that lets them mount"
-        raise FarmError(str(path), f"it cannot be covered ({error.strerror})", step) from error
+        raise GUARD_MOUNT_REFUSED.error(path=path, cause=error.strerror) from error
 
 
 def _hide(folder: Path, path: Path, text: str) -> None:

@@ -12,14 +12,20 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 
-from farmd.base.errors import FarmError, NotFound, Refused
+from farmd.base.errors import FarmError, Refused
 from farmd.base.files import btrfs
 from farmd.base.files.durable import sync_folder
 from farmd.base.files.handles import scoped
 from farmd.base.files.links import open_folder
 from farmd.config.mirror import reader
 from farmd.config.mirror.reader import MirrorConfig
-from farmd.findings.catalogue.directories import MIRROR_STILL_RUNS, MOUNT_POINT_EMPTY, NESTED_SUBVOLUME
+from farmd.findings.catalogue.directories import (
+    DIRECTORY_UNREACHABLE,
+    MIRROR_STILL_RUNS,
+    MIRROR_WAS_REMOVED,
+    MOUNT_POINT_EMPTY,
+    NESTED_SUBVOLUME,
+)
 from farmd.mirror.datapath import beneath, covers
 from farmd.mirror.datapath.copy_state import MUST_COMPARE_ALL, read_record
 from farmd.mirror.datapath.filesystem import compose
@@ -55,7 +61,7 @@ def lock(path: Path, wait_s: float = 10.0) -> int:
         time.sleep(0.05)
     if not any(path.with_name(file).exists() for file in (reader.FILE, reader.STARTED_WITH)):
         os.close(fd)
-        raise NotFound(f"mirror {path.parent.name}", "it was removed", "See `farmctl mirror create`")
+        raise MIRROR_WAS_REMOVED.error(mirror=path.parent.name)
     return fd
 
 
@@ -184,12 +190,7 @@ def _open(path: Path, config: MirrorConfig) -> int:
         with scoped(open_folder(path)) as found:
             return os.open(".", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC, dir_fd=found)
     except OSError as error:
-        step = (
-            "Mount its file system; if a folder above it was renamed, give that its old name again. If its disk"
-            " was replaced, or there is no copy here yet, make the directory, and run"
-            f" `farmctl mirror start {config.name}`: it says what else is needed"
-        )
-        raise FarmError(str(path), f"it cannot be opened ({error.strerror})", step) from error
+        raise DIRECTORY_UNREACHABLE.error(path=path, cause=error.strerror, mirror=config.name) from error
 
 
 def refuse_if_disk_missing(config: MirrorConfig) -> None:

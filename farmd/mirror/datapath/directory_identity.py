@@ -23,7 +23,7 @@ from farmd.base.files import btrfs
 from farmd.base.files.durable import replace_file
 from farmd.base.files.handles import scoped
 from farmd.config.mirror.reader import MirrorConfig
-from farmd.findings.catalogue.directories import DIRECTORY_REPLACED, REPLICA_DIRECTORY_REPLACED
+from farmd.findings.catalogue.directories import DIRECTORY_REPLACED, IDENTITIES_UNREADABLE, REPLICA_DIRECTORY_REPLACED
 
 FILE = "directories"
 _EMPTY_PATH, _INO, _BTIME = 0x1000, 0x100, 0x800
@@ -117,11 +117,7 @@ def _read(path: Path) -> list[DirectoryIdentity]:
     except FileNotFoundError:
         return []  # not written yet, or removed as the error below advises
     except (OSError, ValueError, TypeError) as error:
-        step = (
-            "Find out what happened to this file's disk. "
-            "Remove the file only if the mirrored directories were not replaced, and their usual disks are mounted"
-        )
-        raise FarmError(str(path), f"it cannot be read: {reason(error)}", step) from error
+        raise IDENTITIES_UNREADABLE.error(path=path, cause=reason(error)) from error
 
 
 def _replaced(directory: str, folder: Path, now: DirectoryIdentity, before: DirectoryIdentity) -> FarmError:

@@ -15,9 +15,12 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any
 
-from farmd.base.errors import FarmError, KernelError
+from farmd.base.errors import FarmError
 from farmd.base.files import selinux
 from farmd.base.files.handles import scoped, through
+from farmd.findings.catalogue.agent import STREAM_TLS_FAILED
+from farmd.findings.catalogue.directories import DIRECTORIES_NOT_JOINED, FUSE_NOT_MOUNTED
+from farmd.findings.catalogue.replica import DATA_PATH_CALL_FAILED
 from farmd.mirror.datapath.beneath import pack
 from farmd.mirror.datapath.kernel_mounts import BindMounts
 from farmd.mirror.datapath.native import library, pattern_lines
@@ -131,8 +134,6 @@ class Stats:
     syncs_ns: int
 
 
-SEE_LOG = "See `journalctl -u 'farm-mirror@*'`"
-"""The next step for errors that only the system's log explains. The data path does not know its mirror's name."""
 _MOST_UNKNOWN_NAMES = 4096
 """`unknown_names` returns at most this many files.
 
@@ -167,11 +168,7 @@ class MirrorFileSystem:
                 config["label"] = ffi.new("char[]", label.encode())
             self._fs = lib.mirror_start(ffi.new("struct mirror_config *", config), error, len(error))
         if self._fs == ffi.NULL:
-            raise KernelError(
-                str(settings.mount_point),
-                ffi.string(error).decode(errors="replace"),
-                "Mirrors need root, /dev/fuse, and a file system with handles: ext4, XFS, Btrfs or tmpfs.",
-            )
+            raise FUSE_NOT_MOUNTED.error(path=settings.mount_point, cause=ffi.string(error).decode(errors="replace"))
         self._events = ffi.new("struct mirror_event[256]")
         self._tls: Tls | None = None  # The TLS connection of the last stream.
         self._binds = BindMounts(settings.mount_point, settings.binds)
@@ -190,7 +187,8 @@ class MirrorFileSystem:
 
     def _check(self, code: int, what: str, step: str) -> None:
         if code < 0:
-            raise KernelError(what, f"{os.strerror(-code)} ({errno.errorcode.get(-code, -code)})", step)
+            name = errno.errorcode.get(-code, -code)
+            raise DATA_PATH_CALL_FAILED.error(what=what, cause=os.strerror(-code), errno_name=name, remedy=step)
 
     def attach(self, fd: int, stream_id: int, epoch: int, tls: Tls | None = None) -> None:
         """Send changes to the peer over the connected socket `fd` from now on. Both trees must be equal now.
@@ -331,9 +329,7 @@ def compose(names: list[str], directories: list[int]) -> int:
     error = ffi.new("char[200]")
     fd = lib.mirror_compose(texts, directories, len(names), error, len(error))
     if fd < 0:
-        cause = ffi.string(error).decode(errors="replace")
-        step = "Several directories need root and Linux 5.12 or newer; containers must allow mount namespaces"
-        raise KernelError("the mirror's directories", cause, step)
+        raise DIRECTORIES_NOT_JOINED.error(cause=ffi.string(error).decode(errors="replace"))
     return os.open(through(fd), os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
 
 
@@ -353,12 +349,7 @@ class Tls:
         handle = lib.mirror_tls_open(own, config, error, len(error))
         if handle == ffi.NULL:
             os.close(own)
-            cause = ffi.string(error).decode(errors="replace")
-            raise KernelError(
-                "the connection to the peer",
-                cause,
-                "Both nodes need keys from the same `farmctl mirror keygen`; a module's mirror gets them from farmd",
-            )
+            raise STREAM_TLS_FAILED.error(cause=ffi.string(error).decode(errors="replace"))
 
         def free(handle: Any) -> None:
             lib.mirror_tls_close(handle)

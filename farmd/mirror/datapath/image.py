@@ -25,6 +25,17 @@ from farmd.base.files.handles import scoped, through
 from farmd.base.files.links import open_folder
 from farmd.base.files.mount_table import MountTable
 from farmd.config.mirror.reader import IMAGE_FILE
+from farmd.findings.catalogue.directories import (
+    IMAGE_CANNOT_GROW,
+    IMAGE_MAY_NOT_GROW,
+    IMAGE_MISSING,
+    IMAGE_NOT_MOUNTED,
+    IMAGE_STAYS_MOUNTED,
+    IMAGE_UNREADABLE,
+    IMAGE_UNTRUSTED,
+    LOOP_DEVICES_TAKEN,
+    NO_LOOP_DEVICES,
+)
 from farmd.mirror.datapath.beneath import open_regular
 from farmd.mirror.datapath.kernel_mounts import restrictions_at, top, unmount
 from farmd.mirror.datapath.mount_places import fuse_point
@@ -104,10 +115,8 @@ class Image:
                     fcntl.ioctl(loop, _LOOP_SET_CAPACITY)
                     fcntl.ioctl(root, _EXT4_IOC_RESIZE_FS, struct.pack("=Q", size_bytes // BLOCK_BYTES))
         except OSError as error:
-            step = "See the kernel's log (`dmesg`), and `df` on both nodes"
-            if error.errno == errno.EPERM:
-                step = "The kernel wants CAP_SYS_RESOURCE for that, and an ext4 without errors: see `dmesg`"
-            raise KernelError(f"{self._directory}/{IMAGE_FILE}", f"it cannot grow ({error.strerror})", step) from error
+            kind = IMAGE_MAY_NOT_GROW if error.errno == errno.EPERM else IMAGE_CANNOT_GROW
+            raise kind.error(path=self._directory / IMAGE_FILE, cause=error.strerror) from error
 
     def unmount(self) -> None:
         """Sync and unmount the ext4. Raises KernelError while programs use it."""
@@ -203,17 +212,14 @@ class Image:
         try:
             file = open_image(self.point / self._file.parent, os.O_RDWR | os.O_DIRECT)
         except FileNotFoundError as error:
-            step = "Put it back, or create the mirror again with --image"
-            raise KernelError(f"{self._directory}/{IMAGE_FILE}", "the image is not there", step) from error
+            raise IMAGE_MISSING.error(path=self._directory / IMAGE_FILE) from error
         except OSError as error:
-            cause = f"the image cannot be opened ({error.strerror})"
-            raise KernelError(f"{self._directory}/{IMAGE_FILE}", cause, "See the kernel's log (`dmesg`)") from error
+            raise IMAGE_UNREADABLE.error(path=self._directory / IMAGE_FILE, cause=error.strerror) from error
         try:
             with scoped(file):
                 return loop_on(file)
         except OSError as error:
-            cause = f"it cannot be set up ({reason_and_file(error)})"
-            raise KernelError("the image's loop device", cause, "Run `modprobe loop`") from error
+            raise NO_LOOP_DEVICES.error(cause=reason_and_file(error)) from error
 
 
 def _ext4_bytes(device: int) -> int:
@@ -237,10 +243,7 @@ def open_image(folder: Path, flags: int) -> int:
         with scoped(file):
             if (about := os.fstat(file)).st_uid == 0 and not about.st_mode & 0o022:
                 return os.dup(file)
-    step = "Do not mount it unless you know who made it. If it is this mirror's image, give it to root with mode 600"
-    raise KernelError(
-        IMAGE_FILE, "it is not a regular file that only root can write", f"{step}; otherwise move it away"
-    )
+    raise IMAGE_UNTRUSTED.error(path=IMAGE_FILE)
 
 
 def loop_on(file: int) -> int:
@@ -256,7 +259,7 @@ def loop_on(file: int) -> int:
             except OSError as error:
                 os.close(device)
                 last = error  # EBUSY: another process took this device first
-    raise KernelError("the image's loop device", f"it cannot be set up ({last.strerror})", "See `losetup -a`") from last
+    raise LOOP_DEVICES_TAKEN.error(cause=last.strerror) from last
 
 
 def mount_device(device: str, directory: Path) -> None:
@@ -266,17 +269,11 @@ def mount_device(device: str, directory: Path) -> None:
             flags = _NOATIME | restrictions_at(directory)
             libc.call("mount", device.encode(), through(place).encode(), b"ext4", flags, OPTIONS.encode())
     except OSError as error:
-        cause = f"the file system in it cannot be mounted ({error.strerror})"
-        step = (
-            f"See the kernel's log. `e2fsck -fn` on {IMAGE_FILE} shows more and changes nothing; "
-            "that file is in this node's copy, whose path `farmctl mirror status` names"
-        )
-        raise KernelError(f"{directory}/{IMAGE_FILE}", cause, step) from error
+        raise IMAGE_NOT_MOUNTED.error(path=directory / IMAGE_FILE, cause=error.strerror, file=IMAGE_FILE) from error
 
 
 def _umount(directory: Path, flags: int) -> None:
     try:
         unmount(directory, flags)
     except OSError as error:
-        cause = f"it cannot be unmounted ({error.strerror})"
-        raise KernelError(str(directory), cause, "Stop the programs that use it") from error
+        raise IMAGE_STAYS_MOUNTED.error(path=directory, cause=error.strerror) from error

@@ -21,8 +21,8 @@ from functools import cache, partial
 from pathlib import Path
 
 from farmd.base import libc
-from farmd.base.errors import TimedOut
 from farmd.base.files.mount_table import DirectoryLocation, MountEntry, MountTable, lines_of, unescaped
+from farmd.findings.catalogue.agent import SEARCH_TIMED_OUT
 
 _MOST_NAMED = 10
 _MANY_DESCRIPTORS = 100_000
@@ -84,9 +84,7 @@ def users_of_device(device: str, own: Path, below: Path = Path("/"), until_s: fl
 
     def counts(link: str) -> bool:
         if time.monotonic() > until_s:
-            cause = "the search for programs that use the directory took too long, so nothing was changed"
-            step = "Give the order again. --force skips the search: programs then get errors on their open files"
-            raise TimedOut("the order", ". ".join(filter(None, (cause, why_slow()))), step)
+            raise SEARCH_TIMED_OUT.error(cause=why_slow())
         return _device_of(link) == device and Path(link).readlink().is_relative_to(below)
 
     found = _programs(_processes(), counts)

@@ -24,10 +24,10 @@ from itertools import takewhile
 from pathlib import Path
 
 from farmd.base import libc
-from farmd.base.errors import KernelError
 from farmd.base.files.handles import scoped, through, through_for_others
 from farmd.base.files.links import open_folder
 from farmd.base.files.mount_table import Mount, MountTable
+from farmd.findings.catalogue.directories import DIRECTORY_NOT_MOUNTED
 
 FUSE_TYPE = "fuse.farmd-mirror"
 """The file system type (`Mount.kind`) of a mirror's FUSE mount."""
@@ -59,8 +59,7 @@ class BindMounts:
             except OSError as error:
                 for each in done:
                     _unmount(each, _DETACH)
-                step = "Make sure that the directory exists. `findmnt` shows what is mounted there"
-                raise KernelError(str(path), f"it cannot be mounted ({error.strerror})", step) from error
+                raise DIRECTORY_NOT_MOUNTED.error(path=path, cause=error.strerror) from error
             done.append(path)
 
     def unmount_unused(self) -> str:

@@ -33,6 +33,7 @@ from farmd.findings.catalogue.directories import (
     IMAGE_HAS_ITS_NAME,
     IMAGE_NOT_FILLED,
     IMAGE_TOOL_FAILED,
+    MKFS_MISSING,
     NO_ROOM_TO_COPY,
     REMOVAL_INTERRUPTED,
 )
@@ -111,7 +112,7 @@ def _fill(file: int, size_bytes: int, backing: Path) -> None:
     # It costs little now, because a sparse file already reads as zeros.
     options = ["-q", "-F", "-m", "0", "-b", str(BLOCK_BYTES), "-E", "lazy_itable_init=0,lazy_journal_init=0"]
     if shutil.which("mkfs.ext4") is None:
-        raise FarmError("mkfs.ext4", "it is not installed", install_advice("e2fsprogs"))
+        raise MKFS_MISSING.error(program="mkfs.ext4", remedy=install_advice("e2fsprogs"))
     _run("mkfs.ext4", *options, through_for_others(file))
     with _opened(file) as inside:
         # Databases fail on a folder that they cannot read. e2fsck makes it again if needed.

@@ -33,6 +33,7 @@ from farmd.base.files.durable import sync_folder
 from farmd.base.tasks import Tasks
 from farmd.config.mirror.reader import MirrorConfig
 from farmd.findings.catalogue.agent import AGENT_STOPPED, ARBITER_FAILED, COMMAND_TIMED_OUT, RESYNC_FAILED
+from farmd.findings.catalogue.resync import SourceUnreadable
 from farmd.findings.finding import Finding, FindingKind
 from farmd.mirror.connection.peer import MirrorPeer
 from farmd.mirror.datapath import covers, package_update
@@ -51,7 +52,7 @@ from farmd.mirror.node.monitors.programs import who_is_cut_off
 from farmd.mirror.node.monitors.promotion_times import PromotionTimes
 from farmd.mirror.node.replication.comparisons import Comparisons
 from farmd.mirror.node.replication.primary import PrimarySide
-from farmd.mirror.node.replication.resync import Resync, SourceUnreadable
+from farmd.mirror.node.replication.resync import Resync
 from farmd.mirror.node.replication.secondary import SecondarySide
 from farmd.mirror.node.replication.throttle import Throttle
 from farmd.mirror.protocol import commands as do

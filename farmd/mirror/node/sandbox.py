@@ -28,11 +28,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from farmd.base import libc
-from farmd.base.errors import FarmError, KernelError, reason_and_file
+from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.handles import scoped, through
 from farmd.base.files.links import open_folder
 from farmd.base.files.owners import IdsByName, give_to_local_owners
 from farmd.base.net.rpc_format import Message, answer_line
+from farmd.findings.catalogue.agent import SANDBOX_FAILED
 from farmd.mirror.datapath.image import mount_device
 from farmd.mirror.datapath.kernel_mounts import bind, remount
 from farmd.mirror.datapath.native import library
@@ -79,7 +80,7 @@ def _answer(sandbox: Sandbox) -> Message | FarmError:
     except FarmError as error:
         return error
     except OSError as error:
-        return KernelError("the sandbox cannot run the script", reason_and_file(error), "Fix that, then try again")
+        return SANDBOX_FAILED.error(cause=reason_and_file(error))
     return {"status": status, "seconds": round(seconds, 2)}
 
 

@@ -29,13 +29,14 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from farmd.base import libc
-from farmd.base.errors import FarmError, KernelError
+from farmd.base.errors import FarmError
 from farmd.base.net.rpc_format import Message, answer_line, event_line
-from farmd.mirror.datapath.filesystem import SEE_LOG
+from farmd.findings.catalogue.replica import DATA_PATH_FAILED, SEE_LOG
 from farmd.mirror.datapath.native import library
 from farmd.mirror.node.local.mounting import Mounting
 from farmd.mirror.node.local.receiving import Receiving
 
+_NAME = "the mirror's child process"
 _PR_SET_IO_FLUSHER = 57
 _READ_BYTES = 1 << 16
 _MOST_FDS = 4
@@ -80,7 +81,7 @@ class ChildLoop:
         except FarmError as error:
             return error
         except (LookupError, ValueError, OSError) as error:
-            return KernelError("the mirror's child process", f"{order['ask']} failed: {error!r}", SEE_LOG)
+            return DATA_PATH_FAILED.error(process=_NAME, verb=order["ask"], cause=repr(error), remedy=SEE_LOG)
         finally:
             for fd in fds:
                 os.close(fd)

@@ -27,7 +27,13 @@ from pathlib import Path
 from typing import Any
 
 from farmd._checksum import ffi, lib
-from farmd.base.errors import BadRequest, FarmError, PeerError
+from farmd.base.errors import FarmError
+from farmd.findings.catalogue.resync import (
+    PASS_CONNECTION_FAILED,
+    PASS_FAILED,
+    PASS_FAILED_ON_PEER,
+    PASS_WITHOUT_DIRECTORY,
+)
 
 
 class PassMode(IntEnum):
@@ -169,10 +175,6 @@ class Difference:
     error: int
 
 
-class OtherEndFailed(PeerError):
-    """The other end of a run has failed, and has sent the reason. That says nothing about this end's disk."""
-
-
 _HEAD = struct.Struct("=III")
 _PEER_ERRORS = {errno.EPROTO, errno.ECONNRESET, errno.EPIPE, errno.ETIMEDOUT}
 _UNMOUNT = "Unmount what is mounted at or below that path in the secondary's copy (`findmnt`), then run it again"
@@ -236,7 +238,7 @@ class ChecksumRun:
             root = os.open(options.root, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         except OSError as error:
             cause = error.strerror or "it cannot be opened"
-            raise BadRequest(options.name or str(options.root), cause, "Name a directory") from error
+            raise PASS_WITHOUT_DIRECTORY.error(path=options.name or options.root, cause=cause) from error
         memo, before = (path and ffi.new("char[]", os.fsencode(path)) for path in (options.memo, options.before))
         only = ffi.from_buffer(b"".join(path + b"\0" for path in options.only or ()))
         wanted = {
@@ -278,5 +280,6 @@ def _error(subject: str, failure: Any) -> FarmError:
     code, text = int(failure.code), os.fsdecode(ffi.string(failure.text))
     step = _NEXT_STEPS.get(code, "Fix that, then run it again: what was copied is kept")
     if failure.is_peers:
-        return OtherEndFailed(subject, text, step)
-    return (PeerError if code in _PEER_ERRORS else FarmError)(subject, text, step)
+        return PASS_FAILED_ON_PEER.error(path=subject, cause=text, remedy=step)
+    kind = PASS_CONNECTION_FAILED if code in _PEER_ERRORS else PASS_FAILED
+    return kind.error(path=subject, cause=text, remedy=step)

@@ -18,7 +18,16 @@ import time
 from enum import IntEnum
 from typing import Any
 
-from farmd.base.errors import FarmError, PeerError, TimedOut
+from farmd.base.errors import FarmError
+from farmd.findings.catalogue.agent import PEER_FAILED
+from farmd.findings.catalogue.resync import (
+    FOLDER_TOO_LARGE,
+    FRAME_IS_NO_ANSWER,
+    FRAME_TOO_LARGE,
+    LAST_ROUND_TIMED_OUT,
+    PEER_SENT_NONSENSE,
+    RESYNC_CONNECTION_LOST,
+)
 
 _HEAD = struct.Struct("<BII")
 MAX_META = 32 << 20
@@ -90,13 +99,6 @@ class Op(IntEnum):
     """
 
 
-class MustCompareAll(FarmError):
-    """A resync from the log cannot make the copies equal, so everything must be compared.
-
-    Either an activity log does not name all differences, or the resync cannot find, read or send what the log names.
-    """
-
-
 class FrameSocket:
     """Sends and receives frames over a connected, blocking socket. Errors of the network raise PeerError."""
 
@@ -114,15 +116,10 @@ class FrameSocket:
         Raises MustCompareAll if `meta` is too long, and TimedOut if the time of `limit` is over.
         """
         if self._end_s is not None and time.monotonic() > self._end_s:
-            cause = f"its last round took longer than {self._sock.gettimeout():g} s, the limit for freezing changes"
-            raise TimedOut("resync", cause, f"It is tried again. If it never ends, {WRITE_LESS}")
+            raise LAST_ROUND_TIMED_OUT.error(within_s=self._sock.gettimeout(), write_less=WRITE_LESS)
         head = _to_json(meta).encode() if meta else b""
         if len(head) > MAX_META:  # a directory with some 300,000 names. The peer would refuse this frame on every try.
-            raise MustCompareAll(
-                "the activity log",
-                "a directory has too many files for a resync from this log",
-                "farmd will compare everything",
-            )
+            raise FOLDER_TOO_LARGE.error()
         self._out += _HEAD.pack(op, len(head), len(data))
         self._out += head
         self._out += data
@@ -143,7 +140,7 @@ class FrameSocket:
         """The next frame. Raises PeerError if the connection ended or the frame is invalid."""
         kind, meta_bytes, data_bytes = _HEAD.unpack(self._exactly(_HEAD.size))
         if meta_bytes > MAX_META or data_bytes > MAX_DATA:
-            raise PeerError("the peer", "it sent a frame that is too large", "Make sure that both run the same farmd")
+            raise FRAME_TOO_LARGE.error()
         head, data = self._exactly(meta_bytes), self._exactly(data_bytes)
         with FieldsOf("a frame"):
             meta = json.loads(head) if head else {}
@@ -156,11 +153,9 @@ class FrameSocket:
         self.flush()
         op, meta, data = self.receive()
         if op is Op.FAILED:
-            raise PeerError("the peer", str(meta.get("text")), "See `farmctl mirror status` there")
+            raise PEER_FAILED.error(cause=str(meta.get("text")))
         if op is not Op.ANSWER:
-            raise PeerError(
-                "the peer", "it sent something other than an answer", "Make sure that both run the same farmd"
-            )
+            raise FRAME_IS_NO_ANSWER.error()
         return meta, data
 
     def limit(self, seconds: float | None) -> None:
@@ -205,8 +200,7 @@ class FieldsOf:
 
     def __exit__(self, _: object, error: object, __: object) -> None:
         if isinstance(error, _INVALID):
-            cause = f"it sent {self._what} that cannot be read ({error})"
-            raise PeerError("the peer", cause, "Make sure that both run the same farmd") from error
+            raise PEER_SENT_NONSENSE.error(what=self._what, cause=error) from error
 
 
 def path_from(text: Any, *, root: bool = False) -> bytes:
@@ -222,5 +216,5 @@ def path_from(text: Any, *, root: bool = False) -> bytes:
     return path
 
 
-def _lost(why: object) -> PeerError:
-    return PeerError("the peer", f"the connection of the resync broke ({why})", "It is tried again")
+def _lost(why: object) -> FarmError:
+    return RESYNC_CONNECTION_LOST.error(cause=why)

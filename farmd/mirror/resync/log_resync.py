@@ -15,14 +15,22 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 
-from farmd.base.errors import FarmError, PeerError, reason
+from farmd.base.errors import FarmError, reason
+from farmd.findings.catalogue.resync import (
+    FOLDERS_TOO_DEEP,
+    FRAME_IS_NO_LOG,
+    LOG_RESYNC_CANNOT_READ,
+    PATHS_NOT_FOUND,
+    SOURCE_FILE_UNREADABLE,
+    TARGET_LOG_SAYS_EVERYTHING,
+)
 from farmd.mirror.activitylog.extents import BLOCK_BYTES, BLOCKS_PER_EXTENT, EXTENT_BYTES, Bitmap, ExtentKind, Mark
 from farmd.mirror.activitylog.inode_paths import InodePaths, Unfindable, extents_of_names, names_of
 from farmd.mirror.activitylog.log_manager import LogManager
 from farmd.mirror.activitylog.ranges import Range
 from farmd.mirror.datapath.beneath import DISK_ERRORS
 from farmd.mirror.datapath.native import excludes
-from farmd.mirror.resync.frames import FieldsOf, FrameSocket, Meta, MustCompareAll, Op, path_from
+from farmd.mirror.resync.frames import FieldsOf, FrameSocket, Meta, Op, path_from
 from farmd.mirror.resync.pace import RateLimiter
 from farmd.mirror.resync.round import RoundSender, RoundWork
 from farmd.mirror.resync.steps import AFTER_FAILURE, ResyncStep, resync_steps
@@ -97,19 +105,12 @@ class LogResync:
             for step in AFTER_FAILURE:
                 actions[step]()
             if isinstance(error, RecursionError) or (isinstance(error, OSError) and error.errno == errno.ENAMETOOLONG):
-                raise MustCompareAll(
-                    "the activity log",
-                    "directories are nested too deeply for a resync from this log",
-                    "farmd will compare everything",
-                ) from error
+                raise FOLDERS_TOO_DEEP.error() from error
             # A full comparison names the bad files. E2BIG: Linux cannot list that many extended attributes.
             if isinstance(error, OSError) and error.errno in (*DISK_ERRORS, errno.E2BIG):
-                raise MustCompareAll(
-                    "this node's copy", "a file cannot be read", "farmd will compare everything"
-                ) from error
+                raise SOURCE_FILE_UNREADABLE.error() from error
             if isinstance(error, OSError):
-                cause = f"this node's copy cannot be read ({reason(error)})"
-                raise PeerError("the resync", cause, "See the kernel's log (`dmesg`)") from error
+                raise LOG_RESYNC_CANNOT_READ.error(cause=reason(error)) from error
             raise
         with suppress(FarmError):
             self._link.send(Op.ANSWER)  # From the primary, this means that the resync is over.
@@ -155,11 +156,9 @@ class LogResync:
         self._link.flush()
         op, meta, _ = self._link.receive()
         if op is not Op.BITMAP:
-            raise PeerError("the peer", "it did not send its activity log", "Make sure that both run the same farmd")
+            raise FRAME_IS_NO_LOG.error()
         if meta.get("everything"):
-            raise MustCompareAll(
-                "the target's log", "it says that anything may differ", "farmd will compare everything"
-            )
+            raise TARGET_LOG_SAYS_EVERYTHING.error()
         with FieldsOf("an activity log"):
             files = {path_from(path): [_range(*each) for each in ranges] for path, ranges in meta["files"]}
             self._work = RoundWork(_paths(meta["paths"]), _paths(meta["folders"]), files)
@@ -169,8 +168,7 @@ class LogResync:
         if work.unknown_names:
             paths, missing = names_of(self._root, work.unknown_names, lambda path: excludes(self._excluded, path))
             if missing:
-                cause = f"farmd cannot find the paths of {len(missing)} changed files"
-                raise MustCompareAll("the activity log", cause, "farmd will compare everything")
+                raise PATHS_NOT_FOUND.error(count=len(missing))
             work.found_by_search = paths - work.paths
             work.paths |= paths
             work.unknown_names.clear()

@@ -16,6 +16,7 @@ from collections.abc import Callable
 from farmd.base.errors import PeerError
 from farmd.base.files import handles
 from farmd.base.files.durable import write_all
+from farmd.findings.catalogue.resync import CHANGE_NOT_APPLIED
 from farmd.mirror.activitylog.extents import BLOCK_BYTES
 from farmd.mirror.activitylog.inode_paths import join
 from farmd.mirror.datapath import beneath
@@ -88,7 +89,7 @@ class LogResyncTarget:
             text = f"the secondary could not make a change: {str(error) or type(error).__name__}"
             self._link.send(Op.FAILED, {"text": text})
             self._link.flush()
-            raise PeerError("the resync", text, "It is tried again") from error
+            raise CHANGE_NOT_APPLIED.error(cause=text) from error
         finally:
             self._forget_parent()
             if self._file is not None:

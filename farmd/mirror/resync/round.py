@@ -21,6 +21,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
 from farmd.base.files import handles
+from farmd.findings.catalogue.resync import INODE_NOT_FOUND, PEER_LACKS_FILE, PEER_LACKS_FILES
 from farmd.mirror.activitylog import ranges as ranges_of
 from farmd.mirror.activitylog.activitylog import Batch
 from farmd.mirror.activitylog.extents import Extent, ExtentKind
@@ -31,7 +32,7 @@ from farmd.mirror.datapath.beneath import sync_file_system
 from farmd.mirror.datapath.native import excludes
 from farmd.mirror.resync import attributes
 from farmd.mirror.resync.contents import FileSender
-from farmd.mirror.resync.frames import FieldsOf, FrameSocket, MustCompareAll, Op, path_from
+from farmd.mirror.resync.frames import FieldsOf, FrameSocket, Op, path_from
 
 SMALL_BYTES = 1 << 20
 """The log's entry (*extent*) for a directory also covers its files up to this size, if they have only one name.
@@ -106,7 +107,7 @@ class RoundSender:
             for path in sorted(self._folders, reverse=True):
                 self._send_folder_attributes(path)
         except Unfindable as error:
-            raise MustCompareAll("the activity log", str(error), "farmd will compare everything") from error
+            raise INODE_NOT_FOUND.error(cause=error) from error
         finally:
             self._files.close()
 
@@ -138,17 +139,14 @@ class RoundSender:
         for path in missing:
             self._missing_there(path)
         if answer.get("more"):
-            cause = "the peer lacks many files that it should have according to this log"
-            raise MustCompareAll("the activity log", cause, "farmd will compare everything")
+            raise PEER_LACKS_FILES.error()
 
     def _missing_there(self, path: bytes) -> None:
         """The target lacks the file that it should have at `path`."""
         # If this round has skipped a file with unknown names, a skipped path may still be a hard link to `path` on the
         # target. The link counts then differ, so the target reports `path` as missing although the log is right.
         if self._frozen and not self.left.unknown_names:
-            shown = path.decode(errors="backslashreplace")
-            cause = "the log says that the peer has this file, but the peer lacks it"
-            raise MustCompareAll(f"the activity log: {shown}", cause, "farmd will compare everything")
+            raise PEER_LACKS_FILE.error(path=path.decode(errors="backslashreplace"))
         self.left.paths.add(path)
         # Send no blocks to this path now. They could give a wrong file there the right size. After an interruption, the
         # next resync would then compare only sizes, and take that file for equal.

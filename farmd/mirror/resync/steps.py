@@ -19,7 +19,7 @@ from collections.abc import Iterator
 from enum import StrEnum
 from typing import Protocol
 
-from farmd.mirror.resync.frames import MustCompareAll
+from farmd.findings.catalogue.resync import LOG_SAYS_EVERYTHING, PATHS_STILL_MISSING
 from farmd.model.transitions import ANY, BEGIN, Transitions
 
 _ROUNDS = 12
@@ -114,14 +114,12 @@ def resync_steps(progress: ResyncProgress) -> Iterator[ResyncStep]:
             yield ResyncStep.THAW
             return
         yield ResyncStep.THAW
-    raise MustCompareAll(
-        "the activity log", "farmd cannot find the paths of some changed files", "farmd will compare everything"
-    )
+    raise PATHS_STILL_MISSING.error()
 
 
 def _round(progress: ResyncProgress) -> Iterator[ResyncStep]:
     yield ResyncStep.TAKE
     if progress.log_says_everything():
-        raise MustCompareAll("the activity log", "it says that anything may differ", "farmd will compare everything")
+        raise LOG_SAYS_EVERYTHING.error()
     yield ResyncStep.SEND
     yield ResyncStep.AWAIT_APPLIED

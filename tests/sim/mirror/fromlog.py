@@ -15,11 +15,12 @@ from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING, cast
 
 from farmd.base.errors import PeerError
+from farmd.findings.catalogue.resync import LOG_SAYS_EVERYTHING, MustCompareAll
 from farmd.mirror.activitylog.activitylog import ActivityLog, Batch
 from farmd.mirror.activitylog.extents import Bitmap
 from farmd.mirror.activitylog.log_manager import LogManager
 from farmd.mirror.resync import log_resync
-from farmd.mirror.resync.frames import FrameSocket, Meta, MustCompareAll, Op
+from farmd.mirror.resync.frames import FrameSocket, Meta, Op
 from farmd.mirror.resync.log_target import LogResyncTarget
 from tests.sim.mirror.files import end, files_of, pause
 from tests.sim.mirror.ledger import Violation
@@ -28,7 +29,7 @@ from tests.sim.mirror.network import Frame, LinkBroken
 if TYPE_CHECKING:
     from tests.sim.mirror.datapath import Job, SimDataPath
 
-_HONEST_CAUSE = "it says that anything may differ"
+_HONEST_CAUSE = LOG_SAYS_EVERYTHING.text
 """After any other MustCompareAll a comparison of everything would hide that a log has missed a change."""
 
 

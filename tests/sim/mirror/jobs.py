@@ -7,10 +7,10 @@ A resync from the log is shipped code: see `fromlog`. Checkpoints and comparison
 
 from __future__ import annotations
 
+from farmd.findings.catalogue.resync import LOG_SAYS_EVERYTHING, MustCompareAll
 from farmd.mirror.datapath.filesystem import MountState
 from farmd.mirror.protocol.events import CheckpointEnded, Requested, ResyncSent, VerifyEnded
 from farmd.mirror.protocol.requests import ResyncRequest
-from farmd.mirror.resync.frames import MustCompareAll
 from tests.sim.mirror.datapath import Job, SimDataPath
 from tests.sim.mirror.disk import CELLS, HANDLES
 from tests.sim.mirror.fromlog import send_resync
@@ -36,7 +36,7 @@ def resync(data_path: SimDataPath, session: int) -> Job:
 
 def _from_log(data_path: SimDataPath, session: int) -> Job:
     if data_path.log_in(session).everything:
-        raise MustCompareAll("the activity log", "it says that anything may differ", "")
+        raise LOG_SAYS_EVERYTHING.error()
     yield from send_resync(data_path, session)
 
 

@@ -16,11 +16,11 @@ from typing import Any
 from farmd.base.errors import DaemonUnreachable, FarmError, KernelError, TimedOut, reason
 from farmd.base.net.rpc import Line
 from farmd.base.net.rpc_format import Message
-from farmd.findings.catalogue.replica import DATA_PATH_FAILED, DATA_PATH_NOT_STARTED
+from farmd.findings.catalogue.replica import DATA_PATH_FAILED, DATA_PATH_NOT_STARTED, DATA_PATH_WORK_FAILED, SEE_LOG
+from farmd.findings.catalogue.resync import LOG_RESYNC_GIVEN_UP
+from farmd.findings.finding import reworded
 from farmd.mirror.datapath.confine import start_in_pid_namespace
-from farmd.mirror.datapath.filesystem import SEE_LOG
 from farmd.mirror.node.local.deadlock import DeadlockWatch
-from farmd.mirror.resync.frames import MustCompareAll
 
 ANSWER_S = 30.0
 END_S = 5.0
@@ -93,7 +93,7 @@ class ChildProcess:
                 await asyncio.wait({self._reader}, timeout=END_S)
             raise DATA_PATH_FAILED.error(process=_NAME, verb=verb, cause=error.cause, remedy=SEE_LOG) from error
         except FarmError as error:
-            raise KernelError(error.subject, error.cause, error.next_step) from error
+            raise reworded(error, code=KernelError.code) from error
         except OSError as error:  # The kernel refuses to pass a descriptor.
             raise DATA_PATH_FAILED.error(process=_NAME, verb=verb, cause=reason(error), remedy=SEE_LOG) from error
 
@@ -171,8 +171,8 @@ class LongCommands:
         if ended is None or ended.done():
             return
         if "text" in event:
-            kind = MustCompareAll if event.get("log_is_wrong") else KernelError
-            ended.set_exception(kind(f"the {what}", event["text"], SEE_LOG))
+            kind = LOG_RESYNC_GIVEN_UP if event.get("log_is_wrong") else DATA_PATH_WORK_FAILED
+            ended.set_exception(kind.error(work=what, cause=event["text"]))
         else:
             ended.set_result(event)
 

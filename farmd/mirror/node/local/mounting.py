@@ -20,6 +20,7 @@ from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.handles import scoped
 from farmd.base.net.rpc_format import Message
 from farmd.findings.catalogue.replica import RESYNC_ENDED
+from farmd.findings.catalogue.resync import CHANGED_FILE_UNREADABLE, PATH_TOO_LONG, MustCompareAll
 from farmd.mirror.activitylog.inode_paths import hides_unreadable, names_of
 from farmd.mirror.activitylog.log_manager import LogManager
 from farmd.mirror.connection.keys import Keys
@@ -34,7 +35,7 @@ from farmd.mirror.datapath.filesystem import (
 from farmd.mirror.datapath.native import excludes
 from farmd.mirror.node.local.background import Background
 from farmd.mirror.protocol.acks import AckMode
-from farmd.mirror.resync.frames import FrameSocket, MustCompareAll
+from farmd.mirror.resync.frames import FrameSocket
 from farmd.mirror.resync.log_resync import LogResync, LogResyncResult
 
 
@@ -207,9 +208,7 @@ class Mounting:
         except OSError as error:
             if error.errno != errno.ENAMETOOLONG:
                 raise
-            shown = os.fsdecode(error.filename or b"")[:200]
-            step = "On the primary, shorten that path to less than 4 KiB, or remove it. The resync is tried again"
-            raise MustCompareAll(f"{shown}...", "this path is too long to search it for hard links", step) from error
+            raise PATH_TOO_LONG.error(path=os.fsdecode(error.filename or b"")[:200]) from error
         for path in paths:
             self._fs.look_up(path)
 
@@ -243,9 +242,7 @@ class Mounting:
         """Send the peer what the log names, and attach the stream. Raises OSError, ValueError, FarmError."""
         self._raise_if_ended()
         if hides_unreadable(self._root, *self._log_manager.named()):  # A full comparison names the bad files.
-            raise MustCompareAll(
-                "this node's copy", "a changed file or folder cannot be read", "farmd will compare everything"
-            )
+            raise CHANGED_FILE_UNREADABLE.error()
         tls = _tls(order, stream)
         rate, freeze_s = lambda: self._rate_bytes_s, order["freeze_s"]
         resync = LogResync(self._log_manager, self._root, link, rate, freeze_s, self._excluded)

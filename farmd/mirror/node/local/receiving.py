@@ -32,13 +32,14 @@ from pathlib import Path
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.handles import scoped
 from farmd.base.net.rpc_format import Message
+from farmd.findings.catalogue.resync import OtherEndFailed
 from farmd.mirror.connection.keys import Keys
 from farmd.mirror.connection.tls import secured
 from farmd.mirror.datapath.confine import confine
 from farmd.mirror.datapath.filesystem import Tls, receive
 from farmd.mirror.datapath.native import pause_received, written_pieces
 from farmd.mirror.node.local.background import Background
-from farmd.mirror.resync.checksum import Options, OtherEndFailed, PassMode, Reads
+from farmd.mirror.resync.checksum import Options, PassMode, Reads
 from farmd.mirror.resync.checksum_pass import ChecksumPass, findings_in_parts
 from farmd.mirror.resync.frames import FrameSocket
 from farmd.mirror.resync.log_target import LogResyncTarget

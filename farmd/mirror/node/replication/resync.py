@@ -27,6 +27,7 @@ from farmd.base.net.rpc_format import Message
 from farmd.base.phrases import counted
 from farmd.config.mirror.reader import MirrorConfig
 from farmd.findings.catalogue.agent import PEER_FAILED, RESYNC_INCOMPLETE, RESYNC_TIMED_OUT
+from farmd.findings.catalogue.resync import SOURCE_UNREADABLE, VERIFY_FOUND_TOO_MUCH, MustCompareAll
 from farmd.mirror.connection.control import MESSAGE_NAME
 from farmd.mirror.connection.keys import Keys, node_name
 from farmd.mirror.connection.peer import ConnectionKind, MirrorPeer
@@ -36,7 +37,7 @@ from farmd.mirror.node.replication.last_verify import LastVerify
 from farmd.mirror.node.replication.primary import PrimarySide
 from farmd.mirror.resync.checksum import Difference, DifferenceKind, Options, PassMode, PassProgress, Reads
 from farmd.mirror.resync.checksum_pass import ChecksumPass, in_parts
-from farmd.mirror.resync.frames import WRITE_LESS, MustCompareAll
+from farmd.mirror.resync.frames import WRITE_LESS
 
 _log = logging.getLogger(__name__)
 _MOST_FREEZE_FACTOR = 8
@@ -56,21 +57,13 @@ _PATH_SHOWN = 200
 NOT_COMPARED = (DifferenceKind.UNREADABLE, DifferenceKind.CHANGING)
 
 
-class SourceUnreadable(FarmError):
-    """The primary's disk answers with an error for some files, so no resync can end."""
-
-
 class TooManyFindings(FarmError):
     """A verify has found more than its report holds. `found` has the first findings."""
 
     def __init__(self, found: list[Difference]) -> None:
-        cause = f"more than {len(found):,} names differed or could not be compared while both copies were in use"
-        step = (
-            "Verify again when less is written. If this recurs, see `dmesg` on both nodes, and find out which copy "
-            "is right: a resync overwrites the secondary's"
-        )
-        super().__init__("verify", cause, step)
-        self.found = found
+        said = VERIFY_FOUND_TOO_MUCH.error(count=len(found))
+        super().__init__(said.subject, said.cause, said.next_step)
+        self.finding, self.values, self.found = said.finding, said.values, found
 
 
 @dataclass(slots=True)
@@ -270,14 +263,7 @@ class Resync:
             first = os.fsdecode(self.config.shown_path(bad[0]))[:_PATH_SHOWN]
             why = os.strerror(next(one.error for one in found if one.path == bad[0] and one.error in DISK_ERRORS))
             names = counted(len(bad), "file or folder", "files or folders")
-            cause = f"the primary's disk cannot read {names} ({why.lower()}), the first is {first}"
-            step = (
-                "Do not remove them: the other node may have the only good copy, and `status` there names its path. "
-                "If they have not changed since the copies were in sync, copy them from there over those on the "
-                f"primary. Then run `farmctl mirror resync {self.config.name}` and `switchover` on the primary. "
-                "Nothing is lost that way"
-            )
-            raise SourceUnreadable("resync", cause, step)
+            raise SOURCE_UNREADABLE.error(names=names, cause=why.lower(), path=first, mirror=self.config.name)
         if counters["errors"] or counters["files_changing"]:
             cause = f"{counted(counters['errors'] + counters['files_changing'], 'name')} could not be compared"
             step = (

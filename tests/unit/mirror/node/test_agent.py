@@ -27,6 +27,7 @@ from farmd.base.net.rpc import Line
 from farmd.base.net.rpc_format import Message
 from farmd.config.mirror.reader import Directory, MirrorConfig, save
 from farmd.findings.catalogue.agent import ARBITER_FAILED, ARBITER_NOT_CHANGED
+from farmd.findings.catalogue.resync import SourceUnreadable
 from farmd.mirror.activitylog import journal_file
 from farmd.mirror.connection.control import MESSAGE_NAME, Control
 from farmd.mirror.connection.peer import ConnectionKind, MirrorPeer
@@ -40,7 +41,7 @@ from farmd.mirror.node.local.disk import RECEIVER_FOLDER, RecordFile
 from farmd.mirror.node.local.files import AgentFiles
 from farmd.mirror.node.local.snapshot import CopySnapshot
 from farmd.mirror.node.replication.primary import PrimarySide
-from farmd.mirror.node.replication.resync import Resync, RunningWork, SourceUnreadable, TooManyFindings
+from farmd.mirror.node.replication.resync import Resync, RunningWork, TooManyFindings
 from farmd.mirror.node.status import _trouble, _troubles, _why
 from farmd.mirror.node.worker import ChildLoop
 from farmd.mirror.protocol.arbiter import Claim, ClaimReason, Register, RegisterAnswer
